@@ -27,8 +27,8 @@ from raftkv.deploy.cluster_files import LOCAL_HOST, PASSWORD_NAME, RoleCounts, c
 from raftkv.deploy.gateway_process import GatewayProcess
 from raftkv.deploy.processes import node_environment
 from raftkv.errors import ConfigError, RaftKvError, RequestError
-from raftkv.file_writing import create_file
 from raftkv.lab.cluster import LabCluster, LabNode
+from raftkv.system.file_writing import create_file
 
 __all__ = ["LocalCluster", "LocalClusterError"]
 

@@ -28,8 +28,8 @@ from raftkv.backup.new_file import PARTIAL_SUFFIX, new_file, sync_file
 from raftkv.backup.records import UNREADABLE, BackupError, FileKind, RecordWriter
 from raftkv.backup.source import Backup, open_base
 from raftkv.errors import DamagedDataError
-from raftkv.file_writing import create_file, sync_directory
 from raftkv.seams import DataKeys
+from raftkv.system.file_writing import create_file, sync_directory
 
 # A log file is closed once it has this size, and never changes again.
 LOG_FILE_BYTES: Final = 64 * 1024 * 1024

@@ -12,8 +12,8 @@ from raftkv.backup.backup_file import BackupHeader, write_backup
 from raftkv.backup.new_file import new_file
 from raftkv.backup.nodes import Nodes
 from raftkv.backup.records import BackupError, NodeFailedError
-from raftkv.file_writing import link_target
 from raftkv.seams import DataKeys
+from raftkv.system.file_writing import link_target
 
 RETRY_S: Final = 0.5
 

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raftkv.file_writing import create_file, sync_directory
 from raftkv.storage.disk import sync_data
+from raftkv.system.file_writing import create_file, sync_directory
 
 PARTIAL_SUFFIX: Final = ".partial"
 

@@ -20,12 +20,12 @@ from raftkv.config.schema import Config
 from raftkv.config.writer import quoted
 from raftkv.deploy.cluster_files import DATA_DIRECTORY, RoleCounts, write_cluster
 from raftkv.deploy.restore_marker import unfinished_restore
-from raftkv.file_writing import create_file, sync_directory
 from raftkv.replica.offline.new_cluster import NewCluster, write_node
 from raftkv.seams import DataKeys
 from raftkv.storage.apply_marker import MARKER_NAME
 from raftkv.storage.disk import LOCK_NAME, RealDisk
 from raftkv.storage.replacement import RESTORE_MARKER
+from raftkv.system.file_writing import create_file, sync_directory
 from raftkv.types import MemberRole
 
 # What a new file system and a node that failed to start leave in a directory.

@@ -13,7 +13,12 @@ import click
 from raftkv.cli import terminal
 from raftkv.client.protocol import decode_text
 from raftkv.errors import CommandError, ConfigError, RaftKvError
-from raftkv.secret_files import older_passwords_of, password_of, password_warnings, read_option_file
+from raftkv.system.secret_files import (
+    older_passwords_of,
+    password_of,
+    password_warnings,
+    read_option_file,
+)
 
 
 def choose_password(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import select
 
-from raftkv.threads import for_this_thread
+from raftkv.system.threads import for_this_thread
 
 
 def is_ready(descriptor: int, seconds: float, *, reads: bool = True, writes: bool = False) -> bool:

@@ -15,7 +15,7 @@ from typing import Any, cast
 
 from raftkv.client.protocol import split_address
 from raftkv.client.readiness import is_ready
-from raftkv.threads import current_process
+from raftkv.system.threads import current_process
 
 _NO_TLS = "WRONG_VERSION_NUMBER"
 # The most data in one TLS record.
@@ -147,7 +147,7 @@ class _EncryptedSocket:
     """TLS over a non-blocking socket; raises `BlockingIOError` like a plain one.
 
     It is no `SSLSocket`, because gevent replaces that class with one that not every thread may use;
-    see `raftkv.threads`.
+    see `raftkv.system.threads`.
 
     Invariant: no whole record stays buffered, so polling the descriptor misses no reply.
     """

@@ -64,7 +64,7 @@ COMPILED: Final = _names("""
     types: build
 """)
 
-SAFE_POINT: Final = "raftkv.safe_point"
+SAFE_POINT: Final = "raftkv.system.safe_point"
 
 # Why these must stay interpreted.
 NEVER_COMPILED: Final = {

@@ -19,7 +19,7 @@
 static CPy_NOINLINE char RaftKv_EnterInterpreter(long *entered) {
     static PyObject *function;
     if (function == NULL) {
-        PyObject *module = PyImport_ImportModule("raftkv.safe_point");
+        PyObject *module = PyImport_ImportModule("raftkv.system.safe_point");
         if (module == NULL) return 0;
         function = PyObject_GetAttrString(module, "safe_point");
         Py_DECREF(module);

@@ -27,7 +27,7 @@ from raftkv.config.schema import is_node_id, split_address
 from raftkv.deploy.git_ignore import ignore
 from raftkv.deploy.signing import KeyPair, create_authority, load_authority
 from raftkv.errors import ConfigError
-from raftkv.file_writing import replace_file
+from raftkv.system.file_writing import replace_file
 from raftkv.transport.tls_certificates import NODE_URI, why_untrusted
 from raftkv.transport.tls_chain import parse_certificates
 

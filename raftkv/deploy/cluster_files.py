@@ -30,7 +30,7 @@ from raftkv.config.validation import check_roles
 from raftkv.config.writer import FILE_HEADER, quoted, render_members
 from raftkv.deploy.git_ignore import ignore
 from raftkv.errors import ConfigError
-from raftkv.file_writing import create_file, full_sync, link_target, sync_directory
+from raftkv.system.file_writing import create_file, full_sync, link_target, sync_directory
 from raftkv.types import Member, MemberRole, NodeId
 
 LOCAL_HOST = "127.0.0.1"

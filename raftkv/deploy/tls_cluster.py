@@ -18,7 +18,7 @@ from raftkv.deploy import ca, cluster_files
 from raftkv.deploy.cluster_files import HOST_DIRECTORY, PROFILE_NAME, ClusterFiles, RoleCounts
 from raftkv.deploy.git_ignore import ignore
 from raftkv.errors import ConfigError
-from raftkv.file_writing import replace_file
+from raftkv.system.file_writing import replace_file
 
 
 def write_with_tls(

@@ -11,7 +11,7 @@ import os
 
 from raftkv.errors import ConfigError
 from raftkv.gateway.server import Gateway
-from raftkv.secret_files import older_passwords_of, password_of, read_option_file
+from raftkv.system.secret_files import older_passwords_of, password_of, read_option_file
 
 _log = logging.getLogger("raftkv.gateway")
 

@@ -25,7 +25,7 @@ from raftkv.client.status import members_from_reply, status_from_reply
 from raftkv.client.tls import Tls
 from raftkv.errors import NoLeaderError, ProtocolError
 from raftkv.gateway.routing import ProbeAnswer
-from raftkv.resolver import SocketAddress
+from raftkv.system.resolver import SocketAddress
 
 CONNECT_S: Final = 1.0
 REPLY_S: Final = 10.0

@@ -16,12 +16,12 @@ from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Final
 
-from raftkv import safe_point
 from raftkv.kv.guard import GUARD, CommandStopped, uninterruptible
 from raftkv.replica import event_loop
 from raftkv.replica.runtime import stalls
 from raftkv.replica.runtime.command_meter import CommandMeter
 from raftkv.storage.apply_marker import APPLYING
+from raftkv.system import safe_point
 from raftkv.types.build import IS_COMPILED
 
 TICK_S: Final = 0.01

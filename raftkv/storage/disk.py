@@ -28,9 +28,9 @@ from raftkv.errors import (
     NoSpaceAtSyncError,
     StorageError,
 )
-from raftkv.file_writing import full_sync
 from raftkv.seams import DataKeys
 from raftkv.storage.encryption_keys import NO_KEYS
+from raftkv.system.file_writing import full_sync
 
 LOCK_NAME = "lock"
 # Linux caches a file in units as large as its writes, and a small write with its sync takes longer

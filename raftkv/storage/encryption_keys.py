@@ -20,8 +20,8 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import ConfigError
-from raftkv.file_writing import replace_file
-from raftkv.secret_files import read_node_file
+from raftkv.system.file_writing import replace_file
+from raftkv.system.secret_files import read_node_file
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM

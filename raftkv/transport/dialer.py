@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raftkv.config.schema import split_address
-from raftkv.resolver import HOST_CACHE, LOOKUP_S_MAX, SocketAddress
+from raftkv.system.resolver import HOST_CACHE, LOOKUP_S_MAX, SocketAddress
 from raftkv.transport.handshake import HandshakeState, RefusalReason
 from raftkv.transport.link import HANDSHAKE_TIMED_OUT, PeerLink
 

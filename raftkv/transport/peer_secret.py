@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftkv.kv.catalog import cluster_version as levels
-from raftkv.secret_files import is_comment, read_node_file
+from raftkv.system.secret_files import is_comment, read_node_file
 
 # 128 bits as hex. A shorter secret could be brute-forced offline from one recorded handshake.
 SECRET_BYTES_MIN: Final = 32

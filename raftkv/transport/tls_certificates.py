@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from raftkv.config.schema import Config, TlsConfig, split_address
 from raftkv.errors import ConfigError
-from raftkv.secret_files import read_node_file
+from raftkv.system.secret_files import read_node_file
 from raftkv.transport.tls_chain import CertificateExpiry, issuer_expiries, own_expiry
 
 # Scheme of the URI that identifies a node to its peers: `raftkv://CLUSTER/NODE`.

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from raftkv.resolver import HOST_CACHE
+from raftkv.system.resolver import HOST_CACHE
 
 WAIT_S = 20.0
 

@@ -18,7 +18,7 @@ from raftkv.cli import terminal
 from raftkv.cli.commands.node import OVERRIDES, load_file, refuse
 from raftkv.config.schema import is_wildcard, split_address
 from raftkv.errors import CommandError, ConfigError, ConnectionLostError, RaftKvError
-from raftkv.secret_files import password_of, password_warnings, read_option_file
+from raftkv.system.secret_files import password_of, password_warnings, read_option_file
 
 if TYPE_CHECKING:
     from raftkv.client._sync.connection import Connection

@@ -71,7 +71,7 @@ def _nodes(target: Target) -> contextlib.closing[Nodes]:
 
 def _login_of(target: Target) -> Callable[[], Login | None]:
     """Return a function that gives the credentials, with the present content of a password file."""
-    from raftkv.secret_files import password_of, read_option_file
+    from raftkv.system.secret_files import password_of, read_option_file
 
     login, path = target.login(), target.password_file
 

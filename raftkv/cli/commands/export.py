@@ -27,8 +27,8 @@ from raftkv.cli.progress import shown_progress
 from raftkv.cli.transfers import STDIO, counted, file_errors, on_interrupt, summarise
 from raftkv.encoding.text import printable
 from raftkv.errors import RaftKvError
-from raftkv.file_writing import PRIVATE, create_file, full_sync, link_target
 from raftkv.migrate.rdb_server import RdbServer
+from raftkv.system.file_writing import PRIVATE, create_file, full_sync, link_target
 
 if TYPE_CHECKING:
     from raftkv.migrate.exporter import Report, Scan, State

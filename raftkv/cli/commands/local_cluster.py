@@ -38,7 +38,7 @@ from raftkv.deploy.ports import is_free
 from raftkv.deploy.processes import ProcessRecord, identity_of, load_record
 from raftkv.encoding.text import count_of
 from raftkv.errors import ConfigError, RaftKvError
-from raftkv.secret_files import password_of, read_option_file
+from raftkv.system.secret_files import password_of, read_option_file
 from raftkv.types import MemberRole
 
 DIRECTORY_DEFAULT = Path("raftkv-data")

@@ -224,7 +224,7 @@ def _replace_config(path: str, node: str, text: str) -> None:
 
     from raftkv.config.loader import SECTIONS, SETTINGS
     from raftkv.deploy.pins import read_pin_file
-    from raftkv.file_writing import replace_file
+    from raftkv.system.file_writing import replace_file
 
     try:
         file = read_pin_file(path)

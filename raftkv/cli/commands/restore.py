@@ -157,7 +157,7 @@ def _keys_of(option: str, path: str) -> DataKeys:
 
 def _password_of(argument: str) -> tuple[bytes, bytes]:
     """Return the user and the password for a value of --new-password."""
-    from raftkv.secret_files import password_of, password_warnings, read_option_file
+    from raftkv.system.secret_files import password_of, password_warnings, read_option_file
 
     user, _, path = argument.partition("=")
     if not user or not path:

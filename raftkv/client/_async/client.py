@@ -57,7 +57,7 @@ from raftkv.client.transactions import QueueCommands, Transaction, transact
 from raftkv.client.watching import WatchState
 from raftkv.cluster_ids import parse_cluster_id
 from raftkv.errors import ConnectFailedError, ConnectionLostError, RequestError
-from raftkv.threads import PerProcess, current_process
+from raftkv.system.threads import PerProcess, current_process
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls

@@ -24,8 +24,8 @@ from raftkv.client.readiness import is_ready
 from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
 from raftkv.client.tls import Tls, explained, server_name
 from raftkv.errors import ProtocolError
-from raftkv.resolver import HOST_CACHE
-from raftkv.threads import Process, current_process
+from raftkv.system.resolver import HOST_CACHE
+from raftkv.system.threads import Process, current_process
 
 _RECEIVE_BYTES = 256 * 1024
 

@@ -29,7 +29,7 @@ from raftkv.client.recipes.queues import ID_BYTES, QueueSteps, Taken
 from raftkv.client.redis_py import explained
 from raftkv.client.replies import decoded
 from raftkv.errors import LeaseLostError, LockTimeoutError, RaftKvError, RequestError
-from raftkv.threads import current_process
+from raftkv.system.threads import current_process
 
 OnLost = Callable[[AsyncLease], object]
 T = TypeVar("T")

@@ -20,7 +20,7 @@ from raftkv.client._async.watch import AsyncWatch
 from raftkv.client.environment import boot_s
 from raftkv.client.recipes.mirrors import POLL_S_MAX, LocalCopy
 from raftkv.errors import CommandError, RaftKvError
-from raftkv.threads import PerProcess, current_process
+from raftkv.system.threads import PerProcess, current_process
 
 # Pause of a caller whose own refresh has failed, or that waits for that of another.
 _RETRY_S: Final = 0.05

@@ -24,8 +24,8 @@ from raftkv.client.protocol import NOT_READY, ReplyReader, split_address, unreac
 from raftkv.client.readiness import is_ready
 from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
 from raftkv.errors import ProtocolError
-from raftkv.resolver import HOST_CACHE, SocketAddress
-from raftkv.threads import Process, current_process, for_this_thread
+from raftkv.system.resolver import HOST_CACHE, SocketAddress
+from raftkv.system.threads import Process, current_process, for_this_thread
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls

@@ -34,7 +34,7 @@ from raftkv.client.recipes.dict_values import Codec, Encoded, decode_value, is_m
 from raftkv.client.recipes.dicts import MISSING, DictSteps, Modification
 from raftkv.client.recipes.mirrors import LocalCopy
 from raftkv.errors import DecodeError
-from raftkv.threads import PerProcess
+from raftkv.system.threads import PerProcess
 
 T = TypeVar("T")
 

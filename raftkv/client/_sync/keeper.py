@@ -18,7 +18,7 @@ from raftkv.client.retry_policy import Pause, Request
 from raftkv.client.session_keepalive import background_steps
 from raftkv.client.sessions import Sessions
 from raftkv.errors import RaftKvError
-from raftkv.threads import current_process
+from raftkv.system.threads import current_process
 
 Ask = Callable[[list[Request]], list[object]]
 

@@ -26,7 +26,7 @@ from raftkv.client.lease_commands import build_lease_attach, build_lease_revoke
 from raftkv.client.leases import LeaseState, grant, ttl_to_ms
 from raftkv.client.recipes.locks import Claim, verify_claims
 from raftkv.errors import LeaseLostError, RequestError
-from raftkv.threads import PerProcess, Process, current_process
+from raftkv.system.threads import PerProcess, Process, current_process
 
 
 class _HeldKey(NamedTuple):

@@ -20,7 +20,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar, cast
 
-from raftkv.threads import (
+from raftkv.system.threads import (
     ForkedError,
     current_process,
     for_this_thread,

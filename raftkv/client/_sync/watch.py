@@ -17,7 +17,7 @@ from raftkv.client._sync.waiting import INTERRUPTIONS, sleep
 from raftkv.client.retry_policy import CLOSED, CONNECT_S_MAX
 from raftkv.client.watching import Change, WatchState
 from raftkv.errors import ConnectFailedError
-from raftkv.threads import PerProcess
+from raftkv.system.threads import PerProcess
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls

@@ -23,7 +23,7 @@ from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR
-from raftkv.safe_point import safe_point
+from raftkv.system.safe_point import safe_point
 
 # Limit: memory of a script, including cached scripts and uncollected garbage.
 MEMORY_BYTES_MAX: Final = 64 * 1024 * 1024

@@ -18,7 +18,8 @@ from raftkv.kv.acl.users import DEFAULT, Users
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import Failure, Observer
-from raftkv.secret_files import (
+from raftkv.server.ports import Replica
+from raftkv.system.secret_files import (
     SecretFile,
     is_comment,
     older_passwords_of,
@@ -26,7 +27,6 @@ from raftkv.secret_files import (
     password_warnings,
     read_node_file,
 )
-from raftkv.server.ports import Replica
 
 
 def read_password_file(path: str) -> SecretFile:

@@ -14,7 +14,7 @@ from click.testing import Result
 
 import raftkv
 from raftkv.deploy.ca import write_certificates
-from raftkv.resolver import HOST_CACHE
+from raftkv.system.resolver import HOST_CACHE
 from raftkv.types.build import BUILD
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls

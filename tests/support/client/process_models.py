@@ -41,7 +41,7 @@ if "no-posix" in sys.argv:
 register_at_fork = getattr(os, "register_at_fork", None)
 if "no-hooks" in sys.argv:
     os.register_at_fork = lambda **_: None
-import raftkv.threads  # noqa: E402
+import raftkv.system.threads  # noqa: E402
 
 if register_at_fork:
     os.register_at_fork = register_at_fork
@@ -373,14 +373,14 @@ def patched_before_reconnecting(client):
 def patched_while_a_thread_starts(client):
     from gevent import monkey
 
-    start, patched = raftkv.threads._start, _thread.allocate_lock()
+    start, patched = raftkv.system.threads._start, _thread.allocate_lock()
 
     def start_late(*arguments):
         with patched:
             pass
         start(*arguments)
 
-    raftkv.threads._start = start_late
+    raftkv.system.threads._start = start_late
     with patched:
         lease = client.lease(3)
         monkey.patch_all()

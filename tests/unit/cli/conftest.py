@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from raftkv.resolver import HOST_CACHE
+from raftkv.system.resolver import HOST_CACHE
 from tests.support.cli.runner import Run, run_command
 from tests.support.client.fake_cluster import FakeCluster
 

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from raftkv import resolver
 from raftkv.errors import ConnectFailedError
-from raftkv.resolver import HostCache
+from raftkv.system import resolver
+from raftkv.system.resolver import HostCache
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.name_server import NameServer
 from tests.support.waiting import wait_until

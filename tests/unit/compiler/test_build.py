@@ -203,10 +203,10 @@ def python(directory, *arguments):
 
 def build(root, source):
     package = root / "raftkv"
-    for directory in (package, package / "kv"):
+    for directory in (package, package / "kv", package / "system"):
         directory.mkdir()
         (directory / "__init__.py").touch()
-    shutil.copy(PACKAGE / "safe_point.py", package)
+    shutil.copy(PACKAGE / "system" / "safe_point.py", package / "system")
     (package / "kv" / "sample.py").write_text(source, encoding="utf-8")
     return python(ROOT, BUILD, root)
 

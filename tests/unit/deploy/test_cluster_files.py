@@ -22,8 +22,8 @@ from raftkv.deploy.cluster_files import (
     write_for_hosts,
 )
 from raftkv.errors import ConfigError
-from raftkv.secret_files import password_of
 from raftkv.server.auth.initial_password import read_password_file
+from raftkv.system.secret_files import password_of
 from raftkv.transport.peer_secret import load_secrets
 from raftkv.types import Member, NodeId
 

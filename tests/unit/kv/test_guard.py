@@ -5,7 +5,6 @@ import sys
 
 import pytest
 
-from raftkv import safe_point
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv import guard
@@ -16,6 +15,7 @@ from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.guard import GUARD, NO_MEMORY, CommandStopped
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.replica.writes.proposals import Batches
+from raftkv.system import safe_point
 from raftkv.types.build import IS_COMPILED
 from tests.support.kv.commands import command, grant, leased_set, multi
 from tests.support.kv.driver import apply, rehearsed

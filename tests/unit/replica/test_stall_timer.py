@@ -43,7 +43,7 @@ def called_through(modules: str, action):
         ("raftkv.replica.replica raftkv.observe.logs logging", False),
         ("raftkv.replica.replica raftkv.replica.runtime.stalls raftkv.replica.event_loop", False),
         ("raftkv.kv.store raftkv.replica.stall_timer", False),
-        ("asyncio.runners raftkv.safe_point", True),
+        ("asyncio.runners raftkv.system.safe_point", True),
         ("raftkv.replica.replica raftkv.encoding.framing", not IS_COMPILED),
         ("asyncio.runners", False),
         ("raftkv.admin.server", False),

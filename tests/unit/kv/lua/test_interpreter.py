@@ -11,12 +11,12 @@ from itertools import count
 import pytest
 from lupa.lua51 import LuaRuntime
 
-from raftkv import safe_point
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.lua.interpreter import Interpreter
 from raftkv.kv.store import KvStore
+from raftkv.system import safe_point
 from tests.support.kv.driver import apply_scripts, scripting
 
 

@@ -20,7 +20,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from raftkv.threads import PerProcess, for_this_thread, start_thread, unpatched
+from raftkv.system.threads import PerProcess, for_this_thread, start_thread, unpatched
 
 # Age at which a cached result is refreshed in the background.
 FRESH_S: Final = 30.0

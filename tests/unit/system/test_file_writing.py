@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from raftkv.file_writing import replace_file
+from raftkv.system.file_writing import replace_file
 
 
 @pytest.fixture

@@ -8,9 +8,14 @@ import pytest
 from raftkv.deploy.cluster_files import write_cluster
 from raftkv.errors import ConfigError
 from raftkv.kv.catalog import cluster_version
-from raftkv.secret_files import SecretFile, older_passwords_of, password_of, password_warnings
 from raftkv.server.auth.initial_password import read_password_file
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
+from raftkv.system.secret_files import (
+    SecretFile,
+    older_passwords_of,
+    password_of,
+    password_warnings,
+)
 from raftkv.transport.peer_secret import load_secrets, sign
 from tests.support.cases import first_short
 from tests.support.cli.runner import run_command
