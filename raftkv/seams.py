@@ -16,29 +16,6 @@ from raftkv.types import NodeId
 
 T = TypeVar("T")
 
-# Peer frame kinds. Kinds 240 and above are reserved for the link layer.
-PEER_RAFT = 1
-PEER_SNAPSHOT = 2
-PEER_STATE = 3
-PEER_BUSY = 4
-PEER_CACHES = 5
-PEER_FITNESS = 6
-PEER_MEMORY = 8
-PEER_FORWARD = 16
-PEER_FORWARD_REPLY = 17
-PEER_PUBLISH = 18
-PEER_SUBSCRIPTIONS = 20
-PEER_CLIENTS = 21
-PEER_FORWARDS = 22
-PEER_FORWARD_REPLIES = 23
-PEER_COMMAND = 24
-PEER_SAMPLES = 25
-PEER_LONG_COMMAND = 26
-# The kinds that the replica handles.
-REPLICA_FRAMES = frozenset(
-    (PEER_RAFT, PEER_SNAPSHOT, PEER_STATE, PEER_BUSY, PEER_CACHES, PEER_FITNESS, PEER_MEMORY)
-)
-
 
 class Clock(Protocol):
     """A node's monotonic and wall clocks."""

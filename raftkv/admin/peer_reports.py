@@ -21,9 +21,10 @@ from typing import Final, Protocol
 import msgspec
 
 from raftkv.admin.reports import NodeReport
-from raftkv.observe.event_log import PEER_OBSERVE, EventLog, RecordedEvent
+from raftkv.observe.event_log import EventLog, RecordedEvent
 from raftkv.seams import Observer
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_OBSERVE
 
 # Limit: events per response; the next request gets the rest.
 EVENTS_MAX: Final = 200

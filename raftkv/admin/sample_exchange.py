@@ -26,8 +26,9 @@ from raftkv.admin.samples import (
     SampleStore,
     sample_between,
 )
-from raftkv.seams import PEER_SAMPLES, Observer
+from raftkv.seams import Observer
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_SAMPLES
 
 
 class NewSample(msgspec.Struct, tag="new", frozen=True):

@@ -33,8 +33,8 @@ from raftkv.client.protocol import (
     uses_tls_urls,
 )
 from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
-from raftkv.cluster_ids import parse_cluster_id
 from raftkv.errors import ConfigError, IndefiniteError, RaftKvError
+from raftkv.types.cluster_ids import parse_cluster_id
 
 __all__ = ["NODES_DEFAULT", "Access", "Target", "ValueCommand", "offline_if", "target_options"]
 

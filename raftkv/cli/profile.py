@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftkv.client.protocol import credentials_in, parse_addresses, uses_tls_urls
-from raftkv.cluster_ids import parse_cluster_id
 from raftkv.errors import ConfigError
+from raftkv.types.cluster_ids import parse_cluster_id
 
 VARIABLE: Final = "RAFTKV_PROFILE"
 # The value of --profile or of the variable that turns profiles off.

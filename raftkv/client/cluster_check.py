@@ -13,7 +13,7 @@ from collections.abc import Generator
 from typing import Final
 
 from raftkv.client.protocol import Login, encode_request
-from raftkv.cluster_ids import redis_id
+from raftkv.types.cluster_ids import redis_id
 
 ASK_CLUSTER_ID: Final = (b"HELLO", b"CLUSTERID")
 _DIGEST = re.compile(rb"(?:^|master_replid:)([0-9a-f]{40})")

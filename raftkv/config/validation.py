@@ -11,7 +11,6 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from raftkv.cluster_ids import is_cluster_id
 from raftkv.config.event_flags import parse_event_flags
 from raftkv.config.limit_relations import check_limits
 from raftkv.config.limits import parse_user_overrides
@@ -29,6 +28,7 @@ from raftkv.config.schema import (
 )
 from raftkv.config.value_types import ClusterId, EventFlags, Switch, UserOverrides
 from raftkv.types import Configuration, Member
+from raftkv.types.cluster_ids import is_cluster_id
 
 MEMBERS = "members"
 

@@ -17,9 +17,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from raftkv.cluster_ids import parse_cluster_id
 from raftkv.errors import ConfigError
 from raftkv.system.file_writing import replace_file
+from raftkv.types.cluster_ids import parse_cluster_id
 
 _WIDE = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
 _LINE_END = re.compile(r"\r\n|\r|\n")

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftkv.client.status import NodeStatus
-from raftkv.cluster_ids import RESTORED_REVISION_MIN
 from raftkv.kv.catalog.cluster_version import GATEWAY_SESSIONS
+from raftkv.types.cluster_ids import RESTORED_REVISION_MIN
 
 # How long new connections wait for a leader before they are sent to another node.
 ELECTION_S: Final = 3.0

@@ -19,7 +19,6 @@ from typing import Final, Self
 
 from raftkv.client.protocol import Login, encode_text, parse_addresses, split_address
 from raftkv.client.tls import Tls
-from raftkv.cluster_ids import parse_cluster_id
 from raftkv.config.limits import READ_AHEAD_BYTES_MAX
 from raftkv.config.value_types import is_loopback
 from raftkv.gateway.activation import address_of
@@ -32,6 +31,7 @@ from raftkv.gateway.resume.resumer import Resumer
 from raftkv.gateway.statistics import Counters, Statistics
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
+from raftkv.types.cluster_ids import parse_cluster_id
 
 HOLD_S_DEFAULT: Final = 10.0
 HOLD_S_RESUMING: Final = 30.0

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from raftkv import __version__
 from raftkv.admin.recovery_probes import answer_waiting
 from raftkv.config.schema import Config
-from raftkv.observe.event_log import PEER_OBSERVE, EventLog
+from raftkv.observe.event_log import EventLog
 from raftkv.observe.health_watch import MEMORY_METRICS, HealthWatch
 from raftkv.observe.latencies import Timings
 from raftkv.observe.logs import LogObserver
@@ -28,6 +28,7 @@ from raftkv.transport.listener import SocketListener
 from raftkv.transport.mesh import PeerMesh
 from raftkv.transport.statistics import PEER_METRICS
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_OBSERVE
 
 if TYPE_CHECKING:
     from raftkv.admin.live import Live

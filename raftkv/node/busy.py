@@ -24,7 +24,6 @@ from raftkv.kv.guard import GUARD, STOPPED
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.runtime.stalls import LOGGED_MS
 from raftkv.resp.busy_probe import BUSY_PROBE, Busy, encode_busy_reply
-from raftkv.seams import PEER_LONG_COMMAND
 from raftkv.server.diagnostics.long_commands import (
     STOP_PREFIX,
     LongCommand,
@@ -37,6 +36,7 @@ from raftkv.server.net.urgent_requests import UrgentRequests
 from raftkv.storage.apply_marker import APPLYING
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
+from raftkv.types.peer_frames import PEER_LONG_COMMAND
 
 _INTERVAL_MS: Final = 100
 _PAGE_INTERVAL_MS: Final = 500

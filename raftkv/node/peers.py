@@ -11,15 +11,10 @@ from raftkv.config.schema import Config
 from raftkv.engine.ready import PeerHello
 from raftkv.errors import ProtocolError
 from raftkv.node.admin import AdminPort
-from raftkv.observe.event_log import PEER_OBSERVE
 from raftkv.observe.logs import LogObserver
 from raftkv.observe.member_events import member_events
 from raftkv.replica.event_loop import TurnScheduler
 from raftkv.replica.replica import Replica
-from raftkv.seams import (
-    PEER_SAMPLES,
-    REPLICA_FRAMES,
-)
 from raftkv.server.listener import ClientListener
 from raftkv.transport.credential_reload import CredentialReloader
 from raftkv.transport.frames import Frame
@@ -27,6 +22,7 @@ from raftkv.transport.handshake import LocalHello, Refusal, RefusalReason
 from raftkv.transport.mesh import PeerMesh
 from raftkv.transport.tls_certificates import client_address
 from raftkv.types import Configuration, NodeId
+from raftkv.types.peer_frames import PEER_OBSERVE, PEER_SAMPLES, REPLICA_FRAMES
 
 # After a larger socket read, an immediate replica iteration would block the event loop too long.
 _HURRY_BYTES_MAX: Final = 1 << 14

@@ -20,10 +20,6 @@ import msgspec
 KIND_MAX: Final = 60
 _FIELD_CHARACTERS_MAX: Final = 300
 
-# Frame kind for reports between nodes. It is defined here because this module is always loaded,
-# while `peer_reports` is loaded only with the admin port.
-PEER_OBSERVE: Final = 19
-
 # Event -> fields to keep. Anything else appears only in the process log.
 RECORDED_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "admitted": (),

@@ -12,8 +12,8 @@ from raftkv.replica.caches.evictor import Evictor
 from raftkv.replica.caches.index import CacheIndex
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.write_path import WritePath
-from raftkv.seams import PEER_CACHES
 from raftkv.types import CacheStatus, NodeId
+from raftkv.types.peer_frames import PEER_CACHES
 
 READ_KEYS_INTERVAL_MS: Final = 50
 USAGE_INTERVAL_MS: Final = 500

@@ -14,8 +14,8 @@ from raftkv.engine.ready import PeerFitness
 from raftkv.errors import ProtocolError
 from raftkv.kv.catalog import cluster_version
 from raftkv.replica.context import ReplicaContext
-from raftkv.seams import PEER_FITNESS
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_FITNESS
 
 Cause = Literal["disk", "memory", "damage", "lua"]
 

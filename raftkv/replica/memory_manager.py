@@ -21,8 +21,8 @@ from raftkv.replica.memory import frames
 from raftkv.replica.memory.estimate import CAPACITY_BYTES_MIN, CapacityEstimate, Gauge, margin_of
 from raftkv.replica.write_path import WritePath
 from raftkv.replica.writes.leader_proposals import LeaderProposal
-from raftkv.seams import PEER_MEMORY
 from raftkv.types import Configuration, Member, NodeId, size_text
+from raftkv.types.peer_frames import PEER_MEMORY
 
 # More room than this cannot be used up before the next measurement has reached the log.
 _FAR_BYTES: Final = 512 * 1024 * 1024

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from raftkv.cluster_ids import is_cluster_id
 from raftkv.engine import messages
 from raftkv.engine.ready import PeerDown, PeerHello, PeerMessage, PeerSending, PeerUp, Ready
 from raftkv.errors import IdentityRefusedError, ProtocolError, StorageError
@@ -15,7 +14,10 @@ from raftkv.replica.runtime.slow_links import SlowLinks
 from raftkv.replica.runtime.stalls import decode_busy
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.snapshots import transfer
-from raftkv.seams import (
+from raftkv.transport.handshake import RefusalReason
+from raftkv.types import NodeId
+from raftkv.types.cluster_ids import is_cluster_id
+from raftkv.types.peer_frames import (
     PEER_BUSY,
     PEER_CACHES,
     PEER_FITNESS,
@@ -24,8 +26,6 @@ from raftkv.seams import (
     PEER_SNAPSHOT,
     PEER_STATE,
 )
-from raftkv.transport.handshake import RefusalReason
-from raftkv.types import NodeId
 
 
 class PeerInput:

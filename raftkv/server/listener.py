@@ -17,19 +17,7 @@ import ssl
 from collections.abc import Callable
 
 from raftkv.config.schema import Config
-from raftkv.seams import (
-    PEER_CLIENTS,
-    PEER_COMMAND,
-    PEER_FORWARD,
-    PEER_FORWARD_REPLIES,
-    PEER_FORWARD_REPLY,
-    PEER_FORWARDS,
-    PEER_LONG_COMMAND,
-    PEER_PUBLISH,
-    PEER_SUBSCRIPTIONS,
-    Clock,
-    Observer,
-)
+from raftkv.seams import Clock, Observer
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.diagnostics.long_commands import STOP_WAIT_MS
@@ -45,6 +33,17 @@ from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
 from raftkv.transport.tls_recheck import CertificateRecheck
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import (
+    PEER_CLIENTS,
+    PEER_COMMAND,
+    PEER_FORWARD,
+    PEER_FORWARD_REPLIES,
+    PEER_FORWARD_REPLY,
+    PEER_FORWARDS,
+    PEER_LONG_COMMAND,
+    PEER_PUBLISH,
+    PEER_SUBSCRIPTIONS,
+)
 
 TICK_S = 0.05
 # Accept backlog, capped by the system's limit (4096 on Linux). With Redis' 511, some of a thousand

@@ -10,8 +10,8 @@ from raftkv.config.schema import Limits
 from raftkv.engine import messages
 from raftkv.errors import DiskFailedError
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.seams import PEER_RAFT
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_RAFT
 from tests.support.sim.cluster import SimNode, SimSlot, Violation
 from tests.support.sim.disk import SECTOR_BYTES, TORN_BY_SECTORS, TORN_WRITE, SimDisk
 from tests.support.sim.faults.hardware import choose_place

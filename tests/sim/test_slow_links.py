@@ -11,7 +11,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.runtime import slow_links
-from raftkv.seams import PEER_FORWARD
+from raftkv.types.peer_frames import PEER_FORWARD
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot
 from tests.support.sim.faults.stalls import stall
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write

@@ -18,11 +18,11 @@ from raftkv.cli.diagnosis.survey import Survey, survey
 from raftkv.cli.options import Target, offline_if
 from raftkv.cli.profile import read_profile
 from raftkv.client.protocol import parse_addresses
-from raftkv.cluster_ids import RESTORED_REVISION_MIN
 from raftkv.deploy.pins import PinFile, read_pin_file, write_pin
 from raftkv.errors import ConfigError, RaftKvError
 from raftkv.storage.identity import read_identity
 from raftkv.storage.read_only import ReadOnlyDisk
+from raftkv.types.cluster_ids import RESTORED_REVISION_MIN
 
 _BY_HAND = "Nothing was changed; --cluster-id ID chooses the cluster"
 

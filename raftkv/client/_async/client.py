@@ -55,9 +55,9 @@ from raftkv.client.status import NodeStatus, merge_statuses, status_from_reply, 
 from raftkv.client.topology import Route
 from raftkv.client.transactions import QueueCommands, Transaction, transact
 from raftkv.client.watching import WatchState
-from raftkv.cluster_ids import parse_cluster_id
 from raftkv.errors import ConnectFailedError, ConnectionLostError, RequestError
 from raftkv.system.threads import PerProcess, current_process
+from raftkv.types.cluster_ids import parse_cluster_id
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls

@@ -12,13 +12,13 @@ import contextlib
 from dataclasses import replace
 from typing import Final
 
-from raftkv.cluster_ids import RESTORED_REVISION_MIN
 from raftkv.config.schema import Config
 from raftkv.errors import IdentityRefusedError, StorageError
 from raftkv.seams import Disk
 from raftkv.storage.identity import Identity, save_identity
 from raftkv.types import Configuration, NodeId
 from raftkv.types.addresses import NOT_READDRESSED, Readdressing
+from raftkv.types.cluster_ids import RESTORED_REVISION_MIN
 
 # An empty file, whose name ends with the id of the claiming cluster.
 _CLAIM: Final = "claimed-by-"

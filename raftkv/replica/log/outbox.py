@@ -14,8 +14,9 @@ from __future__ import annotations
 
 from raftkv.engine.messages import Message, subject
 from raftkv.engine.ready import OutgoingMessage
-from raftkv.seams import PEER_RAFT, Network
+from raftkv.seams import Network
 from raftkv.types import NodeId, WriteSequence
+from raftkv.types.peer_frames import PEER_RAFT
 
 _Key = tuple[NodeId, WriteSequence, Message | bytes | None]
 

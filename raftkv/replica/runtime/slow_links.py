@@ -16,8 +16,9 @@ from raftkv.config.schema import TimingConfig
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import PeerBusy
 from raftkv.replica.runtime.stalls import encode_busy
-from raftkv.seams import PEER_BUSY, Network
+from raftkv.seams import Network
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_BUSY
 
 # Limit: enough for a full peer queue of the default size at 20 Mbit/s.
 WAIT_MS_MAX: Final = 30_000

@@ -24,8 +24,9 @@ from raftkv.engine.ready import PeerBusy
 from raftkv.errors import ProtocolError
 from raftkv.kv.guard import GUARD
 from raftkv.kv.state.settings import COMMAND_TIMEOUT, Settings, limit_in_force
-from raftkv.seams import PEER_BUSY, PEER_RAFT, Clock, Network, Observer
+from raftkv.seams import Clock, Network, Observer
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_BUSY, PEER_RAFT
 
 FIRST_FRAME_MS: Final = 20
 FRAME_INTERVAL_MS: Final = 50

@@ -22,9 +22,10 @@ import msgspec
 from raftkv.errors import DamagedDataError, ProtocolError
 from raftkv.kv.snapshot.writer import FORMAT_VERSION
 from raftkv.replica.snapshots.recent_hashes import RecentHashes
-from raftkv.seams import PEER_STATE, Disk, Network, Observer
+from raftkv.seams import Disk, Network, Observer
 from raftkv.storage.damage import diverged
 from raftkv.types import Configuration, NodeId
+from raftkv.types.peer_frames import PEER_STATE
 
 REPORT_MS: Final = 1000
 # Limits: own state and snapshot hashes kept, indexes for which peers' reports are kept, and

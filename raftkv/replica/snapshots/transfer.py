@@ -20,7 +20,7 @@ import msgspec
 from raftkv.errors import DiskFailedError, DiskFullError, ProtocolError, StorageError
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
-from raftkv.seams import PEER_SNAPSHOT, Network, Observer, Worker
+from raftkv.seams import Network, Observer, Worker
 from raftkv.storage.damage import FILE_DAMAGE
 from raftkv.storage.snapshots import (
     SnapshotReader,
@@ -29,6 +29,7 @@ from raftkv.storage.snapshots import (
     check_snapshot_offer,
 )
 from raftkv.types import Index, NodeId, SnapshotMeta
+from raftkv.types.peer_frames import PEER_SNAPSHOT
 
 # Unacknowledged chunks in flight: enough to keep a link busy for a round trip.
 WINDOW_CHUNKS = 4

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from raftkv.cluster_ids import redis_id
 from raftkv.kv.algorithms.hash_slots import SLOT_COUNT
 from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.types import Configuration, Member, MemberRole
+from raftkv.types.cluster_ids import redis_id
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,10 +15,10 @@ from typing import Final
 import msgspec
 
 from raftkv.kv.catalog import cluster_version
-from raftkv.seams import PEER_CLIENTS
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_CLIENTS
 
 # A client's id, whether it has subscriptions, and its CLIENT LIST line.
 Row = tuple[int, bool, bytes]

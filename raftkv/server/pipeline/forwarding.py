@@ -29,15 +29,7 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.catalog import cluster_version
 from raftkv.resp.elements import split_values
 from raftkv.resp.encoder import encode_error
-from raftkv.seams import (
-    LEADERSHIP_LOST,
-    NOT_LEADER,
-    PEER_FORWARD,
-    PEER_FORWARD_REPLIES,
-    PEER_FORWARDS,
-    Failure,
-    Network,
-)
+from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, Failure, Network
 from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.leader_refusals import LINK_LOST, refusal_among
 from raftkv.server.clients.multi import WatchRun
@@ -62,6 +54,7 @@ from raftkv.server.pipeline.forward_frames import (
 from raftkv.server.pipeline.forward_groups import MALFORMED, JoinedRun, forward_bytes
 from raftkv.server.pipeline.forward_recovery import LostForwards, Sent
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_FORWARD, PEER_FORWARD_REPLIES, PEER_FORWARDS
 
 _WRITES: Final = (int(Kind.WRITE), int(Kind.BLOCKING))
 _RECOVERABLE: Final = (Run, JoinedRun)

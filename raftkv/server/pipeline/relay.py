@@ -20,15 +20,7 @@ from raftkv.kv.acl.users import DEFAULT
 from raftkv.kv.apply.forward_markers import PART, name_of
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.seams import (
-    NOT_LEADER,
-    PEER_FORWARD_REPLIES,
-    PEER_FORWARD_REPLY,
-    PEER_FORWARDS,
-    Completion,
-    Failure,
-    PartialCompletion,
-)
+from raftkv.seams import NOT_LEADER, Completion, Failure, PartialCompletion
 from raftkv.server.clients.leader_refusals import NOT_LEADER_REPLY
 from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.clients.session import ClientSession, relayed_session
@@ -51,6 +43,7 @@ from raftkv.server.pipeline.forward_frames import (
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.ports import PeerLinks
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_FORWARD_REPLIES, PEER_FORWARD_REPLY, PEER_FORWARDS
 
 # Limit: encoded replies that are sent together.
 REPLIES_BYTES_MAX: Final = 16 * 1024 * 1024

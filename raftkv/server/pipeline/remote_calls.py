@@ -18,7 +18,6 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.kv.catalog.remote_commands import changes_nothing
 from raftkv.resp.encoder import encode_error
-from raftkv.seams import PEER_COMMAND
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.forward_frames import ANONYMOUS
@@ -33,6 +32,7 @@ from raftkv.server.pipeline.remote_frames import (
 )
 from raftkv.server.ports import PeerLinks
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_COMMAND
 
 # The wait for a read. A change gets this much more than the target's own timeout.
 TIMEOUT_MS: Final = 2000

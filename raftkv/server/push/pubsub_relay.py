@@ -18,11 +18,11 @@ from __future__ import annotations
 import struct
 
 from raftkv.kv.state.recent_messages import end_of_entry
-from raftkv.seams import PEER_PUBLISH
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_PUBLISH
 
 # Body of a frame: version, three zero bytes; then the messages. Each has a header (1 for a shard
 # channel, three zero bytes, channel length, payload length), the channel and the payload.

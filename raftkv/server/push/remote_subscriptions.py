@@ -22,13 +22,13 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.glob_match import check_pattern
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.state.settings import logs_messages
-from raftkv.seams import PEER_SUBSCRIPTIONS
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
 from raftkv.server.push.channel_patterns import Patterns
 from raftkv.server.push.count_delay import CountDelay, hashes_of
 from raftkv.server.push.pubsub import KINDS, PATTERNS, Subscriptions
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_SUBSCRIPTIONS
 
 # The position of its kind in `KINDS`, and the channel or pattern.
 _Name = tuple[int, bytes]

@@ -16,16 +16,6 @@ import pytest
 
 from raftkv.encoding.framing import encode_frame
 from raftkv.kv.catalog import cluster_version
-from raftkv.seams import (
-    PEER_FORWARD,
-    PEER_FORWARD_REPLIES,
-    PEER_FORWARD_REPLY,
-    PEER_FORWARDS,
-    PEER_PUBLISH,
-    PEER_RAFT,
-    PEER_SNAPSHOT,
-    PEER_STATE,
-)
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.identity import load_identity
 from raftkv.transport.frames import FrameDecoder
@@ -41,6 +31,16 @@ from raftkv.transport.handshake import (
 from raftkv.transport.link import KIND_PING, KIND_PONG
 from raftkv.transport.peer_secret import load_secrets
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import (
+    PEER_FORWARD,
+    PEER_FORWARD_REPLIES,
+    PEER_FORWARD_REPLY,
+    PEER_FORWARDS,
+    PEER_PUBLISH,
+    PEER_RAFT,
+    PEER_SNAPSHOT,
+    PEER_STATE,
+)
 from tests.support.cluster.bad_input import GROWTH_BYTES_MAX, Probe, bomb_that_touches
 from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import Cluster, ClusterNode

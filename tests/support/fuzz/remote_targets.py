@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from raftkv.seams import PEER_COMMAND, PEER_LONG_COMMAND
 from raftkv.server.pipeline.forward_frames import ANONYMOUS
 from raftkv.server.pipeline.remote_frames import (
     RemoteCommand,
@@ -11,6 +10,7 @@ from raftkv.server.pipeline.remote_frames import (
     encode_remote,
 )
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_COMMAND, PEER_LONG_COMMAND
 from tests.support.fuzz.target import Target
 from tests.support.repo import GOLDEN
 from tests.support.server.harness import Cluster

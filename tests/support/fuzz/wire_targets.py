@@ -21,13 +21,6 @@ from raftkv.replica.memory import frames as memory_frames
 from raftkv.replica.snapshots import corruption_check, transfer
 from raftkv.resp.parser import LINE_BYTES_MAX, RequestParser
 from raftkv.resp.scanner import scan_requests
-from raftkv.seams import (
-    PEER_FORWARD,
-    PEER_FORWARD_REPLIES,
-    PEER_FORWARD_REPLY,
-    PEER_FORWARDS,
-    PEER_PUBLISH,
-)
 from raftkv.server.pipeline.forward_frames import decode_replies, decode_reply
 from raftkv.transport.frames import FrameDecoder
 from raftkv.transport.handshake import (
@@ -42,6 +35,13 @@ from raftkv.transport.handshake import (
     Side,
 )
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import (
+    PEER_FORWARD,
+    PEER_FORWARD_REPLIES,
+    PEER_FORWARD_REPLY,
+    PEER_FORWARDS,
+    PEER_PUBLISH,
+)
 from tests.support.cluster.wire import encode
 from tests.support.fuzz.target import Script, Target, chunks, signed, some
 from tests.support.observe.exchanges import Network

@@ -14,9 +14,9 @@ import hiredis
 
 from raftkv.config.schema import Limits, WritesConfig
 from raftkv.kv.catalog.cluster_version import NEWEST
-from raftkv.seams import REPLICA_FRAMES
 from raftkv.server.listener import TICK_S, ClientListener
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import REPLICA_FRAMES
 from tests.support.fakes import FakeObserver
 from tests.support.server.harness import Client
 from tests.support.sim.faults.versions import EVERY_SEEDS

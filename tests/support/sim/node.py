@@ -23,9 +23,10 @@ from raftkv.replica.log.inbox import INBOX_BYTES_MAX
 from raftkv.replica.ports import Stopped
 from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica
-from raftkv.seams import PEER_FORWARD, Failure
+from raftkv.seams import Failure
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import Configuration, Index, NodeId, WriteSequence
+from raftkv.types.peer_frames import PEER_FORWARD
 from tests.support.builds import replace_method
 from tests.support.sim.checks.invariants import Violation
 from tests.support.sim.disk import SimDisk

@@ -4,8 +4,8 @@ import pytest
 
 from raftkv.client.cluster_check import ClusterCheck, WrongClusterError
 from raftkv.client.protocol import Login
-from raftkv.cluster_ids import redis_id
 from raftkv.errors import CommandError
+from raftkv.types.cluster_ids import redis_id
 
 ID = "ab" * 16
 OLD, DENIED = CommandError("ERR Protocol version"), CommandError("NOPERM")

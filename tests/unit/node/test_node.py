@@ -18,7 +18,7 @@ from raftkv.config.loader import load_config
 from raftkv.config.schema import Config
 from raftkv.deploy.cluster_files import write_cluster
 from raftkv.node import node
-from raftkv.seams import PEER_RAFT
+from raftkv.types.peer_frames import PEER_RAFT
 from tests.support.free_ports import free_base_port
 from tests.support.programs import require_tool
 from tests.support.repo import ROOT

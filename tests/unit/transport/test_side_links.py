@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.seams import PEER_BUSY, PEER_RAFT
 from raftkv.transport.handshake import Handshake, HandshakeState
 from raftkv.transport.link import PeerLink
 from raftkv.transport.mesh_options import TlsContexts
 from raftkv.transport.peer_secret import PeerSecrets
+from raftkv.types.peer_frames import PEER_BUSY, PEER_RAFT
 from tests.support.cluster.tls import make_certificates
 from tests.support.free_ports import free_port
 from tests.support.transport.wiring import (

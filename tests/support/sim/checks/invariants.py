@@ -23,8 +23,8 @@ from raftkv.engine.ready import (
     SnapshotRecord,
     TruncateRecord,
 )
-from raftkv.seams import PEER_RAFT
 from raftkv.types import NodeId, Term
+from raftkv.types.peer_frames import PEER_RAFT
 from tests.support.sim.checks.histories import Histories
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 
-from raftkv.seams import PEER_FORWARD
+from raftkv.types.peer_frames import PEER_FORWARD
 from tests.support.sim.cluster import Cluster
 from tests.support.sim.faults import scenarios
 

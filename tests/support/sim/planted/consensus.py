@@ -42,7 +42,6 @@ from raftkv.replica.clock.batch_clock import BatchClock
 from raftkv.replica.clock.log_time import LogTime
 from raftkv.replica.log.outbox import Outbox
 from raftkv.replica.writes.in_flight import Batch, InFlight
-from raftkv.seams import PEER_RAFT
 from raftkv.types import (
     ChangeKind,
     Configuration,
@@ -52,6 +51,7 @@ from raftkv.types import (
     SnapshotMeta,
     WriteSequence,
 )
+from raftkv.types.peer_frames import PEER_RAFT
 from tests.support.engine.parts import core_with
 from tests.support.sim.planted import (
     acl,

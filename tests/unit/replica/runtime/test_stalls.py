@@ -16,7 +16,7 @@ from raftkv.replica.runtime.stalls import (
     decode_busy,
     encode_busy,
 )
-from raftkv.seams import PEER_BUSY, PEER_RAFT
+from raftkv.types.peer_frames import PEER_BUSY, PEER_RAFT
 from tests.support.engine.harness import Cluster
 from tests.support.fakes import FakeClock, FakeObserver
 from tests.support.replica.fakes import FakeNetwork

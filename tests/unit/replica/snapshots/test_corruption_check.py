@@ -22,9 +22,9 @@ from raftkv.replica.snapshots.corruption_check import (
     check_not_diverged,
     decode,
 )
-from raftkv.seams import PEER_STATE
 from raftkv.storage.encryption_keys import KeyRing, make_key
 from raftkv.types import Configuration, MemberRole, NodeId
+from raftkv.types.peer_frames import PEER_STATE
 from tests.support.fakes import FakeObserver
 from tests.support.replica.fakes import FakeNetwork, members
 from tests.support.storage.crashing_disk import CrashingDisk

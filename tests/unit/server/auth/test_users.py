@@ -12,11 +12,11 @@ import pytest
 from raftkv.config.schema import SecurityConfig
 from raftkv.errors import ConfigError
 from raftkv.kv.catalog import cluster_version
-from raftkv.seams import PEER_FORWARD
 from raftkv.server.auth import logins as logins_module
 from raftkv.server.auth.logins import WRONG_PASSWORD
 from raftkv.server.net.connection import ClientConnection
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_FORWARD
 from tests.support.cluster.wire import encode
 from tests.support.server.databases import Session, cluster_at
 from tests.support.server.fake_replica import SharedStore

@@ -4,12 +4,12 @@ import pytest
 from msgspec.structs import replace
 
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.seams import PEER_LONG_COMMAND
 from raftkv.server.auth.provisional import UNCONFIRMED
 from raftkv.server.clients.session import UnconfirmedLogin
 from raftkv.server.diagnostics import long_commands
 from raftkv.server.diagnostics.long_commands import LongCommand, digest_of_users, encode_report
 from raftkv.server.diagnostics.running_request import Description, RunningRequest, Sender
+from raftkv.types.peer_frames import PEER_LONG_COMMAND
 from tests.support.repo import GOLDEN
 from tests.support.server.harness import Node
 

@@ -12,15 +12,9 @@ from raftkv.config.schema import Limits
 from raftkv.config.validation import check_relations
 from raftkv.kv.catalog.cluster_version import VERSION_3
 from raftkv.kv.store import KvStore
-from raftkv.seams import (
-    DISCARDED,
-    LEADERSHIP_LOST,
-    NOT_LEADER,
-    PEER_FORWARD,
-    PEER_FORWARD_REPLY,
-    TIMEOUT,
-)
+from raftkv.seams import DISCARDED, LEADERSHIP_LOST, NOT_LEADER, TIMEOUT
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_FORWARD, PEER_FORWARD_REPLY
 from tests.support.cluster.wire import encode
 from tests.support.server.harness import Cluster, pipeline
 

@@ -10,18 +10,18 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.encoding.framing import encode_frame
 from raftkv.kv.catalog.cluster_version import VERSION_3, VERSION_4, VERSION_5
-from raftkv.seams import (
-    PEER_FORWARD,
-    PEER_FORWARD_REPLIES,
-    PEER_FORWARD_REPLY,
-    PEER_FORWARDS,
-    TIMEOUT,
-)
+from raftkv.seams import TIMEOUT
 from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.pipeline import relay
 from raftkv.server.pipeline.forward_frames import ANONYMOUS, decode_replies
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import (
+    PEER_FORWARD,
+    PEER_FORWARD_REPLIES,
+    PEER_FORWARD_REPLY,
+    PEER_FORWARDS,
+)
 from tests.support.cluster.wire import encode
 from tests.support.repo import GOLDEN
 from tests.support.server.harness import Cluster, pipeline

@@ -9,7 +9,7 @@ from raftkv.config.schema import Limits
 from raftkv.encoding.framing import encode_frame
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.remote_commands import REMOTE_COMMANDS
-from raftkv.seams import NOT_LEADER, PEER_COMMAND, TIMEOUT
+from raftkv.seams import NOT_LEADER, TIMEOUT
 from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.auth.provisional import UNCONFIRMED
 from raftkv.server.command_table import Kind
@@ -17,6 +17,7 @@ from raftkv.server.pipeline import remote_calls, remote_execution
 from raftkv.server.pipeline.forward_frames import ANONYMOUS
 from raftkv.server.pipeline.remote_calls import SNAPSHOT_TIMEOUT_MS, TIMEOUT_MS
 from raftkv.server.pipeline.remote_frames import RemoteCommand, decode_remote, encode_remote
+from raftkv.types.peer_frames import PEER_COMMAND
 from tests.support.cluster.wire import encode
 from tests.support.repo import GOLDEN
 from tests.support.server.command_table import TABLE

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.seams import NOT_LEADER, PEER_PUBLISH, TIMEOUT
+from raftkv.seams import NOT_LEADER, TIMEOUT
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_PUBLISH
 from tests.support.cluster.wire import encode
 from tests.support.server.harness import Client, Cluster, Node, pipeline
 

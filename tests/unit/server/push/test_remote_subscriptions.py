@@ -7,8 +7,8 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.encoding.framing import encode_frame
-from raftkv.seams import PEER_CLIENTS, PEER_SUBSCRIPTIONS
 from raftkv.server.diagnostics.remote_clients import TIMEOUT_MS, RemoteClients
+from raftkv.types.peer_frames import PEER_CLIENTS, PEER_SUBSCRIPTIONS
 from tests.support.cluster.wire import encode
 from tests.support.repo import GOLDEN
 from tests.support.server.harness import Cluster
