@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from raftkv.backup.log_replay import blocks_up_to
+from raftkv.backup.offline.replay import ReplayError, check_state, replay
 from raftkv.backup.records import BackupError
 from raftkv.backup.source import Backup
 from raftkv.engine.ready import KIND_COMMANDS, LogEntry
@@ -23,7 +24,6 @@ from raftkv.kv.catalog.opcodes import WRITE_OPCODES, Command, Opcode
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.state.entries import DEADLINE, VALUE
 from raftkv.kv.store import KvStore
-from raftkv.replica.offline.replay import ReplayError, check_state, replay
 
 _CONTAINERS: Final[dict[int, str]] = {
     Opcode.EXEC: "MULTI",

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from raftkv.backup.archive import Block
+from raftkv.backup.offline.replay import NEWEST, Moment, ReplayError, check_state, replay
 from raftkv.backup.records import UNREADABLE, BackupError
 from raftkv.backup.source import Backup
 from raftkv.errors import RaftKvError
-from raftkv.replica.offline.replay import NEWEST, Moment, ReplayError, check_state, replay
 
 
 class Position(NamedTuple):

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from raftkv.backup import archive
 from raftkv.backup.archive import Block, LogHeader, Manifest, Span
 from raftkv.backup.backup_file import BackupHeader, BackupReader
+from raftkv.backup.offline.replay import ReplayError, replay
 from raftkv.backup.records import BackupError, EarlyEndError, FileKind, RecordReader
 from raftkv.errors import DamagedDataError
 from raftkv.kv.store import KvStore
-from raftkv.replica.offline.replay import ReplayError, replay
 from raftkv.seams import DataKeys
 
 

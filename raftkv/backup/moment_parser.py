@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from raftkv.backup.moments import format_time
-from raftkv.replica.offline.replay import Moment
+from raftkv.backup.offline.replay import Moment
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)

@@ -1,6 +1,6 @@
 """Presents a stopped node's data directory as backups: each snapshot, with the log after it.
 
-Nothing is changed, and damage is read past as in `replica.offline.survey`. Unlike an archive, the
+Nothing is changed, and damage is read past as in `backup.offline.survey`. Unlike an archive, the
 log may end with entries that were never committed. They are included, because a node records a
 commit only after the write was acknowledged; `NodeBackup.caveats` names them.
 """
@@ -15,15 +15,15 @@ from typing import Final
 
 from raftkv.backup.archive import Block
 from raftkv.backup.backup_file import BackupHeader, Origin
+from raftkv.backup.offline.data_dir_reader import locked
+from raftkv.backup.offline.replay import ReplayError, replay
+from raftkv.backup.offline.salvage import salvage, segment_headers
+from raftkv.backup.offline.survey import DirectorySurvey
 from raftkv.backup.records import BackupError
 from raftkv.engine.ready import KIND_COMMANDS, KIND_NOOP
 from raftkv.errors import ConfigError, ProtocolError
 from raftkv.kv.apply.batch_codec import log_time_of
 from raftkv.kv.store import KvStore
-from raftkv.replica.offline.data_dir_reader import locked
-from raftkv.replica.offline.replay import ReplayError, replay
-from raftkv.replica.offline.salvage import salvage, segment_headers
-from raftkv.replica.offline.survey import DirectorySurvey
 from raftkv.seams import DataKeys
 from raftkv.storage.encrypted_file import read_label
 from raftkv.storage.encryption_keys import key_id, option_problem

@@ -15,6 +15,8 @@ import msgspec
 from raftkv.backup.backup_file import BackupHeader
 from raftkv.backup.log_replay import LogReplay, Position
 from raftkv.backup.moments import format_moment, ranges_of
+from raftkv.backup.offline.new_cluster import NewCluster, Token, begin_cluster
+from raftkv.backup.offline.replay import NEWEST, Moment
 from raftkv.backup.records import UNREADABLE, BackupError
 from raftkv.backup.source import Backup, BackupHistory
 from raftkv.backup.verification import is_short, verify_history
@@ -24,8 +26,6 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.store import KvStore
-from raftkv.replica.offline.new_cluster import NewCluster, Token, begin_cluster
-from raftkv.replica.offline.replay import NEWEST, Moment
 from raftkv.types import Member
 
 

@@ -15,12 +15,12 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.backup.new_file import sync_file
+from raftkv.backup.offline.new_cluster import NewCluster, write_node
 from raftkv.backup.records import BackupError
 from raftkv.config.schema import Config
 from raftkv.config.writer import quoted
 from raftkv.deploy.cluster_files import DATA_DIRECTORY, RoleCounts, write_cluster
 from raftkv.deploy.restore_marker import unfinished_restore
-from raftkv.replica.offline.new_cluster import NewCluster, write_node
 from raftkv.seams import DataKeys
 from raftkv.storage.apply_marker import MARKER_NAME
 from raftkv.storage.disk import LOCK_NAME, RealDisk

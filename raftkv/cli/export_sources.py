@@ -14,6 +14,7 @@ from raftkv.backup.archive import open_file
 from raftkv.backup.backup_file import BackupReader
 from raftkv.backup.create import create_in
 from raftkv.backup.nodes import Nodes
+from raftkv.backup.offline.data_dir_reader import read_data_dir
 from raftkv.backup.records import BackupError, NotPermittedError
 from raftkv.cli.commands.restore import key_file_warnings, state_loader
 from raftkv.cli.target import Target, open_clients
@@ -21,7 +22,6 @@ from raftkv.cli.terminal import echo_warning
 from raftkv.errors import CommandError, ConfigError, RaftKvError
 from raftkv.migrate.export_formats import temporary_keys
 from raftkv.migrate.exporter import Scan, State
-from raftkv.replica.offline.data_dir_reader import read_data_dir
 from raftkv.seams import DataKeys
 from raftkv.storage.encryption_keys import load_data_keys, option_problem
 

@@ -23,8 +23,8 @@ def readdress_members(path: str, token: str | None, overrides: tuple[str, ...]) 
     id and data. Nodes with that token link only with each other, so a copy of a cluster stays apart
     from its original. The token and the cluster id are also written into FILE.
     """
+    from raftkv.backup.offline.readdress import readdress
     from raftkv.deploy.pins import write_settings
-    from raftkv.replica.offline.readdress import readdress
 
     if token is not None and not token.strip():
         raise click.UsageError("--token is empty; leave it out only on the first node.")

@@ -334,9 +334,9 @@ def config() -> None:
               help="Also fail for a missing secret or certificate, or new addresses.")  # fmt: skip
 def check(files: tuple[str, ...], overrides: tuple[str, ...], strict: bool) -> None:
     """Check config FILES and list every problem; the exit code is 2 if there is one."""
+    from raftkv.backup.offline.readdress import address_problem
     from raftkv.cli.secret_checks import check_secret_files
     from raftkv.config.loader import load_config
-    from raftkv.replica.offline.readdress import address_problem
 
     problems = []
     for path in files:

@@ -1,6 +1,6 @@
 """`raftkv recover`: the way back after a majority of the disks is lost.
 
-`replica.offline.lost_majority` decides; this module opens the directories and explains.
+`backup.offline.lost_majority` decides; this module opens the directories and explains.
 """
 
 from __future__ import annotations
@@ -16,6 +16,10 @@ from typing import Any, NamedTuple, cast
 
 import click
 
+from raftkv.backup.offline import lost_majority
+from raftkv.backup.offline.data_dir_reader import locked
+from raftkv.backup.offline.lost_majority import Rebuilt
+from raftkv.backup.offline.survey import DirectorySurvey, survey
 from raftkv.cli import terminal
 from raftkv.encoding.text import count_of
 from raftkv.errors import (
@@ -27,10 +31,6 @@ from raftkv.errors import (
     StorageError,
 )
 from raftkv.replica.event_loop import SystemClock
-from raftkv.replica.offline import lost_majority
-from raftkv.replica.offline.data_dir_reader import locked
-from raftkv.replica.offline.lost_majority import Rebuilt
-from raftkv.replica.offline.survey import DirectorySurvey, survey
 from raftkv.storage import replacement
 from raftkv.storage.damage import is_too_new
 from raftkv.storage.disk import RealDisk

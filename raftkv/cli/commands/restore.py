@@ -26,10 +26,10 @@ from raftkv.errors import CommandError, ConfigError, RaftKvError
 from raftkv.kv.catalog.databases import DATABASES
 
 if TYPE_CHECKING:
+    from raftkv.backup.offline.new_cluster import NewCluster, Token
     from raftkv.backup.restore import Changes, PastState
     from raftkv.config.schema import Config
     from raftkv.migrate.backup_keys import Selection
-    from raftkv.replica.offline.new_cluster import NewCluster, Token
     from raftkv.seams import DataKeys
     from raftkv.types import Member
 
@@ -178,10 +178,10 @@ def state_loader(
 ) -> Callable[[], PastState]:
     """Check the moment now, and return a function that reads the state, which may take long."""
     from raftkv.backup.moment_parser import other_meaning, parse_moment
+    from raftkv.backup.offline.replay import NEWEST
     from raftkv.backup.records import BackupError
     from raftkv.backup.restore import state_at
     from raftkv.backup.source import open_backups
-    from raftkv.replica.offline.replay import NEWEST
 
     try:
         moment = NEWEST if at is None else parse_moment(at)
@@ -341,8 +341,8 @@ def _begin(
     state: PastState, members: Sequence[Member], changes: Changes, given_token: str | None
 ) -> tuple[NewCluster, Token, dict[str, Any]]:
     """Make the new cluster; also return its token, and the facts to report."""
+    from raftkv.backup.offline.new_cluster import new_token, parse_token
     from raftkv.backup.restore import restored_cluster
-    from raftkv.replica.offline.new_cluster import new_token, parse_token
 
     store, options, now_ms = state.store, changes.described(state), time.time_ns() // 1_000_000
     if given_token is None:

@@ -41,7 +41,7 @@ def skip(data_dir: str, index: int, term: int, data_key_file: str, *, yes: bool)
     A node that fails on such an entry prints the arguments for this command in its last log line.
     The command lists what will be lost, and changes nothing until you confirm.
     """
-    from raftkv.replica.offline.skip_entry import lost_commands, record_skip
+    from raftkv.backup.offline.skip_entry import lost_commands, record_skip
     from raftkv.storage.encryption_keys import load_data_keys, option_problem
 
     entry = (index, term)

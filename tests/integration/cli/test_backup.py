@@ -14,12 +14,12 @@ import pytest
 from raftkv import Client
 from raftkv.backup.archive import MANIFEST_NAME, read_manifest
 from raftkv.backup.nodes import Nodes
+from raftkv.backup.offline.replay import Moment
+from raftkv.backup.offline.skip_entry import record_skip
 from raftkv.backup.records import NodeFailedError
 from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
 from raftkv.errors import CommandError
-from raftkv.replica.offline.replay import Moment
-from raftkv.replica.offline.skip_entry import record_skip
 from raftkv.storage.encryption_keys import NO_KEYS, add_data_key, load_data_keys
 from raftkv.testing import LocalCluster
 from tests.support.backups import sample

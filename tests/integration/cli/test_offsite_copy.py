@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from raftkv.backup.offline.data_dir_reader import read_data_dir
 from raftkv.backup.source import open_backups
-from raftkv.replica.offline.data_dir_reader import read_data_dir
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from tests.support.backups import sample, write_sample_archive
 from tests.support.cluster.machines import Machines

@@ -11,9 +11,9 @@ import sys
 from collections import Counter
 from typing import NamedTuple
 
+from raftkv.backup.offline.replay import Moment
 from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
-from raftkv.replica.offline.replay import Moment
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import node_environment

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from raftkv.backup.archive import read_manifest
+from raftkv.backup.offline.replay import check_state, replay
 from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
 from raftkv.backup.verification import verify_history
-from raftkv.replica.offline.replay import check_state, replay
 from tests.support.backups import CLUSTER_ID, KEY, START_MS, sample_keys
 from tests.support.kv.commands import parsed
 from tests.support.repo import GOLDEN

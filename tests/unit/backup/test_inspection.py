@@ -9,13 +9,13 @@ import pytest
 from raftkv.backup.archive import Block
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.inspection import replay_findings
+from raftkv.backup.offline.replay import Moment
 from raftkv.backup.records import BackupError
 from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
 from raftkv.kv.apply.chunked_commands import cut
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.replica.offline.replay import Moment
 from raftkv.storage.encryption_keys import NO_KEYS
 from tests.support.backups import sample
 from tests.support.kv.commands import parsed

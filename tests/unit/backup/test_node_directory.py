@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.backup.moments import format_time
-from raftkv.replica.offline.skip_entry import record_skip
+from raftkv.backup.offline.skip_entry import record_skip
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from tests.support.cli.runner import run_command

@@ -8,12 +8,12 @@ from raftkv.backup.archive import Block
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.moment_parser import parse_moment
 from raftkv.backup.moments import format_time
+from raftkv.backup.offline.new_cluster import new_token
+from raftkv.backup.offline.replay import Moment
 from raftkv.backup.records import BackupError
 from raftkv.backup.restore import Changes, restored_cluster, state_at
 from raftkv.backup.source import open_backups
 from raftkv.deploy.cluster_files import local_members
-from raftkv.replica.offline.new_cluster import new_token
-from raftkv.replica.offline.replay import Moment
 from raftkv.storage.encryption_keys import NO_KEYS
 from tests.support.backups import START_MS, flip_bit, sample, write_sample_archive
 from tests.support.kv.commands import parsed

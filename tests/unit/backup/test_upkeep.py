@@ -12,12 +12,12 @@ from raftkv.backup.archive import BACKUP_PREFIX, MANIFEST_NAME, file_name
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.backup_file import BackupReader
 from raftkv.backup.follow import BackedUp, Damaged, Followed, Follower, Policy, Postponed, Stalled
+from raftkv.backup.offline.replay import Moment
 from raftkv.backup.records import BackupError, NodeFailedError
 from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
 from raftkv.backup.verification import verify_history
 from raftkv.errors import DamagedDataError
-from raftkv.replica.offline.replay import Moment
 from tests.support.backups import (
     LoggedStore,
     StoreNodes,

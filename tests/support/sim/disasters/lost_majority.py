@@ -6,9 +6,9 @@ import random
 from collections.abc import Sequence
 from dataclasses import replace
 
-from raftkv.replica.offline import lost_majority
-from raftkv.replica.offline.lost_majority import Rebuilt
-from raftkv.replica.offline.survey import survey
+from raftkv.backup.offline import lost_majority
+from raftkv.backup.offline.lost_majority import Rebuilt
+from raftkv.backup.offline.survey import survey
 from raftkv.storage import replacement
 from raftkv.types import ChangeKind, MemberRole, MembershipChange, NodeId
 from tests.support.sim.cluster import SimNode, SimSlot, Violation

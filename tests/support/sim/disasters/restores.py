@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from raftkv.backup import restore
+from raftkv.backup.offline.new_cluster import new_token, parse_token, write_node
+from raftkv.backup.offline.replay import Moment
 from raftkv.backup.records import BackupError
 from raftkv.backup.source import Backup
-from raftkv.replica.offline.new_cluster import new_token, parse_token, write_node
-from raftkv.replica.offline.replay import Moment
 from tests.support.sim.cluster import Violation, founders
 from tests.support.sim.disasters.life import Life, Mixture, Run
 from tests.support.sim.disasters.successor import start_successor

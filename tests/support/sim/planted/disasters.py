@@ -18,6 +18,7 @@ from msgspec import structs
 
 from raftkv.backup import follow, restore
 from raftkv.backup.archive_writer import ArchiveWriter
+from raftkv.backup.offline import lost_majority, new_cluster, survey
 from raftkv.engine import membership_changes
 from raftkv.engine.core import RaftCore
 from raftkv.engine.engine import Engine
@@ -30,7 +31,6 @@ from raftkv.kv.catalog.opcodes import USER_OPCODES, Opcode
 from raftkv.kv.state.history import History
 from raftkv.kv.store import KvStore
 from raftkv.replica.cluster import membership
-from raftkv.replica.offline import lost_majority, new_cluster, survey
 from raftkv.replica.snapshots import compactor
 from raftkv.replica.snapshots.backups import Backups
 from raftkv.replica.writes.witness_store import WitnessStore

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.backup.offline.new_cluster import begin_cluster, new_token, write_node
 from raftkv.config.loader import load_config
 from raftkv.config.schema import Limits
 from raftkv.config.writer import render_members
 from raftkv.kv.store import KvStore
-from raftkv.replica.offline.new_cluster import begin_cluster, new_token, write_node
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.identity import read_identity
 from raftkv.types import Member

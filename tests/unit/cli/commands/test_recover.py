@@ -10,9 +10,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from raftkv.backup.offline import lost_majority
+from raftkv.backup.offline.data_dir_reader import read_data_dir
 from raftkv.errors import ConfigError
-from raftkv.replica.offline import lost_majority
-from raftkv.replica.offline.data_dir_reader import read_data_dir
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from tests.support.cli.runner import run_command

@@ -8,6 +8,8 @@ import shutil
 import pytest
 
 from raftkv.backup import restored_files
+from raftkv.backup.offline.data_dir_reader import read_data_dir
+from raftkv.backup.offline.new_cluster import write_node
 from raftkv.cli import terminal
 from raftkv.config.loader import load_config
 from raftkv.deploy.cluster_files import write_cluster
@@ -16,8 +18,6 @@ from raftkv.errors import ConfigError, DiskFullError
 from raftkv.kv.acl.passwords import derive, redis_hash
 from raftkv.kv.acl.setuser import find_password
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.replica.offline.data_dir_reader import read_data_dir
-from raftkv.replica.offline.new_cluster import write_node
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from tests.support.backups import sample
 from tests.support.cli.runner import run_command

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from raftkv.backup.offline.new_cluster import NullObserver
 from raftkv.engine.ready import LogEntry, RecoveredLog
 from raftkv.errors import RaftKvError
-from raftkv.replica.offline.new_cluster import NullObserver
 from raftkv.replica.recovery import APPLY_BYTES
 from raftkv.storage.identity import Identity
 from raftkv.storage.read_only import ScratchDisk

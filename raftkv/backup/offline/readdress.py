@@ -10,13 +10,13 @@ import os
 from dataclasses import replace
 from typing import NamedTuple
 
+from raftkv.backup.offline.data_dir_reader import locked
+from raftkv.backup.offline.skip_entry import OwnersDisk
+from raftkv.backup.offline.survey import DirectorySurvey, require_identity, survey_from
 from raftkv.config.schema import Config
 from raftkv.errors import RaftKvError
 from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster.address_check import readdress_advice
-from raftkv.replica.offline.data_dir_reader import locked
-from raftkv.replica.offline.skip_entry import OwnersDisk
-from raftkv.replica.offline.survey import DirectorySurvey, require_identity, survey_from
 from raftkv.replica.ports import RandomSource
 from raftkv.seams import Disk
 from raftkv.storage.encryption_keys import load_data_keys

@@ -6,19 +6,19 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig
-from raftkv.errors import ConfigError, DamagedDataError, RaftKvError
-from raftkv.kv.apply.chunked_commands import cut
-from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.state.history import CompactedError
-from raftkv.kv.store import KvStore
-from raftkv.replica.offline.new_cluster import (
+from raftkv.backup.offline.new_cluster import (
     TOKEN_LIFETIME_MS,
     begin_cluster,
     new_token,
     parse_token,
     write_node,
 )
+from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig
+from raftkv.errors import ConfigError, DamagedDataError, RaftKvError
+from raftkv.kv.apply.chunked_commands import cut
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.state.history import CompactedError
+from raftkv.kv.store import KvStore
 from raftkv.replica.recovery import recover
 from raftkv.storage.encryption_keys import NO_KEYS, KeyRing, make_key
 from raftkv.types import Member, MemberRole

@@ -17,12 +17,12 @@ from typing import NamedTuple
 
 import msgspec
 
+from raftkv.backup.offline.new_cluster import NewCluster, begin_cluster, new_token, write_node
+from raftkv.backup.offline.stored_log import StoredLog
+from raftkv.backup.offline.survey import DirectorySurvey, apply_log
 from raftkv.config.schema import Limits
 from raftkv.errors import DiskFullError, RaftKvError
 from raftkv.kv.store import KvStore
-from raftkv.replica.offline.new_cluster import NewCluster, begin_cluster, new_token, write_node
-from raftkv.replica.offline.stored_log import StoredLog
-from raftkv.replica.offline.survey import DirectorySurvey, apply_log
 from raftkv.replica.ports import RandomSource
 from raftkv.replica.snapshots.corruption_check import REPORT_NAME
 from raftkv.seams import Disk

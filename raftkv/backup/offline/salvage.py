@@ -9,8 +9,8 @@ import contextlib
 from collections.abc import Iterator
 from dataclasses import replace
 
+from raftkv.backup.offline.survey import DirectorySurvey, intact_snapshots, survey_from
 from raftkv.errors import DamagedDataError, RaftKvError
-from raftkv.replica.offline.survey import DirectorySurvey, intact_snapshots, survey_from
 from raftkv.seams import Disk
 from raftkv.storage.damage import UnknownVersionError, damaged, is_too_new
 from raftkv.storage.identity import IDENTITY_NAME, Identity, read_identity

@@ -12,10 +12,10 @@ import os
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from raftkv.backup.offline.stored_log import StoredLog
+from raftkv.backup.offline.survey import apply_log, require_identity, survey
 from raftkv.errors import RaftKvError
 from raftkv.kv.store import KvStore
-from raftkv.replica.offline.stored_log import StoredLog
-from raftkv.replica.offline.survey import apply_log, require_identity, survey
 from raftkv.seams import DataKeys
 from raftkv.storage.encryption_keys import NO_KEYS
 from raftkv.storage.read_only import ReadOnlyDisk, ScratchDisk

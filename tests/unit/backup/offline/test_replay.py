@@ -5,6 +5,7 @@ import zlib
 import msgspec
 import pytest
 
+from raftkv.backup.offline.replay import Moment, ReplayError, check_state, replay
 from raftkv.engine.ready import KIND_COMMANDS, KIND_NOOP
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.apply.chunked_commands import cut
@@ -12,7 +13,6 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
-from raftkv.replica.offline.replay import Moment, ReplayError, check_state, replay
 from tests.support.kv.commands import command, grant, leased_set, multi
 from tests.support.kv.driver import check_invariants, reload
 from tests.support.repo import GOLDEN_KV

@@ -2,8 +2,8 @@
 
 import pytest
 
+from raftkv.backup.offline.data_dir_reader import read_data_dir
 from raftkv.errors import DamagedDataError, RaftKvError
-from raftkv.replica.offline.data_dir_reader import read_data_dir
 from raftkv.storage.disk import RealDisk
 from tests.support.replica.directories import write_directory
 

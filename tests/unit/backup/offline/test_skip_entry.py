@@ -4,14 +4,14 @@ import os
 
 import pytest
 
+from raftkv.backup.offline import skip_entry
+from raftkv.backup.offline.skip_entry import commands_of
 from raftkv.cli.commands.wal import describe
 from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION
 from raftkv.errors import RaftKvError
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.replica.offline import skip_entry
-from raftkv.replica.offline.skip_entry import commands_of
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import NO_KEYS
 from raftkv.storage.identity import Identity, save_identity

@@ -2,8 +2,8 @@
 
 import pytest
 
+from raftkv.backup.offline.survey import survey
 from raftkv.errors import DamagedDataError
-from raftkv.replica.offline.survey import survey
 from raftkv.storage import snapshot_format
 from tests.support.cases import first_short
 from tests.support.replica.directories import write_directory

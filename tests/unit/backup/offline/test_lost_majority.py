@@ -7,16 +7,16 @@ import tracemalloc
 
 import pytest
 
-from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig
-from raftkv.errors import DamagedDataError, DiskFullError, RaftKvError
-from raftkv.replica.offline.lost_majority import (
+from raftkv.backup.offline.lost_majority import (
     carry_out,
     finish,
     intact_voters,
     make_plan,
     rebuild,
 )
-from raftkv.replica.offline.survey import survey
+from raftkv.backup.offline.survey import survey
+from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig
+from raftkv.errors import DamagedDataError, DiskFullError, RaftKvError
 from raftkv.replica.recovery import recover
 from raftkv.replica.snapshots.corruption_check import REPORT_NAME
 from raftkv.storage.clock_anchor import ClockAnchor, save_anchor

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 from dataclasses import dataclass, replace
 
+from raftkv.backup.offline.stored_log import StoredLog
 from raftkv.engine.configuration import decode_configuration
 from raftkv.engine.ready import KIND_CONFIGURATION
 from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.store import KvStore
-from raftkv.replica.offline.stored_log import StoredLog
 from raftkv.replica.recovery import load_store
 from raftkv.replica.snapshots.corruption_check import REPORT_NAME
 from raftkv.replica.writes.apply import EntryFailedError, replay_entry

@@ -11,13 +11,13 @@ import os
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
+from raftkv.backup.offline.data_dir_reader import locked, read_entry
 from raftkv.engine.ready import KIND_COMMANDS
 from raftkv.errors import ProtocolError, RaftKvError
 from raftkv.kv.apply.batch_codec import decode_batch
 from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.replica.offline.data_dir_reader import locked, read_entry
 from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.storage.disk import RealDisk, RealFile
 from raftkv.storage.encryption_keys import KeyRing
