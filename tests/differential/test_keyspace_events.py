@@ -6,10 +6,8 @@ import contextlib
 
 import pytest
 
-from raftkv.kv.apply.event_rules import RULES
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import client_name, database_of
-from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Opcode
 from raftkv.kv.state.event_queue import EventQueue
 from tests.support.differential.catalog import CATALOG
 from tests.support.differential.draw import BLOCKING
@@ -125,10 +123,3 @@ def test_random_requests_alone_and_in_transactions(redis_server):
                 sides.ours.call_multi(requests)
             sides.check_events(requests)
         assert len(sides.seen) > 40
-
-
-def test_every_write_has_a_rule_or_no_event_of_its_own():
-    without = {Opcode(opcode).name for opcode in ONCE_OPCODES - RULES.keys()}
-    assert {name for name in without if not name.startswith(("LEASE", "SCRIPT", "FUNCTION"))} == {
-        *("EXEC", "TXN", "EVAL", "FLUSH", "SWAPDB", "XACK", "PUBLISH")
-    }

@@ -30,11 +30,7 @@ from raftkv.gateway.metrics import GATEWAY_METRICS
 from raftkv.gateway.statistics import CLOSE_REASONS, RELAY_REASONS
 from raftkv.kv.apply import (
     chunked_commands,
-    exactly_once,
-    forward_markers,
-    gateway_sessions,
-    registry,
-    transactions,
+    dispatch,
 )
 from raftkv.kv.catalog.table import Opcode
 from raftkv.lab.scenarios import SCENARIOS
@@ -199,18 +195,8 @@ def _operands(handler: object) -> str:
 
 def opcodes() -> str:
     """List the layouts of the commands in the log, which are the docstrings of their handlers."""
-    handlers: dict[Opcode, object] = {Opcode.WHOLE: chunked_commands.whole_handler({})}
-    for family in (
-        registry,
-        transactions,
-        exactly_once,
-        gateway_sessions,
-        chunked_commands,
-        forward_markers,
-    ):
-        handlers.update(family.HANDLERS)
-    handlers.update(registry.SLICED_HANDLERS)
-    handlers[Opcode.ANSWER] = transactions._answer
+    handlers = {opcode: one.handler for opcode, one in dispatch.OPERATIONS.items()}
+    handlers[Opcode.WHOLE] = chunked_commands.whole_handler({})
     rows = []
     for operands, group in groupby(sorted(Opcode), lambda one: _operands(handlers[one])):
         numbers, names = zip(*((str(one.value), one.name) for one in group), strict=True)

@@ -22,7 +22,7 @@ from raftkv.kv.catalog.opcodes import (
     Command,
     Opcode,
 )
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import NO_KEYS, Cost, Handler, Operation
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.system import CommandChunks
 
@@ -196,4 +196,4 @@ def whole_handler(handlers: Mapping[int, Handler]) -> Handler:
     return execute
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {Opcode.PART: store_chunk}
+OPERATIONS: Final = {Opcode.PART: Operation(store_chunk, NO_KEYS, Cost.SMALL)}

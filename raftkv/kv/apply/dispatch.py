@@ -1,32 +1,36 @@
-"""The table that maps every opcode in the log to its handler."""
+"""The table that maps every opcode in the log to its declaration and its handler."""
 
 from __future__ import annotations
+
+from typing import Final
 
 from raftkv.kv.apply import (
     chunked_commands,
     exactly_once,
     forward_markers,
     gateway_sessions,
+    registry,
     transactions,
 )
 from raftkv.kv.apply.batch_codec import MALFORMED
 from raftkv.kv.apply.event_recording import outermost, recording
-from raftkv.kv.apply.registry import HANDLERS, SLICED_HANDLERS
 from raftkv.kv.catalog.opcodes import SLICED_OPCODES, Command, Opcode
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import Cost, Handler, Operation
 from raftkv.kv.state.keyspace import Keyspace
+
+_WRAPPERS: Final = (transactions, exactly_once, gateway_sessions, chunked_commands, forward_markers)
+# All but WHOLE, whose handler needs the others.
+OPERATIONS: Final[dict[int, Operation]] = {
+    int(opcode): one for part in (registry, *_WRAPPERS) for opcode, one in part.OPERATIONS.items()
+}
+
+
+def opcodes_with(cost: Cost) -> frozenset[int]:
+    return frozenset(opcode for opcode, one in OPERATIONS.items() if cost in one.cost)
 
 
 def handler_table() -> dict[int, Handler]:
-    by_opcode = (
-        HANDLERS
-        | transactions.HANDLERS
-        | exactly_once.HANDLERS
-        | gateway_sessions.HANDLERS
-        | chunked_commands.HANDLERS
-        | forward_markers.HANDLERS
-    )
-    table = {int(opcode): handler for opcode, handler in by_opcode.items()}
+    table = {opcode: one.handler for opcode, one in OPERATIONS.items()}
     table |= {int(opcode): _unsliced(opcode) for opcode in SLICED_OPCODES}
     table[MALFORMED[0]] = _fail_malformed
     table[int(Opcode.WHOLE)] = chunked_commands.whole_handler(table)
@@ -42,7 +46,7 @@ def recording_table() -> dict[int, Handler]:
 
 def _unsliced(opcode: Opcode) -> Handler:
     """Wrap an incremental (generator) read in a handler that runs it to completion."""
-    start = SLICED_HANDLERS[opcode]
+    start = registry.SLICED_HANDLERS[opcode]
 
     def run(keyspace: Keyspace, command: Command) -> object:
         steps = start(keyspace, command)

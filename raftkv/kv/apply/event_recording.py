@@ -11,9 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from raftkv.kv.apply.event_rules import RULES, Effect, Rule
+from raftkv.kv.apply.registry import OPERATIONS
 from raftkv.kv.catalog.opcodes import MACHINE_ERRORS, Command
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.events import Effect, EventRule
+from raftkv.kv.commands.operation import Handler, Keys
 from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.state.history import BEFORE
 from raftkv.kv.state.keyspace import Keyspace
@@ -21,9 +22,10 @@ from raftkv.kv.state.keyspace import Keyspace
 
 def recording(handlers: Mapping[int, Handler]) -> dict[int, Handler]:
     """Return a copy of the handler table whose handlers also queue keyspace events."""
-    return {
-        opcode: _recording(handler, RULES[opcode]) if opcode in RULES else handler
-        for opcode, handler in handlers.items()
+    return dict(handlers) | {
+        int(opcode): _recording(handlers[opcode], one.keys, one.events)
+        for opcode, one in OPERATIONS.items()
+        if one.events is not None and opcode in handlers
     }
 
 
@@ -46,12 +48,12 @@ def record_set_run(keyspace: Keyspace, queue: EventQueue, count: int) -> None:
         queue.add("$", b"set", change[2])
 
 
-def _recording(handler: Handler, rule: Rule) -> Handler:
+def _recording(handler: Handler, declared: Keys, rule: EventRule) -> Handler:
     def run(keyspace: Keyspace, command: Command) -> object:
         queue = keyspace.local.events
         assert queue is not None
         try:
-            keys = command[rule.keys] if isinstance(rule.keys, slice) else rule.keys(command)
+            keys = declared.of(command)
             before = list(map(keyspace.peek, keys))
         except (TypeError, IndexError):
             # The command is malformed, and must fail as it does on the other nodes.
@@ -59,7 +61,7 @@ def _recording(handler: Handler, rule: Rule) -> Handler:
         result = handler(keyspace, command)
         try:
             effects = list(map(Effect, keys, before, map(keyspace.peek, keys)))
-            for event in rule.describe(command, result, effects):
+            for event in rule(command, result, effects):
                 queue.add(*event)
         except MACHINE_ERRORS:
             raise

@@ -21,7 +21,6 @@ from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.acl.checker import SESSION, AclRefusal
 from raftkv.kv.apply import transactions
 from raftkv.kv.apply.event_recording import recording
-from raftkv.kv.apply.registry import HANDLERS as FAMILIES
 from raftkv.kv.catalog.databases import client_name, prefix_of
 from raftkv.kv.catalog.opcodes import (
     GROWING_OPCODES,
@@ -43,7 +42,7 @@ from raftkv.kv.catalog.result_keys import (
 )
 from raftkv.kv.catalog.utf8 import utf8_result
 from raftkv.kv.commands.exec_reads import LISTING_OPCODES, rename_listed
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import NO_KEYS, Cost, Handler, Operation
 from raftkv.kv.guard import GUARD, uninterruptible
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.keyspace import Keyspace
@@ -72,7 +71,7 @@ _RANDOM_KEY: Final = int(Opcode.RANDOMKEY)
 _KNOWN_OPCODES: Final = frozenset(map(int, Opcode))
 _INSIDE: Final[dict[int, Handler]] = {
     int(opcode): handler
-    for opcode, handler in {**FAMILIES, **transactions.HANDLERS}.items()
+    for opcode, handler in transactions.WRAPPABLE.items()
     if opcode in ONCE_OPCODES
 }
 _RECORDING_INSIDE: Final = recording(_INSIDE)
@@ -333,11 +332,11 @@ def session_list(keyspace: Keyspace, command: Command) -> object:
 
 
 # `gateway_sessions` has the handler of ONCE, which calls `execute_once`.
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.OUTCOME: outcome,
-    Opcode.SESSION_OPEN: open_session,
-    Opcode.SESSION_KEEPALIVE: keep_alive,
-    Opcode.SESSION_CLOSE: close_session,
-    Opcode.SESSION_INFO: session_info,
-    Opcode.SESSION_LIST: session_list,
+OPERATIONS: Final = {
+    Opcode.OUTCOME: Operation(outcome, NO_KEYS, Cost.SMALL),
+    Opcode.SESSION_OPEN: Operation(open_session, NO_KEYS, Cost.SMALL),
+    Opcode.SESSION_KEEPALIVE: Operation(keep_alive, NO_KEYS, Cost.SMALL),
+    Opcode.SESSION_CLOSE: Operation(close_session, NO_KEYS, Cost.SMALL),
+    Opcode.SESSION_INFO: Operation(session_info, NO_KEYS),
+    Opcode.SESSION_LIST: Operation(session_list, NO_KEYS),
 }

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.state.keyspace import Keyspace
 
 # Suffix of a marker whose entry does not hold the results of all the forwarded requests.
@@ -47,4 +47,4 @@ def mark(keyspace: Keyspace, command: Command) -> object:
     return name
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {Opcode.MARK: mark}
+OPERATIONS: Final = {Opcode.MARK: Operation(mark, NO_KEYS, Cost.SMALL)}

@@ -25,7 +25,6 @@ from raftkv.kv.apply.exactly_once import (
     execute_wrapped,
     opcode_error,
 )
-from raftkv.kv.apply.registry import HANDLERS as FAMILIES
 from raftkv.kv.catalog.opcodes import (
     OK,
     ONCE_OPCODES,
@@ -36,7 +35,7 @@ from raftkv.kv.catalog.opcodes import (
     Opcode,
 )
 from raftkv.kv.catalog.utf8 import utf8_result
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import NO_KEYS, Cost, Handler, Operation
 from raftkv.kv.guard import GUARD, uninterruptible
 from raftkv.kv.state.hot_loops import set_run
 from raftkv.kv.state.keyspace import Keyspace
@@ -63,7 +62,7 @@ _ALWAYS_KEPT_BYTES: Final = 64
 _TOTAL_BYTES_MAX: Final = TOTAL_BYTES_MAX // 2
 _INSIDE: Final[dict[int, Handler]] = {
     int(opcode): handler
-    for opcode, handler in {**FAMILIES, **transactions.HANDLERS}.items()
+    for opcode, handler in transactions.WRAPPABLE.items()
     if opcode in ONCE_OPCODES or opcode not in WRITE_OPCODES
 }
 _RECORDING_INSIDE: Final = recording(_INSIDE)
@@ -185,7 +184,7 @@ def _advance(keyspace: Keyspace, field: bytes, first: int, last: int) -> OnceSes
     return session
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.ONCE: execute_numbered,
-    Opcode.SESSION_FENCE: fence,
+OPERATIONS: Final = {
+    Opcode.ONCE: Operation(execute_numbered, NO_KEYS),
+    Opcode.SESSION_FENCE: Operation(fence, NO_KEYS, Cost.SMALL),
 }

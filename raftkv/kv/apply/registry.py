@@ -6,10 +6,10 @@ reports what is missing in the snapshot format, the codec or the format document
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, cast
 
 from raftkv.kv.catalog.arguments import Parser
-from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.catalog.opcodes import SLICED_OPCODES, Opcode
 from raftkv.kv.commands import (
     acl,
     backup_times,
@@ -38,10 +38,10 @@ from raftkv.kv.commands import (
     sorted_sets,
     strings,
 )
+from raftkv.kv.commands.operation import Operation
 from raftkv.kv.commands.scan import SlicedHandler
 from raftkv.kv.commands.streams import claims, delivery, entries, groups, info
 from raftkv.kv.commands.streams.value import Stream
-from raftkv.kv.commands.strings import Handler
 from raftkv.kv.rdb import dump_restore
 from raftkv.kv.scripts import eval as scripts
 from raftkv.kv.scripts import functions
@@ -66,19 +66,19 @@ _DATA: Final = (
     sorted_sets, sorted_set_ranges, sorted_set_algebra, geo, hyperloglog, bitmaps, sort,
     entries, delivery, claims, groups, info, dump_restore, scripts, functions, acl,
 )  # fmt: skip
-_ALL: Final = (*_DATA, exec_reads, mvcc_reads, leases, settings, backup_times, caches, messages)
+_OTHERS: Final = (exec_reads, mvcc_reads, ranges, leases, settings, backup_times, caches, messages)
 
 # Request parsers by uppercase command name.
 PARSERS: Final[dict[bytes, Parser]] = {
     name: parser for family in _DATA for name, parser in family.PARSERS.items()
 }
 
-# Command handlers by opcode.
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    opcode: handler for family in _ALL for opcode, handler in family.HANDLERS.items()
+OPERATIONS: Final[dict[Opcode, Operation]] = {
+    opcode: one for family in _DATA + _OTHERS for opcode, one in family.OPERATIONS.items()
 }
-SLICED_HANDLERS: Final[dict[Opcode, SlicedHandler]] = {
-    **scan.SLICED_HANDLERS,
-    **mvcc_reads.SLICED_HANDLERS,
-    **ranges.SLICED_HANDLERS,
+HANDLERS: Final = {
+    opcode: one.handler for opcode, one in OPERATIONS.items() if opcode not in SLICED_OPCODES
+}
+SLICED_HANDLERS: Final = {
+    opcode: cast(SlicedHandler, OPERATIONS[opcode].handler) for opcode in SLICED_OPCODES
 }

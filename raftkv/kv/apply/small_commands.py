@@ -1,7 +1,6 @@
 """The commands that may enter the log without a dry run. The leader tries any other first.
 
-A command that is missing here is only slower. tests/unit/kv/apply/test_small_commands.py holds
-every listed one against huge values.
+tests/unit/kv/apply/test_small_commands.py holds every declared `Cost` against huge values.
 """
 
 from __future__ import annotations
@@ -11,14 +10,14 @@ from operator import itemgetter
 from typing import Final
 
 from raftkv.kv.algorithms.persistent_map import IRREGULAR
+from raftkv.kv.apply.dispatch import OPERATIONS, opcodes_with
 from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.apply.transactions import commands_inside, compared_keys
 from raftkv.kv.catalog.opcodes import Command, Opcode, TrimKind
+from raftkv.kv.commands.operation import Cost
 from raftkv.kv.state.entries import VALUE, Entry
 
-# What is known about a command's cost. `SMALL`: it is bounded by the size of the request, or of
-# what the command removes, so the limits of a log entry bound a batch. `LINEAR`: it is at most
-# proportional to one value, and `are_light` decides.
+# The limits of a log entry bound a batch of `SMALL` commands. For `LINEAR`, `are_light` decides.
 SMALL: Final = 0
 LINEAR: Final = 1
 UNKNOWN: Final = 2
@@ -32,55 +31,20 @@ WEIGHT_MAX: Final = 65_536
 # Copying this many bytes costs about as much as visiting an element.
 _BYTES_PER_ELEMENT: Final = 1024
 
-
-def _opcodes(names: str) -> frozenset[int]:
-    return frozenset(int(Opcode[name]) for name in names.split())
-
-
-SMALL_OPCODES: Final = _opcodes(
-    """
-    SET SET_WITH GET MGET MSET MSETNX GETSET GETDEL GETEX INCRBY STRLEN GETBIT
-    DEL EXISTS TYPE EXPIRE PERSIST TTL PTTL EXPIRETIME PEXPIRETIME
-    HSET HDEL HINCRBY HINCRBYFLOAT HGET HMGET HEXISTS HLEN HSTRLEN
-    SADD SREM SMOVE SISMEMBER SMISMEMBER SCARD
-    LIST_PUSH LIST_POP_FIRST LTRIM LLEN LINDEX
-    ZADD ZREM ZPOP_FIRST ZSCORE ZMSCORE ZCARD ZRANK ZCOUNT
-    XADD XTRIM XDEL XACK XLEN
-    REVISIONS WATCH_TOKENS ANSWER EXEC_TIME LEASE_GRANT LEASE_KEEPALIVE LEASED PUBLISH
-    OUTCOME SESSION_OPEN SESSION_KEEPALIVE SESSION_CLOSE SESSION_FENCE
-    CHECKPOINT COMPACT LIMIT_DATASET LIMIT_MEMORY SET_LEVEL CONFIGURE BACKUP_DONE PART MARK
-    CACHE_ADD CACHE_REMOVE CACHE_SEED CACHE_FULL EVICT
-    """
-)
-# Small if the count at this position is.
-COUNT_POSITIONS: Final[dict[int, int]] = {
-    **dict.fromkeys(_opcodes("LIST_POP ZPOP"), 3),
-    **dict.fromkeys(_opcodes("LMPOP ZMPOP SPOP"), 2),
+SMALL_OPCODES: Final = opcodes_with(Cost.SMALL)
+LIMIT_POSITIONS: Final = {code: one.limit_at for code, one in OPERATIONS.items() if one.limit_at}
+_LINEAR_KEYS: Final = {opcode: OPERATIONS[opcode].keys for opcode in opcodes_with(Cost.LINEAR)}
+# The linear commands, with the position of their first key.
+KEY_POSITIONS: Final = {
+    opcode: keys.first if keys.last else keys.count_at + 1 for opcode, keys in _LINEAR_KEYS.items()
 }
-# Linear inside a transaction: its rollback brings back what they removed, for the next to remove.
-_TRIMS: Final = _opcodes("LTRIM XTRIM XADD")
-# The linear commands, with the position of their key.
-KEY_POSITIONS: Final[dict[int, int]] = {
-    **dict.fromkeys(_opcodes("APPEND GETRANGE SETBIT INCRBYFLOAT DELEX PFADD RENAME KV_GET"), 1),
-    **dict.fromkeys(_opcodes("HGETALL HKEYS HVALS SMEMBERS LMOVE LREM LRANGE ZRANGE ZREMRANGE"), 1),
-    **dict.fromkeys(_TRIMS, 1),
-    int(Opcode.SET_IF): 3,
-    int(Opcode.LEASE_SET): 5,
-    int(Opcode.XREADGROUP): 6,
-}
-# These may copy, split or merge a leaf of a map, so they are tried once `IRREGULAR.exist`.
-_MAP_WRITES: Final = _opcodes(
-    """
-    HSET HDEL HINCRBY HINCRBYFLOAT SADD SREM SMOVE SPOP
-    ZADD ZREM ZPOP ZPOP_FIRST ZMPOP ZREMRANGE XACK XREADGROUP
-    """
-)
+_TRIMS: Final = opcodes_with(Cost.TRIM)
+# These are tried once `IRREGULAR.exist`.
+_MAP_WRITES: Final = opcodes_with(Cost.MAP)
 _ALWAYS_SMALL: Final = SMALL_OPCODES - _MAP_WRITES
-# These visit few elements, which may be long.
-_LINEAR_IN_BYTES: Final = _opcodes("LMOVE XREADGROUP")
-# These may add their value to another key.
-_MOVES: Final = _opcodes("LMOVE RENAME")
-_TRANSACTIONS: Final = _opcodes("EXEC TXN")
+_LINEAR_IN_BYTES: Final = opcodes_with(Cost.LINEAR_IN_BYTES)
+_MOVES: Final = opcodes_with(Cost.MOVE)
+_TRANSACTIONS: Final = frozenset(map(int, (Opcode.EXEC, Opcode.TXN)))
 _DELEX: Final = int(Opcode.DELEX)
 _LEASE_REVOKE: Final = int(Opcode.LEASE_REVOKE)
 _ONCE: Final = int(Opcode.ONCE)
@@ -88,7 +52,6 @@ _SETBIT: Final = int(Opcode.SETBIT)
 _TXN: Final = int(Opcode.TXN)
 _XADD: Final = int(Opcode.XADD)
 _opcode_of: Final = itemgetter(0)
-_XREADGROUP: Final = int(Opcode.XREADGROUP)
 
 
 def cost_of(commands: Iterable[Command]) -> int:
@@ -117,11 +80,13 @@ def _cost_by_operands(command: Command) -> int:
         return cost
     if IRREGULAR.exist and opcode in _MAP_WRITES:
         return UNKNOWN
-    if opcode in COUNT_POSITIONS:
-        return SMALL if (command[COUNT_POSITIONS[opcode]] or 0) <= COUNT_MAX else UNKNOWN
-    if opcode == _XREADGROUP:
-        count, key_count = command[1], command[5]
-        return LINEAR if 0 < count <= COUNT_MAX and key_count == 1 else UNKNOWN
+    if opcode in LIMIT_POSITIONS:
+        count = command[LIMIT_POSITIONS[opcode]] or 0
+        if opcode not in KEY_POSITIONS:
+            return SMALL if count <= COUNT_MAX else UNKNOWN
+        # In a read of streams, the count holds for each key, and 0 is no limit.
+        if not 0 < count <= COUNT_MAX or len(_LINEAR_KEYS[opcode].of(command)) != 1:
+            return UNKNOWN
     if opcode == _LEASE_REVOKE and len(command) == 2:
         # With a user, it checks every key and may remove none.
         return SMALL
@@ -158,7 +123,9 @@ def are_light(
                 own = _weight_of(opcode, held(command[KEY_POSITIONS[opcode]]))
                 if opcode == _SETBIT:
                     growth += command[2] // (8 * _BYTES_PER_ELEMENT)
-                weight += own + growth + (command[1] if opcode == _XREADGROUP else 0)
+                weight += own + growth
+                if opcode in LIMIT_POSITIONS:
+                    weight += command[LIMIT_POSITIONS[opcode]]
                 if opcode in _MOVES:
                     growth += own
     return weight <= WEIGHT_MAX

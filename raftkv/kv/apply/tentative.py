@@ -18,7 +18,7 @@ from raftkv.kv.catalog.opcodes import (
     ErrorReply,
     Opcode,
 )
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import Handler
 from raftkv.kv.guard import GUARD
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError

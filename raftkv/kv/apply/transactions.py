@@ -20,7 +20,7 @@ import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.apply.event_recording import recording
-from raftkv.kv.apply.registry import HANDLERS as FAMILIES
+from raftkv.kv.apply.registry import HANDLERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
     CACHE_OPCODES,
@@ -35,7 +35,8 @@ from raftkv.kv.catalog.opcodes import (
     ErrorReply,
     Opcode,
 )
-from raftkv.kv.commands.strings import Handler, string_of
+from raftkv.kv.commands.operation import ALL_KEYS, NO_KEYS, Cost, Handler, Operation
+from raftkv.kv.commands.strings import string_of
 from raftkv.kv.guard import GUARD
 from raftkv.kv.state.entries import CREATE_REVISION, MODIFY_REVISION, VERSION, Entry
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
@@ -390,18 +391,17 @@ def _answer(_keyspace: Keyspace, command: Command) -> object:
     return text if kind == AnswerKind.BYTES else text.decode("utf-8", "replace")
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.EXEC: execute,
-    Opcode.TXN: execute_branch,
-    Opcode.SCRIPTED: apply_script_effects,
-    Opcode.REVISIONS: revisions,
-    Opcode.WATCH_TOKENS: watch_tokens,
-    Opcode.ANSWER: _answer,
+OPERATIONS: Final = {
+    Opcode.EXEC: Operation(execute, NO_KEYS),
+    Opcode.TXN: Operation(execute_branch, NO_KEYS),
+    Opcode.SCRIPTED: Operation(apply_script_effects, NO_KEYS),
+    Opcode.REVISIONS: Operation(revisions, ALL_KEYS, Cost.SMALL),
+    Opcode.WATCH_TOKENS: Operation(watch_tokens, ALL_KEYS, Cost.SMALL),
+    Opcode.ANSWER: Operation(_answer, NO_KEYS, Cost.SMALL),
 }
-
+# The handlers of everything that another command may wrap.
+WRAPPABLE: Final = HANDLERS | {opcode: one.handler for opcode, one in OPERATIONS.items()}
 _INSIDE: Final[dict[int, Handler]] = {
-    int(opcode): handler
-    for opcode, handler in {**FAMILIES, **HANDLERS}.items()
-    if opcode not in _NEVER_INSIDE
+    int(opcode): handler for opcode, handler in WRAPPABLE.items() if opcode not in _NEVER_INSIDE
 } | {_SCRIPTED: partial(apply_script_effects, is_inside=True)}
 _RECORDING_INSIDE: Final = recording(_INSIDE)

@@ -21,7 +21,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.catalog.syntax import shape_of
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.catalog.utf8 import quoted
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import NO_KEYS, Operation
 from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members, Pairs
@@ -141,13 +141,13 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     return "OK" if refusal is None else refusal.explanation
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.ACL_SETUSER: set_user,
-    Opcode.ACL_DELUSER: delete_users,
-    Opcode.ACL_GETUSER: get_user,
-    Opcode.ACL_LIST: list_users,
-    Opcode.ACL_USERS: list_user_names,
-    Opcode.ACL_DRYRUN: dry_run,
+OPERATIONS: Final = {
+    Opcode.ACL_SETUSER: Operation(set_user, NO_KEYS),
+    Opcode.ACL_DELUSER: Operation(delete_users, NO_KEYS),
+    Opcode.ACL_GETUSER: Operation(get_user, NO_KEYS),
+    Opcode.ACL_LIST: Operation(list_users, NO_KEYS),
+    Opcode.ACL_USERS: Operation(list_user_names, NO_KEYS),
+    Opcode.ACL_DRYRUN: Operation(dry_run, NO_KEYS),
 }
 
 # ------------------------------------------------------------ requests

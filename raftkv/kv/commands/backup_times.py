@@ -13,7 +13,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.state.backup_times import BackupKind, BackupTimes
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -52,4 +52,4 @@ def parse_backup_done(arguments: list[bytes], _limits: Limits) -> Command:
     raise CommandError(SYNTAX_ERROR)
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {Opcode.BACKUP_DONE: backup_done}
+OPERATIONS: Final = {Opcode.BACKUP_DONE: Operation(backup_done, NO_KEYS, Cost.SMALL)}

@@ -7,18 +7,20 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.interruptible import in_order
-from raftkv.kv.algorithms.long_string import String, inverse_edit, overwritten
+from raftkv.kv.algorithms.long_string import String, inverse_edit, is_equal, overwritten
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, Parser, check_key, integer_argument
 from raftkv.kv.catalog.opcodes import BitfieldKind, BitOperation, Command, Opcode, Overflow
-from raftkv.kv.commands.strings import Handler, put_string, stored_string, string_of
+from raftkv.kv.commands.events import Effect, Events, emits_for_target, key_events
+from raftkv.kv.commands.operation import ONE_KEY, Cost, Keys, Operation
+from raftkv.kv.commands.strings import put_string, stored_string, string_of
 from raftkv.kv.state.edits import UNCHANGED
-from raftkv.kv.state.entries import DEADLINE
+from raftkv.kv.state.entries import DEADLINE, VALUE
 from raftkv.kv.state.keyspace import Keyspace
 
 BAD_POSITION: Final = "ERR bit offset is not an integer or out of range"
@@ -409,14 +411,20 @@ def _written(value: String, position: int, bits: int, number: int) -> String:
     return overwritten(value, first, present.to_bytes(end - first, "big"))
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.SETBIT: setbit,
-    Opcode.GETBIT: getbit,
-    Opcode.BITCOUNT: bitcount,
-    Opcode.BITPOS: bitpos,
-    Opcode.BITOP: bitop,
-    Opcode.BITFIELD: bitfield,
-    Opcode.BITFIELD_RO: bitfield_ro,
+def _setbit_events(_command: Command, _result: Any, effects: list[Effect]) -> Events:
+    _, before, after = effect = effects[0]
+    if after is not None and (before is None or not is_equal(before[VALUE], after[VALUE])):
+        yield from key_events(effect, "$", b"setbit")
+
+
+OPERATIONS: Final = {
+    Opcode.SETBIT: Operation(setbit, ONE_KEY, Cost.LINEAR, _setbit_events),
+    Opcode.GETBIT: Operation(getbit, ONE_KEY, Cost.SMALL),
+    Opcode.BITCOUNT: Operation(bitcount, ONE_KEY),
+    Opcode.BITPOS: Operation(bitpos, ONE_KEY),
+    Opcode.BITOP: Operation(bitop, Keys(2, -1), events=emits_for_target("$", b"set")),
+    Opcode.BITFIELD: Operation(bitfield, ONE_KEY, events=_setbit_events),
+    Opcode.BITFIELD_RO: Operation(bitfield_ro, ONE_KEY),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"SETBIT": parse_setbit,

@@ -17,7 +17,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR
 from raftkv.kv.catalog.databases import MARK, RESERVED_NAME, parse_database
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import NO_KEYS, Cost, Keys, Operation
 from raftkv.kv.state.caches import CacheRules, checked_rule, name_of
 from raftkv.kv.state.entries import DEADLINE, MODIFY_REVISION, VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
@@ -141,10 +141,10 @@ def _parse_size(text: bytes) -> int:
     return size
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.CACHE_ADD: add_rule,
-    Opcode.CACHE_REMOVE: remove_rule,
-    Opcode.CACHE_SEED: seed_rules,
-    Opcode.CACHE_FULL: set_full,
-    Opcode.EVICT: evict,
+OPERATIONS: Final = {
+    Opcode.CACHE_ADD: Operation(add_rule, NO_KEYS, Cost.SMALL),
+    Opcode.CACHE_REMOVE: Operation(remove_rule, NO_KEYS, Cost.SMALL),
+    Opcode.CACHE_SEED: Operation(seed_rules, NO_KEYS, Cost.SMALL),
+    Opcode.CACHE_FULL: Operation(set_full, NO_KEYS, Cost.SMALL),
+    Opcode.EVICT: Operation(evict, Keys(1, -1, 2), Cost.SMALL),
 }

@@ -23,7 +23,9 @@ from raftkv.kv.catalog.arguments import (
     integer_argument,
 )
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.commands.strings import NOT_A_FLOAT, Handler, put_string, stored_string, string_of
+from raftkv.kv.commands.events import always_emits
+from raftkv.kv.commands.operation import ONE_KEY, Cost, Operation
+from raftkv.kv.commands.strings import NOT_A_FLOAT, put_string, stored_string, string_of
 from raftkv.kv.state.entries import DEADLINE
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -111,9 +113,11 @@ def add_decimals(text: bytes, increment_text: bytes) -> bytes:
     return format_float(total)
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.INCRBY: incrby,
-    Opcode.INCRBYFLOAT: incrbyfloat,
+OPERATIONS: Final = {
+    Opcode.INCRBY: Operation(incrby, ONE_KEY, Cost.PLAIN, always_emits("$", b"incrby")),
+    Opcode.INCRBYFLOAT: Operation(
+        incrbyfloat, ONE_KEY, Cost.LINEAR, always_emits("$", b"incrbyfloat")
+    ),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"INCR": _parse_step(1),

@@ -18,7 +18,7 @@ from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.catalog.databases import client_name, prefix_in
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands import scan
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.database_counts import stored_count
 from raftkv.kv.state.keyspace import Keyspace
@@ -124,8 +124,8 @@ def rename_listed(command: Command, result: list[Any], *, to_stored: bool) -> li
     return [*result[:-1], renamed(result[-1])] if is_page else list(renamed(result))
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.EXEC_TIME: time,
-    Opcode.EXEC_KEYS: keys,
-    Opcode.EXEC_SCAN: scan_page,
+OPERATIONS: Final = {
+    Opcode.EXEC_TIME: Operation(time, NO_KEYS, Cost.SMALL),
+    Opcode.EXEC_KEYS: Operation(keys, NO_KEYS),
+    Opcode.EXEC_SCAN: Operation(scan_page, NO_KEYS),
 }

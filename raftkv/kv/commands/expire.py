@@ -6,7 +6,7 @@ is at or before the log time of the batch.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
@@ -19,7 +19,9 @@ from raftkv.kv.catalog.arguments import (
     parse_key,
 )
 from raftkv.kv.catalog.opcodes import Command, ExpireFlag, Extension, Opcode
-from raftkv.kv.commands.strings import Handler, deadline_after, string_of
+from raftkv.kv.commands.events import Effect, Events, deadline_events, emits
+from raftkv.kv.commands.operation import ONE_KEY, Cost, Operation
+from raftkv.kv.commands.strings import deadline_after, string_of
 from raftkv.kv.state.edits import UNCHANGED
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline, with_deadline
 from raftkv.kv.state.keyspace import Keyspace
@@ -181,14 +183,18 @@ def pexpiretime(keyspace: Keyspace, command: Command) -> object:
     return _deadline_of(keyspace.inspect(command[1]))
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.EXPIRE: expire,
-    Opcode.EXPIRE_IF: expire_if,
-    Opcode.PERSIST: persist,
-    Opcode.TTL: ttl,
-    Opcode.PTTL: pttl,
-    Opcode.EXPIRETIME: expiretime,
-    Opcode.PEXPIRETIME: pexpiretime,
+def _expire_events(_command: Command, result: Any, effects: list[Effect]) -> Events:
+    return deadline_events(effects[0], is_set=result == 1)
+
+
+OPERATIONS: Final = {
+    Opcode.EXPIRE: Operation(expire, ONE_KEY, Cost.PLAIN, _expire_events),
+    Opcode.EXPIRE_IF: Operation(expire_if, ONE_KEY, events=_expire_events),
+    Opcode.PERSIST: Operation(persist, ONE_KEY, Cost.PLAIN, emits("g", b"persist")),
+    Opcode.TTL: Operation(ttl, ONE_KEY, Cost.SMALL),
+    Opcode.PTTL: Operation(pttl, ONE_KEY, Cost.SMALL),
+    Opcode.EXPIRETIME: Operation(expiretime, ONE_KEY, Cost.SMALL),
+    Opcode.PEXPIRETIME: Operation(pexpiretime, ONE_KEY, Cost.SMALL),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"EXPIRE": _parse_expire(b"expire", unit_ms=1000, absolute=False),

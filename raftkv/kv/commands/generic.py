@@ -5,7 +5,7 @@ The store tracks neither access times nor reference counts, so OBJECT cannot rep
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
@@ -31,7 +31,8 @@ from raftkv.kv.catalog.databases import (
     prefix_of,
 )
 from raftkv.kv.catalog.opcodes import OK, Command, CopyFlag, Opcode
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.events import Effect, EventRule, Events, deletion_events
+from raftkv.kv.commands.operation import ALL_KEYS, NO_KEYS, ONE_KEY, TWO_KEYS, Cost, Operation
 from raftkv.kv.state.database_counts import stored_keys
 from raftkv.kv.state.edits import type_name as type_name
 from raftkv.kv.state.entries import DEADLINE, VALUE
@@ -402,23 +403,42 @@ def memory_help(_keyspace: Keyspace, _command: Command) -> object:
     return list(_MEMORY_HELP)
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.DEL: delete,
-    Opcode.EXISTS: exists,
-    Opcode.TYPE: type_of,
-    Opcode.RENAME: rename,
-    Opcode.RENAMENX: renamenx,
-    Opcode.COPY: copy,
-    Opcode.COPY_TO: copy,
-    Opcode.MOVE: move,
-    Opcode.SWAPDB: swap,
-    Opcode.OBJECT_ENCODING: object_encoding,
-    Opcode.OBJECT_FREQ: object_freq,
-    Opcode.OBJECT_IDLETIME: object_idletime,
-    Opcode.OBJECT_REFCOUNT: object_refcount,
-    Opcode.OBJECT_HELP: object_help,
-    Opcode.MEMORY_USAGE: memory_usage,
-    Opcode.MEMORY_HELP: memory_help,
+def _transfer_events(source_name: bytes | None, target_name: bytes) -> EventRule:
+    """Return the keyspace event rule for a command that renames, moves or copies a key.
+
+    The target key emits the `new` event even if it already existed.
+    """
+
+    def describe(_command: Command, _result: Any, effects: list[Effect]) -> Events:
+        source, target = effects
+        if target.is_written and source.key != target.key:
+            yield "n", b"new", target.key
+            if source_name is not None:
+                yield "g", source_name, source.key
+            yield "g", target_name, target.key
+
+    return describe
+
+
+_COPY_EVENTS: Final = _transfer_events(None, b"copy_to")
+_RENAME_EVENTS: Final = _transfer_events(b"rename_from", b"rename_to")
+OPERATIONS: Final = {
+    Opcode.DEL: Operation(delete, ALL_KEYS, Cost.PLAIN, deletion_events),
+    Opcode.EXISTS: Operation(exists, ALL_KEYS, Cost.SMALL),
+    Opcode.TYPE: Operation(type_of, ONE_KEY, Cost.SMALL),
+    Opcode.RENAME: Operation(rename, TWO_KEYS, Cost.LINEAR | Cost.MOVE, _RENAME_EVENTS),
+    Opcode.RENAMENX: Operation(renamenx, TWO_KEYS, events=_RENAME_EVENTS),
+    Opcode.COPY: Operation(copy, TWO_KEYS, events=_COPY_EVENTS),
+    Opcode.COPY_TO: Operation(copy, TWO_KEYS, events=_COPY_EVENTS),
+    Opcode.MOVE: Operation(move, TWO_KEYS, events=_transfer_events(b"move_from", b"move_to")),
+    Opcode.SWAPDB: Operation(swap, NO_KEYS),
+    Opcode.OBJECT_ENCODING: Operation(object_encoding, ONE_KEY),
+    Opcode.OBJECT_FREQ: Operation(object_freq, ONE_KEY),
+    Opcode.OBJECT_IDLETIME: Operation(object_idletime, ONE_KEY),
+    Opcode.OBJECT_REFCOUNT: Operation(object_refcount, ONE_KEY),
+    Opcode.OBJECT_HELP: Operation(object_help, NO_KEYS),
+    Opcode.MEMORY_USAGE: Operation(memory_usage, ONE_KEY),
+    Opcode.MEMORY_HELP: Operation(memory_help, NO_KEYS),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"DEL": parse_keys(Opcode.DEL),

@@ -35,8 +35,10 @@ from raftkv.kv.catalog.arguments import (
     parse_key_and_elements,
 )
 from raftkv.kv.catalog.opcodes import Command, GeoFlag, Opcode, ZaddFlag
+from raftkv.kv.commands.events import emits_for_target
+from raftkv.kv.commands.operation import ONE_KEY, TWO_KEYS, Operation
 from raftkv.kv.commands.sorted_sets import SortedSet, sorted_set_of
-from raftkv.kv.commands.strings import NOT_A_FLOAT, Handler
+from raftkv.kv.commands.strings import NOT_A_FLOAT
 from raftkv.kv.state.collection import charge, store_result
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Decimals, NullArray
@@ -436,6 +438,10 @@ def geosearchstore(keyspace: Keyspace, command: Command) -> object:
     return store_result(keyspace, target, SortedSet.of(scores))
 
 
+def _store_event(command: Command) -> bytes:
+    return b"georadiusstore" if command[-2] & GeoFlag.BY_RADIUS else b"geosearchstore"
+
+
 PARSERS: Final[dict[bytes, Parser]] = {
     b"GEOADD": parse_geoadd,
     b"GEOPOS": parse_key_and_elements(Opcode.GEOPOS),
@@ -449,10 +455,12 @@ PARSERS: Final[dict[bytes, Parser]] = {
     b"GEORADIUSBYMEMBER_RO": _parse_search("georadiusbymember_ro"),
 }
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.GEOPOS: geopos,
-    Opcode.GEOHASH: geohash,
-    Opcode.GEODIST: geodist,
-    Opcode.GEOSEARCH: geosearch,
-    Opcode.GEOSEARCHSTORE: geosearchstore,
+OPERATIONS: Final = {
+    Opcode.GEOPOS: Operation(geopos, ONE_KEY),
+    Opcode.GEOHASH: Operation(geohash, ONE_KEY),
+    Opcode.GEODIST: Operation(geodist, ONE_KEY),
+    Opcode.GEOSEARCH: Operation(geosearch, ONE_KEY),
+    Opcode.GEOSEARCHSTORE: Operation(
+        geosearchstore, TWO_KEYS, events=emits_for_target("z", _store_event)
+    ),
 }

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
@@ -21,12 +21,13 @@ from raftkv.kv.catalog.arguments import (
     integer_argument,
 )
 from raftkv.kv.catalog.opcodes import Command, ExpireFlag, FieldFlag, Opcode
+from raftkv.kv.commands.events import Effect, Events, emits, key_events, size_of
 from raftkv.kv.commands.expire import is_allowed
 from raftkv.kv.commands.hash_value import Hash, change_expiring, joined, with_times
 from raftkv.kv.commands.hashes import hash_of
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import ONE_KEY, Operation
 from raftkv.kv.state.edits import UNCHANGED, Edit
-from raftkv.kv.state.entries import Entry
+from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
 
 # Source: t_hash.c of Redis 7.4 and 8.0.
@@ -364,16 +365,42 @@ def hpexpiretime(keyspace: Keyspace, command: Command) -> object:
     return _times(keyspace, command, 0, 1)
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.HEXPIRE: hexpire,
-    Opcode.HPERSIST: hpersist,
-    Opcode.HTTL: httl,
-    Opcode.HPTTL: hpttl,
-    Opcode.HEXPIRETIME: hexpiretime,
-    Opcode.HPEXPIRETIME: hpexpiretime,
-    Opcode.HGETEX: hgetex,
-    Opcode.HSETEX: hsetex,
-    Opcode.HGETDEL: hgetdel,
+def _hexpire_events(_command: Command, result: Any, effects: list[Effect]) -> Events:
+    if DELETED in result or DONE in result:
+        yield from key_events(effects[0], "h", b"hdel" if DELETED in result else b"hexpire")
+
+
+def _hgetex_events(command: Command, result: Any, effects: list[Effect]) -> Events:
+    (effect,) = effects
+    if command[2] & FieldFlag.PERSIST:
+        if effect.is_written:
+            yield "h", b"hpersist", effect.key
+    elif any(value is not None for value in result):
+        is_deleted = size_of(effect.after) < size_of(effect.before)
+        yield from key_events(effect, "h", b"hdel" if is_deleted else b"hexpire")
+
+
+def _hsetex_events(command: Command, result: Any, effects: list[Effect]) -> Events:
+    (effect,) = effects
+    if not result:
+        return
+    if command[3:5] == (None, None):
+        yield from key_events(effect, "h", b"hset")
+        return
+    is_kept = effect.after is not None and effect.after[VALUE].get(command[5]) is not None
+    yield from key_events(effect, "h", b"hset", b"hexpire" if is_kept else b"hdel")
+
+
+OPERATIONS: Final = {
+    Opcode.HEXPIRE: Operation(hexpire, ONE_KEY, events=_hexpire_events),
+    Opcode.HPERSIST: Operation(hpersist, ONE_KEY, events=emits("h", b"hpersist")),
+    Opcode.HTTL: Operation(httl, ONE_KEY),
+    Opcode.HPTTL: Operation(hpttl, ONE_KEY),
+    Opcode.HEXPIRETIME: Operation(hexpiretime, ONE_KEY),
+    Opcode.HPEXPIRETIME: Operation(hpexpiretime, ONE_KEY),
+    Opcode.HGETEX: Operation(hgetex, ONE_KEY, events=_hgetex_events),
+    Opcode.HSETEX: Operation(hsetex, ONE_KEY, events=_hsetex_events),
+    Opcode.HGETDEL: Operation(hgetdel, ONE_KEY, events=emits("h", b"hdel")),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"HEXPIRE": _parse_hexpire(b"hexpire", unit_ms=1000, absolute=False),

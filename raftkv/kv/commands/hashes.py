@@ -29,8 +29,10 @@ from raftkv.kv.catalog.arguments import (
 )
 from raftkv.kv.catalog.opcodes import OK, Command, HashFlag, Opcode
 from raftkv.kv.commands.counters import SUM_OVERFLOW, add_decimals
+from raftkv.kv.commands.events import always_emits, emits
 from raftkv.kv.commands.hash_value import Hash
-from raftkv.kv.commands.strings import NOT_A_FLOAT, Handler
+from raftkv.kv.commands.operation import ONE_KEY, Cost, Operation
+from raftkv.kv.commands.strings import NOT_A_FLOAT
 from raftkv.kv.state.collection import WRONG_TYPE, charge, scan_page
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
@@ -252,22 +254,26 @@ def hrandfield(keyspace: Keyspace, command: Command) -> object:
     return fields
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.HSET: hset,
-    Opcode.HDEL: hdel,
-    Opcode.HINCRBY: hincrby,
-    Opcode.HINCRBYFLOAT: hincrbyfloat,
-    Opcode.HGET: hget,
-    Opcode.HMGET: hmget,
-    Opcode.HGETALL: hgetall,
-    Opcode.HKEYS: hkeys,
-    Opcode.HVALS: hvals,
-    Opcode.HEXISTS: hexists,
-    Opcode.HLEN: hlen,
-    Opcode.HSTRLEN: hstrlen,
-    Opcode.HSCAN: hscan,
-    Opcode.HSCAN_NOVALUES: hscan,
-    Opcode.HRANDFIELD: hrandfield,
+OPERATIONS: Final = {
+    Opcode.HSET: Operation(hset, ONE_KEY, Cost.PLAIN | Cost.MAP, emits("h", b"hset")),
+    Opcode.HDEL: Operation(hdel, ONE_KEY, Cost.PLAIN | Cost.MAP, emits("h", b"hdel")),
+    Opcode.HINCRBY: Operation(
+        hincrby, ONE_KEY, Cost.PLAIN | Cost.MAP, always_emits("h", b"hincrby")
+    ),
+    Opcode.HINCRBYFLOAT: Operation(
+        hincrbyfloat, ONE_KEY, Cost.SMALL | Cost.MAP, always_emits("h", b"hincrbyfloat")
+    ),
+    Opcode.HGET: Operation(hget, ONE_KEY, Cost.SMALL),
+    Opcode.HMGET: Operation(hmget, ONE_KEY, Cost.SMALL),
+    Opcode.HGETALL: Operation(hgetall, ONE_KEY, Cost.LINEAR),
+    Opcode.HKEYS: Operation(hkeys, ONE_KEY, Cost.LINEAR),
+    Opcode.HVALS: Operation(hvals, ONE_KEY, Cost.LINEAR),
+    Opcode.HEXISTS: Operation(hexists, ONE_KEY, Cost.SMALL),
+    Opcode.HLEN: Operation(hlen, ONE_KEY, Cost.SMALL),
+    Opcode.HSTRLEN: Operation(hstrlen, ONE_KEY, Cost.SMALL),
+    Opcode.HSCAN: Operation(hscan, ONE_KEY),
+    Opcode.HSCAN_NOVALUES: Operation(hscan, ONE_KEY),
+    Opcode.HRANDFIELD: Operation(hrandfield, ONE_KEY),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"HSET": _parse_hset("hset", 0),

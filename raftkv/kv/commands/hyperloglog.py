@@ -11,7 +11,9 @@ from raftkv.kv.algorithms.hyperloglog import REGISTERS, encode_registers, estima
 from raftkv.kv.algorithms.long_string import inverse_edit
 from raftkv.kv.catalog.arguments import Parser, parse_key_and_elements, parse_keys
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
-from raftkv.kv.commands.strings import Handler, put_string, string_of
+from raftkv.kv.commands.events import always_emits, emits
+from raftkv.kv.commands.operation import ALL_KEYS, ONE_KEY, Cost, Operation
+from raftkv.kv.commands.strings import put_string, string_of
 from raftkv.kv.state.entries import DEADLINE
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -56,8 +58,8 @@ PARSERS: Final[dict[bytes, Parser]] = {
     b"PFMERGE": parse_keys(Opcode.PFMERGE),
 }
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.PFADD: pfadd,
-    Opcode.PFCOUNT: pfcount,
-    Opcode.PFMERGE: pfmerge,
+OPERATIONS: Final = {
+    Opcode.PFADD: Operation(pfadd, ONE_KEY, Cost.LINEAR, emits("$", b"pfadd")),
+    Opcode.PFCOUNT: Operation(pfcount, ALL_KEYS),
+    Opcode.PFMERGE: Operation(pfmerge, ALL_KEYS, events=always_emits("$", b"pfadd")),
 }

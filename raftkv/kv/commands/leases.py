@@ -15,7 +15,8 @@ from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import LEASE, AclRefusal, may_write_all
 from raftkv.kv.algorithms.prng import next_random
 from raftkv.kv.catalog.opcodes import Command, Opcode, ValueCondition
-from raftkv.kv.commands.strings import Handler, set_if, set_with
+from raftkv.kv.commands.operation import ALL_KEYS, NO_KEYS, ONE_KEY, Cost, Keys, Operation
+from raftkv.kv.commands.strings import set_events, set_if, set_with
 from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.leases import LEASE_ID_MAX, Lease
@@ -189,14 +190,14 @@ def _check_key_limit(keyspace: Keyspace, lease_id: int, keys: list[bytes], keys_
         raise CommandError(TOO_MANY_KEYS)
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.LEASE_GRANT: grant,
-    Opcode.LEASE_KEEPALIVE: keep_alive,
-    Opcode.LEASE_REVOKE: revoke,
-    Opcode.LEASE_TTL: describe,
-    Opcode.LEASE_LIST: list_ids,
-    Opcode.LEASE_ATTACH: attach,
-    Opcode.LEASE_DETACH: detach,
-    Opcode.LEASE_SET: set_leased,
-    Opcode.LEASED: describe_of_key,
+OPERATIONS: Final = {
+    Opcode.LEASE_GRANT: Operation(grant, NO_KEYS, Cost.SMALL),
+    Opcode.LEASE_KEEPALIVE: Operation(keep_alive, NO_KEYS, Cost.SMALL),
+    Opcode.LEASE_REVOKE: Operation(revoke, NO_KEYS),
+    Opcode.LEASE_TTL: Operation(describe, NO_KEYS),
+    Opcode.LEASE_LIST: Operation(list_ids, NO_KEYS),
+    Opcode.LEASE_ATTACH: Operation(attach, Keys(3, -1)),
+    Opcode.LEASE_DETACH: Operation(detach, ALL_KEYS),
+    Opcode.LEASE_SET: Operation(set_leased, Keys(5, 5), Cost.LINEAR, set_events(5)),
+    Opcode.LEASED: Operation(describe_of_key, ONE_KEY, Cost.SMALL),
 }

@@ -31,8 +31,16 @@ from raftkv.kv.catalog.arguments import (
     with_timeout_last,
 )
 from raftkv.kv.catalog.opcodes import OK, Command, ListFlag, Opcode
+from raftkv.kv.commands.events import (
+    Effect,
+    Events,
+    always_emits,
+    emits,
+    key_events,
+    named_by_operand,
+)
 from raftkv.kv.commands.generic import NO_SUCH_KEY
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import ONE_KEY, TWO_KEYS, Cost, Keys, Operation
 from raftkv.kv.state.collection import WRONG_TYPE, Collection, Part, change, charge, positions_of
 from raftkv.kv.state.edits import Edit, is_worth_an_edit
 from raftkv.kv.state.entries import VALUE, Entry
@@ -564,20 +572,39 @@ def lpos(keyspace: Keyspace, command: Command) -> object:
     return found[0] if found else None
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.LIST_PUSH: push,
-    Opcode.LIST_POP: pop,
-    Opcode.LMPOP: lmpop,
-    Opcode.LIST_POP_FIRST: pop_first,
-    Opcode.LMOVE: lmove,
-    Opcode.LSET: lset,
-    Opcode.LINSERT: linsert,
-    Opcode.LREM: lrem,
-    Opcode.LTRIM: ltrim,
-    Opcode.LLEN: llen,
-    Opcode.LRANGE: lrange,
-    Opcode.LINDEX: lindex,
-    Opcode.LPOS: lpos,
+_PUSH_EVENTS: Final = (b"lpush", b"rpush")
+_POP_EVENTS: Final = (b"lpop", b"rpop")
+
+
+def _lmove_events(command: Command, result: Any, effects: list[Effect]) -> Events:
+    if result is not None:
+        source, target = effects
+        yield from key_events(target, "l", _PUSH_EVENTS[command[4]])
+        yield from key_events(source, "l", _POP_EVENTS[command[3]])
+
+
+OPERATIONS: Final = {
+    Opcode.LIST_PUSH: Operation(
+        push, ONE_KEY, Cost.PLAIN, emits("l", named_by_operand(_PUSH_EVENTS, 2))
+    ),
+    Opcode.LIST_POP: Operation(
+        pop, ONE_KEY, events=emits("l", named_by_operand(_POP_EVENTS, 2)), limit_at=3
+    ),
+    Opcode.LMPOP: Operation(
+        lmpop, Keys(3, -1), events=emits("l", named_by_operand(_POP_EVENTS, 1)), limit_at=2
+    ),
+    Opcode.LIST_POP_FIRST: Operation(
+        pop_first, Keys(2, -1), Cost.SMALL, emits("l", named_by_operand(_POP_EVENTS, 1))
+    ),
+    Opcode.LMOVE: Operation(lmove, TWO_KEYS, Cost.LINEAR_IN_BYTES | Cost.MOVE, _lmove_events),
+    Opcode.LSET: Operation(lset, ONE_KEY, events=always_emits("l", b"lset")),
+    Opcode.LINSERT: Operation(linsert, ONE_KEY, events=emits("l", b"linsert")),
+    Opcode.LREM: Operation(lrem, ONE_KEY, Cost.LINEAR, emits("l", b"lrem")),
+    Opcode.LTRIM: Operation(ltrim, ONE_KEY, Cost.PLAIN | Cost.TRIM, always_emits("l", b"ltrim")),
+    Opcode.LLEN: Operation(llen, ONE_KEY, Cost.SMALL),
+    Opcode.LRANGE: Operation(lrange, ONE_KEY, Cost.LINEAR),
+    Opcode.LINDEX: Operation(lindex, ONE_KEY, Cost.SMALL),
+    Opcode.LPOS: Operation(lpos, ONE_KEY),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"LPUSH": _parse_push(_ENDS[b"LEFT"], 0),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.recent_messages import CHANNEL, SHARD_CHANNEL
 
@@ -35,4 +35,4 @@ def publish(keyspace: Keyspace, command: Command) -> object:
     return receivers
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {Opcode.PUBLISH: publish}
+OPERATIONS: Final = {Opcode.PUBLISH: Operation(publish, NO_KEYS, Cost.PLAIN)}

@@ -12,13 +12,13 @@ from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.generic import type_name
 from raftkv.kv.commands.hash_value import Hash
 from raftkv.kv.commands.lists import List
+from raftkv.kv.commands.operation import NO_KEYS, ONE_KEY, Cost, Operation
 from raftkv.kv.commands.past_values import changed_fields, rebuild, trail_of
-from raftkv.kv.commands.scan import SlicedHandler
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
 from raftkv.kv.commands.streams.entries import entries_result
 from raftkv.kv.commands.streams.value import Stream
-from raftkv.kv.commands.strings import Handler, string_of
+from raftkv.kv.commands.strings import string_of
 from raftkv.kv.state.collection import Collection, charge
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, Value, is_string
 from raftkv.kv.state.history import CompactedError
@@ -186,9 +186,9 @@ def compact(keyspace: Keyspace, command: Command) -> object:
     return OK
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.KV_GET: get,
-    Opcode.HISTORY: history,
-    Opcode.COMPACT: compact,
+OPERATIONS: Final = {
+    Opcode.KV_GET: Operation(get, ONE_KEY, Cost.LINEAR),
+    Opcode.HISTORY: Operation(history, NO_KEYS),
+    Opcode.COMPACT: Operation(compact, NO_KEYS, Cost.SMALL),
+    Opcode.KV_GET_AT: Operation(get_at, ONE_KEY),
 }
-SLICED_HANDLERS: Final[dict[Opcode, SlicedHandler]] = {Opcode.KV_GET_AT: get_at}

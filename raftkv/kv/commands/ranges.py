@@ -17,8 +17,8 @@ from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.databases import PREFIXES_END, PREFIXES_START, prefix_in
 from raftkv.kv.catalog.opcodes import Command, Opcode, RangeReadFlag
 from raftkv.kv.commands.mvcc_reads import check_revision, entry_at, value_result
+from raftkv.kv.commands.operation import NO_KEYS, Operation
 from raftkv.kv.commands.past_values import SLICE_EDITS, Trail, rebuild
-from raftkv.kv.commands.scan import SlicedHandler
 from raftkv.kv.state import key_order
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.edits import Edits, Moved
@@ -323,4 +323,4 @@ def _merged(lists: list[list[bytes]], start: bytes, end: bytes) -> Iterator[byte
             yield key
 
 
-SLICED_HANDLERS: Final[dict[Opcode, SlicedHandler]] = {Opcode.KV_RANGE: key_range}
+OPERATIONS: Final = {Opcode.KV_RANGE: Operation(key_range, NO_KEYS)}

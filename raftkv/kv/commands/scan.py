@@ -32,7 +32,7 @@ from raftkv.kv.catalog.arguments import (
 from raftkv.kv.catalog.databases import DATABASES, MARK, database_of, prefix_in, prefix_of
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.generic import type_name
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.guard import GUARD
 from raftkv.kv.state.buckets import BUCKET_COUNT, SLOT_SHIFT
 from raftkv.kv.state.database_counts import (
@@ -389,17 +389,15 @@ def set_cluster_version(keyspace: Keyspace, command: Command) -> object:
     return OK
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.SCAN: scan,
-    Opcode.RANDOMKEY: random_key,
-    Opcode.DBSIZE: dbsize,
-    Opcode.FLUSH: flush,
-    Opcode.CHECKPOINT: checkpoint,
-    Opcode.SET_LEVEL: set_cluster_version,
-}
-SLICED_HANDLERS: Final[dict[Opcode, SlicedHandler]] = {
-    Opcode.KEYS: keys,
-    Opcode.COUNTKEYSINSLOT: count_keys_in_slot,
+OPERATIONS: Final = {
+    Opcode.SCAN: Operation(scan, NO_KEYS),
+    Opcode.RANDOMKEY: Operation(random_key, NO_KEYS),
+    Opcode.DBSIZE: Operation(dbsize, NO_KEYS),
+    Opcode.FLUSH: Operation(flush, NO_KEYS),
+    Opcode.CHECKPOINT: Operation(checkpoint, NO_KEYS, Cost.SMALL),
+    Opcode.SET_LEVEL: Operation(set_cluster_version, NO_KEYS, Cost.SMALL),
+    Opcode.KEYS: Operation(keys, NO_KEYS),
+    Opcode.COUNTKEYSINSLOT: Operation(count_keys_in_slot, NO_KEYS),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"KEYS": parse_pattern,

@@ -6,7 +6,7 @@ Members are ordered in the same way as the fields of a hash.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Any, Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
@@ -30,7 +30,8 @@ from raftkv.kv.catalog.arguments import (
     parse_random,
 )
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.events import Effect, Events, emits, emits_for_target, key_events, size_of
+from raftkv.kv.commands.operation import ALL_KEYS, ONE_KEY, TWO_KEYS, Cost, Keys, Operation
 from raftkv.kv.state.collection import (
     WRONG_TYPE,
     Collection,
@@ -396,24 +397,36 @@ def sdiffstore(keyspace: Keyspace, command: Command) -> object:
     return store_result(keyspace, command[1], Set.of(members))
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.SADD: sadd,
-    Opcode.SREM: srem,
-    Opcode.SPOP: spop,
-    Opcode.SMOVE: smove,
-    Opcode.SINTERSTORE: sinterstore,
-    Opcode.SUNIONSTORE: sunionstore,
-    Opcode.SDIFFSTORE: sdiffstore,
-    Opcode.SISMEMBER: sismember,
-    Opcode.SMISMEMBER: smismember,
-    Opcode.SMEMBERS: smembers,
-    Opcode.SCARD: scard,
-    Opcode.SRANDMEMBER: srandmember,
-    Opcode.SSCAN: sscan,
-    Opcode.SINTER: sinter,
-    Opcode.SUNION: sunion,
-    Opcode.SDIFF: sdiff,
-    Opcode.SINTERCARD: sintercard,
+def _smove_events(_command: Command, result: Any, effects: list[Effect]) -> Events:
+    source, target = effects
+    if result and source.key != target.key:
+        yield from key_events(source, "s", b"srem")
+        if size_of(target.after) > size_of(target.before):
+            yield from key_events(target, "s", b"sadd")
+
+
+OPERATIONS: Final = {
+    Opcode.SADD: Operation(sadd, ONE_KEY, Cost.PLAIN | Cost.MAP, emits("s", b"sadd")),
+    Opcode.SREM: Operation(srem, ONE_KEY, Cost.PLAIN | Cost.MAP, emits("s", b"srem")),
+    Opcode.SPOP: Operation(spop, ONE_KEY, Cost.MAP, emits("s", b"spop"), limit_at=2),
+    Opcode.SMOVE: Operation(smove, TWO_KEYS, Cost.SMALL | Cost.MAP, _smove_events),
+    Opcode.SINTERSTORE: Operation(
+        sinterstore, ALL_KEYS, events=emits_for_target("s", b"sinterstore")
+    ),
+    Opcode.SUNIONSTORE: Operation(
+        sunionstore, ALL_KEYS, events=emits_for_target("s", b"sunionstore")
+    ),
+    Opcode.SDIFFSTORE: Operation(sdiffstore, ALL_KEYS, events=emits_for_target("s", b"sdiffstore")),
+    Opcode.SISMEMBER: Operation(sismember, ONE_KEY, Cost.SMALL),
+    Opcode.SMISMEMBER: Operation(smismember, ONE_KEY, Cost.SMALL),
+    Opcode.SMEMBERS: Operation(smembers, ONE_KEY, Cost.LINEAR),
+    Opcode.SCARD: Operation(scard, ONE_KEY, Cost.SMALL),
+    Opcode.SRANDMEMBER: Operation(srandmember, ONE_KEY),
+    Opcode.SSCAN: Operation(sscan, ONE_KEY),
+    Opcode.SINTER: Operation(sinter, ALL_KEYS),
+    Opcode.SUNION: Operation(sunion, ALL_KEYS),
+    Opcode.SDIFF: Operation(sdiff, ALL_KEYS),
+    Opcode.SINTERCARD: Operation(sintercard, Keys(2, -1)),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"SADD": parse_key_and_elements(Opcode.SADD),

@@ -12,7 +12,7 @@ from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.settings import (
     COMMAND_TIMEOUT,
@@ -152,8 +152,8 @@ def parse_raft_config(arguments: list[bytes], limits: Limits) -> Command:
     return (int(Opcode.CONFIGURE), int(SettingOrigin.RUN_TIME), *operands)
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.CONFIGURE: configure,
-    Opcode.LIMIT_DATASET: limit_dataset,
-    Opcode.LIMIT_MEMORY: limit_memory,
+OPERATIONS: Final = {
+    Opcode.CONFIGURE: Operation(configure, NO_KEYS, Cost.SMALL),
+    Opcode.LIMIT_DATASET: Operation(limit_dataset, NO_KEYS, Cost.SMALL),
+    Opcode.LIMIT_MEMORY: Operation(limit_memory, NO_KEYS, Cost.SMALL),
 }

@@ -24,11 +24,12 @@ from raftkv.kv.catalog.arguments import (
 )
 from raftkv.kv.catalog.databases import prefix_in
 from raftkv.kv.catalog.opcodes import Command, Opcode, SortFlag
+from raftkv.kv.commands.events import emits_for_target
 from raftkv.kv.commands.hash_value import Hash
 from raftkv.kv.commands.lists import List
+from raftkv.kv.commands.operation import ONE_KEY, TWO_KEYS, Operation
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
-from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import WRONG_TYPE, charge, store_result
 from raftkv.kv.state.entries import VALUE, Entry, is_string
 from raftkv.kv.state.keyspace import Keyspace
@@ -209,9 +210,9 @@ def look_up(keyspace: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
     return value.at(keyspace.log_time_ms).get(field) if isinstance(value, Hash) else None
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.SORT: sort,
-    Opcode.SORT_STORE: sort_store,
+OPERATIONS: Final = {
+    Opcode.SORT: Operation(sort, ONE_KEY),
+    Opcode.SORT_STORE: Operation(sort_store, TWO_KEYS, events=emits_for_target("l", b"sortstore")),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"SORT": _parse_sort(may_store=True),

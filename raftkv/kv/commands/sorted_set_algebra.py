@@ -24,9 +24,10 @@ from raftkv.kv.catalog.arguments import (
     not_negative,
 )
 from raftkv.kv.catalog.opcodes import Aggregate, Command, Opcode
+from raftkv.kv.commands.events import emits_for_target
+from raftkv.kv.commands.operation import Keys, Operation
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet, couples
-from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import WRONG_TYPE, charge, store_result
 from raftkv.kv.state.entries import VALUE
 from raftkv.kv.state.keyspace import Keyspace
@@ -272,14 +273,20 @@ def zintercard(keyspace: Keyspace, command: Command) -> object:
     return len(_intersection(sources, Aggregate.SUM, limit))
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.ZUNION: combine,
-    Opcode.ZINTER: combine,
-    Opcode.ZDIFF: combine,
-    Opcode.ZUNIONSTORE: combine_and_store,
-    Opcode.ZINTERSTORE: combine_and_store,
-    Opcode.ZDIFFSTORE: combine_and_store,
-    Opcode.ZINTERCARD: zintercard,
+OPERATIONS: Final = {
+    Opcode.ZUNION: Operation(combine, Keys(count_at=4)),
+    Opcode.ZINTER: Operation(combine, Keys(count_at=4)),
+    Opcode.ZDIFF: Operation(combine, Keys(count_at=4)),
+    Opcode.ZUNIONSTORE: Operation(
+        combine_and_store, Keys(1, 1, count_at=4), events=emits_for_target("z", b"zunionstore")
+    ),
+    Opcode.ZINTERSTORE: Operation(
+        combine_and_store, Keys(1, 1, count_at=4), events=emits_for_target("z", b"zinterstore")
+    ),
+    Opcode.ZDIFFSTORE: Operation(
+        combine_and_store, Keys(1, 1, count_at=4), events=emits_for_target("z", b"zdiffstore")
+    ),
+    Opcode.ZINTERCARD: Operation(zintercard, Keys(3, -1)),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"ZUNION": _parse_combination(Opcode.ZUNION, "zunion"),

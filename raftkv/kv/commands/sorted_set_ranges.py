@@ -25,8 +25,9 @@ from raftkv.kv.catalog.arguments import (
     integer_argument,
 )
 from raftkv.kv.catalog.opcodes import Command, Opcode, RangeFlag, RangeKind
+from raftkv.kv.commands.events import emits, emits_for_target
+from raftkv.kv.commands.operation import ONE_KEY, TWO_KEYS, Cost, Operation
 from raftkv.kv.commands.sorted_sets import Ranked, SortedSet, couples, remove_ranks, sorted_set_of
-from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import charge, positions_of, store_result
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -277,11 +278,23 @@ def zremrange(keyspace: Keyspace, command: Command) -> object:
     return end - first
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.ZRANGE: zrange,
-    Opcode.ZRANGESTORE: zrangestore,
-    Opcode.ZCOUNT: zcount,
-    Opcode.ZREMRANGE: zremrange,
+_REMOVAL_EVENTS: Final = {
+    RangeKind.RANK: b"zremrangebyrank",
+    RangeKind.SCORE: b"zremrangebyscore",
+    RangeKind.NAME: b"zremrangebylex",
+}
+OPERATIONS: Final = {
+    Opcode.ZRANGE: Operation(zrange, ONE_KEY, Cost.LINEAR),
+    Opcode.ZRANGESTORE: Operation(
+        zrangestore, TWO_KEYS, events=emits_for_target("z", b"zrangestore")
+    ),
+    Opcode.ZCOUNT: Operation(zcount, ONE_KEY, Cost.SMALL),
+    Opcode.ZREMRANGE: Operation(
+        zremrange,
+        ONE_KEY,
+        Cost.LINEAR | Cost.MAP,
+        emits("z", lambda command: _REMOVAL_EVENTS[command[2]]),
+    ),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"ZRANGE": _parse_range(_Form()),

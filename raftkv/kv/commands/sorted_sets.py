@@ -37,7 +37,9 @@ from raftkv.kv.catalog.arguments import (
     with_timeout_first,
 )
 from raftkv.kv.catalog.opcodes import Command, Opcode, ZaddFlag
-from raftkv.kv.commands.strings import NOT_A_FLOAT, Handler
+from raftkv.kv.commands.events import emits, named_by_operand
+from raftkv.kv.commands.operation import ONE_KEY, Cost, Keys, Operation
+from raftkv.kv.commands.strings import NOT_A_FLOAT
 from raftkv.kv.state.collection import (
     LISTPACK_BYTES_MAX,
     LISTPACK_ENTRIES_MAX,
@@ -505,19 +507,30 @@ def zrandmember(keyspace: Keyspace, command: Command) -> object:
     return members[0] if count is None else members
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.ZADD: zadd,
-    Opcode.ZREM: zrem,
-    Opcode.ZPOP: zpop,
-    Opcode.ZMPOP: zmpop,
-    Opcode.ZPOP_FIRST: zpop_first,
-    Opcode.ZSCORE: zscore,
-    Opcode.ZMSCORE: zmscore,
-    Opcode.ZCARD: zcard,
-    Opcode.ZRANK: zrank,
-    Opcode.ZRANK_WITHSCORE: zrank,
-    Opcode.ZSCAN: zscan,
-    Opcode.ZRANDMEMBER: zrandmember,
+def _zadd_event(command: Command) -> bytes:
+    return b"zincr" if command[2] & ZaddFlag.INCR else b"zadd"
+
+
+_POP_EVENTS: Final = (b"zpopmin", b"zpopmax")
+OPERATIONS: Final = {
+    Opcode.ZADD: Operation(zadd, ONE_KEY, Cost.PLAIN | Cost.MAP, emits("z", _zadd_event)),
+    Opcode.ZREM: Operation(zrem, ONE_KEY, Cost.PLAIN | Cost.MAP, emits("z", b"zrem")),
+    Opcode.ZPOP: Operation(
+        zpop, ONE_KEY, Cost.MAP, emits("z", named_by_operand(_POP_EVENTS, 2)), limit_at=3
+    ),
+    Opcode.ZMPOP: Operation(
+        zmpop, Keys(3, -1), Cost.MAP, emits("z", named_by_operand(_POP_EVENTS, 1)), limit_at=2
+    ),
+    Opcode.ZPOP_FIRST: Operation(
+        zpop_first, Keys(2, -1), Cost.SMALL | Cost.MAP, emits("z", named_by_operand(_POP_EVENTS, 1))
+    ),
+    Opcode.ZSCORE: Operation(zscore, ONE_KEY, Cost.SMALL),
+    Opcode.ZMSCORE: Operation(zmscore, ONE_KEY, Cost.SMALL),
+    Opcode.ZCARD: Operation(zcard, ONE_KEY, Cost.SMALL),
+    Opcode.ZRANK: Operation(zrank, ONE_KEY, Cost.SMALL),
+    Opcode.ZRANK_WITHSCORE: Operation(zrank, ONE_KEY),
+    Opcode.ZSCAN: Operation(zscan, ONE_KEY),
+    Opcode.ZRANDMEMBER: Operation(zrandmember, ONE_KEY),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"ZADD": _parse_zadd(0),

@@ -6,8 +6,7 @@ INCR and its variants are in `counters`. Consecutive plain SETs and GETs use the
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Any, Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
@@ -29,14 +28,23 @@ from raftkv.kv.catalog.arguments import (
     takes_expiry,
 )
 from raftkv.kv.catalog.opcodes import OK, Command, GetexFlag, Opcode, SetFlag, ValueCondition
+from raftkv.kv.commands.events import (
+    Effect,
+    EventRule,
+    Events,
+    always_emits,
+    deadline_events,
+    deletion_events,
+    emits,
+    key_events,
+)
+from raftkv.kv.commands.operation import ALL_KEYS, ONE_KEY, TWO_KEYS, Cost, Keys, Operation
 from raftkv.kv.state.edits import UNCHANGED, Edit
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, Shared, own_deadline
 from raftkv.kv.state.entries import WRONG_TYPE as WRONG_TYPE
 from raftkv.kv.state.hot_loops import get, mget
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Pairs
-
-Handler: TypeAlias = Callable[[Keyspace, Command], object]
 
 NOT_A_FLOAT: Final = "ERR value is not a valid float"
 OFFSET_ERROR: Final = "ERR offset is out of range"
@@ -521,23 +529,52 @@ def _remove(keyspace: Keyspace, key: bytes) -> None:
     keyspace.revision += 1
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.SET: set_plain,
-    Opcode.SET_WITH: set_with,
-    Opcode.GET: get,
-    Opcode.MGET: mget,
-    Opcode.MSET: mset,
-    Opcode.MSETNX: msetnx,
-    Opcode.GETSET: getset,
-    Opcode.GETDEL: getdel,
-    Opcode.GETEX: getex,
-    Opcode.STRLEN: strlen,
-    Opcode.LCS: lcs,
-    Opcode.APPEND: append,
-    Opcode.GETRANGE: getrange,
-    Opcode.SETRANGE: setrange,
-    Opcode.SET_IF: set_if,
-    Opcode.DELEX: delex,
+def set_events(position: int) -> EventRule:
+    """Return the keyspace event rule for a SET variant whose key is at index `position`."""
+
+    def describe(command: Command, _result: Any, effects: list[Effect]) -> Events:
+        (effect,) = effects
+        if effect.is_written and effect.after is None:
+            yield "g", b"del", effect.key
+        elif effect.is_written:
+            yield from key_events(effect, "$", b"set")
+            if command[position + 3 : position + 5] != (None, None):
+                yield "g", b"expire", effect.key
+
+    return describe
+
+
+def _mset_events(_command: Command, _result: Any, effects: list[Effect]) -> Events:
+    seen: set[bytes] = set()
+    for effect in effects:
+        if effect.key in seen:
+            yield "$", b"set", effect.key
+        elif effect.is_written:
+            seen.add(effect.key)
+            yield from key_events(effect, "$", b"set")
+
+
+def _getex_events(command: Command, _result: Any, effects: list[Effect]) -> Events:
+    return deadline_events(effects[0], is_set=command[3:5] != (None, None))
+
+
+OPERATIONS: Final = {
+    Opcode.SET: Operation(set_plain, ONE_KEY, Cost.PLAIN, emits("$", b"set")),
+    Opcode.SET_WITH: Operation(set_with, ONE_KEY, Cost.SMALL, set_events(1)),
+    Opcode.GET: Operation(get, ONE_KEY, Cost.SMALL),
+    Opcode.MGET: Operation(mget, ALL_KEYS, Cost.SMALL),
+    Opcode.MSET: Operation(mset, Keys(1, -1, 2), Cost.PLAIN, _mset_events),
+    Opcode.MSETNX: Operation(msetnx, Keys(1, -1, 2), Cost.PLAIN, _mset_events),
+    Opcode.GETSET: Operation(getset, ONE_KEY, Cost.SMALL, emits("$", b"set")),
+    Opcode.GETDEL: Operation(getdel, ONE_KEY, Cost.SMALL, deletion_events),
+    Opcode.GETEX: Operation(getex, ONE_KEY, Cost.SMALL, _getex_events),
+    Opcode.STRLEN: Operation(strlen, ONE_KEY, Cost.SMALL),
+    Opcode.LCS: Operation(lcs, TWO_KEYS),
+    Opcode.APPEND: Operation(append, ONE_KEY, Cost.LINEAR, always_emits("$", b"append")),
+    Opcode.GETRANGE: Operation(getrange, ONE_KEY, Cost.LINEAR),
+    Opcode.SETRANGE: Operation(setrange, ONE_KEY, events=emits("$", b"setrange")),
+    Opcode.SET_IF: Operation(set_if, Keys(3, 3), Cost.LINEAR, set_events(3)),
+    Opcode.DELEX: Operation(delex, ONE_KEY, Cost.LINEAR, deletion_events),
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"SET": parse_set,

@@ -46,7 +46,7 @@ from raftkv.kv.catalog.opcodes import (
     Opcode,
 )
 from raftkv.kv.commands.leases import LEASE_EXISTS, TOO_MANY_KEYS, TOO_MANY_LEASES
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import Handler
 from raftkv.kv.guard import GUARD, Baseline, CommandStopped
 from raftkv.kv.lua.effects import (
     NO_OUTCOME,

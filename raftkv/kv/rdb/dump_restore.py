@@ -25,12 +25,14 @@ from raftkv.kv.catalog.arguments import (
     parse_key,
 )
 from raftkv.kv.catalog.opcodes import OK, Command, CopyFlag, Opcode
+from raftkv.kv.commands.events import Effect, Events, key_events
 from raftkv.kv.commands.hash_value import ExpiringHash, Hash
 from raftkv.kv.commands.lists import List
+from raftkv.kv.commands.operation import ONE_KEY, Operation
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
 from raftkv.kv.commands.streams.value import Stream
-from raftkv.kv.commands.strings import Handler, deadline_after
+from raftkv.kv.commands.strings import deadline_after
 from raftkv.kv.rdb.convert import VERSION_OF_VALKEY_MIN, to_supported_encoding
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
 from raftkv.kv.rdb.reader import KINDS, TOO_LARGE, Reader, groups_of
@@ -287,8 +289,19 @@ def dump(keyspace: Keyspace, command: Command) -> object:
     return seal(write_value(value), _VERSIONS.get(type(value), _VERSION))
 
 
+def _restore_events(_command: Command, _result: Any, effects: list[Effect]) -> Events:
+    (effect,) = effects
+    if effect.after is not None:
+        yield from key_events(effect._replace(before=None), "g", b"restore")
+    elif effect.before is not None:
+        yield "g", b"del", effect.key
+
+
 PARSERS: Final[dict[bytes, Parser]] = {
     b"RESTORE": parse_restore,
     b"DUMP": parse_dump,
 }
-HANDLERS: Final[dict[Opcode, Handler]] = {Opcode.RESTORE: restore, Opcode.DUMP: dump}
+OPERATIONS: Final = {
+    Opcode.RESTORE: Operation(restore, ONE_KEY, events=_restore_events),
+    Opcode.DUMP: Operation(dump, ONE_KEY),
+}

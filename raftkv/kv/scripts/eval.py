@@ -18,7 +18,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import Parser, check_keys, integer_argument
 from raftkv.kv.catalog.opcodes import Command, Opcode, ScriptKind
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import NO_KEYS, Keys, Operation
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.script_cache import digest_of
 
@@ -159,10 +159,10 @@ PARSERS: Final[dict[bytes, Parser]] = {
     b"SCRIPT": parse_script,
 }
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.EVAL: run,
-    Opcode.EVAL_RO: run,
-    Opcode.SCRIPT_LOAD: load,
-    Opcode.SCRIPT_EXISTS: exists,
-    Opcode.SCRIPT_FLUSH: flush,
+OPERATIONS: Final = {
+    Opcode.EVAL: Operation(run, Keys(count_at=3)),
+    Opcode.EVAL_RO: Operation(run, Keys(count_at=3)),
+    Opcode.SCRIPT_LOAD: Operation(load, NO_KEYS),
+    Opcode.SCRIPT_EXISTS: Operation(exists, NO_KEYS),
+    Opcode.SCRIPT_FLUSH: Operation(flush, NO_KEYS),
 }

@@ -18,7 +18,7 @@ from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.catalog.arguments import Parser
 from raftkv.kv.catalog.opcodes import Command, Opcode, ScriptKind
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import NO_KEYS, Operation
 from raftkv.kv.rdb.dump_restore import seal, unseal
 from raftkv.kv.rdb.reader import Reader, read_string
 from raftkv.kv.rdb.writer import write_string
@@ -235,11 +235,11 @@ _SUBCOMMANDS: Final[dict[bytes, Parser]] = {
 
 PARSERS: Final[dict[bytes, Parser]] = {b"FUNCTION": parse_function}
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.FUNCTION_LOAD: load,
-    Opcode.FUNCTION_DELETE: delete,
-    Opcode.FUNCTION_FLUSH: flush,
-    Opcode.FUNCTION_LIST: list_libraries,
-    Opcode.FUNCTION_DUMP: dump,
-    Opcode.FUNCTION_STATS: stats,
+OPERATIONS: Final = {
+    Opcode.FUNCTION_LOAD: Operation(load, NO_KEYS),
+    Opcode.FUNCTION_DELETE: Operation(delete, NO_KEYS),
+    Opcode.FUNCTION_FLUSH: Operation(flush, NO_KEYS),
+    Opcode.FUNCTION_LIST: Operation(list_libraries, NO_KEYS),
+    Opcode.FUNCTION_DUMP: Operation(dump, NO_KEYS),
+    Opcode.FUNCTION_STATS: Operation(stats, NO_KEYS),
 }

@@ -16,10 +16,12 @@ from typing import Final
 from raftkv.config.limits import Limits
 from raftkv.config.schema import ARGUMENT_OVERHEAD_BYTES, OVERHEAD_BYTES
 from raftkv.errors import ProtocolError
+from raftkv.kv.apply.dispatch import opcodes_with
 from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.commands.operation import Cost
 from raftkv.resp.elements import split_values
 from raftkv.seams import Failure
 from raftkv.server.clients.runs import Run
@@ -35,11 +37,7 @@ FORWARD_BYTES_MAX: Final = 1024 * 1024
 _COSTLY: Final = 16
 # No transaction counts as more, so that a pipeline of any transactions shares round trips.
 _TRANSACTION_WEIGHT_MAX: Final = 4 * _COSTLY
-_PLAIN_NAMES: Final = """
-    SET MSET MSETNX INCRBY DEL EXPIRE PERSIST HSET HDEL HINCRBY SADD SREM
-    LIST_PUSH LTRIM ZADD ZREM XADD XDEL XACK PUBLISH
-"""
-_PLAIN: Final = frozenset(int(Opcode[name]) for name in _PLAIN_NAMES.split())
+_PLAIN: Final = opcodes_with(Cost.PLAIN)
 MALFORMED: Final = Failure("the leader's reply is malformed", definite=False)
 
 

@@ -2,7 +2,7 @@
 
 As in Redis, `notify-keyspace-events` selects the event classes, and whether an event is published
 on `__keyspace@0__:<key>`, `__keyevent@0__:<event>` or both. Every node records the events of the
-commands that it applies (`kv.apply.event_rules`), so they are never relayed. They go to the
+commands that it applies (`kv.commands.events`), so they are never relayed. They go to the
 subscribers that may read the key.
 
 Invariant: while `durable-pubsub` is on, a subscriber has got everything up to `position`, or its
@@ -16,11 +16,7 @@ from typing import Final
 from raftkv.config.event_flags import normalize_event_flags
 from raftkv.errors import format_traceback
 from raftkv.kv.state.event_queue import EventQueue
-from raftkv.kv.state.recent_messages import (
-    SHARD_CHANNEL,
-    Event,
-    end_of_entry,
-)
+from raftkv.kv.state.recent_messages import SHARD_CHANNEL, Event, end_of_entry
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.push.pubsub import KINDS, PATTERNS, Subscriptions

@@ -19,6 +19,8 @@ from raftkv.kv.catalog.arguments import (
 )
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.catalog.utf8 import quoted
+from raftkv.kv.commands.events import consumer_events
+from raftkv.kv.commands.operation import ONE_KEY, Operation
 from raftkv.kv.commands.streams.entries import (
     entries_result,
     format_id,
@@ -40,7 +42,6 @@ from raftkv.kv.commands.streams.group_rules import (
 from raftkv.kv.commands.streams.group_value import Delivery, Group
 from raftkv.kv.commands.streams.packing import LOWEST, Id, StreamEntry
 from raftkv.kv.commands.streams.value import Stream
-from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.keyspace import Keyspace
 
 COUNT_TOO_SMALL: Final = "ERR COUNT must be > 0"
@@ -242,7 +243,7 @@ PARSERS: Final[dict[bytes, Parser]] = {
     b"XAUTOCLAIM": parse_xautoclaim,
 }
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.XCLAIM: xclaim,
-    Opcode.XAUTOCLAIM: xautoclaim,
+OPERATIONS: Final = {
+    Opcode.XCLAIM: Operation(xclaim, ONE_KEY, events=consumer_events(2)),
+    Opcode.XAUTOCLAIM: Operation(xautoclaim, ONE_KEY, events=consumer_events(2)),
 }

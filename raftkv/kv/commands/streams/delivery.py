@@ -7,13 +7,10 @@ from typing import Final
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_list
-from raftkv.kv.catalog.arguments import (
-    Parser,
-    check_consumer_name,
-    check_key,
-    check_value,
-)
+from raftkv.kv.catalog.arguments import Parser, check_consumer_name, check_key, check_value
 from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.commands.events import consumer_events
+from raftkv.kv.commands.operation import ONE_KEY, Cost, Keys, Operation
 from raftkv.kv.commands.streams.entries import (
     charged,
     entries_result,
@@ -38,7 +35,6 @@ from raftkv.kv.commands.streams.group_rules import (
 from raftkv.kv.commands.streams.group_value import Delivery, Group
 from raftkv.kv.commands.streams.packing import Id, StreamEntry
 from raftkv.kv.commands.streams.value import Edited, Stream, stream_of
-from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import change
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.keyspace import Keyspace
@@ -206,7 +202,13 @@ PARSERS: Final[dict[bytes, Parser]] = {
     b"XACK": parse_xack,
 }
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.XREADGROUP: xreadgroup,
-    Opcode.XACK: xack,
+OPERATIONS: Final = {
+    Opcode.XREADGROUP: Operation(
+        xreadgroup,
+        Keys(count_at=5),
+        Cost.LINEAR_IN_BYTES | Cost.MAP,
+        consumer_events(3),
+        limit_at=1,
+    ),
+    Opcode.XACK: Operation(xack, ONE_KEY, Cost.PLAIN | Cost.MAP),
 }

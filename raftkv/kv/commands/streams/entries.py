@@ -24,11 +24,13 @@ from raftkv.kv.catalog.arguments import (
     parse_timeout_ms,
 )
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode, TrimKind
+from raftkv.kv.commands.events import Effect, Events, always_emits, emits_unless_zero, key_events
 from raftkv.kv.commands.generic import NO_SUCH_KEY
+from raftkv.kv.commands.operation import ONE_KEY, Cost, Keys, Operation
 from raftkv.kv.commands.streams.packing import HIGHEST, LOWEST, Id, StreamEntry
 from raftkv.kv.commands.streams.value import Stream, stream_of
-from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import change, charge
+from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import NullArray, Table
 
@@ -486,6 +488,18 @@ def parse_xread(arguments: list[bytes], limits: Limits) -> Command:
     return (int(opcode), request.max_count, len(request.keys), *request.keys, *ids)
 
 
+def _xadd_events(_command: Command, result: Any, effects: list[Effect]) -> Events:
+    (effect,) = effects
+    if result is not None:
+        yield from key_events(effect, "t", b"xadd")
+        if _length_of(effect.after) <= _length_of(effect.before):
+            yield "t", b"xtrim", effect.key
+
+
+def _length_of(entry: Entry | None) -> int:
+    return 0 if entry is None else int(entry[VALUE].length)
+
+
 PARSERS: Final[dict[bytes, Parser]] = {
     b"XADD": parse_xadd,
     b"XTRIM": parse_xtrim,
@@ -497,13 +511,13 @@ PARSERS: Final[dict[bytes, Parser]] = {
     b"XREAD": parse_xread,
 }
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.XADD: xadd,
-    Opcode.XTRIM: xtrim,
-    Opcode.XDEL: xdel,
-    Opcode.XSETID: xsetid,
-    Opcode.XLEN: xlen,
-    Opcode.XRANGE: xrange,
-    Opcode.XREAD: xread,
-    Opcode.XREAD_LAST: xread,
+OPERATIONS: Final = {
+    Opcode.XADD: Operation(xadd, ONE_KEY, Cost.PLAIN | Cost.TRIM, _xadd_events),
+    Opcode.XTRIM: Operation(xtrim, ONE_KEY, Cost.SMALL | Cost.TRIM, emits_unless_zero(b"xtrim")),
+    Opcode.XDEL: Operation(xdel, ONE_KEY, Cost.PLAIN, emits_unless_zero(b"xdel")),
+    Opcode.XSETID: Operation(xsetid, ONE_KEY, events=always_emits("t", b"xsetid")),
+    Opcode.XLEN: Operation(xlen, ONE_KEY, Cost.SMALL),
+    Opcode.XRANGE: Operation(xrange, ONE_KEY),
+    Opcode.XREAD: Operation(xread, Keys(count_at=2)),
+    Opcode.XREAD_LAST: Operation(xread, Keys(count_at=2)),
 }

@@ -14,9 +14,9 @@ from raftkv.kv.catalog.arguments import (
     integer_argument,
 )
 from raftkv.kv.catalog.opcodes import OK, Command, InfoKind, Opcode
-from raftkv.kv.commands.streams.entries import (
-    parse_id,
-)
+from raftkv.kv.commands.events import always_emits, consumer_events, emits_unless_zero
+from raftkv.kv.commands.operation import ONE_KEY, Operation
+from raftkv.kv.commands.streams.entries import parse_id
 from raftkv.kv.commands.streams.group_rules import (
     named_group,
     store_group,
@@ -27,7 +27,6 @@ from raftkv.kv.commands.streams.group_rules import (
 from raftkv.kv.commands.streams.group_value import Group
 from raftkv.kv.commands.streams.packing import HIGHEST, LOWEST
 from raftkv.kv.commands.streams.value import Stream, stream_of
-from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import change
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -164,10 +163,18 @@ PARSERS: Final[dict[bytes, Parser]] = {
     b"XGROUP": parse_xgroup,
 }
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.XGROUP_CREATE: xgroup_create,
-    Opcode.XGROUP_SETID: xgroup_setid,
-    Opcode.XGROUP_DESTROY: xgroup_destroy,
-    Opcode.XGROUP_CREATECONSUMER: xgroup_createconsumer,
-    Opcode.XGROUP_DELCONSUMER: xgroup_delconsumer,
+OPERATIONS: Final = {
+    Opcode.XGROUP_CREATE: Operation(
+        xgroup_create, ONE_KEY, events=always_emits("t", b"xgroup-create")
+    ),
+    Opcode.XGROUP_SETID: Operation(
+        xgroup_setid, ONE_KEY, events=always_emits("t", b"xgroup-setid")
+    ),
+    Opcode.XGROUP_DESTROY: Operation(
+        xgroup_destroy, ONE_KEY, events=emits_unless_zero(b"xgroup-destroy")
+    ),
+    Opcode.XGROUP_CREATECONSUMER: Operation(
+        xgroup_createconsumer, ONE_KEY, events=consumer_events(2)
+    ),
+    Opcode.XGROUP_DELCONSUMER: Operation(xgroup_delconsumer, ONE_KEY, events=consumer_events(2)),
 }

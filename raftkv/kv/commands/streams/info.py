@@ -8,20 +8,11 @@ from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.algorithms.interruptible import in_order
-from raftkv.kv.catalog.arguments import (
-    SYNTAX_ERROR,
-    Parser,
-    check_key,
-    integer_argument,
-)
+from raftkv.kv.catalog.arguments import SYNTAX_ERROR, Parser, check_key, integer_argument
 from raftkv.kv.catalog.opcodes import Command, InfoKind, Opcode
 from raftkv.kv.commands.generic import NO_SUCH_KEY
-from raftkv.kv.commands.streams.entries import (
-    charged,
-    entries_result,
-    format_id,
-    parse_bound,
-)
+from raftkv.kv.commands.operation import NO_KEYS, ONE_KEY, Keys, Operation
+from raftkv.kv.commands.streams.entries import charged, entries_result, format_id, parse_bound
 from raftkv.kv.commands.streams.group_rules import (
     entries_until,
     follows_redis_7_0,
@@ -34,7 +25,6 @@ from raftkv.kv.commands.streams.group_rules import (
 from raftkv.kv.commands.streams.group_value import NEVER, Consumer, Delivery, Group
 from raftkv.kv.commands.streams.packing import LOWEST
 from raftkv.kv.commands.streams.value import Stream, stream_of
-from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import NullArray, Pairs
@@ -289,8 +279,8 @@ PARSERS: Final[dict[bytes, Parser]] = {
     b"XINFO": parse_xinfo,
 }
 
-HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.XPENDING: xpending,
-    Opcode.XINFO: xinfo,
-    Opcode.STREAM_HELP: stream_help,
+OPERATIONS: Final = {
+    Opcode.XPENDING: Operation(xpending, ONE_KEY),
+    Opcode.XINFO: Operation(xinfo, Keys(2, 2)),
+    Opcode.STREAM_HELP: Operation(stream_help, NO_KEYS),
 }

@@ -14,7 +14,7 @@ from raftkv.kv.apply.chunked_commands import whole_handler
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import Handler
 from raftkv.kv.state.entries import DEADLINE, MODIFY_REVISION, VALUE
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory_accounting import UNLIMITED, bytes_of

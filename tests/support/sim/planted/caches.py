@@ -14,7 +14,7 @@ from raftkv.kv.apply import tentative
 from raftkv.kv.catalog.databases import MARK
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands import caches
-from raftkv.kv.commands.strings import Handler
+from raftkv.kv.commands.operation import Handler
 from raftkv.kv.state.caches import CacheRules, Caches
 from raftkv.kv.state.changed_keys import ChangedKeys
 from raftkv.kv.state.entries import DEADLINE, MODIFY_REVISION, VALUE, Entry

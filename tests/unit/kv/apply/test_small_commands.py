@@ -9,9 +9,11 @@ import pytest
 
 from raftkv.errors import CommandError
 from raftkv.kv.apply import small_commands
+from raftkv.kv.apply.dispatch import OPERATIONS
 from raftkv.kv.apply.small_commands import LINEAR, SMALL, UNKNOWN, are_light, cost_of
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.commands.operation import NO_KEYS
 from raftkv.kv.store import KvStore
 from tests.support.kv.commands import command, multi
 from tests.support.kv.driver import apply, words
@@ -81,14 +83,12 @@ def test_incr_rejects_a_long_string_without_joining_it():
 
 @pytest.mark.slow
 def test_every_listed_command_on_a_key_meets_a_huge_value():
-    listed = {*small_commands.SMALL_OPCODES, *small_commands.COUNT_POSITIONS}
+    listed = {*small_commands.SMALL_OPCODES, *small_commands.LIMIT_POSITIONS}
     states = {state.kind: state for state in STATES.values() if state.kind != "keys"}
     met = {one[0] for state in states.values() for one in listed_for(state)}
-    without_key = """ANSWER EXEC_TIME LEASE_GRANT LEASE_KEEPALIVE OUTCOME SESSION_OPEN SESSION_CLOSE
-        SESSION_KEEPALIVE CHECKPOINT COMPACT LIMIT_DATASET SET_LEVEL CONFIGURE PART MARK
-        BACKUP_DONE SESSION_FENCE CACHE_ADD CACHE_REMOVE CACHE_SEED CACHE_FULL EVICT PUBLISH
-        LIMIT_MEMORY"""
-    assert {Opcode(one).name for one in listed - met} == set(without_key.split())
+    on_keys = {one for one in listed if OPERATIONS[one].keys != NO_KEYS}
+    # Only the leader proposes it.
+    assert {Opcode(one).name for one in on_keys - met} == {"EVICT"}
 
 
 @pytest.mark.parametrize(

@@ -2,17 +2,10 @@
 
 from __future__ import annotations
 
-from raftkv.kv.apply import (
-    chunked_commands,
-    exactly_once,
-    forward_markers,
-    gateway_sessions,
-    registry,
-    transactions,
-)
+from raftkv.kv.apply import dispatch, registry
 from raftkv.kv.catalog import opcodes
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.commands import mvcc_reads, ranges, scan
+from raftkv.kv.commands.operation import NO_KEYS
 
 # A number that appeared in a log once keeps its meaning. Rows are added, never changed.
 NUMBERS = {
@@ -118,25 +111,25 @@ def test_what_is_refused_while_the_dataset_is_full_never_changes() -> None:
     assert {opcode.name for opcode in opcodes.GROWING_OPCODES} == set(GROWING.split())
 
 
-def test_every_opcode_has_exactly_one_handler() -> None:
-    handled = [opcode for family in registry._ALL for opcode in family.HANDLERS]
-    assert sorted(handled) == sorted(registry.HANDLERS)
-    sliced = [opcode for module in (scan, mvcc_reads, ranges) for opcode in module.SLICED_HANDLERS]
-    assert sorted(sliced) == sorted(registry.SLICED_HANDLERS)
-    others = [
-        *sliced,
-        *transactions.HANDLERS,
-        *exactly_once.HANDLERS,
-        *gateway_sessions.HANDLERS,
-        *chunked_commands.HANDLERS,
-        *forward_markers.HANDLERS,
-        Opcode.WHOLE,
-    ]
-    assert sorted([*handled, *others]) == sorted(Opcode)
+def test_every_opcode_is_declared_once():
+    modules = (*registry._DATA, *registry._OTHERS, *dispatch._WRAPPERS)
+    declared = [Opcode.WHOLE, *(opcode for module in modules for opcode in module.OPERATIONS)]
+    wrong = [name for name, opcode in Opcode.__members__.items() if declared.count(opcode) != 1]
+    assert not wrong, "list each in OPERATIONS of one module, and a new module in registry.py"
 
 
-def test_traits() -> None:
-    assert set(registry.SLICED_HANDLERS) == opcodes.SLICED_OPCODES
+def test_every_write_to_a_key_declares_its_keyspace_events():
+    silent = {
+        Opcode(opcode).name
+        for opcode, one in dispatch.OPERATIONS.items()
+        if opcode in opcodes.ONCE_OPCODES and one.keys != NO_KEYS and one.events is None
+    }
+    assert silent == {"EVAL", "LEASE_ATTACH", "LEASE_DETACH", "XACK"}, (
+        "give its Operation `events`; if Redis emits none for it, list it here"
+    )
+
+
+def test_sliced_opcodes_are_reads():
     assert not opcodes.SLICED_OPCODES & opcodes.WRITE_OPCODES
     assert opcodes.is_write((Opcode.SET, b"k", b"v"))
     assert opcodes.is_write((1, b"k", b"v"))

@@ -148,5 +148,5 @@ def test_the_size_of_reports_is_limited(node, writes):
 
 
 def test_they_need_cluster_version_4():
-    for opcode in exec_reads.HANDLERS:
+    for opcode in exec_reads.OPERATIONS:
         assert cluster_version.INTRODUCED_IN[opcode] == cluster_version.VERSION_4
