@@ -41,6 +41,7 @@ import enum
 from typing import Final, NamedTuple
 
 
+@enum.unique
 class Opcode(enum.IntEnum):
     """The first field of a command in the log. Each family has its own range of numbers.
 
