@@ -91,6 +91,7 @@ class CommandSpec:
         last_key: Position of the last key; -1 is the last argument.
         key_step: Distance between keys.
         key_count_at: Position of the `numkeys` argument, or 0.
+        counted_step: Distance between the keys after it.
         categories: ACL categories.
         traits: The `own` field of the catalog row.
         is_audited: Logged with its user and result, and therefore never grouped with others.
@@ -114,6 +115,7 @@ class CommandSpec:
         "calls",
         "categories",
         "complexity",
+        "counted_step",
         "failed",
         "first_key",
         "flags",
@@ -154,7 +156,7 @@ class CommandSpec:
         self.low = abs(self.arity)
         self.high = self.low if self.arity > 0 else _ARGUMENTS_MAX
         self.first_key, self.last_key, self.key_step = shape[1:4]
-        self.key_count_at = shape.key_count_at
+        self.key_count_at, self.counted_step = shape.key_count_at, shape.counted_step
         self.syntax = row.syntax
         self.flags = row.flags
         self.group = row.group

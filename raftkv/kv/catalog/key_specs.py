@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.kv.algorithms.numbers import parse_integer
-from raftkv.kv.catalog.syntax import Shape, shape_of
+from raftkv.kv.catalog.syntax import Shape, shape_has_all_keys, shape_of
 from raftkv.kv.catalog.table import ROWS
 
 # Number of arguments of KV ONCE before the command that it wraps.
@@ -60,7 +60,7 @@ def takes_keys(name: bytes) -> bool:
 def has_one_key(name: bytes) -> bool:
     """Whether a command's only key is its first argument; `name` is as `name_of` returns it."""
     shape = None if name in _RULES else _SHAPES.get(name)
-    return shape is not None and shape[1:] == (1, 1, 1, 0)
+    return shape is not None and shape[1:] == (1, 1, 1, 0, 0)
 
 
 def options_of(
@@ -144,12 +144,13 @@ def _count(args: Sequence[bytes], position: int) -> int:
 
 
 def _by_shape(shape: Shape, args: Sequence[bytes]) -> list[int]:
-    _, first, last, step, count_at = shape
+    _, first, last, step, count_at, counted_step = shape
     if count_at:
         number = args[count_at] if count_at < len(args) else b""
         count = int(number) if number.isdigit() and len(number) < 10 else 0
         positions = [first] if 0 < first < len(args) else []
-        return [*positions, *range(count_at + 1, min(count_at + 1 + count, len(args)))]
+        end = min(count_at + 1 + count * counted_step, len(args))
+        return [*positions, *range(count_at + 1, end, counted_step)]
     end = last if last >= 0 else len(args) + last
     return [*range(first, min(end + 1, len(args)), step)]
 
@@ -224,3 +225,7 @@ _RULES: Final[dict[bytes, Callable[[Sequence[bytes]], list[int]]]] = {
     b"KV|EXEC": _of_transaction,
     b"KV|TXN": _of_transaction,
 }
+# A key that is not found would bypass the ACL and its database. KV RANGE has bounds, not keys.
+for _row in ROWS:
+    if _row.name.encode() not in (*_RULES, b"KV|RANGE") and not shape_has_all_keys(_row):
+        raise ValueError(f"the keys of {_row.name} do not follow from its syntax; add it to _RULES")

@@ -16,6 +16,9 @@ _CHOICE: Final = re.compile(r"\(([^|()]*) \|[^()]*\)")
 _BRACKETS: Final = re.compile(r"\[[^\[\]]*\]")
 # A repeating group of arguments, such as `[key value ...]`.
 _REPEATED: Final = re.compile(r"\[([a-z][a-z -]*) \.\.\.\]")
+# The orders of arguments whose keys a `Shape` describes. w: a word, ?: a varying number of words,
+# n: numkeys, k: a key, K: repeated keys, O: optional keys, G: repeated groups, key first.
+_DERIVABLE: Final = re.compile(r"w*(k+[w?]*|k*Kw*|k+Ow*|Gw*|k?w*n[KOG][w?]*)|O")
 
 
 class Shape(NamedTuple):
@@ -27,13 +30,15 @@ class Shape(NamedTuple):
         last_key: Position of the last key; -1 is the last argument.
         key_step: Distance between keys.
         key_count_at: Position of the `numkeys` argument, or 0.
+        counted_step: Distance between the keys after `numkeys`, or 0.
     """
 
     arity: int
     first_key: int
     last_key: int
     key_step: int
-    key_count_at: int
+    key_count_at: int = 0
+    counted_step: int = 0
 
 
 def _is_key(word: str) -> bool:
@@ -61,10 +66,34 @@ def shape_of(row: Row) -> Shape:
     elif any(map(_is_key, group)) and (keys or not required):
         # Repeated keys extend up to the fixed arguments at the end.
         trailing = required[keys[-1] - start + len(group) :] if keys else []
-        return Shape(arity, keys[0] if keys else start, -1 - len(trailing), len(group), 0)
-    if not keys:
-        return Shape(arity, 0, 0, 0, count_at)
-    return Shape(arity, keys[0], keys[-1], 1, count_at)
+        return Shape(arity, keys[0] if keys else start, -1 - len(trailing), len(group))
+    fixed = (keys[0], keys[-1], 1) if keys else (0, 0, 0)
+    return Shape(arity, *fixed, count_at, len(group) if count_at else 0)
+
+
+def shape_has_all_keys(row: Row) -> bool:
+    """Whether `shape_of` finds every key of every request that the row allows."""
+    if not any(map(_is_key, re.findall(r"[\w-]+", row.syntax))):
+        return not row.key_flags
+    return _DERIVABLE.fullmatch("".join(map(_letter, arguments_of(row.syntax)))) is not None
+
+
+def _letter(argument: Argument) -> str:
+    """Classify an argument for `_DERIVABLE`."""
+    words = argument.parts or (argument,)
+    is_flat = not any(one.parts or one.token or one.is_optional for one in argument.parts)
+    is_fixed = not (argument.is_optional or argument.is_multiple)
+    if not _has_key(argument):
+        return "?" if not (is_flat and is_fixed) else "n" if argument.name == "numkeys" else "w"
+    if argument.token or argument.kind == "oneof" or not is_flat or any(map(_has_key, words[1:])):
+        return "!"
+    if argument.is_optional:
+        return "O" if argument.is_multiple and not argument.parts else "!"
+    return "k" if is_fixed else "G" if argument.parts else "K"
+
+
+def _has_key(argument: Argument) -> bool:
+    return argument.kind == "key" or any(map(_has_key, argument.parts))
 
 
 class Argument(NamedTuple):

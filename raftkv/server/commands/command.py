@@ -44,18 +44,18 @@ def _key_specs(spec: CommandSpec) -> list[object]:
     specs: list[object] = []
     if spec.first_key:
         last = spec.last_key if spec.last_key < 0 else spec.last_key - spec.first_key
-        found: dict[bytes, object] = {b"lastkey": last, b"keystep": spec.key_step, b"limit": 0}
+        found = {b"lastkey": last, b"keystep": spec.key_step, b"limit": 0}
         specs.append(_key_spec(spec.key_flags, spec.first_key, b"range", found))
     if spec.key_count_at:
         # The keys after the destination key are only read.
         flags = ("RO", "access") if specs else spec.key_flags
-        counted: dict[bytes, object] = {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}
+        counted = {b"keynumidx": 0, b"firstkey": 1, b"keystep": spec.counted_step}
         specs.append(_key_spec(flags, spec.key_count_at, b"keynum", counted))
     return specs
 
 
 def _key_spec(
-    flags: tuple[str, ...], first: int, kind: bytes, found: dict[bytes, object]
+    flags: tuple[str, ...], first: int, kind: bytes, found: dict[bytes, int]
 ) -> dict[bytes, object]:
     return {
         b"flags": frozenset(flags),
