@@ -1,5 +1,6 @@
 """Every release is recorded, so that later versions are tested against it."""
 
+import json
 import re
 
 import pytest
@@ -7,6 +8,7 @@ from packaging.version import Version
 
 import raftkv
 from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.table import ROWS
 from tests.support.releases import RELEASES
 from tests.support.repo import GOLDEN, ROOT
 
@@ -48,3 +50,13 @@ def test_released_cluster_versions_are_closed_to_new_opcodes():
     assert max(cluster_version.INTRODUCED_IN.values()) <= cluster_version.NEWEST, (
         "a new opcode needs a new cluster version"
     )
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_rows_name_the_cluster_version_that_introduced_their_command(version):
+    surface = json.loads((GOLDEN / "surface" / f"{version}.json").read_text("utf-8"))
+    level, newest = RELEASES[version].cluster_version, cluster_version.NEWEST
+    advice = f"the third line of a new row in table.py begins with v{newest}"
+    claimed = {row.name.lower() for row in ROWS if row.cluster_version <= level}
+    assert claimed == set(surface["commands"]), advice
+    assert max(row.cluster_version for row in ROWS) <= newest, advice

@@ -265,7 +265,9 @@ class AclChecker:
         )
 
     def deny_commands(self, names: frozenset[bytes]) -> None:
-        """Deny these commands without keys, as a release that lacks them does."""
+        """Deny these commands, as a release that lacks them does."""
+        for name in names:
+            self.key_prefixes.pop(name, None)
         self._plain -= names
         for selector in self._selectors:
             selector.commands -= names

@@ -20,13 +20,8 @@ from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.databases import bare
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR
 
-# Where the command table of 0.2.0 differs: the arity that it had, or None for a later command.
-LEGACY_ARITIES: Final[dict[bytes, int | None]] = {
-    **dict.fromkeys((b"CLUSTER|MYSHARDID", b"RAFT|BACKUP", b"RAFT|CONFIG", b"WAITAOF")),
-    **dict.fromkeys((b"KV|LEASED", b"RAFT|ON", b"RAFT|SETTINGS", b"RAFT|TOP")),
-    **dict.fromkeys((b"ZRANK", b"ZREVRANK"), 3),
-}
-_LATER_COMMANDS: Final = frozenset(name for name, arity in LEGACY_ARITIES.items() if arity is None)
+# Where the command table of 0.2.0 differs.
+LEGACY_ARITIES: Final = {b"ZRANK": 3, b"ZREVRANK": 3}
 
 
 def _covered_by(operand: str) -> frozenset[str]:
@@ -77,7 +72,6 @@ class LegacyAclChecker(AclChecker):
 
     def __init__(self, user: User) -> None:
         super().__init__(user, KeyRules(_key_uses, _wide_reads, bare), LEGACY_COMMAND_RULES)
-        self.deny_commands(_LATER_COMMANDS)
 
     def _refusal_of(self, name: bytes, args: Sequence[bytes]) -> AclRefusal | None:
         if name == MALFORMED:

@@ -78,7 +78,6 @@ BACKUP_TIMES: Final = VERSION_5
 CACHES: Final = VERSION_5
 DATABASE_COSTS: Final = VERSION_5  # SCAN, KEYS and RANDOMKEY count only their database's keys
 DRYRUN_IMPLIED_DENIALS: Final = VERSION_5  # of RAFT subcommands, in ACL DRYRUN
-DRYRUN_NEW_COMMANDS: Final = VERSION_5  # ACL DRYRUN knows the commands added since 0.3.0
 EARLY_REPLIES: Final = VERSION_5  # a leader may answer a forward in parts
 GATEWAY_SESSIONS: Final = VERSION_5
 GROUPED_FORWARDS: Final = VERSION_5  # the requests of a mixed forward share commits
@@ -91,7 +90,7 @@ DRYRUN_REDIS_7_4_RULES: Final = VERSION_6  # subcommands of COMMAND; WAIT is in 
 DURABLE_PUBSUB: Final = VERSION_6
 FITNESS_REPORTS: Final = VERSION_6  # members tell each other whether they are fit to lead
 GATEWAY_PUSHES: Final = VERSION_6  # links carry push messages, and the state that resumes them
-LONG_COMMAND_REPORTS: Final = VERSION_6  # also RAFT BUSY and RAFT KILL in ACL DRYRUN
+LONG_COMMAND_REPORTS: Final = VERSION_6
 SHARED_TIME_LIMITS: Final = VERSION_6
 MEMORY_CAPACITY: Final = VERSION_6  # nodes report their capacity, and the leader logs a limit
 

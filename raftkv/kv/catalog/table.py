@@ -2,17 +2,18 @@
 
 Data only. The store, the server, COMMAND, the clients, the CLI, the reference page and the tests
 all derive their command lists from it. A new command needs a row, an opcode unless it shares one
-(reads need one too), and a parser and a handler in the module of its family. The tests point out
-every other place that must know the opcode.
+(reads need one too), and a parser and an `Operation` in the module of its family; see "Add a
+command" in docs/tour.md.
 
 A row has three lines:
 
 1. The syntax. Upper-case words are literal, others are arguments. `[...]` is optional, `|`
    separates alternatives (also inside `(...)`), and `...` repeats. A subcommand is written
-   `CONTAINER|SUBCOMMAND`. `kv.catalog.syntax` derives the arity and key positions from this line.
+   `CONTAINER|SUBCOMMAND`. `kv.catalog.syntax` derives the arity and key positions from this line;
+   a key is named `key`, `source`, `destination` or `...-key`.
 2. The summary that users see.
-3. The group, the first Redis version with the command (raftkv version for our own) and the
-   complexity; then Redis' flags; then any of these labels:
+3. The first cluster version whose members all know the command, the group, the first version of
+   Redis, Valkey or raftkv with it, and the complexity; then Redis' flags; then any of these labels:
 
 * `keys`: Redis' key flags.
 * `log`: the opcodes with which it writes, if not just the opcode of the same name.
@@ -32,12 +33,15 @@ A row has three lines:
   * `harmless`: changes nothing, so clients may retry it.
   * `stateful`: changes the state of its connection.
 
-A test compares arities, flags and keys with a real redis-server.
+Tests compare arities, flags and keys with a real server, and derive example requests from the
+syntax. If arguments depend on each other, further lines give the examples: `> arguments`. There,
+`k:1` and `k:2` are keys that exist, and `k:new` is one that does not.
 """
 
 from __future__ import annotations
 
 import enum
+import re
 from typing import Final, NamedTuple
 
 
@@ -319,1256 +323,1283 @@ _COMMANDS: Final = """\
 SET key value [NX | XX | IFEQ value | IFNE value] [GET] \
 [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]
     Set a key to a string, with an optional condition and TTL
-    string 1.0.0 O(1); write denyoom; keys RW access update variable_flags; log SET SET_WITH SET_IF
+    v1 string 1.0.0 O(1); write denyoom; keys RW access update variable_flags; \
+    log SET SET_WITH SET_IF
 GET key
     Return the string at a key
-    string 1.0.0 O(1); readonly fast; keys RO access
+    v1 string 1.0.0 O(1); readonly fast; keys RO access
 MGET key [key ...]
     Return the strings at several keys
-    string 1.0.0 O(N); readonly fast; keys RO access
+    v1 string 1.0.0 O(N); readonly fast; keys RO access
 MSET key value [key value ...]
     Set several keys at once
-    string 1.0.1 O(N); write denyoom; keys OW update
+    v1 string 1.0.1 O(N); write denyoom; keys OW update
 MSETNX key value [key value ...]
     Set several keys if none of them exists
-    string 1.0.1 O(N); write denyoom; keys OW insert
+    v1 string 1.0.1 O(N); write denyoom; keys OW insert
 SETNX key value
     Set a key if it does not exist
-    string 1.0.0 O(1); write denyoom fast; keys OW insert; log SET_WITH
+    v1 string 1.0.0 O(1); write denyoom fast; keys OW insert; log SET_WITH
 SETEX key seconds value
     Set a key with a TTL in seconds
-    string 2.0.0 O(1); write denyoom; keys OW update; log SET_WITH
+    v1 string 2.0.0 O(1); write denyoom; keys OW update; log SET_WITH
 PSETEX key milliseconds value
     Set a key with a TTL in milliseconds
-    string 2.6.0 O(1); write denyoom; keys OW update; log SET_WITH
+    v1 string 2.6.0 O(1); write denyoom; keys OW update; log SET_WITH
 GETSET key value
     Set a key and return its previous value
-    string 1.0.0 O(1); write denyoom fast; keys RW access update
+    v1 string 1.0.0 O(1); write denyoom fast; keys RW access update
 GETDEL key
     Return the string at a key and delete the key
-    string 6.2.0 O(1); write fast; keys RW access delete
+    v1 string 6.2.0 O(1); write fast; keys RW access delete
 GETEX key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | PERSIST]
     Return the string at a key and optionally change its TTL
-    string 6.2.0 O(1); write fast; keys RW access update
+    v1 string 6.2.0 O(1); write fast; keys RW access update
 STRLEN key
     Return the length of a string in bytes
-    string 2.2.0 O(1); readonly fast; keys RO
+    v1 string 2.2.0 O(1); readonly fast; keys RO
 APPEND key value
     Append to the string at a key
-    string 2.0.0 O(1); write denyoom fast; keys RW insert
+    v1 string 2.0.0 O(1); write denyoom fast; keys RW insert
 GETRANGE key first last
     Return a range of bytes from a string
-    string 2.4.0 O(N); readonly; keys RO access
+    v1 string 2.4.0 O(N); readonly; keys RO access
 SUBSTR key first last
     Return a range of bytes from a string (old name of GETRANGE)
-    string 1.0.0 O(N); readonly; keys RO access
+    v1 string 1.0.0 O(N); readonly; keys RO access
 LCS key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]
     Compute the longest common subsequence of two strings
-    string 7.0.0 O(N*M); readonly; keys RO access; own alone
+    v3 string 7.0.0 O(N*M); readonly; keys RO access; own alone
 SETRANGE key position value
     Overwrite a string from a byte offset, padding with zeros if needed
-    string 2.2.0 O(1); write denyoom; keys RW update
+    v1 string 2.2.0 O(1); write denyoom; keys RW update
 INCR key
     Add one to the integer at a key
-    string 1.0.0 O(1); write denyoom fast; keys RW access update; log INCRBY
+    v1 string 1.0.0 O(1); write denyoom fast; keys RW access update; log INCRBY
 DECR key
     Subtract one from the integer at a key
-    string 1.0.0 O(1); write denyoom fast; keys RW access update; log INCRBY
+    v1 string 1.0.0 O(1); write denyoom fast; keys RW access update; log INCRBY
 INCRBY key amount
     Add to the integer at a key
-    string 1.0.0 O(1); write denyoom fast; keys RW access update
+    v1 string 1.0.0 O(1); write denyoom fast; keys RW access update
 DECRBY key amount
     Subtract from the integer at a key
-    string 1.0.0 O(1); write denyoom fast; keys RW access update; log INCRBY
+    v1 string 1.0.0 O(1); write denyoom fast; keys RW access update; log INCRBY
 INCRBYFLOAT key amount
     Add to the decimal number at a key
-    string 2.6.0 O(1); write denyoom fast; keys RW access update
+    v1 string 2.6.0 O(1); write denyoom fast; keys RW access update
 DELEX key [IFEQ value | IFNE value]
     Delete a key, optionally only if its value equals or differs from a given one
-    string 8.4.0 O(1); write fast; keys RW delete variable_flags
+    v1 string 8.4.0 O(1); write fast; keys RW delete variable_flags
 
 GETBIT key position
     Return one bit of a string
-    bitmap 2.2.0 O(1); readonly fast; keys RO access
+    v1 bitmap 2.2.0 O(1); readonly fast; keys RO access
 SETBIT key position 0|1
     Set one bit of a string and return its previous value
-    bitmap 2.2.0 O(1); write denyoom; keys RW access update
+    v1 bitmap 2.2.0 O(1); write denyoom; keys RW access update
 BITCOUNT key [start end [BYTE | BIT]]
     Count the bits that are set
-    bitmap 2.6.0 O(N); readonly; keys RO access
+    v1 bitmap 2.6.0 O(N); readonly; keys RO access
 BITPOS key bit [start [end [BYTE | BIT]]]
     Return the offset of the first 1 bit or 0 bit
-    bitmap 2.8.7 O(N); readonly; keys RO access
+    v1 bitmap 2.8.7 O(N); readonly; keys RO access
 BITOP AND|OR|XOR|NOT destination key [key ...]
     Store the AND, OR, XOR or NOT of strings
-    bitmap 2.6.0 O(N); write denyoom; keys OW update
+    v1 bitmap 2.6.0 O(N); write denyoom; keys OW update
+    > AND k:new k:1 k:2
+    > OR k:new k:1
+    > XOR k:new k:1
+    > NOT k:new k:1
 BITFIELD key [GET type position | [OVERFLOW WRAP|SAT|FAIL] SET|INCRBY type position number ...]
     Read, write and increment integer fields of up to 64 bits in a string
-    bitmap 3.2.0 O(1); write denyoom; keys RW access update variable_flags
+    v1 bitmap 3.2.0 O(1); write denyoom; keys RW access update variable_flags
 BITFIELD_RO key [GET type position ...]
     Read integer fields of up to 64 bits from a string
-    bitmap 6.0.0 O(1); readonly fast; keys RO access
+    v1 bitmap 6.0.0 O(1); readonly fast; keys RO access
 
 DEL key [key ...]
     Delete keys
-    generic 1.0.0 O(N); write; keys RM delete
+    v1 generic 1.0.0 O(N); write; keys RM delete
 UNLINK key [key ...]
     Delete keys (same as DEL)
-    generic 4.0.0 O(1); write fast; keys RM delete; log DEL
+    v1 generic 4.0.0 O(1); write fast; keys RM delete; log DEL
 EXISTS key [key ...]
     Count how many of the keys exist
-    generic 1.0.0 O(N); readonly fast; keys RO
+    v1 generic 1.0.0 O(N); readonly fast; keys RO
 EXPIRE key seconds [NX | XX | GT | LT]
     Set a key's TTL in seconds
-    generic 1.0.0 O(1); write fast; keys RW update
+    v1 generic 1.0.0 O(1); write fast; keys RW update
 PEXPIRE key milliseconds [NX | XX | GT | LT]
     Set a key's TTL in milliseconds
-    generic 2.6.0 O(1); write fast; keys RW update; log EXPIRE
+    v1 generic 2.6.0 O(1); write fast; keys RW update; log EXPIRE
 EXPIREAT key unix-seconds [NX | XX | GT | LT]
     Set when a key expires, as a Unix time in seconds
-    generic 1.2.0 O(1); write fast; keys RW update; log EXPIRE
+    v1 generic 1.2.0 O(1); write fast; keys RW update; log EXPIRE
 PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]
     Set when a key expires, as a Unix time in milliseconds
-    generic 2.6.0 O(1); write fast; keys RW update; log EXPIRE
+    v1 generic 2.6.0 O(1); write fast; keys RW update; log EXPIRE
 TTL key
     Return a key's remaining TTL in seconds
-    generic 1.0.0 O(1); readonly fast; keys RO access
+    v1 generic 1.0.0 O(1); readonly fast; keys RO access
 PTTL key
     Return a key's remaining TTL in milliseconds
-    generic 2.6.0 O(1); readonly fast; keys RO access
+    v1 generic 2.6.0 O(1); readonly fast; keys RO access
 EXPIRETIME key
     Return when a key expires, as a Unix time in seconds
-    generic 7.0.0 O(1); readonly fast; keys RO access
+    v1 generic 7.0.0 O(1); readonly fast; keys RO access
 PEXPIRETIME key
     Return when a key expires, as a Unix time in milliseconds
-    generic 7.0.0 O(1); readonly fast; keys RO access
+    v1 generic 7.0.0 O(1); readonly fast; keys RO access
 PERSIST key
     Remove a key's TTL
-    generic 2.2.0 O(1); write fast; keys RW update
+    v1 generic 2.2.0 O(1); write fast; keys RW update
 TYPE key
     Return the type of the value at a key
-    generic 1.0.0 O(1); readonly fast; keys RO
+    v1 generic 1.0.0 O(1); readonly fast; keys RO
 KEYS pattern
     Return all keys that match a pattern
-    generic 1.0.0 O(N); readonly; access keyspace dangerous; own sliced inside
+    v1 generic 1.0.0 O(N); readonly; access keyspace dangerous; own sliced inside
 SCAN cursor [MATCH pattern] [COUNT count] [TYPE kind]
     List the keys one page at a time, using a cursor
-    generic 2.8.0 O(1); readonly; own alone inside
+    v1 generic 2.8.0 O(1); readonly; own alone inside
 RANDOMKEY
     Return a key chosen at random
-    generic 1.0.0 O(1); readonly
+    v1 generic 1.0.0 O(1); readonly
 RENAME key new-key
     Rename a key, replacing the target
-    generic 1.0.0 O(1); write; keys RW access delete
+    v1 generic 1.0.0 O(1); write; keys RW access delete
 RENAMENX key new-key
     Rename a key if the target does not exist
-    generic 1.0.0 O(1); write fast; keys RW access delete
+    v1 generic 1.0.0 O(1); write fast; keys RW access delete
 MOVE key database
     Move a key to another database
-    generic 1.0.0 O(1); write fast; keys RW access update
+    v3 generic 1.0.0 O(1); write fast; keys RW access update
 COPY source destination [DB database] [REPLACE]
     Copy a key
-    generic 6.2.0 O(N); write denyoom; keys RO access; log COPY COPY_TO
+    v1 generic 6.2.0 O(N); write denyoom; keys RO access; log COPY COPY_TO
 DUMP key
     Serialize a value in Redis' format, for RESTORE
-    generic 2.6.0 O(N); readonly; keys RO access
+    v3 generic 2.6.0 O(N); readonly; keys RO access
 RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
     Create a key from a DUMP payload of raftkv or Redis
-    generic 2.6.0 O(N); write denyoom; keys OW update; access keyspace dangerous
+    v3 generic 2.6.0 O(N); write denyoom; keys OW update; access keyspace dangerous
+    > k:new 0 PAYLOAD
+    > k:1 9000000000000 PAYLOAD REPLACE ABSTTL IDLETIME 1
+    > k:new 9000000 PAYLOAD FREQ 1
 SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] \
 [STORE destination]
     Sort a list, set or sorted set, and return or store the result
-    generic 1.0.0 O(N+M*log(M)); write denyoom movablekeys; keys RO access; \
+    v2 generic 1.0.0 O(N+M*log(M)); write denyoom movablekeys; keys RO access; \
     log SORT_STORE; access list set sortedset dangerous; own may_grow
 SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA]
     Sort a list, set or sorted set and return the result (read-only SORT)
-    generic 7.0.0 O(N+M*log(M)); readonly movablekeys; keys RO access; \
+    v2 generic 7.0.0 O(N+M*log(M)); readonly movablekeys; keys RO access; \
     access list set sortedset dangerous
 TOUCH key [key ...]
     Count how many of the keys exist
-    generic 3.2.1 O(N); readonly fast; keys RO
+    v1 generic 3.2.1 O(N); readonly fast; keys RO
 OBJECT subcommand [argument ...]
     Inspect how a value is stored
-    generic 2.2.3 -; -; own harmless
+    v1 generic 2.2.3 -; -; own harmless
 OBJECT|ENCODING key
     Return the encoding that Redis would use for a value
-    generic 2.2.3 O(1); readonly; keys RO
+    v1 generic 2.2.3 O(1); readonly; keys RO
 OBJECT|FREQ key
     Return an error if the key exists: access frequency is not tracked
-    generic 4.0.0 O(1); readonly; keys RO
+    v1 generic 4.0.0 O(1); readonly; keys RO
 OBJECT|IDLETIME key
     Return 0 if the key exists: access times are not tracked
-    generic 2.2.3 O(1); readonly; keys RO
+    v1 generic 2.2.3 O(1); readonly; keys RO
 OBJECT|REFCOUNT key
     Return 1 if the key exists: references are not counted
-    generic 2.2.3 O(1); readonly; keys RO
+    v1 generic 2.2.3 O(1); readonly; keys RO
 OBJECT|HELP
     List the subcommands
-    generic 6.2.0 O(1); loading stale; own read
+    v1 generic 6.2.0 O(1); loading stale; own read
 
 HSET key field value [field value ...]
     Set fields of a hash
-    hash 2.0.0 O(1); write denyoom fast; keys RW update
+    v1 hash 2.0.0 O(1); write denyoom fast; keys RW update
 HSETNX key field value
     Set a field of a hash if it does not exist
-    hash 2.0.0 O(1); write denyoom fast; keys RW insert; log HSET
+    v1 hash 2.0.0 O(1); write denyoom fast; keys RW insert; log HSET
 HMSET key field value [field value ...]
     Set fields of a hash (old form of HSET)
-    hash 2.0.0 O(N); write denyoom fast; keys RW update; log HSET
+    v1 hash 2.0.0 O(N); write denyoom fast; keys RW update; log HSET
 HSETEX key [FNX | FXX] \
 [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL] \
 FIELDS numfields field value [field value ...]
     Set hash fields and their TTL, with an optional condition
-    hash 8.0.0 O(N); write denyoom fast; keys RW update
+    v3 hash 8.0.0 O(N); write denyoom fast; keys RW update
 HGET key field
     Return the value of a hash field
-    hash 2.0.0 O(1); readonly fast; keys RO access
+    v1 hash 2.0.0 O(1); readonly fast; keys RO access
 HMGET key field [field ...]
     Return the values of several hash fields
-    hash 2.0.0 O(N); readonly fast; keys RO access
+    v1 hash 2.0.0 O(N); readonly fast; keys RO access
 HGETEX key \
 [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | PERSIST] \
 FIELDS numfields field [field ...]
     Return the values of hash fields and optionally change their TTL
-    hash 8.0.0 O(N); write fast; keys RW access update
+    v3 hash 8.0.0 O(N); write fast; keys RW access update
 HGETDEL key FIELDS numfields field [field ...]
     Delete hash fields and return their values
-    hash 8.0.0 O(N); write fast; keys RW access delete
+    v3 hash 8.0.0 O(N); write fast; keys RW access delete
 HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
     Set the TTL of hash fields in seconds
-    hash 7.4.0 O(N); write fast; keys RW update
+    v3 hash 7.4.0 O(N); write fast; keys RW update
 HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
     Set the TTL of hash fields in milliseconds
-    hash 7.4.0 O(N); write fast; keys RW update; log HEXPIRE
+    v3 hash 7.4.0 O(N); write fast; keys RW update; log HEXPIRE
 HEXPIREAT key unix-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
     Set when hash fields expire, as a Unix time in seconds
-    hash 7.4.0 O(N); write fast; keys RW update; log HEXPIRE
+    v3 hash 7.4.0 O(N); write fast; keys RW update; log HEXPIRE
 HPEXPIREAT key unix-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
     Set when hash fields expire, as a Unix time in milliseconds
-    hash 7.4.0 O(N); write fast; keys RW update; log HEXPIRE
+    v3 hash 7.4.0 O(N); write fast; keys RW update; log HEXPIRE
 HPERSIST key FIELDS numfields field [field ...]
     Remove the TTL of hash fields
-    hash 7.4.0 O(N); write fast; keys RW update
+    v3 hash 7.4.0 O(N); write fast; keys RW update
 HTTL key FIELDS numfields field [field ...]
     Return the remaining TTL of hash fields in seconds
-    hash 7.4.0 O(N); readonly fast; keys RO access
+    v3 hash 7.4.0 O(N); readonly fast; keys RO access
 HPTTL key FIELDS numfields field [field ...]
     Return the remaining TTL of hash fields in milliseconds
-    hash 7.4.0 O(N); readonly fast; keys RO access
+    v3 hash 7.4.0 O(N); readonly fast; keys RO access
 HEXPIRETIME key FIELDS numfields field [field ...]
     Return when hash fields expire, as a Unix time in seconds
-    hash 7.4.0 O(N); readonly fast; keys RO access
+    v3 hash 7.4.0 O(N); readonly fast; keys RO access
 HPEXPIRETIME key FIELDS numfields field [field ...]
     Return when hash fields expire, as a Unix time in milliseconds
-    hash 7.4.0 O(N); readonly fast; keys RO access
+    v3 hash 7.4.0 O(N); readonly fast; keys RO access
 HGETALL key
     Return all fields and values of a hash
-    hash 2.0.0 O(N); readonly; keys RO access
+    v1 hash 2.0.0 O(N); readonly; keys RO access
 HDEL key field [field ...]
     Delete fields of a hash
-    hash 2.0.0 O(N); write fast; keys RW delete
+    v1 hash 2.0.0 O(N); write fast; keys RW delete
 HEXISTS key field
     Check whether a hash has a field
-    hash 2.0.0 O(1); readonly fast; keys RO
+    v1 hash 2.0.0 O(1); readonly fast; keys RO
 HLEN key
     Count the fields of a hash
-    hash 2.0.0 O(1); readonly fast; keys RO
+    v1 hash 2.0.0 O(1); readonly fast; keys RO
 HSTRLEN key field
     Return the length in bytes of a hash field's value
-    hash 3.2.0 O(1); readonly fast; keys RO
+    v1 hash 3.2.0 O(1); readonly fast; keys RO
 HKEYS key
     Return all field names of a hash
-    hash 2.0.0 O(N); readonly; keys RO access
+    v1 hash 2.0.0 O(N); readonly; keys RO access
 HVALS key
     Return all values of a hash
-    hash 2.0.0 O(N); readonly; keys RO access
+    v1 hash 2.0.0 O(N); readonly; keys RO access
 HINCRBY key field amount
     Add to the integer in a hash field
-    hash 2.0.0 O(1); write denyoom fast; keys RW access update
+    v1 hash 2.0.0 O(1); write denyoom fast; keys RW access update
 HINCRBYFLOAT key field amount
     Add to the decimal number in a hash field
-    hash 2.6.0 O(1); write denyoom fast; keys RW access update
+    v1 hash 2.6.0 O(1); write denyoom fast; keys RW access update
 HRANDFIELD key [count [WITHVALUES]]
     Return hash fields chosen at random
-    hash 6.2.0 O(N); readonly; keys RO access
+    v1 hash 6.2.0 O(N); readonly; keys RO access
 HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
     List the fields and values of a hash one page at a time
-    hash 2.8.0 O(1); readonly; keys RO access
+    v1 hash 2.8.0 O(1); readonly; keys RO access
 
 LPUSH key element [element ...]
     Add elements at the head of a list
-    list 1.0.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
+    v1 list 1.0.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
 RPUSH key element [element ...]
     Add elements at the tail of a list
-    list 1.0.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
+    v1 list 1.0.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
 LPUSHX key element [element ...]
     Add elements at the head of a list, only if the list exists
-    list 2.2.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
+    v1 list 2.2.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
 RPUSHX key element [element ...]
     Add elements at the tail of a list, only if the list exists
-    list 2.2.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
+    v1 list 2.2.0 O(1); write denyoom fast; keys RW insert; log LIST_PUSH
 LPOP key [count]
     Remove and return the first elements of a list
-    list 1.0.0 O(N); write fast; keys RW access delete; log LIST_POP
+    v1 list 1.0.0 O(N); write fast; keys RW access delete; log LIST_POP
 RPOP key [count]
     Remove and return the last elements of a list
-    list 1.0.0 O(N); write fast; keys RW access delete; log LIST_POP
+    v1 list 1.0.0 O(N); write fast; keys RW access delete; log LIST_POP
 LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]
     Pop elements from the first of several lists that is not empty
-    list 7.0.0 O(N+M); write movablekeys; keys RW access delete
+    v1 list 7.0.0 O(N+M); write movablekeys; keys RW access delete
 BLPOP key [key ...] seconds
     Pop the head of the first non-empty list, or wait for an element
-    list 2.0.0 O(N); write blocking; keys RW access delete; log LIST_POP_FIRST
+    v2 list 2.0.0 O(N); write blocking; keys RW access delete; log LIST_POP_FIRST
 BRPOP key [key ...] seconds
     Pop the tail of the first non-empty list, or wait for an element
-    list 2.0.0 O(N); write blocking; keys RW access delete; log LIST_POP_FIRST
+    v2 list 2.0.0 O(N); write blocking; keys RW access delete; log LIST_POP_FIRST
 BLMPOP seconds numkeys key [key ...] LEFT|RIGHT [COUNT count]
     Pop elements from the first non-empty list, or wait for some
-    list 7.0.0 O(N+M); write blocking movablekeys; keys RW access delete; log LMPOP
+    v2 list 7.0.0 O(N+M); write blocking movablekeys; keys RW access delete; log LMPOP
 LLEN key
     Return the length of a list
-    list 1.0.0 O(1); readonly fast; keys RO
+    v1 list 1.0.0 O(1); readonly fast; keys RO
 LRANGE key first last
     Return the list elements between two indexes
-    list 1.0.0 O(S+N); readonly; keys RO access
+    v1 list 1.0.0 O(S+N); readonly; keys RO access
 LINDEX key index
     Return the list element at an index
-    list 1.0.0 O(N); readonly; keys RO access
+    v1 list 1.0.0 O(N); readonly; keys RO access
 LSET key index element
     Replace the list element at an index
-    list 1.0.0 O(N); write denyoom; keys RW update
+    v1 list 1.0.0 O(N); write denyoom; keys RW update
 LINSERT key BEFORE|AFTER pivot element
     Insert an element next to the first occurrence of a pivot
-    list 2.2.0 O(N); write denyoom; keys RW insert
+    v1 list 2.2.0 O(N); write denyoom; keys RW insert
 LREM key count element
     Remove occurrences of an element from a list
-    list 1.0.0 O(N+M); write; keys RW delete
+    v1 list 1.0.0 O(N+M); write; keys RW delete
 LTRIM key first last
     Keep only the list elements between two indexes
-    list 1.0.0 O(N); write; keys RW delete
+    v1 list 1.0.0 O(N); write; keys RW delete
 LMOVE source destination LEFT|RIGHT LEFT|RIGHT
     Move an element from either end of a list to either end of another
-    list 6.2.0 O(1); write denyoom; keys RW access delete
+    v1 list 6.2.0 O(1); write denyoom; keys RW access delete
 RPOPLPUSH source destination
     Move the tail of a list to the head of another (old form of LMOVE)
-    list 1.2.0 O(1); write denyoom; keys RW access delete; log LMOVE
+    v1 list 1.2.0 O(1); write denyoom; keys RW access delete; log LMOVE
 BLMOVE source destination LEFT|RIGHT LEFT|RIGHT seconds
     Like LMOVE, but wait for an element if the source is empty
-    list 6.2.0 O(1); write denyoom blocking; keys RW access delete; log LMOVE
+    v2 list 6.2.0 O(1); write denyoom blocking; keys RW access delete; log LMOVE
 BRPOPLPUSH source destination seconds
     Like RPOPLPUSH, but wait for an element if the source is empty (old form of BLMOVE)
-    list 2.2.0 O(1); write denyoom blocking; keys RW access delete; log LMOVE
+    v2 list 2.2.0 O(1); write denyoom blocking; keys RW access delete; log LMOVE
 LPOS key element [RANK rank] [COUNT count] [MAXLEN length]
     Find the indexes at which an element occurs in a list
-    list 6.0.6 O(N); readonly; keys RO access
+    v1 list 6.0.6 O(N); readonly; keys RO access
 
 SADD key member [member ...]
     Add members to a set
-    set 1.0.0 O(1); write denyoom fast; keys RW insert
+    v1 set 1.0.0 O(1); write denyoom fast; keys RW insert
 SREM key member [member ...]
     Remove members from a set
-    set 1.0.0 O(N); write fast; keys RW delete
+    v1 set 1.0.0 O(N); write fast; keys RW delete
 SISMEMBER key member
     Check whether a set contains a member
-    set 1.0.0 O(1); readonly fast; keys RO
+    v1 set 1.0.0 O(1); readonly fast; keys RO
 SMISMEMBER key member [member ...]
     Check which of several members a set contains
-    set 6.2.0 O(N); readonly fast; keys RO access
+    v1 set 6.2.0 O(N); readonly fast; keys RO access
 SMEMBERS key
     Return all members of a set
-    set 1.0.0 O(N); readonly; keys RO access
+    v1 set 1.0.0 O(N); readonly; keys RO access
 SCARD key
     Count the members of a set
-    set 1.0.0 O(1); readonly fast; keys RO
+    v1 set 1.0.0 O(1); readonly fast; keys RO
 SPOP key [count]
     Remove and return set members chosen at random
-    set 1.0.0 O(1); write fast; keys RW access delete
+    v1 set 1.0.0 O(1); write fast; keys RW access delete
 SRANDMEMBER key [count]
     Return set members chosen at random
-    set 1.0.0 O(1); readonly; keys RO access
+    v1 set 1.0.0 O(1); readonly; keys RO access
 SMOVE source destination member
     Move a member from one set to another
-    set 1.0.0 O(1); write fast; keys RW access delete
+    v1 set 1.0.0 O(1); write fast; keys RW access delete
 SINTER key [key ...]
     Compute the intersection of sets
-    set 1.0.0 O(N*M); readonly; keys RO access
+    v1 set 1.0.0 O(N*M); readonly; keys RO access
 SINTERCARD numkeys key [key ...] [LIMIT limit]
     Count the members in the intersection of sets
-    set 7.0.0 O(N*M); readonly movablekeys; keys RO access
+    v1 set 7.0.0 O(N*M); readonly movablekeys; keys RO access
 SINTERSTORE destination key [key ...]
     Compute the intersection of sets and store it
-    set 1.0.0 O(N*M); write denyoom; keys RW update
+    v1 set 1.0.0 O(N*M); write denyoom; keys RW update
 SUNION key [key ...]
     Compute the union of sets
-    set 1.0.0 O(N); readonly; keys RO access
+    v1 set 1.0.0 O(N); readonly; keys RO access
 SUNIONSTORE destination key [key ...]
     Compute the union of sets and store it
-    set 1.0.0 O(N); write denyoom; keys OW update
+    v1 set 1.0.0 O(N); write denyoom; keys OW update
 SDIFF key [key ...]
     Return the members of the first set that are in none of the others
-    set 1.0.0 O(N); readonly; keys RO access
+    v1 set 1.0.0 O(N); readonly; keys RO access
 SDIFFSTORE destination key [key ...]
     Store the members of the first set that are in none of the others
-    set 1.0.0 O(N); write denyoom; keys OW update
+    v1 set 1.0.0 O(N); write denyoom; keys OW update
 SSCAN key cursor [MATCH pattern] [COUNT count]
     List the members of a set one page at a time
-    set 2.8.0 O(1); readonly; keys RO access
+    v1 set 2.8.0 O(1); readonly; keys RO access
 
 ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]
     Add members to a sorted set, or change their scores
-    sorted-set 1.2.0 O(log(N)); write denyoom fast; keys RW update
+    v1 sorted-set 1.2.0 O(log(N)); write denyoom fast; keys RW update
 ZINCRBY key amount member
     Add to the score of a member
-    sorted-set 1.2.0 O(log(N)); write denyoom fast; keys RW access update; log ZADD
+    v1 sorted-set 1.2.0 O(log(N)); write denyoom fast; keys RW access update; log ZADD
 ZREM key member [member ...]
     Remove members from a sorted set
-    sorted-set 1.2.0 O(M*log(N)); write fast; keys RW delete
+    v1 sorted-set 1.2.0 O(M*log(N)); write fast; keys RW delete
 ZSCORE key member
     Return the score of a member
-    sorted-set 1.2.0 O(1); readonly fast; keys RO access
+    v1 sorted-set 1.2.0 O(1); readonly fast; keys RO access
 ZMSCORE key member [member ...]
     Return the scores of several members
-    sorted-set 6.2.0 O(N); readonly fast; keys RO access
+    v1 sorted-set 6.2.0 O(N); readonly fast; keys RO access
 ZCARD key
     Count the members of a sorted set
-    sorted-set 1.2.0 O(1); readonly fast; keys RO
+    v1 sorted-set 1.2.0 O(1); readonly fast; keys RO
 ZCOUNT key min max
     Count the members in a score range
-    sorted-set 2.0.0 O(log(N)); readonly fast; keys RO access
+    v1 sorted-set 2.0.0 O(log(N)); readonly fast; keys RO access
 ZLEXCOUNT key min max
     Count the members in a lexicographic range
-    sorted-set 2.8.9 O(log(N)); readonly fast; keys RO access
+    v1 sorted-set 2.8.9 O(log(N)); readonly fast; keys RO access
 ZRANK key member [WITHSCORE]
     Return the rank of a member, lowest score first
-    sorted-set 2.0.0 O(log(N)); readonly fast; keys RO access
+    v1 sorted-set 2.0.0 O(log(N)); readonly fast; keys RO access
 ZREVRANK key member [WITHSCORE]
     Return the rank of a member, highest score first
-    sorted-set 2.0.0 O(log(N)); readonly fast; keys RO access
+    v1 sorted-set 2.0.0 O(log(N)); readonly fast; keys RO access
 ZRANGE key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
     Return the members in a rank, score or lexicographic range
-    sorted-set 1.2.0 O(log(N)+M); readonly; keys RO access
+    v1 sorted-set 1.2.0 O(log(N)+M); readonly; keys RO access
+    > k:1 [m [z BYLEX
+    > k:1 0 (2 BYSCORE LIMIT 0 2
+    > k:1 0 1 REV WITHSCORES
 ZRANGESTORE destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]
     Store the members in a rank, score or lexicographic range
-    sorted-set 6.2.0 O(log(N)+M); write denyoom; keys OW update
+    v1 sorted-set 6.2.0 O(log(N)+M); write denyoom; keys OW update
+    > k:new k:1 [m [z BYLEX
+    > k:new k:1 0 2 BYSCORE LIMIT 0 2
+    > k:new k:1 0 1 REV
 ZREVRANGE key first last [WITHSCORES]
     Return the members in a rank range, highest score first
-    sorted-set 1.2.0 O(log(N)+M); readonly; keys RO access
+    v1 sorted-set 1.2.0 O(log(N)+M); readonly; keys RO access
 ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]
     Return the members in a score range
-    sorted-set 1.0.5 O(log(N)+M); readonly; keys RO access
+    v1 sorted-set 1.0.5 O(log(N)+M); readonly; keys RO access
 ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]
     Return the members in a score range, highest first
-    sorted-set 2.2.0 O(log(N)+M); readonly; keys RO access
+    v1 sorted-set 2.2.0 O(log(N)+M); readonly; keys RO access
 ZRANGEBYLEX key min max [LIMIT offset count]
     Return the members in a lexicographic range
-    sorted-set 2.8.9 O(log(N)+M); readonly; keys RO access
+    v1 sorted-set 2.8.9 O(log(N)+M); readonly; keys RO access
 ZREVRANGEBYLEX key max min [LIMIT offset count]
     Return the members in a lexicographic range, highest first
-    sorted-set 2.8.9 O(log(N)+M); readonly; keys RO access
+    v1 sorted-set 2.8.9 O(log(N)+M); readonly; keys RO access
 ZREMRANGEBYRANK key first last
     Remove the members in a rank range
-    sorted-set 2.0.0 O(log(N)+M); write; keys RW delete; log ZREMRANGE
+    v1 sorted-set 2.0.0 O(log(N)+M); write; keys RW delete; log ZREMRANGE
 ZREMRANGEBYSCORE key min max
     Remove the members in a score range
-    sorted-set 1.2.0 O(log(N)+M); write; keys RW delete; log ZREMRANGE
+    v1 sorted-set 1.2.0 O(log(N)+M); write; keys RW delete; log ZREMRANGE
 ZREMRANGEBYLEX key min max
     Remove the members in a lexicographic range
-    sorted-set 2.8.9 O(log(N)+M); write; keys RW delete; log ZREMRANGE
+    v1 sorted-set 2.8.9 O(log(N)+M); write; keys RW delete; log ZREMRANGE
 ZPOPMIN key [count]
     Remove and return the members with the lowest scores
-    sorted-set 5.0.0 O(log(N)*M); write fast; keys RW access delete; log ZPOP
+    v1 sorted-set 5.0.0 O(log(N)*M); write fast; keys RW access delete; log ZPOP
 ZPOPMAX key [count]
     Remove and return the members with the highest scores
-    sorted-set 5.0.0 O(log(N)*M); write fast; keys RW access delete; log ZPOP
+    v1 sorted-set 5.0.0 O(log(N)*M); write fast; keys RW access delete; log ZPOP
 ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]
     Pop members from the first of several sorted sets that is not empty
-    sorted-set 7.0.0 O(K); write movablekeys; keys RW access delete
+    v1 sorted-set 7.0.0 O(K); write movablekeys; keys RW access delete
 BZPOPMIN key [key ...] seconds
     Pop the lowest-scored member of the first non-empty sorted set, or wait for one
-    sorted-set 5.0.0 O(log(N)); write blocking fast; keys RW access delete; log ZPOP_FIRST
+    v2 sorted-set 5.0.0 O(log(N)); write blocking fast; keys RW access delete; log ZPOP_FIRST
 BZPOPMAX key [key ...] seconds
     Pop the highest-scored member of the first non-empty sorted set, or wait for one
-    sorted-set 5.0.0 O(log(N)); write blocking fast; keys RW access delete; log ZPOP_FIRST
+    v2 sorted-set 5.0.0 O(log(N)); write blocking fast; keys RW access delete; log ZPOP_FIRST
 BZMPOP seconds numkeys key [key ...] MIN|MAX [COUNT count]
     Pop members from the first non-empty sorted set, or wait for some
-    sorted-set 7.0.0 O(K)+O(M*log(N)); write blocking movablekeys; keys RW access delete; log ZMPOP
+    v2 sorted-set 7.0.0 O(K)+O(M*log(N)); write blocking movablekeys; keys RW access delete; \
+    log ZMPOP
 ZRANDMEMBER key [count [WITHSCORES]]
     Return sorted set members chosen at random
-    sorted-set 6.2.0 O(N); readonly; keys RO access
+    v1 sorted-set 6.2.0 O(N); readonly; keys RO access
 ZSCAN key cursor [MATCH pattern] [COUNT count]
     List the members and scores of a sorted set one page at a time
-    sorted-set 2.8.0 O(1); readonly; keys RO access
+    v1 sorted-set 2.8.0 O(1); readonly; keys RO access
 ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
     Compute the union of sorted sets
-    sorted-set 6.2.0 O(N); readonly movablekeys; keys RO access
+    v1 sorted-set 6.2.0 O(N); readonly movablekeys; keys RO access
 ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]
     Compute the union of sorted sets and store it
-    sorted-set 2.0.0 O(N); write denyoom movablekeys; keys OW update
+    v1 sorted-set 2.0.0 O(N); write denyoom movablekeys; keys OW update
 ZINTER numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
     Compute the intersection of sorted sets
-    sorted-set 6.2.0 O(N*K); readonly movablekeys; keys RO access
+    v1 sorted-set 6.2.0 O(N*K); readonly movablekeys; keys RO access
 ZINTERCARD numkeys key [key ...] [LIMIT limit]
     Count the members in the intersection of sorted sets
-    sorted-set 7.0.0 O(N*K); readonly movablekeys; keys RO access
+    v1 sorted-set 7.0.0 O(N*K); readonly movablekeys; keys RO access
 ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]
     Compute the intersection of sorted sets and store it
-    sorted-set 2.0.0 O(N*K); write denyoom movablekeys; keys OW update
+    v1 sorted-set 2.0.0 O(N*K); write denyoom movablekeys; keys OW update
 ZDIFF numkeys key [key ...] [WITHSCORES]
     Return the members of the first sorted set that are in none of the others
-    sorted-set 6.2.0 O(L + (N-K)log(N)); readonly movablekeys; keys RO access
+    v1 sorted-set 6.2.0 O(L + (N-K)log(N)); readonly movablekeys; keys RO access
 ZDIFFSTORE destination numkeys key [key ...]
     Store the members of the first sorted set that are in none of the others
-    sorted-set 6.2.0 O(L + (N-K)log(N)); write denyoom movablekeys; keys OW update
+    v1 sorted-set 6.2.0 O(L + (N-K)log(N)); write denyoom movablekeys; keys OW update
 
 PFADD key [element ...]
     Record elements in a HyperLogLog, to estimate how many are distinct
-    hyperloglog 2.8.9 O(1); write denyoom fast; keys RW insert
+    v3 hyperloglog 2.8.9 O(1); write denyoom fast; keys RW insert
 PFCOUNT key [key ...]
     Estimate the number of distinct elements across HyperLogLogs
-    hyperloglog 2.8.9 O(N); readonly; keys RW access
+    v3 hyperloglog 2.8.9 O(N); readonly; keys RW access
 PFMERGE destination [key ...]
     Combine HyperLogLogs into the destination key
-    hyperloglog 2.8.9 O(N); write denyoom; keys RW access insert
+    v3 hyperloglog 2.8.9 O(N); write denyoom; keys RW access insert
 
 XADD key [NOMKSTREAM] [(MAXLEN length | MINID id) [LIMIT count]] id field value [field value ...]
     Add an entry to a stream
-    stream 5.0.0 O(1); write denyoom fast; keys RW update
+    v3 stream 5.0.0 O(1); write denyoom fast; keys RW update
+    > k:1 3-1 m m
+    > k:1 NOMKSTREAM MAXLEN 2 3-* m m
+    > k:1 MINID ~ 0 LIMIT 2 3-1 m m
 XTRIM key MAXLEN|MINID threshold [LIMIT count]
     Remove the oldest entries of a stream
-    stream 5.0.0 O(N); write; keys RW delete
+    v3 stream 5.0.0 O(N); write; keys RW delete
+    > k:1 MAXLEN 1
+    > k:1 MINID = 2
+    > k:1 MAXLEN ~ 9 LIMIT 2
 XDEL key id [id ...]
     Remove stream entries by id
-    stream 5.0.0 O(N); write fast; keys RW delete
+    v3 stream 5.0.0 O(N); write fast; keys RW delete
 XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]
     Set the last id of a stream
-    stream 5.0.0 O(1); write denyoom fast; keys RW update
+    v3 stream 5.0.0 O(1); write denyoom fast; keys RW update
 XLEN key
     Count the entries of a stream
-    stream 5.0.0 O(1); readonly fast; keys RO
+    v3 stream 5.0.0 O(1); readonly fast; keys RO
 XRANGE key start end [COUNT count]
     Return the stream entries in an id range
-    stream 5.0.0 O(N); readonly; keys RO access
+    v3 stream 5.0.0 O(N); readonly; keys RO access
 XREVRANGE key end start [COUNT count]
     Return the stream entries in an id range, newest first
-    stream 5.0.0 O(N); readonly; keys RO access
+    v3 stream 5.0.0 O(N); readonly; keys RO access
 XREAD [COUNT count] [BLOCK milliseconds] STREAMS stream [stream ...] id [id ...]
     Return the stream entries after given ids, optionally waiting for new ones
-    stream 5.0.0 O(N); readonly blocking movablekeys; keys RO access; arity -4
+    v3 stream 5.0.0 O(N); readonly blocking movablekeys; keys RO access; arity -4
 XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] \
 STREAMS stream [stream ...] id [id ...]
     Deliver new entries to a consumer in a group, or redeliver its pending entries
-    stream 5.0.0 O(N); write blocking movablekeys; keys RO access; arity -7
+    v3 stream 5.0.0 O(N); write blocking movablekeys; keys RO access; arity -7
+    > GROUP m m STREAMS k:1 >
+    > GROUP m m COUNT 2 BLOCK 1 NOACK STREAMS k:1 k:2 0 >
 XACK key group id [id ...]
     Acknowledge entries that were delivered to a consumer group
-    stream 5.0.0 O(N); write fast; keys RW update
+    v3 stream 5.0.0 O(N); write fast; keys RW update
 XPENDING key group [[IDLE milliseconds] start end count [consumer]]
     List a consumer group's delivered but unacknowledged entries
-    stream 5.0.0 O(N); readonly; keys RO access
+    v3 stream 5.0.0 O(N); readonly; keys RO access
 XCLAIM key group consumer milliseconds id [id ...] [IDLE milliseconds] \
 [TIME unix-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]
     Reassign pending entries to a consumer, by id
-    stream 5.0.0 O(log(N)); write fast; keys RW update
+    v3 stream 5.0.0 O(log(N)); write fast; keys RW update
 XAUTOCLAIM key group consumer milliseconds start [COUNT count] [JUSTID]
     Reassign pending entries that have been idle too long to a consumer
-    stream 6.2.0 O(1); write fast; keys RW delete
+    v3 stream 6.2.0 O(1); write fast; keys RW delete
 XGROUP subcommand [argument ...]
     Manage the consumer groups of a stream
-    stream 5.0.0 -; -
+    v3 stream 5.0.0 -; -
 XGROUP|CREATE key group id [MKSTREAM] [ENTRIESREAD count]
     Add a consumer group to a stream
-    stream 5.0.0 O(1); write denyoom; keys RW insert; log XGROUP_CREATE
+    v3 stream 5.0.0 O(1); write denyoom; keys RW insert; log XGROUP_CREATE
 XGROUP|SETID key group id [ENTRIESREAD count]
     Set the id after which a consumer group continues reading
-    stream 5.0.0 O(1); write; keys RW update; log XGROUP_SETID
+    v3 stream 5.0.0 O(1); write; keys RW update; log XGROUP_SETID
 XGROUP|DESTROY key group
     Remove a consumer group
-    stream 5.0.0 O(N); write; keys RW delete; log XGROUP_DESTROY
+    v3 stream 5.0.0 O(N); write; keys RW delete; log XGROUP_DESTROY
 XGROUP|CREATECONSUMER key group consumer
     Add a consumer to a group
-    stream 6.2.0 O(1); write denyoom; keys RW insert; log XGROUP_CREATECONSUMER
+    v3 stream 6.2.0 O(1); write denyoom; keys RW insert; log XGROUP_CREATECONSUMER
 XGROUP|DELCONSUMER key group consumer
     Remove a consumer and its pending entries from a group
-    stream 5.0.0 O(1); write; keys RW delete; log XGROUP_DELCONSUMER
+    v3 stream 5.0.0 O(1); write; keys RW delete; log XGROUP_DELCONSUMER
 XGROUP|HELP
     List the subcommands
-    stream 5.0.0 O(1); loading stale; own read
+    v3 stream 5.0.0 O(1); loading stale; own read
 XINFO subcommand [argument ...]
     Inspect a stream and its consumer groups
-    stream 5.0.0 -; -
+    v3 stream 5.0.0 -; -
 XINFO|STREAM key [FULL [COUNT count]]
     Describe a stream
-    stream 5.0.0 O(1); readonly; keys RO access
+    v3 stream 5.0.0 O(1); readonly; keys RO access
+    > k:1
+    > k:1 FULL COUNT 2
 XINFO|GROUPS key
     Describe the consumer groups of a stream
-    stream 5.0.0 O(1); readonly; keys RO access
+    v3 stream 5.0.0 O(1); readonly; keys RO access
 XINFO|CONSUMERS key group
     Describe the consumers of a group
-    stream 5.0.0 O(1); readonly; keys RO access
+    v3 stream 5.0.0 O(1); readonly; keys RO access
 XINFO|HELP
     List the subcommands
-    stream 5.0.0 O(1); loading stale; own read
+    v3 stream 5.0.0 O(1); loading stale; own read
 
 GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]
     Add members with coordinates to a sorted set, or update their coordinates
-    geo 3.2.0 O(log(N)); write denyoom; keys RW update; log ZADD
+    v3 geo 3.2.0 O(log(N)); write denyoom; keys RW update; log ZADD
 GEOPOS key [member ...]
     Return the coordinates of members
-    geo 3.2.0 O(N); readonly; keys RO access
+    v3 geo 3.2.0 O(N); readonly; keys RO access
 GEOHASH key [member ...]
     Return the coordinates of members as standard geohashes
-    geo 3.2.0 O(N); readonly; keys RO access
+    v3 geo 3.2.0 O(N); readonly; keys RO access
 GEODIST key member member [M | KM | FT | MI]
     Return the distance between two members
-    geo 3.2.0 O(1); readonly; keys RO access
+    v3 geo 3.2.0 O(1); readonly; keys RO access
 GEOSEARCH key (FROMMEMBER member | FROMLONLAT longitude latitude) \
 (BYRADIUS radius unit | BYBOX width height unit) [ASC | DESC] [COUNT count [ANY]] \
 [WITHCOORD] [WITHDIST] [WITHHASH]
     Return the members within a circle or a box
-    geo 6.2.0 O(N+log(M)); readonly; keys RO access
+    v3 geo 6.2.0 O(N+log(M)); readonly; keys RO access
 GEOSEARCHSTORE destination source (FROMMEMBER member | FROMLONLAT longitude latitude) \
 (BYRADIUS radius unit | BYBOX width height unit) [ASC | DESC] [COUNT count [ANY]] [STOREDIST]
     Store the members within a circle or a box
-    geo 6.2.0 O(N+log(M)); write denyoom; keys OW update
+    v3 geo 6.2.0 O(N+log(M)); write denyoom; keys OW update
 GEORADIUS key longitude latitude radius unit [WITHCOORD] [WITHDIST] [WITHHASH] \
 [COUNT count [ANY]] [ASC | DESC] \
 [STORE destination | STOREDIST destination]
     Return or store the members within a circle (old form of GEOSEARCH)
-    geo 3.2.0 O(N+log(M)); write denyoom movablekeys; keys RO access; \
+    v3 geo 3.2.0 O(N+log(M)); write denyoom movablekeys; keys RO access; \
     log GEOSEARCHSTORE; own may_grow
 GEORADIUS_RO key longitude latitude radius unit [WITHCOORD] [WITHDIST] [WITHHASH] \
 [COUNT count [ANY]] [ASC | DESC]
     Return the members within a circle (old form of GEOSEARCH)
-    geo 3.2.10 O(N+log(M)); readonly; keys RO access
+    v3 geo 3.2.10 O(N+log(M)); readonly; keys RO access
 GEORADIUSBYMEMBER key member radius unit [WITHCOORD] [WITHDIST] [WITHHASH] \
 [COUNT count [ANY]] [ASC | DESC] \
 [STORE destination | STOREDIST destination]
     Return or store the members within a radius of a member (old form of GEOSEARCH)
-    geo 3.2.0 O(N+log(M)); write denyoom movablekeys; keys RO access; \
+    v3 geo 3.2.0 O(N+log(M)); write denyoom movablekeys; keys RO access; \
     log GEOSEARCHSTORE; own may_grow
 GEORADIUSBYMEMBER_RO key member radius unit [WITHCOORD] [WITHDIST] [WITHHASH] \
 [COUNT count [ANY]] [ASC | DESC]
     Return the members within a radius of a member (old form of GEOSEARCH)
-    geo 3.2.10 O(N+log(M)); readonly; keys RO access
+    v3 geo 3.2.10 O(N+log(M)); readonly; keys RO access
 
 WATCH key [key ...]
     Make the next EXEC abort if any of the keys changes
-    transactions 2.2.0 O(1); noscript loading stale fast allow_busy; keys RO; own watch stateful
+    v1 transactions 2.2.0 O(1); noscript loading stale fast allow_busy; keys RO; own watch stateful
 MULTI
     Queue the commands that follow, until EXEC
-    transactions 1.2.0 O(1); noscript loading stale fast allow_busy; own stateful
+    v1 transactions 1.2.0 O(1); noscript loading stale fast allow_busy; own stateful
 EXEC
     Execute the queued commands atomically
-    transactions 1.2.0 O(N); noscript loading stale skip_slowlog; own stateful
+    v1 transactions 1.2.0 O(N); noscript loading stale skip_slowlog; own stateful
 DISCARD
     Drop the queued commands and leave MULTI
-    transactions 2.0.0 O(N); noscript loading stale fast allow_busy; own stateful
+    v1 transactions 2.0.0 O(N); noscript loading stale fast allow_busy; own stateful
 UNWATCH
     Stop watching all keys
-    transactions 2.2.0 O(N); noscript loading stale fast allow_busy; own inside stateful
+    v1 transactions 2.2.0 O(N); noscript loading stale fast allow_busy; own inside stateful
 
 EVAL script numkeys [key ...] [argument ...]
     Run a Lua script
-    scripting 2.6.0 -; noscript stale skip_monitor no_mandatory_keys movablekeys; \
+    v2 scripting 2.6.0 -; noscript stale skip_monitor no_mandatory_keys movablekeys; \
     keys RW access update; log EVAL SCRIPTED
 EVALSHA digest numkeys [key ...] [argument ...]
     Run a cached Lua script by its SHA-1 digest
-    scripting 2.6.0 -; noscript stale skip_monitor no_mandatory_keys movablekeys; \
+    v2 scripting 2.6.0 -; noscript stale skip_monitor no_mandatory_keys movablekeys; \
     keys RW access update; log EVAL SCRIPTED
 EVAL_RO script numkeys [key ...] [argument ...]
     Run a Lua script that may not write
-    scripting 7.0.0 -; readonly noscript stale skip_monitor no_mandatory_keys movablekeys; \
+    v3 scripting 7.0.0 -; readonly noscript stale skip_monitor no_mandatory_keys movablekeys; \
     keys RO access; own alone
 EVALSHA_RO digest numkeys [key ...] [argument ...]
     Run a cached Lua script that may not write, by its SHA-1 digest
-    scripting 7.0.0 -; readonly noscript stale skip_monitor no_mandatory_keys movablekeys; \
+    v3 scripting 7.0.0 -; readonly noscript stale skip_monitor no_mandatory_keys movablekeys; \
     keys RO access; own alone
 SCRIPT subcommand [argument ...]
     Manage the script cache
-    scripting 2.6.0 -; -
+    v2 scripting 2.6.0 -; -
 SCRIPT|LOAD script
     Cache a script on all nodes and return its SHA-1 digest
-    scripting 2.6.0 O(N); noscript stale; log EVAL SCRIPT_LOAD
+    v2 scripting 2.6.0 O(N); noscript stale; log EVAL SCRIPT_LOAD
 SCRIPT|EXISTS digest [digest ...]
     Check which scripts are cached
-    scripting 2.6.0 O(N); noscript; own read
+    v2 scripting 2.6.0 O(N); noscript; own read
 SCRIPT|FLUSH [ASYNC | SYNC]
     Empty the script cache
-    scripting 2.6.0 O(N); noscript; log SCRIPT_FLUSH
+    v2 scripting 2.6.0 O(N); noscript; log SCRIPT_FLUSH
 SCRIPT|KILL
     Always reply NOTBUSY: scripts are stopped by their limits instead
-    scripting 2.6.0 O(1); noscript allow_busy
+    v3 scripting 2.6.0 O(1); noscript allow_busy
 SCRIPT|DEBUG YES|SYNC|NO
     Accept only NO: there is no debugger
-    scripting 3.2.0 O(1); noscript
+    v3 scripting 3.2.0 O(1); noscript
 SCRIPT|HELP
     List the subcommands
-    scripting 5.0.0 O(1); loading stale
+    v2 scripting 5.0.0 O(1); loading stale
 FCALL function numkeys [key ...] [argument ...]
     Call a function from a loaded library
-    scripting 7.0.0 -; noscript stale skip_monitor no_mandatory_keys movablekeys; \
+    v3 scripting 7.0.0 -; noscript stale skip_monitor no_mandatory_keys movablekeys; \
     keys RW access update; log EVAL SCRIPTED
 FCALL_RO function numkeys [key ...] [argument ...]
     Call a read-only function from a loaded library
-    scripting 7.0.0 -; readonly noscript stale skip_monitor no_mandatory_keys movablekeys; \
+    v3 scripting 7.0.0 -; readonly noscript stale skip_monitor no_mandatory_keys movablekeys; \
     keys RO access; own alone
 FUNCTION subcommand [argument ...]
     Manage function libraries
-    scripting 7.0.0 -; -
+    v3 scripting 7.0.0 -; -
 FUNCTION|LOAD [REPLACE] code
     Load a library on all nodes and return its name
-    scripting 7.0.0 O(1); write denyoom noscript; log EVAL FUNCTION_LOAD
+    v3 scripting 7.0.0 O(1); write denyoom noscript; log EVAL FUNCTION_LOAD
 FUNCTION|DELETE library
     Remove a library
-    scripting 7.0.0 O(1); write noscript; log FUNCTION_DELETE
+    v3 scripting 7.0.0 O(1); write noscript; log FUNCTION_DELETE
 FUNCTION|FLUSH [ASYNC | SYNC]
     Remove all libraries
-    scripting 7.0.0 O(N); write noscript; log FUNCTION_FLUSH
+    v3 scripting 7.0.0 O(N); write noscript; log FUNCTION_FLUSH
 FUNCTION|LIST [LIBRARYNAME pattern] [WITHCODE]
     List the libraries and their functions
-    scripting 7.0.0 O(N); noscript; own read
+    v3 scripting 7.0.0 O(N); noscript; own read
 FUNCTION|DUMP
     Serialize all libraries into one payload in Redis' format
-    scripting 7.0.0 O(N); noscript; own read
+    v3 scripting 7.0.0 O(N); noscript; own read
 FUNCTION|RESTORE payload [FLUSH | APPEND | REPLACE]
     Load the libraries in a FUNCTION DUMP payload
-    scripting 7.0.0 O(N); write denyoom noscript; log EVAL FUNCTION_LOAD
+    v3 scripting 7.0.0 O(N); write denyoom noscript; log EVAL FUNCTION_LOAD
 FUNCTION|STATS
     Count the libraries and functions
-    scripting 7.0.0 O(1); noscript allow_busy; own read
+    v3 scripting 7.0.0 O(1); noscript allow_busy; own read
 FUNCTION|KILL
     Always reply NOTBUSY: functions are stopped by their limits instead
-    scripting 7.0.0 O(1); noscript allow_busy
+    v3 scripting 7.0.0 O(1); noscript allow_busy
 FUNCTION|HELP
     List the subcommands
-    scripting 7.0.0 O(1); loading stale
+    v3 scripting 7.0.0 O(1); loading stale
 
 SUBSCRIBE channel [channel ...]
     Subscribe to channels
-    pubsub 2.0.0 O(N); pubsub noscript loading stale; own ordered stateful
+    v2 pubsub 2.0.0 O(N); pubsub noscript loading stale; own ordered stateful
 UNSUBSCRIBE [channel ...]
     Unsubscribe from the given channels, or from all
-    pubsub 2.0.0 O(N); pubsub noscript loading stale; own ordered stateful
+    v2 pubsub 2.0.0 O(N); pubsub noscript loading stale; own ordered stateful
 PSUBSCRIBE pattern [pattern ...]
     Subscribe to channel patterns
-    pubsub 2.0.0 O(N); pubsub noscript loading stale; own ordered stateful
+    v2 pubsub 2.0.0 O(N); pubsub noscript loading stale; own ordered stateful
 PUNSUBSCRIBE [pattern ...]
     Unsubscribe from the given patterns, or from all
-    pubsub 2.0.0 O(N); pubsub noscript loading stale; own ordered stateful
+    v2 pubsub 2.0.0 O(N); pubsub noscript loading stale; own ordered stateful
 PUBLISH channel message
     Send a message to a channel's subscribers on every node
-    pubsub 2.0.0 O(N+M); pubsub loading stale fast; own ordered
+    v2 pubsub 2.0.0 O(N+M); pubsub loading stale fast; own ordered
 SSUBSCRIBE shardchannel [shardchannel ...]
     Subscribe to shard channels, which have their own namespace
-    pubsub 7.0.0 O(N); pubsub noscript loading stale; keys not_key; own ordered stateful
+    v2 pubsub 7.0.0 O(N); pubsub noscript loading stale; keys not_key; own ordered stateful
 SUNSUBSCRIBE [shardchannel ...]
     Unsubscribe from the given shard channels, or from all
-    pubsub 7.0.0 O(N); pubsub noscript loading stale; keys not_key; own ordered stateful
+    v2 pubsub 7.0.0 O(N); pubsub noscript loading stale; keys not_key; own ordered stateful
 SPUBLISH shardchannel message
     Send a message to a shard channel's subscribers on every node
-    pubsub 7.0.0 O(N); pubsub loading stale fast; keys not_key; own ordered
+    v2 pubsub 7.0.0 O(N); pubsub loading stale fast; keys not_key; own ordered
 PUBSUB subcommand [argument ...]
     Inspect the subscriptions on all nodes
-    pubsub 2.8.0 -; -
+    v2 pubsub 2.8.0 -; -
 PUBSUB|CHANNELS [pattern]
     List the channels with subscribers on all nodes
-    pubsub 2.8.0 O(N); pubsub loading stale
+    v2 pubsub 2.8.0 O(N); pubsub loading stale
 PUBSUB|NUMSUB [channel ...]
     Count the subscribers of channels on all nodes
-    pubsub 2.8.0 O(N); pubsub loading stale
+    v2 pubsub 2.8.0 O(N); pubsub loading stale
 PUBSUB|NUMPAT
     Count the patterns with subscribers on all nodes
-    pubsub 2.8.0 O(1); pubsub loading stale
+    v2 pubsub 2.8.0 O(1); pubsub loading stale
 PUBSUB|SHARDCHANNELS [pattern]
     List the shard channels with subscribers on all nodes
-    pubsub 7.0.0 O(N); pubsub loading stale
+    v2 pubsub 7.0.0 O(N); pubsub loading stale
 PUBSUB|SHARDNUMSUB [channel ...]
     Count the subscribers of shard channels on all nodes
-    pubsub 7.0.0 O(N); pubsub loading stale
+    v2 pubsub 7.0.0 O(N); pubsub loading stale
 PUBSUB|HELP
     List the subcommands
-    pubsub 6.2.0 O(1); loading stale
+    v2 pubsub 6.2.0 O(1); loading stale
 
 PING [message]
     Reply with PONG or the given message
-    connection 1.0.0 O(1); fast; own inside harmless
+    v1 connection 1.0.0 O(1); fast; own inside harmless
 ECHO message
     Reply with the given message
-    connection 1.0.0 O(1); loading stale fast; own inside harmless
+    v1 connection 1.0.0 O(1); loading stale fast; own inside harmless
 QUIT
     Close the connection after sending all pending replies
-    connection 1.0.0 O(1); noscript loading stale fast no_auth allow_busy; arity -1; own stateful
+    v1 connection 1.0.0 O(1); noscript loading stale fast no_auth allow_busy; arity -1; own stateful
 RESET
     Return the connection to its initial state
-    connection 6.2.0 O(1); noscript loading stale fast no_auth allow_busy; own ordered stateful
+    v1 connection 6.2.0 O(1); noscript loading stale fast no_auth allow_busy; own ordered stateful
 SELECT database
     Choose a database, 0 to 15
-    connection 1.0.0 O(1); loading stale fast; own inside stateful
+    v1 connection 1.0.0 O(1); loading stale fast; own inside stateful
 HELLO [2 | 3 [AUTH username password] [SETNAME name]]
     Choose the protocol version, log in and name the connection
-    connection 6.0.0 O(1); noscript loading stale fast no_auth allow_busy; own stateful
+    v1 connection 6.0.0 O(1); noscript loading stale fast no_auth allow_busy; own stateful
 AUTH [username] password
     Log in
-    connection 1.0.0 O(N); noscript loading stale fast no_auth allow_busy; own stateful
+    v1 connection 1.0.0 O(N); noscript loading stale fast no_auth allow_busy; own stateful
 CLIENT subcommand [argument ...]
     Inspect and manage connections
-    connection 2.4.0 -; -; own stateful
+    v1 connection 2.4.0 -; -; own stateful
 CLIENT|ID
     Return the id of this connection
-    connection 5.0.0 O(1); noscript loading stale
+    v1 connection 5.0.0 O(1); noscript loading stale
 CLIENT|GETNAME
     Return the name of this connection
-    connection 2.6.9 O(1); noscript loading stale
+    v1 connection 2.6.9 O(1); noscript loading stale
 CLIENT|SETNAME name
     Name this connection
-    connection 2.6.9 O(1); noscript loading stale
+    v1 connection 2.6.9 O(1); noscript loading stale
 CLIENT|LIST [TYPE type | ID id [id ...]]
     List the connections of this node, and the named ones of other nodes
-    connection 2.4.0 O(N); admin noscript loading stale
+    v1 connection 2.4.0 O(N); admin noscript loading stale
 CLIENT|SETINFO LIB-NAME|LIB-VER value
     Record the name or version of this connection's client library
-    connection 7.2.0 O(1); noscript loading stale
+    v1 connection 7.2.0 O(1); noscript loading stale
 CLIENT|INFO
     Describe this connection
-    connection 6.2.0 O(1); noscript loading stale
+    v1 connection 6.2.0 O(1); noscript loading stale
 CLIENT|KILL address|option [value] [option value ...]
     Close connections of this node
-    connection 2.4.0 O(N); admin noscript loading stale; own audited
+    v1 connection 2.4.0 O(N); admin noscript loading stale; own audited
 CLIENT|UNBLOCK id [TIMEOUT | ERROR]
     Wake a client that is waiting in a blocking command
-    connection 5.0.0 O(log N); admin noscript loading stale
+    v2 connection 5.0.0 O(log N); admin noscript loading stale
 CLIENT|PAUSE milliseconds [WRITE | ALL]
     Pause this node's clients, immediately or at their next write
-    connection 2.9.50 O(1); admin noscript loading stale
+    v3 connection 2.9.50 O(1); admin noscript loading stale
 CLIENT|UNPAUSE
     End a CLIENT PAUSE
-    connection 6.2.0 O(N); admin noscript loading stale
+    v3 connection 6.2.0 O(N); admin noscript loading stale
 CLIENT|REPLY ON|OFF|SKIP
     Turn replies on or off for this connection, or skip the next one
-    connection 3.2.0 O(1); noscript loading stale; own ordered
+    v3 connection 3.2.0 O(1); noscript loading stale; own ordered
 CLIENT|TRACKING ON|OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]
     Turn invalidation messages for client-side caching on or off
-    connection 6.0.0 O(1); noscript loading stale
+    v3 connection 6.0.0 O(1); noscript loading stale
 CLIENT|TRACKINGINFO
     Describe the tracking settings of this connection
-    connection 6.2.0 O(1); noscript loading stale
+    v3 connection 6.2.0 O(1); noscript loading stale
 CLIENT|CACHING YES|NO
     Choose whether the keys of the next command are tracked
-    connection 6.0.0 O(1); noscript loading stale
+    v3 connection 6.0.0 O(1); noscript loading stale
 CLIENT|GETREDIR
     Return the id of the connection that receives this one's invalidations
-    connection 6.0.0 O(1); noscript loading stale
+    v3 connection 6.0.0 O(1); noscript loading stale
 CLIENT|NO-EVICT ON|OFF
     Accepted for compatibility; has no effect
-    connection 7.0.0 O(1); admin noscript loading stale
+    v1 connection 7.0.0 O(1); admin noscript loading stale
 CLIENT|NO-TOUCH ON|OFF
     Accepted for compatibility: access times are not tracked
-    connection 7.2.0 O(1); noscript loading stale
+    v1 connection 7.2.0 O(1); noscript loading stale
 CLIENT|HELP
     List the subcommands
-    connection 5.0.0 O(1); loading stale
+    v1 connection 5.0.0 O(1); loading stale
 
 DBSIZE
     Count the keys in the selected database
-    server 1.0.0 O(1); readonly fast; access keyspace
+    v1 server 1.0.0 O(1); readonly fast; access keyspace
 SWAPDB database database
     Exchange the contents of two databases
-    server 4.0.0 O(N); write fast; access keyspace dangerous; own audited
+    v3 server 4.0.0 O(N); write fast; access keyspace dangerous; own audited
 FLUSHDB [ASYNC | SYNC]
     Delete all keys in the selected database
-    server 1.0.0 O(N); write; log FLUSH; access keyspace dangerous; own audited
+    v1 server 1.0.0 O(N); write; log FLUSH; access keyspace dangerous; own audited
 FLUSHALL [ASYNC | SYNC]
     Delete all keys in all databases
-    server 1.0.0 O(N); write; log FLUSH; access keyspace dangerous; own audited
+    v1 server 1.0.0 O(N); write; log FLUSH; access keyspace dangerous; own audited
 MEMORY subcommand [argument ...]
     Inspect memory usage
-    server 4.0.0 -; -; own harmless
+    v1 server 4.0.0 -; -; own harmless
 MEMORY|USAGE key [SAMPLES count]
     Estimate the memory used by a key, in bytes
-    server 4.0.0 O(N); readonly; keys RO
+    v1 server 4.0.0 O(N); readonly; keys RO
 MEMORY|STATS
     Return a breakdown of this node's memory usage
-    server 4.0.0 O(1); -
+    v3 server 4.0.0 O(1); -
 MEMORY|DOCTOR
     Report memory problems of this node
-    server 4.0.0 O(1); -
+    v3 server 4.0.0 O(1); -
 MEMORY|MALLOC-STATS
     Accepted for compatibility: the allocator has no statistics
-    server 4.0.0 O(1); -
+    v3 server 4.0.0 O(1); -
 MEMORY|PURGE
     Return this node's free memory to the operating system
-    server 4.0.0 O(N); -
+    v3 server 4.0.0 O(N); -
 MEMORY|HELP
     List the subcommands
-    server 4.0.0 O(1); loading stale
+    v1 server 4.0.0 O(1); loading stale
 SAVE
     Write a snapshot of this node and wait until it is complete
-    server 1.0.0 O(N); admin noscript no_async_loading no_multi; own audited
+    v3 server 1.0.0 O(N); admin noscript no_async_loading no_multi; own audited
 BGSAVE [SCHEDULE]
     Start a snapshot of this node in the background
-    server 1.0.0 O(1); admin noscript no_async_loading; own audited
+    v3 server 1.0.0 O(1); admin noscript no_async_loading; own audited
 WAIT replicas timeout
     Return how many other nodes are guaranteed to have this connection's writes
-    connection 3.0.0 O(1); ; access connection blocking; own ordered harmless
+    v3 connection 3.0.0 O(1); ; access connection blocking; own ordered harmless
 WAITAOF local replicas timeout
     Return how many nodes are guaranteed to have this connection's writes on disk
-    connection 7.2.0 O(1); ; access connection blocking; own ordered harmless
+    v4 connection 7.2.0 O(1); ; access connection blocking; own ordered harmless
 LASTSAVE
     Return the Unix time at which this node's snapshot was last up to date
-    server 1.0.0 O(1); loading stale fast; access admin dangerous; own harmless
+    v3 server 1.0.0 O(1); loading stale fast; access admin dangerous; own harmless
 SLOWLOG subcommand [argument ...]
     Inspect the log of slow requests on this node
-    server 2.2.12 -; -
+    v3 server 2.2.12 -; -
 SLOWLOG|GET [count]
     Return the most recent slow requests
-    server 2.2.12 O(N); admin loading stale
+    v3 server 2.2.12 O(N); admin loading stale
 SLOWLOG|LEN
     Count the entries in the slow log
-    server 2.2.12 O(1); admin loading stale
+    v3 server 2.2.12 O(1); admin loading stale
 SLOWLOG|RESET
     Empty the slow log
-    server 2.2.12 O(N); admin loading stale
+    v3 server 2.2.12 O(N); admin loading stale
 SLOWLOG|HELP
     List the subcommands
-    server 6.2.0 O(1); loading stale
+    v3 server 6.2.0 O(1); loading stale
 LATENCY subcommand [argument ...]
     Inspect request latency on this node
-    server 2.8.13 -; -
+    v3 server 2.8.13 -; -
 LATENCY|LATEST
     Return the most recent latency spike
-    server 2.8.13 O(1); admin noscript loading stale
+    v3 server 2.8.13 O(1); admin noscript loading stale
 LATENCY|HISTORY event
     List the recorded latency spikes, at most one per second
-    server 2.8.13 O(1); admin noscript loading stale
+    v3 server 2.8.13 O(1); admin noscript loading stale
 LATENCY|RESET [event ...]
     Delete the recorded latency spikes
-    server 2.8.13 O(1); admin noscript loading stale
+    v3 server 2.8.13 O(1); admin noscript loading stale
 LATENCY|HISTOGRAM [name ...]
     Return a histogram of write latency
-    server 7.0.0 O(N); admin noscript loading stale
+    v3 server 7.0.0 O(N); admin noscript loading stale
 LATENCY|DOCTOR
     Summarize request latency as text
-    server 2.8.13 O(1); admin noscript loading stale
+    v3 server 2.8.13 O(1); admin noscript loading stale
 LATENCY|HELP
     List the subcommands
-    server 2.8.13 O(1); loading stale
+    v3 server 2.8.13 O(1); loading stale
 MODULE subcommand [argument ...]
     Inspect modules, which raftkv does not support
-    server 4.0.0 -; -; own harmless
+    v3 server 4.0.0 -; -; own harmless
 MODULE|LIST
     Return an empty list: raftkv has no modules
-    server 4.0.0 O(N); admin noscript
+    v3 server 4.0.0 O(N); admin noscript
 MODULE|HELP
     List the subcommands
-    server 5.0.0 O(1); loading stale
+    v3 server 5.0.0 O(1); loading stale
 MONITOR
     Stream the requests of this node's clients to this connection
-    server 1.0.0 O(N); admin noscript loading stale; own ordered stateful
+    v3 server 1.0.0 O(N); admin noscript loading stale; own ordered stateful
 LOLWUT [VERSION version]
     Return the server version
-    server 5.0.0 O(1); readonly fast; arity -1; own harmless
+    v3 server 5.0.0 O(1); readonly fast; arity -1; own harmless
 TIME
     Return the wall-clock time of this node
-    server 2.6.0 O(1); loading stale fast; own inside harmless
+    v1 server 2.6.0 O(1); loading stale fast; own inside harmless
 COMMAND [subcommand] [argument ...]
     Describe all commands
-    server 2.8.13 O(N); loading stale; access connection; own harmless
+    v1 server 2.8.13 O(N); loading stale; access connection; own harmless
 COMMAND|COUNT
     Return the number of commands
-    server 2.8.13 O(1); loading stale; access connection
+    v1 server 2.8.13 O(1); loading stale; access connection
 COMMAND|INFO [name ...]
     Describe commands
-    server 2.8.13 O(N); loading stale; access connection
+    v1 server 2.8.13 O(N); loading stale; access connection
 COMMAND|DOCS [name ...]
     Return the summary and arguments of commands
-    server 7.0.0 O(N); loading stale; access connection
+    v1 server 7.0.0 O(N); loading stale; access connection
 COMMAND|GETKEYS command argument [argument ...]
     Return the keys that a request would access
-    server 2.8.13 O(N); loading stale; access connection
+    v1 server 2.8.13 O(N); loading stale; access connection
 COMMAND|GETKEYSANDFLAGS command argument [argument ...]
     Return the keys that a request would access, and how
-    server 7.0.0 O(N); loading stale; access connection
+    v5 server 7.0.0 O(N); loading stale; access connection
 COMMAND|LIST [FILTERBY MODULE|ACLCAT|PATTERN value]
     List the names of all commands
-    server 7.0.0 O(N); loading stale; access connection
+    v1 server 7.0.0 O(N); loading stale; access connection
 COMMAND|HELP
     List the subcommands
-    server 5.0.0 O(1); loading stale; access connection
+    v1 server 5.0.0 O(1); loading stale; access connection
 ACL subcommand [argument ...]
     Manage users and their permissions
-    server 6.0.0 -; -
+    v3 server 6.0.0 -; -
 ACL|SETUSER username [rule ...]
     Create or change a user on all nodes
-    server 6.0.0 O(N); admin noscript loading stale; log ACL_SETUSER; own audited outside
+    v3 server 6.0.0 O(N); admin noscript loading stale; log ACL_SETUSER; own audited outside
 ACL|DELUSER username [username ...]
     Remove users and close their connections
-    server 6.0.0 O(N); admin noscript loading stale; log ACL_DELUSER; own audited outside
+    v3 server 6.0.0 O(N); admin noscript loading stale; log ACL_DELUSER; own audited outside
 ACL|GETUSER username
     Describe a user
-    server 6.0.0 O(N); admin noscript loading stale; own read outside
+    v3 server 6.0.0 O(N); admin noscript loading stale; own read outside
 ACL|LIST
     List the users with their rules
-    server 6.0.0 O(N); admin noscript loading stale; own read outside
+    v3 server 6.0.0 O(N); admin noscript loading stale; own read outside
 ACL|USERS
     List the user names
-    server 6.0.0 O(N); admin noscript loading stale; own read outside
+    v3 server 6.0.0 O(N); admin noscript loading stale; own read outside
 ACL|DRYRUN username command [argument ...]
     Check whether a user may send a request, without executing it
-    server 7.0.0 O(N); admin noscript loading stale; own read outside
+    v3 server 7.0.0 O(N); admin noscript loading stale; own read outside
 ACL|WHOAMI
     Return the user of this connection
-    server 6.0.0 O(1); noscript loading stale
+    v3 server 6.0.0 O(1); noscript loading stale
 ACL|CAT [category]
     List the command categories, or the commands in one
-    server 6.0.0 O(N); noscript loading stale
+    v3 server 6.0.0 O(N); noscript loading stale
 ACL|GENPASS [bits]
     Generate a random password
-    server 6.0.0 O(1); noscript loading stale
+    v3 server 6.0.0 O(1); noscript loading stale
 ACL|LOG [count | RESET]
     Return or clear this node's recent access denials
-    server 6.0.0 O(N); admin noscript loading stale
+    v3 server 6.0.0 O(N); admin noscript loading stale
 ACL|SAVE
     Accepted for compatibility: users are stored in the replicated log
-    server 6.0.0 O(1); admin noscript loading stale
+    v3 server 6.0.0 O(1); admin noscript loading stale
 ACL|LOAD
     Always fail: there is no ACL file
-    server 6.0.0 O(1); admin noscript loading stale
+    v3 server 6.0.0 O(1); admin noscript loading stale
 ACL|HELP
     List the subcommands
-    server 6.0.0 O(1); loading stale
+    v3 server 6.0.0 O(1); loading stale
 CONFIG subcommand [argument ...]
     Inspect and change settings
-    server 2.0.0 -; -
+    v1 server 2.0.0 -; -
 CONFIG|GET pattern [pattern ...]
     Return settings that match patterns
-    server 2.0.0 O(N); admin noscript loading stale
+    v1 server 2.0.0 O(N); admin noscript loading stale
 CONFIG|SET name value [name value ...]
     Change settings at run time
-    server 2.0.0 O(N); admin noscript loading stale; own audited
+    v1 server 2.0.0 O(N); admin noscript loading stale; own audited
 CONFIG|RESETSTAT
     Reset the INFO counters
-    server 2.0.0 O(1); admin noscript loading stale
+    v1 server 2.0.0 O(1); admin noscript loading stale
 CONFIG|HELP
     List the subcommands
-    server 5.0.0 O(1); loading stale
+    v1 server 5.0.0 O(1); loading stale
 INFO [section ...]
     Return the status and counters of this node
-    server 1.0.0 O(1); loading stale; access dangerous; own harmless
+    v1 server 1.0.0 O(1); loading stale; access dangerous; own harmless
 ROLE
     Return this node's role in the format of Redis replication
-    server 2.8.12 O(1); noscript loading stale fast; access admin dangerous; own harmless
+    v1 server 2.8.12 O(1); noscript loading stale fast; access admin dangerous; own harmless
 
 CLUSTER subcommand [argument ...]
     Inspect the cluster in the format of Redis Cluster
-    cluster 3.0.0 -; -; own harmless
+    v1 cluster 3.0.0 -; -; own harmless
 CLUSTER|SLOTS
     Map the hash slots to nodes, with the leader first
-    cluster 3.0.0 O(N); stale
+    v1 cluster 3.0.0 O(N); stale
 CLUSTER|SHARDS
     Describe the single shard and its nodes
-    cluster 7.0.0 O(N); stale
+    v1 cluster 7.0.0 O(N); stale
 CLUSTER|NODES
     List the nodes as text
-    cluster 3.0.0 O(N); stale
+    v1 cluster 3.0.0 O(N); stale
 CLUSTER|INFO
     Return the state of the cluster
-    cluster 3.0.0 O(1); stale
+    v1 cluster 3.0.0 O(1); stale
 CLUSTER|MYID
     Return the id of this node
-    cluster 3.0.0 O(1); stale
+    v1 cluster 3.0.0 O(1); stale
 CLUSTER|MYSHARDID
     Return the id of the only shard
-    cluster 7.2.0 O(1); stale
+    v4 cluster 7.2.0 O(1); stale
 CLUSTER|KEYSLOT name
     Compute the hash slot of a key
-    cluster 3.0.0 O(N); stale
+    v1 cluster 3.0.0 O(N); stale
 CLUSTER|COUNTKEYSINSLOT slot
     Count the keys in a hash slot on this node
-    cluster 3.0.0 O(1); stale
+    v1 cluster 3.0.0 O(1); stale
 CLUSTER|HELP
     List the subcommands
-    cluster 5.0.0 O(1); loading stale
+    v1 cluster 5.0.0 O(1); loading stale
 READONLY
     Allow stale reads from a follower on this connection
-    cluster 3.0.0 O(1); loading stale fast; access connection; own stateful
+    v1 cluster 3.0.0 O(1); loading stale fast; access connection; own stateful
 READWRITE
     Undo READONLY
-    cluster 3.0.0 O(1); loading stale fast; access connection; own stateful
+    v1 cluster 3.0.0 O(1); loading stale fast; access connection; own stateful
 ASKING
     Accepted for compatibility: slots never move
-    cluster 3.0.0 O(1); fast; access connection; own stateful
+    v1 cluster 3.0.0 O(1); fast; access connection; own stateful
 
 SENTINEL subcommand [argument ...]
     Emulate a Redis Sentinel that monitors this cluster
-    sentinel 2.8.4 -; loading stale
+    v1 sentinel 2.8.4 -; loading stale
 SENTINEL|GET-MASTER-ADDR-BY-NAME name
     Return the leader's host and port
-    sentinel 2.8.4 O(1); loading stale
+    v1 sentinel 2.8.4 O(1); loading stale
 SENTINEL|MASTERS
     List the leader as the only master
-    sentinel 2.8.4 O(1); loading stale
+    v1 sentinel 2.8.4 O(1); loading stale
 SENTINEL|MASTER name
     Describe the leader
-    sentinel 2.8.4 O(1); loading stale
+    v1 sentinel 2.8.4 O(1); loading stale
 SENTINEL|REPLICAS name
     Describe the other members as replicas
-    sentinel 5.0.0 O(N); loading stale
+    v1 sentinel 5.0.0 O(N); loading stale
 SENTINEL|SLAVES name
     Describe the other members as replicas (old name of SENTINEL REPLICAS)
-    sentinel 2.8.0 O(N); loading stale
+    v1 sentinel 2.8.0 O(N); loading stale
 SENTINEL|SENTINELS name
     Describe the other members as Sentinels
-    sentinel 2.8.4 O(N); loading stale
+    v1 sentinel 2.8.4 O(N); loading stale
 SENTINEL|CKQUORUM name
     Check whether a leader is known
-    sentinel 2.8.4 O(N); loading stale
+    v1 sentinel 2.8.4 O(N); loading stale
 SENTINEL|HELP
     List the subcommands
-    sentinel 6.2.0 O(1); loading stale
+    v1 sentinel 6.2.0 O(1); loading stale
 
 RAFT subcommand [argument ...]
     Inspect and manage the Raft log and cluster membership
-    raft 0.1.0 -; -
+    v1 raft 0.1.0 -; -
 RAFT|STATUS
     Return this node's role, term, log indexes and members
-    raft 0.1.0 O(N); loading stale; own harmless
+    v1 raft 0.1.0 O(N); loading stale; own harmless
 RAFT|MEMBERS
     List the members of the cluster
-    raft 0.1.0 O(N); loading stale; own harmless
+    v1 raft 0.1.0 O(N); loading stale; own harmless
 RAFT|ROUTING [redirect | proxy]
     Get or set whether a follower redirects or proxies this connection's requests
-    raft 0.1.0 O(1); loading stale fast; own stateful
+    v1 raft 0.1.0 O(1); loading stale fast; own stateful
 RAFT|READS [linearizable | lease | bounded milliseconds | stale | default]
     Get or set the read level of this connection
-    raft 0.1.0 O(1); loading stale fast; own stateful
+    v1 raft 0.1.0 O(1); loading stale fast; own stateful
 RAFT|STALENESS
     Return an upper bound on the staleness of this node's data, in milliseconds
-    raft 0.1.0 O(1); loading stale fast; own harmless
+    v1 raft 0.1.0 O(1); loading stale fast; own harmless
 RAFT|TOKEN
     Return a token for the state that this connection has seen, for RAFT AFTER
-    raft 0.1.0 O(1); loading stale fast; own ordered
+    v1 raft 0.1.0 O(1); loading stale fast; own ordered
 RAFT|AFTER token
     Wait until this node has caught up with a token, so that later reads are not older
-    raft 0.1.0 O(1); loading stale
+    v1 raft 0.1.0 O(1); loading stale
 RAFT|TRACE NEXT|LAST
     Trace this connection's next request, or return the last trace with its timings
-    raft 0.2.0 O(1); loading stale fast; own stateful
+    v3 raft 0.2.0 O(1); loading stale fast; own stateful
 RAFT|SNAPSHOT
     Write a snapshot of this node and return its index
-    raft 0.1.0 O(N); admin loading stale; own audited
+    v1 raft 0.1.0 O(N); admin loading stale; own audited
 RAFT|BACKUP (BEGIN [KEEPLOG] | READ index offset | LOG index | DONE BACKUP|ARCHIVE time-ms)
     Fetch this node's snapshot and committed log, or record a backup; used by `raftkv backup`
-    raft 0.3.0 O(N); admin noscript loading stale
+    v4 raft 0.3.0 O(N); admin noscript loading stale
 RAFT|CONFIG SET|RESET name [argument ...]
     Override settings of the whole cluster (name value ...), or return to the leader's config file
-    raft 0.3.0 O(N); admin noscript loading stale; log CONFIGURE; own audited outside
+    v4 raft 0.3.0 O(N); admin noscript loading stale; log CONFIGURE; own audited outside
 RAFT|SETTINGS [pattern ...]
     Return the settings that can change at run time, with the scope and source of each value
-    raft 0.3.0 O(N); admin noscript loading stale
+    v4 raft 0.3.0 O(N); admin noscript loading stale
 RAFT|CACHE ADD|REMOVE db prefix [size]
     Let the keys with a prefix be evicted above a size, or never if it is KEEP; or remove that rule
-    raft 0.4.0 O(N); admin noscript loading stale; log CACHE_ADD CACHE_REMOVE; own audited outside
+    v5 raft 0.4.0 O(N); admin noscript loading stale; log CACHE_ADD CACHE_REMOVE; \
+    own audited outside
 RAFT|CACHES
     Return the cache rules, with the size, hits and evictions of each
-    raft 0.4.0 O(N); admin noscript loading stale; own harmless ordered
+    v5 raft 0.4.0 O(N); admin noscript loading stale; own harmless ordered
 RAFT|RESETUSER [username record proof]
     Reset a user's password with proof of the peer secret; used by `raftkv acl reset`
-    raft 0.2.0 O(1); no_auth noscript loading stale
+    v3 raft 0.2.0 O(1); no_auth noscript loading stale
 RAFT|MEMBER ADD|PROMOTE|DEMOTE|REMOVE|MOVE|CONFIG node [client-address peer-address [role]]
     Add, promote, demote, remove or move a member, or return a config file for it
-    raft 0.1.0 O(N); admin loading stale; own audited
+    v1 raft 0.1.0 O(N); admin loading stale; own audited
 RAFT|TRANSFER [node]
     Transfer leadership to another voter
-    raft 0.1.0 O(1); admin loading stale; own audited
+    v1 raft 0.1.0 O(1); admin loading stale; own audited
 RAFT|TOP [count]
     Return this node's busiest clients and hottest keys of the last seconds
-    raft 0.3.0 O(N); admin noscript loading stale; own harmless
+    v4 raft 0.3.0 O(N); admin noscript loading stale; own harmless
 RAFT|BUSY
     List the commands that other nodes have been executing for over a second
-    raft 0.5.0 O(N); admin noscript loading stale; own harmless
+    v6 raft 0.5.0 O(N); admin noscript loading stale; own harmless
 RAFT|KILL id
     Stop a long command on another node, unless it is in the log
-    raft 0.5.0 O(N); admin noscript loading stale; own audited
+    v6 raft 0.5.0 O(N); admin noscript loading stale; own audited
 RAFT|GATEWAY INFO|CONNECT|OPEN|RENEW|CLOSE [argument ...]
     Serve the clients of a resuming gateway; used by `raftkv gateway --resume`
-    raft 0.4.0 O(N); admin noscript loading stale; own ordered
+    v5 raft 0.4.0 O(N); admin noscript loading stale; own ordered
 RAFT|ON node command [argument ...]
     Run an administrative command on another member, on the leader or on all members
-    raft 0.3.0 O(N); admin noscript loading stale
+    v4 raft 0.3.0 O(N); admin noscript loading stale
 RAFT|HELP
     List the subcommands
-    raft 0.1.0 O(1); loading stale
+    v1 raft 0.1.0 O(1); loading stale
 
 KV subcommand [argument ...]
     Commands that Redis lacks: revisions, ranges, watches, leases and sessions
-    kv 0.2.0 -; -
+    v1 kv 0.2.0 -; -
 KV|GET key [REV revision | SINCE revision]
     Return a value and its revisions, now or at a past revision
-    kv 0.2.0 O(1); readonly fast; keys RO access; own sliced_when_long
+    v1 kv 0.2.0 O(1); readonly fast; keys RO access; own sliced_when_long
 KV|RANGE (start end | PREFIX prefix) [FROM key] [LIMIT count] [REV revision] [KEYSONLY] [COUNT]
     Return keys in order, with values and revisions, one page at a time
-    kv 0.2.0 O(N); readonly; own sliced
+    v2 kv 0.2.0 O(N); readonly; own sliced
 KV|HISTORY
     Return the revisions that can still be read and watched, and their size
-    kv 0.2.0 O(1); readonly fast
+    v2 kv 0.2.0 O(1); readonly fast
 KV|REVISIONS key [key ...]
     Return the modify revisions of keys
-    kv 0.2.0 O(N); readonly fast; keys RO
+    v1 kv 0.2.0 O(N); readonly fast; keys RO
 KV|TOKENS key [key ...]
     Return the watch tokens of keys, for KV EXEC
-    kv 0.4.0 O(N); readonly fast; keys RO
+    v5 kv 0.4.0 O(N); readonly fast; keys RO
 KV|TXN compares [key target op operand ...] commands [argc arg ...] commands [argc arg ...]
     Evaluate comparisons, then atomically execute one of two command lists
-    kv 0.2.0 O(N); write denyoom; log TXN; own outside
+    v1 kv 0.2.0 O(N); write denyoom; log TXN; own outside
 KV|EXEC keys [key revision ...] commands [argc arg ...]
     Execute a whole MULTI transaction in one request
-    kv 0.2.0 O(N); write denyoom; log EXEC; own outside
+    v1 kv 0.2.0 O(N); write denyoom; log EXEC; own outside
 KV|LEASE GRANT|KEEPALIVE|REVOKE|TTL|LIST|ATTACH|DETACH [argument ...]
     Grant, renew, revoke and inspect leases, and attach keys to them
-    kv 0.2.0 O(N); write fast; \
+    v2 kv 0.2.0 O(N); write fast; \
     log LEASE_GRANT LEASE_KEEPALIVE LEASE_REVOKE LEASE_TTL LEASE_LIST LEASE_ATTACH LEASE_DETACH
 KV|LEASED key
     Return the TTL and the remaining time of a key's lease
-    kv 0.3.0 O(1); readonly fast; keys RO
+    v4 kv 0.3.0 O(1); readonly fast; keys RO
 KV|SET key value LEASE lease [option ...]
     Set a key to a string and attach it to a lease
-    kv 0.2.0 O(1); write denyoom fast; keys RW access update variable_flags; log LEASE_SET
+    v2 kv 0.2.0 O(1); write denyoom fast; keys RW access update variable_flags; log LEASE_SET
 KV|WATCH (KEY name | PREFIX prefix) [FROM revision] [PREV]
     Subscribe to changes of a key or prefix, optionally from a past revision
-    kv 0.2.0 O(1); noscript loading stale; own ordered
+    v2 kv 0.2.0 O(1); noscript loading stale; own ordered
 KV|UNWATCH [watch ...]
     Cancel the given watches of this connection, or all of them
-    kv 0.2.0 O(N); noscript loading stale; own ordered
+    v2 kv 0.2.0 O(N); noscript loading stale; own ordered
 KV|PROGRESS [watch ...]
     Request the revision up to which this connection's watches have sent all changes
-    kv 0.2.0 O(N); noscript loading stale; own ordered
+    v2 kv 0.2.0 O(N); noscript loading stale; own ordered
 KV|DBSIZE database
     Count the keys in a given database
-    kv 0.2.0 O(1); readonly
+    v3 kv 0.2.0 O(1); readonly
 KV|RANDOMKEY database
     Return a random key from a given database
-    kv 0.2.0 O(N); readonly
+    v3 kv 0.2.0 O(N); readonly
 KV|FLUSHDB database [ASYNC | SYNC]
     Delete all keys in a given database
-    kv 0.2.0 O(N); write; log FLUSH; own audited
+    v3 kv 0.2.0 O(N); write; log FLUSH; own audited
 KV|EVAL database EVAL|EVALSHA|FCALL script numkeys [key ...] [argument ...]
     Run a script in a given database
-    kv 0.2.0 -; noscript movablekeys; log EVAL SCRIPTED
+    v3 kv 0.2.0 -; noscript movablekeys; log EVAL SCRIPTED
 KV|EVAL_RO database EVAL_RO|EVALSHA_RO|FCALL_RO script numkeys [key ...] [argument ...]
     Run a read-only script in a given database
-    kv 0.2.0 -; readonly noscript movablekeys; own alone
+    v3 kv 0.2.0 -; readonly noscript movablekeys; own alone
 KV|HELP
     List the subcommands
-    kv 0.2.0 O(1); loading stale; own harmless
+    v1 kv 0.2.0 O(1); loading stale; own harmless
 
 KV|ONCE session number lowest command [argument ...]
     Execute a numbered write exactly once, even if it is retried
-    sessions 0.2.0 O(N); write denyoom; log ONCE; own outside
+    v2 sessions 0.2.0 O(N); write denyoom; log ONCE; own outside
 KV|OUTCOME session number
     Return the outcome of a numbered write, and fence it if it was not executed
-    sessions 0.2.0 O(1); write fast; log OUTCOME; own outside
+    v2 sessions 0.2.0 O(1); write fast; log OUTCOME; own outside
 KV|SESSION OPEN|KEEPALIVE|CLOSE|INFO|LIST [argument ...]
     Open, renew, close and inspect sessions
-    sessions 0.2.0 O(1); write fast; log SESSION_OPEN SESSION_KEEPALIVE SESSION_CLOSE; own outside
+    v2 sessions 0.2.0 O(1); write fast; log SESSION_OPEN SESSION_KEEPALIVE SESSION_CLOSE; \
+    own outside
 """
 
 
@@ -1579,6 +1610,7 @@ class Row(NamedTuple):
         name: In upper case; a subcommand is `CONTAINER|SUBCOMMAND`.
         syntax: The arguments after the name.
         summary: One-line description.
+        cluster_version: The first cluster version whose members all know the command.
         group: The command family.
         since: The first version that has the command.
         complexity: In Redis' notation.
@@ -1588,11 +1620,13 @@ class Row(NamedTuple):
         categories: The ACL categories from the `access` label, or None.
         arity: The arity from the `arity` label; 0 if it follows from the syntax.
         traits: The traits from the `own` label.
+        examples: The arguments of valid requests; empty if they follow from the syntax.
     """
 
     name: str
     syntax: str
     summary: str
+    cluster_version: int
     group: str
     since: str
     complexity: str
@@ -1602,6 +1636,7 @@ class Row(NamedTuple):
     categories: tuple[str, ...] | None
     arity: int
     traits: frozenset[str]
+    examples: tuple[str, ...]
 
     @property
     def is_container(self) -> bool:
@@ -1609,10 +1644,10 @@ class Row(NamedTuple):
         return self.syntax.startswith("subcommand")
 
 
-def _row(syntax: str, summary: str, facts: str) -> Row:
+def _row(syntax: str, summary: str, facts: str, *examples: str) -> Row:
     name, _, arguments = syntax.partition(" ")
     origin, flag_text, *others = (part.strip() for part in facts.split(";"))
-    group, since, complexity = origin.split(" ", 2)
+    version, group, since, complexity = origin.split(" ", 3)
     flags = tuple(flag for flag in flag_text.split() if flag != "-")
     labelled = {label: rest.split() for label, _, rest in (one.partition(" ") for one in others)}
     own_opcode = [name] if "write" in flags and name in Opcode.__members__ else []
@@ -1620,6 +1655,7 @@ def _row(syntax: str, summary: str, facts: str) -> Row:
         name=name,
         syntax=arguments,
         summary=summary.strip(),
+        cluster_version=int(version.removeprefix("v")),
         group=group,
         since=since,
         complexity=complexity,
@@ -1629,12 +1665,8 @@ def _row(syntax: str, summary: str, facts: str) -> Row:
         categories=tuple(labelled["access"]) if "access" in labelled else None,
         arity=int(labelled.get("arity", ["0"])[0]),
         traits=frozenset(labelled.get("own", ())),
+        examples=tuple(line.removeprefix("    > ") for line in examples),
     )
 
 
-def _rows() -> tuple[Row, ...]:
-    lines = [line for line in _COMMANDS.split("\n") if line]
-    return tuple(_row(*lines[start : start + 3]) for start in range(0, len(lines), 3))
-
-
-ROWS: Final = _rows()
+ROWS: Final = tuple(_row(*text.splitlines()) for text in re.split(r"\n+(?=\S)", _COMMANDS))

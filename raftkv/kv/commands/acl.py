@@ -6,6 +6,7 @@ passwords with their hashes (see `acl.setuser`). No password can therefore reach
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Final
 
 from raftkv.config.schema import Limits
@@ -26,10 +27,6 @@ from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members, Pairs
 
-# The commands that release 0.3.0 lacks.
-_NEW_COMMANDS: Final = frozenset((b"KV|TOKENS", b"RAFT|GATEWAY", b"RAFT|CACHE", b"RAFT|CACHES"))
-# Those that release 0.4.0 lacks too.
-_NEWER_COMMANDS: Final = frozenset((b"RAFT|BUSY", b"RAFT|KILL"))
 # The arity of each command, in Redis' notation.
 _ARITIES: Final = {row.name.encode(): shape_of(row).arity for row in ROWS if not row.is_container}
 
@@ -102,11 +99,11 @@ def list_user_names(keyspace: Keyspace, _command: Command) -> object:
     return sorted(keyspace.system.users.by_name)
 
 
+@cache
 def _unknown_commands(version: int) -> frozenset[bytes]:
     """Return the commands that a member may lack at this cluster version."""
-    if version < cluster_version.DRYRUN_NEW_COMMANDS:
-        return _NEW_COMMANDS | _NEWER_COMMANDS
-    return _NEWER_COMMANDS if version < cluster_version.LONG_COMMAND_REPORTS else frozenset()
+    known = max(version, cluster_version.USERS)
+    return frozenset(row.name.encode() for row in ROWS if row.cluster_version > known)
 
 
 def dry_run(keyspace: Keyspace, command: Command) -> object:

@@ -1,8 +1,8 @@
 """Valid requests for every command, derived from its syntax in the catalogue.
 
 A command gets one example without options, and one more for each option and alternative. An
-argument gets its value by name, and a key holds the type of the command's group. So a new command
-needs an entry here only if its example fails, which `test_cases.py` reports.
+argument gets its value by name, and a key holds the type of the command's group. If such an example
+fails, which `test_cases.py` reports, the command's row lists its own.
 """
 
 from __future__ import annotations
@@ -88,26 +88,9 @@ VALUES = {
     "KV|RANGE end": "k;",
     "KV|WATCH name": "k:1",
 }
-# Arguments that depend on each other, or that the syntax does not spell out. `k:1` and `k:2` are
-# keys that exist, `k:new` is one that does not, and the client fills in the ids in `<>`.
+# Examples that depend on the sweep's cluster, in the notation of the command table. The client
+# fills in the ids in `<>`.
 WRITTEN = {
-    "ZRANGE": ["k:1 [m [z BYLEX", "k:1 0 (2 BYSCORE LIMIT 0 2", "k:1 0 1 REV WITHSCORES"],
-    "ZRANGESTORE": [
-        "k:new k:1 [m [z BYLEX", "k:new k:1 0 2 BYSCORE LIMIT 0 2", "k:new k:1 0 1 REV",
-    ],
-    "XADD": [
-        "k:1 3-1 m m", "k:1 NOMKSTREAM MAXLEN 2 3-* m m", "k:1 MINID ~ 0 LIMIT 2 3-1 m m",
-    ],
-    "XTRIM": ["k:1 MAXLEN 1", "k:1 MINID = 2", "k:1 MAXLEN ~ 9 LIMIT 2"],
-    "XREADGROUP": [
-        "GROUP m m STREAMS k:1 >", "GROUP m m COUNT 2 BLOCK 1 NOACK STREAMS k:1 k:2 0 >",
-    ],
-    "RESTORE": [
-        "k:new 0 PAYLOAD", "k:1 9000000000000 PAYLOAD REPLACE ABSTTL IDLETIME 1",
-        "k:new 9000000 PAYLOAD FREQ 1",
-    ],
-    "BITOP": ["AND k:new k:1 k:2", "OR k:new k:1", "XOR k:new k:1", "NOT k:new k:1"],
-    "XINFO|STREAM": ["k:1", "k:1 FULL COUNT 2"],
     "COMMAND": ["", "COUNT"],
     "HELLO": ["", "2", "3 AUTH default m SETNAME m"],
     "AUTH": ["default m"],
@@ -183,8 +166,8 @@ def examples(row: Row) -> list[list[Word]]:
     name = [Word(part.encode(), "token") for part in row.name.split("|")]
     if row.is_container:
         return [[*name, Word(b"HELP", "token")]]
-    if row.name in WRITTEN:
-        forms = [[_written(word) for word in shlex.split(line)] for line in WRITTEN[row.name]]
+    if written := WRITTEN.get(row.name, row.examples):
+        forms = [[_written(word) for word in shlex.split(line)] for line in written]
     else:
         forms = [_with_values(row, form) for form in _forms(arguments_of(row.syntax))]
     known = [word._replace(is_varied=False) for word in name]
