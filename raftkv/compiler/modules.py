@@ -44,7 +44,7 @@ COMPILED: Final = _names("""
     replica.runtime: guarded_worker stalls
     replica.snapshots: checkpoints corruption_check schedule snapshotter
     replica.writes: apply chunked_proposals delivery headroom history_compaction in_flight
-    replica.writes: leader_proposals maxmemory proposals script_barrier settings witness_store
+    replica.writes: leader_proposals proposals script_barrier settings witness_store
     replica.writes: write_turns
     resp: encoder parser scanner
     server: command_table peer_services service statistics

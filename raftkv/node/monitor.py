@@ -8,7 +8,6 @@ from collections.abc import Callable, Mapping
 
 from raftkv.observe.health_watch import CHECK_S, HealthWatch
 from raftkv.observe.latencies import Timings
-from raftkv.observe.loop_lag import LoopLag
 from raftkv.replica.event_loop import ThreadWorker
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.command_meter import CommandMeter
@@ -21,6 +20,28 @@ from raftkv.server.diagnostics.memory_limit import MemoryLimits
 
 # Walking a large, fragmented heap is slow, so it may take only this share of the time.
 _RECLAIM_SHARE = 0.005
+LAG_INTERVAL_S = 0.1
+
+
+class LoopLag:
+    """A periodic timer that measures how late the event loop runs it."""
+
+    def __init__(self, count: Callable[[float], None]) -> None:
+        """Create the timer; `count` is called with each measured delay in seconds."""
+        self._count = count
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        due_s = time.perf_counter() + LAG_INTERVAL_S
+        self._timer = asyncio.get_running_loop().call_later(LAG_INTERVAL_S, self._on_timer, due_s)
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _on_timer(self, due_s: float) -> None:
+        self._count(max(0.0, time.perf_counter() - due_s))
+        self.start()
 
 
 class NodeMonitor:

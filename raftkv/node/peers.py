@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from raftkv import __version__
@@ -12,7 +12,6 @@ from raftkv.engine.ready import PeerHello
 from raftkv.errors import ProtocolError
 from raftkv.node.admin import AdminPort
 from raftkv.observe.logs import LogObserver
-from raftkv.observe.member_events import member_events
 from raftkv.replica.event_loop import TurnScheduler
 from raftkv.replica.replica import Replica
 from raftkv.server.listener import ClientListener
@@ -153,3 +152,25 @@ class PeerRouter:
         # peer is the one that does not know us.
         if refusal.by_peer or refusal.reason is RefusalReason.OTHER_CLUSTER:
             self._replica.peers.peer_refused(node, refusal.reason)
+
+
+def member_events(before: Configuration, after: Configuration) -> Iterator[tuple[str, str]]:
+    """Yield the event name and the member id of each change.
+
+    Founding a cluster yields no events: its members are in the config file.
+    """
+    if not before.cluster_id:
+        return
+    for member in after.members:
+        old = before.member(member.id)
+        if old is None:
+            yield "member_added", member.id
+        elif old.voter != member.voter:
+            yield ("member_promoted" if member.voter else "member_demoted"), member.id
+        elif (old.client, old.peer) != (member.client, member.peer):
+            yield "member_moved", member.id
+        elif old.disk_id and old.disk_id != member.disk_id:
+            yield "member_disk_replaced", member.id
+    for member in before.members:
+        if after.member(member.id) is None:
+            yield "member_removed", member.id

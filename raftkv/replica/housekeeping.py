@@ -16,8 +16,12 @@ from raftkv.replica.memory_manager import MemoryManager
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.write_path import WritePath
 from raftkv.replica.writes.history_compaction import HistoryCompaction
-from raftkv.replica.writes.maxmemory import MaxmemoryProposal
-from raftkv.replica.writes.settings import BaselineProposal, DurablePubSubProposal, SettingsProposal
+from raftkv.replica.writes.settings import (
+    BaselineProposal,
+    DurablePubSubProposal,
+    MaxmemoryProposal,
+    SettingsProposal,
+)
 
 # Interval between checks for infrequent periodic work. Heartbeats wake the replica often enough.
 UPKEEP_INTERVAL_MS: Final = 20

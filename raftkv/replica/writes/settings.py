@@ -1,8 +1,8 @@
 """Compares the config file with the cluster-wide settings in the log.
 
-The leader replicates its `notifications.keyspace_events` from cluster version 4. From version 5, it
-also logs the file value that each CONFIG SET has replaced, so that a node can tell a deliberate
-override from a later change of its file that has no effect.
+The leader replicates its `limits.maxmemory`, and its `notifications.keyspace_events` from cluster
+version 4. From version 5, it also logs the file value that each CONFIG SET has replaced, so that a
+node can tell a deliberate override from a later change of its file that has no effect.
 """
 
 from __future__ import annotations
@@ -15,10 +15,32 @@ from raftkv.config.schema import Config
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.settings import SettingOrigin
-from raftkv.kv.state.settings import DURABLE_PUBSUB, KEYSPACE_EVENTS, UNSET, Settings
+from raftkv.kv.state.settings import DURABLE_PUBSUB, KEYSPACE_EVENTS, MAXMEMORY, UNSET, Settings
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration, MemberRole
+
+
+class MaxmemoryProposal(LeaderProposal):
+    """Proposes the leader's `maxmemory`; 0 means no limit.
+
+    If each node took the limit from its own config, one could reject an entry that another applies.
+    A value that was set at run time overrides it; the store sees to that, because the two entries
+    may be in flight together.
+    """
+
+    def __init__(self, bytes_max: int) -> None:
+        super().__init__()
+        self._bytes_max = bytes_max
+
+    def _wanted(
+        self, store: KvStore, _configuration: Configuration, _now_ms: int
+    ) -> Command | None:
+        overridden = store.settings.get(MAXMEMORY)
+        logged = store.dataset_bytes_max if overridden is None else int(overridden.configured)
+        if logged == self._bytes_max:
+            return None
+        return (int(Opcode.LIMIT_DATASET), self._bytes_max)
 
 
 class SettingsProposal(LeaderProposal):

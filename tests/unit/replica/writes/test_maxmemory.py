@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.store import KvStore
-from raftkv.replica.writes.maxmemory import MaxmemoryProposal
+from raftkv.replica.writes.settings import MaxmemoryProposal
 from raftkv.types import Configuration
 from tests.support.kv.driver import apply
 

@@ -21,10 +21,10 @@ from raftkv.kv.state.settings import (
 )
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.history_compaction import HistoryCompaction
-from raftkv.replica.writes.maxmemory import MaxmemoryProposal
 from raftkv.replica.writes.settings import (
     BaselineProposal,
     DurablePubSubProposal,
+    MaxmemoryProposal,
     SettingsProposal,
     settings_warning,
 )

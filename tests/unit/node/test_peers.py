@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.observe.member_events import member_events
+from raftkv.node.peers import member_events
 from raftkv.types import Configuration, MemberRole
 from tests.support.observe.statuses import MEMBERS
 

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from raftkv.observe.loop_lag import INTERVAL_S, LoopLag
+from raftkv.node.monitor import LAG_INTERVAL_S, LoopLag
 
 
 @pytest.mark.asyncio
@@ -13,8 +13,8 @@ async def test_a_loop_that_is_held_is_late_and_is_measured_again():
     delays = asyncio.Queue()
     lag = LoopLag(delays.put_nowait)
     lag.start()
-    asyncio.get_running_loop().call_soon(time.sleep, 2 * INTERVAL_S)
+    asyncio.get_running_loop().call_soon(time.sleep, 2 * LAG_INTERVAL_S)
     async with asyncio.timeout(30):
-        assert await delays.get() >= INTERVAL_S
+        assert await delays.get() >= LAG_INTERVAL_S
         assert await delays.get() >= 0
     lag.stop()
