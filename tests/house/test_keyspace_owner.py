@@ -9,7 +9,8 @@ from tests.support.repo import modules, parsed
 
 OWNER = "raftkv.kv.state."
 MAY_USE_INTERNALS = {
-    OWNER + name for name in ("keyspace", "hot_loops", "database_counts", "key_order", "savepoints")
+    OWNER + name
+    for name in ("keyspace", "hot_loops", "database_counts", "flushing", "key_order", "savepoints")
 }
 
 

@@ -38,14 +38,13 @@ from raftkv.kv.state.buckets import BUCKET_COUNT, SLOT_SHIFT
 from raftkv.kv.state.database_counts import (
     expiring_count,
     expiring_hash_count,
-    flush_database,
     has_other_databases,
     key_count,
     key_counts,
-    leave_tombstones,
     stored_count,
 )
 from raftkv.kv.state.entries import DEADLINE, VALUE, Bucket
+from raftkv.kv.state.flushing import flush_all, flush_database, leave_tombstones
 from raftkv.kv.state.keyspace import Keyspace
 
 SlicedHandler: TypeAlias = Callable[[Keyspace, Command], Generator[None, None, object]]
@@ -361,7 +360,7 @@ def flush(keyspace: Keyspace, command: Command) -> object:
     leave_tombstones(keyspace, command[1] if len(command) > 1 else None)
     if len(command) > 1:
         flush_database(keyspace, command[1])
-    elif keyspace.flush():
+    elif flush_all(keyspace):
         keyspace.revision += 1
     keyspace.local.flush_count += keyspace.revision > revision
     return OK

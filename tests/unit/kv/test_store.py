@@ -13,6 +13,7 @@ from raftkv.kv.apply import state_hash
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OK, Command, ErrorReply, Opcode, SetFlag
 from raftkv.kv.commands.strings import TOO_MUCH_COPIED
+from raftkv.kv.state.flushing import flush_all
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.store import ALARMS_MAX, EXPIRE_SLICE_KEYS, KvStore
 from tests.support.kv.driver import apply, check_invariants, reload
@@ -281,7 +282,7 @@ def failing(error: Callable[[], BaseException]) -> Any:
         keyspace.remove(b"doomed")
         keyspace.put(b"doomed", b"again", 55_000, revision)
         keyspace.revision = revision
-        keyspace.flush()
+        flush_all(keyspace)
         keyspace.put(b"behind the flush", b"v", 44_000, revision + 1)
         keyspace.revision = revision + 1
         raise error()

@@ -7,7 +7,7 @@ import pytest
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.state import database_counts, history
+from raftkv.kv.state import flushing, history
 from tests.support.kv.collection_commands import names
 from tests.support.kv.commands import command, multi
 from tests.support.kv.driver import apply, reload, snapshot_bytes, store_at
@@ -35,7 +35,7 @@ def flush(database):
 )
 def test_such_a_history_loads_as_it_is(commands, chunk_changes, monkeypatch):
     monkeypatch.setattr(history, "CHUNK_CHANGES", chunk_changes)
-    monkeypatch.setattr(database_counts, "_REMOVED_SINGLY_MAX", 0)
+    monkeypatch.setattr(flushing, "_REMOVED_SINGLY_MAX", 0)
     monkeypatch.setattr("raftkv.kv.store.EXPIRE_SLICE_KEYS", -len(commands))
     store = store_at(cluster_version.VERSION_3)
     for database, options in ((0, ()), (1, ("PX", 5)), (2, ("PX", 5))):

@@ -13,7 +13,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import MARK, prefix_of
 from raftkv.kv.catalog.opcodes import Opcode, ScriptKind
 from raftkv.kv.commands import exec_reads
-from raftkv.kv.state import database_counts, database_index
+from raftkv.kv.state import database_index, flushing
 from raftkv.kv.store import KvStore
 from raftkv.server.commands.kv_lease import parse_lease
 from tests.support.kv.commands import counted
@@ -93,9 +93,9 @@ NAMED, SINGLY = 20, 5
 @pytest.fixture
 def low_limits(monkeypatch):
     monkeypatch.setattr(database_index, "NAMED_MAX", NAMED)
-    monkeypatch.setattr(database_counts, "NAMED_MAX", NAMED)
-    monkeypatch.setattr(database_counts, "_REMOVED_SINGLY_MAX", SINGLY)
-    monkeypatch.setattr(database_counts, "_TOMBSTONED_MAX", SINGLY)
+    monkeypatch.setattr(flushing, "NAMED_MAX", NAMED)
+    monkeypatch.setattr(flushing, "_REMOVED_SINGLY_MAX", SINGLY)
+    monkeypatch.setattr(flushing, "_TOMBSTONED_MAX", SINGLY)
 
 
 def fill(store, database, count):

@@ -13,7 +13,7 @@ from raftkv.kv.apply.transactions import MISSING_SINCE
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.caches import parse_raft_cache
-from raftkv.kv.state import database_counts, tombstones
+from raftkv.kv.state import flushing, tombstones
 from raftkv.kv.store import KvStore
 from tests.support.kv.commands import multi
 from tests.support.kv.driver import (
@@ -59,7 +59,7 @@ def churn(store, keys):
 def low_limits(monkeypatch):
     monkeypatch.setattr(tombstones, "SHARDS", 1)
     monkeypatch.setattr(tombstones, "KEPT", 4)
-    monkeypatch.setattr(database_counts, "_TOMBSTONED_MAX", 2)
+    monkeypatch.setattr(flushing, "_TOMBSTONED_MAX", 2)
 
 
 @pytest.mark.parametrize("version", [cluster_version.VERSION_4, cluster_version.TOMBSTONES])
