@@ -155,7 +155,7 @@ class ClientServices:
             self.quotas.place(client, always=True)
             tracked = self.tracking.of(client)
             refusal = first_refusal(client, monitors=client in self.monitors, tracked=tracked)
-            run, acl_checker = client.stream.backlog.blocked, client.session.acl_checker
+            run, acl_checker = client.pipeline.backlog.blocked, client.session.acl_checker
             if refusal is not None:
                 close_after_replies(client)
             elif run is not None and acl_checker is not None:
@@ -166,8 +166,8 @@ class ClientServices:
     def hand_back_to_gateways(self) -> None:
         """Close the links of resumable clients, because this node no longer serves as leader."""
         for client in self.clients.all():
-            if client.stream.numbering is not None:
-                client.stream.numbering.source.hand_back()
+            if client.pipeline.numbering is not None:
+                client.pipeline.numbering.source.hand_back()
 
     def tick(self, now_ms: int) -> None:
         """Run the timeouts and limits of logins, blocked clients and quotas."""
@@ -192,8 +192,8 @@ class ClientServices:
         else:
             self.accounts.admit(connection.session)
         if refusal := self.quotas.place(connection):
-            connection.stream.farewell = encode_error(refusal)
-            connection.stream.finish_soon()
+            connection.pipeline.farewell = encode_error(refusal)
+            connection.pipeline.finish_soon()
 
     def describe(self, connection: ManagedConnection, command: bytes = b"") -> bytes:
         """Return the connection's CLIENT LIST line."""
@@ -213,8 +213,8 @@ class ClientServices:
 
 def close_after_replies(connection: ManagedConnection) -> None:
     """Close a connection once its running requests have replies; drop those not yet started."""
-    connection.stream.quit()
-    connection.stream.flush_soon()
+    connection.pipeline.quit()
+    connection.pipeline.flush_soon()
 
 
 class ClientHandle:
@@ -268,18 +268,18 @@ class ClientHandle:
     @property
     def reply_mode(self) -> type[ReplyQueue]:
         """The class of the reply queue, which CLIENT REPLY selects."""
-        return type(self._connection.stream.replies)
+        return type(self._connection.pipeline.replies)
 
     def set_reply_mode(self, mode: type[ReplyQueue]) -> None:
         """Replace the reply queue. No earlier request may still be waiting for its result."""
-        stream = self._connection.stream
-        before = stream.replies
+        pipeline = self._connection.pipeline
+        before = pipeline.replies
         if type(before) is mode is ReplyQueue:
             return
         if before.ready:
             self._connection.send(before.take_ready())
-        stream.replies = before.empty_copy(mode)
-        stream.replies.has_messages = before.has_messages
+        pipeline.replies = before.empty_copy(mode)
+        pipeline.replies.has_messages = before.has_messages
 
     def reset(self) -> None:
         """Restore the state of a new connection (RESET)."""
@@ -398,7 +398,7 @@ class ClientHandle:
         if (target := self._services.clients.by_number.get(modes.redirect)) is not None:
             # Resumed elsewhere, it would silently stop receiving them.
             target.session.is_redirect_target = True
-            target.stream.flush_soon()
+            target.pipeline.flush_soon()
         return DeferredResult(lambda slot: tracking.begin(connection, modes, prefixes, slot))
 
     def stop_tracking(self) -> None:
@@ -408,7 +408,7 @@ class ClientHandle:
         connection = self._connection
         if connection.trace is not None:
             connection.trace.end()
-        connection.trace = Trace(connection.stream)
+        connection.trace = Trace(connection.pipeline)
 
     @property
     def trace_steps(self) -> list[TraceStep]:
@@ -421,16 +421,16 @@ class ClientHandle:
     @property
     def was_forwarded(self) -> bool:
         """Whether another node has served any of this client's requests."""
-        return self._connection.stream.was_forwarded
+        return self._connection.pipeline.was_forwarded
 
     @property
     def leader_wait_expired(self) -> bool:
         """Whether the current request has used up its time to wait for a leader."""
-        return self._connection.stream.gives_up
+        return self._connection.pipeline.gives_up
 
     def unblock(self, result: object) -> bool:
         """End the client's blocking command with `result`; return False if there is none."""
-        run = self._connection.stream.backlog.blocked
+        run = self._connection.pipeline.backlog.blocked
         if run is None:
             return False
         self._services.blocked.end(run, result)
@@ -439,7 +439,7 @@ class ClientHandle:
 
     def quit(self) -> None:
         """Close the connection after the reply to the current request."""
-        self._connection.stream.quit()
+        self._connection.pipeline.quit()
 
     def kill(self) -> None:
         """Close the connection at once, dropping unsent replies."""

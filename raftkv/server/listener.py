@@ -122,7 +122,7 @@ class ClientListener:
         return {
             **dataclasses.asdict(service.statistics),
             "connections": len(service.clients),
-            "connections_held": len(service.context.holding.streams),
+            "connections_held": len(service.context.holding.pipelines),
             "connections_throttled": len(service.clients.throttle.waiting),
             "held_bytes": service.clients.memory.held_bytes,
             "watches": service.push.watches.count,

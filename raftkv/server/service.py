@@ -243,7 +243,7 @@ class Service(Generic[C]):
             connected=len(self.clients),
             limit=self.clients.places,
             blocked=len(self.blocked),
-            held=len(self.context.holding.streams),
+            held=len(self.context.holding.pipelines),
             tracking=len(self.push.tracking),
             watches=self.push.watches.count,
             queued_bytes=self.memory_budget.used_bytes,
@@ -274,7 +274,7 @@ class Service(Generic[C]):
             raise error
         self.context.observer.event("listener_failed", traceback=format_traceback(error))
         for client in [*filter(is_affected, self.clients.all())]:
-            client.stream.disconnect()
+            client.pipeline.disconnect()
 
     def _end_turn(self) -> None:
         self.push.follow_setting()
@@ -295,7 +295,7 @@ class Service(Generic[C]):
         try:
             self.blocked.serve()
         except Exception as error:
-            self._disconnect(error, lambda client: client.stream.backlog.blocked is not None)
+            self._disconnect(error, lambda client: client.pipeline.backlog.blocked is not None)
         if self.push.tracking.clients:
             self.push.send_invalidations()
         if self.slow_requests.slow_ms is not None and self.flush_queue.dirty:
@@ -312,7 +312,7 @@ class Service(Generic[C]):
             self.peers.forwarder.lost.on_forwards_applied(marks, results)
         except Exception as error:
             # Otherwise these clients might later be told that their requests were not executed.
-            self._disconnect(error, lambda client: not client.stream.is_idle)
+            self._disconnect(error, lambda client: not client.pipeline.is_idle)
 
     def publish(self, messages: Sequence[list[bytes]]) -> None:
         """Publish the messages of applied scripts, and log their audited commands."""
@@ -354,9 +354,9 @@ class Service(Generic[C]):
         self.blocked.end_all(SHUTTING_DOWN)
         shutting_down = CommandError(f"NOTAPPLIED {SHUTTING_DOWN.reason}")
         for client in self.clients.all():
-            if client.stream.backlog.blocked is not None:
-                self.blocked.end(client.stream.backlog.blocked, shutting_down)
-            client.stream.finish()
+            if client.pipeline.backlog.blocked is not None:
+                self.blocked.end(client.pipeline.backlog.blocked, shutting_down)
+            client.pipeline.finish()
 
     def tick(self) -> None:
         """Run all timeouts and periodic work; called every 50 ms."""
@@ -387,5 +387,5 @@ class Service(Generic[C]):
         due = self.redirected_clients.take_due(now_ms)
         if due and not self.replica.is_leader:
             for client in self.clients.all():
-                if client.stream in due:
+                if client.pipeline in due:
                     client.close_if_redirected()

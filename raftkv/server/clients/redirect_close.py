@@ -25,30 +25,30 @@ class RedirectedClients:
     """The redirected clients that are waiting to be closed.
 
     Attributes:
-        streams: Times of the first and the last redirect, by pipeline.
+        pipelines: Times of the first and the last redirect, by pipeline.
     """
 
     def __init__(self, clock: Clock) -> None:
-        self.streams: dict[Hashable, tuple[int, int]] = {}
+        self.pipelines: dict[Hashable, tuple[int, int]] = {}
         self._clock = clock
 
     def redirected(self, pipeline: Hashable) -> None:
         """Record that a client received MOVED."""
         now_ms = self._clock.now_ms()
-        first_ms, _ = self.streams.get(pipeline, (now_ms, now_ms))
-        self.streams[pipeline] = first_ms, now_ms
+        first_ms, _ = self.pipelines.get(pipeline, (now_ms, now_ms))
+        self.pipelines[pipeline] = first_ms, now_ms
 
     def forget(self, pipeline: Hashable) -> None:
         """Drop a client that has already disconnected."""
-        self.streams.pop(pipeline, None)
+        self.pipelines.pop(pipeline, None)
 
     def take_due(self, now_ms: int) -> set[Hashable]:
         """Remove and return the clients that have stopped sending or reached the maximum delay."""
         due = {
             pipeline
-            for pipeline, (first_ms, last_ms) in self.streams.items()
+            for pipeline, (first_ms, last_ms) in self.pipelines.items()
             if now_ms - last_ms >= _QUIET_MS or now_ms - first_ms >= _DELAY_MS_MAX
         }
         for pipeline in due:
-            del self.streams[pipeline]
+            del self.pipelines[pipeline]
         return due

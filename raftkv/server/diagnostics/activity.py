@@ -133,7 +133,7 @@ class _Tap:
         if session.selected is not None:
             return session.selected.database
         return _database_after(
-            self._client.stream.backlog.requests[:_BACKLOG_MAX], session.database
+            self._client.pipeline.backlog.requests[:_BACKLOG_MAX], session.database
         )
 
     def take(self) -> Traffic | None:

@@ -39,7 +39,7 @@ class ListedConnection(Protocol):
 
     session: ClientSession
     transaction: MultiState
-    stream: RequestPipeline
+    pipeline: RequestPipeline
     mailbox: Mailbox
     number: int
     client_address: str
@@ -65,8 +65,8 @@ def _flags(
         b"P": session.is_subscribed,
         b"r": session.readonly,
         b"x": connection.transaction.queue is not None,
-        b"b": connection.stream.backlog.blocked is not None,
-        b"c": connection.stream.ending,
+        b"b": connection.pipeline.backlog.blocked is not None,
+        b"c": connection.pipeline.ending,
         b"t": tracked is not None,
         b"R": tracked is not None and tracked.is_redirect_broken,
         b"B": tracked is not None and tracked.modes.broadcasts,
@@ -75,7 +75,7 @@ def _flags(
 
 
 def _is_resumable(connection: ListedConnection) -> bool:
-    session, pipeline = connection.session, connection.stream
+    session, pipeline = connection.session, connection.pipeline
     if pipeline.numbering is None or session.is_redirect_target:
         return False
     return not session.is_subscribed or pipeline.context.table.logs_messages

@@ -29,8 +29,8 @@ class TraceStep(NamedTuple):
 class Trace:
     """Records the steps of a connection's next request."""
 
-    def __init__(self, stream: RequestPipeline) -> None:
-        self._stream = stream
+    def __init__(self, pipeline: RequestPipeline) -> None:
+        self._pipeline = pipeline
         self._steps: list[TraceStep] = []
         self._begun_ns: int | None = None
         self._is_over = False
@@ -42,28 +42,28 @@ class Trace:
 
     def received(self) -> None:
         """Start the trace when bytes arrive at an idle pipeline."""
-        if self._begun_ns is None and self._stream.is_idle:
+        if self._begun_ns is None and self._pipeline.is_idle:
             self._begun_ns = time.perf_counter_ns()
 
     def take(self, requests: list[Request]) -> None:
         """Pass requests to the pipeline, and record how the first ones are routed."""
-        stream = self._stream
+        pipeline = self._pipeline
         if self._begun_ns is None or self._steps or not requests:
-            stream.take(requests)
+            pipeline.take(requests)
             return
-        replica = stream.context.replica
+        replica = pipeline.context.replica
         self._note("parsed")
-        replica.follow(stream, self._note)
-        stream.take(requests)
-        run = stream.replies.queue[0] if stream.replies.queue else None
-        if stream.backlog.is_held:
+        replica.follow(pipeline, self._note)
+        pipeline.take(requests)
+        run = pipeline.replies.queue[0] if pipeline.replies.queue else None
+        if pipeline.backlog.is_held:
             self._note("held")
         elif isinstance(run, Run) and run.forwarded and replica.leader is not None:
             self._note("forwarded", replica.leader.id)
 
     def sent(self) -> None:
         """End the trace once the last reply has been written to the socket."""
-        if self._steps and not self._is_over and self._stream.is_idle:
+        if self._steps and not self._is_over and self._pipeline.is_idle:
             del self._steps[STEPS_MAX - 1 :]
             self._note("replied")
             self.end()
@@ -71,7 +71,7 @@ class Trace:
     def end(self) -> None:
         """Stop recording."""
         self._is_over = True
-        self._stream.context.replica.follow(self._stream, None)
+        self._pipeline.context.replica.follow(self._pipeline, None)
 
     def _note(self, name: str, detail: str = "") -> None:
         if self._begun_ns is not None and len(self._steps) < STEPS_MAX:

@@ -80,7 +80,7 @@ class ClientConnection(asyncio.Protocol):
         service: State shared by this node's clients.
         session: The client's settings.
         transaction: Its MULTI queue and watched keys.
-        stream: Its request pipeline.
+        pipeline: Its request pipeline.
         mailbox: Its subscriptions and watches.
         number: CLIENT ID.
         client_address: The client's `host:port`.
@@ -114,10 +114,10 @@ class ClientConnection(asyncio.Protocol):
         "local_address",
         "mailbox",
         "number",
+        "pipeline",
         "quotas",
         "service",
         "session",
-        "stream",
         "trace",
         "transaction",
         "usage",
@@ -130,8 +130,8 @@ class ClientConnection(asyncio.Protocol):
         limits = config.limits
         self.session = ClientSession(config)
         self.transaction = MultiState(limits, service.memory_budget)
-        self.stream = service.open_pipeline(self, self.session, self.transaction)
-        self.mailbox = Mailbox(service.push.senders, self.stream)
+        self.pipeline = service.open_pipeline(self, self.session, self.transaction)
+        self.mailbox = Mailbox(service.push.senders, self.pipeline)
         self._link: GatewayLink | None = None
         self._parser: Parser | HookedParser = RequestParser(
             request_bytes_max=limits.request_bytes_max,
@@ -202,15 +202,15 @@ class ClientConnection(asyncio.Protocol):
             self._link.detach()
             self._parser, self._link = self._link.plain_parser, None
         self.service.clients.forget(self)
-        self.stream.part()
+        self.pipeline.part()
 
     def data_received(self, data: bytes, is_admitted: bool = False) -> None:
         """Execute every request that is now complete, unless the throttle makes the input wait."""
         service = self.service
-        stream, usage = self.stream, self.usage
+        pipeline, usage = self.pipeline, self.usage
         size = len(data)
-        if size >= self._throttled_from or stream.replies.queue:
-            if stream.ending or (not is_admitted and not self._admit(data)):
+        if size >= self._throttled_from or pipeline.replies.queue:
+            if pipeline.ending or (not is_admitted and not self._admit(data)):
                 return
             if self._parser.carried and self._parser.held_bytes >= _LARGE_REQUEST_BYTES:
                 service.replica.writes.expect_large()
@@ -220,7 +220,7 @@ class ClientConnection(asyncio.Protocol):
         service.statistics.bytes_received += size
         usage.bytes_received += size
         usage.active_second = service.clients.seconds
-        if stream.backlog.is_stopped and stream.backlog.waits_long:
+        if pipeline.backlog.is_stopped and pipeline.backlog.waits_long:
             self._held_bytes += size
         try:
             if _MARK_START in data or _BACKSLASH in data or self._parser.carried:
@@ -233,13 +233,15 @@ class ClientConnection(asyncio.Protocol):
                 # Truncated, because an unknown command name can be very long.
                 usage.last_command = requests[-1][0][:_SHOWN_BYTES]
                 usage.request_count += len(requests)
-                (trace or stream).take(requests)
-            if stream.dirty or (stream.replies.ready and not stream.replies.is_ready_deferred):
-                stream.flush()
+                (trace or pipeline).take(requests)
+            if pipeline.dirty or (
+                pipeline.replies.ready and not pipeline.replies.is_ready_deferred
+            ):
+                pipeline.flush()
         except Exception as error:
-            stream.break_off(error)
+            pipeline.break_off(error)
             return
-        if stream.backlog.is_stopped and stream.backlog.waits_long:
+        if pipeline.backlog.is_stopped and pipeline.backlog.waits_long:
             self.update_reading()
             service.clients.memory.note_input(self, size)
         if self._parser.carried:
@@ -266,7 +268,7 @@ class ClientConnection(asyncio.Protocol):
 
     def take_waiting_input(self, bytes_max: int) -> int:
         """Execute some of the input that the throttle delayed; return the number of bytes."""
-        if self.stream.backlog.is_held or not self._wants_input():
+        if self.pipeline.backlog.is_held or not self._wants_input():
             return 0  # `update_reading` asks for another turn when that changes.
         size = self._execute_waiting_input(bytes_max)
         self.update_reading()
@@ -284,21 +286,21 @@ class ClientConnection(asyncio.Protocol):
 
     @property
     def has_single_request(self) -> bool:
-        return self.stream.is_idle and self._waiting_input.count(b"\r\n*") < SINGLE_REQUESTS_MAX
+        return self.pipeline.is_idle and self._waiting_input.count(b"\r\n*") < SINGLE_REQUESTS_MAX
 
     @property
     def awaits_writes(self) -> bool:
-        return self.stream.awaits_writes
+        return self.pipeline.awaits_writes
 
     @property
     def requests_in_flight(self) -> int:
         """Number of unanswered requests, unless they wait for a leader, a key or the client."""
-        stream = self.stream
-        if stream.backlog.waits_long:
+        pipeline = self.pipeline
+        if pipeline.backlog.waits_long:
             return 0
         if not self.writable or self._transport is None:
-            return stream.replies.unanswered if stream.awaits_writes else 0
-        return stream.replies.unanswered + len(stream.backlog.requests)
+            return pipeline.replies.unanswered if pipeline.awaits_writes else 0
+        return pipeline.replies.unanswered + len(pipeline.backlog.requests)
 
     def _look_for_prefix(self, data: bytes) -> None:
         """Start checking key names once the input may contain the reserved database prefix."""
@@ -306,67 +308,67 @@ class ClientConnection(asyncio.Protocol):
             return
         tail = self._previous_tail if self._parser.carried else b""
         if may_hold_prefix(data) or (tail and may_hold_prefix(tail + data[:SEAM_BYTES])):
-            backlog = self.stream.backlog.requests
+            backlog = self.pipeline.backlog.requests
             # The backlog may contain a SELECT.
             backlog[:] = self.translate_keys().rename(backlog)
         self._previous_tail = (tail + data[-SEAM_BYTES:])[-SEAM_BYTES:]
 
     def take(self, requests: list[Request]) -> None:
         """Execute requests that were read earlier but delayed."""
-        stream = self.stream
+        pipeline = self.pipeline
         try:
             if isinstance(self._parser, HookedParser):
                 requests = self._parser.pass_on(requests)
             if self.quotas and not (self._link and self._link.is_resuming):
                 requests = self.service.client_services.quotas.admit(self, requests, 0)
             self.usage.request_count += len(requests)
-            (self.trace or stream).take(requests)
-            stream.flush()
+            (self.trace or pipeline).take(requests)
+            pipeline.flush()
         except Exception as error:
-            stream.break_off(error)
+            pipeline.break_off(error)
 
     def _handle_incomplete(self, size: int) -> None:
         """Account for an incomplete request, or close the connection after a protocol error."""
         if self._parser.error is None:
             self.service.clients.memory.note_input(self, size)
-        elif not self.stream.ending:
+        elif not self.pipeline.ending:
             self.service.statistics.protocol_errors += 1
             if self._parser.error.endswith(TLS_PROBLEM):
                 self.service.context.observer.event("tls_on_plain_port", client=self.client_address)
-            self.stream.farewell = encode_error(f"ERR {self._parser.error}")
-            self.stream.finish()
+            self.pipeline.farewell = encode_error(f"ERR {self._parser.error}")
+            self.pipeline.finish()
 
     def eof_received(self) -> bool:
         """Send the pending replies, then close.
 
         Requests waiting for a leader or key are dropped.
         """
-        stream = self.stream
-        if stream.numbering is not None:
+        pipeline = self.pipeline
+        if pipeline.numbering is not None:
             # A gateway has given up this link.
-            stream.numbering.source.hand_back()
+            pipeline.numbering.source.hand_back()
             return False
-        is_early = not (self.writable or stream.ending or stream.backlog.waits_long)
+        is_early = not (self.writable or pipeline.ending or pipeline.backlog.waits_long)
         if is_early and not self.session.is_tls:
             # It was read ahead. The transport reports it again when reading resumes.
             self._has_input_ended = True
             self.update_reading()
             return True
-        if self._waiting_input and not stream.ending:
+        if self._waiting_input and not pipeline.ending:
             # TLS may report the end although reading is paused.
             self._execute_waiting_input(len(self._waiting_input))
-        stream.ending = True
-        if stream.backlog.waits_long:
-            stream.quit()
-            stream.release()
-        if stream.is_idle:
+        pipeline.ending = True
+        if pipeline.backlog.waits_long:
+            pipeline.quit()
+            pipeline.release()
+        if pipeline.is_idle:
             if self.quotas:
                 # Free its quota at once for the next connection.
                 self.service.client_services.quotas.forget(self)
             # Queued: closing a thousand connections at once would stall all other clients.
             self.service.clients.close_soon(self)
         else:
-            stream.flush()
+            pipeline.flush()
         return True
 
     def pause_writing(self) -> None:
@@ -379,19 +381,19 @@ class ClientConnection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         """Resume reading and sending, because the client has read its replies."""
-        stream = self.stream
+        pipeline = self.pipeline
         self.writable = True
         self.service.clients.stalled.pop(self, None)
         self.update_reading()
-        if not stream.replies.holds_messages:
+        if not pipeline.replies.holds_messages:
             self.mailbox.taken()
         self.mailbox.resume()
-        if stream.replies.queue or (stream.backlog.is_stopped and not stream.backlog.is_held):
-            stream.flush()
+        if pipeline.replies.queue or (pipeline.backlog.is_stopped and not pipeline.backlog.is_held):
+            pipeline.flush()
 
     def check_output_stall(self, stall: OutputStall) -> None:
         """Disconnect a client that does not read, if it cannot send or has too much output."""
-        transport, stream = self._transport, self.stream
+        transport, pipeline = self._transport, self.pipeline
         if transport is None:
             return
         idle_ms = stall.count_idle(1000)
@@ -401,10 +403,10 @@ class ClientConnection(asyncio.Protocol):
         if self.mailbox.is_too_slow:
             self._disconnect_slow()
         elif self._reading or not stall.may_wait_to_send:
-            unsent = transport.get_write_buffer_size() + stream.replies.finished_bytes()
+            unsent = transport.get_write_buffer_size() + pipeline.replies.finished_bytes()
             if unsent > self._output_max:
                 self._disconnect_slow()
-        elif stream.ending:
+        elif pipeline.ending:
             self.abort()
         elif idle_ms > DEADLOCKED_MS:
             self._disconnect_stuck()
@@ -412,24 +414,27 @@ class ClientConnection(asyncio.Protocol):
     # ---------------------------------------------------- flow control
 
     def _wants_input(self) -> bool:
-        stream = self.stream
+        pipeline = self.pipeline
         return (
             self.writable
             and not self.is_paused
             and not self._is_delayed
             # A blocked client may wait for ever, so its disconnect must be noticed.
-            and (not stream.ending or (stream.backlog.blocked is not None and not stream.quitting))
+            and (
+                not pipeline.ending
+                or (pipeline.backlog.blocked is not None and not pipeline.quitting)
+            )
             and self.service.replica.accepting
             and (
-                not stream.backlog.is_stopped
-                or (stream.backlog.waits_long and self._held_bytes <= _HELD_BYTES_MAX)
+                not pipeline.backlog.is_stopped
+                or (pipeline.backlog.waits_long and self._held_bytes <= _HELD_BYTES_MAX)
             )
         )
 
     def _reads_ahead(self) -> bool:
         """Whether input is read now, although the client does not read its replies."""
         stall = self.service.clients.stalled.get(self)
-        if stall is None or not stall.is_stuck or self.stream.ending or self._has_input_ended:
+        if stall is None or not stall.is_stuck or self.pipeline.ending or self._has_input_ended:
             return False
         return not self._read_ahead_obstacle()
 
@@ -447,16 +452,16 @@ class ClientConnection(asyncio.Protocol):
 
     def update_reading(self) -> None:
         """Pause or resume reading from the socket, depending on whether more input is wanted."""
-        stream = self.stream
+        pipeline = self.pipeline
         wanted = self._wants_input()
-        if not stream.backlog.waits_long:
+        if not pipeline.backlog.waits_long:
             self._held_bytes = 0
         if self._waiting_input:
             # While there is no leader, parsing more would only use memory.
-            if wanted and not stream.backlog.is_held:
+            if wanted and not pipeline.backlog.is_held:
                 self.service.clients.throttle.enqueue(self)
             # As for any half-closed client, the end of its input ends a long wait.
-            wanted = self._has_input_ended and stream.backlog.waits_long
+            wanted = self._has_input_ended and pipeline.backlog.waits_long
         if not (self.writable or wanted) and self._reads_ahead():
             wanted, self._throttled_from = True, 0
         transport = self._transport
@@ -469,7 +474,7 @@ class ClientConnection(asyncio.Protocol):
 
     def intake_changed(self) -> None:
         """Pause or resume reading as the pipeline requires; track a blocked client's memory."""
-        if self.stream.backlog.blocked is not None:
+        if self.pipeline.backlog.blocked is not None:
             self.service.clients.memory.holders.add(self)
         self.update_reading()
 
@@ -480,7 +485,7 @@ class ClientConnection(asyncio.Protocol):
     def has_unread_input(self) -> bool:
         """Whether input has arrived that the pipeline has not got yet."""
         transport = self._transport
-        if transport is None or self.stream.ending:
+        if transport is None or self.pipeline.ending:
             return False
         is_kept = bool(self._waiting_input) or self._parser.carried or self.is_paused
         return is_kept or has_unread_input(transport)
@@ -492,7 +497,7 @@ class ClientConnection(asyncio.Protocol):
 
     def unsubmitted(self) -> list[Request]:
         """Return the requests that wait in the MULTI queue or the backlog."""
-        return [*(self.transaction.queue or ()), *self.stream.backlog.requests]
+        return [*(self.transaction.queue or ()), *self.pipeline.backlog.requests]
 
     def set_paused(self, paused: bool) -> None:
         """Pause or resume reading for CLIENT PAUSE."""
@@ -512,7 +517,7 @@ class ClientConnection(asyncio.Protocol):
     @property
     def is_unused(self) -> bool:
         """Whether the client has no pending requests and expects no push messages."""
-        return self.stream.is_idle and not self._waiting_input and not self._receives_pushes
+        return self.pipeline.is_idle and not self._waiting_input and not self._receives_pushes
 
     def close_if_redirected(self) -> None:
         """Close the connection after its last reply if its requests would get MOVED here.
@@ -521,7 +526,7 @@ class ClientConnection(asyncio.Protocol):
         """
         session = self.session
         if not session.proxied and not session.readonly and not self._receives_pushes:
-            self.stream.finish()
+            self.pipeline.finish()
 
     # ------------------------------------------------------------ output
 
@@ -603,7 +608,7 @@ class ClientConnection(asyncio.Protocol):
         return Buffers(
             -1 if opened is None else opened.fileno(),
             self._parser.held_bytes + len(self._waiting_input) + self._ahead.size,
-            self.stream.replies.waiting_bytes,
+            self.pipeline.replies.waiting_bytes,
             unsent,
             is_read=self._reading,
         )
@@ -618,14 +623,14 @@ class ClientConnection(asyncio.Protocol):
         transport = self._transport
         if transport is None:
             return 0
-        session, stream = self.session, self.stream
-        held = self._parser.held_bytes + self._held_bytes + stream.replies.waiting_bytes
+        session, pipeline = self.session, self.pipeline
+        held = self._parser.held_bytes + self._held_bytes + pipeline.replies.waiting_bytes
         held += len(self._waiting_input) + self._ahead.size
         if not self.writable:
-            held += stream.replies.results_bytes()
+            held += pipeline.replies.results_bytes()
         held += len(session.name) + len(session.library_name) + len(session.library_version)
-        if stream.backlog.blocked is not None:
-            held += stream.backlog.blocked.size
+        if pipeline.backlog.blocked is not None:
+            held += pipeline.backlog.blocked.size
         return held + transport.get_write_buffer_size()
 
     # ------------------------------------------------------------ behind a gateway
@@ -657,9 +662,9 @@ class ClientConnection(asyncio.Protocol):
     def evict_for(self, limit: str) -> None:
         """Disconnect for exceeding `limit`, with an error reply if one can be delivered."""
         transport = self._transport
-        if transport is not None and self.writable and self.stream.is_idle and not self._link:
+        if transport is not None and self.writable and self.pipeline.is_idle and not self._link:
             transport.write(encode_error(_EVICTED.format(limit)))
-            self.stream.ending = True
+            self.pipeline.ending = True
             self.update_reading()
             self._forget_input()
             close_or_reset(transport, self.service.flush_queue.call_later)
@@ -713,7 +718,7 @@ class ClientConnection(asyncio.Protocol):
         Called by the disk watchdog's thread, which shuts the socket down. The client will retry
         elsewhere, so what it has sent here should not be executed when the disk returns.
         """
-        self.stream.quitting = True
+        self.pipeline.quitting = True
         opened = self.opened_socket()
         return -1 if opened is None else int(opened.fileno())
 
@@ -727,9 +732,9 @@ class ClientConnection(asyncio.Protocol):
         if self.trace is not None:
             self.trace.end()
         self.service.clients.let_go(self)
-        self.service.redirected_clients.forget(self.stream)
-        self.stream.quit()
-        self.stream.release()
+        self.service.redirected_clients.forget(self.pipeline)
+        self.pipeline.quit()
+        self.pipeline.release()
 
 
 # The service of a node whose clients are `ClientConnection` objects.

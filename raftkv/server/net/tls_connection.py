@@ -31,7 +31,7 @@ class TlsConnection(ClientConnection):
 
     def finish(self) -> None:
         """Accept no more requests, and close after the last reply."""
-        self.stream.finish_soon()
+        self.pipeline.finish_soon()
 
     def eof_received(self) -> bool:
         """Handle EOF as usual, but return False: TLS connections cannot stay half-closed."""

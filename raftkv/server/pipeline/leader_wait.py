@@ -31,11 +31,11 @@ class LeaderWait:
     """The requests of one node that wait, or have waited, for a leader.
 
     Attributes:
-        streams: Pipelines with held requests.
+        pipelines: Pipelines with held requests.
     """
 
     def __init__(self, leader_tracker: LeaderTracker, request_timeout_ms: int) -> None:
-        self.streams: set[HeldPipeline] = set()
+        self.pipelines: set[HeldPipeline] = set()
         self._timed: list[TimedCompletion] = []
         self._leader_tracker = leader_tracker
         self._request_timeout_ms = request_timeout_ms
@@ -49,15 +49,15 @@ class LeaderWait:
     def retry(self) -> None:
         """Retry the waiting requests if a leader is known or the node is draining."""
         leader_tracker = self._leader_tracker
-        if self.streams and (
+        if self.pipelines and (
             leader_tracker.leads or leader_tracker.leader is not None or leader_tracker.draining
         ):
-            for pipeline in list(self.streams):
+            for pipeline in list(self.pipelines):
                 pipeline.try_again()
 
     def refuse_late(self, now_ms: int) -> None:
         """Reject requests that have waited too long."""
-        for pipeline in list(self.streams):
+        for pipeline in list(self.pipelines):
             if now_ms >= pipeline.held_until_ms:
                 pipeline.try_again(expired=True)
 

@@ -250,14 +250,14 @@ class Tracking:
         for mark, client in late:
             if client.has_ended:
                 continue
-            if mark in client.connection.stream.replies.queue:
+            if mark in client.connection.pipeline.replies.queue:
                 self._late.append((mark, client))
             else:
                 self._redirect(client, mark.invalidation)
         starting, self._starting = self._starting, []
         for client, slot in starting:
             if not client.has_ended:
-                client.see(client.connection.stream.backlog.requests)
+                client.see(client.connection.pipeline.backlog.requests)
                 slot.resolve(["OK"])
         for client in list(self._due)[:_CLIENTS_PER_TURN]:
             del self._due[client]

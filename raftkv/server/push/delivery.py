@@ -113,7 +113,7 @@ class PushDelivery:
             for client in [*self._clients.values()]:
                 if self.tracking.of(client) is not None:
                     self.tracking.end(client)
-                    client.stream.break_off(error)
+                    client.pipeline.break_off(error)
 
     def _notify_watches(self) -> None:
         """Send new changes to watches."""
@@ -129,7 +129,7 @@ class PushDelivery:
             for client in [*self._clients.values()]:
                 if client.mailbox.watches:
                     client.mailbox.forget_watches()
-                    client.stream.break_off(error)
+                    client.pipeline.break_off(error)
 
     def _wake_watches(self, pause_s: float) -> None:
         """Schedule delivery to the watches, after a delay of `pause_s` seconds."""

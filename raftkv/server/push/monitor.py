@@ -47,13 +47,13 @@ class Monitored(Protocol):
         client_address: Shown with the client's requests.
         mailbox: Receives the output if the client is itself a monitor.
         session: Determines what it may see as a monitor.
-        stream: Holds requests that were read but have not started.
+        pipeline: Holds requests that were read but have not started.
     """
 
     client_address: str
     mailbox: Mailbox
     session: ClientSession
-    stream: RequestPipeline
+    pipeline: RequestPipeline
 
     def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:
         """Install a request hook, or remove it if `stage` is None."""
@@ -133,7 +133,7 @@ def _next_database(client: Monitored) -> int:
     if client.session.selected is not None:
         return client.session.selected.database
     database = client.session.database
-    for request in client.stream.backlog.requests:
+    for request in client.pipeline.backlog.requests:
         database = _database_after(request, database)
     return database
 

@@ -35,7 +35,7 @@ class TrackedConnection(Protocol):
 
     number: int
     session: ClientSession
-    stream: RequestPipeline
+    pipeline: RequestPipeline
     transaction: MultiState
     mailbox: Mailbox
 
@@ -144,7 +144,7 @@ class TrackedClient:
             self.caching = False
 
     def _expect_script(self, args: Request) -> None:
-        limits = self.connection.stream.context.config.limits
+        limits = self.connection.pipeline.context.config.limits
         try:
             script = self._table.resolve(args).parse(args, limits)
         except CommandError:
@@ -154,13 +154,13 @@ class TrackedClient:
     @property
     def was_forwarded(self) -> bool:
         """Whether another node has executed any of the client's requests."""
-        return self.connection.stream.was_forwarded
+        return self.connection.pipeline.was_forwarded
 
     @property
     def is_settled(self) -> bool:
         """Whether the client has no pending request and no open MULTI."""
         connection = self.connection
-        return connection.stream.is_idle and connection.transaction.queue is None
+        return connection.pipeline.is_idle and connection.transaction.queue is None
 
     def leave(self) -> None:
         """Mark this client's key tracking as ended, and release the reference to its connection.
@@ -197,7 +197,7 @@ class TrackedClient:
         """Send an invalidation after the replies to all pending requests."""
         connection = self.connection
         protocol = connection.session.protocol
-        replies = connection.stream.replies
+        replies = connection.pipeline.replies
         if protocol != 3:
             return  # RESP2 has no push type; Redis sends nothing either.
         if not replies.queue or isinstance(replies, MutedReplies):
@@ -209,7 +209,7 @@ class TrackedClient:
 
     def queue_after_replies(self, due: Invalidation) -> QueuedInvalidation | None:
         """Queue a placeholder for `due` behind the pending replies, if any, and return it."""
-        queue = self.connection.stream.replies.queue
+        queue = self.connection.pipeline.replies.queue
         if not queue:
             return None
         mark = QueuedInvalidation(due, None)

@@ -78,7 +78,7 @@ class GatewayLink:
         self._services = services
         self._gateway = gateway
         self._context = context = services.context
-        self._pipeline = pipeline = connection.stream
+        self._pipeline = pipeline = connection.pipeline
         limits = context.config.limits
         self.plain_parser = RequestParser(
             request_bytes_max=limits.request_bytes_max,

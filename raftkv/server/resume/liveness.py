@@ -89,13 +89,13 @@ class GatewayLiveness:
     def _keeps_waiting(self, connections: list[ManagedConnection]) -> bool:
         """Whether this node holds up a gateway's heartbeat, or the connection that it needs."""
         if own := [one for one in connections if not one.session.gateway]:
-            return any(not one.stream.is_idle or one.has_unread_input() for one in own)
+            return any(not one.pipeline.is_idle or one.has_unread_input() for one in own)
         return bool(self._services.pauses) or not self._services.context.replica.accepting
 
     def _serve_again(self, connections: list[ManagedConnection]) -> None:
         for connection in connections:
             connection.session.is_absent = False
-            if (run := connection.stream.backlog.blocked) is not None:
+            if (run := connection.pipeline.backlog.blocked) is not None:
                 for key in run.keys:
                     self._services.blocked.look_later(key)
 
@@ -109,7 +109,7 @@ class GatewayLiveness:
 
 
 def _can_be_resumed(link: ManagedConnection) -> bool:
-    numbering = link.stream.numbering
+    numbering = link.pipeline.numbering
     if numbering is None or numbering.lacks_session or link.session.is_redirect_target:
         return False
     # An answer that fills the buffers may be too large to repeat.
@@ -118,7 +118,7 @@ def _can_be_resumed(link: ManagedConnection) -> bool:
 
 def _give_up(link: ManagedConnection) -> None:
     link.session.is_absent = True
-    numbering = link.stream.numbering
+    numbering = link.pipeline.numbering
     if numbering is not None and _can_be_resumed(link):
         if opened := link.opened_socket():
             # A gateway that was only cut off then learns of it from its next keepalive probe.

@@ -113,7 +113,7 @@ class PushState:
         if not (self._changed or connection.session.is_subscribed):
             return []
         index, number = divmod(self._push.events.position(), POSITIONS_PER_ENTRY)
-        if connection.stream.ending:
+        if connection.pipeline.ending:
             # It gets no more messages, so it must not be resumed if CLOSE is lost.
             return [encode_frame(frames.OPTIONS, frames.NOT_RESUMABLE)]
         changes = [
@@ -173,9 +173,9 @@ class PushState:
     def _restore_options(self, options: Options) -> None:
         connection, services = self._connection, self._services
         previous = services.clients.renumber(connection, options.client_id)
-        if previous is not None and previous.stream.numbering is not None:
+        if previous is not None and previous.pipeline.numbering is not None:
             # The node has not noticed the loss of that link.
-            previous.stream.numbering.source.hand_back()
+            previous.pipeline.numbering.source.hand_back()
         connection.session.wants_notices = options.wants_notices
         if options.tracking is not None:
             # The gateway has invalidated the whole cache.
@@ -187,7 +187,8 @@ class PushState:
                 tracked.see([[b"MULTI"], *connection.transaction.queue])
 
     def _replay(self) -> Obstacle | None:
-        events, delay, stream = self._push.events, self._push.count_delay, self._connection.stream
+        events, delay = self._push.events, self._push.count_delay
+        pipeline = self._connection.pipeline
         index, number, term, time_ms = _POSITION.unpack(self._position)
         position = index * POSITIONS_PER_ENTRY + number
         if position > events.position():
@@ -199,8 +200,8 @@ class PushState:
             return Obstacle.OVERLOOKED
         events.replay(position, mailbox)
         delay.note_restored()
-        stream.flush_soon()
-        return Obstacle.NO_ROOM if stream.ending else None
+        pipeline.flush_soon()
+        return Obstacle.NO_ROOM if pipeline.ending else None
 
 
 class _Ignored:
@@ -230,6 +231,6 @@ class PositionTimer:
             self._due = [one for one in self._clients.all() if one.session.is_subscribed]
             self._per_tick = len(self._due) // _TICKS_PER_INTERVAL + 1
         for _ in range(min(self._per_tick, len(self._due))):
-            pipeline = self._due.pop().stream
+            pipeline = self._due.pop().pipeline
             if pipeline.numbering is not None and pipeline.client.writable:
                 pipeline.flush_soon()

@@ -26,7 +26,7 @@ def wait(node: Node, line: str) -> Client:
     client.send(line)
     settle(node)
     assert client.replies() == []
-    assert client.connection.stream.backlog.blocked is not None
+    assert client.connection.pipeline.backlog.blocked is not None
     return client
 
 

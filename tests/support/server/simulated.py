@@ -137,7 +137,7 @@ class ServedCluster:
 
     def replies(self, client: Client) -> list[Any]:
         """Wait until a client has all its replies, and return them."""
-        self.sim.run_until(lambda: client.connection.stream.is_idle)
+        self.sim.run_until(lambda: client.connection.pipeline.is_idle)
         assert not client.transport.aborted, client.node.observer.events
         return client.replies()
 

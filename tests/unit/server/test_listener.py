@@ -479,7 +479,7 @@ class TestLifecycle:
             with connect(cluster.ports[1]) as held, connect(cluster.ports[1]) as stuck:
                 held.send(encode("GET", "a"))
                 service = cluster.listeners["n2"].service
-                wait_until(lambda: len(service.context.holding.streams) == 1)
+                wait_until(lambda: len(service.context.holding.pipelines) == 1)
                 stuck.send(encode("RAFT", "SNAPSHOT"))
                 wait_until(lambda: bool(cluster.replicas["n2"].snapshots))
                 cluster.drain("n2", 0.2)
@@ -501,9 +501,9 @@ class TestLifecycle:
             service = cluster.listeners["n2"].service
             client = connect(cluster.ports[1])
             client.send(encode("SET", "gone", "1"))
-            wait_until(lambda: len(service.context.holding.streams) == 1)
+            wait_until(lambda: len(service.context.holding.pipelines) == 1)
             client.socket.close()
-            wait_until(lambda: not service.context.holding.streams)
+            wait_until(lambda: not service.context.holding.pipelines)
             cluster.lead("n2")
             with connect(cluster.ports[1]) as other:
                 assert other.call("EXISTS", "gone") == 0

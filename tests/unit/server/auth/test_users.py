@@ -42,7 +42,7 @@ class TestChanges:
     def test_one_in_a_pipeline_waits_for_the_write_before_it(self, node: Node) -> None:
         client = node.client()
         client.send(pipeline("SET a 1", "ACL SETUSER bob on", "ECHO next", "ACL DELUSER bob"))
-        client.connection.stream.flush()
+        client.connection.pipeline.flush()
         for _ in range(3):
             node.replica.turn()
         assert client.replies() == [b"OK", b"OK", b"next", 1]

@@ -76,7 +76,7 @@ class TestWaiting:
         client = wait(node, line)
         ask(node, push)
         assert client.replies() == [reply]
-        assert client.connection.stream.backlog.blocked is None
+        assert client.connection.pipeline.backlog.blocked is None
         assert len(node.service.blocked) == 0
 
     def test_a_wait_costs_the_log_one_entry_and_none_while_nothing_comes(self) -> None:
@@ -287,7 +287,7 @@ class TestEnd:
     def test_an_ending_connection_executes_nothing_that_it_reads_while_blocked(self) -> None:
         node = Node()
         client = wait(node, "BLPOP l 0")
-        client.connection.stream.finish()
+        client.connection.pipeline.finish()
         client.connection.data_received(b"SET k v\r\n")
         assert ask(node, "RPUSH l 1") == [1]
         settle(node)
@@ -385,8 +385,8 @@ class TestLeadership:
         node.replica.lead(None)
         settle(node)
         assert client.replies() == []
-        assert client.connection.stream.backlog.blocked is None
-        assert client.connection.stream.backlog.requests == [[b"BLPOP", b"l", b"7.000"]]
+        assert client.connection.pipeline.backlog.blocked is None
+        assert client.connection.pipeline.backlog.requests == [[b"BLPOP", b"l", b"7.000"]]
         node.replica.lead("n3")
         settle(node)
         assert client.replies() == ["MOVED 11562 127.0.0.1:7003"]

@@ -131,7 +131,7 @@ def test_a_client_that_leaves_holds_nothing(node, client):
 def test_a_wait_keeps_nothing_but_its_own_request(node, client):
     client.send(encode("SET", "large", b"x" * 500_000) + encode("BLPOP", "nokey", "0"))
     node.replica.turn()
-    blocked = client.connection.stream.backlog.blocked
+    blocked = client.connection.pipeline.backlog.blocked
     assert blocked is not None
     assert blocked.requests == [[b"BLPOP", b"nokey", b"0"]]
 

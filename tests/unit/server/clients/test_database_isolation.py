@@ -89,7 +89,7 @@ class TestReplies:
         three.client.send("KEYS *")
         for _ in range(4):
             cluster.turn()
-            three.client.connection.stream.flush()
+            three.client.connection.pipeline.flush()
         assert sorted(three.told()[0]) == sorted(name.encode() for name in names)
         stale = Session(cluster, "SELECT 3", "READONLY", node="n2")
         assert stale.ask("RANDOMKEY").decode() in names

@@ -394,7 +394,7 @@ class TestFollower:
         settle(cluster)
         assert client.replies() == [None]
 
-    def test_a_lost_forward_is_unknown_and_ends_the_stream(self) -> None:
+    def test_a_lost_forward_is_unknown_and_ends_the_pipeline(self) -> None:
         cluster = Cluster(on_follower="proxy")
         client = cluster["n2"].client()
         cluster["n2"].network.is_holding = True
@@ -415,7 +415,7 @@ class TestFollower:
 
 
 class TestOutcomes:
-    def test_an_unknown_exec_ends_the_stream(self, node, client):
+    def test_an_unknown_exec_ends_the_pipeline(self, node, client):
         client.send(pipeline("MULTI", "SET a 1", "EXEC"))
         node.replica.fail_all(TIMEOUT)
         assert client.replies() == [b"OK", QUEUED, "UNKNOWN timeout"]

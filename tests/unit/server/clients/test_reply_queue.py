@@ -19,7 +19,7 @@ CONFIG: Config = config_for(MEMBERS[0], MEMBERS)
 
 
 class FakeAsker:
-    """A stream that only counts what is finished."""
+    """A pipeline that only counts what is finished."""
 
     def __init__(self) -> None:
         self.session = ClientSession(CONFIG)

@@ -33,7 +33,7 @@ def test_the_context_exposes_no_connection_pipeline_or_service() -> None:
     client = node.client()
     client.ask("ECHO x")
     (context,) = contexts
-    hidden = (ClientConnection, Service, type(client.connection.stream))
+    hidden = (ClientConnection, Service, type(client.connection.pipeline))
     for part in (context, context.client, context.node, context.node.clients):
         public = [getattr(part, name) for name in dir(part) if not name.startswith("_")]
         assert not [value for value in public if isinstance(value, hidden)]

@@ -186,7 +186,7 @@ def test_a_client_that_takes_large_replies_slowly_is_no_trouble() -> None:
     client.transport.narrow(client.connection)
     client.send(pipeline("GET large", "PING", "GET a", "PING"))
     client.node.replica.turn()
-    client.connection.stream.flush_soon()
+    client.connection.pipeline.flush_soon()
     client.node.replica.turn()
     for _ in range(5):
         client.transport.take_all()

@@ -198,7 +198,7 @@ def test_a_connection_that_ends_does_not_wait_for_a_client_that_waits_to_send(re
     client.transport.narrow(client.connection)
     client.send(encode("GET", "k") * (50 if rest == "PING" else 1) + encode(rest))
     node.replica.turn()
-    client.connection.stream.finish()
+    client.connection.pipeline.finish()
     for _ in range(STALLED_MS // 1000 + 1):
         assert not client.transport.aborted
         if timers:

@@ -93,7 +93,7 @@ class TestAfterALeaderChange:
                 client.send("SET a 1")
                 node.wait(50)
         assert client.transport.closed
-        assert node.service.redirected_clients.streams == {}
+        assert node.service.redirected_clients.pipelines == {}
 
     def test_one_that_reads_here_or_asks_this_node_alone_stays(self) -> None:
         node = Node("n2")
@@ -115,7 +115,7 @@ class TestAfterALeaderChange:
         assert client.ask("SET a 1") == b"OK"
         node.wait(1000)
         assert not client.transport.closed
-        assert node.service.redirected_clients.streams == {}
+        assert node.service.redirected_clients.pipelines == {}
 
     @pytest.mark.parametrize("choice", ["RAFT ROUTING PROXY", "READONLY", "SUBSCRIBE c", "MONITOR"])
     def test_one_that_needs_no_leader_by_then_stays(self, choice: str) -> None:
@@ -181,7 +181,7 @@ class TestHold:
         assert client.replies() == []
         node.replica.lead("n1")
         assert client.replies() == [f"MOVED {key_slot(b'a')} 127.0.0.1:7001", b"PONG"]
-        assert not node.service.context.holding.streams
+        assert not node.service.context.holding.pipelines
 
     def test_until_this_node_leads(self) -> None:
         node = Node("n2", leader=None)
@@ -217,7 +217,7 @@ class TestHold:
         node.replica.lead("n2")
         node.replica.turn()
         assert node.replica.asked == []
-        assert not node.service.context.holding.streams
+        assert not node.service.context.holding.pipelines
 
     def test_dropped_when_the_client_half_closed(self) -> None:
         node = Node("n2", leader=None)

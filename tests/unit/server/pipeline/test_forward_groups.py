@@ -28,7 +28,7 @@ def ask(cluster: Cluster, client: Client, *requests: str) -> list[Any]:
     client.send(pipeline(*requests))
     for _ in range(2 * len(requests)):
         cluster.turn()
-        if client.connection.stream.is_idle:
+        if client.connection.pipeline.is_idle:
             break
     return client.replies()
 

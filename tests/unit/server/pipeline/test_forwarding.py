@@ -178,7 +178,7 @@ class TestRefused:
         client.lose()
         cluster["n1"].replica.lead(None)
         cluster["n2"].network.deliver()
-        assert cluster["n2"].service.context.holding.streams == set()
+        assert cluster["n2"].service.context.holding.pipelines == set()
         assert cluster["n2"].service.statistics.forwards_sent == 1
 
     def test_and_in_time_the_request_is_refused(self) -> None:
@@ -591,7 +591,7 @@ class TestLost:
         for client in clients:
             client.send(encode("SET", "a", b"x" * 4_000_000))
         assert len(node.network.frames) == 2
-        assert len(node.service.context.holding.streams) == 2
+        assert len(node.service.context.holding.pipelines) == 2
         node.network.is_holding = False
         node.network.deliver()
         cluster.turn()

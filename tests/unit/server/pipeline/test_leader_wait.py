@@ -20,4 +20,4 @@ def test_pipelined_acl_changes_are_audited_once():
     outlast_the_timeout(node)
     results = [fields["result"] for name, fields in node.observer.events if name == "audit"]
     assert results == ["OK", "OK"]
-    assert client.connection.stream.replies.reads_pending == 0
+    assert client.connection.pipeline.replies.reads_pending == 0

@@ -88,7 +88,7 @@ def test_a_follower_without_room_holds_bounded_replies_for_a_client_that_does_no
     cluster.send(client, *POPS)
     client.connection.writable = False
     cluster.sim.run(500)
-    assert 1_500_000 < client.connection.stream.replies.results_bytes() < 3_000_000
+    assert 1_500_000 < client.connection.pipeline.replies.results_bytes() < 3_000_000
     client.connection.resume_writing()
     replies = [one for one in cluster.replies(client) if one not in (b"OK", b"QUEUED")]
     assert (replies[0], replies[-1]) == ([JOBS[0]], "UNKNOWN reply too large to be proxied")

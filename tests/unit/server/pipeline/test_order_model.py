@@ -100,15 +100,15 @@ def test_on_the_leader(program: tuple[list[str], list[tuple[int, str]], int]) ->
     client = node.client()
     feed(client, lines, cuts, node)
     assert sorted_keys(read_all(client)) == sorted_keys(one_by_one(lines))
-    assert client.connection.stream.is_idle
+    assert client.connection.pipeline.is_idle
     assert (
-        client.connection.stream.replies.unanswered
-        == client.connection.stream.replies.waiting_bytes
+        client.connection.pipeline.replies.unanswered
+        == client.connection.pipeline.replies.waiting_bytes
         == 0
     )
     assert (
-        client.connection.stream.replies.reads_pending
-        == client.connection.stream.replies.writes_pending
+        client.connection.pipeline.replies.reads_pending
+        == client.connection.pipeline.replies.writes_pending
         == 0
     )
     assert client.transport.reading
@@ -124,10 +124,10 @@ def test_through_a_proxy(program: tuple[list[str], list[tuple[int, str]], int]) 
     client = cluster["n2"].client()
     feed(client, lines, cuts, cluster["n1"])
     assert sorted_keys(read_all(client)) == sorted_keys(one_by_one(lines))
-    assert client.connection.stream.is_idle
+    assert client.connection.pipeline.is_idle
     assert (
-        client.connection.stream.replies.unanswered
-        == client.connection.stream.replies.waiting_bytes
+        client.connection.pipeline.replies.unanswered
+        == client.connection.pipeline.replies.waiting_bytes
         == 0
     )
     assert client.transport.reading

@@ -177,7 +177,7 @@ class TestTokens:
         """The leader before it may have acknowledged what it has not applied yet."""
         node = Node()
         client = node.client()
-        client.connection.stream.was_forwarded = True
+        client.connection.pipeline.was_forwarded = True
         client.send("RAFT TOKEN")
         assert [kind for kind, _ in node.replica.asked] == ["token, asked"]
 
@@ -189,7 +189,7 @@ class TestTokens:
         asked: list[Completion] = []
         monkeypatch.setattr(node.replica, "take_token", lambda slot, *, ask: asked.append(slot))
         client = node.client()
-        client.connection.stream.was_forwarded = True
+        client.connection.pipeline.was_forwarded = True
         client.send(pipeline("RAFT TOKEN", "PING"))
         for passed_ms in range(0, limit_ms, 50):
             assert client.replies() == []
@@ -207,7 +207,7 @@ class TestTokens:
         asked: list[Completion] = []
         monkeypatch.setattr(node.replica, "take_token", lambda slot, *, ask: asked.append(slot))
         client = node.client()
-        client.connection.stream.was_forwarded = True
+        client.connection.pipeline.was_forwarded = True
         client.send("RAFT TOKEN")
         asked.pop().fail(NOT_LEADER)
         node.replica.end_turn()
@@ -254,7 +254,7 @@ class TestReadsByIndex:
         node = self.node()
         client = node.client()
         client.send(pipeline("MULTI", "SET a 1", "EXEC", "GET a"))
-        assert node.replica.indexed == client.connection.stream.backlog.requests == []
+        assert node.replica.indexed == client.connection.pipeline.backlog.requests == []
         assert len(node.network.frames) == 1
 
     def test_long_stretches_come_one_after_the_other(self) -> None:

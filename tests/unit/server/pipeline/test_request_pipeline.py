@@ -171,7 +171,7 @@ class TestLocalReplies:
         client.send("SET a 1")
         client.send(pipeline(*["PING"] * 50))
         assert not client.transport.reading
-        assert len(client.connection.stream.replies.queue) == 10
+        assert len(client.connection.pipeline.replies.queue) == 10
         node.replica.turn()
         assert client.replies() == [b"OK", *[b"PONG"] * 50]
         assert client.transport.reading
@@ -182,7 +182,7 @@ class TestLocalReplies:
         for _ in range(5):
             client.send(encode("ECHO", big))
         assert not client.transport.reading
-        assert len(client.connection.stream.replies.queue) < 6
+        assert len(client.connection.pipeline.replies.queue) < 6
         node.replica.turn()
         assert client.replies() == [b"OK", *[big] * 5]
 

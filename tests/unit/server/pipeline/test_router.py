@@ -35,8 +35,8 @@ class FakeNode:
 
 
 @dataclass
-class FakeStream:
-    """What a stream waits for."""
+class FakePipeline:
+    """What a pipeline waits for."""
 
     session: ClientSession = field(default_factory=lambda: ClientSession(CONFIG))
     has_watched: bool = False
@@ -51,7 +51,7 @@ LEADER = {"leads": True}
 FOLLOWER = {"leader": MEMBERS[1]}
 ALONE: dict[str, object] = {}
 
-# Request, node, what the client has set, what its stream waits for -> the way.
+# Request, node, what the client has set, what its pipeline waits for -> the way.
 DECISIONS: list[tuple[str, dict[str, object], str, dict[str, bool], Route]] = [
     # The server's own commands need nobody else.
     ("PING", LEADER, "", {}, Route.HERE),
@@ -131,8 +131,8 @@ def test_decision(
     line: str, node: dict[str, object], setting: str, waits: dict[str, bool], way: Route
 ) -> None:
     spec = TABLE.resolve(line.encode().split())
-    stream = FakeStream(session=session_of(setting), **waits)
-    assert route(spec, stream, FakeNode(**node)) is way  # type: ignore[arg-type]
+    pipeline = FakePipeline(session=session_of(setting), **waits)
+    assert route(spec, pipeline, FakeNode(**node)) is way  # type: ignore[arg-type]
 
 
 def test_every_way_is_in_the_table() -> None:

@@ -178,7 +178,7 @@ def test_transactions_and_messages_follow_a_new_leader():
     depose(cluster)
     assert client.replies() == [one for n in (1, 2, 3) for one in (b"OK", b"QUEUED", [n], 1)]
     assert messages(subscriber) == [b"m"] * 3
-    assert client.connection.stream.replies.waiting_bytes == 0
+    assert client.connection.pipeline.replies.waiting_bytes == 0
 
 
 @pytest.mark.parametrize(

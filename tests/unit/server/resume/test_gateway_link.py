@@ -80,7 +80,7 @@ class TestLostAnswers:
 
     def test_a_link_that_was_handed_back_proposes_nothing_more(self, cluster, client, direct):
         client.ask("PING")
-        pipeline = client.link.connection.stream
+        pipeline = client.link.connection.pipeline
         requests = pipeline.numbering.admit([[b"SET", b"k", b"v"]])
         pipeline.numbering.source.hand_back()
         run = Run(pipeline, requests, 0, 1)
