@@ -199,7 +199,7 @@ class Channels:
             return
         for transport, client in self._open.items():
             if not transport.is_closing() and self._entrance.is_unauthenticated(client):
-                await transport.part(SocketClosing(WSCloseCode.POLICY_VIOLATION, MADE_ROOM))
+                await transport.close_with(SocketClosing(WSCloseCode.POLICY_VIOLATION, MADE_ROOM))
                 return
         raise SocketClosing(WSCloseCode.POLICY_VIOLATION, NO_PLACE)
 
@@ -215,7 +215,7 @@ class Channels:
     async def _close_all(self, _application: web.Application) -> None:
         for transport in list(self._open):
             with contextlib.suppress(ConnectionError):
-                await transport.part(SocketClosing(WSCloseCode.GOING_AWAY, STOPPING))
+                await transport.close_with(SocketClosing(WSCloseCode.GOING_AWAY, STOPPING))
 
 
 def _is_by_proxy(request: web.Request) -> bool:

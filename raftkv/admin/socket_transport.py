@@ -100,7 +100,9 @@ class SocketTransport(asyncio.Transport):
         while True:
             message = await self._socket.receive()
             if message.type is WSMsgType.TEXT:
-                await self.part(SocketClosing(WSCloseCode.UNSUPPORTED_DATA, "binary frames only"))
+                await self.close_with(
+                    SocketClosing(WSCloseCode.UNSUPPORTED_DATA, "binary frames only")
+                )
             if message.type is not WSMsgType.BINARY:
                 return
             await self._may_read.wait()
@@ -109,7 +111,7 @@ class SocketTransport(asyncio.Transport):
             try:
                 self._check()
             except SocketClosing as closing:
-                await self.part(closing)
+                await self.close_with(closing)
                 return
             if message.data:
                 self._protocol.data_received(bytes(message.data))
@@ -142,9 +144,9 @@ class SocketTransport(asyncio.Transport):
                     self._is_full = False
                     self._protocol.resume_writing()
         self._lose()
-        await self.part(self._closing_reason())
+        await self.close_with(self._closing_reason())
 
-    async def part(self, closing: SocketClosing) -> None:
+    async def close_with(self, closing: SocketClosing) -> None:
         """Close the WebSocket with the given code and reason."""
         self.close()
         self._unsent.clear()
@@ -197,7 +199,7 @@ class SocketTransport(asyncio.Transport):
         if self._aborting is None:
             self.close()
             self._unsent.clear()
-            self._aborting = asyncio.create_task(self.part(self._closing_reason()))
+            self._aborting = asyncio.create_task(self.close_with(self._closing_reason()))
 
     def _lose(self) -> None:
         if not self._is_lost:

@@ -63,7 +63,7 @@ class RunOwner(Protocol):
         """Drop the requests that have not started, and end the pipeline."""
         ...
 
-    def poison(self) -> None:
+    def mark_unknown(self) -> None:
         """Execute no further requests, because the outcome of an earlier one is unknown."""
         ...
 
@@ -164,7 +164,7 @@ class Run:
     def relay_reply(self, parts: list[bytes]) -> None:
         """Complete one request with the reply from another pipeline, which may be UNKNOWN."""
         if parts[0].startswith(b"-UNKNOWN "):
-            self.asker.poison()
+            self.asker.mark_unknown()
         self.relay(parts)
 
     def fail(self, failure: Failure) -> None:

@@ -202,7 +202,7 @@ class ClientConnection(asyncio.Protocol):
             self._link.detach()
             self._parser, self._link = self._link.plain_parser, None
         self.service.clients.forget(self)
-        self.pipeline.part()
+        self.pipeline.detach()
 
     def data_received(self, data: bytes, is_admitted: bool = False) -> None:
         """Execute every request that is now complete, unless the throttle makes the input wait."""

@@ -52,7 +52,7 @@ from raftkv.server.pipeline.forwarding import Forwarder
 from raftkv.server.pipeline.multi_exec import MultiExec
 from raftkv.server.pipeline.pubsub_waits import PubSubWaits
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
-from raftkv.server.pipeline.router import Route, looks, route
+from raftkv.server.pipeline.router import Route, reads_locally, route
 from raftkv.types import Member, NodeId
 
 _LOCAL: Final = int(Kind.LOCAL)
@@ -159,13 +159,13 @@ class RequestDispatcher:
             Route.HERE: self._execute_local,
             Route.PROPOSE: self._propose,
             Route.READ: self._read,
-            Route.LOOK: self._read_local,
+            Route.READ_LOCAL: self._read_local,
             Route.READ_BY_INDEX: self._read_by_index,
             Route.FORWARD: self._forward,
             Route.REDIRECT: self._redirect,
             Route.WAIT: self._wait,
             Route.DEFER: self._defer,
-            Route.HOLD: self._hold,
+            Route.AWAIT_LEADER: self._await_leader,
             Route.REFUSE_GROWTH: self._refuse_growth,
             Route.REFUSE_LEADERLESS: _refuse_with(NO_LEADER_REPLY),
             Route.REFUSE_DRAINING: _refuse_with(SHUTTING_DOWN_REPLY),
@@ -234,7 +234,7 @@ class RequestDispatcher:
         if (
             spec.kind == _LOCAL
             or way is Route.REDIRECT
-            or looks(spec, pipeline, self._leader_tracker)
+            or reads_locally(spec, pipeline, self._leader_tracker)
         ):
             return b""
         node, timeout_ms = self._leader_tracker, self._context.config.timing.request_timeout_ms
@@ -316,7 +316,7 @@ class RequestDispatcher:
             and self._replica.cluster.is_raising_cluster_version
         ):
             self._leader_tracker.awaits_cluster_version = True
-            return self._hold(pipeline, single)
+            return self._await_leader(pipeline, single)
         if self._table.logs_messages and spec.group == "pubsub":
             way = self._pubsub_waits.delay(pipeline, spec, requests, position)
             if way is not Route.HERE:
@@ -558,7 +558,7 @@ class RequestDispatcher:
             or spec.may_block(requests[end])
             or pipeline.overtakes_messages(requests[end])
             or _is_audited(spec, requests[end])
-            or looks(spec, pipeline, self._leader_tracker)
+            or reads_locally(spec, pipeline, self._leader_tracker)
         ) and group.count(requests[end], command):
             end += 1
             if end >= end_max:
@@ -580,7 +580,7 @@ class RequestDispatcher:
         pipeline.wait(requests, position)
         return 0
 
-    def _hold(self, pipeline: RequestPipeline, single: Single) -> int:
+    def _await_leader(self, pipeline: RequestPipeline, single: Single) -> int:
         requests, position, _, _ = single
         pipeline.hold(requests, position)
         return 0

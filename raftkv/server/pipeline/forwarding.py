@@ -236,7 +236,7 @@ class Forwarder:
         for request in run.requests[run.first : run.end]:
             spec = self._context.table.find(request)
             if spec is not None and spec.kind in _WRITES:
-                run.asker.poison()
+                run.asker.mark_unknown()
                 replies.append(encode_error(f"UNKNOWN {reason}"))
             else:
                 replies.append(encode_error(f"NOTAPPLIED {reason}"))
@@ -282,7 +282,7 @@ class Forwarder:
             # A deposed leader does not know the outcome, but the log will show it.
             elif not (any(_DEPOSED in one for one in pieces) and self.lost.lose(number, sent)):
                 if outcome == ANSWERED_UNKNOWN:
-                    run.asker.poison()
+                    run.asker.mark_unknown()
                 run.relay(pieces)
         self._context.flush_queue.end_turn()
 

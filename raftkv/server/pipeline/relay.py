@@ -417,7 +417,7 @@ class RelayedClient:
     def _close(self) -> None:
         """Break the reference cycles with the pipeline, which serves no further forward."""
         self._pipeline.propose = self._replica.writes.propose
-        self._pipeline.part()
+        self._pipeline.detach()
 
     def messages_taken(self) -> None:
         """Do nothing: this client receives no push messages."""

@@ -105,7 +105,7 @@ class RemoteExecution:
 
         def finish(reply: bytes) -> None:
             self._running -= 1
-            pipeline.part()
+            pipeline.detach()
             on_reply(reply)
 
         caller = RemoteCaller(session, origin, finish)

@@ -431,7 +431,7 @@ class RequestPipeline:
         """Update the client's permissions to the ACL state that this node has applied."""
         self.context.accounts.follow()
 
-    def poison(self) -> None:
+    def mark_unknown(self) -> None:
         """Execute no further requests, because the outcome of an earlier one is unknown."""
         self.replies.has_unknown = True
 
@@ -587,7 +587,7 @@ class RequestPipeline:
         self.quitting = self.ending = True
         self.backlog.drop()
 
-    def part(self) -> None:
+    def detach(self) -> None:
         """Detach from a closed connection, to break the reference cycle with it.
 
         The garbage collector rarely examines older objects (ADR 22).

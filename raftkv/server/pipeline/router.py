@@ -28,12 +28,12 @@ class Route(enum.IntEnum):
     HERE = 0  # run a local command handler
     PROPOSE = 1  # propose through the log
     READ = 2  # read linearizably on the leader
-    LOOK = 3  # read the local store, which may be stale
+    READ_LOCAL = 3  # read the local store, which may be stale
     READ_BY_INDEX = 4  # read the local store once the leader's read index is applied
     FORWARD = 5  # forward to the leader and relay its reply
     REDIRECT = 6  # reply MOVED with the leader's address
     WAIT = 7  # wait for the pipeline's earlier requests
-    HOLD = 8  # wait for a leader
+    AWAIT_LEADER = 8  # wait for a leader
     REFUSE_GROWTH = 9  # the dataset has reached maxmemory
     REFUSE_LEADERLESS = 10  # there has been no leader for too long
     REFUSE_DRAINING = 11  # this node is shutting down
@@ -128,8 +128,8 @@ def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Route:
         if spec.ordered and pipeline.awaits_answers:
             return Route.DEFER if spec.is_message else Route.WAIT
         return Route.HERE
-    if (session.stale_reads or session.readonly) and looks(spec, pipeline, node):
-        return Route.WAIT if pipeline.awaits_answers else Route.LOOK
+    if (session.stale_reads or session.readonly) and reads_locally(spec, pipeline, node):
+        return Route.WAIT if pipeline.awaits_answers else Route.READ_LOCAL
     if not node.leads:
         return _route_to_leader(spec, pipeline, node)
     if spec.grows and node.is_full and not pipeline.awaits_writes:
@@ -139,7 +139,7 @@ def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Route:
     return Route.PROPOSE if kind in _WRITES else Route.READ
 
 
-def looks(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> bool:
+def reads_locally(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> bool:
     """Whether a request is served directly from the local, possibly stale, store."""
     session = pipeline.session
     return (
@@ -158,7 +158,7 @@ def _route_to_leader(spec: CommandSpec, pipeline: PipelineState, node: NodeState
     if node.leader is None:
         if node.draining:
             return Route.REFUSE_DRAINING
-        return Route.HOLD if pipeline.is_patient else Route.REFUSE_LEADERLESS
+        return Route.AWAIT_LEADER if pipeline.is_patient else Route.REFUSE_LEADERLESS
     # Any Redis node takes messages, so clients expect no redirect.
     if not (session.proxied or spec.is_message) and node.leader_address(tls=session.is_tls):
         return Route.REDIRECT

@@ -37,7 +37,7 @@ class FakeAsker:
     def quit(self) -> None:
         self.quitting = True
 
-    def poison(self) -> None:
+    def mark_unknown(self) -> None:
         pass
 
     def refuse_rest(self, refusal: bytes) -> None:
