@@ -11,7 +11,7 @@ from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.cluster.catch_up import CatchUp
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
-from raftkv.replica.cluster.membership import Membership, new_role_refusal
+from raftkv.replica.cluster.membership import MembershipTracker, new_role_refusal
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.fitness import Fitness
@@ -46,7 +46,7 @@ class ClusterManager:
         self.file_pin = ""
         self.leader_transfer = LeaderTransfer(core, config.timing.request_timeout_ms)
         self.catch_up = CatchUp(core, config.timing.heartbeat_ms)
-        self.membership = Membership(core, observer, config.timing.request_timeout_ms)
+        self.membership = MembershipTracker(core, observer, config.timing.request_timeout_ms)
         own = next((member for member in config.members if member.id == config.node.id), None)
         self.address_check = AddressCheck(own, observer)
         self.address_check.compare(core.committed_configuration)

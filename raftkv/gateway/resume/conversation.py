@@ -32,7 +32,7 @@ _SUBSCRIPTION_BYTES: Final = 100
 
 
 @dataclass(slots=True)
-class Batch:
+class RequestBatch:
     """Requests that were sent together.
 
     Attributes:
@@ -61,7 +61,7 @@ class Conversation:
 
     def __init__(self, pool: SessionPool) -> None:
         self.queue = RequestQueue()
-        self.batch: Batch | None = None
+        self.batch: RequestBatch | None = None
         self.losses = 0
         self.has_logged_in = False
         self._pool = pool
@@ -89,11 +89,11 @@ class Conversation:
         names = [encode_frame(frames.SUBSCRIPTION, 1, body) for body in self.subscriptions]
         return b"".join((self._options, *names, self._position, self._transaction, self._settings))
 
-    def begin(self, session: Session) -> Batch:
-        self.batch = Batch(session, *self.queue.next_batch())
+    def begin(self, session: Session) -> RequestBatch:
+        self.batch = RequestBatch(session, *self.queue.next_batch())
         return self.batch
 
-    def frames_of(self, batch: Batch, now_s: float) -> bytes:
+    def frames_of(self, batch: RequestBatch, now_s: float) -> bytes:
         if self.sent_s is None:
             self.sent_s, waited_ms = now_s, 0
         else:
@@ -142,7 +142,7 @@ class Conversation:
         self._replies.clear()
         return replies
 
-    def _complete(self, batch: Batch, answered: int, replies: bytes) -> bytes:
+    def _complete(self, batch: RequestBatch, answered: int, replies: bytes) -> bytes:
         if self._changes:
             self._save_changes()
         self.batch = None

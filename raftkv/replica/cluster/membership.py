@@ -74,7 +74,7 @@ class PendingChange:
             completion.fail(failure)
 
 
-class Membership:
+class MembershipTracker:
     """Pending membership changes, and link refusals from other members.
 
     Attributes:

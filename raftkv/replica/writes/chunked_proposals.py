@@ -30,7 +30,8 @@ _SMALL_CHUNK_DIVISOR: Final = 4
 _SCHEDULE_DIVISOR: Final = 3
 # Chunks in flight when progress is below half of that rate, as on slow disks.
 _IN_FLIGHT_LATE_MAX: Final = 16
-Run = tuple[Completion, list[Command]]
+# The commands of one run, and what receives their results.
+WriteRun = tuple[Completion, list[Command]]
 
 
 def bytes_of(command: Command) -> int:
@@ -66,7 +67,7 @@ class ChunkedRun:
         self.completion = completion
         self.since_ms = since_ms
         self.commands: list[Command] = []
-        self.behind: list[Run] = []
+        self.behind: list[WriteRun] = []
         self.size = self.sent = 0
         self.is_small = False
 
@@ -143,7 +144,7 @@ class ChunkedRuns:
         """Bytes queued behind the request that is being sent."""
         return self._size - self.waiting[0].size if self.waiting else 0
 
-    def add(self, run: Run, now_ms: int, is_large: Callable[[Command], bool]) -> None:
+    def add(self, run: WriteRun, now_ms: int, is_large: Callable[[Command], bool]) -> None:
         """Queue a request, and split the commands for which `is_large` is true into chunks."""
         completion, commands = run
         large = ChunkedRun(self, completion, now_ms)
@@ -167,7 +168,7 @@ class ChunkedRuns:
         self._size -= large.size
         return large
 
-    def queue_after_chunked(self, run: Run, skipped: int = 0) -> bool:
+    def queue_after_chunked(self, run: WriteRun, skipped: int = 0) -> bool:
         """Queue a request behind the same client's chunked one; return False if there is none.
 
         The first `skipped` chunked requests are ignored: they may have been sent after `run`.

@@ -19,7 +19,7 @@ from raftkv.kv.catalog.opcodes import GROWING_OPCODES, Command, Opcode
 from raftkv.kv.state.caches import HEADROOM_BYTES, CacheRules
 from raftkv.kv.state.memory_accounting import UNLIMITED, headroom_above
 from raftkv.kv.store import KvStore
-from raftkv.replica.writes.chunked_proposals import Run
+from raftkv.replica.writes.chunked_proposals import WriteRun
 from raftkv.replica.writes.proposals import Batches
 from raftkv.replica.writes.write_turns import client_of
 from raftkv.seams import READ_TIMEOUT
@@ -70,18 +70,18 @@ class HeadroomQueue:
         self._wait_ms_max = config.timing.request_timeout_ms // 2
         self._bytes_max = config.limits.uncommitted_bytes_max // 2
         # Each request with its growth and its arrival time.
-        self._waiting: list[tuple[Run, int, int]] = []
+        self._waiting: list[tuple[WriteRun, int, int]] = []
         self._clients: set[int] = set()
         self._waiting_bytes = self._room = self._now_ms = 0
         # The growth of what was passed on: not yet in the log, and in it up to each index.
         self._unlogged_bytes = 0
         self._unapplied: deque[tuple[int, int]] = deque()
 
-    def add(self, run: Run) -> None:
+    def add(self, run: WriteRun) -> None:
         """Pass a request on, or make it wait."""
         self._offer(run, growth_of(run[1]), self._now_ms)
 
-    def _offer(self, run: Run, growth: int, arrived_ms: int) -> bool:
+    def _offer(self, run: WriteRun, growth: int, arrived_ms: int) -> bool:
         if (self._waiting and client_of(run) in self._clients) or not self._fits(run[1], growth):
             self._push(run, growth, arrived_ms)
             return False
@@ -162,19 +162,19 @@ class HeadroomQueue:
         self.is_enabled, self._unlogged_bytes = False, 0
         self._unapplied.clear()
 
-    def _push(self, run: Run, growth: int, arrived_ms: int) -> None:
+    def _push(self, run: WriteRun, growth: int, arrived_ms: int) -> None:
         self._waiting.append((run, growth, arrived_ms))
         self._clients.add(client_of(run))
         self._waiting_bytes += growth
         self.is_full = self._waiting_bytes >= self._bytes_max
 
-    def _take_waiting(self) -> list[tuple[Run, int, int]]:
+    def _take_waiting(self) -> list[tuple[WriteRun, int, int]]:
         waiting, self._waiting = self._waiting, []
         self._clients.clear()
         self._waiting_bytes, self.is_full = 0, False
         return waiting
 
-    def _pass_on(self, run: Run, growth: int) -> None:
+    def _pass_on(self, run: WriteRun, growth: int) -> None:
         self._room -= growth
         self._unlogged_bytes += growth
         self._batches.add(run[1], run[0])

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from raftkv.kv.apply.batch_codec import round_trips
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.replica.ports import Stopwatch
-from raftkv.replica.writes.chunked_proposals import Run
+from raftkv.replica.writes.chunked_proposals import WriteRun
 from raftkv.replica.writes.delivery import deliver
 from raftkv.seams import Completion, Failure
 
@@ -80,7 +80,9 @@ class InFlight:
         self.errors: list[str] = []
         self.uncommitted_bytes = 0
 
-    def begin(self, group: list[Run], commands: list[Command], size: int, now_ms: int) -> Batch:
+    def begin(
+        self, group: list[WriteRun], commands: list[Command], size: int, now_ms: int
+    ) -> Batch:
         """Register a batch that is about to be proposed."""
         runs = [(completion, len(run)) for completion, run in group]
         kept = commands if round_trips(commands) else None

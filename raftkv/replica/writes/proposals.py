@@ -24,7 +24,7 @@ from raftkv.kv.guard import GUARD
 from raftkv.kv.lua.dry_run import NOTHING_SPENT, DryRun, has_script
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import Stopwatch
-from raftkv.replica.writes.chunked_proposals import ChunkedRuns, Run, asker_of, bytes_of
+from raftkv.replica.writes.chunked_proposals import ChunkedRuns, WriteRun, asker_of, bytes_of
 from raftkv.replica.writes.in_flight import Batch, InFlight
 from raftkv.replica.writes.split_runs import SplitRun, split_completion, split_group
 from raftkv.replica.writes.write_turns import WriteTurns, client_of
@@ -88,7 +88,7 @@ class Batches:
         self._check_size_until_ms = 0
         self.chunking_enabled = False
         self._timeout_ms = request_timeout_ms
-        self.queued: list[Run] = []
+        self.queued: list[WriteRun] = []
         self._turns = WriteTurns(request_timeout_ms)
         self._measured = 0  # the first so many queued runs are known to need no chunks
         self._held_back_ms: int | None = None
@@ -178,11 +178,11 @@ class Batches:
         return proposals
 
     def _encode_groups(
-        self, runs: list[Run], now_ms: int, encode: Encode, proposals: list[Proposal]
+        self, runs: list[WriteRun], now_ms: int, encode: Encode, proposals: list[Proposal]
     ) -> None:
         """Propose requests that fill several batches."""
         large = self._large
-        group: list[Run] = []
+        group: list[WriteRun] = []
         count, known = 0, len(large.waiting)
         for completion, commands in runs:
             if group and count + len(commands) > self._limits.batch_commands_max:
@@ -197,7 +197,7 @@ class Batches:
 
     def _encode_group(
         self,
-        group: list[Run],
+        group: list[WriteRun],
         now_ms: int,
         encode: Encode,
         proposals: list[Proposal],
@@ -228,9 +228,9 @@ class Batches:
             Proposal(payload, self.in_flight.begin(group, commands, len(payload), now_ms))
         )
 
-    def _set_aside(self, group: list[Run], now_ms: int) -> list[Run]:
+    def _set_aside(self, group: list[WriteRun], now_ms: int) -> list[WriteRun]:
         """Move the oversized requests to the chunk queue, and return the others."""
-        rest: list[Run] = []
+        rest: list[WriteRun] = []
         known = len(self._large.waiting)
         for run in group:
             if self._large.waiting and self._large.queue_after_chunked(run, known):
@@ -291,7 +291,7 @@ class Batches:
         waiting = deque(self._order_for_dry_run(now_ms))
         queue, self.queued = self.queued, []
         ends_ms = clock_ms() + SCRIPTS_MS
-        group: list[Run] = []
+        group: list[WriteRun] = []
         entry: list[Command] = []
         answers: dict[int, object] = {}
         size = 0
@@ -354,7 +354,7 @@ class Batches:
             self.add(dry_run.cleanup, _Unawaited())
         return payload, batch
 
-    def _order_for_dry_run(self, now_ms: int) -> list[Run]:
+    def _order_for_dry_run(self, now_ms: int) -> list[WriteRun]:
         """Set the oversized requests aside, and return the others in the order of their turns."""
         queue, count = self.queued, len(self.queued)
         if self.chunking_enabled:
@@ -435,7 +435,7 @@ def _encoded_bytes_max(command: Command) -> int:
     return bytes_of(command) + _HEADER_BYTES_MAX * len(command)
 
 
-def _count_unproven(runs: Sequence[Run]) -> int:
+def _count_unproven(runs: Sequence[WriteRun]) -> int:
     """Return the number of requests up to and including the last one that is not small."""
     for behind, (_, commands) in enumerate(reversed(runs)):
         if cost_of(commands) != SMALL:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from raftkv.kv.lua.dry_run import NOTHING_SPENT, Spent
-from raftkv.replica.writes.chunked_proposals import Run, asker_of
+from raftkv.replica.writes.chunked_proposals import WriteRun, asker_of
 from raftkv.seams import Completion, Failure, PartialCompletion
 
 
@@ -85,7 +85,7 @@ def split_completion(completion: Completion, spent: Spent) -> SplitRun:
     return completion
 
 
-def split_group(group: list[Run], count: int) -> list[list[Run]]:
+def split_group(group: list[WriteRun], count: int) -> list[list[WriteRun]]:
     """Split a group of requests into about `count` parts, or a single request into halves."""
     if len(group) > 1:
         size = -(-len(group) // max(2, count))

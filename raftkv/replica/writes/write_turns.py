@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv.kv.apply.small_commands import UNKNOWN, cost_of
-from raftkv.replica.writes.chunked_proposals import Run, asker_of
+from raftkv.replica.writes.chunked_proposals import WriteRun, asker_of
 
 # A client with at most so many queued commands asks for little.
 _FEW_COMMANDS: Final = 8
@@ -21,7 +21,7 @@ _FEW_COMMANDS: Final = 8
 _CHECK_INTERVAL_MS: Final = 50
 
 
-def client_of(run: Run) -> int:
+def client_of(run: WriteRun) -> int:
     """Return a number that identifies a request's client while the request exists."""
     return id(asker_of(run[0]))
 
@@ -39,7 +39,7 @@ class WriteTurns:
         self._since_ms: dict[int, int] = {}
         self._check_ms = 0
 
-    def light_first(self, queue: list[Run]) -> list[Run]:
+    def light_first(self, queue: list[WriteRun]) -> list[WriteRun]:
         """Return the clients with a few cheap commands, then those with a few, then the rest."""
         counts: Counter[int] = Counter()
         costly = set()
@@ -51,7 +51,7 @@ class WriteTurns:
         ranks = {one: (one in costly) + (count > _FEW_COMMANDS) for one, count in counts.items()}
         return sorted(queue, key=lambda run: ranks[client_of(run)])
 
-    def rotate(self, queue: list[Run], served: list[Run], rest: list[Run]) -> None:
+    def rotate(self, queue: list[WriteRun], served: list[WriteRun], rest: list[WriteRun]) -> None:
         """Sort `rest`, which a full entry with `served` has left of `queue`, for the next turns."""
         places = {one: place for place, one in enumerate(dict.fromkeys(map(client_of, queue)))}
         for place, client in enumerate(map(client_of, served), len(places)):
@@ -71,7 +71,9 @@ class WriteTurns:
         for client in self._since_ms:
             self._since_ms[client] += stalled_ms
 
-    def overdue(self, queue: list[Run], now_ms: int, has_begun: Callable[[Run], bool]) -> set[int]:
+    def overdue(
+        self, queue: list[WriteRun], now_ms: int, has_begun: Callable[[WriteRun], bool]
+    ) -> set[int]:
         """Return the clients that have waited for the request timeout without a turn.
 
         A pipeline that has begun is spared: its outcome would be unknown, and its work wasted.

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from raftkv.kv.catalog.opcodes import ErrorReply
-from raftkv.replica.cluster.membership import Membership, PendingChange
+from raftkv.replica.cluster.membership import MembershipTracker, PendingChange
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, SHUTTING_DOWN, TIMEOUT, Failure
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import ChangeKind, Configuration, MembershipChange, NodeId
@@ -28,11 +28,11 @@ class FakeCore:
     admitted: bool = True
 
 
-def membership(core: FakeCore | None = None) -> Membership:
-    return Membership(core or FakeCore(), FakeObserver(), 1000)  # type: ignore[arg-type]
+def membership(core: FakeCore | None = None) -> MembershipTracker:
+    return MembershipTracker(core or FakeCore(), FakeObserver(), 1000)  # type: ignore[arg-type]
 
 
-def pending(one: Membership, completion: TestSlot, now_ms: int = 0) -> PendingChange:
+def pending(one: MembershipTracker, completion: TestSlot, now_ms: int = 0) -> PendingChange:
     one.add(REMOVE, completion)
     (request,) = one.take(now_ms)
     assert request.change is REMOVE
@@ -108,7 +108,7 @@ class TestRefusals:
 
     def test_a_node_that_never_counted_waits_and_says_so(self) -> None:
         core, observer = FakeCore(admitted=False), FakeObserver()
-        one = Membership(core, observer, 1000)  # type: ignore[arg-type]
+        one = MembershipTracker(core, observer, 1000)  # type: ignore[arg-type]
         for name in ("n1", "n2"):
             assert one.refused(NodeId(name), UNKNOWN) is None
         assert observer.names() == ["waiting_to_be_added"]
