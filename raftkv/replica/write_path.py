@@ -207,8 +207,9 @@ class _Refusal:
             outcome = next(outcomes) if _may_have_copies(command) else None
             if isinstance(outcome, ErrorReply):
                 answers.append(outcome)
-            elif isinstance(outcome, list) and len(outcome) == len(("applied", None)):
-                answers.append(outcome[1])
+            elif isinstance(outcome, list) and outcome[0] == "applied":
+                _, result = outcome
+                answers.append(result)
             else:
                 answers.append(refusal)
         self._completion.resolve(answers)

@@ -378,7 +378,8 @@ class ResumedClient(asyncio.Protocol):
             state = self._conversation.saved_state()
             self._awaits_node = bool(state)
             self._restores += bool(state)
-            host.counters.resumed += is_resumed and not state
+            if is_resumed and not state:
+                host.counters.resumed += 1
             link.send(state + (encode_frame(frames.END_OF_INPUT) if self._input_has_ended else b""))
         if not self._is_writable:
             link.set_reading(is_wanted=False)

@@ -210,7 +210,8 @@ class Resumer:
                     client.close("relay_lost")
                 if not client.is_stalled:
                     client.stalled_since_s = None
-                    links -= links > 0 and client.start_link()
+                    if links > 0 and client.start_link():
+                        links -= 1
                 elif client.stalled_since_s is None:
                     client.stalled_since_s = now_s
                 elif now_s - client.stalled_since_s >= self.hold_s:

@@ -114,7 +114,8 @@ class Evictor:
             if proposal.outcome not in (None, len(proposal.keys)):
                 # The victims that survived must be counted again.
                 survivors = self.index.count(dict.fromkeys(proposal.keys))
-                self.stale_count += survivors > 0 and isinstance(proposal.outcome, int)
+                if survivors > 0 and isinstance(proposal.outcome, int):
+                    self.stale_count += 1
             if isinstance(proposal.outcome, Failure):
                 self._retry_ms = now_ms + _RETRY_MS
         self._in_flight = [one for one in self._in_flight if one.outcome is None]
