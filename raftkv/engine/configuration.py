@@ -2,8 +2,7 @@
 
 An entry holds the complete member list (names, roles, addresses and disk ids) rather than a delta,
 so each entry stands alone. The current configuration is the last one in the log, committed or not;
-failing that the snapshot's, and failing that the config file's. Truncating the log rolls it back
-(finding K in docs/internals/engine.md).
+failing that the snapshot's, and failing that the config file's. Truncating the log rolls it back.
 """
 
 from __future__ import annotations

@@ -118,7 +118,7 @@ class RaftCore:
         history = ConfigurationHistory(configuration, readdressing)
         if snapshot is not None:
             history.reset_to(snapshot)
-        # Finding K: a configuration takes effect as soon as it is in the log.
+        # A configuration takes effect once it is in the log; PySyncObj waits until it is applied.
         for command, index, term in (*recovered.configurations, *recovered.entries):
             if command[0] == KIND_CONFIGURATION and index > history.last_index:
                 history.append_entry(command, index, term)
@@ -626,9 +626,9 @@ def _hard_state(recovered: RecoveredLog, first_term: int) -> HardState:
 def join_log(recovered: RecoveredLog, snapshot: SnapshotMeta | None) -> tuple[RecoveredLog, bool]:
     """Decide where the log starts, given a verified snapshot.
 
-    A log that contains the snapshot's last entry keeps its tail (finding N2 in
-    docs/internals/engine.md). If the snapshot is ahead of the log or conflicts with it, the node
-    stopped after making the snapshot durable and before resetting the log, so the log restarts
+    A log that contains the snapshot's last entry keeps its tail, which may hold acknowledged
+    writes (PySyncObj clears it). If the snapshot is ahead of the log or conflicts with it, the
+    node stopped after making the snapshot durable and before resetting the log, so the log restarts
     after the snapshot.
 
     Returns:

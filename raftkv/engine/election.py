@@ -1,11 +1,11 @@
 """Leader election: adds pre-vote, leader stickiness and check-quorum to PySyncObj.
 
-The three only work together (finding E in docs/internals/engine.md). Pre-vote stops a node that
+The three only work together: any one alone makes elections worse. Pre-vote stops a node that
 cannot win from raising the term. Stickiness stops a healthy leader from being deposed. Check-quorum
 makes a leader that has lost its quorum step down; without it, stickiness would keep that leader in
 place.
 
-* Finding V: PySyncObj counts vote messages. Here the votes of a term are a set of distinct members,
+* PySyncObj counts vote messages. Here the votes of a term are a set of distinct members,
   whose disks the configuration must name.
 * A leader whose event loop or disk stalled for an election timeout steps down when it resumes,
   before it serves anything.
@@ -247,7 +247,7 @@ class Election:
                 self._local.send(node_id, request)
 
     def _reset_progress(self) -> None:
-        """Discard the peers' replication progress from earlier terms (finding A)."""
+        """Discard the peers' progress from earlier terms: it could commit what no quorum holds."""
         for state in self._members.peers.values():
             self._raft.next_indexes[state.node] = self._raft.noop_index
             self._raft.match_indexes[state.node] = 0

@@ -194,8 +194,8 @@ class Engine:
     def on_snapshot_received(self, node_id: NodeId, meta: SnapshotMeta) -> None:
         """Install a verified, durable snapshot if it is ahead of the commit index.
 
-        The state never moves backwards (finding SN), and a log that contains the snapshot's last
-        entry keeps its tail (finding N2).
+        The state never moves backwards, and a log that contains the snapshot's last entry keeps its
+        tail, which may hold acknowledged writes.
         """
         if meta.index > self.raft.commit_index:
             if self.log.term_at(meta.index) != meta.term:

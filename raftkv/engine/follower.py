@@ -1,11 +1,9 @@
 """The follower's side of log replication: the guards around PySyncObj's handler of appends.
 
-The letters are the findings in docs/internals/engine.md.
-
-* A: A reply carries its term and round, and waits for the write that it depends on.
-* B: The library truncates everything after the previous entry. So it gets only the entries from the
+* A reply carries its term and round, and waits for the write that it depends on.
+* The library truncates everything after the previous entry. So it gets only the entries from the
   first real conflict on, and none that conflict with a committed entry.
-* N1: A message commits no further than it has verified the log.
+* A message commits no further than it has verified the log.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Decides which nodes count towards a quorum, from the configuration and their disk ids.
 
-Fixes finding K (after a restart, PySyncObj's configuration entries take effect only once applied),
-and replaces the library's membership commands, which contain pickles. The current configuration is
-read from the log, also at startup, and is rolled back with it.
+Replaces PySyncObj's membership commands, which contain pickles and, after a restart, take effect
+only once applied. The current configuration is read from the log, also at startup, and is rolled
+back with it.
 
 A vote or an acknowledgement counts only if it comes from the disk that the configuration names,
 because a node whose directory was wiped has forgotten its promises:

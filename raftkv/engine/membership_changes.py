@@ -1,6 +1,6 @@
 """Membership changes at run time, one at a time (Raft thesis, chapter 4).
 
-* Finding N3: PySyncObj's guard against concurrent changes is dead code, so two additions can split
+* PySyncObj's guard against concurrent changes is dead code, so two additions can split
   the cluster. Here a change is rejected while a configuration entry is uncommitted, and until this
   term's no-op is committed.
 * A new member starts as a learner: it receives the log and snapshots but is not counted. The leader

@@ -6,8 +6,8 @@ listed here can be expressed. The forms that PySyncObj would unpickle (`transmis
 is rejected before it reaches the log.
 
 Every message carries the sender's term, and every reply to an append carries its round (the number
-of the leader's broadcast). An acknowledgement from another term must not count: see findings A and
-N4 in docs/internals/engine.md.
+of the leader's broadcast). An acknowledgement from another term must not count: it could commit a
+write that no quorum holds. The round lets the leader rewind only once per burst of rejections.
 """
 
 from __future__ import annotations

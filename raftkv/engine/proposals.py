@@ -1,12 +1,11 @@
 """Returns each committed entry exactly once, and reports one outcome for every proposal.
 
-PySyncObj appends the proposals, runs the apply loop and calls the callbacks. The letters are the
-findings in docs/internals/engine.md.
+PySyncObj appends the proposals, runs the apply loop and calls the callbacks.
 
-* AP: In that loop, a command that raises blocks every node, a callback that raises applies the
+* In that loop, a command that raises blocks every node, a callback that raises applies the
   entry twice, and an unknown version repeats the previous entry. Here both only add values to
   `Ready`, so the store cannot affect the loop. An entry of an unknown kind stops the node.
-* G: The library never calls back for an index that it does not apply. Here a proposal's token is
+* The library never calls back for an index that it does not apply. Here a proposal's token is
   returned in exactly one `CommittedEntry` or `ProposalOutcome`.
 """
 

@@ -1,10 +1,9 @@
 """The leader's side of log replication: sending entries, and committing what a quorum holds.
 
-PySyncObj records the acknowledgements. Its send loop and its commit rule are replaced. The letters
-are the findings in docs/internals/engine.md.
+PySyncObj records the acknowledgements. Its send loop and its commit rule are replaced.
 
-* A: A reply from another term changes nothing.
-* N4: The leader rewinds once per burst of rejections, and ignores those of older rounds.
+* A reply from another term changes nothing; it could commit a write that no quorum holds.
+* The leader rewinds once per burst of rejections, and ignores those of older rounds.
 * The leader counts itself only up to its durable index.
 """
 

@@ -1,4 +1,4 @@
-"""Membership changes at run time: one at a time, learners first (finding N3)."""
+"""Membership changes at run time: one at a time, learners first."""
 
 from __future__ import annotations
 

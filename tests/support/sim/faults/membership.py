@@ -93,7 +93,7 @@ class MembershipNemesis:
         self._ask(leader, ChangeKind.MOVE, member.id)
 
     def _two_at_once(self, leader: SimNode) -> None:
-        """Request two changes in one turn; at most one may be committed (finding N3)."""
+        """Request two changes in one turn; at most one may be committed."""
         done: list[str] = []
         for member in leader.replica.configuration.members[:2]:
             self._ask(leader, ChangeKind.MOVE, member.id, done)
