@@ -416,7 +416,7 @@ class Node:
         await _open("listen.client_tls", listen.client_tls, self.listener.start_encrypted)
         await _open("listen.admin", listen.admin, self._admin.listener.bind)
         loop.call_soon(self._tick)
-        # Start before the first replica iteration, whose garbage collection would scan everything
+        # Start before the first replica turn, whose garbage collection would scan everything
         # just loaded.
         self._monitor.start()
         self._scheduler.start(self.replica)

@@ -23,7 +23,7 @@ from raftkv.transport.tls_certificates import client_address
 from raftkv.types import Configuration, NodeId
 from raftkv.types.peer_frames import PEER_OBSERVE, PEER_SAMPLES, REPLICA_FRAMES
 
-# After a larger socket read, an immediate replica iteration would block the event loop too long.
+# After a larger socket read, an immediate replica turn would block the event loop too long.
 _HURRY_BYTES_MAX: Final = 1 << 14
 
 

@@ -22,7 +22,7 @@ from raftkv.replica.writes.in_flight import Batch, InFlight
 from raftkv.storage.apply_marker import APPLYING
 from raftkv.types import Term
 
-# The garbage collector is notified when a replica iteration applies at least this many bytes.
+# The garbage collector is notified when a turn applies at least this many bytes.
 BULK_BYTES_MIN: Final = 1 << 14
 
 

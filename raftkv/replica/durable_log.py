@@ -86,7 +86,7 @@ class DurableLog:
         self.outbox.release(sequence)
         self.inbox.items.append(Synced(sequence))
         self._context.network.flush()
-        # Otherwise the engine can learn of it in the next iteration: the waiting messages are sent.
+        # Otherwise the engine can learn of it in the next turn: the waiting messages are sent.
         if self._core.sync_may_commit():
             self._context.wake()
 

@@ -1,4 +1,4 @@
-"""The asyncio side of a replica: scheduling its iterations, the system clock and worker threads.
+"""The asyncio side of a replica: scheduling its turns, the system clock and worker threads.
 
 `TurnScheduler` calls `Replica.turn` after each pass of the event loop in which input arrived, when
 a deadline passes, and immediately if there is nothing to wait for. `ThreadWorker` runs blocking

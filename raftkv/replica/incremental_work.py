@@ -1,7 +1,7 @@
 """Runs long operations on the main thread incrementally, so that they do not block other clients.
 
 Reads that visit every key, and the freeing of a replaced store, each do a bounded amount of work
-per replica iteration. Concurrent reads are served round-robin.
+per turn. Concurrent reads are served round-robin.
 """
 
 from __future__ import annotations

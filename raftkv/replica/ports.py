@@ -37,7 +37,7 @@ class ReplicaListener(Protocol):
         ...
 
     def turn_ended(self) -> None:
-        """Called at the end of a replica iteration, after all of its results are delivered.
+        """Called at the end of a turn, after all of its results are delivered.
 
         Not called after one that only exchanged messages and wrote the log, but about once per
         heartbeat in any case.

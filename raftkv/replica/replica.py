@@ -1,4 +1,4 @@
-"""The replica's main loop: each iteration (a "turn") runs one Raft step and performs its I/O.
+"""The replica's main loop: each turn runs one Raft step and performs its I/O.
 
 `Replica` owns one node's term, log, commit index and store, through `RaftCore` and `KvStore`. It is
 a plain synchronous class used by one thread; the asyncio event loop and the simulator call the same
@@ -111,7 +111,7 @@ class Replica:
             on_configuration: Called with the nodes to keep links with, whenever they change.
             group_commit_clients_min: Number of clients in flight from which group commit delays new
                 requests.
-            inbox_bytes_max: Bytes of peer messages per iteration, not counting the last message.
+            inbox_bytes_max: Bytes of peer messages per turn, not counting the last message.
             collector: Notified before and after large batches are applied.
             device: The file system under the data directory, unless that is simulated.
             newest_cluster_version: Newest cluster version that this node claims to support.
@@ -206,7 +206,7 @@ class Replica:
         try:
             self._turn()
         except Exception as error:
-            # The engine assumes that all effects of a step happen, so an interrupted iteration must
+            # The engine assumes that all effects of a step happen, so an interrupted turn must
             # stop the node, whatever the cause.
             self.context.fail(error)
 

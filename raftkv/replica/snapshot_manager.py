@@ -1,6 +1,6 @@
 """Wires together the components that take, confirm, send and receive snapshots.
 
-A new snapshot is passed to the engine in a separate replica iteration, as soon as the worker
+A new snapshot is passed to the engine in a separate turn, as soon as the worker
 reports it. The WAL is compacted, or the loaded store discarded, only after the engine's decision.
 """
 

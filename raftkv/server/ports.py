@@ -71,7 +71,7 @@ class ReplicaListener(Protocol):
         ...
 
     def turn_ended(self) -> None:
-        """Called after a replica iteration with results, to flush each connection once."""
+        """Called after a replica turn with results, to flush each connection once."""
         ...
 
     def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:

@@ -2,7 +2,7 @@
 
 Only `Service` knows all components. Each gets just what it needs: request pipelines get a
 `PipelineContext`, and command handlers a `CommandContext`. The replica reports here
-(`ports.ReplicaListener`) once per iteration, not once per command. This module does no I/O;
+(`ports.ReplicaListener`) once per turn, not once per command. This module does no I/O;
 `listener` owns the sockets and the timer.
 
 Called only on the event loop thread.

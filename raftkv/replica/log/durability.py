@@ -1,4 +1,4 @@
-"""Writes the WAL once per replica iteration, and covers all pending writes with one fsync.
+"""Writes the WAL once per turn, and covers all pending writes with one fsync.
 
 One sync job runs at a time. The next job covers everything written in the meantime, so batches grow
 with the disk's latency. With `sync = "interval"` or `"never"`, a write counts as durable once it is
@@ -122,8 +122,8 @@ class Durability:
     def mark_if_quiet(self, now_ms: int) -> None:
         """Write a sync mark when the WAL is idle, so recovery can tell damage from a torn write.
 
-        The sync at the end of the replica iteration covers the mark. If a sync failed here, the
-        rest of the iteration would still send its messages.
+        The sync at the end of the turn covers the mark. If a sync failed here, the
+        rest of the turn would still send its messages.
         """
         if self._mark_due and now_ms - self._written_ms >= QUIET_MS and self.is_idle:
             self._write_mark()

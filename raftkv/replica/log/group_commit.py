@@ -23,7 +23,7 @@ GROUP_COMMIT_MS: Final = 2
 # Longest wait for clients that just got a reply.
 RETURN_MS: Final = 1
 # The same limit before scripts run. A request that misses the script barrier waits for a whole
-# commit, and this time counts from the start of the iteration that writes the replies.
+# commit, and this time counts from the start of the turn that writes the replies.
 BARRIER_RETURN_MS: Final = 5
 
 

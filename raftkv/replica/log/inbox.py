@@ -1,7 +1,7 @@
-"""Queues the Raft engine's input, and limits how much of it each replica iteration processes.
+"""Queues the Raft engine's input, and limits how much of it each turn processes.
 
 A follower that is catching up receives megabytes while it processes earlier ones. Processing them
-all at once would mean one long write and one long iteration, during which even more would arrive.
+all at once would mean one long write and one long turn, during which even more would arrive.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Final
 
 from raftkv.engine.ready import Inbound, PeerMessage
 
-# Limit: bytes of messages per replica iteration, not counting the last message, which can hold
+# Limit: bytes of messages per turn, not counting the last message, which can hold
 # `limits.append_bytes_max` and take 3 ms by itself.
 INBOX_BYTES_MAX: Final = 1 << 15
 
@@ -34,7 +34,7 @@ class Inbox:
         self.items.insert(0, item)
 
     def take(self) -> list[Inbound]:
-        """Remove and return the items to process in one replica iteration."""
+        """Remove and return the items to process in one turn."""
         items = self.items
         if len(items) <= 1:
             self.items = []

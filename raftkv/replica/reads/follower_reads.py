@@ -1,7 +1,7 @@
 """Reads that wait until this node has applied the leader's read index or a client's token.
 
 A follower serves linearizable reads by asking the leader which index it must apply. All reads of a
-replica iteration share one request, and the leader replies once a broadcast round that began after
+turn share one request, and the leader replies once a broadcast round that began after
 the request is confirmed. A consistency token names its index directly. Nothing is executed before
 the index is applied, so every failure here is definite.
 """

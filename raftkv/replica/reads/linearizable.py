@@ -1,6 +1,6 @@
 """Queues linearizable reads until they may be served.
 
-All reads of a replica iteration share one broadcast round. They are served once a quorum has
+All reads of a turn share one broadcast round. They are served once a quorum has
 confirmed the round and the store has applied everything that was committed when they arrived.
 Nothing is executed before then, so every failure here is definite.
 """

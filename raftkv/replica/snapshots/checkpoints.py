@@ -112,7 +112,7 @@ class Checkpoints(LeaderProposal):
         if self._state_snapshot is not None and (
             now_ms >= self._slice_ms or self._state_snapshot.retains_too_much
         ):
-            # Skip an iteration that also encoded snapshot data, but never two iterations in a row.
+            # Skip a turn that also encoded snapshot data, but never two turns in a row.
             self._has_yielded = self._snapshotter.took_pieces and not self._has_yielded
             if not self._has_yielded:
                 self._take_slice(self._state_snapshot, now_ms)

@@ -434,7 +434,7 @@ class Snapshotter:
     def _finished(self, taken: SnapshotMeta, duration_ms: int) -> None:
         self._attempt = None
         self._damaged_count = 0
-        # Delivering runs a replica iteration, which may start the next attempt for other requests.
+        # Delivering runs a turn, which may start the next attempt for other requests.
         waiting, self._waiting = self._waiting, []
         if self._schedule.note_taken(taken, duration_ms):
             self._deliver(SnapshotTaken(taken, self._compactor.keep_from(taken.index)))

@@ -1,7 +1,7 @@
 """Groups client writes into log entries; `replica.writes.in_flight` delivers their results.
 
 A *run* is a list of consecutive commands from one connection, with one completion for all their
-results. All runs of a replica iteration become one *batch*, which is one log entry, unless that
+results. All runs of a turn become one *batch*, which is one log entry, unless that
 would exceed the entry limits. Bookkeeping is per run and per batch, never per command.
 """
 
@@ -78,7 +78,7 @@ class Batches:
             request_timeout_ms: Time after which a run times out.
             stopwatch: Measures the latency of runs.
             make_number: Returns a unique id for each chunked command; a counter by default.
-            wake: Schedules another replica iteration.
+            wake: Schedules another turn.
         """
         self._limits = limits
         make_number = make_number or itertools.count(1).__next__
@@ -262,7 +262,7 @@ class Batches:
                 group = [(whole.completion, whole.commands)]
                 self._encode_group(group, whole.since_ms, encode, proposals)
             for completion, commands in whole.behind:
-                # Queue them for the next iteration, because they may need a dry run.
+                # Queue them for the next turn, because they may need a dry run.
                 self.add(commands, completion)
             self._wake()
 

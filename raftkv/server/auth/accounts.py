@@ -4,7 +4,7 @@
 user. A client with all permissions has no checker, so its requests are not checked. A client that
 has not logged in acts as `default`, as long as that user needs no password.
 
-A permission change takes effect in the replica iteration that applies it. On the leader, that is
+A permission change takes effect in the replica turn that applies it. On the leader, that is
 before any client learns of the change (`LeaderTracker.leads`), so no later write can bypass it.
 
 After a restart, the log may end with changes of users that the node does not know to be committed.

@@ -168,7 +168,7 @@ class BlockedClients:
         self._waits: WaitList[BlockedRun] = WaitList(
             limits.blocked_keys_max, limits.uncommitted_bytes_max
         )
-        # Keys to check before this replica iteration ends, and at the next tick.
+        # Keys to check before this replica turn ends, and at the next tick.
         self._again: dict[bytes, None] = {}
         self._later: dict[bytes, None] = {}
         self._replica.reads.await_keys(self._waits.keys)
@@ -240,7 +240,7 @@ class BlockedClients:
     # -------------------------------------------------------------- all waits
 
     def look_again(self, keys: Sequence[bytes]) -> None:
-        """Check these keys for elements before the current replica iteration ends."""
+        """Check these keys for elements before the current replica turn ends."""
         self._again.update(dict.fromkeys(keys))
 
     def look_later(self, key: bytes | None) -> None:
@@ -249,7 +249,7 @@ class BlockedClients:
             self._later[key] = None
 
     def serve(self) -> None:
-        """Propose pops for blocked clients whose keys have elements, once per replica iteration."""
+        """Propose pops for blocked clients whose keys have elements, once per replica turn."""
         again, self._again = self._again, {}
         if not self._waits:
             return

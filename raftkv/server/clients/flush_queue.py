@@ -1,7 +1,7 @@
 """Schedules the flushing of pipelines that have replies to write.
 
 A pipeline adds itself to the queue when results arrive. Each queued pipeline is flushed once, at
-the end of the replica's iteration or in the next event loop iteration. This module does no I/O.
+the end of the replica's turn or in the next event loop iteration. This module does no I/O.
 
 Runs only on the event loop thread.
 """
@@ -38,8 +38,8 @@ class FlushQueue:
     """The pipelines to flush, and the event loop hooks that schedule the flush.
 
     Attributes:
-        dirty: Pipelines to flush at the end of the replica iteration.
-        end_turn: Runs the end-of-iteration work, including the flush, immediately.
+        dirty: Pipelines to flush at the end of the replica turn.
+        end_turn: Runs the end-of-turn work, including the flush, immediately.
         call_soon: Schedules a callback for the next loop iteration and returns a handle. Before the
             listener starts it returns None, and the next tick does the work.
         call_later: Schedules a callback after a delay in seconds, once the listener has started.

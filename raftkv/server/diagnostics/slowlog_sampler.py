@@ -1,10 +1,10 @@
-"""Finds slow requests at the end of each replica iteration, for SLOWLOG and LATENCY.
+"""Finds slow requests at the end of each replica turn, for SLOWLOG and LATENCY.
 
 The unit of measurement is a run: requests that a client sent together and that were executed
 together. Without pipelining, a run is one request. It is timed from read to reply, including waits
 for the disk, other nodes and a leader.
 
-Runs that finish in the same iteration were in the same batches and took about equally long. So
+Runs that finish in the same turn were in the same batches and took about equally long. So
 three are sampled first, and the rest are inspected only if one of those may be slow.
 
 Not measured: waits that the client asks for (`BLPOP`), and requests that this node answers at once,

@@ -1,7 +1,7 @@
 """One client's socket: parses requests for the pipeline and writes its replies.
 
 `ClientConnection` is an asyncio protocol, and the only part of a connection that touches the
-socket. It parses everything that a read returns, and writes the replies of one replica iteration
+socket. It parses everything that a read returns, and writes the replies of one replica turn
 with one call. Reading pauses while requests are waiting, while the client is not reading its
 replies, and while the node is overloaded (`clients.throttle`). Large replies are written
 incrementally as the client reads them; a client that reads nothing while its output exceeds the

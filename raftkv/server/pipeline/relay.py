@@ -69,7 +69,7 @@ class Relay:
         idle: Stand-ins whose pipelines can serve another forward.
         waiting: Stand-ins that may be blocked, by the node and number of their forward.
         stalled: Stand-ins whose early replies wait for room on the link, with their size.
-        replies: Replies that leave at the end of the replica iteration.
+        replies: Replies that leave at the end of the replica turn.
     """
 
     def __init__(

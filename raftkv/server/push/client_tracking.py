@@ -40,9 +40,9 @@ from raftkv.server.push.watch_index import Watch, WatchIndex
 BYTES_MAX: Final = 64 * 1024 * 1024
 _KEY_BYTES: Final = 400
 _READER_BYTES: Final = 100
-# Limit: clients notified per replica iteration.
+# Limit: clients notified per replica turn.
 _CLIENTS_PER_TURN: Final = 64
-# Limit: keys evicted per replica iteration while over the memory limit.
+# Limit: keys evicted per replica turn while over the memory limit.
 _EVICTIONS_PER_TURN: Final = 256
 # Limit: registrations checked per tick for clients that have left.
 _SWEPT_PER_TICK: Final = 2048
