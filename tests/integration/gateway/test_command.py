@@ -15,8 +15,8 @@ import pytest
 import redis
 from click.testing import CliRunner
 
+from raftkv.admin.gateway_port import GATEWAY_METRICS
 from raftkv.cli.main import command
-from raftkv.gateway.metrics import GATEWAY_METRICS
 from tests.support.cluster.one_url import Manual
 from tests.support.cluster.processes import WAIT_S, Cluster, node_environment, run_raftkv
 from tests.support.deploy.systemd import NotifySocket, commands, values
