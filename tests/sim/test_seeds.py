@@ -41,7 +41,7 @@ def sweeps() -> Sweeps:
 
 
 @pytest.mark.parametrize("seeds", [QUICK, *slow(SLOW), *long(LONG)], ids=str)
-def test_no_promise_is_broken(seeds: range, sweeps: Sweeps) -> None:
+def test_simulated_clusters_keep_every_guarantee_under_faults(seeds: range, sweeps: Sweeps) -> None:
     sweeps.check(seeds)
 
 

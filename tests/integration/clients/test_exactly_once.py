@@ -31,7 +31,7 @@ def cluster(running: Cluster) -> Cluster:
     return running
 
 
-def test_every_node_answers_copies(cluster: Cluster) -> None:
+def test_a_resent_write_gets_its_first_result_from_every_node(cluster: Cluster) -> None:
     session = cluster.wait_for_leader().call("KV", "SESSION", "OPEN", "TTL", TTL_MS)
     for node in [*cluster.nodes, *cluster.nodes]:
         assert node.call("KV", "ONCE", session, 1, 1, "INCR", "n") == 1

@@ -22,7 +22,7 @@ def test_a_leased_read_sees_what_was_acknowledged(cluster: Cluster) -> None:
             assert wire.call("GET", "newest") == str(number).encode()
 
 
-def test_every_node_states_how_old_it_is_at_most_and_reads_within_bounds(cluster: Cluster) -> None:
+def test_every_node_reports_its_staleness_and_serves_bounded_reads(cluster: Cluster) -> None:
     cluster.wait_until_settled()
 
     def known(node: ClusterNode) -> bool:

@@ -204,7 +204,7 @@ def test_a_watch_outlives_the_leader_that_it_was_read_from(cluster: Cluster) -> 
     leader.start()
 
 
-def test_moves_between_accounts_through_kills_neither_make_nor_lose_money(
+def test_transfers_keep_the_total_balance_while_nodes_are_killed(
     cluster: Cluster,
 ) -> None:
     """An EXEC that was acknowledged counts as a whole, one that is unknown whole or not at all."""

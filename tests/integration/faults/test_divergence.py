@@ -72,7 +72,7 @@ def check_ended(cluster: Cluster, victim: ClusterNode) -> None:
 
 
 @pytest.mark.parametrize("defect", first_short(["swallowed-exception", "local-clock"]))
-def test_a_defect_of_one_process(tmp_path: Path, defect: str) -> None:
+def test_a_node_whose_state_diverges_stops(tmp_path: Path, defect: str) -> None:
     with start(tmp_path, {"n2": defect}) as cluster:
         append(cluster)
         check_ended(cluster, cluster["n2"])

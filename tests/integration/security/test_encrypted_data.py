@@ -105,7 +105,7 @@ def a_wrong_letter(path: str) -> None:
         (a_wrong_letter, "is damaged in line"),
     ],
 )
-def test_without_its_key_a_node_ends_and_harms_nothing(
+def test_a_node_without_its_key_exits_and_leaves_its_files_unchanged(
     cluster: Cluster, spoil: Callable[[str], None], says: str
 ) -> None:
     """All at once: then no other node could give back what one has lost."""

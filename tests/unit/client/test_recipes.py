@@ -75,7 +75,7 @@ class Contender:
 
 @pytest.mark.parametrize("seed", first_short(range(4)))
 @pytest.mark.parametrize("keys", [["lock"], ["s/0", "s/1", "s/2"]], ids=["lock", "semaphore"])
-def test_two_never_believe_to_hold_the_same_and_tokens_grow(seed: int, keys: list[str]) -> None:
+def test_lock_holders_never_overlap_and_fencing_tokens_grow(seed: int, keys: list[str]) -> None:
     world = World(seed)
     world.lose = lambda words: world.random.choices(["", "request", "reply"], [80, 10, 10])[0]
     contenders = [

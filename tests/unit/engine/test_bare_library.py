@@ -70,7 +70,7 @@ HALVES: dict[str, tuple[list[str], list[str]]] = {
         ],
     ),
     "C": (
-        ["test_c_the_journal_syncs_nothing_and_notices_no_rot"],
+        ["test_c_the_journal_syncs_nothing_and_detects_no_corruption"],
         [
             "tests/unit/storage/test_wal_model.py::test_many_lives_of_crashes",
             "tests/unit/storage/test_wal_format.py::test_every_flipped_bit_of_a_frame_is_noticed",
@@ -199,7 +199,7 @@ def test_g_a_callback_is_never_called() -> None:
 
 
 @pytest.mark.long
-def test_c_the_journal_syncs_nothing_and_notices_no_rot() -> None:
+def test_c_the_journal_syncs_nothing_and_detects_no_corruption() -> None:
     assert play("unsynced_journal") == {"synced": 0, "entries": 40, "rotten": True}
 
 

@@ -41,7 +41,7 @@ def test_without_a_name_it_goes_to_who_holds_the_most() -> None:
     assert hand_over(cluster, None, settles=False) == "C"
 
 
-def test_a_target_is_brought_up_to_date_before_it_campaigns() -> None:
+def test_a_transfer_target_catches_up_before_it_campaigns() -> None:
     cluster = Cluster.led_by_first()
     cluster.propose("A", b"one")
     cluster.settle({("A", "C")})

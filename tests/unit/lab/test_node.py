@@ -39,7 +39,7 @@ def test_on_a_full_disk_no_file_grows(disk: FaultyDisk, fault_flags: FaultFlags)
     file.close()
 
 
-def test_what_fails_is_counted(disk: FaultyDisk, fault_flags: FaultFlags) -> None:
+def test_failed_writes_and_syncs_are_counted(disk: FaultyDisk, fault_flags: FaultFlags) -> None:
     file = disk.open("file", create=True)
     fault_flags.write_fails = fault_flags.sync_fails = 1
     with pytest.raises(DiskFailedError):

@@ -9,7 +9,7 @@ from raftkv.node.monitor import LAG_INTERVAL_S, LoopLag
 
 
 @pytest.mark.asyncio
-async def test_a_loop_that_is_held_is_late_and_is_measured_again():
+async def test_a_blocked_event_loop_reports_its_lag_and_is_measured_again():
     delays = asyncio.Queue()
     lag = LoopLag(delays.put_nowait)
     lag.start()

@@ -44,7 +44,7 @@ def quiet_root() -> Iterator[None]:
     root.setLevel(level)
 
 
-def test_a_defect_at_the_start_is_an_internal_stop_and_is_told(
+def test_an_exception_at_startup_is_logged_and_exits_as_an_internal_error(
     config: Config, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def defect(*_: object, **__: object) -> None:
@@ -75,7 +75,7 @@ def test_a_loop_that_cannot_be_closed_does_not_change_how_the_node_ended(
     assert "can't start new thread" in capsys.readouterr().err
 
 
-def test_the_collector_knows_nothing_of_what_was_loaded_when_the_first_turn_comes(
+def test_recovered_objects_are_hidden_from_the_collector_before_the_first_turn(
     config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A turn that applies much lets the collector look at what is new: 180 ms of a million keys."""

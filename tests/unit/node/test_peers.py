@@ -29,11 +29,13 @@ def changed(**changes: Any) -> Configuration:
         (changed(id="n4"), [("member_added", "n4"), ("member_removed", "n3")]),
     ],
 )
-def test_what_became_of_the_members(after: Configuration, events: list[tuple[str, str]]) -> None:
+def test_each_membership_change_yields_its_event(
+    after: Configuration, events: list[tuple[str, str]]
+) -> None:
     assert list(member_events(NOW, after)) == events
 
 
-def test_a_demotion() -> None:
+def test_a_voter_that_loses_its_vote_is_reported_as_demoted() -> None:
     assert list(member_events(changed(role=MemberRole.VOTER), NOW)) == [("member_demoted", "n3")]
 
 

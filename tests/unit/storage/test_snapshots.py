@@ -35,7 +35,9 @@ def size_of(disk: CrashingDisk, name: str) -> int:
     pieces=st.lists(st.binary(max_size=300), max_size=40),
     chunk_bytes=st.integers(1, 400),
 )
-def test_pieces_come_back_as_they_were(pieces: list[bytes], chunk_bytes: int) -> None:
+def test_a_snapshot_returns_the_pieces_that_were_written(
+    pieces: list[bytes], chunk_bytes: int
+) -> None:
     disk = CrashingDisk()
     written = write(disk, 9, pieces, chunk_bytes)
     store = SnapshotStore(disk.crash())
@@ -53,7 +55,7 @@ def test_many_small_pieces_share_a_chunk_and_compress() -> None:
     assert read(disk, snapshot_name(meta)) == pieces
 
 
-def test_there_may_be_none() -> None:
+def test_an_empty_directory_has_no_snapshot() -> None:
     store = SnapshotStore(CrashingDisk())
     assert store.newest() is None
     assert store.names() == []

@@ -261,7 +261,7 @@ def test_nothing_of_a_script_is_left_for_the_next(script: str, left: None, leade
         "return newproxy",
     ],
 )
-def test_there_is_no_way_out_of_lua(script: str, leader: Leader) -> None:
+def test_a_script_that_tries_to_leave_the_sandbox_fails(script: str, leader: Leader) -> None:
     assert isinstance(leader.run(script), ErrorReply)
 
 

@@ -33,7 +33,7 @@ def flush(database):
         [multi(SWAP, *(command("DEL", prefix_of(1) + name) for name in names(9)))],
     ],
 )
-def test_such_a_history_loads_as_it_is(commands, chunk_changes, monkeypatch):
+def test_a_history_out_of_order_is_reloaded_unchanged(commands, chunk_changes, monkeypatch):
     monkeypatch.setattr(history, "CHUNK_CHANGES", chunk_changes)
     monkeypatch.setattr(flushing, "_REMOVED_SINGLY_MAX", 0)
     monkeypatch.setattr("raftkv.kv.store.EXPIRE_SLICE_KEYS", -len(commands))

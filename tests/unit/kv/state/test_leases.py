@@ -90,7 +90,7 @@ def error(message: str) -> ErrorReply:
 # ---------------------------------------------------------------- life of a lease
 
 
-def test_a_lease_lives_for_its_time_and_is_renewed_by_it() -> None:
+def test_a_lease_expires_one_ttl_after_its_last_renewal() -> None:
     store = with_lease(b"k")
     assert store.next_lease_deadline_ms == TTL_MS
     assert run(store, (Opcode.LEASE_KEEPALIVE, 7), at_ms=TTL_MS - 1) == TTL_MS

@@ -41,7 +41,7 @@ def pending(one: MembershipTracker, completion: TestSlot, now_ms: int = 0) -> Pe
 
 
 class TestChanges:
-    def test_a_committed_one_is_answered_once(self) -> None:
+    def test_a_committed_change_is_answered_once(self) -> None:
         one, completion = membership(), TestSlot()
         token = pending(one, completion)
         token.resolve()
@@ -50,13 +50,13 @@ class TestChanges:
         one.close(SHUTTING_DOWN)
         assert completion.answer == ["OK"]
 
-    def test_elsewhere_it_is_not_proposed(self) -> None:
+    def test_a_follower_refuses_a_change(self) -> None:
         one, completion = membership(FakeCore(serves=False)), TestSlot()
         one.add(REMOVE, completion)
         assert one.take(0) == []
         assert completion.answer is NOT_LEADER
 
-    def test_nonsense_is_an_error_and_what_may_work_later_a_definite_failure(self) -> None:
+    def test_a_lasting_refusal_is_an_error_and_a_temporary_one_a_definite_failure(self) -> None:
         one, completion, later = membership(), TestSlot(), TestSlot()
         refusal = Failure("n3 is not a member", definite=True)
         pending(one, completion).fail(refusal, lasting=True)
@@ -64,7 +64,7 @@ class TestChanges:
         pending(one, later).fail(refusal)
         assert later.answer is refusal
 
-    def test_its_time_is_bounded_and_its_fate_unknown_then(self) -> None:
+    def test_a_change_times_out_with_an_unknown_outcome(self) -> None:
         one, completion = membership(), TestSlot()
         token = pending(one, completion, now_ms=5)
         assert one.next_deadline_ms() == 1005
@@ -74,7 +74,7 @@ class TestChanges:
         assert completion.answer is TIMEOUT
         token.resolve()
 
-    def test_at_the_end_a_new_one_is_definite_and_a_proposed_one_is_not(self) -> None:
+    def test_at_shutdown_only_a_proposed_change_has_an_unknown_outcome(self) -> None:
         one, proposed, new = membership(), TestSlot(), TestSlot()
         pending(one, proposed)
         one.add(REMOVE, new)
@@ -84,14 +84,14 @@ class TestChanges:
 
 
 class TestRefusals:
-    def test_a_majority_of_the_voters_ends_a_node_that_counted(self) -> None:
+    def test_an_admitted_node_stops_when_most_voters_refuse_it(self) -> None:
         one = membership()
         assert one.refused(NodeId("n1"), UNKNOWN) is None
         assert one.refused(NodeId("n1"), UNKNOWN) is None
         error = one.refused(NodeId("n2"), UNKNOWN)
         assert "n3 was removed from the cluster while it was away: n1, n2" in str(error)
 
-    def test_of_two_the_other_one_is_enough(self) -> None:
+    def test_with_two_voters_one_refusal_stops_the_node(self) -> None:
         one = membership(FakeCore(configuration=members("n1", "n3")))
         assert one.refused(NodeId("n1"), UNKNOWN) is not None
 
@@ -106,7 +106,7 @@ class TestRefusals:
         one = membership(FakeCore(configuration=members("n1", "n3", "n4", learners="n4")))
         assert one.refused(NodeId(node), UNKNOWN) is None
 
-    def test_a_node_that_never_counted_waits_and_says_so(self) -> None:
+    def test_a_node_that_was_never_admitted_waits_to_be_added(self) -> None:
         core, observer = FakeCore(admitted=False), FakeObserver()
         one = MembershipTracker(core, observer, 1000)  # type: ignore[arg-type]
         for name in ("n1", "n2"):
@@ -116,7 +116,7 @@ class TestRefusals:
         one.linked(NodeId("n1"))
         assert not one.waits_to_be_added
 
-    def test_another_cluster_ends_it_in_any_case(self) -> None:
+    def test_refusals_from_another_cluster_stop_even_a_new_node(self) -> None:
         one = membership(FakeCore(admitted=False))
         assert one.refused(NodeId("n1"), OTHER) is None
         assert "n1, n2 belong to another cluster" in str(one.refused(NodeId("n2"), OTHER))
@@ -127,7 +127,7 @@ class TestRefusals:
         assert one.refused(NodeId("n2"), UNKNOWN) is None
 
 
-def test_retirement_is_told_once() -> None:
+def test_removal_from_the_cluster_is_reported_once() -> None:
     core = FakeCore()
     one = membership(core)
     assert one.retirement() is None

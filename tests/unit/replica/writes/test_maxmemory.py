@@ -13,7 +13,7 @@ def proposed(bytes_max: int, store: KvStore) -> Command | None:
     return MaxmemoryProposal(bytes_max).take(store, Configuration("", ()), 0)
 
 
-def test_it_is_proposed_where_another_one_is_in_force() -> None:
+def test_the_leader_proposes_its_maxmemory_if_the_store_has_another() -> None:
     store = KvStore()
     command = proposed(1000, store)
     assert command == (int(Opcode.LIMIT_DATASET), 1000)
@@ -22,7 +22,7 @@ def test_it_is_proposed_where_another_one_is_in_force() -> None:
     assert proposed(1000, store) is None
 
 
-def test_without_a_setting_a_limit_of_another_leader_is_taken_back() -> None:
+def test_a_leader_without_maxmemory_lifts_the_limit_of_an_earlier_leader() -> None:
     store = KvStore()
     assert proposed(0, store) is None
     apply(store, [(int(Opcode.LIMIT_DATASET), 5)])

@@ -100,7 +100,7 @@ def test_every_request_of_a_failed_run_is_told_why() -> None:
     )
 
 
-def test_what_another_node_may_still_do_is_given_back() -> None:
+def test_runs_refused_by_a_former_leader_are_returned_for_rerouting() -> None:
     replies = ReplyQueue(100)
     first, second = expect(replies, 2), expect(replies, 1)
     first.fail(NOT_LEADER)
@@ -112,7 +112,7 @@ def test_what_another_node_may_still_do_is_given_back() -> None:
     assert not replies.queue
 
 
-def test_what_was_overtaken_is_not_given_back() -> None:
+def test_a_refused_run_is_not_rerouted_once_a_later_one_has_succeeded() -> None:
     replies = ReplyQueue(100)
     first, second = expect(replies, 1), expect(replies, 1)
     first.fail(NOT_LEADER)

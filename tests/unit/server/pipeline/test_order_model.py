@@ -117,7 +117,9 @@ def test_on_the_leader(program: tuple[list[str], list[tuple[int, str]], int]) ->
 
 
 @given(program=PROGRAMS)
-def test_through_a_proxy(program: tuple[list[str], list[tuple[int, str]], int]) -> None:
+def test_a_pipeline_through_a_follower_gets_the_replies_of_sequential_requests(
+    program: tuple[list[str], list[tuple[int, str]], int],
+) -> None:
     lines, cuts, pipeline_max = program
     limits = Limits(pipeline_commands_max=pipeline_max)
     cluster = Cluster(on_follower="proxy", limits=limits)

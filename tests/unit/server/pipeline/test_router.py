@@ -127,7 +127,7 @@ def session_of(setting: str) -> ClientSession:
 
 
 @pytest.mark.parametrize(("line", "node", "setting", "waits", "way"), DECISIONS)
-def test_decision(
+def test_a_request_takes_the_route_for_its_node_and_client(
     line: str, node: dict[str, object], setting: str, waits: dict[str, bool], way: Route
 ) -> None:
     spec = TABLE.resolve(line.encode().split())
@@ -135,5 +135,5 @@ def test_decision(
     assert route(spec, pipeline, FakeNode(**node)) is way  # type: ignore[arg-type]
 
 
-def test_every_way_is_in_the_table() -> None:
+def test_the_cases_cover_every_route() -> None:
     assert {way for *_, way in DECISIONS} == set(Route)

@@ -455,7 +455,7 @@ class Expected:
 
 @settings(max_examples=300, deadline=None)
 @given(steps)
-def test_every_watch_is_told_everything_once_in_order(script: list[tuple[Any, ...]]) -> None:
+def test_every_watch_gets_each_change_once_in_order(script: list[tuple[Any, ...]]) -> None:
     bench = Bench()
     log: list[tuple[int, list[bytes]]] = []
     watched: list[tuple[Watch, Recorder, Expected]] = []
