@@ -1,6 +1,6 @@
 """What is wrong with a request: number of words, type of key, options, ranges, limits.
 
-Every command on hashes, lists, sets, sorted sets and bits, compared with Redis.
+Every command on hashes, lists, sets, sorted sets and bits, and every newer command on keys.
 """
 
 from __future__ import annotations
@@ -10,20 +10,23 @@ import re
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.kv.catalog.table import ROWS
 from tests.support.cases import first_short
+from tests.support.differential.oracles import SHARED, Oracle, oracle_of, rows_of
 from tests.support.differential.pair import Pair, words
 from tests.support.differential.replies import Failed
 from tests.support.differential.store_under_test import StoreUnderTest
-from tests.support.server.command_table import ALL, SINCE_7_2, request_for
-from tests.tools.absent_commands import is_newer
+from tests.support.server.command_table import ALL, request_for
+from tests.support.sweep.cases import cases_of
+from tests.support.sweep.examples import FIXTURES, TYPES
 
 GROUPS = ("hash", "list", "set", "sorted-set", "bitmap")
-NAMES = [
-    name
-    for row in ROWS
-    if row.group in GROUPS and not is_newer(name := row.name.lower()) and name not in SINCE_7_2
-]
+NEWER = {
+    row.name.lower(): row
+    for oracle in list(Oracle)[1:]
+    for row in rows_of(oracle)
+    if row.group in (*FIXTURES, "bitmap", "generic")
+}
+NAMES = [name for name, row in SHARED.items() if row.group in GROUPS]
 FILLED = {
     "string": "set k text",
     "hash": "hset k f v",
@@ -33,9 +36,9 @@ FILLED = {
 }
 
 
-@pytest.mark.parametrize("name", NAMES)
-def test_a_wrong_number_of_words(pair: Pair, name: str) -> None:
-    spec = ALL[name]
+@pytest.mark.parametrize("name", sorted({*NAMES, *NEWER}))
+def test_a_wrong_number_of_words(pair_of, name: str) -> None:
+    spec, pair = ALL[name], pair_of(oracle_of(SHARED[name]))
     counts = {*range(1, spec.low), *([] if spec.arity < 0 else [spec.high + 1])}
     for count in sorted(counts):
         reply = pair.check(name.encode(), *[b"1"] * (count - 1))
@@ -44,8 +47,9 @@ def test_a_wrong_number_of_words(pair: Pair, name: str) -> None:
 
 @pytest.mark.parametrize("kind", first_short(FILLED, 2))
 @pytest.mark.parametrize("name", NAMES)
-def test_a_key_of_each_type_and_none(pair: Pair, name: str, kind: str) -> None:
+def test_a_key_of_each_type_and_none(pair_of, name: str, kind: str) -> None:
     for request in request_for(ALL[name]):
+        pair = pair_of(oracle_of(SHARED[name], request))
         # The filled key as the first, second, ... word that may be a key; often one and the same.
         requests = {
             tuple(
@@ -59,6 +63,18 @@ def test_a_key_of_each_type_and_none(pair: Pair, name: str, kind: str) -> None:
             pair.check(*words(FILLED[kind]))
             if name not in ("hrandfield", "srandmember", "zrandmember", "spop", "hscan", "sscan"):
                 pair.check(*changed)
+            pair.check_content()
+
+
+@pytest.mark.parametrize("name", NEWER)
+def test_each_newer_option_on_a_key_of_another_type_and_none(pair_of, name: str) -> None:
+    for example in cases_of(NEWER[name], varied=False):
+        pair = pair_of(example.oracle)
+        *others, (key, own) = example.keys
+        for kind in (one for one in (None, *TYPES) if one != own):
+            case = example._replace(keys=(*others, (key, kind)))
+            for request in ((b"FLUSHALL",), *case.fixtures(), case.words):
+                pair.check(*request)
             pair.check_content()
 
 

@@ -9,20 +9,22 @@ import pytest
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import client_name, database_of
 from raftkv.kv.state.event_queue import EventQueue
-from tests.support.differential.catalog import CATALOG
+from tests.support.differential.catalog import catalog_of
 from tests.support.differential.draw import BLOCKING
+from tests.support.differential.oracles import Oracle, rows_of
 from tests.support.differential.pair import words
 from tests.support.differential.redis_process import RedisConnection, running_redis
 from tests.support.differential.run import Stream
 from tests.support.differential.side_by_side import NEVER_INSIDE, SideBySide
 from tests.support.kv.driver import take_events
+from tests.support.sweep.cases import cases_of
 
 
 class Sides(SideBySide):
     """Both sides with all events enabled."""
 
-    def __init__(self, redis, subscriber):
-        super().__init__({2: redis})
+    def __init__(self, redis, subscriber, oracle):
+        super().__init__({2: redis}, oracle)
         self.subscriber = subscriber
         self.seen = set()
         self.ours.store._keyspace.cluster_version = cluster_version.NEWEST
@@ -52,18 +54,21 @@ class Sides(SideBySide):
 
     def run(self, *lines):
         for line in lines:
-            self.their(*words(line))
-            self.ours.call(*words(line))
-            self.check_events(line)
+            self.send(words(line))
+
+    def send(self, request):
+        self.their(*request)
+        self.ours.call(*request)
+        self.check_events(request)
 
 
 @contextlib.contextmanager
-def listening(program):
-    with running_redis(program, "--notify-keyspace-events", "EAn") as redis:
+def listening(oracle):
+    with running_redis(oracle.program(), "--notify-keyspace-events", "EAn") as redis:
         subscriber = RedisConnection(redis.address)
         with contextlib.closing(subscriber):
             subscriber.call(b"PSUBSCRIBE", b"__keyevent@*")
-            yield Sides(redis, subscriber)
+            yield Sides(redis, subscriber, oracle)
 
 
 # What random requests rarely do. Redis 7.0 and later versions agree on all of it.
@@ -95,20 +100,38 @@ FIELDS = (
 _UNCERTAIN = frozenset((b"SPOP", b"BYLEX", b"ZREMRANGEBYLEX", b"EXAT", b"PXAT", b"ABSTTL"))
 
 
-def test_chosen_requests(redis_server):
-    with listening(redis_server) as sides:
+def test_chosen_requests():
+    with listening(Oracle.REDIS_7_0) as sides:
         sides.run(*CHOSEN)
-        if isinstance(sides.their(b"COMMAND", b"INFO", b"HSETEX")[0], list):
-            sides.run(*FIELDS)
         assert {"incrby", "xtrim", "georadiusstore", "move_to", "spop"} <= sides.seen
 
 
+def test_deadlines_of_fields_have_the_events_of_redis():
+    with listening(Oracle.REDIS_8) as sides:
+        sides.run(*FIELDS)
+        assert {"hexpire", "hpersist", "hdel"} <= sides.seen
+
+
 @pytest.mark.slow
-def test_random_requests_alone_and_in_transactions(redis_server):
-    with listening(redis_server) as sides:
-        stream = Stream(1, sides, CATALOG)
-        for number in range(2000):
-            sides.select(3 * (number // 500 % 2))
+@pytest.mark.parametrize("oracle", Oracle)
+def test_every_option_of_every_write_has_the_events_of_its_server(oracle):
+    writes = [row for row in rows_of(oracle) if "write" in row.flags]
+    with listening(oracle) as sides:
+        for case in (case for row in writes for case in cases_of(row, varied=False)):
+            if case.oracle is oracle and case.keys:
+                for request in ([b"FLUSHALL"], *case.fixtures(), case.words):
+                    sides.send(request)
+        assert bool(sides.seen) == bool(writes)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("oracle", Oracle)
+def test_random_requests_alone_and_in_transactions(oracle):
+    rounds, kinds_min = (2000, 40) if oracle is Oracle.REDIS_7_0 else (600, 8)
+    with listening(oracle) as sides:
+        stream = Stream(1, sides, catalog_of(oracle))
+        for number in range(rounds):
+            sides.select(3 * (4 * number // rounds % 2))
             requests = [
                 one
                 for one in stream.requests()
@@ -122,4 +145,4 @@ def test_random_requests_alone_and_in_transactions(redis_server):
                 sides.redis[2].pipeline([[b"MULTI"], *requests, [b"EXEC"]])
                 sides.ours.call_multi(requests)
             sides.check_events(requests)
-        assert len(sides.seen) > 40
+        assert len(sides.seen) > kinds_min

@@ -1,48 +1,31 @@
 """The newest cluster version beside Redis 7.4, the release that a node reports.
 
-The other comparisons use Redis 7.0. redis-differences.md lists the differences that
-`comparable` removes.
+redis-differences.md lists the differences that `comparable` removes.
 """
 
 from __future__ import annotations
-
-import re
 
 import pytest
 
 from tests.support.cases import first_short
 from tests.support.differential.draw import Draw
+from tests.support.differential.oracles import SHARED, Oracle, oracle_of
 from tests.support.differential.pair import words
-from tests.support.differential.redis_process import running_redis
-from tests.support.differential.replies import Double, Failed, Map
+from tests.support.differential.replies import Failed, Map
 from tests.support.differential.run import both_protocols, compare
 from tests.support.differential.side_by_side import SideBySide
 from tests.support.differential.store_under_test import StoreUnderTest
 from tests.support.differential.streams import KEYS, stream_request
-from tests.support.programs import require_redis_7_4
 from tests.support.server.command_table import ALL
-from tests.tools.absent_commands import is_in_7_4, names
 
 TIMES = (b"idle", b"inactive", b"seen-time", b"active-time")
 LAYOUT = (b"radix-tree-keys", b"radix-tree-nodes")
 
 
-@pytest.fixture(scope="module")
-def server():
-    with running_redis(require_redis_7_4()) as connection:
-        yield connection
-
-
-@pytest.fixture(scope="module")
-def is_later(server):
-    """Whether the server is Redis 8 or later, which has more commands and reply fields."""
-    return not re.search(rb"redis_version:7\.", server.call(b"INFO", b"server"))
-
-
 @pytest.fixture(params=first_short([2, 3]))
-def check(request, server):
+def check(request, oracles):
     """Return a function that sends one request to both sides and compares the replies."""
-    ours = StoreUnderTest()
+    server, ours = oracles(Oracle.REDIS_7_4), StoreUnderTest()
     ours.protocol = request.param
     ours.upgrade()
     server.pipeline([(b"FLUSHALL",), (b"HELLO", b"%d" % ours.protocol)])
@@ -76,9 +59,7 @@ def without_times(reply, name=None):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_random_requests_on_streams(check, seed, is_later):
-    if is_later:
-        pytest.skip("Redis 8 has more fields in XINFO")
+def test_random_requests_on_streams(check, seed):
     draw = Draw(seed, lambda _: "stream")
     failures = 0
     for number in range(2500 if seed else 300):
@@ -91,32 +72,18 @@ def test_random_requests_on_streams(check, seed, is_later):
     assert failures < number / 2
 
 
-class WithEqualScores(SideBySide):
-    """Compares numbers by value: Redis 7.4 writes scores with fewer digits."""
+class WithLaxBitRanges(SideBySide):
+    """As in Redis 7.0, BITCOUNT and BITPOS look at the key before they check their range."""
 
     def _expect(self, request, theirs, our, *, equal=None):
-        super()._expect(request, by_value(theirs), by_value(our), equal=equal)
-
-
-def by_value(reply):
-    if isinstance(reply, list | tuple):
-        return type(reply)(map(by_value, reply))
-    if reply == Failed("ERR timeout is out of range"):
-        return Failed("ERR timeout is negative")  # the wording of Redis 7.0
-    if isinstance(reply, Double):
-        return Double(by_value(reply.text))
-    is_number = isinstance(reply, bytes) and re.fullmatch(rb"-?\d+(\.\d+)?(e[-+]\d+)?", reply)
-    return b"%.17g" % float(reply) if is_number else reply
+        if request[0].upper() not in (b"BITCOUNT", b"BITPOS") or not isinstance(theirs, Failed):
+            super()._expect(request, theirs, our, equal=equal)
 
 
 @pytest.mark.slow
-def test_random_requests_on_the_other_types(is_later):
-    if is_later:
-        pytest.skip("Redis 8 has changed some of these replies")
-    with both_protocols(require_redis_7_4()) as plain:
-        sides = WithEqualScores(plain.redis)
-        sides.ours.upgrade()
-        outcome = compare(sides, 3000, 1)
+def test_random_requests_on_the_other_types():
+    with both_protocols(Oracle.REDIS_7_4) as sides:
+        outcome = compare(WithLaxBitRanges(sides.redis, sides.oracle), 3000, 1)
     assert outcome.transactions > 0
     assert outcome.scripts > 0
 
@@ -150,14 +117,13 @@ def test_what_came_after_redis_7_0(check, subject):
 
 
 @pytest.mark.slow
-def test_every_command_is_here_or_has_a_reason(server, is_later):
-    theirs = {name.decode() for name in server.call(b"COMMAND", b"LIST")}
-    here = {name for name in ALL if is_in_7_4(name)}
-    assert theirs >= here | names() if is_later else theirs == here | names()
+def test_arities_are_those_of_redis_7_4(oracles):
+    here = {name for name, row in SHARED.items() if oracle_of(row).value <= Oracle.REDIS_7_4.value}
     # Without an argument for the command, both refuse it, in other words.
     here -= {"command|getkeys", "command|getkeysandflags"}
+    server = oracles(Oracle.REDIS_7_4)
     arities = {name: server.call(b"COMMAND", b"INFO", name.encode())[0][1] for name in here}
-    assert is_later or {name: ALL[name].arity for name in here} == arities
+    assert {name: ALL[name].arity for name in here} == arities
 
 
 @pytest.mark.slow

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from tests.support.differential.oracles import SHARED, oracle_of
+
 # Space-separated commands, each optionally followed by `|subcommand`s -> the reason.
 ABSENT: Final = {
     "BGREWRITEAOF": "the log is compacted automatically after each snapshot",
@@ -26,30 +28,12 @@ ABSENT: Final = {
     "SHUTDOWN": "stop a node by sending its process a signal",
 }
 
-# Commands that came with Redis 7.4, and after it.
-_SINCE_7_4: Final = frozenset(
-    (
-        *("hexpire", "hexpireat", "hexpiretime", "hpersist", "httl"),
-        *("hpexpire", "hpexpireat", "hpexpiretime", "hpttl"),
-    )
-)
-_LATER: Final = frozenset(("delex", "hgetdel", "hgetex", "hsetex"))
 _HEAD: Final = """\
 raftkv supports {here} of the {theirs} commands and subcommands of Redis 7.4. It lacks these:
 
 | command | reason |
 |---|---|
 """
-
-
-def is_in_7_4(name: str) -> bool:
-    """Whether Redis 7.4 has a raftkv command."""
-    return name not in _LATER and name.split("|")[0] not in ("raft", "sentinel", "kv")
-
-
-def is_newer(name: str) -> bool:
-    """Whether a raftkv command is missing from Redis 7.2."""
-    return name in _SINCE_7_4 or not is_in_7_4(name)
 
 
 def names() -> set[str]:
@@ -63,7 +47,7 @@ def names() -> set[str]:
 
 def absent_table(ours: Collection[str]) -> str:
     """Return the table of unsupported commands; `ours` names the supported ones."""
-    here = len([name for name in ours if is_in_7_4(name)])
+    here = len([name for name in ours if name in SHARED and oracle_of(SHARED[name]).value < (8, 0)])
     rows = []
     for listed, reason in ABSENT.items():
         entries = [entry.replace("|", " ", 1).replace("|", "`, `") for entry in listed.split()]

@@ -6,22 +6,28 @@ from tests.support.sweep.differences import ACCEPTED
 from tests.support.sweep.plans import full_plan, short_plan
 from tests.support.sweep.run import running_sweep
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("redis_server")]
 
 
-def test_a_sample_of_every_command(tmp_path, redis_server):
-    with running_sweep(tmp_path, redis_server) as sweep:
+def test_a_sample_of_every_command(tmp_path):
+    with running_sweep(tmp_path) as sweep:
+        assert sweep.gaps() == ["nothing was compared"]
         sweep.run(short_plan())
         sweep.restart(everything=False)
     assert not sweep.findings, "\n".join(sweep.findings)
-    assert sweep.compared > sweep.sent / 2
+    assert sweep.compared.total() > sweep.sent.total() / 2
+    if sweep.missing:
+        pytest.skip(min(sweep.missing))
 
 
-def test_every_odd_argument_of_every_command(tmp_path, redis_server):
-    with running_sweep(tmp_path, redis_server) as sweep:
+def test_every_odd_argument_of_every_command(tmp_path):
+    with running_sweep(tmp_path) as sweep:
         sweep.run(full_plan())
         sweep.restart(everything=True)
     assert not sweep.findings, "\n".join(sweep.findings)
-    assert sweep.compared > sweep.sent / 2
+    assert sweep.compared.total() > sweep.sent.total() / 2
+    if sweep.missing:
+        pytest.skip(min(sweep.missing))
+    assert not sweep.gaps()
     unused = [one for one in ACCEPTED if not sweep.used[one] and not one.is_rare]
     assert not unused, "these differences are gone: remove their entries"

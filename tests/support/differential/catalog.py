@@ -10,12 +10,11 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv.kv.apply.registry import PARSERS
-from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.rdb.dump_restore import seal
-from tests.support.differential.by_syntax import drawn
+from tests.support.differential.by_syntax import deadline, drawn, ttl
 from tests.support.differential.draw import FLOATS, PATTERNS, Draw, Words
+from tests.support.differential.oracles import Oracle, oracle_of, rows_of
 from tests.support.kv.redis_payloads import PAYLOADS
-from tests.tools.absent_commands import is_newer
 
 Maker = Callable[[Draw], Words]
 Catalog = dict[str, Maker]
@@ -40,16 +39,6 @@ def pages(draw: Draw) -> Words:
     return draw.shuffled(
         draw.option(b"MATCH", draw.pick(PATTERNS)), draw.option(b"COUNT", draw.count())
     )
-
-
-def ttl(draw: Draw) -> bytes:
-    number = draw.random.randint(1_000_000, 100_000_000)
-    return b"%d" % number if draw.chance(0.9) else draw.pick([b"-1", b"0", b"abc"])
-
-
-def deadline(draw: Draw, unit: int = 1) -> bytes:
-    number = draw.random.randint(9_000_000_000, 90_000_000_000) * unit
-    return b"%d" % number if draw.chance(0.9) else draw.pick([b"1", b"-3", b""])
 
 
 def times(draw: Draw) -> list[Words]:
@@ -130,8 +119,6 @@ GENERIC: Catalog = {
 HASHES: Catalog = {
     "hincrbyfloat": lambda d: [d.key("hash"), d.element(), d.decimal()],
     "hrandfield": lambda d: [d.key("hash"), *count_and(d, b"WITHVALUES")],
-    # Redis 7.0 lacks their option WITHSCORE.
-    **dict.fromkeys(("zrank", "zrevrank"), lambda d: [d.key("zset"), d.element()]),
     "hscan": lambda d: [d.key("hash"), b"0", *pages(d)],
 }
 
@@ -342,26 +329,53 @@ BITS: Catalog = {
 
 # Redis 7.0 parses the radius of the GEORADIUSBYMEMBER commands only if the key exists; test_options
 # covers them. HyperLogLogs are encoded differently; test_hyperloglog covers them, and
-# test_stream_groups the stream commands. Scripts are used to call the generated commands.
+# test_stream_groups the stream commands of Redis 7.0. Scripts call the generated commands.
 NOT_DRAWN = {
-    # Redis 7.0 does not have them.
-    *(row.name for row in ROWS if is_newer(row.name.lower())),
     "GEORADIUSBYMEMBER", "GEORADIUSBYMEMBER_RO", "PFADD", "PFCOUNT", "PFMERGE",
     "EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO", "SCRIPT", "FCALL", "FCALL_RO", "FUNCTION",
 }  # fmt: skip
-BY_SYNTAX: Catalog = {
-    row.name.lower(): partial(drawn, row=row)
-    for row in ROWS
-    if row.name.encode() in PARSERS and row.name not in NOT_DRAWN and row.group != "stream"
-}
+
+
+def _by_syntax(oracle: Oracle) -> Catalog:
+    return {
+        row.name.lower(): partial(drawn, row=row, oracle=oracle)
+        for row in rows_of(oracle)
+        if row.name.encode() in PARSERS and row.name not in NOT_DRAWN
+        if row.group != "stream" or oracle_of(row) is not Oracle.REDIS_7_0
+    }
+
+
 # These are generated rarely, so they usually get an option.
 FLUSHES: Catalog = dict.fromkeys(
     ("flushall", "flushdb"), lambda d: d.one_of([b"SYNC"], [b"ASYNC"], share=0.85)
 )
+# For Redis 7.0.
 CATALOG: Catalog = {
-    **BY_SYNTAX, **FLUSHES,
+    **_by_syntax(Oracle.REDIS_7_0), **FLUSHES,
     **STRINGS, **GENERIC, **HASHES, **SETS, **LISTS, **SORTED_SETS, **PLACES, **BITS
 }  # fmt: skip
+
+# What creates, shows and removes the keys on which newer commands work.
+BASICS: Catalog = {
+    **dict.fromkeys(("del", "pttl"), lambda d: [d.key("any")]),
+    "get": lambda d: [d.key("string")],
+    "hset": lambda d: [d.key("hash"), *fields(d)],
+    "hgetall": lambda d: [d.key("hash")],
+    "rpush": lambda d: [d.key("list"), *d.elements()],
+    "sadd": lambda d: [d.key("set"), *d.elements()],
+    "set": lambda d: [d.key("string"), d.element(), *d.option(b"EX", b"9000000")],
+    "zadd": lambda d: [d.key("zset"), d.pick(FLOATS), d.element()],
+    "xadd": lambda d: [d.key("stream"), b"1-*", b"f", d.element()],
+    "xgroup": lambda d: [b"CREATE", d.key("stream"), b"g", b"0"],
+    "xreadgroup": lambda d: [b"GROUP", b"g", b"c", b"STREAMS", d.key("stream"), b">"],
+    "xpending": lambda d: [d.key("stream"), b"g"],
+}
+
+
+def catalog_of(oracle: Oracle) -> Catalog:
+    """Return generators for the commands and options that a server judges."""
+    return CATALOG if oracle is Oracle.REDIS_7_0 else BASICS | _by_syntax(oracle)
+
 
 # Relative frequency of the commands that differ from the default.
 WEIGHTS = {

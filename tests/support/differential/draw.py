@@ -84,8 +84,11 @@ class Draw:
     def counted_keys(self, wanted: str, most: int = 3) -> Words:
         """Return a key count, which is rarely wrong, followed by the keys."""
         keys = self.keys(wanted, most)
-        number = b"%d" % len(keys)
-        return [self.pick([b"0", b"-1", b"9", b"x"]) if self.chance(BAD_SHARE) else number, *keys]
+        return [self.number_of(len(keys)), *keys]
+
+    def number_of(self, count: int) -> bytes:
+        """Return the argument that counts the following ones; it is rarely wrong."""
+        return self.pick([b"0", b"-1", b"9", b"x"]) if self.chance(BAD_SHARE) else b"%d" % count
 
     def element(self) -> bytes:
         """Return a field, member, element or value."""

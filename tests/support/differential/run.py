@@ -1,6 +1,6 @@
 """Compares many random requests with Redis.
 
-    python -m tests.support.differential.run --commands 200000 [--seed 1]
+    python -m tests.support.differential.run --commands 200000 [--seed 1] [--oracle REDIS_8]
 
 Generates requests on eight keys from `catalog`, some with an odd argument of `tests.support.sweep`.
 Sends them in RESP2 and RESP3, in databases 0 and 3: alone, in KV ONCE, in pipelines, in MULTI and
@@ -14,17 +14,17 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import shutil
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from raftkv.kv.catalog.table import ROWS
-from tests.support.differential.catalog import CATALOG, PLACES, WEIGHTS
+from tests.support.differential.catalog import BASICS, CATALOG, PLACES, WEIGHTS, Catalog, catalog_of
 from tests.support.differential.compare import EXCEPTIONS
 from tests.support.differential.draw import BLOCKING, Draw, Words
+from tests.support.differential.oracles import Oracle
 from tests.support.differential.redis_process import RedisConnection, running_redis
 from tests.support.differential.side_by_side import (
     ALONE,
@@ -51,7 +51,7 @@ HIT_SHARE_MIN = 0.6
 OPTION_COUNT_MIN = 100
 # Excludes geo commands: members with arbitrary scores lie in the corners of the map, where Redis
 # misses some.
-EVERYWHERE = CATALOG.keys() - PLACES.keys()
+EVERYWHERE = {name: make for name, make in CATALOG.items() if name not in PLACES}
 # Keys of database 0 must not begin with a database prefix, so put it in the middle.
 ODD_TEXTS = (NOT_UTF8, b"", b"m" + PREFIXED)
 ODD_NUMBERS = (b"-9223372036854775807", b"18446744073709551615", b"1e308", b"9" * 30)
@@ -61,7 +61,9 @@ _WRITES = (
     frozenset(
         row.name.encode()
         for row in ROWS
-        if row.logged and "may_grow" not in row.traits and row.name.lower() not in (*ALONE, "getex")
+        if row.logged
+        and "may_grow" not in row.traits
+        and row.name.lower() not in (*ALONE, "getex", "hgetex")
     )
     - BLOCKING
 )
@@ -85,17 +87,22 @@ class Outcome:
 class Stream:
     """Generates requests from the catalog."""
 
-    def __init__(self, seed: int, sides: SideBySide, names: Iterable[str]) -> None:
+    def __init__(self, seed: int, sides: SideBySide, catalog: Catalog) -> None:
         self.draw = Draw(seed, sides.type_of)
         self.calls: Counter[str] = Counter()
-        self._names = sorted(names)
+        self._catalog = catalog
+        self._names = sorted(catalog)
         self._weights = [WEIGHTS.get(name, 1.0) for name in self._names]
 
     def request(self) -> Words:
         (name,) = self.draw.random.choices(self._names, self._weights)
         self.calls[name] += 1
         self.draw.begin(name)
-        request = self.draw.spoiled([name.upper().encode(), *CATALOG[name](self.draw)])
+        request = [name.upper().encode(), *self._catalog[name](self.draw)]
+        if self._catalog[name] is BASICS.get(name):
+            # Their errors are compared with Redis 7.0.
+            return request
+        request = self.draw.spoiled(request)
         return self._with_odd_word(request) if self.draw.chance(ODD_SHARE) else request
 
     def _with_odd_word(self, request: Words) -> Words:
@@ -121,15 +128,13 @@ class Stream:
         return chosen or [first]
 
 
-def compare(
-    sides: SideBySide, commands: int, seed: int, names: Iterable[str] = EVERYWHERE
-) -> Outcome:
+def compare(sides: SideBySide, commands: int, seed: int, catalog: Catalog = EVERYWHERE) -> Outcome:
     """Compare the given number of random requests for some commands.
 
     Raises:
         Difference: The two sides disagree.
     """
-    stream = Stream(seed, sides, names)
+    stream = Stream(seed, sides, catalog)
     outcome = Outcome(calls=stream.calls, options=stream.draw.options)
     sides.clear()
     try:
@@ -172,10 +177,10 @@ def compare(
 
 
 @contextlib.contextmanager
-def both_protocols(program: str) -> Iterator[SideBySide]:
-    """Run a redis-server with a connection in each protocol."""
-    with running_redis(program) as first, running_connection(first) as second:
-        yield SideBySide({2: first, 3: second})
+def both_protocols(oracle: Oracle) -> Iterator[SideBySide]:
+    """Run a server with a connection in each protocol."""
+    with running_redis(oracle.program()) as first, running_connection(first) as second:
+        yield SideBySide({2: first, 3: second}, oracle)
 
 
 @contextlib.contextmanager
@@ -193,14 +198,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Compare random requests with redis-server.")
     parser.add_argument("--commands", type=int, default=200_000)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--redis-server", default=shutil.which("redis-server"))
+    parser.add_argument("--oracle", choices=Oracle.__members__, default=Oracle.REDIS_7_0.name)
     arguments = parser.parse_args()
-    if arguments.redis_server is None:
-        parser.error("there is no redis-server on this machine")
+    oracle = Oracle[arguments.oracle]
+    catalog = EVERYWHERE if oracle is Oracle.REDIS_7_0 else catalog_of(oracle)
     started = time.monotonic()
-    with both_protocols(arguments.redis_server) as sides:
+    with both_protocols(oracle) as sides:
         try:
-            outcome = compare(sides, arguments.commands, arguments.seed)
+            outcome = compare(sides, arguments.commands, arguments.seed, catalog)
         except Difference as difference:
             print(f"DIFFERENT: {difference}")
             return 1

@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from tests.support.differential.compare import same, with_plain_zeros
+from tests.support.differential.compare import same, with_long_scores, with_plain_zeros
 from tests.support.differential.draw import BLOCKING, Words
+from tests.support.differential.oracles import Oracle
 from tests.support.differential.redis_process import RedisConnection
 from tests.support.differential.replies import Failed
 from tests.support.differential.store_under_test import StoreUnderTest
@@ -25,6 +26,7 @@ DUMPS = {
     "list": (b"LRANGE", b"0", b"-1"),
     "set": (b"SMEMBERS",),
     "zset": (b"ZRANGE", b"0", b"-1", b"WITHSCORES"),
+    "stream": (b"XRANGE", b"-", b"+"),
 }
 # Commands on lexicographic ranges, which Redis defines only for equal scores.
 _NAMED = frozenset(
@@ -66,13 +68,19 @@ class SideBySide:
 
     Attributes:
         redis: Connections by RESP version.
-        ours: The store.
+        oracle: The server behind them.
+        ours: The store; beside a server after Redis 7.0, at the newest cluster version.
         compared: Number of replies compared.
     """
 
-    def __init__(self, redis: dict[int, RedisConnection]) -> None:
+    def __init__(
+        self, redis: dict[int, RedisConnection], oracle: Oracle = Oracle.REDIS_7_0
+    ) -> None:
         self.redis = redis
+        self.oracle = oracle
         self.ours = StoreUnderTest()
+        if oracle is not Oracle.REDIS_7_0:
+            self.ours.upgrade()
         self.compared = 0
         self.protocol = 2
 
@@ -138,6 +146,8 @@ class SideBySide:
         self.compared += 1
         if request[0].lower().startswith((b"z", b"bz")):
             theirs, our = with_plain_zeros(theirs), with_plain_zeros(our)
+            if self.oracle is not Oracle.REDIS_7_0:
+                theirs, our = with_long_scores(theirs), with_long_scores(our)
         if equal is None:
             equal = same(request[0].decode().lower(), theirs, our)
         if not equal:
@@ -194,6 +204,9 @@ class SideBySide:
                 reply = call(*request[:place], reply[0], *request[place + 1 :])
             pages.append(found)
         theirs, our = first_replies
+        if self.oracle is not Oracle.REDIS_7_0 and theirs == Failed("ERR invalid cursor"):
+            # We accept the cursors that Redis 7.0 accepts.
+            return
         if isinstance(theirs, Failed) or isinstance(our, Failed):
             self._expect(request, theirs, our)
             return
@@ -201,6 +214,8 @@ class SideBySide:
             # Where a cursor leads that no scan has returned depends on Redis' random hash seed.
             return
         width = 2 if request[0].lower() in (b"hscan", b"zscan") else 1
+        if b"NOVALUES" in map(bytes.upper, request[3:]):
+            width = 1
         unique: list[Any] = [
             sorted(
                 {tuple(with_plain_zeros(found[n : n + width])) for n in range(0, len(found), width)}

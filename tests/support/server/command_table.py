@@ -9,9 +9,6 @@ TABLE = standard_commands()
 
 ALL = {spec.name: spec for spec in TABLE.all()}
 
-# Added in Redis 7.2, so the installed redis-server may lack them.
-SINCE_7_2 = {"client|no-touch", "client|setinfo", "cluster|myshardid", "waitaof"}
-
 REQUESTS = {
     "SET": ["SET k v", "SET k v EX 5 NX", "SET k v IFEQ w"],
     "GETEX": ["GETEX k", "GETEX k PERSIST"],

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.table import ROWS, Row
+from tests.support.differential.oracles import Oracle, is_own, oracle_of
 from tests.support.sweep.examples import FIXTURES, TYPES, Word, examples, type_of
 
 Words = tuple[bytes, ...]
@@ -39,6 +40,11 @@ class Case(NamedTuple):
     words: Words
     keys: tuple[tuple[bytes, str | None], ...]
     odd: bytes | None = None
+
+    @property
+    def oracle(self) -> Oracle | None:
+        """The server that judges it; None for raftkv's own commands."""
+        return None if is_own(self.row) else oracle_of(self.row, self.words)
 
     def fixtures(self) -> list[Words]:
         """Return the requests that create its keys."""

@@ -19,7 +19,7 @@ _NEVER = re.compile(
 )
 _QUOTE_EARLIER_REQUESTS = ("SLOWLOG|GET", "ACL|LOG", "RAFT|TOP")
 # The two servers may reply up to a whole pipeline apart.
-_TOLERANCE = {"TTL": 60, "EXPIRETIME": 60, "PTTL": 60_000, "PEXPIRETIME": 60_000}
+_TOLERANCE_MS = 60_000
 
 
 def leaves(reply: Any) -> Iterator[Any]:
@@ -70,13 +70,11 @@ def _closes(case: Case, replies: list[Any]) -> bool:
 
 def agree(name: str, theirs: Any, ours: Any) -> bool:
     """Whether our reply to a command matches that of Redis, as far as Redis specifies it."""
-    if name in _TOLERANCE and type(theirs) is type(ours) is int and min(theirs, ours) > 0:
-        return abs(theirs - ours) <= _TOLERANCE[name]
     if name.endswith("SCAN") and type(theirs) is type(ours) is list:
         theirs, ours = ([cursor, sorted(page)] for cursor, page in (theirs, ours))
     if name.startswith(("Z", "BZ")):
         theirs, ours = with_plain_zeros(theirs), with_plain_zeros(ours)
-    return same(name.lower(), theirs, ours)
+    return same(name.lower(), theirs, ours, _TOLERANCE_MS)
 
 
 def without_numbers(reply: Any) -> Any:

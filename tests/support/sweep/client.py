@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import hiredis
 
 from tests.support.cluster.wire import REPLY_TIMEOUT_S
+from tests.support.differential.oracles import Oracle
 from tests.support.differential.redis_process import RedisConnection
 from tests.support.differential.replies import Failed
 from tests.support.sweep.cases import PREFIXED, Case, Words
@@ -25,7 +26,11 @@ _BALLAST = b"k:ballast"
 _MARKER = b"end of step"
 _END = (b"ECHO", _MARKER)
 # Commands that read the types whose DUMP payloads differ between the two servers.
-_READS = {"stream": (b"XRANGE", b"-", b"+"), "hyperloglog": (b"PFCOUNT",)}
+_READS = {
+    "stream": [(b"XRANGE", b"-", b"+"), (b"XPENDING", b"m")],
+    "hyperloglog": [(b"PFCOUNT",)],
+    "expiring hash": [(b"HGETALL",), (b"HTTL", b"FIELDS", b"2", b"m", b"n")],
+}
 # Setup other than keys, and its cleanup, by the first word of the command name.
 _FUNCTIONS = [(b"FUNCTION", b"FLUSH"), (b"FUNCTION", b"LOAD", LIBRARY)]
 _USERS = ((b"ACL", b"SETUSER", b"other", b"reset", b"on", b"~k:*", b"+get"),)
@@ -190,9 +195,11 @@ def _reads(case: Case) -> list[Words]:
     for key, kind in case.keys:
         if key == PREFIXED:
             continue
-        is_stream = "stream" in (kind, case.row.group)
-        name, *rest = _READS.get("stream" if is_stream else case.row.group, (b"DUMP",))
-        reads += [(name, key, *rest), (b"TTL", key)]
+        group = "stream" if kind == "stream" else case.row.group
+        if group == "hash" and case.oracle is not Oracle.REDIS_7_0:
+            group = "expiring hash"
+        reads += [(name, key, *rest) for name, *rest in _READS.get(group, [(b"DUMP",)])]
+        reads.append((b"TTL", key))
     return reads
 
 

@@ -1,4 +1,4 @@
-"""Every accepted difference from the replies of Redis 7.0, with its reason.
+"""Every accepted difference from the replies of Redis and Valkey, with its reason.
 
 An entry names the commands and both replies; keep it as narrow as possible. The full sweep fails on
 an unused entry, so remove the entry together with the difference.
@@ -146,6 +146,8 @@ ACCEPTED = (
                ANY, _OOM, lambda case, context: context.is_full and b"STORE" not in case.words),
     Difference("Redis 7.0 queues no command at maxmemory, not even a read", ANY,
                ANY, _OOM, lambda _, context: context.is_full and context.wrapper == "multi"),
+    Difference("as in Redis 8, the deadline of a field may be set at maxmemory", "HP?EXPIRE(AT)?",
+               ANY, _OOM, _is_full),
 
     # Access rules.
     Difference("these could reveal any key, so they need a rule for all keys",
@@ -187,14 +189,11 @@ ACCEPTED = (
     # Commands that behave differently in raftkv.
     Difference("that Redis is not in cluster mode", "CLUSTER.*|READONLY|READWRITE|ASKING",
                ANY, "ERR This instance has cluster support disabled"),
-    Difference("they came with Redis 7.2", "CLIENT (SETINFO|NO-TOUCH)|WAITAOF|CLUSTER MYSHARDID",
-               ANY, "ERR [uU]nknown"),
-    Difference("WITHSCORE came with Redis 7.2", "Z(REV)?RANK", ANY, "ERR [wW]rong number of arg",
-               lambda case, _: len(case.words) >= 4),
-    Difference("NOVALUES came with Redis 7.4", "HSCAN", ANY, "ERR syntax error",
-               _with(b"NOVALUES")),
-    Difference("IFEQ and IFNE came with Redis 8.4", "SET", ANY, "ERR syntax error",
-               _with(b"IFEQ", b"IFNE")),
+    Difference("Redis 7.0 has no room for WITHSCORE, misspelled or not", "Z(REV)?RANK",
+               ANY, "ERR [wW]rong number of arg", lambda case, _: len(case.words) >= 4),
+    Difference("the error names our own setting", "WAITAOF", "ERR WAITAOF cannot be used",
+               "ERR (WAITAOF cannot be used|timeout is out of range)"),
+    Difference("Redis repeats a name as it was typed", "CLIENT SETINFO", "ERR lib-", "ERR LIB-"),
     Difference("there is no file of users", "ACL (SAVE|LOAD)", ANY, "ERR This Redis inst"),
     Difference("there is no debugger", "SCRIPT DEBUG", ANY, "ERR SCRIPT DEBUG must be called"),
     Difference("there are no versions of the picture", "LOLWUT", VALUE, "ERR value is not an int"),

@@ -190,6 +190,9 @@ def _forms(arguments: Sequence[Argument]) -> list[list[Word]]:
     forms = [[word for one in choices for word in one[0]]]
     shared = [[word._replace(is_varied=False) for word in one[0]] for one in choices]
     for place, one in enumerate(choices):
+        if place and arguments[place - 1].name == "numkeys" and arguments[place].kind == "block":
+            # Only a second group shows the distance between the keys.
+            one.append([*shared[place], *one[0]])
         for other in one[1:]:
             parts = [*shared[:place], other, *shared[place + 1 :]]
             forms.append([word for part in parts for word in part])

@@ -4,9 +4,9 @@
     python -m tests.support.sweep.run --all --only 'X.*'    # all cases of some commands
 
 No node may stop, no reply may be an internal error or invalid RESP, and no connection may close
-unless documented. Replies and resulting keys must match Redis, except as listed in `differences`.
-For a command that Redis lacks, they must match the plain request in database 0. Finally, a restart
-must give the same state hash.
+unless documented. Replies and resulting keys must match those of the server that `oracles` chooses,
+except as listed in `differences`. For raftkv's own commands, they must match the plain request in
+database 0. Finally, a restart must give the same state hash.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ from __future__ import annotations
 import argparse
 import contextlib
 import re
-import shutil
 import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+import pytest
+
 from tests.support.cluster.processes import Cluster
-from tests.support.differential.redis_process import running_redis
+from tests.support.differential.oracles import SHARED, Oracle, Servers, running_oracles
 from tests.support.sweep.cases import PREFIXED, Case
 from tests.support.sweep.checker import agree, faults, without_numbers
 from tests.support.sweep.client import MAXMEMORY, Outcome, Server
 from tests.support.sweep.contexts import PLAIN, USER, USER_RULES, Context
 from tests.support.sweep.differences import ACCEPTED, Difference, same_but_for_quotation
 from tests.support.sweep.plans import Plan, exhaustive_plan, full_plan
-from tests.tools.absent_commands import is_newer
 
 # Small enough for the requests to fit into the socket buffer while the replies are unread.
 PIPELINE_CASES = 150
@@ -47,23 +47,26 @@ _TROUBLE = re.compile(r".*(Traceback| ERROR | CRITICAL |connection_failed).*")
 
 
 class Sweep:
-    """A leader, a follower and a Redis server.
+    """A leader, a follower and the servers to compare them with.
 
     Attributes:
         findings: The problems found, one line each.
         used: How often each accepted difference occurred.
-        sent: Number of cases sent.
-        compared: Number of cases compared with Redis.
+        sent: Number of cases sent, by command.
+        compared: Number of cases compared, by command.
+        missing: Why servers could not be started; their cases are only sent to the nodes.
     """
 
-    def __init__(self, cluster: Cluster, redis: Server) -> None:
+    def __init__(self, cluster: Cluster, oracles: Servers) -> None:
         self.findings: list[str] = []
         self.used: Counter[Difference] = Counter()
-        self.sent = self.compared = 0
+        self.sent: Counter[str] = Counter()
+        self.compared: Counter[str] = Counter()
+        self.missing: set[str] = set()
         self._cluster = cluster
         self._leader = cluster.wait_until_settled()
         (self._follower,) = cluster.others(self._leader)
-        self._redis = redis
+        self._oracles = oracles
 
     def run(self, plan: Plan) -> None:
         """Send and check the cases of a plan."""
@@ -92,19 +95,36 @@ class Sweep:
         for node in cluster.nodes:
             self.findings += [f"{node.id}: {one[0]}" for one in _TROUBLE.finditer(node.log_text())]
 
+    def gaps(self) -> list[str]:
+        """Return a line for each command that another server has, but that was never compared."""
+        if not self.compared:
+            return ["nothing was compared"]
+        names = sorted(self.sent.keys() - self.compared.keys())
+        return [f"{name} was never compared" for name in names if name.lower() in SHARED]
+
+    def _server(self, oracle: Oracle) -> Server | None:
+        try:
+            return Server(self._oracles(oracle).address, is_redis=True)
+        except pytest.skip.Exception as absence:
+            self.missing.add(str(absence))
+            return None
+
     def _check(self, context: Context, cases: Sequence[Case]) -> None:
         node = self._follower if context.at_follower else self._leader
         ours = dict(zip(cases, Server(node.client).run(context, cases), strict=True))
-        self.sent += len(cases)
+        self.sent.update(case.row.name for case in cases)
         for case, outcome in ours.items():
             for fault in faults(case, context, outcome):
                 self._report(case, context, fault)
         answered = [case for case in cases if not self._is_refused(case, context, ours[case])]
-        known = [case for case in answered if not is_newer(case.row.name.lower())]
-        self.compared += len(known)
-        for case, theirs in zip(known, self._redis.run(context, known), strict=True):
-            self._compare(case, context, theirs, ours[case])
+        for oracle in Oracle:
+            known = [case for case in answered if case.oracle is oracle]
+            if known and (server := self._server(oracle)):
+                self.compared.update(case.row.name for case in known)
+                for case, theirs in zip(known, server.run(context, known), strict=True):
+                    self._compare(case, context, theirs, ours[case])
         own = [case for case in answered if _is_like_plain(case, context)]
+        self.compared.update(case.row.name for case in own)
         for case, plain in zip(own, Server(self._leader.client).run(PLAIN, own), strict=True):
             expected, reply = PLAIN.unwrap(plain.replies), context.unwrap(ours[case].replies)
             is_same = without_numbers(expected) == without_numbers(reply)
@@ -130,7 +150,7 @@ class Sweep:
                 for one in ACCEPTED
                 if not one.in_contents and one.explains(case, context, expected, reply)
             ):
-                self._report(case, context, f"{reply!r:.300}, Redis {expected!r:.300}")
+                self._report(case, context, f"{reply!r:.300}, {case.oracle.name} {expected!r:.300}")
             return
         for (read, held), (_, found) in zip(theirs.contents, ours.contents, strict=False):
             if not agree(read[0].decode(), held, found) and not self._accept(
@@ -150,11 +170,11 @@ class Sweep:
 
 
 def _is_like_plain(case: Case, context: Context) -> bool:
-    """Whether Redis lacks a command on keys, and the context should not change its reply."""
+    """Whether it is one of raftkv's commands on keys, whose reply the context should not change."""
     row = case.row
-    is_on_keys = row.group in ("string", "hash", "kv") and "database" not in row.syntax
+    is_on_keys = row.group == "kv" and "database" not in row.syntax
     is_neutral = context.protocol == 2 and not (context.is_full or context.is_restricted)
-    is_own = is_newer(row.name.lower()) and is_on_keys and case.odd != PREFIXED
+    is_own = is_on_keys and case.odd != PREFIXED
     # The existing leases depend on the preceding cases.
     return (
         is_own and is_neutral and context != PLAIN and b"LIST" not in map(bytes.upper, case.words)
@@ -162,18 +182,18 @@ def _is_like_plain(case: Case, context: Context) -> bool:
 
 
 @contextlib.contextmanager
-def running_sweep(directory: Path, redis_server: str) -> Iterator[Sweep]:
+def running_sweep(directory: Path) -> Iterator[Sweep]:
     """Start the servers, and create the restricted user on both sides."""
+    rules = map(bytes.decode, (USER, *USER_RULES))
     with (
         Cluster(directory, size=2, overrides=SETTINGS) as cluster,
-        running_redis(redis_server, *REDIS_SETTINGS) as redis,
+        running_oracles(*REDIS_SETTINGS, "--user", *rules) as oracles,
     ):
         cluster.start()
         cluster.wait_until_upgraded()
         user = (b"ACL", b"SETUSER", USER, *USER_RULES)
         assert cluster.wait_for_leader().call(*user) == b"OK"
-        redis.call(*user)
-        yield Sweep(cluster, Server(redis.address, is_redis=True))
+        yield Sweep(cluster, oracles)
 
 
 def main() -> int:
@@ -183,14 +203,11 @@ def main() -> int:
     parser.add_argument("--all", action="store_true", help="every case in every context")
     parser.add_argument("--only", default=".*", metavar="PATTERN", help="of the commands' names")
     parser.add_argument("--context", default=".*", metavar="PATTERN", help="such as multi-db3")
-    parser.add_argument("--redis-server", default=shutil.which("redis-server"))
     options = parser.parse_args()
-    if options.redis_server is None:
-        parser.error("there is no redis-server on this machine")
     plan = exhaustive_plan() if options.all else full_plan()
     with (
         tempfile.TemporaryDirectory() as directory,
-        running_sweep(Path(directory), options.redis_server) as sweep,
+        running_sweep(Path(directory)) as sweep,
     ):
         for context, cases in plan.items():
             if re.fullmatch(options.context, str(context)):
@@ -202,10 +219,10 @@ def main() -> int:
                 )
         known = len(sweep.findings)
         sweep.restart(everything=True)
+        sweep.findings += [*sweep.missing, *sweep.gaps()]
         print(*sweep.findings[known:], sep="\n")
-    print(
-        f"{sweep.sent} cases, {sweep.compared} compared with Redis, {len(sweep.findings)} findings"
-    )
+    sent, compared = sweep.sent.total(), sweep.compared.total()
+    print(f"{sent} cases, {compared} compared, {len(sweep.findings)} findings")
     return 1 if sweep.findings else 0
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import filterfalse
 from typing import Any
 
 import pytest
@@ -13,27 +12,25 @@ from raftkv.kv.catalog.opcodes import is_sliced, is_write
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.server.commands.registry import HANDLERS, PARSERS, standard_commands
 from tests.support.cluster.wire import encode
+from tests.support.differential.oracles import SHARED, Oracle, Servers, oracle_of
 from tests.support.differential.redis_process import Failed, RedisConnection
-from tests.support.server.command_table import ALL, PARSED, SINCE_7_2, TABLE, request_for
+from tests.support.server.command_table import ALL, PARSED, TABLE, request_for
 from tests.support.server.harness import Node
-from tests.tools.absent_commands import is_newer, names
+from tests.tools.absent_commands import names
 
 
 def words(values: list[Any]) -> set[str]:
     return {getattr(value, "text", None) or value.decode() for value in values}
 
 
-def test_every_command_of_redis_is_here_or_has_a_reason(redis: RedisConnection) -> None:
-    theirs = {name.decode() for name in redis.call(b"COMMAND", b"LIST")} | SINCE_7_2
-    here = {name for name in ALL if not is_newer(name)}
-    assert not here & names()
-    assert theirs == here | names()
+def test_every_command_of_redis_is_here_or_has_a_reason(oracles: Servers) -> None:
+    theirs = words(oracles(Oracle.REDIS_7_4).call(b"COMMAND", b"LIST"))
+    assert theirs - SHARED.keys() == names()
 
 
-@pytest.mark.parametrize("name", sorted(set(filterfalse(is_newer, ALL)) - SINCE_7_2))
-def test_arity_flags_and_key_positions_are_those_of_redis(
-    name: str, redis: RedisConnection
-) -> None:
+@pytest.mark.parametrize("name", SHARED)
+def test_arity_flags_and_key_positions_are_those_of_redis(name: str, oracles: Servers) -> None:
+    redis = oracles(oracle_of(SHARED[name]))
     (theirs,) = redis.call(b"COMMAND", b"INFO", name.encode())
     spec = ALL[name]
     assert theirs is not None
@@ -41,6 +38,10 @@ def test_arity_flags_and_key_positions_are_those_of_redis(
     assert spec.arity == (-abs(theirs[1]) if name in ("zrank", "zrevrank") else theirs[1])
     # Scripts may call these in Redis 7.4.
     dropped = {"noscript"} if "blocking" in spec.flags or name == "wait" else set()
+    if name in ("hexpire", "hexpireat", "hpexpire", "hpexpireat"):
+        dropped = {"denyoom"}  # as in Redis 8
+    elif name == "waitaof":
+        dropped = {"blocking"}  # it returns at once
     assert set(spec.flags) == words(theirs[2]) - dropped
     added = {"@blocking"} if name == "wait" else set()  # as in Redis 7.4
     assert {f"@{category}" for category in spec.categories} == words(theirs[6]) | added

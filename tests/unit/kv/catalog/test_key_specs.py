@@ -14,13 +14,12 @@ from raftkv.kv.catalog.request_keys import qualify
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.store import KvStore
 from tests.support.cluster.wire import encode
-from tests.support.differential.redis_process import running_redis
+from tests.support.differential.oracles import SHARED, Oracle, oracle_of
 from tests.support.kv.driver import apply, words
-from tests.support.programs import require_redis_7_4
 from tests.support.repo import GOLDEN
 from tests.support.server.command_table import PARSED, request_for
 from tests.support.server.harness import Node
-from tests.tools.absent_commands import is_newer
+from tests.support.sweep.cases import cases_of
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 
@@ -67,49 +66,59 @@ def test_a_key_may_be_named_like_an_option():
     assert client.ask("LRANGE store 0 -1") == [b"2", b"1"]
 
 
-def test_getkeys_answers_as_redis_does(redis_server):
+def requests_with_keys(lines):
+    """Yield the lines, and requests with every option of every command, each with its server."""
+    for line in lines:
+        yield Oracle.REDIS_7_0, words(line)
+    for spec in PARSED:
+        row = SHARED.get(spec.name)
+        # Redis fails on a PFMERGE without sources.
+        if row and (spec.first_key or "movablekeys" in row.flags) and spec.name != "pfmerge":
+            examples = [case.words for case in cases_of(row, varied=False)]
+            for request in (*request_for(spec), *examples):
+                yield oracle_of(row, request), request
+
+
+@pytest.mark.parametrize("oracle", Oracle)
+def test_getkeys_answers_as_redis_does(oracles, oracle):
     lines = [
         "EVAL x 0", "EVAL x 0 a", "EVAL x 2 a", "EVAL x y", "FCALL f 1 a b", "ZUNION 3 a b",
         "ZUNION 0 a", "ZUNIONSTORE t 0 a", "SORT a STORE b STORE c", "SORT a BY store GET b",
         "XREAD COUNT 1 a b", "SSUBSCRIBE c", "SPUBLISH c m", "PING", "KEYS a",
     ]  # fmt: skip
-    requests = [words(line) for line in lines]
-    for spec in PARSED:
-        # Redis fails on a PFMERGE without sources.
-        if spec.first_key and not is_newer(spec.name) and spec.name != "pfmerge":
-            requests += request_for(spec)
-    client = Node().client()
-    with running_redis(redis_server) as redis:
-        for request in requests:
+    client, redis = Node().client(), oracles(oracle)
+    for judge, request in requests_with_keys(lines):
+        if judge is oracle:
             theirs = redis.call(b"COMMAND", b"GETKEYS", *request)
             ours = client.ask(encode("COMMAND", "GETKEYS", *request))
             assert ours == (theirs if isinstance(theirs, list) else theirs.text), request
 
 
 @pytest.mark.slow
-def test_getkeysandflags_answers_as_redis_does():
+def test_getkeysandflags_answers_as_redis_does(oracles):
     lines = [
         "SET a 1 GET", "BITFIELD a GET u8 0", "BITFIELD a SET u8 0 1", "SORT a STORE b", "KEYS a",
         "GEORADIUS a 1 1 1 m STORE b", "EVAL x 0", "EVAL x 2 a b", "EVAL_RO x 1 a", "PFMERGE a b",
         "ZUNION 2 a b", "LMPOP 2 a b LEFT", "XREAD STREAMS a b 0 0", "MSET a 1 b 2", "DEL a b",
         "XREADGROUP GROUP g c STREAMS a >", "GET a b", "NOPE a",
     ]  # fmt: skip
-    requests = [words(line) for line in lines]
-    for spec in PARSED:
-        if spec.first_key and not is_newer(spec.name) and spec.name != "pfmerge":
-            requests += request_for(spec)
-    # Redis 7.4 lacks IFEQ.
-    requests = [one for one in requests if b"IFEQ" not in one]
     client, differences = Node().client(), []
-    with running_redis(require_redis_7_4()) as redis:
-        for request in requests:
-            reply = redis.call(b"COMMAND", b"GETKEYSANDFLAGS", *request)
-            if isinstance(reply, list):
-                theirs = [[key, [flag.text.encode() for flag in flags]] for key, flags in reply]
-            else:
-                theirs = reply.text
-            if (ours := client.ask(encode("COMMAND", "GETKEYSANDFLAGS", *request))) != theirs:
-                differences.append((request, ours, theirs))
+    for oracle, request in requests_with_keys(lines):
+        redis = oracles(Oracle.REDIS_7_4 if oracle is Oracle.REDIS_7_0 else oracle)
+        reply = redis.call(b"COMMAND", b"GETKEYSANDFLAGS", *request)
+        if isinstance(reply, list):
+            theirs = [[key, [flag.text.encode() for flag in flags]] for key, flags in reply]
+            if {b"IFEQ", b"IFNE"} & set(request) and b"access" not in theirs[0][1]:
+                # A condition reveals the value, so raftkv requires read access.
+                theirs[0][1].insert(1, b"access")
+            if request[0] == b"DELEX":
+                theirs[0][1] = [
+                    {b"RM": b"OW", b"delete": b"update"}.get(f, f) for f in theirs[0][1]
+                ]
+        else:
+            theirs = reply.text
+        if (ours := client.ask(encode("COMMAND", "GETKEYSANDFLAGS", *request))) != theirs:
+            differences.append((request, ours, theirs))
     assert not differences
 
 
