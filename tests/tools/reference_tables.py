@@ -147,7 +147,7 @@ def own_commands() -> str:
 
 def unsupported_commands() -> str:
     """List the commands of Redis that raftkv lacks."""
-    return absent_table({spec.name for spec in standard_commands().all()})
+    return absent_table()
 
 
 def metrics() -> str:

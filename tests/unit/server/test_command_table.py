@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Any
 
 import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
+from raftkv.kv.acl.absent_commands import ABSENT
 from raftkv.kv.catalog.opcodes import is_sliced, is_write
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.server.commands.registry import HANDLERS, PARSERS, standard_commands
 from tests.support.cluster.wire import encode
-from tests.support.differential.oracles import SHARED, Oracle, Servers, oracle_of
+from tests.support.differential.oracles import SHARED, Oracle, Servers, keywords, oracle_of
 from tests.support.differential.redis_process import Failed, RedisConnection
 from tests.support.server.command_table import ALL, PARSED, TABLE, request_for
 from tests.support.server.harness import Node
-from tests.tools.absent_commands import names
+from tests.tools.absent_commands import names, options
 
 
 def words(values: list[Any]) -> set[str]:
@@ -24,8 +26,32 @@ def words(values: list[Any]) -> set[str]:
 
 
 def test_every_command_of_redis_is_here_or_has_a_reason(oracles: Servers) -> None:
-    theirs = words(oracles(Oracle.REDIS_7_4).call(b"COMMAND", b"LIST"))
+    theirs = {name.lower() for name in words(oracles(Oracle.REDIS_8).call(b"COMMAND", b"LIST"))}
     assert theirs - SHARED.keys() == names()
+    assert names() <= ABSENT, "access rules must accept these names"
+    assert {oracle_of(SHARED[name]) for name in SHARED.keys() - theirs} <= {Oracle.VALKEY}
+
+
+def tokens(docs: Any) -> set[bytes]:
+    """Return the literal words in a reply of COMMAND DOCS."""
+    if not isinstance(docs, list):
+        return set()
+    found = {value.upper() for name, value in pairwise(docs) if name == b"token"}
+    return found.union(*map(tokens, docs))
+
+
+def test_every_option_of_redis_is_here_or_is_listed(oracles: Servers) -> None:
+    # Our syntax lines have a placeholder for these.
+    values = b"* = ~ $ M KM FT MI MASTER NORMAL PUBSUB REPLICA SLAVE YES NO"
+    filters = {"client|kill": b"ADDR ID LADDR MAXAGE SKIPME TYPE USER"}
+    absent = {}
+    for name, row in SHARED.items():
+        if not ALL[name].subcommands:
+            theirs = tokens(oracles(Oracle.REDIS_8).call(b"COMMAND", b"DOCS", name))
+            ours = {*keywords(row), *values.split(), *filters.get(name, b"").split()}
+            if theirs - ours:
+                absent[name] = words(list(theirs - ours))
+    assert absent == options()
 
 
 @pytest.mark.parametrize("name", SHARED)
