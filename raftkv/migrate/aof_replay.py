@@ -23,6 +23,7 @@ from raftkv.kv.apply.batch_codec import BATCH_VERSION_WITHOUT_HISTORY, encode_ba
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version, opcodes
 from raftkv.kv.catalog.key_specs import key_positions, name_of, sort_patterns, takes_keys
+from raftkv.kv.catalog.redis_modules import with_module_hint
 from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.rdb.dump_restore import VERSION_OF_IMPORTS, is_of_valkey, seal, unseal
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
@@ -232,11 +233,12 @@ class Replay:
         if not takes_keys(name):
             # Nearly all commands of modules and newer servers name their key first.
             keys = list(command[1:2])
+        unknown = with_module_hint("cannot be replayed", name)
         if name in _SCRIPTS or not keys:
-            note = f"the effects of {shown}, which cannot be replayed; {_REWRITE}"
+            note = f"the effects of {shown}, which {unknown}; {_REWRITE}"
             if note not in self._left_out.refused:
                 self._left_out.refused.append(note)
-        cause = "cannot be replayed" if "unknown command" in str(error) else f"failed ({error})"
+        cause = unknown if "unknown command" in str(error) else f"failed ({error})"
         for key in keys:
             database = self._databases[self._selected]
             if not isinstance(database.keys.get(key), _Lost):

@@ -21,6 +21,7 @@ from raftkv.kv.acl.audited_commands import nested_audited_commands
 from raftkv.kv.catalog.acl_categories import categories_of
 from raftkv.kv.catalog.arguments import Parser, RunParser
 from raftkv.kv.catalog.key_specs import ONCE_ARGS, block_position
+from raftkv.kv.catalog.redis_modules import with_module_hint
 from raftkv.kv.catalog.syntax import shape_of
 from raftkv.kv.catalog.table import ROWS, Row
 
@@ -481,4 +482,5 @@ def unknown_command(arguments: list[bytes]) -> str:
             break
         shown += f"'{printable(argument, _SHOWN_BYTES_MAX - len(shown))}' "
     name = printable(arguments[0], _SHOWN_BYTES_MAX)
-    return f"ERR unknown command '{name}', with args beginning with: {shown}"
+    error = f"ERR unknown command '{name}', with args beginning with: {shown}"
+    return with_module_hint(error, arguments[0])

@@ -20,6 +20,18 @@ def test_an_entry_serves_the_restricted_user_over_tls(production, via):
         assert (b"role:master" in wire.call("INFO", "replication")) == (via != "follower")
 
 
+@pytest.mark.parametrize("via", VIAS)
+def test_an_entry_says_that_there_are_no_modules(production, via):
+    request = ("JSON.GET", "key")
+    script = ("EVAL", "return redis.pcall(unpack(ARGV))", 0, *request)
+    with Wire(production.entry(via)) as wire:
+        alone, called, _, queued, _ = wire.pipeline(
+            [request, script, ("MULTI",), request, ("EXEC",)]
+        )
+    for error in (alone, called, queued):
+        assert str(error).endswith("(raftkv has no modules)")
+
+
 def test_the_urls_log_our_client_in(production):
     with Client(production.urls) as client:
         assert client.execute("ACL", "WHOAMI") == b"app"

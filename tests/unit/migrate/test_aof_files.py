@@ -163,3 +163,11 @@ def test_an_invalid_manifest_is_refused(tmp_path, text):
     (tmp_path / "a.manifest").write_text(text)
     with pytest.raises(RaftKvError, match=r"a\.manifest.* (must be|is not a valid manifest)"):
         listed_files(tmp_path / "a.manifest")
+
+
+def test_keys_of_module_commands_are_left_out_with_the_reason():
+    log, records = replay(log_of("JSON.SET doc $ 1", "SET k 1"))
+    assert list(records) == [(0, b"k")]
+    assert list(log.left_out.keys) == [
+        "keys changed by JSON.SET, which cannot be replayed (raftkv has no modules)"
+    ]
