@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.key_specs import key_positions
+from raftkv.kv.commands.hash_expire import with_options_first
 from raftkv.migrate.jsonl import Command
 
 # For each way to give a time: its unit in milliseconds, and whether it is a Unix time.
@@ -58,6 +59,8 @@ def timed(command: Command) -> Timed | None:
     if name == b"RESTORE" and time != b"0":
         is_absolute = b"ABSTTL" in map(bytes.upper, after[1:])
         return _timed((name, key), b"PXAT" if is_absolute else b"PX", time, (*after, b"ABSTTL"))
+    if name in (b"HSETEX", b"HGETEX"):
+        command = tuple(with_options_first(list(command)))
     position = _FIRST_OPTION.get(name, len(command))
     while position < len(command) - 1 and (option := command[position].upper()) != b"FIELDS":
         if option in _OPTIONS:
@@ -118,7 +121,10 @@ def _has_passed(deadlines: dict[bytes | None, int], command: Command, now_ms: in
 def _fields(command: Command) -> Command:
     """Return the hash fields that a command lists after FIELDS."""
     name = command[0].upper()
-    words = [word.upper() for word in command[2:8]] if name.startswith(b"H") else []
+    if not name.startswith(b"H"):
+        return ()
+    command = tuple(with_options_first(list(command)))
+    words = [word.upper() for word in command[2:8]]
     if b"FIELDS" not in words:
         return ()
     return command[words.index(b"FIELDS") + 4 :: 2 if name == b"HSETEX" else 1]

@@ -52,9 +52,30 @@ DELETED: Final = 2
 # In a map of new deadlines: delete the field now.
 _DELETE: Final = -1
 _UNITS_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
+_OPTIONS: Final = frozenset(b"EX PX EXAT PXAT KEEPTTL PERSIST FNX FXX NX XX GT LT".split())
+# As in `FNX EX 10`.
+_OPTION_WORDS_MAX: Final = 3
 
 
 # ---------------------------------------------------------------- requests
+
+
+def with_options_first(request: list[bytes]) -> list[bytes]:
+    """Move the options that follow the fields of a request, as Redis 8.8 allows, before FIELDS."""
+    head = [word.upper() for word in request[2 : 3 + _OPTION_WORDS_MAX]]
+    if b"FIELDS" not in head:
+        return request
+    start = 2 + head.index(b"FIELDS")
+    count = parse_integer(request[start + 1]) if start + 1 < len(request) else None
+    if count is None or not 0 < count < len(request):
+        return request
+    end = start + 2 + count * (2 if request[0].upper() == b"HSETEX" else 1)
+    if not 0 < len(request) - end <= _OPTION_WORDS_MAX:
+        return request
+    options = [word.upper() for word in request[end:]]
+    if options[0] not in _OPTIONS or b"FIELDS" in options:
+        return request
+    return request[:start] + request[end:] + request[start:end]
 
 
 def _expiry(text: bytes, unit_ms: int, *, absolute: bool, name: bytes) -> Expiry:
@@ -94,7 +115,7 @@ def _parse_fields(opcode: Opcode) -> Parser:
 
 def _parse_hexpire(name: bytes, *, unit_ms: int, absolute: bool) -> Parser:
     def parse(arguments: list[bytes], limits: Limits) -> Command:
-        _, key, time, *args = arguments
+        _, key, time, *args = with_options_first(arguments)
         check_key(key, limits)
         expiry = _expiry(time, unit_ms, absolute=absolute, name=name)
         flags = ExpireFlag(0)
@@ -113,7 +134,7 @@ def parse_hgetex(arguments: list[bytes], limits: Limits) -> Command:
 
     Without options it is an HMGET.
     """
-    _, key, *args = arguments
+    _, key, *args = with_options_first(arguments)
     check_key(key, limits)
     option = args[0].upper()
     expiry, flags = NO_EXPIRY, 0
@@ -168,7 +189,7 @@ def _hsetex_options(args: list[bytes]) -> _Options:
 
 def parse_hsetex(arguments: list[bytes], limits: Limits) -> Command:
     """HSETEX key [FNX|FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS n field value ..."""
-    _, key, *args = arguments
+    _, key, *args = with_options_first(arguments)
     check_key(key, limits)
     flags, expiry, end = _hsetex_options(args)
     pairs = args[end + 2 :]

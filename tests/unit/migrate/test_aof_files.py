@@ -171,3 +171,9 @@ def test_keys_of_module_commands_are_left_out_with_the_reason():
     assert list(log.left_out.keys) == [
         "keys changed by JSON.SET, which cannot be replayed (raftkv has no modules)"
     ]
+
+
+def test_options_behind_hash_fields_are_replayed():
+    first = (f"HSETEX h FNX PXAT {PAST} FIELDS 1 a 1", f"HPEXPIREAT h {LATER} GT FIELDS 1 a")
+    behind = (f"HSETEX h FIELDS 1 a 1 PXAT {PAST} FNX", f"HPEXPIREAT h {LATER} FIELDS 1 a GT")
+    assert replay(log_of(*behind))[1][0, b"h"] == replay(log_of(*first))[1][0, b"h"]
