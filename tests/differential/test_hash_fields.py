@@ -40,3 +40,8 @@ def test_options_may_follow_the_fields(redis_8_pair, line):
 def test_bad_options_behind_the_fields_are_refused(redis_8_pair, line):
     for side in (redis_8_pair.redis, redis_8_pair.ours):
         assert isinstance(side.call(*words(line)), Failed)
+
+
+def test_hgetex_returns_a_field_that_it_deletes_once(redis_8_pair):
+    for line in ("HSET h a 1 b 2", "HGETEX h EXAT 1 FIELDS 3 a x a", "HGETEX h EX 9 FIELDS 2 b b"):
+        redis_8_pair.check(*words(line))

@@ -90,6 +90,7 @@ DRYRUN_REDIS_7_4_RULES: Final = VERSION_6  # subcommands of COMMAND; WAIT is in 
 DURABLE_PUBSUB: Final = VERSION_6
 FITNESS_REPORTS: Final = VERSION_6  # members tell each other whether they are fit to lead
 GATEWAY_PUSHES: Final = VERSION_6  # links carry push messages, and the state that resumes them
+HGETEX_DELETES_ONCE: Final = VERSION_6  # with a past deadline, a repeated field is null
 LONG_COMMAND_REPORTS: Final = VERSION_6
 SHARED_TIME_LIMITS: Final = VERSION_6
 MEMORY_CAPACITY: Final = VERSION_6  # nodes report their capacity, and the leader logs a limit

@@ -449,3 +449,9 @@ def test_against_a_model(seed: int) -> None:
             check_invariants(again)
             assert snapshot_slices(again) == snapshot_slices(store)
             store = again
+
+
+@pytest.mark.parametrize(("version", "repeated"), [(5, b"1"), (6, None)])
+def test_hgetex_returns_a_deleted_field_once_from_version_6(store, version, repeated):
+    apply(store, [(int(Opcode.SET_LEVEL), version)], at_ms=1000)
+    assert ask(store, "HGETEX h PXAT 1 FIELDS 2 a a", at_ms=1000) == [[b"1", repeated]]
