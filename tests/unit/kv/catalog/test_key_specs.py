@@ -111,10 +111,6 @@ def test_getkeysandflags_answers_as_redis_does(oracles):
             if {b"IFEQ", b"IFNE"} & set(request) and b"access" not in theirs[0][1]:
                 # A condition reveals the value, so raftkv requires read access.
                 theirs[0][1].insert(1, b"access")
-            if request[0] == b"DELEX":
-                theirs[0][1] = [
-                    {b"RM": b"OW", b"delete": b"update"}.get(f, f) for f in theirs[0][1]
-                ]
         else:
             theirs = reply.text
         if (ours := client.ask(encode("COMMAND", "GETKEYSANDFLAGS", *request))) != theirs:
