@@ -50,14 +50,10 @@ def test_a_wrong_number_of_words(pair_of, name: str) -> None:
 def test_a_key_of_each_type_and_none(pair_of, name: str, kind: str) -> None:
     for request in request_for(ALL[name]):
         pair = pair_of(oracle_of(SHARED[name], request))
-        # The filled key as the first, second, ... word that may be a key; often one and the same.
-        requests = {
-            tuple(
-                b"k" if word in (b"k", b"a", b"b", b"t") and place - 1 == places else word
-                for place, word in enumerate(request)
-            ): None
-            for places in range(3)
-        }
+        # The filled key in the place of each key in turn, and of none.
+        keys = [word for word in request if re.fullmatch(rb"k:\w+", word)]
+        assert keys
+        requests = [[b"k" if word == key else word for word in request] for key in (*keys, None)]
         for changed in requests:
             pair.check(b"FLUSHALL")
             pair.check(*words(FILLED[kind]))
@@ -273,10 +269,11 @@ def test_replies_are_those_of_redis(pair: Pair, script: list[str], protocol: int
 
 def _key_limit_requests() -> list[tuple[str, list[bytes]]]:
     found = []
-    for name in NAMES:
+    for name in sorted({*NAMES, *NEWER}):
         for request in request_for(ALL[name]):
             for place, word in enumerate(request):
-                if place and word in (b"k", b"a", b"b", b"t"):
+                is_element = word == b"m" and name in ("linsert", "zadd")
+                if is_element or re.fullmatch(rb"k:\w+", word):
                     found.append((name, [*request[:place], b"x" * 11, *request[place + 1 :]]))
     return found
 

@@ -161,17 +161,31 @@ def type_of(row: Row) -> str:
     return row.group if row.group in FIXTURES else "string"
 
 
-def examples(row: Row) -> list[list[Word]]:
-    """Return valid requests, each with the name of the command."""
+def examples(row: Row, *, repeated: bool = False) -> list[list[Word]]:
+    """Return valid requests, each with the name of the command.
+
+    With `repeated`, a repeating group that has a key occurs three times.
+    """
     name = [Word(part.encode(), "token") for part in row.name.split("|")]
     if row.is_container:
         return [[*name, Word(b"HELP", "token")]]
     if written := WRITTEN.get(row.name, row.examples):
         forms = [[_written(word) for word in shlex.split(line)] for line in written]
     else:
-        forms = [_with_values(row, form) for form in _forms(arguments_of(row.syntax))]
+        arguments = arguments_of(row.syntax)
+        if repeated:
+            arguments = [copy for one in arguments for copy in _repeated(one)]
+        forms = [_with_values(row, form) for form in _forms(arguments)]
     known = [word._replace(is_varied=False) for word in name]
     return [[*(known if number else name), *form] for number, form in enumerate(forms)]
+
+
+def _repeated(argument: Argument) -> list[Argument]:
+    if argument.is_multiple and any(one.kind == "key" for one in (argument, *argument.parts)):
+        return [argument._replace(is_multiple=False, is_optional=False)] * 3
+    if argument.token == "WEIGHTS":
+        return [Argument("weights", "block", (Argument("weight", "string"),) * 3, "WEIGHTS", True)]
+    return [argument]
 
 
 def _written(text: str) -> Word:

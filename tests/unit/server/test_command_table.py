@@ -84,14 +84,14 @@ def test_the_kind_of_a_command_fits_what_its_parser_makes(spec: CommandSpec) -> 
         if is_write(command):
             assert spec.kind == (Kind.BLOCKING if "blocking" in spec.flags else Kind.WRITE)
         elif is_sliced(command):
-            assert spec.kind == Kind.SLICED
+            assert (spec.long_form or spec).kind == Kind.SLICED
         else:
             # Without options these only read, and may go through the log.
             expected = {
                 "getex": Kind.WRITE, "sort": Kind.WRITE, "scan": Kind.ALONE, "lcs": Kind.ALONE,
                 "eval_ro": Kind.ALONE, "kv|eval_ro": Kind.ALONE, "evalsha_ro": Kind.ALONE,
                 "fcall_ro": Kind.ALONE,
-                "hgetex": Kind.WRITE,
+                "hgetex": Kind.WRITE, "kv|session": Kind.WRITE,
                 "watch": Kind.WATCH, "georadius": Kind.WRITE, "georadiusbymember": Kind.WRITE,
                     "xread": Kind.BLOCKING,
             }.get(spec.name, Kind.READ)  # fmt: skip

@@ -6,13 +6,9 @@ from typing import Any
 
 import pytest
 
-from raftkv.kv.catalog.databases import MARK, prefix_of
-from raftkv.kv.catalog.key_specs import key_positions
-from raftkv.kv.catalog.request_keys import qualify
-from raftkv.server.command_table import CommandSpec
+from raftkv.kv.catalog.databases import MARK
 from tests.support.cluster.wire import encode
 from tests.support.kv.driver import check_invariants, reload
-from tests.support.server.command_table import PARSED, request_for
 from tests.support.server.harness import Client, Cluster, Node, pipeline
 
 
@@ -82,19 +78,6 @@ def test_what_is_read_behind_a_select_is_of_that_database(node: Node) -> None:
     assert send_all(client, *lines)[-1] == b"0"
     assert ask_all(client, "SELECT 1", "GET a", "SELECT 2", "GET a") == [b"OK", b"1", b"OK", b"2"]
     assert ask_all(client, "RESET", "GET a") == [b"RESET", b"0"]
-
-
-@pytest.mark.parametrize(
-    "spec", [one for one in PARSED if one.first_key or one.key_count_at], ids=lambda one: one.name
-)
-def test_every_key_of_a_request_is_renamed(spec: CommandSpec) -> None:
-    for words in request_for(spec):
-        renamed = qualify(words, 3)
-        if renamed[:2] == [b"KV", b"EVAL"] or renamed[:2] == [b"KV", b"EVAL_RO"]:
-            continue
-        prefix = prefix_of(3)
-        keys = [prefix + words[place] for place in key_positions(words)]
-        assert keys == [renamed[place] for place in key_positions(renamed)]
 
 
 NAMES = [

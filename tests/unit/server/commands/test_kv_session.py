@@ -8,14 +8,16 @@ import pytest
 from redis.lock import Lock
 from valkey.lock import Lock as ValkeyLock
 
+from raftkv.config.schema import Limits
+from raftkv.kv.catalog.opcodes import ONCE_OPCODES
 from raftkv.kv.state.sessions import OnceSession
 from raftkv.kv.store import KvStore
 from raftkv.seams import DISCARDED, NOT_LEADER, TIMEOUT
 from raftkv.server.command_table import Kind
-from raftkv.server.commands.registry import standard_commands
 from tests.support.cases import first_short
 from tests.support.cluster.wire import encode
 from tests.support.kv.driver import reload
+from tests.support.server.command_table import PARSED, TABLE, fixtures_for, request_for
 from tests.support.server.harness import Cluster, Node, pipeline
 
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
@@ -101,52 +103,19 @@ def test_bad_input_is_refused_and_changes_nothing(line, reply, node, client):
 
 
 FILLED = """
-SET s abc | SET n 5 | SET f 1.5 | SET m v PX 100000 | HSET h a 1 b 2 c x | SADD t a b c d e
-SADD u b c x | RPUSH l a b c d e f | RPUSH k x | ZADD z 1 a 2 b 3 c 4 d | ZADD y 2 b 9 q
+SET s abc | SET n 5 | SET f 1.5 | HSET h a 1 b 2 c x | SADD t a b c d e | ZADD z 1 a 2 b 3 c 4 d
 KV LEASE GRANT 100000 ID 9 | KV SET held v LEASE 9
-XADD x 1-0 f v | XADD x 2-0 f v | XGROUP CREATE x g 0 | XREADGROUP GROUP g a COUNT 1 STREAMS x >
 """
-# Every write at least once, on a key of its type, so that every kind of result is stored.
-WRITES = """
-SET s v | SET s v GET | SET s v NX | SET s v NX GET | SETNX s v | SETEX s 5 v | PSETEX s 5000 v
-MSET a 1 b 2 | MSETNX a 1 s 2 | GETSET s v | GETDEL s | GETDEL none | GETEX s EX 5 | GETEX m PERSIST
-APPEND s x | SETRANGE s 1 x | INCR n | DECR n | INCRBY n 3 | DECRBY n 3 | INCRBYFLOAT f 0.1
-INCR s | SET s v IFEQ abc | DELEX s | DELEX s IFNE abc | DEL s n none | UNLINK s | EXPIRE s 9
-PEXPIRE s 9000 | EXPIREAT s 9999999999 | PEXPIREAT s 9999999999999 | PERSIST m | RENAME s q
-RENAME none q | RENAMENX s n | COPY s q | FLUSHDB | FLUSHALL
-HSET h a 2 d 3 | HSETNX h a 5 | HMSET h a 5 | HDEL h a b | HINCRBY h a 5 | HINCRBYFLOAT h a 0.5
-HEXPIRE h 9 FIELDS 2 a q | HPEXPIRE h 0 FIELDS 1 a | HEXPIREAT h 9999999999 NX FIELDS 1 a
-HPEXPIREAT h 9999999999999 FIELDS 1 a | HPERSIST h FIELDS 1 a | HGETEX h EX 9 FIELDS 2 a q
-HSETEX h EX 9 FIELDS 1 a 1 | HGETDEL h FIELDS 2 a q
-HINCRBY h c 1 | LPUSH l x y | RPUSH l x | LPUSHX none x | RPUSHX l x | LPOP l | LPOP l 2 | LPOP none
-LPOP none 2 | RPOP l 2 | LMPOP 2 none l LEFT COUNT 2 | LMPOP 1 none LEFT | LSET l 0 x | LSET l 99 x
-LINSERT l BEFORE b x | LREM l 0 a | LTRIM l 1 2 | LMOVE l k LEFT RIGHT | LMOVE none k LEFT RIGHT
-RPOPLPUSH l k | SADD t x y | SREM t a | SPOP t | SPOP t 2 | SPOP none | SPOP none 2 | SMOVE t u a
-SINTERSTORE q t u | SUNIONSTORE q t u | SDIFFSTORE q t u | ZADD z 5 e | ZADD z INCR 2 a
-ZADD z NX INCR 2 a | ZADD z CH 7 a 8 b | ZINCRBY z 1.5 a | ZREM z a | ZPOPMIN z | ZPOPMIN z 2
-ZPOPMAX z 2 | ZPOPMIN none | ZMPOP 2 none z MIN COUNT 2 | ZMPOP 1 none MIN | ZRANGESTORE q z 0 1
-ZREMRANGEBYRANK z 0 1 | ZREMRANGEBYSCORE z 1 2 | ZREMRANGEBYLEX z - + | ZUNIONSTORE q 2 z y
-ZINTERSTORE q 2 z y | ZDIFFSTORE q 2 z y | SETBIT s 7 1 | BITOP AND q s n
-SORT l ALPHA STORE q | SORT none STORE q
-BITFIELD s GET u8 0 SET i8 8 5 INCRBY u2 100 1 OVERFLOW FAIL INCRBY u2 102 9
+# Kinds of results that the examples of the commands do not have.
+RARE_RESULTS = """
+GETDEL none | INCR s | RENAME none q | HINCRBY h c 1 | LPOP none | LPOP none 2 | LMPOP 1 none LEFT
+LMOVE none k LEFT RIGHT | SPOP none | SPOP none 2 | ZADD z NX INCR 2 a | ZPOPMIN none
+ZMPOP 1 none MIN | BITFIELD s GET u8 0 OVERFLOW FAIL INCRBY u2 102 9 | FUNCTION LOAD x=1
 KV EXEC 0 3 2 INCR n 2 HGETALL h 3 ZPOPMAX z 2 | KV EXEC 1 s 99 1 2 INCR n | KV EXEC 0 0
-KV EXEC 0 4 2 SMEMBERS t 3 KV|GET s 1 PING 2 INCR s | KV TXN 1 s VALUE = abc 1 2 INCR n 0
-KV TXN 0 1 4 ZRANGE z 0 -1 0
-KV LEASE GRANT 5000 ID 7 | KV LEASE GRANT 5000 ID 9 | KV LEASE KEEPALIVE 9 | KV LEASE KEEPALIVE 1
-KV LEASE REVOKE 9 | KV LEASE REVOKE 1 | KV LEASE TTL 9 KEYS | KV LEASE TTL 1 | KV LEASE LIST
-KV LEASE ATTACH 9 s n none | KV LEASE DETACH held s | KV SET s w LEASE 9 | KV SET q w LEASE 1
-KV SET s w LEASE 9 NX GET | KV TXN 0 2 6 KV|LEASE GRANT 5000 ID 7 6 KV|SET q w LEASE 7 0
-GEOADD z 1 2 m | GEOSEARCHSTORE t z FROMLONLAT 1 2 BYRADIUS 9 km | GEORADIUS z 1 2 9 km STORE t
-GEORADIUSBYMEMBER z a 9 km STORE t | PFADD p a b | PFMERGE p p
-XADD x 5-0 f v | XTRIM x MAXLEN 1 | XDEL x 1 | XSETID x 9 | XACK x g 1 | XCLAIM x g b 0 1
-XAUTOCLAIM x g b 0 0 | XGROUP CREATE x h 0 | XGROUP SETID x g 0 | XGROUP DESTROY x g
-XGROUP CREATECONSUMER x g c | XGROUP DELCONSUMER x g a
-SCRIPT LOAD x=1 | SCRIPT FLUSH | FCALL none 0 | FUNCTION FLUSH | FUNCTION DELETE none
-FUNCTION LOAD x=1 | FUNCTION RESTORE x
-MOVE s 1 | SWAPDB 0 1 | KV|FLUSHDB 0 | KV|EVAL 1 EVAL x=1 0
-RESTORE q 0 \0\1a\2\0[H_d)PUV | RESTORE s 0 \0\1a\2\0[H_d)PUV
+KV EXEC 0 4 2 SMEMBERS t 3 KV|GET s 1 PING 2 INCR s | KV TXN 0 1 4 ZRANGE z 0 -1 0
+KV LEASE GRANT 5000 ID 9 | KV LEASE KEEPALIVE 1 | KV LEASE REVOKE 1 | KV LEASE TTL 1
+KV SET q w LEASE 1 | KV TXN 0 2 6 KV|LEASE GRANT 5000 ID 7 6 KV|SET q w LEASE 7 0
 """
-
 
 _SCRIPTS = {
     Lock.LUA_RELEASE_SCRIPT: [],
@@ -167,27 +136,33 @@ def requests(text: str) -> list[list[str]]:
     return [line.replace("KV|", "KV ").split() for line in lines]
 
 
-def all_writes() -> list[list[str]]:
-    """Return the arguments of each of `WRITES`, and of the scripts that are built-in commands."""
-    writes = requests(WRITES)
+def all_writes() -> list[list[bytes]]:
+    """Return the examples of every write to keys, rare results, and the scripts of locks."""
+    writes = requests(RARE_RESULTS)
     for script, words in _SCRIPTS.items():
         digest = hashlib.sha1(script.encode()).hexdigest()
         for token in ("1.5", "other"):
             writes.append(["EVALSHA", digest, "1", "f", token, *words])
         writes.append(["EVAL", script, "1", "f", "1.5", *words])
-    return writes
+    examples = [
+        request
+        for spec in PARSED
+        for request in request_for(spec)
+        if spec.kind == Kind.WRITE and spec.parse(request, Limits())[0] in ONCE_OPCODES
+    ]
+    return examples + [[word.encode() for word in words] for words in writes]
 
 
-@pytest.mark.parametrize("words", all_writes(), ids=lambda words: " ".join(words)[:60])
+@pytest.mark.parametrize("words", all_writes(), ids=lambda words: b" ".join(words)[:60])
 @pytest.mark.parametrize("protocol", first_short(["2", "3"]))
-def test_kv_once_returns_the_plain_writes_result(words: list[str], protocol: str) -> None:
+def test_kv_once_returns_the_plain_writes_result(words: list[bytes], protocol: str) -> None:
     replies: list[object] = []
     for head in ([], ["KV", "ONCE", "1", "1", "1"]):
         node = Node()
         client = node.client()
         client.ask(encode("HELLO", protocol))
         client.ask("KV SESSION OPEN")
-        for request in requests(FILLED):
+        for request in (*requests(FILLED), *fixtures_for(TABLE.resolve(words), words)):
             client.ask(encode(*request))
         replies.append(client.ask(encode(*head, *words)))
         if head:
@@ -197,14 +172,6 @@ def test_kv_once_returns_the_plain_writes_result(words: list[str], protocol: str
             assert sessions_of(reload(node.shared.store))[1].answers == answers
     assert str(replies[0]) == str(replies[1])
     assert "internal error" not in str(replies[1])
-
-
-def test_the_list_has_every_write() -> None:
-    table = standard_commands()
-    listed = {table.resolve([word.encode() for word in words]).name for words in all_writes()}
-    ours = {"kv|once", "kv|outcome", "kv|session", "acl|setuser", "acl|deluser"}
-    writes = [spec for spec in table.all() if spec.kind == Kind.WRITE and not spec.subcommands]
-    assert listed == {spec.name for spec in writes} - ours - {"raft|config", "raft|cache"}
 
 
 def test_session_commands() -> None:
