@@ -74,6 +74,7 @@ class Opcode(enum.IntEnum):
     PFADD = 19
     PFCOUNT = 20
     PFMERGE = 21
+    MSETEX = 22
 
     # Keys of any type: 50 to 79.
     DEL = 50
@@ -337,6 +338,10 @@ MSET key value [key value ...]
 MSETNX key value [key value ...]
     Set several keys if none of them exists
     v1 string 1.0.1 O(N); write denyoom; keys OW insert
+MSETEX numkeys key value [key value ...] [NX | XX] \
+[EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]
+    Set several keys at once, with an optional condition and a common TTL
+    v6 string 8.4.0 O(N); write denyoom movablekeys; keys OW update
 SETNX key value
     Set a key if it does not exist
     v1 string 1.0.0 O(1); write denyoom fast; keys OW insert; log SET_WITH

@@ -12,7 +12,7 @@ from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.lcs import common_length, common_pieces
 from raftkv.kv.algorithms.long_string import LongString, String, inverse_edit, overwritten
-from raftkv.kv.algorithms.numbers import INT64_MAX
+from raftkv.kv.algorithms.numbers import INT64_MAX, parse_integer
 from raftkv.kv.catalog.arguments import (
     NO_EXPIRY,
     STRING_TOO_LONG,
@@ -246,6 +246,67 @@ def msetnx(keyspace: Keyspace, command: Command) -> object:
         if keyspace.find_for_write(key) is not None:
             return 0
     mset(keyspace, command)
+    return 1
+
+
+def parse_msetex(arguments: list[bytes], limits: Limits) -> Command:
+    """MSETEX numkeys key value ... [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]"""
+    count = parse_integer(arguments[1])
+    if count is None or not 0 < count < 2**31:
+        raise CommandError("ERR invalid numkeys value")
+    position = 2 + 2 * count
+    if position > len(arguments):
+        raise CommandError("ERR wrong number of key-value pairs")
+    pairs = arguments[2:position]
+    check_keys(pairs[::2], limits)
+    check_value(max(pairs[1::2], key=len), limits)
+    flags = 0
+    expiry_option = expiry_text = b""
+    while position < len(arguments):
+        option = arguments[position].upper()
+        if option == b"NX" and not flags & _XX:
+            flags |= _NX
+        elif option == b"XX" and not flags & _NX:
+            flags |= _XX
+        elif option == b"KEEPTTL" and not expiry_option:
+            flags |= _KEEPTTL
+        elif takes_expiry(option, expiry_option, arguments, position) and not flags & _KEEPTTL:
+            expiry_option, expiry_text = option, arguments[position + 1]
+            position += 1
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        position += 1
+    expiry = positive_expiry(expiry_option, expiry_text, b"msetex") if expiry_option else NO_EXPIRY
+    return (int(Opcode.MSETEX), flags, *expiry, *pairs)
+
+
+def msetex(keyspace: Keyspace, command: Command) -> object:
+    """Execute MSETEX.
+
+    Operands: SetFlag bits, TTL in ms or nil, deadline in ms or nil, key, value, key, value, ...
+    """
+    _, flags, ttl_ms, deadline_ms, *pairs = command
+    if ttl_ms is not None:
+        deadline_ms = deadline_after(keyspace.log_time_ms, ttl_ms, b"msetex")
+    values = dict(zip(pairs[::2], pairs[1::2], strict=True))
+    found = {key: entry for key in values if (entry := keyspace.find_for_write(key)) is not None}
+    if (flags & _NX and found) or (flags & _XX and len(found) < len(values)):
+        return 0
+    revision: Shared = keyspace.revision + 1
+    if deadline_ms is not None and deadline_ms <= keyspace.log_time_ms:
+        # The new values would expire immediately.
+        for key in found:
+            keyspace.remove(key)
+        if found:
+            keyspace.revision = revision
+        return 1
+    for key, value in values.items():
+        if flags & _KEEPTTL and key in found:
+            keyspace.put(key, value, own_deadline(found[key]), revision)
+        else:
+            keyspace.release(key)
+            keyspace.put(key, value, deadline_ms or 0, revision)
+    keyspace.revision = revision
     return 1
 
 
@@ -554,6 +615,17 @@ def _mset_events(_command: Command, _result: Any, effects: list[Effect]) -> Even
             yield from key_events(effect, "$", b"set")
 
 
+def _msetex_events(command: Command, result: Any, effects: list[Effect]) -> Events:
+    if effects[0].after is None:
+        yield from deletion_events(command, result, effects)
+        return
+    _, _, ttl_ms, deadline_ms = command[:4]
+    for event_class, name, key in _mset_events(command, result, effects):
+        if name == b"set" and (ttl_ms or deadline_ms):
+            yield "g", b"expire", key
+        yield event_class, name, key
+
+
 def _getex_events(command: Command, _result: Any, effects: list[Effect]) -> Events:
     return deadline_events(effects[0], is_set=command[3:5] != (None, None))
 
@@ -565,6 +637,7 @@ OPERATIONS: Final = {
     Opcode.MGET: Operation(mget, ALL_KEYS, Cost.SMALL),
     Opcode.MSET: Operation(mset, Keys(1, -1, 2), Cost.PLAIN, _mset_events),
     Opcode.MSETNX: Operation(msetnx, Keys(1, -1, 2), Cost.PLAIN, _mset_events),
+    Opcode.MSETEX: Operation(msetex, Keys(4, -1, 2), Cost.PLAIN, _msetex_events),
     Opcode.GETSET: Operation(getset, ONE_KEY, Cost.SMALL, emits("$", b"set")),
     Opcode.GETDEL: Operation(getdel, ONE_KEY, Cost.SMALL, deletion_events),
     Opcode.GETEX: Operation(getex, ONE_KEY, Cost.SMALL, _getex_events),
@@ -585,6 +658,7 @@ PARSERS: Final[dict[bytes, Parser]] = {
     b"MGET": parse_keys(Opcode.MGET),
     b"MSET": _parse_pairs(Opcode.MSET, "mset"),
     b"MSETNX": _parse_pairs(Opcode.MSETNX, "msetnx"),
+    b"MSETEX": parse_msetex,
     b"GETSET": parse_getset,
     b"GETDEL": parse_key(Opcode.GETDEL),
     b"DELEX": parse_delex,

@@ -111,6 +111,7 @@ class Asker(Steps):
             (self._set_keep, 4), (self._del, 3), (self._exists, 4),
             (self._set_until, 4), (self._getex_until, 2), (self._expire_at, 3),
             (self._ttl, 3), (self._deadline, 4), (self._deadline_s, 2), (self._expire_if, 6),
+            (self._msetex_px, 4),
         ]  # fmt: skip
         text = [
             (self._append, 46), (self._get, 34), (self._strlen, 6), (self._getrange, 6),
@@ -118,7 +119,7 @@ class Asker(Steps):
         ]  # fmt: skip
         group = [
             (self._mget, 24), (self._range, 6), (self._mset, 22), (self._msetnx, 8),
-            (self._rename, 10),
+            (self._msetex, 8), (self._rename, 10),
             (self._renamenx, 5), (self._copy, 10), (self._member_del, 8), (self._member_set, 7),
             (self._exists_all, 5), (self._del_all, 3),
         ]  # fmt: skip
@@ -354,6 +355,16 @@ class Asker(Steps):
         steps += [("set", key, value) for key, value in zip(keys, values, strict=True)]
         done = (1,) * len(keys) + ("OK",) * len(keys)
         return self._transaction(steps, keys, command, lambda reply: done if reply else None)
+
+    def _msetex(self, group: str) -> Step:
+        step, flags = self._dice.choice(((self._mset, 0), (self._msetnx, int(SetFlag.NX))))
+        like = step(group)
+        return like._replace(command=(Opcode.MSETEX, flags, None, None, *like.command[1:]))
+
+    def _msetex_px(self, key: str) -> Step:
+        like = self._setnx_px(key)
+        _, name, value, *options, _ = like.command
+        return like._replace(command=(Opcode.MSETEX, *options, name, value), convert=plain)
 
     def _rename(self, group: str) -> Step:
         return self._move("rename", Opcode.RENAME, group)
