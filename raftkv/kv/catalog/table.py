@@ -396,6 +396,9 @@ INCRBYFLOAT key amount
 DELEX key [IFEQ value | IFNE value]
     Delete a key, optionally only if its value equals or differs from a given one
     v1 string 8.4.0 O(1); write fast; keys RW delete variable_flags
+DELIFEQ key value
+    Delete a key if it holds a given string (Valkey's form of DELEX IFEQ)
+    v6 string 9.0.0 O(1); write fast; keys RM delete; log DELEX
 
 GETBIT key position
     Return one bit of a string

@@ -423,6 +423,12 @@ def parse_delex(arguments: list[bytes], limits: Limits) -> Command:
     return (int(Opcode.DELEX), key, *_condition(option, arguments[3:], limits))
 
 
+def parse_delifeq(arguments: list[bytes], limits: Limits) -> Command:
+    """DELIFEQ key value"""
+    name, key, value = arguments
+    return parse_delex([name, key, b"IFEQ", value], limits)
+
+
 def delex(keyspace: Keyspace, command: Command) -> object:
     """Execute DELEX. Operands: key, ValueCondition, value to compare with or nil."""
     _, key, condition, compared = command
@@ -662,6 +668,7 @@ PARSERS: Final[dict[bytes, Parser]] = {
     b"GETSET": parse_getset,
     b"GETDEL": parse_key(Opcode.GETDEL),
     b"DELEX": parse_delex,
+    b"DELIFEQ": parse_delifeq,
     b"GETEX": parse_getex,
     b"STRLEN": parse_key(Opcode.STRLEN),
     b"LCS": parse_lcs,
