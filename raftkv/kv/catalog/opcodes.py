@@ -259,6 +259,15 @@ class BitOperation(enum.IntEnum):
     NOT = 3
 
 
+class ExtendedBitOperation(enum.IntEnum):
+    """The second field of `Opcode.BITOP_EXTENDED`; part of the log format."""
+
+    DIFF = 0  # the bits of the first key that no other has
+    DIFF1 = 1  # the bits of the other keys that the first lacks
+    ANDOR = 2  # the bits of the first key that another has too
+    ONE = 3  # the bits that exactly one key has
+
+
 class BitfieldKind(enum.IntEnum):
     """The type of an operation in `Opcode.BITFIELD`; part of the log format."""
 

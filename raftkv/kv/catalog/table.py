@@ -218,6 +218,7 @@ class Opcode(enum.IntEnum):
     BITCOUNT = 254
     BITPOS = 255
     BITFIELD_RO = 256
+    BITOP_EXTENDED = 257
 
     # Geo: 260 to 269.
     GEOPOS = 260
@@ -412,13 +413,17 @@ BITCOUNT key [start end [BYTE | BIT]]
 BITPOS key bit [start [end [BYTE | BIT]]]
     Return the offset of the first 1 bit or 0 bit
     v1 bitmap 2.8.7 O(N); readonly; keys RO access
-BITOP AND|OR|XOR|NOT destination key [key ...]
-    Store the AND, OR, XOR or NOT of strings
-    v1 bitmap 2.6.0 O(N); write denyoom; keys OW update
+BITOP AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destination key [key ...]
+    Combine strings bit by bit and store the result
+    v1 bitmap 2.6.0 O(N); write denyoom; keys OW update; log BITOP BITOP_EXTENDED
     > AND k:new k:1 k:2
     > OR k:new k:1
     > XOR k:new k:1
     > NOT k:new k:1
+    > DIFF k:new k:1 k:2
+    > DIFF1 k:new k:1 k:2
+    > ANDOR k:new k:1 k:2
+    > ONE k:new k:1 k:2
 BITFIELD key [GET type position | [OVERFLOW WRAP|SAT|FAIL] SET|INCRBY type position number ...]
     Read, write and increment integer fields of up to 64 bits in a string
     v1 bitmap 3.2.0 O(1); write denyoom; keys RW access update variable_flags

@@ -15,7 +15,14 @@ from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.algorithms.long_string import String, inverse_edit, is_equal, overwritten
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, Parser, check_key, integer_argument
-from raftkv.kv.catalog.opcodes import BitfieldKind, BitOperation, Command, Opcode, Overflow
+from raftkv.kv.catalog.opcodes import (
+    BitfieldKind,
+    BitOperation,
+    Command,
+    ExtendedBitOperation,
+    Opcode,
+    Overflow,
+)
 from raftkv.kv.commands.events import Effect, Events, emits_for_target, key_events
 from raftkv.kv.commands.operation import ONE_KEY, Cost, Keys, Operation
 from raftkv.kv.commands.strings import put_string, stored_string, string_of
@@ -38,7 +45,7 @@ READS_ONLY: Final = "ERR BITFIELD_RO only supports the GET subcommand"
 _SLICE_BYTES: Final = 32 * 1024
 # Number of integer operands per BITFIELD operation.
 _FIELD_OPERANDS: Final = 6
-_OPERATIONS: Final = {one.name.encode(): one for one in BitOperation}
+_OPERATORS: Final = {one.name.encode(): one for one in (*BitOperation, *ExtendedBitOperation)}
 _KINDS: Final = {one.name.encode(): one for one in BitfieldKind}
 _OVERFLOWS: Final = {one.name.encode(): one for one in Overflow}
 
@@ -238,15 +245,20 @@ def bitpos(keyspace: Keyspace, command: Command) -> object:
 
 
 def parse_bitop(arguments: list[bytes], limits: Limits) -> Command:
-    """BITOP AND | OR | XOR | NOT destination key ..."""
-    operation = _OPERATIONS.get(arguments[1].upper())
+    """BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destination key ..."""
+    operation = _OPERATORS.get(arguments[1].upper())
     if operation is None:
         raise CommandError(SYNTAX_ERROR)
     if operation is BitOperation.NOT and len(arguments) != 4:
         raise CommandError(NOT_NEEDS_ONE_KEY)
+    is_extended = isinstance(operation, ExtendedBitOperation)
+    if is_extended and operation is not ExtendedBitOperation.ONE and len(arguments) == 4:
+        name = operation.name
+        raise CommandError(f"ERR BITOP {name} must be called with at least two source keys.")
     for key in arguments[2:]:
         check_key(key, limits)
-    return (int(Opcode.BITOP), int(operation), *arguments[2:])
+    opcode = Opcode.BITOP_EXTENDED if is_extended else Opcode.BITOP
+    return (int(opcode), int(operation), *arguments[2:])
 
 
 def bitop(keyspace: Keyspace, command: Command) -> object:
@@ -269,6 +281,34 @@ def bitop(keyspace: Keyspace, command: Command) -> object:
             result ^= number
     if operation == BitOperation.NOT:
         result ^= (1 << (size << 3)) - 1
+    return _store_bits(keyspace, target, result, size)
+
+
+def bitop_extended(keyspace: Keyspace, command: Command) -> object:
+    """Execute BITOP DIFF, DIFF1, ANDOR or ONE. Operands: ExtendedBitOperation, target, key, ..."""
+    _, operation, target, *keys = command
+    values = {key: string_of(keyspace.find(key)) or b"" for key in keys}
+    counts = Counter(keys[1:])
+    # The bits that any of the other keys has, and that several have; in the order of `bitop`.
+    others = repeated = 0
+    for _, key in in_order((len(values[key]), key) for key in counts):
+        number = int.from_bytes(values[key], "little")
+        repeated |= number if counts[key] > 1 else others & number
+        others |= number
+    first = int.from_bytes(values[keys[0]], "little")
+    if operation == ExtendedBitOperation.DIFF:
+        result = first & ~others
+    elif operation == ExtendedBitOperation.DIFF1:
+        result = others & ~first
+    elif operation == ExtendedBitOperation.ANDOR:
+        result = first & others
+    else:
+        result = (first ^ others) & ~repeated
+    return _store_bits(keyspace, target, result, max(map(len, values.values())))
+
+
+def _store_bits(keyspace: Keyspace, target: bytes, result: int, size: int) -> int:
+    """Replace `target` with a string of `size` bytes, or remove it if that is empty."""
     if size:
         keyspace.find_for_write(target)
         keyspace.release(target)
@@ -423,6 +463,9 @@ OPERATIONS: Final = {
     Opcode.BITCOUNT: Operation(bitcount, ONE_KEY),
     Opcode.BITPOS: Operation(bitpos, ONE_KEY),
     Opcode.BITOP: Operation(bitop, Keys(2, -1), events=emits_for_target("$", b"set")),
+    Opcode.BITOP_EXTENDED: Operation(
+        bitop_extended, Keys(2, -1), events=emits_for_target("$", b"set")
+    ),
     Opcode.BITFIELD: Operation(bitfield, ONE_KEY, events=_setbit_events),
     Opcode.BITFIELD_RO: Operation(bitfield_ro, ONE_KEY),
 }

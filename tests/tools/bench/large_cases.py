@@ -322,6 +322,7 @@ DATA_SETS = {
         SCAN 0 COUNT {n}
         RANDOMKEY
         BITOP OR new *names
+        BITOP ONE new *names
         BITFIELD k *increments
         BITFIELD_RO k *fields
         XREAD STREAMS *same *zeros

@@ -119,6 +119,10 @@ _OPERATIONS: dict[str, Callable[[Sequence[str]], bool]] = {
     "or": lambda column: "1" in column,
     "xor": lambda column: column.count("1") % 2 == 1,
     "not": lambda column: column[0] == "0",
+    "diff": lambda column: column[0] == "1" and "1" not in column[1:],
+    "diff1": lambda column: column[0] == "0" and "1" in column[1:],
+    "andor": lambda column: column[0] == "1" and "1" in column[1:],
+    "one": lambda column: column.count("1") == 1,
 }
 
 

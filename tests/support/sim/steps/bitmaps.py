@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.kv.catalog.opcodes import BitfieldKind, BitOperation, Opcode, Overflow
+from raftkv.kv.catalog.opcodes import (
+    BitfieldKind,
+    BitOperation,
+    ExtendedBitOperation,
+    Opcode,
+    Overflow,
+)
 from tests.support.linearizability.history import Value
 from tests.support.sim.steps.base import Mix, Step, Steps, across, encoded, members_of, on_key
 
@@ -95,9 +101,10 @@ class BitSteps(Steps):
 
     def _bitop(self, group: str) -> Step:
         keys = members_of(group)
-        name = self._dice.choice(("and", "or", "xor", "not"))
+        operation = self._dice.choice((*BitOperation, *ExtendedBitOperation))
+        name = operation.name.lower()
         target = self._dice.choice(keys)
         sources = tuple(self._dice.sample(keys, 1 if name == "not" else 2))
-        operation = int(BitOperation[name.upper()])
-        command = (Opcode.BITOP, operation, target.encode(), *encoded(sources))
+        opcode = Opcode.BITOP if isinstance(operation, BitOperation) else Opcode.BITOP_EXTENDED
+        command = (opcode, int(operation), target.encode(), *encoded(sources))
         return across("bitop", target, (sources, name), command, sources)
