@@ -209,6 +209,10 @@ class Opcode(enum.IntEnum):
     ZINTERCARD = 230
     ZPOP_FIRST = 231
     ZRANK_WITHSCORE = 232
+    ZUNION_COUNT = 233  # this and the next three: with AGGREGATE COUNT
+    ZINTER_COUNT = 234
+    ZUNIONSTORE_COUNT = 235
+    ZINTERSTORE_COUNT = 236
 
     # Bitmaps: 250 to 259.
     SETBIT = 250
@@ -830,21 +834,23 @@ ZRANDMEMBER key [count [WITHSCORES]]
 ZSCAN key cursor [MATCH pattern] [COUNT count]
     List the members and scores of a sorted set one page at a time
     v1 sorted-set 2.8.0 O(1); readonly; keys RO access
-ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
+ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]
     Compute the union of sorted sets
     v1 sorted-set 6.2.0 O(N); readonly movablekeys; keys RO access
-ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]
+ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX|COUNT]
     Compute the union of sorted sets and store it
-    v1 sorted-set 2.0.0 O(N); write denyoom movablekeys; keys OW update
-ZINTER numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
+    v1 sorted-set 2.0.0 O(N); write denyoom movablekeys; keys OW update; \
+    log ZUNIONSTORE ZUNIONSTORE_COUNT
+ZINTER numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]
     Compute the intersection of sorted sets
     v1 sorted-set 6.2.0 O(N*K); readonly movablekeys; keys RO access
 ZINTERCARD numkeys key [key ...] [LIMIT limit]
     Count the members in the intersection of sorted sets
     v1 sorted-set 7.0.0 O(N*K); readonly movablekeys; keys RO access
-ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]
+ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX|COUNT]
     Compute the intersection of sorted sets and store it
-    v1 sorted-set 2.0.0 O(N*K); write denyoom movablekeys; keys OW update
+    v1 sorted-set 2.0.0 O(N*K); write denyoom movablekeys; keys OW update; \
+    log ZINTERSTORE ZINTERSTORE_COUNT
 ZDIFF numkeys key [key ...] [WITHSCORES]
     Return the members of the first sorted set that are in none of the others
     v1 sorted-set 6.2.0 O(L + (N-K)log(N)); readonly movablekeys; keys RO access

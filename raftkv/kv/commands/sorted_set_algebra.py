@@ -1,4 +1,4 @@
-"""Union, intersection and difference of sorted sets, as in Redis 7.
+"""Union, intersection and difference of sorted sets.
 
 A plain set counts as a sorted set whose scores are all 1. Scores are added from the smallest set to
 the largest, as in Redis, because floating-point sums depend on the order.
@@ -34,7 +34,15 @@ from raftkv.kv.state.keyspace import Keyspace
 
 NOT_A_WEIGHT: Final = "ERR weight value is not a float"
 
-_AGGREGATES: Final = {one.name.encode(): int(one) for one in Aggregate}
+# AGGREGATE COUNT is logged as a SUM, with an opcode that takes every score to be 1.
+_COUNT: Final = -1
+_COUNTING: Final = {
+    Opcode.ZUNION: Opcode.ZUNION_COUNT,
+    Opcode.ZINTER: Opcode.ZINTER_COUNT,
+    Opcode.ZUNIONSTORE: Opcode.ZUNIONSTORE_COUNT,
+    Opcode.ZINTERSTORE: Opcode.ZINTERSTORE_COUNT,
+}
+_AGGREGATES: Final = {one.name.encode(): int(one) for one in Aggregate} | {b"COUNT": _COUNT}
 
 
 class WeightedSet(NamedTuple):
@@ -42,6 +50,7 @@ class WeightedSet(NamedTuple):
 
     value: SortedSet | Set
     weight: float
+    ignores_scores: bool = False
 
     def score(self, member: bytes) -> float | None:
         """Return a member's weighted score, or None if it is not in this set."""
@@ -62,7 +71,7 @@ class WeightedSet(NamedTuple):
                 yield member, self.weight
 
     def _weighted(self, score: float) -> float:
-        product = score * self.weight
+        product = self.weight if self.ignores_scores else score * self.weight
         return 0.0 if isnan(product) else product
 
 
@@ -129,7 +138,7 @@ def _difference(sources: list[WeightedSet], _aggregate: int) -> dict[bytes, floa
     }
 
 
-_OPERATIONS: Final = {
+_COMBINATIONS: Final = {
     Opcode.ZUNION: _union,
     Opcode.ZINTER: _intersection,
     Opcode.ZDIFF: _difference,
@@ -137,6 +146,7 @@ _OPERATIONS: Final = {
     Opcode.ZINTERSTORE: _intersection,
     Opcode.ZDIFFSTORE: _difference,
 }
+_COMBINATIONS.update({counting: _COMBINATIONS[plain] for plain, counting in _COUNTING.items()})
 
 
 def _combined(keyspace: Keyspace, command: Command) -> dict[bytes, float]:
@@ -149,7 +159,9 @@ def _combined(keyspace: Keyspace, command: Command) -> dict[bytes, float]:
     sources = _sources(keyspace, keys, [weight or 0.0 for weight in read])
     if error_text is not None:
         raise CommandError(error_text.decode())
-    return _OPERATIONS[Opcode(opcode)](sources, aggregate)
+    if opcode in _COUNTING.values():
+        sources = [source._replace(ignores_scores=True) for source in sources]
+    return _COMBINATIONS[Opcode(opcode)](sources, aggregate)
 
 
 # ------------------------------------------------------------ several keys
@@ -178,7 +190,10 @@ def _parse_combination(opcode: Opcode, name: str) -> Parser:
         if stores:
             check_key(arguments[1], limits)
         first = arguments[1] if stores else with_scores
-        return (int(opcode), first, aggregate, error_text, len(keys), *keys, *weights)
+        logged = opcode
+        if aggregate == _COUNT:
+            logged, aggregate = _COUNTING[opcode], int(Aggregate.SUM)
+        return (int(logged), first, aggregate, error_text, len(keys), *keys, *weights)
 
     return parse
 
@@ -288,6 +303,7 @@ OPERATIONS: Final = {
     ),
     Opcode.ZINTERCARD: Operation(zintercard, Keys(3, -1)),
 }
+OPERATIONS.update({counting: OPERATIONS[plain] for plain, counting in _COUNTING.items()})
 PARSERS: Final[dict[bytes, Parser]] = {
     b"ZUNION": _parse_combination(Opcode.ZUNION, "zunion"),
     b"ZINTER": _parse_combination(Opcode.ZINTER, "zinter"),

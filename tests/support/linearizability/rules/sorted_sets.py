@@ -181,6 +181,7 @@ def _store_range(cells: dict[str, Cell], target: str, arguments: Sequence[Any]) 
 
 _AGGREGATES: dict[str, Callable[[int, int], int]] = {
     "sum": lambda one, other: one + other,
+    "count": lambda one, other: one + other,
     "min": min,
     "max": max,
 }
@@ -190,7 +191,10 @@ def _combined(
     cells: dict[str, Cell], name: str, keys: Sequence[str], aggregate: str, weights: Sequence[int]
 ) -> dict[str, int]:
     sources = [
-        {member: weight * score for member, score in _scores(cells.get(key)).items()}
+        {
+            member: weight if aggregate == "count" else weight * score
+            for member, score in _scores(cells.get(key)).items()
+        }
         for key, weight in zip(keys, weights or [1] * len(keys), strict=True)
     ]
     first, *others = sources

@@ -219,24 +219,24 @@ class SortedSetSteps(Steps):
         """Pick an operation on two keys: its name, model arguments and command arguments."""
         keys = tuple(self._dice.sample(members_of(group), 2))
         name = self._dice.choice(list(_COMBINED))
-        aggregate = "sum" if name == "diff" else self._dice.choice(("sum", "min", "max"))
+        aggregate = "sum" if name == "diff" else self._dice.choice(("sum", "min", "max", "count"))
         weights = () if name == "diff" else self._dice.choice(((), (2, 3)))
         words = (
-            int(Aggregate[aggregate.upper()]), None, len(keys), *encoded(keys),
-            *(b"%d" % weight for weight in weights),
+            int(Aggregate[aggregate.replace("count", "sum").upper()]), None, len(keys),
+            *encoded(keys), *(b"%d" % weight for weight in weights),
         )  # fmt: skip
         return name, (keys, aggregate, weights), words
 
     def _combine(self, group: str) -> Step:
         name, arguments, words = self._sources(group)
-        command = (_COMBINED[name][0], 1, *words)
+        command = (_opcode_for(_COMBINED[name][0], arguments[1]), 1, *words)
         keys: Any = arguments[0]
         return across(f"z{name}", keys[0], arguments, command, keys, couples)
 
     def _store(self, group: str) -> Step:
         target = self._one(group)
         name, arguments, words = self._sources(group)
-        command = (_COMBINED[name][1], target.encode(), *words)
+        command = (_opcode_for(_COMBINED[name][1], arguments[1]), target.encode(), *words)
         keys: Any = arguments[0]
         return across(f"z{name}store", target, arguments, command, keys)
 
@@ -274,3 +274,7 @@ def _with_one_member(reply: Any) -> Value:
     """Convert (key, member, score) to (key, ((member, score),))."""
     told = plain(reply)
     return (told[0], (told[1:],)) if isinstance(told, tuple) else told
+
+
+def _opcode_for(opcode: Opcode, aggregate: Value) -> Opcode:
+    return Opcode[f"{opcode.name}_COUNT"] if aggregate == "count" else opcode
