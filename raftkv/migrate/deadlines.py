@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.key_specs import key_positions
+from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.commands.hash_expire import with_options_first
 from raftkv.migrate.jsonl import Command
 
@@ -18,8 +19,12 @@ _OPTIONS: Final = {b"EX": (1000, False), b"PX": (1, False), b"EXAT": (1000, True
                    b"PXAT": (1, True)}  # fmt: skip
 _EXPIRES: Final = {b"EXPIRE": b"EX", b"PEXPIRE": b"PX", b"EXPIREAT": b"EXAT", b"PEXPIREAT": b"PXAT"}
 _SETS: Final = {b"SETEX": b"EX", b"PSETEX": b"PX"}
-# Position of the first option, for the commands that take one of `_OPTIONS`.
-_FIRST_OPTION: Final = {b"SET": 3, b"GETEX": 2, b"HSETEX": 2, b"HGETEX": 2}
+# For the commands that take one of `_OPTIONS`: the distance from the last key to the first option.
+_TO_OPTIONS: Final = {
+    row.name.encode(): len(row.syntax.removeprefix("numkeys").partition("[")[0].split())
+    for row in ROWS
+    if "PXAT" in row.syntax
+}
 _COMPARISONS: Final = frozenset((b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"))
 # Limit: keys whose deadlines an `ExpiryWatch` remembers.
 _WATCHED_MAX: Final = 1_000_000
@@ -61,7 +66,8 @@ def timed(command: Command) -> Timed | None:
         return _timed((name, key), b"PXAT" if is_absolute else b"PX", time, (*after, b"ABSTTL"))
     if name in (b"HSETEX", b"HGETEX"):
         command = tuple(with_options_first(list(command)))
-    position = _FIRST_OPTION.get(name, len(command))
+    keys = key_positions(command) if name in _TO_OPTIONS else []
+    position = keys[-1] + _TO_OPTIONS[name] if keys else len(command)
     while position < len(command) - 1 and (option := command[position].upper()) != b"FIELDS":
         if option in _OPTIONS:
             before = (*command[:position], b"PXAT")
@@ -105,10 +111,11 @@ class ExpiryWatch:
                     found = command[position]
         time = timed(command)
         if time is not None and time.is_absolute and self._count < _WATCHED_MAX:
-            known = self._deadlines.setdefault((database, command[1]), {})
-            self._count -= len(known)
-            known.update(dict.fromkeys(_fields(command) or (None,), time.time_ms))
-            self._count += len(known)
+            for position in key_positions(command):
+                known = self._deadlines.setdefault((database, command[position]), {})
+                self._count -= len(known)
+                known.update(dict.fromkeys(_fields(command) or (None,), time.time_ms))
+                self._count += len(known)
         return found
 
 
