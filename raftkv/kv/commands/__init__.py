@@ -5,7 +5,7 @@ Each command has two functions:
 * The parser turns a request into a command tuple, `(opcode, *operands)`. It runs once, on the node
   that received the request (see `catalog.arguments`). Its docstring gives the syntax.
 * The handler executes that tuple on every node. Its docstring lists the operands, whose order and
-  meaning are part of the log format.
+  meaning are part of the log format. Its `Operation` declares its keys, cost and events.
 
 A handler validates the whole command first, then changes the keyspace under one new revision and
 returns the result. If it raises `CommandError`, nothing has changed. Handlers turn relative times
