@@ -72,6 +72,7 @@ _OTHER_WORDS = (
         "ERR (wrong number of arguments|unknown argument|invalid number of fields)",
     ),
     ("hp?(expire(at|time)?|ttl)|hpersist|h[gs]etex|hgetdel", "ERR (?!internal)", "WRONGTYPE"),
+    ("hsetex", r"ERR unknown argument: .*\?", "ERR unknown argument"),  # not UTF-8, inside MULTI
     ("x.*", "NOGROUP .*\0", "NOGROUP"),  # Redis cuts a name at a NUL
 )
 
@@ -155,7 +156,8 @@ def _same_times(expected: Any, actual: Any, tolerance: int) -> bool:
 def same(name: str, expected: Any, actual: Any, tolerance_ms: int = TOLERANCE_MS) -> bool:
     """Whether our reply to a request matches that of Redis."""
     if type(expected) is not type(actual):
-        return False
+        # Redis does not read the condition of DELEX if the key is missing.
+        return (name, expected, actual) == ("delex", 0, Failed("ERR syntax error"))
     if isinstance(actual, Failed):
         return _same_error(name, expected.text, actual.text)
     if name in _UNITS_MS:
