@@ -429,10 +429,28 @@ def logged_messages():
     return log
 
 
+def commands_of_redis_8():
+    """MSETEX, the later operators of BITOP and AGGREGATE COUNT, on both sides of a snapshot."""
+    log = Log()
+    for database in (0, 3):
+        for line in (
+            *("MSETEX 2 a ab b cde EX 9", "MSETEX 2 a 1 c 2 NX", "MSETEX 2 b f c g KEEPTTL"),
+            *("MSETEX 1 c 1 XX PXAT 1", "PTTL b", "ZADD y 5 m 7 n", "SADD s m"),
+            *(f"BITOP {name} {name} a b c" for name in ("DIFF", "DIFF1", "ANDOR", "ONE")),
+            *(f"Z{name} 2 y s AGGREGATE COUNT WITHSCORES" for name in ("UNION", "INTER")),
+            *(f"Z{one}STORE {one} 2 y s WEIGHTS 2 3 AGGREGATE COUNT" for one in ("UNION", "INTER")),
+            *("HSET h f v", "HGETEX h PXAT 1 FIELDS 2 f f"),
+        ):
+            assert log.send(line, database=database)
+        if database == 0:
+            log.take_snapshot()
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
     new_in_version_4, new_in_version_5, gateway_sessions, caches, results_of_version_5,
-    counted_chunks, logged_messages,
+    counted_chunks, logged_messages, commands_of_redis_8,
 )  # fmt: skip
 
 if __name__ == "__main__":
