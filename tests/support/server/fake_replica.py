@@ -2,7 +2,8 @@
 
 Runs wait until `turn()`, as in a real node; in `automatic` mode the first run schedules a turn on
 the event loop. Tests choose the leader, make runs fail, and inspect the requests. Also has a fake
-clock, network and observer.
+clock, network and observer. tests/unit/server/test_replica_contract.py compares it with the real
+replica.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.history import History
 from raftkv.kv.store import KvStore
 from raftkv.replica.node_warnings import Warnings
-from raftkv.seams import Completion, Failure
+from raftkv.seams import NOT_LEADER, Completion, Failure
 from raftkv.server.ports import Command, ReplicaListener
 from raftkv.transport.peer_secret import sign
 from raftkv.types import (
@@ -168,6 +169,7 @@ class FakeReplica:
         self.asked: list[tuple[str, list[Command]]] = []
         self._scheduled = False
         self._script_host = None
+        self._snapshot_index = Index(0)
         self.leased = False
         self.can_read_by_index = False
         self.indexed: list[tuple[list[Command], Completion]] = []
@@ -184,13 +186,23 @@ class FakeReplica:
     def dataset_is_full(self) -> bool:
         return self.shared.store.dataset_is_full
 
+    def _refuses(self, slot: Completion) -> bool:
+        """Fail a request that only a leader serves, unless this node leads."""
+        if not self.is_leader:
+            slot.fail(NOT_LEADER)
+        return not self.is_leader
+
     def propose(self, commands: Sequence[Command], slot: Completion) -> None:
+        if self._refuses(slot):
+            return
         asked = [command for command in commands if command[0] != Opcode.MARK]
         self.asked.append(("propose", asked))
         self.proposed.append((list(commands), slot))
         self._schedule()
 
     def read(self, commands: Sequence[Command], slot: Completion) -> None:
+        if self._refuses(slot):
+            return
         self.asked.append(("read", list(commands)))
         self.reading.append((list(commands), slot))
         self._schedule()
@@ -210,13 +222,17 @@ class FakeReplica:
         return self._execute(command)
 
     def read_covered(self, commands: Sequence[Command], completion, *, sliced=False) -> None:
+        if not self._refuses(completion):
+            self._serve(commands, completion, sliced=sliced)
+
+    def _serve(self, commands: Sequence[Command], completion, *, sliced) -> None:
         if sliced:
             self.read_sliced(commands[0], completion, linearizable=False)
         else:
             completion.resolve([self._execute(command) for command in commands])
 
     def read_in_turn(self, command: Command, completion, bound_ms, *, sliced) -> None:
-        self.read_covered([command], completion, sliced=sliced)
+        self._serve([command], completion, sliced=sliced)
 
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
         """Report each step of a client's completions, with a detail; None stops tracing."""
@@ -243,7 +259,7 @@ class FakeReplica:
         """Do nothing: here every command is a single entry."""
 
     def read_leased(self, commands: Sequence[Command], slot: Completion) -> None:
-        if not self.leased:
+        if not (self.leased and self.is_leader):
             self.read(commands, slot)
             return
         self.asked.append(("leased", list(commands)))
@@ -261,7 +277,7 @@ class FakeReplica:
         if self.shared.store.applied_index < floor_index:
             return ErrorReply("NOTAPPLIED behind the token")
         if bound_ms is not None and (self.stale_ms is None or self.stale_ms > bound_ms):
-            return ErrorReply(f"NOTAPPLIED stale {self.stale_ms}")
+            return ErrorReply(f"NOTAPPLIED stale {self.stale_ms or 'unknown'}")
         return None
 
     def staleness_ms(self) -> int | None:
@@ -275,7 +291,7 @@ class FakeReplica:
 
     def take_token(self, slot: Completion, *, ask: bool) -> None:
         self.asked.append(("token, asked" if ask else "token", []))
-        slot.resolve([b"1/%d" % self.shared.store.applied_index])
+        slot.resolve([b"%d/%d" % (self.applied_term, self.shared.store.applied_index)])
 
     def await_token(self, term: Term, index: Index, slot: Completion) -> None:
         if self.shared.store.applied_index >= index:
@@ -284,6 +300,8 @@ class FakeReplica:
             self.awaited.append((term, index, slot))
 
     def read_sliced(self, command: Command, slot: Completion, *, linearizable: bool) -> None:
+        if linearizable and self._refuses(slot):
+            return
         self.asked.append(("sliced", [command]))
         self.sliced.append((command, slot, linearizable))
         self._schedule()
@@ -313,7 +331,7 @@ class FakeReplica:
             applied_index=index,
             first_index=Index(1),
             last_index=index,
-            snapshot_index=Index(0),
+            snapshot_index=self._snapshot_index,
             configuration=self.configuration,
             state_hash=store.state_hash.hex(),
             state_hash_index=index,
@@ -379,7 +397,11 @@ class FakeReplica:
             slot.resolve([self._execute(command)])
         snapshots, self.snapshot_requests = self.snapshot_requests, []
         for slot in snapshots:
-            slot.resolve([self.shared.store.applied_index])
+            self._snapshot_index = Index(self.shared.store.applied_index)
+            slot.resolve([self._snapshot_index])
+        awaited, self.awaited = self.awaited, []
+        for waiting in awaited:
+            self.await_token(*waiting)
         self.end_turn()
 
     def answer_proposed(self) -> None:
@@ -388,9 +410,10 @@ class FakeReplica:
             return
         self.shared.scripting.host = self._script_host
         results = self.shared.apply([command for run, _ in proposed for command in run])
+        markers = self.shared.store.forward_markers
         for other in self.shared.replicas:
-            if other is not self and other.listener is not None:
-                other.listener.on_forwards_applied(self.shared.store.forward_markers, results)
+            if markers and other is not self and other.listener is not None:
+                other.listener.on_forwards_applied(markers, results)
         position = 0
         for run, slot in proposed:
             slot.resolve(results[position : position + len(run)])
