@@ -12,7 +12,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [static, user, lowest, newest, sdist, compiled, properties, slow, readme]
+        step: [static, user, lowest, newest, sdist, properties, slow, compiled, readme]
         python: ["3.11"]
         include:
           - {step: readme, python: "3.13"}
