@@ -14,7 +14,6 @@ from functools import cache
 
 from raftkv.kv.catalog.table import ROWS, Row
 from tests.support.differential.redis_process import RedisConnection, running_redis
-from tests.support.programs import require_redis_7_4, require_redis_8, require_tool, require_valkey
 
 
 class Oracle(enum.Enum):
@@ -27,11 +26,14 @@ class Oracle(enum.Enum):
 
     def program(self) -> str:
         """Return the path of the server, or skip the test."""
+        # It imports pytest, and the simulator uses this module where that is not installed.
+        from tests.support import programs
+
         return {
-            Oracle.REDIS_7_0: lambda: require_tool("redis-server"),
-            Oracle.REDIS_7_4: require_redis_7_4,
-            Oracle.REDIS_8: require_redis_8,
-            Oracle.VALKEY: require_valkey,
+            Oracle.REDIS_7_0: lambda: programs.require_tool("redis-server"),
+            Oracle.REDIS_7_4: programs.require_redis_7_4,
+            Oracle.REDIS_8: programs.require_redis_8,
+            Oracle.VALKEY: programs.require_valkey,
         }[self]()
 
 
