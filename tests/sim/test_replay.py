@@ -72,9 +72,9 @@ def equipped(python: str, directory: Path) -> str:
     """
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     steps = (
-        [python, "-m", "venv", str(directory)],
-        [str(directory / "bin/python"), "-m", "pip", "install", "--quiet",
-         "--disable-pip-version-check", *project["dependencies"]],
+        [python, "-m", "venv", "--without-pip", str(directory)],
+        [sys.executable, "-m", "pip", "--python", str(directory / "bin/python"), "install",
+         "--quiet", "--no-compile", "--disable-pip-version-check", *project["dependencies"]],
     )  # fmt: skip
     for step in steps:
         result = subprocess.run(step, capture_output=True, text=True, check=False, timeout=180)
