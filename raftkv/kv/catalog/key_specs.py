@@ -227,5 +227,5 @@ _RULES: Final[dict[bytes, Callable[[Sequence[bytes]], list[int]]]] = {
 }
 # A key that is not found would bypass the ACL and its database. KV RANGE has bounds, not keys.
 for _row in ROWS:
-    if _row.name.encode() not in (*_RULES, b"KV|RANGE") and not shape_has_all_keys(_row):
+    if not (_row.name.encode() in _RULES or _row.name == "KV|RANGE" or shape_has_all_keys(_row)):
         raise ValueError(f"the keys of {_row.name} do not follow from its syntax; add it to _RULES")
