@@ -61,9 +61,8 @@ def check(spec, request):
     touched, changed = execute(request, fixtures_for(spec, request))
     stored = request_keys.qualify(request, DATABASE)
     keys = {stored[at] for at in key_specs.key_positions(stored)}
-    if len(keys) > 1:
-        # A pop reaches its later keys only if the first are missing.
-        touched |= execute(request, [])[0]
+    # A pop reaches its later keys only if the first are missing.
+    touched |= execute(request, [])[0]
     command = TABLE.resolve(stored).parse(type(request)(stored), Limits())
     if command[0] in (Opcode.SORT, Opcode.SORT_STORE):
         # It looks up more keys by its patterns, for which the ACL demands access to all.
