@@ -35,8 +35,6 @@ def equivalent(command: Command) -> list[Command]:
         ]
     if name in (b"XADD", b"XTRIM"):
         return [_without_new_options(command)[0]]
-    if name == b"XDELEX" and (ids := _ids(command[2:])):
-        return [(b"XDEL", command[1], *ids)]
     if name == b"XACKDEL" and (ids := _ids(command[3:])):
         return [(b"XACK", *command[1:3], *ids), (b"XDEL", command[1], *ids)]
     return [_nack_as_claim(command) if name == b"XNACK" else command]

@@ -40,7 +40,7 @@ from raftkv.kv.commands import (
 )
 from raftkv.kv.commands.operation import Operation
 from raftkv.kv.commands.scan import SlicedHandler
-from raftkv.kv.commands.streams import claims, delivery, entries, groups, info
+from raftkv.kv.commands.streams import claims, deletion, delivery, entries, groups, info
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb import dump_restore
 from raftkv.kv.scripts import eval as scripts
@@ -64,7 +64,7 @@ COLLECTIONS: Final[dict[int, type[Collection]]] = {
 _DATA: Final = (
     strings, counters, generic, expire, scan, hashes, hash_expire, sets, lists,
     sorted_sets, sorted_set_ranges, sorted_set_algebra, geo, hyperloglog, bitmaps, sort,
-    entries, delivery, claims, groups, info, dump_restore, scripts, functions, acl,
+    entries, deletion, delivery, claims, groups, info, dump_restore, scripts, functions, acl,
 )  # fmt: skip
 _OTHERS: Final = (exec_reads, mvcc_reads, ranges, leases, settings, backup_times, caches, messages)
 

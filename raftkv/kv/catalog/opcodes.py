@@ -221,6 +221,14 @@ class TrimKind(enum.IntEnum):
     ID = 2  # MINID
 
 
+class RefPolicy(enum.IntEnum):
+    """How the deletion of a stream entry treats consumer groups; part of the log format."""
+
+    KEEPREF = 0  # it stays pending
+    DELREF = 1  # it is no longer pending in any group
+    ACKED = 2  # it is deleted only if every group has read and acknowledged it
+
+
 class InfoKind(enum.IntEnum):
     """Selects what `Opcode.XINFO` reports; part of the log format."""
 

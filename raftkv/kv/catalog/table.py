@@ -231,7 +231,7 @@ class Opcode(enum.IntEnum):
     GEOSEARCH = 263
     GEOSEARCHSTORE = 264
 
-    # Streams: 280 to 299.
+    # Streams: 280 to 299, and 390 to 399.
     XADD = 280
     XTRIM = 281
     XDEL = 282
@@ -252,6 +252,7 @@ class Opcode(enum.IntEnum):
     XINFO = 297
     STREAM_HELP = 298
     XREAD_LAST = 299
+    XDELEX = 390
 
     # Transactions and revisions: 270 to 279.
     EXEC = 270
@@ -883,6 +884,13 @@ XTRIM key MAXLEN|MINID threshold [LIMIT count]
 XDEL key id [id ...]
     Remove stream entries by id
     v3 stream 5.0.0 O(N); write fast; keys RW delete
+XDELEX key [KEEPREF|DELREF|ACKED] IDS numids id [id ...]
+    Remove stream entries by id, with a rule for those that consumer groups refer to
+    v6 stream 8.2.0 O(N); write fast; keys RW delete
+    > k:1 IDS 1 1-1
+    > k:1 KEEPREF IDS 1 1-1
+    > k:1 DELREF IDS 2 1-1 3-1
+    > k:1 ACKED IDS 1 2-1
 XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]
     Set the last id of a stream
     v3 stream 5.0.0 O(1); write denyoom fast; keys RW update

@@ -293,6 +293,7 @@ DATA_SETS = {
         XPENDING k g - + {n} c
         XCLAIM k g other 0 *ids
         XAUTOCLAIM k g other 0 0 COUNT {n}
+        XDELEX k DELREF IDS # *ids
         XGROUP SETID k g 0
         XGROUP DESTROY k g
         XGROUP CREATECONSUMER k g other

@@ -50,6 +50,7 @@ _REMOVED: Final = 1
 _HEAD_SET: Final = 2
 _GROUP_CREATED: Final = 3
 _GROUP_CHANGED: Final = 4
+_SEVERAL: Final = 5
 
 
 def _kind_of(item: Any) -> str:
@@ -245,6 +246,16 @@ class Stream(Collection):
         pending = persistent_list.part(group.pending, 0, persistent_list.size_of(group.pending))
         return self.with_group(name, None, sorted(group.consumers), pending, ())
 
+    def without_pending(self, pending: Mapping[bytes, Sequence[Delivery]]) -> Edited:
+        """Remove pending entries, which are listed by group."""
+        stream, edits = self, []
+        for name, gone in pending.items():
+            group = stream.groups[name].updated(gone, (), persistent_list.updated)
+            stream, edit = stream.with_group(name, group, (), gone, ())
+            edits.append(edit)
+        count = sum(map(len, pending.values()))
+        return stream, joined(edits) if is_worth_an_edit(count, self.size) else None
+
     def _with_group(self, name: bytes, group: Group | None) -> Stream:
         """Return the stream with group `name` set, or removed if `group` is None."""
         groups, content, size = self.groups, self.content_bytes, self.size
@@ -285,6 +296,11 @@ class Stream(Collection):
             return self.with_head(tuple(last), added, tuple(removed))[0]
         if kind == _GROUP_CREATED:
             return self._with_group(operands[0], None)
+        if kind == _SEVERAL:
+            earlier = self
+            for one in reversed(operands):
+                earlier = earlier.reverted(one)
+            return earlier
         name, group_edit = operands
         group = self.groups.get(name) or Group.of(LOWEST, None, [], {})
         return self._with_group(name, group.reverted(group_edit))
@@ -356,6 +372,13 @@ class Stream(Collection):
         self._loaded_group = name
         self.content_bytes += len(name) + group.weight
         self.size += group.size
+
+
+def joined(edits: Sequence[Edit | None]) -> Edit | None:
+    """Return one edit for successive changes of a stream; None if any of them has none."""
+    if None in edits:
+        return None
+    return edits[0] if len(edits) == 1 else (_SEVERAL, *edits)
 
 
 def stream_of(entry: Entry | None) -> Stream | None:

@@ -117,6 +117,16 @@ def _claim_first(stream: _Stream, consumer: str) -> tuple[_Stream, Value]:
     return _claim(stream, consumer, stream.pending[0][0])
 
 
+def _remove_with(stream: _Stream, policy: str, id_: int) -> tuple[_Stream, Value]:
+    is_unread = stream.delivered is not None and id_ > stream.delivered
+    if policy == "ACKED" and (is_unread or id_ in dict(stream.pending)):
+        return stream, (2,)
+    if policy == "DELREF":
+        stream, _ = _acknowledge(stream, id_)
+    stream, count = _remove(stream, id_)
+    return stream, (1 if count else -1,)
+
+
 def _pending(stream: _Stream) -> tuple[_Stream, Value]:
     if stream.delivered is None:
         return stream, "NOGROUP"
@@ -186,6 +196,7 @@ STREAM_KINDS: dict[str, Kind] = {
     "xack": Kind(_on_stream(_acknowledge, 0), 1, 1, (0,)),
     "xclaim": Kind(_on_stream(_claim, "NOGROUP"), 2, 2, ("NOGROUP",)),
     "xautoclaim": Kind(_on_stream(_claim_first, "NOGROUP"), 1, 1, ("NOGROUP",)),
+    "xdelex": Kind(_on_stream(_remove_with, (-1,)), 2, 2, ((2,),)),
     "xpending": Kind(_on_stream(_pending, "NOGROUP"), idle_results=None),
     "xnews": Kind(_on_stream(_news, "ERR"), idle_results=None),
     "pfadd": Kind(_count_also, 1, _MANY, (0,)),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftkv.kv.catalog.opcodes import ErrorReply, InfoKind, Opcode, TrimKind
+from raftkv.kv.catalog.opcodes import ErrorReply, InfoKind, Opcode, RefPolicy, TrimKind
 from raftkv.types import NullArray
 from tests.support.linearizability.history import Value
 from tests.support.sim.steps.base import Mix, Step, Steps, encoded, on_key, plain
@@ -27,6 +27,7 @@ class StreamSteps(Steps):
             (self._create, 8), (self._restart, 1), (self._destroy, 1), (self._leave, 2),
             (self._join, 1), (self._deliver, 22), (self._acknowledge, 10), (self._claim, 4),
             (self._claim_first, 3), (self._pending, 6), (self._news, 2), (self._del, 1),
+            (self._remove_with, 3),
         ]  # fmt: skip
         sketch: Mix = [
             (self._count_also, 40), (self._count, 40), (self._merge, 5), (self._del, 5),
@@ -137,6 +138,10 @@ class StreamSteps(Steps):
         return self._ask(
             "xautoclaim", Opcode.XAUTOCLAIM, key, words, (consumer,), lambda reply: plain(reply[1])
         )
+
+    def _remove_with(self, key: str) -> Step:
+        policy, id_ = self._dice.choice(list(RefPolicy)), self._id()
+        return self._ask("xdelex", Opcode.XDELEX, key, (int(policy), id_, 0), (policy.name, id_))
 
     def _pending(self, key: str) -> Step:
         words = (_GROUP, 0, 0, 0, _HIGHEST, _HIGHEST, 1000, None)

@@ -1,0 +1,52 @@
+"""KEEPREF, DELREF and ACKED: removing stream entries that consumer groups refer to."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftkv.kv.catalog import cluster_version
+from tests.support.kv.commands import parsed
+from tests.support.kv.streams import Jobs
+
+
+@pytest.fixture
+def jobs():
+    """Both groups have read 1 to 4. Of those, 1 and 3 are pending in `g`, and 1 in `h`."""
+    jobs = Jobs()
+    jobs("XGROUP CREATE s h 0", "XREADGROUP GROUP h c COUNT 4 STREAMS s >")
+    jobs("XACK s g 2 4", "XACK s h 2 3 4")
+    return jobs
+
+
+@pytest.mark.parametrize(
+    ("line", "result", "entries", "of_g", "of_h"),
+    [
+        ("XDELEX s IDS 3 1 1 9", [1, -1, -1], [2, 3, 4, 5, 6], [1, 3], [1]),
+        ("XDELEX s IDS 2 1 5 DELREF", [1, 1], [2, 3, 4, 6], [3], []),
+        ("XDELEX s ACKED IDS 5 2 2 3 5 9", [1, -1, 2, 2, 2], [1, 3, 4, 5, 6], [1, 3], [1]),
+    ],
+)
+def test_the_policy_decides_what_stays(jobs, line, result, entries, of_g, of_h):
+    assert jobs(line) == result
+    assert (jobs.entries(), jobs.pending("g"), jobs.pending("h")) == (entries, of_g, of_h)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "XDELEX s IDS 1 1",
+    ],
+)
+def test_a_newer_request_needs_cluster_version_6(line):
+    assert cluster_version.INTRODUCED_IN[parsed(line)[0]] == cluster_version.VERSION_6
+
+
+def test_delref_removes_the_references_to_an_entry_that_is_gone(jobs):
+    assert jobs("XDEL s 1", "XDELEX s DELREF IDS 1 1") == [-1]
+    assert (jobs.pending("g"), jobs.pending("h")) == ([3], [])
+
+
+def test_a_deletion_that_changes_nothing_is_no_revision(jobs):
+    revision = jobs.store.revision
+    jobs("XDELEX s ACKED IDS 1 1", "XDELEX s DELREF IDS 1 9", "XDELEX missing IDS 1 1")
+    assert jobs.store.revision == revision
