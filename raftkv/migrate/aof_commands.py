@@ -35,8 +35,6 @@ def equivalent(command: Command) -> list[Command]:
         ]
     if name in (b"XADD", b"XTRIM"):
         return [_without_new_options(command)[0]]
-    if name == b"XACKDEL" and (ids := _ids(command[3:])):
-        return [(b"XACK", *command[1:3], *ids), (b"XDEL", command[1], *ids)]
     return [_nack_as_claim(command) if name == b"XNACK" else command]
 
 
@@ -72,11 +70,3 @@ def _without_new_options(command: Command) -> tuple[Command, bool]:
             kept += command[position:end]
         position = end
     return (*kept, *command[position:]), has_producer
-
-
-def _ids(args: Command) -> Command:
-    """Return the stream ids in `[KEEPREF] IDS count id ...`; none if it has other options."""
-    if args and args[0].upper() == b"KEEPREF":
-        args = args[1:]
-    is_plain = len(args) > 2 and args[0].upper() == b"IDS" and args[1] == b"%d" % (len(args) - 2)
-    return args[2:] if is_plain else ()

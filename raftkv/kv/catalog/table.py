@@ -253,6 +253,7 @@ class Opcode(enum.IntEnum):
     STREAM_HELP = 298
     XREAD_LAST = 299
     XDELEX = 390
+    XACKDEL = 391
 
     # Transactions and revisions: 270 to 279.
     EXEC = 270
@@ -915,6 +916,13 @@ STREAMS stream [stream ...] id [id ...]
 XACK key group id [id ...]
     Acknowledge entries that were delivered to a consumer group
     v3 stream 5.0.0 O(N); write fast; keys RW update
+XACKDEL key group [KEEPREF|DELREF|ACKED] IDS numids id [id ...]
+    Acknowledge pending entries and remove them from the stream
+    v6 stream 8.2.0 O(N); write fast; keys RW update delete
+    > k:1 m IDS 1 1-1
+    > k:1 m KEEPREF IDS 1 1-1
+    > k:1 m DELREF IDS 2 1-1 2-1
+    > k:1 m ACKED IDS 1 1-1
 XPENDING key group [[IDLE milliseconds] start end count [consumer]]
     List a consumer group's delivered but unacknowledged entries
     v3 stream 5.0.0 O(N); readonly; keys RO access

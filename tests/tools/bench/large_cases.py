@@ -294,6 +294,7 @@ DATA_SETS = {
         XCLAIM k g other 0 *ids
         XAUTOCLAIM k g other 0 0 COUNT {n}
         XDELEX k DELREF IDS # *ids
+        XACKDEL k g ACKED IDS # *ids
         XGROUP SETID k g 0
         XGROUP DESTROY k g
         XGROUP CREATECONSUMER k g other

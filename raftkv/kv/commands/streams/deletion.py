@@ -1,4 +1,4 @@
-"""Deleting entries by id with a `RefPolicy`, as in Redis 8.8."""
+"""XDELEX and XACKDEL: deleting entries by id with a `RefPolicy`, as in Redis 8.8."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode, RefPolicy
 from raftkv.kv.commands.events import Effect, Events
 from raftkv.kv.commands.operation import ONE_KEY, Operation
 from raftkv.kv.commands.streams.entries import ids_of, paired
+from raftkv.kv.commands.streams.group_rules import pending_among
 from raftkv.kv.commands.streams.packing import Id
 from raftkv.kv.commands.streams.references import POLICIES, pending_by_group, referenced
 from raftkv.kv.commands.streams.value import Stream, joined, stream_of
@@ -95,10 +96,38 @@ def xdelex(keyspace: Keyspace, command: Command) -> object:
     return [_REFERENCED if id_ in kept else results.pop(id_, _MISSING) for id_ in ids]
 
 
+def parse_xackdel(arguments: list[bytes], limits: Limits) -> Command:
+    """XACKDEL key group [KEEPREF|DELREF|ACKED] IDS numids id [id ...]"""
+    check_key(arguments[1], limits)
+    return (int(Opcode.XACKDEL), *arguments[1:3], *_policy_and_ids(arguments[3:]))
+
+
+def xackdel(keyspace: Keyspace, command: Command) -> object:
+    """Execute XACKDEL. Operands: key, group, RefPolicy, ids.
+
+    An id counts as missing unless it is pending in the group, whether or not it has an entry.
+    """
+    _, key, name, policy, *numbers = command
+    ids = paired(numbers)
+    entry = keyspace.find_for_write(key)
+    stream = stream_of(entry)
+    group = None if stream is None else stream.groups.get(name)
+    if stream is None or group is None or not (done := pending_among(group, ids)):
+        return [_MISSING] * len(ids)
+    acknowledged = [one[:2] for one in done]
+    stream, edit = stream.without_pending({name: done})
+    stream, edits, kept = _delete(stream, policy, acknowledged)
+    change(keyspace, key, entry, stream, edit=joined([edit, *edits]))
+    results = {id_: _REFERENCED if id_ in kept else _DELETED for id_ in acknowledged}
+    return [results.pop(id_, _MISSING) for id_ in ids]
+
+
 PARSERS: Final[dict[bytes, Parser]] = {
     b"XDELEX": parse_xdelex,
+    b"XACKDEL": parse_xackdel,
 }
 
 OPERATIONS: Final = {
     Opcode.XDELEX: Operation(xdelex, ONE_KEY, events=_deletion_events),
+    Opcode.XACKDEL: Operation(xackdel, ONE_KEY, events=_deletion_events),
 }

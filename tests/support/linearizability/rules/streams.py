@@ -127,6 +127,14 @@ def _remove_with(stream: _Stream, policy: str, id_: int) -> tuple[_Stream, Value
     return stream, (1 if count else -1,)
 
 
+def _finish(stream: _Stream, policy: str, id_: int) -> tuple[_Stream, Value]:
+    stream, was_pending = _acknowledge(stream, id_)
+    if not was_pending:
+        return stream, (-1,)
+    stream, result = _remove_with(stream, policy, id_)
+    return stream, (2,) if result == (2,) else (1,)
+
+
 def _pending(stream: _Stream) -> tuple[_Stream, Value]:
     if stream.delivered is None:
         return stream, "NOGROUP"
@@ -197,6 +205,7 @@ STREAM_KINDS: dict[str, Kind] = {
     "xclaim": Kind(_on_stream(_claim, "NOGROUP"), 2, 2, ("NOGROUP",)),
     "xautoclaim": Kind(_on_stream(_claim_first, "NOGROUP"), 1, 1, ("NOGROUP",)),
     "xdelex": Kind(_on_stream(_remove_with, (-1,)), 2, 2, ((2,),)),
+    "xackdel": Kind(_on_stream(_finish, (-1,)), 2, 2, ((-1,),)),
     "xpending": Kind(_on_stream(_pending, "NOGROUP"), idle_results=None),
     "xnews": Kind(_on_stream(_news, "ERR"), idle_results=None),
     "pfadd": Kind(_count_also, 1, _MANY, (0,)),

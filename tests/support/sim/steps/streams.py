@@ -28,6 +28,7 @@ class StreamSteps(Steps):
             (self._join, 1), (self._deliver, 22), (self._acknowledge, 10), (self._claim, 4),
             (self._claim_first, 3), (self._pending, 6), (self._news, 2), (self._del, 1),
             (self._remove_with, 3),
+            (self._finish, 4),
         ]  # fmt: skip
         sketch: Mix = [
             (self._count_also, 40), (self._count, 40), (self._merge, 5), (self._del, 5),
@@ -142,6 +143,11 @@ class StreamSteps(Steps):
     def _remove_with(self, key: str) -> Step:
         policy, id_ = self._dice.choice(list(RefPolicy)), self._id()
         return self._ask("xdelex", Opcode.XDELEX, key, (int(policy), id_, 0), (policy.name, id_))
+
+    def _finish(self, key: str) -> Step:
+        policy, id_ = self._dice.choice(list(RefPolicy)), self._id()
+        words = (_GROUP, int(policy), id_, 0)
+        return self._ask("xackdel", Opcode.XACKDEL, key, words, (policy.name, id_))
 
     def _pending(self, key: str) -> Step:
         words = (_GROUP, 0, 0, 0, _HIGHEST, _HIGHEST, 1000, None)

@@ -103,6 +103,7 @@ def filled():
         f"XCLAIM k g new 0 {ids(range(0, SIZE, 5))} FORCE LASTID 400-0",
         "XAUTOCLAIM k g d 0 0 COUNT 305",
         "XDELEX k DELREF IDS 3 4 5 400",
+        "XACKDEL k g DELREF IDS 3 4 5 305",
         "XGROUP CREATE k new $",
         "XGROUP SETID k g 7-0 ENTRIESREAD 7",
         "XGROUP CREATECONSUMER k g new",

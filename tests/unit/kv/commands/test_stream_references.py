@@ -24,6 +24,10 @@ def jobs():
         ("XDELEX s IDS 3 1 1 9", [1, -1, -1], [2, 3, 4, 5, 6], [1, 3], [1]),
         ("XDELEX s IDS 2 1 5 DELREF", [1, 1], [2, 3, 4, 6], [3], []),
         ("XDELEX s ACKED IDS 5 2 2 3 5 9", [1, -1, 2, 2, 2], [1, 3, 4, 5, 6], [1, 3], [1]),
+        ("XACKDEL s g IDS 3 1 1 2", [1, -1, -1], [2, 3, 4, 5, 6], [3], [1]),
+        ("XACKDEL s h DELREF IDS 2 1 3", [1, -1], [2, 3, 4, 5, 6], [3], []),
+        ("XACKDEL s g ACKED IDS 2 1 3", [2, 1], [1, 2, 4, 5, 6], [], [1]),
+        ("XACKDEL s missing IDS 1 1", [-1], [1, 2, 3, 4, 5, 6], [1, 3], [1]),
     ],
 )
 def test_the_policy_decides_what_stays(jobs, line, result, entries, of_g, of_h):
@@ -35,6 +39,7 @@ def test_the_policy_decides_what_stays(jobs, line, result, entries, of_g, of_h):
     "line",
     [
         "XDELEX s IDS 1 1",
+        "XACKDEL s g IDS 1 1",
     ],
 )
 def test_a_newer_request_needs_cluster_version_6(line):
