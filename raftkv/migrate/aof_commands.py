@@ -10,10 +10,10 @@ from raftkv.migrate.jsonl import Command
 # These change no key. The last two concern only idempotent producers.
 _IGNORED: Final = frozenset(b"PING PUBLISH SPUBLISH SCRIPT REPLCONF XCFGSET XIDMPRECORD".split())
 _NACK_OPTIONS: Final = {b"FAIL": (), b"FATAL": (b"RETRYCOUNT", b"%d" % INT64_MAX)}
-# Options of XADD and XTRIM before the id, and their numbers of values.
-_TRIM_OPTIONS: Final = {
+# Options of XADD before the id, and their numbers of values.
+_XADD_OPTIONS: Final = {
     b"NOMKSTREAM": 0, b"KEEPREF": 0, b"MAXLEN": 1, b"MINID": 1, b"LIMIT": 1, b"IDMP": 2,
-    b"IDMPAUTO": 1,
+    b"IDMPAUTO": 1, b"DELREF": 0, b"ACKED": 0,
 }  # fmt: skip
 
 
@@ -33,8 +33,8 @@ def equivalent(command: Command) -> list[Command]:
         return [
             (b"SET", *command[at : at + 2], *options) for at in range(2, end, 2)[: len(command)]
         ]
-    if name in (b"XADD", b"XTRIM"):
-        return [_without_new_options(command)[0]]
+    if name == b"XADD":
+        return [_without_producer(command)[0]]
     return [_nack_as_claim(command) if name == b"XNACK" else command]
 
 
@@ -54,19 +54,19 @@ def _nack_as_claim(command: Command) -> Command:
 def names_producer(command: Command) -> bool:
     """Whether a command carries an idempotent stream producer's id, which `equivalent` drops."""
     name = command[0].upper()
-    return name == b"XIDMPRECORD" or (name == b"XADD" and _without_new_options(command)[1])
+    return name == b"XIDMPRECORD" or (name == b"XADD" and _without_producer(command)[1])
 
 
-def _without_new_options(command: Command) -> tuple[Command, bool]:
-    """Strip KEEPREF (the default) and IDMP options; also return whether IDMP was used."""
+def _without_producer(command: Command) -> tuple[Command, bool]:
+    """Strip the IDMP options of XADD; also return whether it had one."""
     kept, position, has_producer = list(command[:2]), 2, False
-    while position < len(command) and (option := command[position].upper()) in _TRIM_OPTIONS:
-        end = position + 1 + _TRIM_OPTIONS[option]
+    while position < len(command) and (option := command[position].upper()) in _XADD_OPTIONS:
+        end = position + 1 + _XADD_OPTIONS[option]
         if option in (b"MAXLEN", b"MINID") and command[end - 1 : end] in ((b"=",), (b"~",)):
             end += 1
         if option.startswith(b"IDMP"):
             has_producer = True
-        elif option != b"KEEPREF":
+        else:
             kept += command[position:end]
         position = end
     return (*kept, *command[position:]), has_producer

@@ -254,6 +254,8 @@ class Opcode(enum.IntEnum):
     XREAD_LAST = 299
     XDELEX = 390
     XACKDEL = 391
+    XADD_WITH = 392  # this and the next: with DELREF or ACKED
+    XTRIM_WITH = 393
 
     # Transactions and revisions: 270 to 279.
     EXEC = 270
@@ -870,18 +872,25 @@ PFMERGE destination [key ...]
     Combine HyperLogLogs into the destination key
     v3 hyperloglog 2.8.9 O(N); write denyoom; keys RW access insert
 
-XADD key [NOMKSTREAM] [(MAXLEN length | MINID id) [LIMIT count]] id field value [field value ...]
+XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [(MAXLEN length | MINID id) [LIMIT count]] \
+id field value [field value ...]
     Add an entry to a stream
-    v3 stream 5.0.0 O(1); write denyoom fast; keys RW update
+    v3 stream 5.0.0 O(1); write denyoom fast; keys RW update; log XADD XADD_WITH
     > k:1 3-1 m m
     > k:1 NOMKSTREAM MAXLEN 2 3-* m m
     > k:1 MINID ~ 0 LIMIT 2 3-1 m m
-XTRIM key MAXLEN|MINID threshold [LIMIT count]
+    > k:1 KEEPREF 3-1 m m
+    > k:1 DELREF MAXLEN 1 3-1 m m
+    > k:1 ACKED MINID 3 3-1 m m
+XTRIM key MAXLEN|MINID threshold [LIMIT count] [KEEPREF|DELREF|ACKED]
     Remove the oldest entries of a stream
-    v3 stream 5.0.0 O(N); write; keys RW delete
+    v3 stream 5.0.0 O(N); write; keys RW delete; log XTRIM XTRIM_WITH
     > k:1 MAXLEN 1
     > k:1 MINID = 2
     > k:1 MAXLEN ~ 9 LIMIT 2
+    > k:1 MAXLEN 1 KEEPREF
+    > k:1 MAXLEN 1 DELREF
+    > k:1 MINID 3 ACKED
 XDEL key id [id ...]
     Remove stream entries by id
     v3 stream 5.0.0 O(N); write fast; keys RW delete

@@ -295,6 +295,8 @@ DATA_SETS = {
         XAUTOCLAIM k g other 0 0 COUNT {n}
         XDELEX k DELREF IDS # *ids
         XACKDEL k g ACKED IDS # *ids
+        XTRIM k MAXLEN 1 DELREF
+        XADD k ACKED MAXLEN 1 * field value
         XGROUP SETID k g 0
         XGROUP DESTROY k g
         XGROUP CREATECONSUMER k g other

@@ -23,12 +23,13 @@ from raftkv.kv.catalog.arguments import (
     parse_key,
     parse_timeout_ms,
 )
-from raftkv.kv.catalog.opcodes import OK, Command, Opcode, TrimKind
+from raftkv.kv.catalog.opcodes import OK, Command, Opcode, RefPolicy, TrimKind
 from raftkv.kv.commands.events import Effect, Events, always_emits, emits_unless_zero, key_events
 from raftkv.kv.commands.generic import NO_SUCH_KEY
 from raftkv.kv.commands.operation import ONE_KEY, Cost, Keys, Operation
 from raftkv.kv.commands.streams.packing import HIGHEST, LOWEST, Id, StreamEntry
-from raftkv.kv.commands.streams.value import Stream, stream_of
+from raftkv.kv.commands.streams.references import POLICIES, trimmed
+from raftkv.kv.commands.streams.value import Edited, Stream, stream_of
 from raftkv.kv.state.collection import change, charge
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
@@ -73,6 +74,7 @@ NEW_ID_WITHOUT_GROUP: Final = (
 
 _BY_LENGTH: Final = int(TrimKind.LENGTH)
 _BY_ID: Final = int(TrimKind.ID)
+_KEEPREF: Final = int(RefPolicy.KEEPREF)
 _SPECIAL_IDS: Final = {b"$": (None, None), b"+": (None, 1)}
 _ID: Final = re.compile(rb"([0-9]{1,20})(?:-([0-9]{1,20}))?")
 
@@ -114,17 +116,19 @@ def charged(keyspace: Keyspace, entries: list[StreamEntry]) -> list[StreamEntry]
 # ---------------------------------------------------------------- writing
 
 
-def _trim_options(args: list[bytes], *, adds: bool) -> tuple[tuple[int, ...], int]:
+def _trim_options(args: list[bytes], *, adds: bool) -> tuple[tuple[int, ...], int, int]:
     """Parse the options of XADD or XTRIM, which follow the key.
 
     Source: streamParseAddOrTrimArgsOrReply() of Redis 7.
 
     Returns:
-        The operands of `xadd` from the create flag to the limit, and the next position.
+        The operands of `xadd` from the create flag to the limit, the `RefPolicy` (KEEPREF without
+        trimming), and the next position.
     """
     makes_stream = 1
     kind = threshold = number = limit = 0
-    has_limit = is_exact = False
+    policy = _KEEPREF
+    has_limit = has_policy = is_exact = False
     position = 2
     while position < len(args) and not (adds and args[position] == b"*"):
         option, rest = args[position].upper(), args[position + 1 : position + 3]
@@ -150,6 +154,8 @@ def _trim_options(args: list[bytes], *, adds: bool) -> tuple[tuple[int, ...], in
             position += 1
         elif option == b"NOMKSTREAM" and adds:
             makes_stream = 0
+        elif option in POLICIES and not has_policy:
+            policy, has_policy = POLICIES[option], True
         elif adds:
             break
         else:
@@ -159,13 +165,13 @@ def _trim_options(args: list[bytes], *, adds: bool) -> tuple[tuple[int, ...], in
         raise CommandError(LIMIT_WITHOUT_STRATEGY)
     if has_limit and is_exact:
         raise CommandError(LIMIT_WITHOUT_TILDE)
-    return (makes_stream, kind, threshold, number, limit), position
+    return (makes_stream, kind, threshold, number, limit), policy if kind else _KEEPREF, position
 
 
 def parse_xadd(arguments: list[bytes], limits: Limits) -> Command:
-    """XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value ..."""
+    """XADD key [NOMKSTREAM] [options of XTRIM] *|id field value ..."""
     check_key(arguments[1], limits)
-    options, position = _trim_options(arguments, adds=True)
+    options, policy, position = _trim_options(arguments, adds=True)
     args = arguments[position:]
     if not args:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
@@ -182,6 +188,8 @@ def parse_xadd(arguments: list[bytes], limits: Limits) -> Command:
         raise CommandError(ID_IS_ZERO)
     fields = args[1:]
     check_value(max(fields, key=len), limits)
+    if policy != _KEEPREF:
+        return (int(Opcode.XADD_WITH), arguments[1], *options, ms, number, *fields, policy)
     return (int(Opcode.XADD), arguments[1], *options, ms, number, *fields)
 
 
@@ -211,6 +219,15 @@ def xadd(keyspace: Keyspace, command: Command) -> object:
 
     The id's sequence number, or both of its numbers, may be nil to have them generated.
     """
+    return _add(keyspace, command, _KEEPREF)
+
+
+def xadd_with(keyspace: Keyspace, command: Command) -> object:
+    """Execute XADD with DELREF or ACKED. Operands: those of XADD, RefPolicy."""
+    return _add(keyspace, command[:-1], command[-1])
+
+
+def _add(keyspace: Keyspace, command: Command, policy: int) -> object:
     _, key, makes_stream, kind, threshold, threshold_number, limit, ms, number = command[:9]
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
@@ -220,26 +237,35 @@ def xadd(keyspace: Keyspace, command: Command) -> object:
         stream = Stream.empty()
     id_ = _next_id(stream, ms, number, keyspace.log_time_ms)
     stream, edit = stream.with_entry(id_, command[9:])
-    if kind and (count := _excess(stream, kind, threshold, threshold_number, limit)):
-        stream, trimming = stream.without_first(count)
+    if kind and (shorter := _trim(stream, kind, threshold, threshold_number, limit, policy)):
+        stream, trimming = shorter
         edit = edit and trimming and (*edit, *trimming)
     change(keyspace, key, entry, stream, edit=edit)
     return b"%d-%d" % id_
 
 
-def _excess(stream: Stream, kind: int, threshold: int, number: int, limit: int) -> int:
-    """Return how many of the oldest entries to trim; `kind` is not `TrimKind.NONE`."""
+def _trim(
+    stream: Stream, kind: int, threshold: int, number: int, limit: int, policy: int
+) -> Edited | None:
+    """Remove the oldest entries, or return None if all stay; `kind` is not `TrimKind.NONE`."""
     if kind == _BY_ID:
-        count = stream.rank_of((threshold, number))
+        count = end = stream.rank_of((threshold, number))
     else:
-        count = max(stream.length - threshold, 0)
-    return min(count, limit) if limit else count
+        count, end = stream.length - threshold, stream.length
+    if count <= 0:
+        return None
+    count = min(count, limit) if limit else count
+    if policy == _KEEPREF:
+        return stream.without_first(count)
+    return trimmed(stream, policy, count, end)
 
 
 def parse_xtrim(arguments: list[bytes], limits: Limits) -> Command:
-    """XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]"""
+    """XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]"""
     check_key(arguments[1], limits)
-    options, _ = _trim_options(arguments, adds=False)
+    options, policy, _ = _trim_options(arguments, adds=False)
+    if policy != _KEEPREF:
+        return (int(Opcode.XTRIM_WITH), arguments[1], *options[1:], policy)
     return (int(Opcode.XTRIM), arguments[1], *options[1:])
 
 
@@ -248,16 +274,22 @@ def xtrim(keyspace: Keyspace, command: Command) -> object:
 
     Operands: key, TrimKind, MAXLEN or the time part of MINID, sequence part of MINID, limit or 0.
     """
-    _, key, kind, threshold, number, limit = command
+    return xtrim_with(keyspace, (*command, _KEEPREF))
+
+
+def xtrim_with(keyspace: Keyspace, command: Command) -> object:
+    """Execute XTRIM with DELREF or ACKED. Operands: those of XTRIM, RefPolicy."""
+    _, key, kind, threshold, number, limit, policy = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
     if stream is None or not kind:
         return 0
-    count = _excess(stream, kind, threshold, number, limit)
-    if count:
-        stream, edit = stream.without_first(count)
-        change(keyspace, key, entry, stream, edit=edit)
-    return count
+    edited = _trim(stream, kind, threshold, number, limit, policy)
+    if edited is None:
+        return 0
+    shorter, edit = edited
+    change(keyspace, key, entry, shorter, edit=edit)
+    return stream.length - shorter.length
 
 
 def ids_of(args: list[bytes]) -> list[int]:
@@ -513,7 +545,9 @@ PARSERS: Final[dict[bytes, Parser]] = {
 
 OPERATIONS: Final = {
     Opcode.XADD: Operation(xadd, ONE_KEY, Cost.PLAIN | Cost.TRIM, _xadd_events),
+    Opcode.XADD_WITH: Operation(xadd_with, ONE_KEY, events=_xadd_events),
     Opcode.XTRIM: Operation(xtrim, ONE_KEY, Cost.SMALL | Cost.TRIM, emits_unless_zero(b"xtrim")),
+    Opcode.XTRIM_WITH: Operation(xtrim_with, ONE_KEY, events=emits_unless_zero(b"xtrim")),
     Opcode.XDEL: Operation(xdel, ONE_KEY, Cost.PLAIN, emits_unless_zero(b"xdel")),
     Opcode.XSETID: Operation(xsetid, ONE_KEY, events=always_emits("t", b"xsetid")),
     Opcode.XLEN: Operation(xlen, ONE_KEY, Cost.SMALL),

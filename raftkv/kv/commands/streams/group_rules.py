@@ -138,3 +138,12 @@ def pages(source: persistent_list.Node, first: int, wanted: int) -> Iterator[lis
     size, step = persistent_list.size_of(source), min(wanted + 1, persistent_list.LEAF_MAX)
     for index in range(first, size, step):
         yield persistent_list.part(source, index, min(index + step, size))
+
+
+def growing_pages(source: persistent_list.Node, end: int, wanted: int) -> Iterator[list[Any]]:
+    """Yield the elements before position `end`, for a search that may pass over many of them."""
+    first = 0
+    while first < end:
+        following = min(first + min(max(wanted, first), persistent_list.LEAF_MAX), end)
+        yield persistent_list.part(source, first, following)
+        first = following

@@ -11,9 +11,10 @@ from typing import Final
 from raftkv.kv.algorithms import persistent_dict
 from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.catalog.opcodes import RefPolicy
+from raftkv.kv.commands.streams.group_rules import growing_pages
 from raftkv.kv.commands.streams.group_value import Delivery
-from raftkv.kv.commands.streams.packing import HIGHEST, Id
-from raftkv.kv.commands.streams.value import Stream
+from raftkv.kv.commands.streams.packing import HIGHEST, Id, Packed, unpack_all
+from raftkv.kv.commands.streams.value import Edited, Stream, joined
 
 POLICIES: Final = {policy.name.encode(): int(policy) for policy in RefPolicy}
 
@@ -37,3 +38,35 @@ def referenced(stream: Stream, ids: Sequence[Id]) -> set[Id]:
     last = _read_by_all(stream)
     pending = {one[:2] for held in pending_by_group(stream, ids).values() for one in held}
     return {id_ for id_ in ids if id_ > last or id_ in pending}
+
+
+def trimmed(stream: Stream, policy: int, count: int, end: int) -> Edited | None:
+    """Trim with DELREF or ACKED; return None if no entry may go.
+
+    Args:
+        stream: Has at least `count` entries.
+        policy: A `RefPolicy`. ACKED passes over the entries that a group refers to.
+        count: The most entries to remove, at least one.
+        end: The entries from this position on stay.
+    """
+    if policy == RefPolicy.ACKED:
+        gone = _acknowledged(stream, count, min(end, stream.rank_after(_read_by_all(stream))))
+        return stream.without_trimmed(gone) if gone else None
+    pending = pending_by_group(stream, [entry[:2] for entry in stream.part(0, count)])
+    stream, edit = stream.without_first(count)
+    if not pending:
+        return stream, edit
+    stream, group_edit = stream.without_pending(pending)
+    return stream, joined([edit, group_edit])
+
+
+def _acknowledged(stream: Stream, count: int, end: int) -> list[Packed]:
+    """Return the first `count` entries before position `end` that are pending in no group."""
+    found: list[Packed] = []
+    for page in growing_pages(stream.root, end, count):
+        ids = [entry[:2] for entry in unpack_all(page)]
+        kept = referenced(stream, ids)
+        found += [one for one, id_ in zip(page, ids, strict=True) if id_ not in kept]
+        if len(found) >= count:
+            break
+    return found[:count]

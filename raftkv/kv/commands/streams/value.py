@@ -199,6 +199,10 @@ class Stream(Collection):
         root = persistent_list.updated(self.root, gone, ())
         return self._without(gone, root, max(self.removed, unpack(gone[-1])[:2]))
 
+    def without_trimmed(self, gone: list[Packed]) -> Edited:
+        """Like `without`, but the highest deleted id stays, as after any trimming."""
+        return self._without(gone, persistent_list.updated(self.root, gone, ()), self.removed)
+
     def _without(self, gone: list[Packed], root: persistent_list.Node, removed: Id) -> Edited:
         count, size = len(gone), 0
         kept = unpack_all(gone) if is_worth_an_edit(count, self.size) else None

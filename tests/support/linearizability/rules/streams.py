@@ -135,6 +135,21 @@ def _finish(stream: _Stream, policy: str, id_: int) -> tuple[_Stream, Value]:
     return stream, (2,) if result == (2,) else (1,)
 
 
+def _trim_with(stream: _Stream, policy: str, most: int) -> tuple[_Stream, Value]:
+    before = stream.entries
+    for id_, _ in before:
+        if len(stream.entries) > most:
+            stream = _remove_with(stream, policy, id_)[0]
+    return stream, len(before) - len(stream.entries)
+
+
+def _add_with(cell: Cell | None, arguments: Sequence[Any], window: Window) -> Effect:
+    cell, result = _add(cell, arguments[:2], window)
+    if result != "ERR":
+        cell, _ = _on_stream(_trim_with, 0)(cell, arguments[2:], window)
+    return cell, result
+
+
 def _pending(stream: _Stream) -> tuple[_Stream, Value]:
     if stream.delivered is None:
         return stream, "NOGROUP"
@@ -206,6 +221,8 @@ STREAM_KINDS: dict[str, Kind] = {
     "xautoclaim": Kind(_on_stream(_claim_first, "NOGROUP"), 1, 1, ("NOGROUP",)),
     "xdelex": Kind(_on_stream(_remove_with, (-1,)), 2, 2, ((2,),)),
     "xackdel": Kind(_on_stream(_finish, (-1,)), 2, 2, ((-1,),)),
+    "xaddwith": Kind(_add_with, 4, 4, ("ERR",)),
+    "xtrimwith": Kind(_on_stream(_trim_with, 0), 2, 2, (0,)),
     "xpending": Kind(_on_stream(_pending, "NOGROUP"), idle_results=None),
     "xnews": Kind(_on_stream(_news, "ERR"), idle_results=None),
     "pfadd": Kind(_count_also, 1, _MANY, (0,)),

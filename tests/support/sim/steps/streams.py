@@ -29,6 +29,7 @@ class StreamSteps(Steps):
             (self._claim_first, 3), (self._pending, 6), (self._news, 2), (self._del, 1),
             (self._remove_with, 3),
             (self._finish, 4),
+            (self._add_with, 3), (self._trim_with, 2),
         ]  # fmt: skip
         sketch: Mix = [
             (self._count_also, 40), (self._count, 40), (self._merge, 5), (self._del, 5),
@@ -148,6 +149,17 @@ class StreamSteps(Steps):
         policy, id_ = self._dice.choice(list(RefPolicy)), self._id()
         words = (_GROUP, int(policy), id_, 0)
         return self._ask("xackdel", Opcode.XACKDEL, key, words, (policy.name, id_))
+
+    def _add_with(self, key: str) -> Step:
+        self._made += 1
+        policy, id_ = self._dice.choice((RefPolicy.DELREF, RefPolicy.ACKED)), self._made
+        words = (1, int(TrimKind.LENGTH), 4, 0, 0, id_, 0, b"f", b"%d." % id_, int(policy))
+        return self._ask("xaddwith", Opcode.XADD_WITH, key, words, (id_, f"{id_}.", policy.name, 4))
+
+    def _trim_with(self, key: str) -> Step:
+        policy = self._dice.choice((RefPolicy.DELREF, RefPolicy.ACKED))
+        words = (int(TrimKind.LENGTH), 3, 0, 0, int(policy))
+        return self._ask("xtrimwith", Opcode.XTRIM_WITH, key, words, (policy.name, 3))
 
     def _pending(self, key: str) -> Step:
         words = (_GROUP, 0, 0, 0, _HIGHEST, _HIGHEST, 1000, None)

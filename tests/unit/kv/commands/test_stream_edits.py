@@ -104,6 +104,7 @@ def filled():
         "XAUTOCLAIM k g d 0 0 COUNT 305",
         "XDELEX k DELREF IDS 3 4 5 400",
         "XACKDEL k g DELREF IDS 3 4 5 305",
+        "XADD k DELREF MAXLEN 590 * f v",
         "XGROUP CREATE k new $",
         "XGROUP SETID k g 7-0 ENTRIESREAD 7",
         "XGROUP CREATECONSUMER k g new",

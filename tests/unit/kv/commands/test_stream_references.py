@@ -28,6 +28,12 @@ def jobs():
         ("XACKDEL s h DELREF IDS 2 1 3", [1, -1], [2, 3, 4, 5, 6], [3], []),
         ("XACKDEL s g ACKED IDS 2 1 3", [2, 1], [1, 2, 4, 5, 6], [], [1]),
         ("XACKDEL s missing IDS 1 1", [-1], [1, 2, 3, 4, 5, 6], [1, 3], [1]),
+        ("XTRIM s MAXLEN 4 DELREF", 2, [3, 4, 5, 6], [3], []),
+        ("XTRIM s MAXLEN 5 ACKED", 1, [1, 3, 4, 5, 6], [1, 3], [1]),
+        ("XTRIM s MINID 4 ACKED", 1, [1, 3, 4, 5, 6], [1, 3], [1]),
+        ("XTRIM s MAXLEN ~ 0 LIMIT 1 ACKED", 1, [1, 3, 4, 5, 6], [1, 3], [1]),
+        ("XADD s ACKED MAXLEN 0 7 f v", b"7-0", [1, 3, 5, 6, 7], [1, 3], [1]),
+        ("XADD s DELREF MINID 6 7 f v", b"7-0", [6, 7], [], []),
     ],
 )
 def test_the_policy_decides_what_stays(jobs, line, result, entries, of_g, of_h):
@@ -40,6 +46,8 @@ def test_the_policy_decides_what_stays(jobs, line, result, entries, of_g, of_h):
     [
         "XDELEX s IDS 1 1",
         "XACKDEL s g IDS 1 1",
+        "XADD s DELREF MAXLEN 1 * f v",
+        "XTRIM s MAXLEN 1 ACKED",
     ],
 )
 def test_a_newer_request_needs_cluster_version_6(line):
@@ -55,3 +63,17 @@ def test_a_deletion_that_changes_nothing_is_no_revision(jobs):
     revision = jobs.store.revision
     jobs("XDELEX s ACKED IDS 1 1", "XDELEX s DELREF IDS 1 9", "XDELEX missing IDS 1 1")
     assert jobs.store.revision == revision
+
+
+def test_a_policy_without_effect_is_logged_as_before():
+    assert parsed("XADD s KEEPREF MAXLEN 1 * f v") == parsed("XADD s MAXLEN 1 * f v")
+    assert parsed("XADD s ACKED * f v") == parsed("XADD s * f v")
+    assert parsed("XTRIM s MAXLEN 1 KEEPREF") == parsed("XTRIM s MAXLEN 1")
+
+
+def test_acked_trims_behind_a_long_run_of_pending_entries():
+    jobs = Jobs()
+    jobs(*(f"XADD s {number} f v" for number in range(7, 1001)))
+    jobs("XREADGROUP GROUP g c STREAMS s >", "XACK s g 700 998 999")
+    assert jobs("XTRIM s MAXLEN 998 ACKED") == 2
+    assert set(range(1, 1001)) - set(jobs.entries()) == {700, 998}
