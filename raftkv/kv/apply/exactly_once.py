@@ -65,7 +65,9 @@ _SESSION_OF_USER: Final = struct.Struct("<qQ")
 _POPS: Final = frozenset(
     map(int, (Opcode.LIST_POP_FIRST, Opcode.ZPOP_FIRST, Opcode.LMPOP, Opcode.ZMPOP))
 )
-_STREAM_READS: Final = frozenset(map(int, (Opcode.XREAD, Opcode.XREAD_LAST, Opcode.XREADGROUP)))
+_STREAM_READS: Final = frozenset(
+    map(int, (Opcode.XREAD, Opcode.XREAD_LAST, Opcode.XREADGROUP, Opcode.XREADGROUP_CLAIM))
+)
 _TRANSACTIONS: Final = frozenset(map(int, (Opcode.EXEC, Opcode.TXN)))
 _RANDOM_KEY: Final = int(Opcode.RANDOMKEY)
 _KNOWN_OPCODES: Final = frozenset(map(int, Opcode))

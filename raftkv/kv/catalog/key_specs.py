@@ -26,6 +26,8 @@ _SHAPES: Final[dict[bytes, Shape]] = {
     if "not_key" not in row.key_flags and any(shape_of(row)[1:])
 }
 # Options that take values, and how many.
+# CLAIM is left out: a valid value is a number, which is never taken for an option, and a logged
+# ACL DRYRUN must find the same keys in an invalid request as earlier releases did.
 _STREAM_OPTIONS: Final = {b"GROUP": 2, b"COUNT": 1, b"BLOCK": 1, b"STREAMS": 1}
 _SORT_OPTIONS: Final = {b"LIMIT": 2, b"BY": 1, b"GET": 1, b"STORE": 1}
 _RADIUS_OPTIONS: Final = {b"COUNT": 1, b"STORE": 1, b"STOREDIST": 1}

@@ -256,6 +256,8 @@ class Opcode(enum.IntEnum):
     XACKDEL = 391
     XADD_WITH = 392  # this and the next: with DELREF or ACKED
     XTRIM_WITH = 393
+    XREADGROUP_CLAIM = 394
+    STREAM_IDLE = 397  # read by the leader for blocked clients
 
     # Transactions and revisions: 270 to 279.
     EXEC = 270
@@ -916,12 +918,14 @@ XREVRANGE key end start [COUNT count]
 XREAD [COUNT count] [BLOCK milliseconds] STREAMS stream [stream ...] id [id ...]
     Return the stream entries after given ids, optionally waiting for new ones
     v3 stream 5.0.0 O(N); readonly blocking movablekeys; keys RO access; arity -4
-XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] \
+XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM milliseconds] [NOACK] \
 STREAMS stream [stream ...] id [id ...]
     Deliver new entries to a consumer in a group, or redeliver its pending entries
-    v3 stream 5.0.0 O(N); write blocking movablekeys; keys RO access; arity -7
+    v3 stream 5.0.0 O(N); write blocking movablekeys; keys RO access; arity -7; \
+    log XREADGROUP XREADGROUP_CLAIM
     > GROUP m m STREAMS k:1 >
     > GROUP m m COUNT 2 BLOCK 1 NOACK STREAMS k:1 k:2 0 >
+    > GROUP m m CLAIM 9000000 STREAMS k:1 k:2 0 >
 XACK key group id [id ...]
     Acknowledge entries that were delivered to a consumer group
     v3 stream 5.0.0 O(N); write fast; keys RW update

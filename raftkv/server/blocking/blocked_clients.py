@@ -171,6 +171,8 @@ class BlockedClients:
         # Keys to check before this replica turn ends, and at the next tick.
         self._again: dict[bytes, None] = {}
         self._later: dict[bytes, None] = {}
+        # Streams to check when a pending entry will be idle enough for a waiter, by clock time.
+        self._claims_due: dict[bytes, int] = {}
         self._replica.reads.await_keys(self._waits.keys)
 
     def __len__(self) -> int:
@@ -270,7 +272,7 @@ class BlockedClients:
     def _readers(self, key: bytes, *, is_stream: bool) -> list[BlockedRun]:
         """Return the clients blocked on a stream that now has entries or has lost their group.
 
-        From a consumer group, choose at most one waiter per new entry.
+        From a consumer group, choose at most one waiter per new or claimable entry.
         """
         if not self._waits.await_any((key,), "stream"):
             return []
@@ -278,6 +280,7 @@ class BlockedClients:
         if not is_stream:
             return [run for run in waiting if run.pop.group is not None]
         new: dict[bytes, int] = {}
+        claimers: dict[bytes, list[BlockedRun]] = {}
         chosen = []
         for run in waiting:
             group = run.pop.group
@@ -290,6 +293,29 @@ class BlockedClients:
             if new[group] > 0:
                 new[group] -= 1
                 chosen.append(run)
+            elif run.pop.min_idle_ms is not None:
+                claimers.setdefault(group, []).append(run)
+        for group, runs in claimers.items():
+            chosen += self._claimers(key, group, runs)
+        return chosen
+
+    def _claimers(self, key: bytes, group: bytes, runs: list[BlockedRun]) -> list[BlockedRun]:
+        """Return the waiters that can claim an entry now, and note when the next one can."""
+        idle_times = self._replica.reads.read_stale(
+            (int(Opcode.STREAM_IDLE), key, group, len(runs))
+        )
+        if not isinstance(idle_times, list):
+            return runs
+        chosen: list[BlockedRun] = []
+        for run in runs:
+            if len(chosen) == len(idle_times):
+                break
+            left_ms = run.pop.min_idle_ms - idle_times[len(chosen)]
+            if left_ms <= 0:
+                chosen.append(run)
+            else:
+                due_ms = run.asker.clock.now_ms() + left_ms
+                self._claims_due[key] = min(due_ms, self._claims_due.get(key, due_ms))
         return chosen
 
     def _count_new(self, key: bytes, group: bytes, limit: int) -> int:
@@ -303,9 +329,13 @@ class BlockedClients:
         return found if isinstance(found, int) else limit
 
     def tick(self, now_ms: int) -> None:
-        """Time out overdue waits and retry rejected attempts; called every 50 ms."""
+        """Time out waits, serve due claims and retry rejected attempts; called every 50 ms."""
         for run in self._waits.due(now_ms):
             self.end(run, NullArray())
+        for key, due_ms in list(self._claims_due.items()):
+            if due_ms <= now_ms or key not in self._waits.keys:
+                del self._claims_due[key]
+                self.look_later(key)
         if self._later:
             self._again.update(self._later)
             self._later = {}

@@ -22,7 +22,12 @@ _FORMS: Final = {
     int(Opcode.ZMPOP): ("zset", 3, True),
 }
 # Position of the first key in the stream read commands; the key count precedes it.
-_KEYS_AT: Final = {int(Opcode.XREAD): 3, int(Opcode.XREAD_LAST): 3, int(Opcode.XREADGROUP): 6}
+_KEYS_AT: Final = {
+    int(Opcode.XREAD): 3,
+    int(Opcode.XREAD_LAST): 3,
+    int(Opcode.XREADGROUP): 6,
+    int(Opcode.XREADGROUP_CLAIM): 6,
+}
 
 
 class BlockingPop(NamedTuple):
@@ -35,6 +40,7 @@ class BlockingPop(NamedTuple):
         timeout_ms: Time after which the reply is null; 0 to wait forever.
         timeout_at: Position of the timeout among the request's arguments.
         group: The consumer group of XREADGROUP; otherwise None.
+        min_idle_ms: With CLAIM, the idle time at which a pending entry ends the wait.
     """
 
     command: Command
@@ -43,6 +49,7 @@ class BlockingPop(NamedTuple):
     timeout_ms: int
     timeout_at: int
     group: bytes | None = None
+    min_idle_ms: int | None = None
 
     def command_for(self, key: bytes) -> Command:
         """Return the command that pops only from `key`; a stream read keeps all its keys."""
@@ -65,8 +72,10 @@ def _reading(arguments: list[bytes], command: Command) -> BlockingPop | None:
     if not timeout_at:
         return None
     keys = command[keys_at : keys_at + count]
-    group = command[3] if command[0] == Opcode.XREADGROUP else None
-    return BlockingPop(command, keys, "stream", int(arguments[timeout_at]), timeout_at, group)
+    group = command[3] if command[0] in (Opcode.XREADGROUP, Opcode.XREADGROUP_CLAIM) else None
+    min_idle_ms = command[-1] if command[0] == Opcode.XREADGROUP_CLAIM else None
+    timeout_ms = int(arguments[timeout_at])
+    return BlockingPop(command, keys, "stream", timeout_ms, timeout_at, group, min_idle_ms)
 
 
 def with_last_ids(

@@ -73,6 +73,7 @@ _OTHER_WORDS = (
     ),
     ("hp?(expire(at|time)?|ttl)|hpersist|h[gs]etex|hgetdel", "ERR (?!internal)", "WRONGTYPE"),
     ("hsetex", r"ERR unknown argument: .*\?", "ERR unknown argument"),  # not UTF-8, inside MULTI
+    ("xreadgroup", "ERR Unbalanced XREAD list", "ERR Unbalanced 'xreadgroup' list"),
     ("x.*", "NOGROUP .*\0", "NOGROUP"),  # Redis cuts a name at a NUL
 )
 

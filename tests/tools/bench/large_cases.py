@@ -297,6 +297,7 @@ DATA_SETS = {
         XACKDEL k g ACKED IDS # *ids
         XTRIM k MAXLEN 1 DELREF
         XADD k ACKED MAXLEN 1 * field value
+        XREADGROUP GROUP g other CLAIM 0 STREAMS k >
         XGROUP SETID k g 0
         XGROUP DESTROY k g
         XGROUP CREATECONSUMER k g other

@@ -26,6 +26,7 @@ from raftkv.kv.commands.streams.group_rules import (
     entries_until,
     follows_redis_7_0,
     last_gap,
+    longest_idle,
     no_group,
     pending_among,
     updater,
@@ -34,7 +35,7 @@ from raftkv.kv.commands.streams.group_rules import (
 )
 from raftkv.kv.commands.streams.group_value import Delivery, Group
 from raftkv.kv.commands.streams.packing import Id, StreamEntry
-from raftkv.kv.commands.streams.value import Edited, Stream, stream_of
+from raftkv.kv.commands.streams.value import Edited, Stream, joined, stream_of
 from raftkv.kv.state.collection import change
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.keyspace import Keyspace
@@ -49,7 +50,7 @@ LAST_ID_IN_GROUP: Final = (
 
 
 def parse_xreadgroup(arguments: list[bytes], limits: Limits) -> Command:
-    """XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key ... id ..."""
+    """XREADGROUP GROUP group consumer [option ...] STREAMS key ... id ..."""
     request = parse_read_request(arguments, limits)
     check_value(request.group[0], limits)
     check_consumer_name(request.group[1], limits)
@@ -59,6 +60,8 @@ def parse_xreadgroup(arguments: list[bytes], limits: Limits) -> Command:
             raise CommandError(LAST_ID_IN_GROUP.format(text.decode()))
         ids += (None, None) if text == b">" else parse_id(text)
     fixed = (request.max_count, int(request.acknowledges), *request.group, len(request.keys))
+    if request.min_idle_ms is not None:
+        return (int(Opcode.XREADGROUP_CLAIM), *fixed, *request.keys, *ids, request.min_idle_ms)
     return (int(Opcode.XREADGROUP), *fixed, *request.keys, *ids)
 
 
@@ -69,6 +72,15 @@ def xreadgroup(keyspace: Keyspace, command: Command) -> object:
 
     A nil id is `>`: the entries not yet delivered to the group.
     """
+    return _read(keyspace, command, None)
+
+
+def xreadgroup_claim(keyspace: Keyspace, command: Command) -> object:
+    """Execute XREADGROUP with CLAIM. Operands: those of XREADGROUP, minimum idle ms."""
+    return _read(keyspace, command[:-1], command[-1])
+
+
+def _read(keyspace: Keyspace, command: Command, min_idle_ms: int | None) -> object:
     _, max_count, acknowledges, name, consumer, count = command[:6]
     keys, ids = command[6 : 6 + count], paired(command[6 + count :])
     if count > 1:
@@ -79,10 +91,20 @@ def xreadgroup(keyspace: Keyspace, command: Command) -> object:
     revision = keyspace.revision + 1
     for key, after in zip(keys, ids, strict=True):
         entry, stream = _stream_to_read(keyspace, key, name)
-        if after[0] is None:
+        if after[0] is None and min_idle_ms is not None:
+            edited, result = _claim_idle(keyspace, stream, name, consumer, max_count, min_idle_ms)
+            if not max_count or len(result) < max_count:
+                stream, left = edited[0] if edited else stream, max(max_count - len(result), 0)
+                later, new = _deliver_new(keyspace, stream, name, consumer, left, acknowledges)
+                edited = _in_turn(edited, later)
+                # A new entry has no idle time and no earlier deliveries.
+                result += [[*one, 0, 0] for one in new]
+        elif after[0] is None:
             edited, result = _deliver_new(keyspace, stream, name, consumer, max_count, acknowledges)
         else:
             edited, result = _redeliver_pending(keyspace, stream, name, consumer, after, max_count)
+            # As in Redis, an explicit id also turns CLAIM off for the streams after it.
+            min_idle_ms = None
         if result or after[0] is not None:
             found += (key, result)
         if edited is not None:
@@ -97,6 +119,33 @@ def _stream_to_read(keyspace: Keyspace, key: bytes, name: bytes) -> tuple[Entry 
     if stream is None or name not in stream.groups:
         raise no_group(NO_GROUP_TO_READ, keyspace, key, name)
     return entry, stream
+
+
+def _in_turn(first: Edited | None, second: Edited | None) -> Edited | None:
+    """Combine two successive changes, either of which may be absent."""
+    if first is None or second is None:
+        return first or second
+    return second[0], joined([first[1], second[1]])
+
+
+def _claim_idle(
+    keyspace: Keyspace, stream: Stream, name: bytes, consumer: bytes, max_count: int, idle_ms: int
+) -> tuple[Edited | None, list[list[object]]]:
+    """Give a consumer the entries that have been idle for `idle_ms`, the longest idle first."""
+    group, now_ms = stream.groups[name], keyspace.log_time_ms
+    found = longest_idle(stream, group, max_count, now_ms - idle_ms if idle_ms else None)
+    if not found:
+        return None, []
+    charge_each(keyspace, (entry for _, entry in found))
+    result: list[list[object]] = [
+        [format_id(entry), list(entry[2]), max(now_ms - one.since_ms, 0), one.times]
+        for one, entry in found
+    ]
+    held = [one for one, _ in found]
+    again = [Delivery(one.ms, one.number, consumer, now_ms, one.times + 1) for one in held]
+    group = with_seen(keyspace, group, consumer, is_active=True)
+    group = group.updated(held, again, updater(keyspace))
+    return stream.with_group(name, group, (consumer,), held, again), result
 
 
 def _deliver_new(
@@ -209,6 +258,9 @@ OPERATIONS: Final = {
         Cost.LINEAR_IN_BYTES | Cost.MAP,
         consumer_events(3),
         limit_at=1,
+    ),
+    Opcode.XREADGROUP_CLAIM: Operation(
+        xreadgroup_claim, Keys(count_at=5), events=consumer_events(3)
     ),
     Opcode.XACK: Operation(xack, ONE_KEY, Cost.PLAIN | Cost.MAP),
 }

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
+from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import (
     SYNTAX_ERROR,
@@ -465,16 +466,30 @@ class ReadRequest(NamedTuple):
     acknowledges: bool
     keys: list[bytes]
     ids: list[bytes]
+    min_idle_ms: int | None
+
+
+def _parse_claim(text: bytes, *, is_group: bool) -> int:
+    """Parse the value of the option CLAIM."""
+    if not is_group:
+        raise CommandError(GROUPS_ONLY.format("CLAIM"))
+    min_idle_ms = parse_integer(text)
+    if min_idle_ms is None:
+        raise CommandError("ERR min-idle-time is not an integer or out of range")
+    if min_idle_ms < 0:
+        raise CommandError("ERR min-idle-time must be a positive integer")
+    return min_idle_ms
 
 
 def parse_read_request(arguments: list[bytes], limits: Limits) -> ReadRequest:
-    """Parse `[GROUP group consumer] [COUNT count] [BLOCK ms] [NOACK] STREAMS key ... id ...`.
+    """Parse `[GROUP name consumer] [COUNT n] [BLOCK ms] [CLAIM ms] [NOACK] STREAMS key ... id ...`.
 
     Source: xreadCommand() of Redis 7.
     """
     is_group = arguments[0].upper() == b"XREADGROUP"
     max_count, acknowledges = 0, False
     group: tuple[bytes, ...] = ()
+    min_idle_ms: int | None = None
     position = 1
     while position < len(arguments):
         option, rest = arguments[position].upper(), arguments[position + 1 : position + 3]
@@ -492,12 +507,17 @@ def parse_read_request(arguments: list[bytes], limits: Limits) -> ReadRequest:
             check_keys(rest[:half], limits)
             if is_group and not group:
                 raise CommandError("ERR Missing GROUP option for XREADGROUP")
-            return ReadRequest(max_count, group, acknowledges, rest[:half], rest[half:])
+            return ReadRequest(
+                max_count, group, acknowledges, rest[:half], rest[half:], min_idle_ms
+            )
         elif option == b"GROUP" and len(rest) > 1:
             if not is_group:
                 raise CommandError(GROUPS_ONLY.format("GROUP"))
             group = (rest[0], rest[1])
             position += 2
+        elif option == b"CLAIM" and rest:
+            min_idle_ms = _parse_claim(rest[0], is_group=is_group)
+            position += 1
         elif option == b"NOACK":
             if not is_group:
                 raise CommandError(GROUPS_ONLY.format("NOACK"))

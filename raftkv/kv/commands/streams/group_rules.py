@@ -147,3 +147,32 @@ def growing_pages(source: persistent_list.Node, end: int, wanted: int) -> Iterat
         following = min(first + min(max(wanted, first), persistent_list.LEAF_MAX), end)
         yield persistent_list.part(source, first, following)
         first = following
+
+
+def longest_idle(
+    stream: Stream, group: Group, max_count: int, until_ms: int | None = None
+) -> list[tuple[Delivery, StreamEntry]]:
+    """Return pending entries in order of delivery time, then id, passing over deleted ones.
+
+    Args:
+        stream: The group's stream.
+        group: The group.
+        max_count: The most entries to return; 0 means all.
+        until_ms: The latest delivery time to include.
+    """
+    if not stream.length:
+        return []
+    index, lowest = group.by_time(), stream.first
+    end = persistent_list.size_of(index)
+    if until_ms is not None:
+        end = persistent_list.rank_of(index, (until_ms + 1,))
+    found: list[tuple[Delivery, StreamEntry]] = []
+    count = max_count or end
+    for page in growing_pages(index, end, count):
+        ids = [id_ for one in page if (id_ := one[1:]) >= lowest]
+        entries = stream.entries(ids)
+        held = group.deliveries(entries)
+        found += [(held[id_], entries[id_]) for id_ in ids if id_ in entries]
+        if len(found) >= count:
+            break
+    return found[:count]

@@ -12,9 +12,10 @@ from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import force_setattr, replace
 
 from raftkv.kv.algorithms import persistent_dict, persistent_list
+from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.commands.streams.packing import Id
 
 # The active time of a consumer that has not taken any entry.
@@ -25,6 +26,7 @@ _PENDING_BYTES: Final = 60
 _NAME_BYTES: Final = 300
 
 _id_of: Final = itemgetter(0, 1)
+_time_and_id_of: Final = itemgetter(3, 0, 1)
 
 
 class Delivery(NamedTuple):
@@ -82,6 +84,8 @@ class Group(Struct, frozen=True):
         consumers: Consumers by name; never mutated once the group is visible.
         size: Number of items that the group occupies in a snapshot.
         weight: Accounted memory in bytes.
+        time_index: Caches `by_time`, and is kept up to date from its first call on. It is not
+            stored, and no result depends on whether it exists.
     """
 
     last: Id
@@ -90,6 +94,7 @@ class Group(Struct, frozen=True):
     consumers: Mapping[bytes, Consumer]
     size: int
     weight: int
+    time_index: persistent_list.Node | None = None
 
     @classmethod
     def of(
@@ -115,9 +120,21 @@ class Group(Struct, frozen=True):
         owned = persistent_list.leaves(self.consumers[name].pending)
         return list(self.deliveries(id_ for leaf in owned for id_ in leaf).values())
 
+    def by_time(self) -> persistent_list.Node:
+        """Return `(since_ms, ms, number)` for each pending entry, ascending."""
+        index = self.time_index
+        if index is None:
+            leaves = persistent_list.leaves(self.pending)
+            ordered = in_order([_time_and_id_of(one) for leaf in leaves for one in leaf])
+            index = persistent_list.replaced([], 0, 0, ordered)
+            force_setattr(self, "time_index", index)
+        return index
+
     def moved(self, last: Id, read: int | None) -> Group:
         """Return the group at another position in its stream."""
-        return Group(last, read, self.pending, self.consumers, self.size, self.weight)
+        return Group(
+            last, read, self.pending, self.consumers, self.size, self.weight, self.time_index
+        )
 
     def with_seen(self, name: bytes, now_ms: int, active_ms: int | None) -> Group:
         """Return the group with a consumer's times set, creating the consumer if needed."""
@@ -126,7 +143,7 @@ class Group(Struct, frozen=True):
             size, weight = size + 1, weight + _NAME_BYTES + len(name)
         after = Consumer(now_ms, [] if before is None else before.pending, active_ms)
         consumers = persistent_dict.updated(self.consumers, {name: after})
-        return Group(self.last, self.read, self.pending, consumers, size, weight)
+        return Group(self.last, self.read, self.pending, consumers, size, weight, self.time_index)
 
     def without_consumer(
         self, name: bytes, owned: Sequence[Delivery], update: persistent_list.Update
@@ -137,7 +154,8 @@ class Group(Struct, frozen=True):
         count = persistent_list.size_of(pending)
         lost = self.size - 1 - len(self.consumers) - count
         weight = self.weight - _NAME_BYTES - len(name) - _PENDING_BYTES * lost
-        return Group(self.last, self.read, pending, others, 1 + len(others) + count, weight)
+        index = self._time_index_after(owned, ())
+        return Group(self.last, self.read, pending, others, 1 + len(others) + count, weight, index)
 
     def updated(
         self, gone: Sequence[Delivery], added: Sequence[Delivery], update: persistent_list.Update
@@ -165,7 +183,17 @@ class Group(Struct, frozen=True):
         grown = len(added) - len(gone)
         size, weight = self.size + grown, self.weight + _PENDING_BYTES * grown
         pending = update(self.pending, gone, added)
-        return Group(self.last, self.read, pending, consumers, size, weight)
+        index = self._time_index_after(gone, added)
+        return Group(self.last, self.read, pending, consumers, size, weight, index)
+
+    def _time_index_after(
+        self, gone: Sequence[Delivery], added: Sequence[Delivery]
+    ) -> persistent_list.Node | None:
+        if self.time_index is None:
+            return None
+        return persistent_list.updated(
+            self.time_index, [*map(_time_and_id_of, gone)], [*map(_time_and_id_of, added)]
+        )
 
     # --------------------------------------------------------- edits
 

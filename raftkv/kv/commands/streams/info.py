@@ -18,6 +18,7 @@ from raftkv.kv.commands.streams.group_rules import (
     follows_redis_7_0,
     group_of,
     last_gap,
+    longest_idle,
     named_group,
     pages,
     unknown_option,
@@ -269,6 +270,16 @@ def _describe_group(
     ))  # fmt: skip
 
 
+def stream_idle(keyspace: Keyspace, command: Command) -> object:
+    """Return the idle times of the entries that CLAIM would take next.
+
+    Operands: key, group, count or 0.
+    """
+    _, key, name, max_count = command
+    found = longest_idle(*group_of(keyspace, key, name), max_count)
+    return [_idle_ms(keyspace, held.since_ms) for held, _ in found]
+
+
 def stream_help(_keyspace: Keyspace, command: Command) -> object:
     """Execute XGROUP HELP or XINFO HELP. Operands: InfoKind."""
     return list(_GROUP_HELP if command[1] == InfoKind.GROUPS else _INFO_HELP)
@@ -282,5 +293,6 @@ PARSERS: Final[dict[bytes, Parser]] = {
 OPERATIONS: Final = {
     Opcode.XPENDING: Operation(xpending, ONE_KEY),
     Opcode.XINFO: Operation(xinfo, Keys(2, 2)),
+    Opcode.STREAM_IDLE: Operation(stream_idle, ONE_KEY),
     Opcode.STREAM_HELP: Operation(stream_help, NO_KEYS),
 }

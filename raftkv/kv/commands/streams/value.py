@@ -138,6 +138,8 @@ class Stream(Collection):
         roots = [self.root]
         for group in persistent_dict.values(self.groups):
             roots.append(group.pending)
+            if group.time_index is not None:
+                roots.append(group.time_index)
             roots += [one.pending for one in persistent_dict.values(group.consumers)]
         return tuple(roots)
 

@@ -150,10 +150,26 @@ def _add_with(cell: Cell | None, arguments: Sequence[Any], window: Window) -> Ef
     return cell, result
 
 
+def _take_all(stream: _Stream, consumer: str) -> tuple[_Stream, Value]:
+    if stream.delivered is None:
+        return stream, "NOGROUP"
+    owners = dict(stream.pending)
+    new = [id_ for id_, _ in _after(stream, stream.delivered)]
+    taken = sorted(new + [id_ for id_, _ in stream.entries if id_ in owners])
+    pending = tuple(sorted((owners | dict.fromkeys(taken, consumer)).items()))
+    return stream._replace(delivered=max([stream.delivered, *new]), pending=pending), tuple(taken)
+
+
 def _pending(stream: _Stream) -> tuple[_Stream, Value]:
     if stream.delivered is None:
         return stream, "NOGROUP"
     return stream, tuple((f"{id_}-0", consumer) for id_, consumer in stream.pending)
+
+
+def _claimable(stream: _Stream) -> tuple[_Stream, Value]:
+    if stream.delivered is None:
+        return stream, "NOGROUP"
+    return stream, len(dict(stream.pending).keys() & dict(stream.entries).keys())
 
 
 def _news(stream: _Stream) -> tuple[_Stream, Value]:
@@ -223,7 +239,9 @@ STREAM_KINDS: dict[str, Kind] = {
     "xackdel": Kind(_on_stream(_finish, (-1,)), 2, 2, ((-1,),)),
     "xaddwith": Kind(_add_with, 4, 4, ("ERR",)),
     "xtrimwith": Kind(_on_stream(_trim_with, 0), 2, 2, (0,)),
+    "xreadclaim": Kind(_on_stream(_take_all, "NOGROUP"), 1, 1, ("NOGROUP", ())),
     "xpending": Kind(_on_stream(_pending, "NOGROUP"), idle_results=None),
+    "xclaimable": Kind(_on_stream(_claimable, "NOGROUP"), idle_results=None),
     "xnews": Kind(_on_stream(_news, "ERR"), idle_results=None),
     "pfadd": Kind(_count_also, 1, _MANY, (0,)),
     "pfmerge": Kind(_merge),

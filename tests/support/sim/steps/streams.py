@@ -30,6 +30,7 @@ class StreamSteps(Steps):
             (self._remove_with, 3),
             (self._finish, 4),
             (self._add_with, 3), (self._trim_with, 2),
+            (self._take_all, 3), (self._claimable, 2),
         ]  # fmt: skip
         sketch: Mix = [
             (self._count_also, 40), (self._count, 40), (self._merge, 5), (self._del, 5),
@@ -161,12 +162,22 @@ class StreamSteps(Steps):
         words = (int(TrimKind.LENGTH), 3, 0, 0, int(policy))
         return self._ask("xtrimwith", Opcode.XTRIM_WITH, key, words, (policy.name, 3))
 
+    def _take_all(self, key: str) -> Step:
+        """Read with CLAIM 0. The model has no delivery times, so the reply is sorted."""
+        consumer = self._consumer()
+        words = (0, 0, _GROUP, consumer.encode(), 1, key.encode(), None, None, 0)
+        command = (Opcode.XREADGROUP_CLAIM, *words)
+        return on_key("xreadclaim", key, (consumer,), command, _or_code_word(_sorted_ids))
+
     def _pending(self, key: str) -> Step:
         words = (_GROUP, 0, 0, 0, _HIGHEST, _HIGHEST, 1000, None)
         return self._ask(
             "xpending", Opcode.XPENDING, key, words,
             convert=lambda reply: tuple((plain(one[0]), plain(one[1])) for one in reply),
         )  # fmt: skip
+
+    def _claimable(self, key: str) -> Step:
+        return self._ask("xclaimable", Opcode.STREAM_IDLE, key, (_GROUP, 0), convert=len)
 
     def _news(self, key: str) -> Step:
         command = (Opcode.XINFO, int(InfoKind.NEWS), key.encode(), _GROUP, 0)
@@ -204,3 +215,9 @@ def _entries(reply: Any) -> Value:
 def _of_first_key(reply: Any) -> Value:
     """Return the entries read from the only stream."""
     return None if isinstance(reply, NullArray) else _entries(reply[1])
+
+
+def _sorted_ids(reply: Any) -> Value:
+    """Return the first numbers of the ids read from the only stream, ascending."""
+    entries = [] if isinstance(reply, NullArray) else reply[1]
+    return tuple(sorted(int(entry[0].split(b"-")[0]) for entry in entries))

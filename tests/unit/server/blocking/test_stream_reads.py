@@ -143,3 +143,49 @@ def test_a_group_may_have_the_empty_name():
     reader = wait(node, encode("XREADGROUP", "GROUP", "", "a", "BLOCK", "0", "STREAMS", "s", ">"))
     ask(node, "XADD s 2-0 f new")
     assert reader.replies() == [NEW]
+
+
+def node_with_a_pending_entry():
+    node = Node()
+    node.replica.store.measure_idle_times_with(node.clock.wall_ms)
+    ask(node, "XADD s 1-0 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >")
+    return node
+
+
+def pass_time(node, ms):
+    node.wait(ms)
+    settle(node)
+
+
+def test_an_entry_goes_to_the_first_waiter_for_which_it_is_idle_enough():
+    node = node_with_a_pending_entry()
+    plain, patient, first, second = (
+        wait(node, f"XREADGROUP GROUP g d BLOCK 0 {option} STREAMS s >")
+        for option in ("", "CLAIM 9000", "CLAIM 500", "CLAIM 500")
+    )
+    for deliveries, reader in enumerate((first, second), 1):
+        index = node.replica.store.applied_index
+        pass_time(node, 450)
+        assert (reader.replies(), node.replica.store.applied_index) == ([], index)
+        pass_time(node, 50)
+        assert reader.replies() == [[[b"s", [[b"1-0", [b"f", b"v"], 500, deliveries]]]]]
+    assert plain.replies() == patient.replies() == []
+
+
+@pytest.mark.parametrize("line", ["XACK s g 1", "XDEL s 1"])
+def test_a_waiter_logs_nothing_for_an_entry_that_is_gone(line):
+    node = node_with_a_pending_entry()
+    reader = wait(node, "XREADGROUP GROUP g d BLOCK 0 CLAIM 500 STREAMS s >")
+    ask(node, line)
+    index = node.replica.store.applied_index
+    pass_time(node, 1000)
+    assert (reader.replies(), node.replica.store.applied_index) == ([], index)
+
+
+@pytest.mark.parametrize("line", ["XCLAIM s g c 0 1 IDLE 500"])
+def test_a_waiter_gets_an_entry_at_once_that_a_command_makes_claimable(line):
+    node = node_with_a_pending_entry()
+    reader = wait(node, "XREADGROUP GROUP g d BLOCK 0 CLAIM 500 STREAMS s >")
+    ask(node, line)
+    [[[_, [entry]]]] = reader.replies()
+    assert entry[0] == b"1-0"
