@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.kv.algorithms.numbers import INT64_MAX, parse_integer
+from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.migrate.jsonl import Command
 
 # These change no key. The last two concern only idempotent producers.
 _IGNORED: Final = frozenset(b"PING PUBLISH SPUBLISH SCRIPT REPLCONF XCFGSET XIDMPRECORD".split())
-_NACK_OPTIONS: Final = {b"FAIL": (), b"FATAL": (b"RETRYCOUNT", b"%d" % INT64_MAX)}
 # Options of XADD before the id, and their numbers of values.
 _XADD_OPTIONS: Final = {
     b"NOMKSTREAM": 0, b"KEEPREF": 0, b"MAXLEN": 1, b"MINID": 1, b"LIMIT": 1, b"IDMP": 2,
@@ -35,20 +34,7 @@ def equivalent(command: Command) -> list[Command]:
         ]
     if name == b"XADD":
         return [_without_producer(command)[0]]
-    return [_nack_as_claim(command) if name == b"XNACK" else command]
-
-
-def _nack_as_claim(command: Command) -> Command:
-    """Translate XNACK into an XCLAIM by the consumer named "", as RDB dumps represent it.
-
-    XNACK key group mode IDS count id ... [RETRYCOUNT count] [FORCE]; XCLAIM has the same options.
-    """
-    mode = _NACK_OPTIONS.get(command[3].upper())
-    if mode is None or len(command) < 7 or command[4].upper() != b"IDS":
-        return command
-    end = 6 + (parse_integer(command[5]) or 0)
-    options = (b"TIME", b"0", b"JUSTID", *mode, *command[end:])
-    return (b"XCLAIM", *command[1:3], b"", b"0", *command[6:end], *options)
+    return [command]
 
 
 def names_producer(command: Command) -> bool:

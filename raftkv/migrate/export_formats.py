@@ -37,12 +37,13 @@ from raftkv.migrate.whole_values import WholeKey
 from raftkv.seams import DataKeys
 from raftkv.storage.encryption_keys import KeyRing, make_key
 
-_PLAIN, _WITH_STREAMS, _OF_REDIS, _OF_VALKEY = 9, 10, 12, 80
+_PLAIN, _WITH_STREAMS, _OF_REDIS, _WITH_RELEASED, _OF_VALKEY = 9, 10, 12, 14, 80
 # The servers that load each RDB version that is written.
 _RDB_READERS: Final = {
     _PLAIN: "Redis 5.0 or later, and Valkey",
     _WITH_STREAMS: "Redis 7.0 or later, and Valkey",
     _OF_REDIS: "Redis 7.4 or later only, as hash fields have deadlines (see --rdb-for)",
+    _WITH_RELEASED: "Redis 8.8 or later only, as XNACK has released entries (see --rdb-for)",
     _OF_VALKEY: "Valkey 9.0 or later only, as hash fields have deadlines",
 }
 # RDB opcodes.
@@ -68,6 +69,9 @@ class TextWriter:
     def add(self, one: WholeKey) -> None:
         if _has_consumers(one.value):
             self._report.warn("this format does not keep the idle times of stream consumers")
+        if type(one.value) is Stream:
+            if one.value.has_released() and not self._is_json:
+                self._report.warn("released stream entries need a server with XNACK, as Redis 8.8")
             if has_pending_after_end(one.value):
                 reason = "pending entries after the stream's last id; --format rdb keeps them"
                 self._report.left_out.add(one.key, reason)
@@ -205,6 +209,10 @@ class RdbWriter:
     def _encoded(self, one: WholeKey) -> tuple[int, bytes]:
         """Return the version that a value needs, and its type code and bytes."""
         value = one.value
+        if type(value) is Stream and value.has_released():
+            if self._server.has_released_entries:
+                return _WITH_RELEASED, write_value(value)
+            self._report.warn("released stream entries go to a consumer with an empty name")
         if _has_consumers(value):
             # Keeping it would take version 11, which Redis 7.0 refuses.
             self._report.warn("the inactive time of each stream consumer becomes its idle time")

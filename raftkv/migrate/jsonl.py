@@ -47,7 +47,9 @@ _ANNOTATION_BYTES_MAX = 1024
 # The command that adds elements to each collection type.
 _ADD: dict[str, bytes] = {"hash": b"HSET", "list": b"RPUSH", "set": b"SADD", "zset": b"ZADD"}
 # Commands allowed in a stream's value; a file must not be able to run any others.
-_STREAM_COMMANDS = frozenset((b"XADD", b"XSETID", b"XGROUP", b"XCLAIM", b"XDEL", b"XTRIM"))
+_STREAM_COMMANDS = frozenset(
+    (b"XADD", b"XSETID", b"XGROUP", b"XCLAIM", b"XNACK", b"XDEL", b"XTRIM")
+)
 # The types whose value is one string.
 SINGLE_LINE = frozenset({"string", "library"})
 _PAIRED = frozenset({"hash", "zset"})

@@ -9,6 +9,7 @@ _SERVER: Final = re.compile(r"(redis|valkey)-(\d{1,3})\.(\d{1,3})(\.\d+)?")
 # The first releases that read streams and function libraries as they are written.
 _OLDEST: Final = (7, 0)
 _FIELD_DEADLINES_SINCE: Final = {"redis": (7, 4), "valkey": (9, 0)}
+_RELEASED_ENTRIES_SINCE: Final = (8, 8)
 # See `listpack.AMBIGUOUS_LENGTHS`.
 _SHORT_BACKLEN_SINCE: Final = {"redis": (8, 8), "valkey": (9, 1)}
 
@@ -41,6 +42,11 @@ class RdbServer(NamedTuple):
     def has_field_deadlines(self) -> bool:
         since = _FIELD_DEADLINES_SINCE.get(self.name)
         return since is not None and (self.release is None or self.release >= since)
+
+    @property
+    def has_released_entries(self) -> bool:
+        is_recent = self.release is None or self.release >= _RELEASED_ENTRIES_SINCE
+        return self.name == "redis" and is_recent
 
     @property
     def has_short_backlen(self) -> bool:

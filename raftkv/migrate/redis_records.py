@@ -83,6 +83,7 @@ class LeftOut:
         """Convert a record to an encoding that raftkv supports, or record it as skipped."""
         try:
             value = to_supported_encoding(record.value, of_valkey=of_valkey)
+            loses_producers = has_producers(value)
         except ProtocolError:
             self.skip(record.database, record.key, UNREADABLE)
             return None
@@ -90,7 +91,7 @@ class LeftOut:
         if reason is not None:
             self.skip(record.database, record.key, reason)
             return None
-        if has_producers(record.value):
+        if loses_producers:
             self.add(record.key, PRODUCERS)
         return record if value is record.value else record._replace(value=value)
 

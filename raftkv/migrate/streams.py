@@ -9,7 +9,7 @@ from typing import Any
 
 from raftkv import Client
 from raftkv.kv.algorithms.persistent_list import leaves
-from raftkv.kv.commands.streams.group_value import Delivery, Group
+from raftkv.kv.commands.streams.group_value import FIRST_RELEASED, Delivery, Group
 from raftkv.kv.commands.streams.packing import Id, StreamEntry, unpack_all
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.listpack import AMBIGUOUS_LENGTHS
@@ -25,13 +25,26 @@ def stream_of(info: dict[bytes, Any]) -> Stream:
             id_of(group[b"last-delivered-id"]),
             group[b"entries-read"],
             {one[b"name"]: one[b"seen-time"] for one in group[b"consumers"]},
-            [Delivery(*id_of(id_), *rest) for id_, *rest in group[b"pending"]],
+            [Delivery(*id_of(id_), *rest) for id_, *rest in _pending_rows(group)],
         )
         for group in info[b"groups"]
     ]
     entries = [(*id_of(id_), tuple(fields)) for id_, fields in info[b"entries"]]
     last, removed = id_of(info[b"last-generated-id"]), id_of(info[b"max-deleted-entry-id"])
     return build_stream(StoredStream(last, info[b"entries-added"], removed, entries, groups))
+
+
+def _pending_rows(group: dict[bytes, Any]) -> list[Any]:
+    """Return a group's pending entries. No reply has the order of release, so that is by id."""
+    rows: list[Any] = group[b"pending"]
+    if not group.get(b"nacked-count"):
+        return rows
+    # A consumer may have the empty name too.
+    owned = {row[0] for one in group[b"consumers"] if not one[b"name"] for row in one[b"pending"]}
+    return [
+        (id_, owner, since_ms if owner or id_ in owned else FIRST_RELEASED + place, times)
+        for place, (id_, owner, since_ms, times) in enumerate(rows)
+    ]
 
 
 def stream_pages(client: Client[bytes], key: bytes, count: int) -> Iterator[list[Any]]:
@@ -44,17 +57,34 @@ def stream_pages(client: Client[bytes], key: bytes, count: int) -> Iterator[list
         entries += page
         yield []
     for group in info[b"groups"]:
-        pending = group[b"pending"]
-        while len(pending) < group[b"pel-count"]:
-            # XPENDING has only idle times. Pages overlap by one entry, which gives the node's time.
-            start, _, since_ms, _ = pending[-1]
-            page = client.execute("XPENDING", key, group[b"name"], start, "+", count + 1)
-            if len(page) < 2:
-                break
-            now_ms = since_ms + page[0][2]
-            pending += [(id_, owner, now_ms - ms, times) for id_, owner, ms, times in page[1:]]
-            yield []
+        yield from _pending_pages(client, key, group, count)
     yield [info]
+
+
+def _pending_pages(
+    client: Client[bytes], key: bytes, group: dict[bytes, Any], count: int
+) -> Iterator[list[Any]]:
+    """Complete the pending entries of a group, and those of its consumer with an empty name."""
+    name, pending, consumers = group[b"name"], group[b"pending"], group[b"consumers"]
+    unnamed: list[Any] = next((one[b"pending"] for one in consumers if not one[b"name"]), [])
+    known = next((row for one in consumers for row in one[b"pending"]), None)
+    while len(pending) < group[b"pel-count"]:
+        # XPENDING has only idle times. Pages overlap by one entry, which gives the node's time.
+        start, _, since_ms, _ = pending[-1]
+        page = client.execute("XPENDING", key, name, start, "+", count + 1)
+        if len(page) < 2:
+            break
+        now_ms = since_ms + page[0][2]
+        if page[0][2] < 0 and known:
+            # A released entry has no idle time, so ask for that of another.
+            for _, _, idle_ms, _ in client.execute("XPENDING", key, name, known[0], known[0], 1):
+                now_ms = known[1] + idle_ms
+        for id_, owner, idle_ms, times in page[1:]:
+            since_ms = max(now_ms - idle_ms, 0)
+            pending.append((id_, owner, since_ms, times))
+            if not owner and idle_ms >= 0:
+                unnamed.append((id_, since_ms, times))
+        yield []
 
 
 def id_of(text: bytes) -> Id:
@@ -90,10 +120,16 @@ def commands_of(stream: Stream) -> Iterator[Command]:
         read = -1 if group.read is None else group.read
         yield (b"XGROUP", b"CREATE", name, b"%d-%d" % group.last, b"ENTRIESREAD", b"%d" % read)
         yield from ((b"XGROUP", b"CREATECONSUMER", name, one) for one in sorted(group.consumers))
-        for ms, number, consumer, since_ms, times in _pending(group):
+        owned = (one for one in _pending(group) if not one.is_released)
+        for ms, number, consumer, since_ms, times in owned:
             yield (
                 b"XCLAIM", name, consumer, b"0", b"%d-%d" % (ms, number), b"TIME", b"%d" % since_ms,
                 b"RETRYCOUNT", b"%d" % times, b"FORCE", b"JUSTID",
+            )  # fmt: skip
+        for ms, number, _, _, times in group.released():
+            yield (
+                b"XNACK", name, b"FAIL", b"IDS", b"1", b"%d-%d" % (ms, number),
+                b"RETRYCOUNT", b"%d" % times, b"FORCE",
             )  # fmt: skip
     if deleted:
         # Unlike XDEL, trimming leaves a greatest deleted id of 0-0, which XSETID cannot restore.

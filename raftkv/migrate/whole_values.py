@@ -214,7 +214,7 @@ def _read_whole(
             if size <= dump_bytes_max:
                 hashes[key] = [*chain.from_iterable(reply.items())], max(deadline, 0)
         elif kind != "dump" or reply[0] in (HASH, EXPIRING_HASH):
-            found[key] = WholeKey(key, _value_of(kind, reply), max(deadline, 0))
+            found[key] = WholeKey(key, _value_of(kind, reply, warn), max(deadline, 0))
     return found | _read_hashes(client, hashes, warn)
 
 
@@ -237,11 +237,11 @@ def _read_hashes(
     for key, (items, deadline) in hashes.items():
         # A field that has gone meanwhile may have had a deadline.
         if 2 * len(timed[key]) == len(items):
-            found[key] = WholeKey(key, _value_of("hash", timed[key]), deadline)
+            found[key] = WholeKey(key, _value_of("hash", timed[key], warn), deadline)
     return found
 
 
-def _value_of(kind: str, reply: Any) -> Value:
+def _value_of(kind: str, reply: Any, warn: _Warn) -> Value:
     """Build a value from a reply of `_WHOLE`; a hash, from field, value and deadline triples."""
     match kind:
         case "list":
@@ -252,6 +252,8 @@ def _value_of(kind: str, reply: Any) -> Value:
             ranked = sorted((float(score), member) for member, score in dict(reply).items())
             return SortedSet.empty().extended([item for pair in ranked for item in pair[::-1]])
         case "stream":
+            if any(group.get(b"nacked-count", 0) > 1 for group in reply[b"groups"]):
+                warn("released stream entries will be claimed in the order of their ids")
             return stream_of(reply)
         case "hash":
             return _hash_of([*chain.from_iterable({one[0]: one for one in reply}.values())])
@@ -309,7 +311,7 @@ def _read_unchanged(
         return {}
     if not elements:
         return {key: None}
-    value = _value_of(kind, elements[0] if kind == "stream" else elements)
+    value = _value_of(kind, elements[0] if kind == "stream" else elements, warn)
     return {key: WholeKey(key, value, max(deadline, 0))}
 
 

@@ -29,7 +29,7 @@ ABSENT: Final = {
     "DEBUG PFDEBUG PFSELFTEST": "they test Redis itself",
     "DIGEST": "compare values with `IFEQ`, or revisions with `KV TXN`",
     "HOTKEYS HOTKEYS|GET|HELP|RESET|START|STOP": "[`raftkv top`](top.md) shows the busiest keys",
-    "INCREX MSETEX XACKDEL XDELEX XNACK": "not implemented; use a transaction or a script",
+    "INCREX MSETEX": "not implemented; use a transaction or a script",
     "LATENCY|GRAPH": "`LATENCY HISTORY` returns the same data",
     "MIGRATE RESTORE-ASKING": ("nodes connect only to cluster members; use `DUMP` and `RESTORE`"),
     "MODULE|LOAD|LOADEX|UNLOAD": "modules are not supported; use Lua scripts or functions",
@@ -44,9 +44,7 @@ _OPTIONS: Final = {
     "bitop": "DIFF DIFF1 ANDOR ONE",
     "delex": "IFDEQ IFDNE",
     "set": "IFDEQ IFDNE",
-    "xadd": "KEEPREF DELREF ACKED IDMP IDMPAUTO",
-    "xreadgroup": "CLAIM",
-    "xtrim": "KEEPREF DELREF ACKED",
+    "xadd": "IDMP IDMPAUTO",
     **dict.fromkeys(("zinter", "zinterstore", "zunion", "zunionstore"), "COUNT"),
 }
 

@@ -85,6 +85,7 @@ LOGGED_KEYSPACE_READS: Final = VERSION_5  # reads such as KEYS may join a run of
 SETTING_BASELINES: Final = VERSION_5
 TOMBSTONES: Final = VERSION_5  # WATCH notices a key that is created and removed again
 
+CAPPED_DELIVERY_COUNTS: Final = VERSION_6  # they stay at the maximum, which XNACK FATAL sets
 COUNTED_CHUNKS: Final = VERSION_6  # WHOLE names the number of chunks that it needs
 DRYRUN_REDIS_7_4_RULES: Final = VERSION_6  # subcommands of COMMAND; WAIT is in @blocking
 DURABLE_PUBSUB: Final = VERSION_6

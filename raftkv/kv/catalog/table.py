@@ -257,6 +257,8 @@ class Opcode(enum.IntEnum):
     XADD_WITH = 392  # this and the next: with DELREF or ACKED
     XTRIM_WITH = 393
     XREADGROUP_CLAIM = 394
+    XNACK = 395
+    RESTORE_RELEASED = 396  # of a stream with entries that XNACK has released
     STREAM_IDLE = 397  # read by the leader for blocked clients
 
     # Transactions and revisions: 270 to 279.
@@ -506,7 +508,8 @@ DUMP key
     v3 generic 2.6.0 O(N); readonly; keys RO access
 RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
     Create a key from a DUMP payload of raftkv or Redis
-    v3 generic 2.6.0 O(N); write denyoom; keys OW update; access keyspace dangerous
+    v3 generic 2.6.0 O(N); write denyoom; keys OW update; access keyspace dangerous; \
+    log RESTORE RESTORE_RELEASED
     > k:new 0 PAYLOAD
     > k:1 9000000000000 PAYLOAD REPLACE ABSTTL IDLETIME 1
     > k:new 9000000 PAYLOAD FREQ 1
@@ -936,6 +939,12 @@ XACKDEL key group [KEEPREF|DELREF|ACKED] IDS numids id [id ...]
     > k:1 m KEEPREF IDS 1 1-1
     > k:1 m DELREF IDS 2 1-1 2-1
     > k:1 m ACKED IDS 1 1-1
+XNACK key group SILENT|FAIL|FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]
+    Release pending entries, so that any consumer can claim them at once
+    v6 stream 8.8.0 O(N); write fast; keys RW update
+    > k:1 m SILENT IDS 1 1-1
+    > k:1 m FAIL IDS 2 1-1 2-1 RETRYCOUNT 3 FORCE
+    > k:1 m FATAL IDS 1 1-1
 XPENDING key group [[IDLE milliseconds] start end count [consumer]]
     List a consumer group's delivered but unacknowledged entries
     v3 stream 5.0.0 O(N); readonly; keys RO access

@@ -1,7 +1,7 @@
 """Converts RDB encodings that the store cannot read to equivalent ones that it can.
 
 For hashes with field TTLs, Redis 7.4 has two encodings, its release candidates had two others, and
-Valkey 9 reuses one of those type codes for its own. Redis 8.6 and 8.8 add data to streams.
+Valkey 9 reuses one of those type codes for its own.
 """
 
 from __future__ import annotations
@@ -15,11 +15,9 @@ from raftkv.kv.rdb.hash_expire import (
     PACKED_EXPIRING_HASH,
     TIME_BYTES,
 )
-from raftkv.kv.rdb.reader import STREAM_3, VERY_LONG, Reader, read_length
+from raftkv.kv.rdb.reader import STREAM_4, STREAM_5, VERY_LONG, Reader
 from raftkv.kv.rdb.skip import (
     FIELD_TTL_TYPES,
-    STREAM_4,
-    STREAM_5,
     VALKEY_HASH,
     counted,
     skip_producers,
@@ -34,8 +32,6 @@ _RC_HASH, _RC_PACKED_HASH = sorted(set(FIELD_TTL_TYPES) - EXPIRING_HASHES)
 _HEAD: Final = bytes((EXPIRING_HASH,))
 # Base time of a converted hash. Deadlines are stored as deadline - base + 1.
 _BASE_MS: Final = (1).to_bytes(TIME_BYTES, "little")
-# A consumer with an empty name that was never seen, without its pending entries.
-_NOBODY: Final = bytes(1 + 2 * TIME_BYTES)
 _ANY: Final = 1 << 62
 
 
@@ -55,8 +51,6 @@ def to_supported_encoding(value: bytes, *, of_valkey: bool, items_max: int = _AN
     code = reader.take(1)[0]
     if of_valkey and code > VALKEY_HASH:
         raise ProtocolError(f"unknown RDB value type {code}")
-    if code in (STREAM_4, STREAM_5):
-        return _older_stream(value, reader)
     if code == _RC_PACKED_HASH:
         return bytes((PACKED_EXPIRING_HASH,)) + bytes(TIME_BYTES) + value[1:]
     if code != _RC_HASH:
@@ -66,36 +60,16 @@ def to_supported_encoding(value: bytes, *, of_valkey: bool, items_max: int = _AN
 
 
 def has_producers(value: bytes) -> bool:
-    """Whether a valid value is a stream with idempotent producers, which the conversion drops."""
+    """Whether a value is a stream with idempotent producers, which RESTORE drops.
+
+    Raises:
+        ProtocolError: The stream is malformed.
+    """
     if value[0] not in (STREAM_4, STREAM_5):
         return False
     reader = Reader(value, bytes_max=0, items_max=_ANY)
     skip_stream(reader.take(1)[0], reader)
     return skip_producers(reader) > 0
-
-
-def _older_stream(value: bytes, reader: Reader) -> bytes:
-    """Convert a Redis 8.6 or 8.8 stream to the older encoding, dropping idempotent producers.
-
-    Pending entries without a consumer (after XNACK) go to a consumer with an empty name. Redis'
-    XPENDING shows the same name for them, and any consumer can claim them at once.
-    """
-    parts = [bytes((STREAM_3,))]
-    position = 1
-    for start, released, end in skip_stream(value[0], reader):
-        if end - released > 1:
-            consumers = Reader(value[start:released], bytes_max=0, items_max=0)
-            count = _length(read_length(consumers) + 1)
-            parts += (value[position:start], count, value[start + consumers.position : released])
-            parts += (_NOBODY, value[released:end])
-        else:
-            parts.append(value[position:released])
-        position = end
-    parts.append(value[position : reader.position])
-    skip_producers(reader)
-    if reader.position != len(value):
-        raise ProtocolError("trailing bytes after the value")
-    return b"".join(parts)
 
 
 def _fields_of_valkey(value: bytes, reader: Reader) -> bytes:

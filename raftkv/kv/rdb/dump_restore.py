@@ -35,7 +35,7 @@ from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.commands.strings import deadline_after
 from raftkv.kv.rdb.convert import VERSION_OF_VALKEY_MIN, to_supported_encoding
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
-from raftkv.kv.rdb.reader import KINDS, TOO_LARGE, Reader, groups_of
+from raftkv.kv.rdb.reader import KINDS, STREAM_5, TOO_LARGE, Reader, groups_of
 from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.state.collection import Collection, charge
@@ -58,6 +58,7 @@ _VERSION: Final = 9
 _VERSION_OF_STREAMS: Final = 10
 # This version adds only field deadlines.
 _VERSION_OF_EXPIRING_HASHES: Final = 12
+_VERSION_OF_RELEASED_ENTRIES: Final = 14
 _CHECKSUM_BYTES: Final = 8
 _FOOTER_BYTES: Final = 2 + _CHECKSUM_BYTES
 
@@ -114,14 +115,14 @@ def is_of_valkey(payload: bytes) -> bool:
     return _version_of(payload) >= VERSION_OF_VALKEY_MIN
 
 
-def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
-    """Decode a DUMP payload into a type code and the form of the value that RESTORE logs.
+def _read(payload: bytes, limits: Limits) -> tuple[Opcode, int, bytes]:
+    """Decode a DUMP payload into the opcode, type code and form of the value that RESTORE logs.
 
     Raises:
         CommandError: The payload is malformed, or exceeds the request limits.
     """
     body = unseal(payload)
-    items_max = limits.request_arguments_max
+    opcode, items_max = Opcode.RESTORE, limits.request_arguments_max
     try:
         body = to_supported_encoding(body, of_valkey=is_of_valkey(payload), items_max=items_max)
         reader = Reader(body, bytes_max=limits.request_bytes_max, items_max=items_max)
@@ -133,6 +134,8 @@ def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
             stored = read_stream(code, reader)
             texts = [item for entry in stored.entries for item in entry[2]]
             _check_names(stored, limits)
+            if any(one.is_released for group in stored.groups for one in group.pending):
+                opcode = Opcode.RESTORE_RELEASED
             value: Any = stored
         elif code in EXPIRING_HASHES:
             texts, value = _checked_fields(read_expiring_hash(code, reader))
@@ -147,12 +150,12 @@ def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
     if texts:
         check_value(max(texts, key=len), limits)
     if kind == "string":
-        return TYPE_STRING, value[0]
+        return opcode, TYPE_STRING, value[0]
     packed = _ENCODER.encode(value)
     if len(packed) > limits.request_bytes_max:
         raise CommandError(TOO_LARGE)
     has_deadlines = len(value) > len(texts) and kind == "hash"
-    return (ExpiringHash if has_deadlines else _FAMILIES[kind]).type_code, packed
+    return opcode, (ExpiringHash if has_deadlines else _FAMILIES[kind]).type_code, packed
 
 
 def _checked_fields(items: list[Any]) -> tuple[list[bytes], list[Any]]:
@@ -215,7 +218,8 @@ def parse_restore(arguments: list[bytes], limits: Limits) -> Command:
     if ttl_ms < 0:
         raise CommandError(BAD_TTL)
     times = (None, ttl_ms) if is_absolute or not ttl_ms else (ttl_ms, None)
-    return (int(Opcode.RESTORE), key, flags, *times, *_read(payload, limits))
+    opcode, type_code, packed = _read(payload, limits)
+    return (int(opcode), key, flags, *times, type_code, packed)
 
 
 def _restore_options(options: list[bytes]) -> tuple[int, bool]:
@@ -249,7 +253,8 @@ def restore(keyspace: Keyspace, command: Command) -> object:
 
     The type code is the one used in snapshots. A string is logged as it is. Other values are
     MessagePack: the elements of a list or set; fields and values; members and scores in ascending
-    order; fields, values and deadlines; or a `StoredStream`.
+    order; fields, values and deadlines; or a `StoredStream`. Only that of RESTORE_RELEASED has
+    released entries.
     """
     _, key, flags, ttl_ms, deadline_ms, type_code, packed = command
     entry = keyspace.find_for_write(key)
@@ -286,7 +291,10 @@ def dump(keyspace: Keyspace, command: Command) -> object:
     if isinstance(value, Hash):
         value = value.at(keyspace.log_time_ms).without_expired()
     charge(keyspace, 0, value_bytes(value))
-    return seal(write_value(value), _VERSIONS.get(type(value), _VERSION))
+    body = write_value(value)
+    if body[0] == STREAM_5:
+        return seal(body, _VERSION_OF_RELEASED_ENTRIES)
+    return seal(body, _VERSIONS.get(type(value), _VERSION))
 
 
 def _restore_events(_command: Command, _result: Any, effects: list[Effect]) -> Events:
@@ -303,5 +311,6 @@ PARSERS: Final[dict[bytes, Parser]] = {
 }
 OPERATIONS: Final = {
     Opcode.RESTORE: Operation(restore, ONE_KEY, events=_restore_events),
+    Opcode.RESTORE_RELEASED: Operation(restore, ONE_KEY, events=_restore_events),
     Opcode.DUMP: Operation(dump, ONE_KEY),
 }

@@ -41,13 +41,17 @@ QUICKLIST_2: Final = 18
 STREAM_1: Final = 15
 STREAM_2: Final = 19
 STREAM_3: Final = 21
+# Redis 8.6: a stream followed by its idempotent-producer state.
+STREAM_4: Final = 26
+# Redis 8.8: each group also lists the pending entries that XNACK took from their consumers.
+STREAM_5: Final = 27
 
 # The type of each value code, as TYPE reports it.
 KINDS: Final = {
     STRING: "string", LIST: "list", SET: "set", ZSET_OF_TEXT: "zset", HASH: "hash", ZSET: "zset",
     9: "hash", 10: "list", 11: "set", 12: "zset", 13: "hash", QUICKLIST: "list",
     STREAM_1: "stream", 16: "hash", 17: "zset", QUICKLIST_2: "list", STREAM_2: "stream",
-    20: "set", STREAM_3: "stream",
+    20: "set", STREAM_3: "stream", STREAM_4: "stream", STREAM_5: "stream",
 }  # fmt: skip
 # Encodings that pack the whole value into one string, and their decoders.
 PACKED: Final[dict[int, Callable[[bytes], Iterator[list[bytes]]]]] = {

@@ -7,7 +7,7 @@ values. Elements count against the `Reader`'s limit on items.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftkv.errors import ProtocolError
 from raftkv.kv.rdb.reader import (
@@ -23,6 +23,8 @@ from raftkv.kv.rdb.reader import (
     STREAM_1,
     STREAM_2,
     STREAM_3,
+    STREAM_4,
+    STREAM_5,
     STRING,
     ZSET,
     ZSET_OF_TEXT,
@@ -34,10 +36,6 @@ from raftkv.kv.rdb.reader import (
 # Type codes of hashes with field TTLs, including release candidates. Source: src/rdb.h of Redis
 # 7.4.
 FIELD_TTL_TYPES: Final = (22, 23, 24, 25)
-# Redis 8.6: a stream followed by its idempotent-producer state.
-STREAM_4: Final = 26
-# Redis 8.8: each group also lists the pending entries that XNACK took from their consumers.
-STREAM_5: Final = 27
 # Redis 8.8: a sparse array.
 ARRAY: Final = 28
 # Valkey 9 shares the type codes up to Redis 7.2, and has one of its own.
@@ -48,20 +46,6 @@ _TIME_BYTES: Final = 8
 _DOUBLE_BYTES: Final = 8
 # Lengths from here on encode the score itself (NaN or an infinity).
 _SCORE_CODES: Final = 253
-
-
-class GroupLayout(NamedTuple):
-    """The byte offsets of the parts of a consumer group in an RDB stream.
-
-    Attributes:
-        start: Position of the number of consumers.
-        released: Position of the list of pending entries without a consumer.
-        end: Position after the group.
-    """
-
-    start: int
-    released: int
-    end: int
 
 
 def counted(reader: Reader) -> range:
@@ -151,33 +135,31 @@ def skip_value(code: int, reader: Reader, *, of_valkey: bool = False) -> None:
         raise ProtocolError(f"{UNKNOWN_TYPE} {code}")
 
 
-def skip_stream(code: int, reader: Reader) -> list[GroupLayout]:
-    """Skip the entries and groups of a stream; return the layout of each group."""
+def skip_stream(code: int, reader: Reader) -> None:
+    """Skip the entries and groups of a stream."""
     for _ in counted(reader):
         skip_string(reader)
         skip_string(reader)
     # Number of entries and last id; then first and highest removed id, and entries ever added.
     for _ in range(3 if code == STREAM_1 else 8):
         read_length(reader)
-    return [_skip_group(code, reader) for _ in counted(reader)]
+    for _ in counted(reader):
+        _skip_group(code, reader)
 
 
-def _skip_group(code: int, reader: Reader) -> GroupLayout:
+def _skip_group(code: int, reader: Reader) -> None:
     skip_string(reader)
     for _ in range(2 if code == STREAM_1 else 3):
         read_length(reader)
     for _ in counted(reader):
         reader.take(_ID_BYTES + _TIME_BYTES)
         read_length(reader)
-    start = reader.position
     for _ in counted(reader):
         skip_string(reader)
         reader.take(2 * _TIME_BYTES if code >= STREAM_3 else _TIME_BYTES)
         reader.take(read_length(reader) * _ID_BYTES)
-    released = reader.position
     if code == STREAM_5:
         reader.take(read_length(reader) * _ID_BYTES)
-    return GroupLayout(start, released, reader.position)
 
 
 def skip_producers(reader: Reader) -> int:

@@ -18,11 +18,20 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.algorithms.numbers import INT64_MAX
-from raftkv.kv.commands.streams.group_value import Consumer, Delivery, Group
+from raftkv.kv.commands.streams.group_value import FIRST_RELEASED, Consumer, Delivery, Group
 from raftkv.kv.commands.streams.packing import LOWEST, Id, StreamEntry
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.listpack import listpack
-from raftkv.kv.rdb.reader import STREAM_1, STREAM_3, Reader, read_length, read_string
+from raftkv.kv.rdb.reader import (
+    STREAM_1,
+    STREAM_3,
+    STREAM_4,
+    STREAM_5,
+    Reader,
+    read_length,
+    read_string,
+)
+from raftkv.kv.rdb.skip import counted, skip_producers
 
 _ID: Final = struct.Struct(">QQ")
 _TIME: Final = struct.Struct("<q")
@@ -73,7 +82,8 @@ def build_stream(stored: StoredStream) -> Stream:
 def _build_group(stored: StoredGroup) -> Group:
     held: dict[bytes, list[Id]] = {name: [] for name in stored.consumers}
     for one in stored.pending:
-        held[one.consumer].append((one.ms, one.number))
+        if not one.is_released:
+            held[one.consumer].append((one.ms, one.number))
     consumers = {
         name: Consumer(seen_ms, persistent_list.replaced([], 0, 0, held[name]))
         for name, seen_ms in stored.consumers.items()
@@ -96,7 +106,7 @@ def read_stream(code: int, reader: Reader) -> StoredStream:
         ProtocolError: The value is malformed.
     """
     entries: list[StreamEntry] = []
-    for _ in range(read_length(reader)):
+    for _ in counted(reader) if code >= STREAM_4 else range(read_length(reader)):
         first = read_string(reader)
         if len(first) != _ID.size:
             raise ProtocolError(f"a stream id must have {_ID.size} bytes, not {len(first)}")
@@ -121,6 +131,8 @@ def read_stream(code: int, reader: Reader) -> StoredStream:
             raise ProtocolError("duplicate consumer group in a stream")
         names.add(group.name)
         stored.groups.append(group)
+    if code >= STREAM_4:
+        skip_producers(reader)
     return stored
 
 
@@ -181,7 +193,7 @@ def _read_group(code: int, reader: Reader, stream: StoredStream) -> StoredGroup:
     for _ in range(read_length(reader)):
         reader.claim(_CONSUMER_ITEMS, 0)
         consumer, seen_ms = read_string(reader), _read_time(reader)
-        if code == STREAM_3:
+        if code >= STREAM_3:
             _read_time(reader)  # the active time; unused
         if consumer in consumers:
             raise ProtocolError("duplicate consumer in a stream group")
@@ -192,6 +204,12 @@ def _read_group(code: int, reader: Reader, stream: StoredStream) -> StoredGroup:
                 raise ProtocolError("a consumer holds an entry that is not pending")
             ms, number = _ID.unpack(id_)
             pending.append(Delivery(ms, number, consumer, *held.pop(id_)))
+    for place in range(read_length(reader) if code == STREAM_5 else 0):
+        id_ = reader.take(_ID.size)
+        if id_ not in held:
+            raise ProtocolError("a released entry is not pending, or has a consumer")
+        (ms, number), (_, times) = _ID.unpack(id_), held.pop(id_)
+        pending.append(Delivery(ms, number, b"", FIRST_RELEASED + place, times))
     if held:
         raise ProtocolError("a pending entry has no consumer")
     return StoredGroup(name, last, read, consumers, in_order(pending))

@@ -17,7 +17,7 @@ from raftkv.kv.commands.streams.packing import LOWEST, StreamEntry, unpack_all
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASH, TIME_BYTES
 from raftkv.kv.rdb.listpack import pack_items
-from raftkv.kv.rdb.reader import HASH, LIST, LONG, SET, STREAM_2, STRING, VERY_LONG, ZSET
+from raftkv.kv.rdb.reader import HASH, LIST, LONG, SET, STREAM_2, STREAM_5, STRING, VERY_LONG, ZSET
 from raftkv.kv.rdb.skip import VALKEY_HASH
 from raftkv.kv.state.entries import Value, is_string
 
@@ -29,6 +29,8 @@ _DOUBLE: Final = struct.Struct("<d")
 _UNKNOWN: Final = (1 << 64) - 1
 _SIGN: Final = 1 << 63
 _HAS_SHARED_FIELDS: Final = 2
+# Redis' default duration and size for the ids of idempotent producers, and three counts of them.
+_NO_PRODUCERS: Final = (100, 100, 0, 0, 0)
 
 # Redis' default limits for one listpack of a stream.
 # Source: redis.conf of Redis 7, stream-node-max-entries and stream-node-max-bytes.
@@ -56,6 +58,8 @@ def write_value(value: Value) -> bytes:
     if is_string(value):
         return bytes((STRING,)) + write_string(bytes(value))
     if type(value) is Stream:
+        if value.has_released():
+            return b"".join(_stream(value, STREAM_5, short_backlen=True))
         return write_stream(value, short_backlen=False)
     if type(value) is ExpiringHash:
         return bytes((EXPIRING_HASH,)) + b"".join(_expiring_hash(value))
@@ -100,11 +104,15 @@ def _fields(value: ExpiringHash) -> Iterator[tuple[bytes, int]]:
 
 
 def write_stream(stream: Stream, *, short_backlen: bool) -> bytes:
-    """Like `write_value`, with the choice of encoding that `pack_items` offers."""
-    return bytes((STREAM_2,)) + b"".join(_stream(stream, short_backlen))
+    """Like `write_value`, for Redis 7.0, with the choice of encoding that `pack_items` offers.
+
+    Released entries go to a consumer with an empty name, from which any other can claim them.
+    """
+    return b"".join(_stream(stream, STREAM_2, short_backlen=short_backlen))
 
 
-def _stream(stream: Stream, short_backlen: bool) -> Iterator[bytes]:
+def _stream(stream: Stream, code: int, *, short_backlen: bool) -> Iterator[bytes]:
+    yield bytes((code,))
     nodes = [
         write_string(_ID.pack(*node[0][:2])) + write_string(_node(node, short_backlen))
         for node in _nodes(stream)
@@ -116,7 +124,9 @@ def _stream(stream: Stream, short_backlen: bool) -> Iterator[bytes]:
     yield _numbers(*stream.last, *first, *stream.removed, stream.added, len(stream.groups))
     for name, group in sorted(stream.groups.items()):
         yield write_string(name)
-        yield from _group(group)
+        yield from _group(group if code == STREAM_5 else _all_owned(group), code)
+    if code == STREAM_5:
+        yield _numbers(*_NO_PRODUCERS)
 
 
 def _numbers(*numbers: int) -> bytes:
@@ -158,17 +168,31 @@ def _signed(difference: int) -> int:
     return (difference + _SIGN) % (2 * _SIGN) - _SIGN
 
 
-def _group(group: Group) -> Iterator[bytes]:
+def _all_owned(group: Group) -> Group:
+    released = group.released()
+    if released and b"" not in group.consumers:
+        group = group.with_seen(b"", 0, None)
+    owned = [one._replace(since_ms=0) for one in released]
+    return group.updated(released, owned, persistent_list.updated)
+
+
+def _group(group: Group, code: int) -> Iterator[bytes]:
     yield _numbers(*group.last, _UNKNOWN if group.read is None else group.read)
     yield _length(persistent_list.size_of(group.pending))
     for leaf in persistent_list.leaves(group.pending):
         for one in leaf:
-            yield _ID.pack(one.ms, one.number) + _TIME.pack(one.since_ms) + _length(one.times)
+            yield _ID.pack(one.ms, one.number) + _TIME.pack(one.delivered_ms) + _length(one.times)
     yield _length(len(group.consumers))
     for name, consumer in sorted(group.consumers.items()):
         yield write_string(name) + _TIME.pack(consumer.seen_ms)
+        if code == STREAM_5:
+            yield _TIME.pack(consumer.last_active_ms)
         yield _length(persistent_list.size_of(consumer.pending))
         yield from _ids(consumer.pending)
+    if code == STREAM_5:
+        released = group.released()
+        yield _length(len(released))
+        yield from (_ID.pack(one.ms, one.number) for one in released)
 
 
 def _ids(ids: persistent_list.Node) -> Iterator[bytes]:

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from raftkv import Client
 from raftkv.errors import CommandError, RaftKvError
-from raftkv.kv.commands.streams.group_value import Delivery
+from raftkv.kv.commands.streams.group_value import FIRST_RELEASED, Delivery
 from raftkv.kv.commands.streams.packing import HIGHEST
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream
 from raftkv.migrate.compare.values import Value, decoded
@@ -150,7 +150,10 @@ def _group(client: Client[bytes], key: bytes, info: dict[bytes, Any]) -> StoredG
         id_of(info[b"last-delivered-id"]),
         info[b"entries-read"],
         {one[b"name"]: 0 for one in client.execute("XINFO", "CONSUMERS", key, name)},
-        [Delivery(*id_of(id_), consumer, 0, times) for id_, consumer, _, times in pending],
+        [
+            Delivery(*id_of(id_), consumer, FIRST_RELEASED if idle_ms < 0 else 0, times)
+            for id_, consumer, idle_ms, times in pending
+        ],
     )
 
 

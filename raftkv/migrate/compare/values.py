@@ -197,7 +197,10 @@ def _groups_difference(source: StoredStream, cluster: StoredStream) -> str:
 def _group_difference(source: StoredGroup, cluster: StoredGroup) -> str:
     """Compare all but the idle times, which every copy by commands changes."""
     both = source, cluster
-    pending = ({one[:2]: (one.consumer, one.times) for one in group.pending} for group in both)
+    pending = (
+        {one[:2]: (one.consumer, one.is_released, one.times) for one in group.pending}
+        for group in both
+    )
     detail = (
         _counter_difference("last-delivered-id", source.last, cluster.last)
         or _named_difference("pending entry", *pending)

@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from tests.support.chaos.application import PYTHON
-from tests.support.cluster.wire import Wire, url_of
+from tests.support.cluster.wire import Wire, encode, url_of
 from tests.support.programs import require_application
 from tests.support.repo import ROOT
 
@@ -26,6 +26,14 @@ def test_a_blocked_reader_gets_an_entry_once_it_can_be_claimed(production, via):
         [[key, [[id_, _, idle_ms, deliveries]]]] = reader.call(*read(via, 300))
         assert (key.decode(), id_, deliveries) == (via, b"1-0", 1)
         assert idle_ms >= 300
+        reader.socket.sendall(encode(*read(via, 3_600_000)))
+        leader = production.wait_for_leader()
+        production.wait_until(
+            lambda: b"blocked_clients:1" in leader.call("INFO", "clients"), "the reader waits"
+        )
+        assert other.call("XNACK", via, "g", "SILENT", "IDS", 1, 1) == 1
+        [[_, [[id_, _, _, deliveries]]]] = reader.read()
+        assert (id_, deliveries) == (b"1-0", 1)
 
 
 def test_faststream_receives_a_failed_message_again(production):

@@ -61,7 +61,7 @@ _REWORDED = {
     "ERR Unknown command called from script": "ERR Unknown Redis command called from script",
     "ERR timeout is out of range": "ERR timeout is negative",
 }
-# Released commands that refuse the same requests in other words: patterns of the name, of our
+# Commands that refuse the same requests in other words: patterns of the name, of our
 # error and of theirs.
 _OTHER_WORDS = (
     ("delex", "ERR syntax error", "ERR (wrong number of arguments|Invalid condition|Key should)"),
@@ -73,6 +73,8 @@ _OTHER_WORDS = (
     ),
     ("hp?(expire(at|time)?|ttl)|hpersist|h[gs]etex|hgetdel", "ERR (?!internal)", "WRONGTYPE"),
     ("hsetex", r"ERR unknown argument: .*\?", "ERR unknown argument"),  # not UTF-8, inside MULTI
+    ("xnack", "ERR (?!internal)", "NOGROUP|WRONGTYPE"),  # arguments are checked first
+    ("xdelex|xackdel", "ERR (?!internal)", "WRONGTYPE"),
     ("xreadgroup", "ERR Unbalanced XREAD list", "ERR Unbalanced 'xreadgroup' list"),
     ("x.*", "NOGROUP .*\0", "NOGROUP"),  # Redis cuts a name at a NUL
 )

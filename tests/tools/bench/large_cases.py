@@ -298,6 +298,7 @@ DATA_SETS = {
         XTRIM k MAXLEN 1 DELREF
         XADD k ACKED MAXLEN 1 * field value
         XREADGROUP GROUP g other CLAIM 0 STREAMS k >
+        XNACK k g FAIL IDS # *ids
         XGROUP SETID k g 0
         XGROUP DESTROY k g
         XGROUP CREATECONSUMER k g other

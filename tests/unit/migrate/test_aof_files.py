@@ -7,6 +7,7 @@ from io import BufferedReader, BytesIO
 import pytest
 
 from raftkv.errors import RaftKvError
+from raftkv.kv.commands.streams.group_value import FIRST_RELEASED
 from raftkv.kv.rdb.reader import Reader
 from raftkv.kv.rdb.streams import read_stream
 from raftkv.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at
@@ -117,7 +118,7 @@ def test_stream_commands_of_newer_servers_are_replayed():
     released = replay(log_of(*head, "XNACK s g FAIL IDS 1 1-1 RETRYCOUNT 7 FORCE"))[1][0, b"s"]
     reader = Reader(released.value, bytes_max=999, items_max=999)
     (group,) = read_stream(reader.take(1)[0], reader).groups
-    assert group.pending[0] == (1, 1, b"", 0, 7)
+    assert group.pending[0] == (1, 1, b"", FIRST_RELEASED, 7)
     log, records = replay(log_of("XADD s IDMP p i 1-1 f v"))
     assert (len(records), "idempotent producers" in next(log.left_out.lines())) == (1, True)
 

@@ -25,6 +25,7 @@ GOLDEN = ROOT / "tests" / "golden"
 BACKUP = str(GOLDEN / "backup-v1" / "plain.backup")
 HASH = ("HSET h a 1 b 2", "HPEXPIREAT h 5000 FIELDS 1 a")
 STREAM = ("XADD s 1 f v", "XADD s 2 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >")
+RELEASED = (*STREAM, "XNACK s g FAIL IDS 1 1")
 
 
 def keys_after(*lines, time_ms=1000):
@@ -63,6 +64,9 @@ def test_the_files_stay_as_they_are(name):
     [
         ((), "valkey", b"REDIS0009"),
         (STREAM, "valkey", b"REDIS0010"),
+        (RELEASED, "redis", b"REDIS0014"),
+        (RELEASED, "redis-8.6", b"REDIS0010"),
+        (RELEASED, "valkey", b"REDIS0010"),
         (HASH, "redis", b"REDIS0012"),
         (HASH, "valkey", b"VALKEY080"),
         (HASH, "valkey-9.0", b"VALKEY080"),

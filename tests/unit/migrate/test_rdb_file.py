@@ -9,6 +9,7 @@ import pytest
 from raftkv.errors import RaftKvError
 from raftkv.kv.rdb.dump_restore import unseal
 from raftkv.migrate import rdb_file
+from raftkv.migrate.compare.values import decoded
 from raftkv.migrate.rdb_file import RdbFile
 from raftkv.migrate.redis_chunks import parts_of
 from raftkv.migrate.redis_records import Record
@@ -88,14 +89,17 @@ def test_streams_of_redis_8_6_are_read_without_what_producers_sent() -> None:
     note = b"\xf3\x01abcd\x02\x05\x00"
     file, records = read(file_of(database(0, note + entry(b"s", newer), entry(b"k", string(b"v")))))
     assert "such as s: the ids of idempotent producers" in next(file.left_out.lines())
-    assert records == [Record(b"s", older, 0), Record(b"k", string(b"v"), 0)]
+    expected = [Record(b"s", older, 0), Record(b"k", string(b"v"), 0)]
+    assert [(one.key, decoded(one)) for one in records] == [
+        (one.key, decoded(one)) for one in expected
+    ]
 
 
 def test_redis_8_8_gives_its_streams_and_loses_only_its_arrays():
     values = {b"s": unseal(STREAM_OF_REDIS), b"a": unseal(ARRAY_OF_REDIS), b"k": string(b"v")}
     data = file_of(database(0, *(entry(*one) for one in values.items())), head=b"REDIS0014")
     file, records = read(data)
-    assert [(record.key, record.value[0]) for record in records] == [(b"s", 21), (b"k", 0)]
+    assert [(record.key, record.value[0]) for record in records] == [(b"s", 27), (b"k", 0)]
     assert list(file.left_out.lines()) == [
         "1 key, such as a: arrays, a type that raftkv does not have"
     ]

@@ -1,4 +1,4 @@
-"""XCLAIM and XAUTOCLAIM: moving pending entries to another consumer."""
+"""XCLAIM, XAUTOCLAIM and XNACK: moving pending entries to another consumer, or to none."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.algorithms.interruptible import in_order
-from raftkv.kv.algorithms.numbers import parse_integer
+from raftkv.kv.algorithms.numbers import INT64_MAX, parse_integer
 from raftkv.kv.catalog.arguments import (
     SYNTAX_ERROR,
     Parser,
@@ -24,12 +24,14 @@ from raftkv.kv.commands.operation import ONE_KEY, Operation
 from raftkv.kv.commands.streams.entries import (
     entries_result,
     format_id,
+    ids_of,
     paired,
     parse_bound,
     parse_id,
 )
 from raftkv.kv.commands.streams.group_rules import (
     charge_each,
+    count_after,
     follows_redis_7_0,
     group_of,
     pages,
@@ -139,7 +141,8 @@ def xclaim(keyspace: Keyspace, command: Command) -> object:
             continue
         times = claim.times
         if times is None:
-            times = (1 if held is None else held.times) + (not claim.only_ids)
+            times = 1 if held is None else held.times
+            times = times if claim.only_ids else count_after(keyspace, times)
         claimed[id_] = Delivery(id_[0], id_[1], consumer, since_ms, times)
         given.append(entries[id_])
     charge_each(keyspace, given)
@@ -219,8 +222,10 @@ def xautoclaim(keyspace: Keyspace, command: Command) -> object:
     else:
         changed = with_attempt(keyspace, group, consumer)
     if gone or changed is not group:
-        more = int(not only_ids)
-        added = [Delivery(one.ms, one.number, consumer, now_ms, one.times + more) for one in taken]
+        added = []
+        for one in taken:
+            times = one.times if only_ids else count_after(keyspace, one.times)
+            added.append(Delivery(one.ms, one.number, consumer, now_ms, times))
         lost = gone + taken
         changed = changed.updated(lost, added, updater(keyspace))
         store_group(keyspace, key, stream.with_group(name, changed, (consumer,), lost, added))
@@ -238,12 +243,74 @@ def _pending_entries(
             yield held, entries.get(held[:2])
 
 
+def parse_xnack(arguments: list[bytes], limits: Limits) -> Command:
+    """XNACK key group SILENT|FAIL|FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]"""
+    _, key, name, mode, *args = arguments
+    check_key(key, limits)
+    mode = mode.upper()
+    if mode not in (b"SILENT", b"FAIL", b"FATAL"):
+        raise CommandError("ERR mode must be SILENT, FAIL, or FATAL")
+    times = INT64_MAX if mode == b"FATAL" else None
+    ids: list[bytes] = []
+    is_forced = position = 0
+    while position < len(args):
+        option, rest = args[position].upper(), args[position + 1 : position + 2]
+        if option == b"FORCE":
+            is_forced = 1
+        elif option == b"RETRYCOUNT" and rest:
+            times = integer_argument(rest[0])
+            if times < 0:
+                raise CommandError("ERR Invalid RETRYCOUNT value, must be >= 0")
+            position += 1
+        elif option == b"IDS" and rest:
+            count = parse_integer(rest[0]) or 0
+            if not 0 < count < 1 << 31:
+                raise CommandError("ERR numids must be a positive integer")
+            ids = args[position + 2 : position + 2 + count]
+            if len(ids) < count:
+                raise CommandError("ERR number of IDs doesn't match numids")
+            position += 1 + count
+        else:
+            raise CommandError(f"ERR Unrecognized XNACK option '{quoted(args[position])}'")
+        position += 1
+    if not ids:
+        raise CommandError("ERR syntax error, expected IDS keyword")
+    return (int(Opcode.XNACK), key, name, int(mode == b"SILENT"), times, is_forced, *ids_of(ids))
+
+
+def xnack(keyspace: Keyspace, command: Command) -> object:
+    """Execute XNACK.
+
+    Operands: key, group, SILENT (0 or 1), new delivery count or nil, FORCE (0 or 1), ids.
+    """
+    _, key, name, is_silent, new_times, is_forced, *numbers = command
+    stream, group = group_of(keyspace, key, name)
+    ids = paired(numbers)
+    before = group.deliveries(ids)
+    forced = stream.entries(ids) if is_forced else {}
+    ids = [id_ for id_ in ids if id_ in before or id_ in forced]
+    if not ids:
+        return 0
+    released: dict[Id, Delivery] = {}
+    for place, id_ in enumerate(ids, group.next_release()):
+        held, times = released.get(id_) or before.get(id_), new_times
+        if times is None:
+            times = 0 if held is None else max(held.times - is_silent, 0)
+        released[id_] = Delivery(id_[0], id_[1], b"", place, times)
+    gone, added = list(before.values()), list(released.values())
+    group = group.updated(gone, added, updater(keyspace))
+    store_group(keyspace, key, stream.with_group(name, group, (), gone, added))
+    return len(ids)
+
+
 PARSERS: Final[dict[bytes, Parser]] = {
     b"XCLAIM": parse_xclaim,
     b"XAUTOCLAIM": parse_xautoclaim,
+    b"XNACK": parse_xnack,
 }
 
 OPERATIONS: Final = {
     Opcode.XCLAIM: Operation(xclaim, ONE_KEY, events=consumer_events(2)),
     Opcode.XAUTOCLAIM: Operation(xautoclaim, ONE_KEY, events=consumer_events(2)),
+    Opcode.XNACK: Operation(xnack, ONE_KEY),
 }

@@ -23,6 +23,7 @@ from raftkv.kv.commands.streams.entries import (
 from raftkv.kv.commands.streams.group_rules import (
     NO_GROUP,
     charge_each,
+    count_after,
     entries_until,
     follows_redis_7_0,
     last_gap,
@@ -138,11 +139,14 @@ def _claim_idle(
         return None, []
     charge_each(keyspace, (entry for _, entry in found))
     result: list[list[object]] = [
-        [format_id(entry), list(entry[2]), max(now_ms - one.since_ms, 0), one.times]
+        [format_id(entry), list(entry[2]), max(now_ms - one.delivered_ms, 0), one.times]
         for one, entry in found
     ]
     held = [one for one, _ in found]
-    again = [Delivery(one.ms, one.number, consumer, now_ms, one.times + 1) for one in held]
+    again = [
+        Delivery(one.ms, one.number, consumer, now_ms, count_after(keyspace, one.times))
+        for one in held
+    ]
     group = with_seen(keyspace, group, consumer, is_active=True)
     group = group.updated(held, again, updater(keyspace))
     return stream.with_group(name, group, (consumer,), held, again), result
@@ -219,7 +223,10 @@ def _redeliver_pending(
     ]
     held = list(group.deliveries(entries).values())
     now_ms = keyspace.log_time_ms
-    again = [Delivery(one.ms, one.number, consumer, now_ms, one.times + 1) for one in held]
+    again = [
+        Delivery(one.ms, one.number, consumer, now_ms, count_after(keyspace, one.times))
+        for one in held
+    ]
     group = group.updated(held, again, updater(keyspace))
     return stream.with_group(name, group, (consumer,), held, again), result
 

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import legacy_persistent_list, persistent_list
+from raftkv.kv.algorithms.numbers import INT64_MAX
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.utf8 import quoted, quoted_key
 from raftkv.kv.commands.streams.group_value import NEVER, Delivery, Group
@@ -93,6 +94,13 @@ def with_attempt(keyspace: Keyspace, group: Group, consumer: bytes) -> Group:
     return with_seen(keyspace, group, consumer, is_active=False)
 
 
+def count_after(keyspace: Keyspace, times: int) -> int:
+    """Return the delivery count that follows `times`."""
+    if times >= INT64_MAX and keyspace.cluster_version >= cluster_version.CAPPED_DELIVERY_COUNTS:
+        return INT64_MAX
+    return times + 1
+
+
 def last_gap(stream: Stream) -> Id:
     """Return the highest id at which XDEL may have left a gap, or else one below all ids."""
     removed = stream.removed
@@ -158,9 +166,9 @@ def longest_idle(
         stream: The group's stream.
         group: The group.
         max_count: The most entries to return; 0 means all.
-        until_ms: The latest delivery time to include.
+        until_ms: The latest delivery time to include. Released entries come first, with time 0.
     """
-    if not stream.length:
+    if not stream.length or (until_ms is not None and until_ms < 0):
         return []
     index, lowest = group.by_time(), stream.first
     end = persistent_list.size_of(index)

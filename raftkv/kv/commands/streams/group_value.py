@@ -20,6 +20,9 @@ from raftkv.kv.commands.streams.packing import Id
 
 # The active time of a consumer that has not taken any entry.
 NEVER: Final = -1
+# The `since_ms` of the first released entry; part of the snapshot format. It lies so far back that
+# a released entry passes any minimum idle time.
+FIRST_RELEASED: Final = -(1 << 63)
 
 # Accounted memory overhead per pending entry and per name.
 _PENDING_BYTES: Final = 60
@@ -30,7 +33,11 @@ _time_and_id_of: Final = itemgetter(3, 0, 1)
 
 
 class Delivery(NamedTuple):
-    """A pending entry: delivered to a consumer but not acknowledged."""
+    """A pending entry: delivered to a consumer but not acknowledged.
+
+    An entry that XNACK has released belongs to no consumer. Its `consumer` is empty, and its
+    `since_ms` counts up from `FIRST_RELEASED` in the order of release.
+    """
 
     ms: int
     number: int
@@ -38,10 +45,21 @@ class Delivery(NamedTuple):
     since_ms: int
     times: int
 
+    @property
+    def is_released(self) -> bool:
+        return self.since_ms < 0
+
+    @property
+    def delivered_ms(self) -> int:
+        """The delivery time as Redis reports and stores it: 0 for a released entry."""
+        return max(self.since_ms, 0)
+
 
 def _ids_by_consumer(deliveries: Iterable[Delivery]) -> dict[bytes, list[Id]]:
     ids: dict[bytes, list[Id]] = {}
-    for ms, number, name, _, _ in deliveries:
+    for ms, number, name, since_ms, _ in deliveries:
+        if since_ms < 0:
+            continue  # released
         if name in ids:
             ids[name].append((ms, number))
         else:
@@ -130,6 +148,25 @@ class Group(Struct, frozen=True):
             force_setattr(self, "time_index", index)
         return index
 
+    def count_released(self) -> int:
+        """Return the number of released entries."""
+        consumers = persistent_dict.values(self.consumers)
+        owned = sum(persistent_list.size_of(one.pending) for one in consumers)
+        return persistent_list.size_of(self.pending) - owned
+
+    def released(self) -> list[Delivery]:
+        """Return the released entries, in the order of release."""
+        count = self.count_released()
+        ids = [one[1:] for one in persistent_list.part(self.by_time(), 0, count)] if count else []
+        held = self.deliveries(ids)
+        return [held[id_] for id_ in ids]
+
+    def next_release(self) -> int:
+        """Return the `since_ms` that puts an entry after all released ones."""
+        index = self.by_time()
+        count = persistent_list.rank_of(index, (0,))
+        return int(persistent_list.element_at(index, count - 1)[0]) + 1 if count else FIRST_RELEASED
+
     def moved(self, last: Id, read: int | None) -> Group:
         """Return the group at another position in its stream."""
         return Group(
@@ -164,7 +201,8 @@ class Group(Struct, frozen=True):
 
         Args:
             gone: Distinct pending entries to remove.
-            added: Entries to add, for existing consumers. Each is in `gone` or not pending.
+            added: Entries to add, released or of existing consumers. Each is in `gone` or not
+                pending.
             update: Updates a sequence; called once for the group and once per consumer.
         """
         if not gone and not added:

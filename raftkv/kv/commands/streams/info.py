@@ -143,8 +143,8 @@ def xpending(keyspace: Keyspace, command: Command) -> object:
             id_ = held[:2]
             if id_ > high or len(result) == asked.max_count:
                 return result
-            idle_ms = _idle_ms(keyspace, held.since_ms)
-            if idle_ms >= (asked.idle_ms or 0):
+            idle_ms = -1 if held.is_released else _idle_ms(keyspace, held.since_ms)
+            if held.is_released or idle_ms >= (asked.idle_ms or 0):
                 charge(keyspace, 4)
                 result.append([format_id(id_), held.consumer, idle_ms, held.times])
     return result
@@ -260,11 +260,14 @@ def _describe_group(
         ))
         for one, consumer in in_order(group.consumers.items())
     ]  # fmt: skip
+    # Clients that predate XNACK may refuse a field that they do not know.
+    released = group.count_released()
     return Pairs((
         b"name", name, b"last-delivered-id", format_id(group.last),
         b"entries-read", group.read, b"lag", _lag(keyspace, stream, group),
         b"pel-count", persistent_list.size_of(group.pending),
-        b"pending", [[format_id(held[:2]), held.consumer, held.since_ms, held.times]
+        *((b"nacked-count", released) if released else ()),
+        b"pending", [[format_id(held[:2]), held.consumer, held.delivered_ms, held.times]
                      for held in first(group.pending)],
         b"consumers", consumers,
     ))  # fmt: skip
@@ -277,7 +280,7 @@ def stream_idle(keyspace: Keyspace, command: Command) -> object:
     """
     _, key, name, max_count = command
     found = longest_idle(*group_of(keyspace, key, name), max_count)
-    return [_idle_ms(keyspace, held.since_ms) for held, _ in found]
+    return [_idle_ms(keyspace, held.delivered_ms) for held, _ in found]
 
 
 def stream_help(_keyspace: Keyspace, command: Command) -> object:

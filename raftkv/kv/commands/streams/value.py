@@ -150,6 +150,10 @@ class Stream(Collection):
         """Id of the first entry. The stream must not be empty."""
         return unpack(persistent_list.element_at(self.root, 0))[:2]
 
+    def has_released(self) -> bool:
+        """Whether any group has a released entry."""
+        return any(group.count_released() for group in persistent_dict.values(self.groups))
+
     def rank_of(self, id_: Id) -> int:
         """Return the number of entries before `id_`."""
         return persistent_list.rank_of(self.root, prefix_of(id_))

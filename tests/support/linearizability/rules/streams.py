@@ -160,6 +160,18 @@ def _take_all(stream: _Stream, consumer: str) -> tuple[_Stream, Value]:
     return stream._replace(delivered=max([stream.delivered, *new]), pending=pending), tuple(taken)
 
 
+def _release(stream: _Stream, id_: int) -> tuple[_Stream, Value]:
+    if stream.delivered is None:
+        return stream, "NOGROUP"
+    pending = tuple((one, "" if one == id_ else owner) for one, owner in stream.pending)
+    return stream._replace(pending=pending), int(id_ in dict(pending))
+
+
+def _restore(_: Cell | None, arguments: Sequence[Any], __: Window) -> Effect:
+    id_, value = arguments
+    return Cell(("stream", tuple(_Stream(id_, ((id_, value),), id_, ((id_, ""),))))), "OK"
+
+
 def _pending(stream: _Stream) -> tuple[_Stream, Value]:
     if stream.delivered is None:
         return stream, "NOGROUP"
@@ -240,6 +252,8 @@ STREAM_KINDS: dict[str, Kind] = {
     "xaddwith": Kind(_add_with, 4, 4, ("ERR",)),
     "xtrimwith": Kind(_on_stream(_trim_with, 0), 2, 2, (0,)),
     "xreadclaim": Kind(_on_stream(_take_all, "NOGROUP"), 1, 1, ("NOGROUP", ())),
+    "xnack": Kind(_on_stream(_release, "NOGROUP"), 1, 1, ("NOGROUP", 0)),
+    "xrestore": Kind(_restore, 2, 2),
     "xpending": Kind(_on_stream(_pending, "NOGROUP"), idle_results=None),
     "xclaimable": Kind(_on_stream(_claimable, "NOGROUP"), idle_results=None),
     "xnews": Kind(_on_stream(_news, "ERR"), idle_results=None),

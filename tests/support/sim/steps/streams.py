@@ -5,7 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftkv.kv.catalog.opcodes import ErrorReply, InfoKind, Opcode, RefPolicy, TrimKind
+import msgspec
+
+from raftkv.kv.catalog.opcodes import CopyFlag, ErrorReply, InfoKind, Opcode, RefPolicy, TrimKind
+from raftkv.kv.commands.streams.group_value import FIRST_RELEASED, Delivery
+from raftkv.kv.commands.streams.value import Stream
+from raftkv.kv.rdb.streams import StoredGroup, StoredStream
 from raftkv.types import NullArray
 from tests.support.linearizability.history import Value
 from tests.support.sim.steps.base import Mix, Step, Steps, encoded, on_key, plain
@@ -27,10 +32,8 @@ class StreamSteps(Steps):
             (self._create, 8), (self._restart, 1), (self._destroy, 1), (self._leave, 2),
             (self._join, 1), (self._deliver, 22), (self._acknowledge, 10), (self._claim, 4),
             (self._claim_first, 3), (self._pending, 6), (self._news, 2), (self._del, 1),
-            (self._remove_with, 3),
-            (self._finish, 4),
-            (self._add_with, 3), (self._trim_with, 2),
-            (self._take_all, 3), (self._claimable, 2),
+            (self._remove_with, 3), (self._finish, 4), (self._add_with, 3), (self._trim_with, 2),
+            (self._take_all, 3), (self._claimable, 2), (self._release, 4), (self._restore, 1),
         ]  # fmt: skip
         sketch: Mix = [
             (self._count_also, 40), (self._count, 40), (self._merge, 5), (self._del, 5),
@@ -168,6 +171,19 @@ class StreamSteps(Steps):
         words = (0, 0, _GROUP, consumer.encode(), 1, key.encode(), None, None, 0)
         command = (Opcode.XREADGROUP_CLAIM, *words)
         return on_key("xreadclaim", key, (consumer,), command, _or_code_word(_sorted_ids))
+
+    def _release(self, key: str) -> Step:
+        id_ = self._id()
+        return self._ask("xnack", Opcode.XNACK, key, (_GROUP, 0, None, 0, id_, 0), (id_,))
+
+    def _restore(self, key: str) -> Step:
+        """Replace the stream by one whose only entry is released."""
+        self._made += 1
+        id_ = (self._made, 0)
+        group = StoredGroup(_GROUP, id_, 1, {}, [Delivery(*id_, b"", FIRST_RELEASED, 1)])
+        stream = StoredStream(id_, 1, (0, 0), [(*id_, (b"f", b"restored"))], [group])
+        words = (int(CopyFlag.REPLACE), None, 0, Stream.type_code, msgspec.msgpack.encode(stream))
+        return self._ask("xrestore", Opcode.RESTORE_RELEASED, key, words, (self._made, "restored"))
 
     def _pending(self, key: str) -> Step:
         words = (_GROUP, 0, 0, 0, _HIGHEST, _HIGHEST, 1000, None)

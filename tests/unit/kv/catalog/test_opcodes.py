@@ -38,7 +38,7 @@ def test_every_write_to_a_key_declares_its_keyspace_events():
         for opcode, one in dispatch.OPERATIONS.items()
         if opcode in opcodes.ONCE_OPCODES and one.keys != NO_KEYS and one.events is None
     }
-    assert silent == {"EVAL", "LEASE_ATTACH", "LEASE_DETACH", "XACK"}, (
+    assert silent == {"EVAL", "LEASE_ATTACH", "LEASE_DETACH", "XACK", "XNACK"}, (
         "give its Operation `events`; if Redis emits none for it, list it here"
     )
 

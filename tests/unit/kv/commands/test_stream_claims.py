@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from raftkv.kv.algorithms.numbers import INT64_MAX
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.key_specs import block_position, key_positions
+from raftkv.kv.rdb.dump_restore import parse_restore
 from raftkv.types import NullArray
-from tests.support.kv.commands import parsed
-from tests.support.kv.driver import reload, words
-from tests.support.kv.streams import Jobs, numbers
+from tests.support.kv.commands import LIMITS, parsed
+from tests.support.kv.driver import apply, check_invariants, reload, words
+from tests.support.kv.streams import START_MS, Jobs, numbers
 
 FIELDS = [b"f", b"v"]
 
@@ -57,3 +59,40 @@ def test_claim_needs_cluster_version_6_and_moves_no_keys():
     assert (key_positions(words(line)), block_position(words(line))) == ([9, 10], 7)
     # As in 0.4.0, because ACL DRYRUN may log such a request.
     assert key_positions(words("XREADGROUP GROUP g c CLAIM STREAMS a >")) == [6]
+
+
+@pytest.mark.parametrize(
+    ("mode", "deliveries"),
+    [("SILENT", 0), ("FAIL", 1), ("FATAL", INT64_MAX), ("FATAL RETRYCOUNT 7", 7)],
+)
+def test_a_released_entry_has_no_consumer_and_passes_any_idle_time(mode, deliveries):
+    jobs = Jobs()
+    assert jobs(f"XNACK s g {mode} IDS 3 2 2 5") == 2
+    assert jobs("XPENDING s g") == [4, b"1-0", b"4-0", [[b"c", b"3"]]]
+    assert jobs(f"XPENDING s g IDLE {INT64_MAX} - + 9") == [[b"2-0", b"", -1, deliveries]]
+    assert numbers(jobs(f"XAUTOCLAIM s g d {INT64_MAX} 0")[1]) == [2]
+    assert jobs("XPENDING s g - + 9 d") == [[b"2-0", b"d", 0, min(deliveries + 1, INT64_MAX)]]
+
+
+def test_a_delivery_count_passes_the_maximum_before_cluster_version_6():
+    jobs = Jobs(cluster_version.VERSION_5)
+    jobs(f"XCLAIM s g c 0 1 RETRYCOUNT {INT64_MAX}", "XCLAIM s g c 0 1")
+    assert jobs("XPENDING s g - + 1")[0][3] == INT64_MAX + 1
+
+
+@pytest.mark.parametrize("way", ["snapshot", "copy", "dump"])
+def test_released_entries_keep_their_order(way):
+    jobs = Jobs()
+    jobs("XNACK s g FAIL IDS 4 2 6 9 1 FORCE", "XNACK s g FAIL IDS 1 2", "XGROUP DELCONSUMER s g c")
+    if way == "snapshot":
+        jobs.store = reload(jobs.store)
+    elif way == "copy":
+        jobs("COPY s t", "RENAME t s")
+    else:
+        command = parse_restore([b"RESTORE", b"s", b"0", jobs("DUMP s"), b"REPLACE"], LIMITS)
+        assert cluster_version.INTRODUCED_IN[command[0]] == cluster_version.VERSION_6
+        assert apply(jobs.store, [command]) == ["OK"]
+    check_invariants(jobs.store)
+    assert jobs("XINFO CONSUMERS s g") == []
+    claimed = claim(jobs, "500 COUNT 3")
+    assert (numbers(claimed), claimed[0][2:]) == ([6, 1, 2], [START_MS, 0])

@@ -106,6 +106,7 @@ def filled():
         "XACKDEL k g DELREF IDS 3 4 5 305",
         "XADD k DELREF MAXLEN 590 * f v",
         "XREADGROUP GROUP again new COUNT 20 CLAIM 0 STREAMS k >",
+        "XNACK k g SILENT IDS 3 305 5 400 FORCE",
         "XGROUP CREATE k new $",
         "XGROUP SETID k g 7-0 ENTRIESREAD 7",
         "XGROUP CREATECONSUMER k g new",

@@ -182,7 +182,7 @@ def test_a_waiter_logs_nothing_for_an_entry_that_is_gone(line):
     assert (reader.replies(), node.replica.store.applied_index) == ([], index)
 
 
-@pytest.mark.parametrize("line", ["XCLAIM s g c 0 1 IDLE 500"])
+@pytest.mark.parametrize("line", ["XCLAIM s g c 0 1 IDLE 500", "XNACK s g FAIL IDS 1 1"])
 def test_a_waiter_gets_an_entry_at_once_that_a_command_makes_claimable(line):
     node = node_with_a_pending_entry()
     reader = wait(node, "XREADGROUP GROUP g d BLOCK 0 CLAIM 500 STREAMS s >")
