@@ -10,6 +10,8 @@ GROUPS = [b"g", b"h"]
 
 CONSUMERS = [b"x", b"y", b"z"]
 
+HOUR_MS = 3_600_000
+
 
 def an_id(draw: Draw) -> bytes:
     """Return a plausible stream id; test_options covers invalid ones."""
@@ -76,6 +78,42 @@ def stream_request(draw: Draw) -> Words:
         (1, [b"XINFO", b"GROUPS", key]),
         (0.05, [b"DEL", key]),
         (0.2, [b"COPY", key, draw.pick(KEYS), b"REPLACE"]),
+    ]  # fmt: skip
+    (chosen,) = draw.random.choices([one for _, one in choices], [share for share, _ in choices])
+    return chosen
+
+
+def newer_stream_request(draw: Draw, newest: int) -> Words:
+    """Return a request of Redis 8.8, or one that feeds it, on the ids up to `newest`."""
+    key, group, consumer = draw.pick(KEYS), draw.pick(GROUPS), draw.pick([*CONSUMERS, b""])
+    number = draw.random.randint
+    ids = [b"%d" % number(max(newest - 12, 0), newest) for _ in range(number(1, 4))]
+    counted = [b"IDS", b"%d" % len(ids), *ids]
+    policy = draw.option(draw.pick([b"KEEPREF", b"DELREF", b"ACKED", b"ACKED"]), share=0.9)
+    threshold = [b"MINID", ids[0]] if draw.chance(0.4) else [b"MAXLEN", b"%d" % number(0, 12)]
+    trim, entry = draw.shuffled(policy, threshold), [b"%d" % newest, b"f", b"v"]
+    idle = b"%d" % (number(0, 3) * 10 * HOUR_MS)
+    read = [b"XREADGROUP", b"GROUP", group, consumer, *draw.option(b"NOACK", share=0.2)]
+    choices: list[tuple[float, Words]] = [
+        (10, [b"XADD", key, *entry]),
+        (1, [b"XADD", key, *trim, *entry]),
+        (1, [b"XTRIM", key, *trim]),
+        (1, [b"XDELEX", key, *draw.shuffled(policy, counted)]),
+        (2, [b"XACKDEL", key, group, *draw.shuffled(policy, counted)]),
+        (3, [b"XNACK", key, group, draw.pick([b"SILENT", b"fail", b"FATAL"]),
+             *draw.shuffled(counted, draw.option(b"FORCE"), draw.option(b"RETRYCOUNT", b"7"))]),
+        (3, [*read, b"CLAIM", idle, *reading(draw, b">")]),
+        (2, [*read, *reading(draw, b">")]),
+        (3, [b"XACK", key, group, *ids]),
+        (0.5, [b"XCLAIM", key, group, consumer, idle, *ids, *draw.option(b"JUSTID")]),
+        (0.5, [b"XAUTOCLAIM", key, group, consumer, idle, b"0", b"COUNT", b"5"]),
+        (0.5, [b"XPENDING", key, group]),
+        (1, [b"XPENDING", key, group, b"IDLE", idle, b"-", b"+", b"9",
+             *([consumer] if draw.chance(0.3) else [])]),
+        (1, [b"XGROUP", b"CREATE", key, group, b"0", b"MKSTREAM"]),
+        (0.2, [b"XGROUP", b"SETID", key, group, ids[0]]),
+        (0.1, [b"XGROUP", b"DESTROY", key, group]),
+        (0.3, [b"XGROUP", b"DELCONSUMER", key, group, consumer]),
     ]  # fmt: skip
     (chosen,) = draw.random.choices([one for _, one in choices], [share for share, _ in choices])
     return chosen

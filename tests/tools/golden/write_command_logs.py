@@ -36,7 +36,7 @@ from raftkv.kv.store import KvStore
 from raftkv.server.commands.registry import standard_commands
 from tests.support.differential.catalog import CATALOG
 from tests.support.differential.draw import Draw
-from tests.support.differential.streams import stream_request
+from tests.support.differential.streams import newer_stream_request, stream_request
 from tests.support.kv.driver import scripting
 from tests.tools.golden.write_replies import OWN, later_requests
 
@@ -447,10 +447,26 @@ def commands_of_redis_8():
     return log
 
 
+def newer_streams():
+    """The stream commands of Redis 8.8, around a snapshot with released entries and their edits."""
+    log = Log()
+    draw = Draw(1, lambda _: "stream")
+    log.send("XADD s 1 f v", "XADD s 2 f v", "XGROUP CREATE s g $")
+    log.send("XNACK s g FATAL IDS 2 2 1 FORCE")
+    for number in range(500):
+        log.send(newer_stream_request(draw, 1 + number // 4))
+        if number == 250:
+            log.take_snapshot()
+    log.send([b"RESTORE", b"t", b"0", *log.send("DUMP s")], "XINFO STREAM t FULL")
+    log.append([(int(Opcode.STREAM_IDLE), b"t", b"g", 0)])
+    log.send("XREADGROUP GROUP g c CLAIM 9 STREAMS s t > >", "XPENDING t g - + 9")
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
     new_in_version_4, new_in_version_5, gateway_sessions, caches, results_of_version_5,
-    counted_chunks, logged_messages, commands_of_redis_8,
+    counted_chunks, logged_messages, commands_of_redis_8, newer_streams,
 )  # fmt: skip
 
 if __name__ == "__main__":

@@ -112,7 +112,16 @@ def test_nodes_agree_after_an_upgrade_from_a_log_and_from_a_snapshot(level):
 
 @pytest.mark.parametrize(
     "name",
-    ["5-gateway", "5-caches", "5-results", "5-upgrade", "6-chunks", "6-messages", "6-redis-8"],
+    [
+        "5-gateway",
+        "5-caches",
+        "5-results",
+        "5-upgrade",
+        "6-chunks",
+        "6-messages",
+        "6-redis-8",
+        "6-streams",
+    ],
 )
 def test_the_additions_of_a_version_keep_their_format(name):
     entries, image_hash, (_, snapshot) = logs(name)

@@ -17,7 +17,7 @@ from raftkv.kv.commands.streams.packing import PACKED_BYTES_MAX
 from raftkv.kv.state import edits
 from tests.support.cases import first_short
 from tests.support.differential.draw import Draw
-from tests.support.differential.streams import KEYS, stream_request
+from tests.support.differential.streams import KEYS, newer_stream_request, stream_request
 from tests.support.kv.commands import parsed
 from tests.support.kv.driver import apply, check_invariants, reload, snapshot_slices, store_at
 from tests.support.kv.edits import content, entry_at, whole_versions
@@ -53,12 +53,13 @@ def last_edit(store):
 
 @pytest.mark.parametrize("seed", first_short(range(6)))
 @pytest.mark.parametrize("leaf_max", [1, persistent_map.LEAF_MAX])
-def test_random_commands_can_be_taken_back(seed, leaf_max, monkeypatch):
+@pytest.mark.parametrize("is_newer", first_short([False, True]))
+def test_random_commands_can_be_taken_back(is_newer, seed, leaf_max, monkeypatch):
     monkeypatch.setattr(persistent_map, "LEAF_MAX", leaf_max)
     store, draw = store_at(), Draw(seed, lambda _: "stream")
     states = {}
     for step in range(400):
-        request = stream_request(draw)
+        request = newer_stream_request(draw, 1 + step // 4) if is_newer else stream_request(draw)
         revision = store.revision
         with contextlib.suppress(CommandError):
             apply(store, [PARSERS[request[0]](request, Limits())], at_ms=20 * step)
