@@ -341,6 +341,7 @@ DATA_SETS = {
         SCRIPT EXISTS *names
         WATCH *names
         MSET *pairs
+        MSETEX {n} *pairs EX 9000
         DEL *names
         MSETNX *pairs
         COPY k k DB 1

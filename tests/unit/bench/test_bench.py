@@ -136,7 +136,7 @@ def test_a_short_crowd_of_watchers() -> None:
 
 
 def test_every_command_on_collections_has_a_large_case() -> None:
-    assert large_cases.commands_without_case() == []
+    assert large_cases.commands_without_case() == [], "add one to tests/tools/bench/large_cases.py"
 
 
 @pytest.mark.long
