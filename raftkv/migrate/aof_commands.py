@@ -9,7 +9,7 @@ from raftkv.migrate.jsonl import Command
 
 # These change no key. The last two concern only idempotent producers.
 _IGNORED: Final = frozenset(b"PING PUBLISH SPUBLISH SCRIPT REPLCONF XCFGSET XIDMPRECORD".split())
-# Options of XADD before the id, and their numbers of values.
+# Options of XTRIM, and of XADD before the id, and their numbers of values.
 _XADD_OPTIONS: Final = {
     b"NOMKSTREAM": 0, b"KEEPREF": 0, b"MAXLEN": 1, b"MINID": 1, b"LIMIT": 1, b"IDMP": 2,
     b"IDMPAUTO": 1, b"DELREF": 0, b"ACKED": 0,
@@ -32,19 +32,22 @@ def equivalent(command: Command) -> list[Command]:
         return [
             (b"SET", *command[at : at + 2], *options) for at in range(2, end, 2)[: len(command)]
         ]
-    if name == b"XADD":
-        return [_without_producer(command)[0]]
+    if name in (b"XADD", b"XTRIM"):
+        return [_replayed_options(command)[0]]
     return [command]
 
 
 def names_producer(command: Command) -> bool:
     """Whether a command carries an idempotent stream producer's id, which `equivalent` drops."""
     name = command[0].upper()
-    return name == b"XIDMPRECORD" or (name == b"XADD" and _without_producer(command)[1])
+    return name == b"XIDMPRECORD" or (name == b"XADD" and _replayed_options(command)[1])
 
 
-def _without_producer(command: Command) -> tuple[Command, bool]:
-    """Strip the IDMP options of XADD; also return whether it had one."""
+def _replayed_options(command: Command) -> tuple[Command, bool]:
+    """Strip LIMIT and the IDMP options from XADD or XTRIM; also return whether it had the latter.
+
+    Redis logs an approximate trim as the exact one that it made, and ignores the remaining LIMIT.
+    """
     kept, position, has_producer = list(command[:2]), 2, False
     while position < len(command) and (option := command[position].upper()) in _XADD_OPTIONS:
         end = position + 1 + _XADD_OPTIONS[option]
@@ -52,7 +55,7 @@ def _without_producer(command: Command) -> tuple[Command, bool]:
             end += 1
         if option.startswith(b"IDMP"):
             has_producer = True
-        else:
+        elif option != b"LIMIT":
             kept += command[position:end]
         position = end
     return (*kept, *command[position:]), has_producer

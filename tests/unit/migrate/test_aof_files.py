@@ -178,3 +178,14 @@ def test_options_behind_hash_fields_are_replayed():
     first = (f"HSETEX h FNX PXAT {PAST} FIELDS 1 a 1", f"HPEXPIREAT h {LATER} GT FIELDS 1 a")
     behind = (f"HSETEX h FIELDS 1 a 1 PXAT {PAST} FNX", f"HPEXPIREAT h {LATER} FIELDS 1 a GT")
     assert replay(log_of(*behind))[1][0, b"h"] == replay(log_of(*first))[1][0, b"h"]
+
+
+@pytest.mark.parametrize(
+    "line", ["XTRIM s MAXLEN = 1 LIMIT 1", "XADD s LIMIT 1 DELREF MINID = 4 4-0 LIMIT 1"]
+)
+def test_the_limit_of_a_trim_that_redis_made_exact_is_ignored(line):
+    log, records = replay(log_of(*(f"XADD s {id_} LIMIT 1" for id_ in (1, 2, 3)), line))
+    assert list(log.left_out.lines()) == []
+    reader = Reader(records[0, b"s"].value, bytes_max=1000, items_max=100)
+    entries = read_stream(reader.take(1)[0], reader).entries
+    assert [tuple(entry[2]) for entry in entries] == [(b"LIMIT", b"1")]
