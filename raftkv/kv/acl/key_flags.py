@@ -81,7 +81,7 @@ def _of_bitfield(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse
 
 
 def _of_delex(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
-    """Yield the access that DELEX needs: write, and also read if it has a condition."""
+    """Yield the access that DELEX or DELIFEQ needs: write, and also read with a condition."""
     for position in positions:
         yield KeyUse(position, int(Use.READ | Use.WRITE if len(args) > 2 else Use.WRITE))
 
@@ -112,6 +112,7 @@ _SPECIAL: Final[dict[bytes, Callable[[Sequence[bytes], list[int]], Iterator[KeyU
     b"KV|SET": _of_set,
     b"BITFIELD": _of_bitfield,
     b"DELEX": _of_delex,
+    b"DELIFEQ": _of_delex,
     b"SORT": _with_store,
     b"SORT_RO": _with_store,
     b"GEORADIUS": _with_store,
@@ -120,7 +121,7 @@ _SPECIAL: Final[dict[bytes, Callable[[Sequence[bytes], list[int]], Iterator[KeyU
     b"KV|WATCH": _of_watch,
 }
 # Special cases that need at most read and write access to a single key.
-_AT_MOST_BOTH: Final = frozenset((b"SET", b"BITFIELD", b"DELEX"))
+_AT_MOST_BOTH: Final = frozenset((b"SET", b"BITFIELD", b"DELEX", b"DELIFEQ"))
 # The maximum access needed by each command whose only key is its first argument.
 USES_OF_ONE_KEY: Final[dict[bytes, int]] = {
     name: int(Use.READ | Use.WRITE) if name in _AT_MOST_BOTH else first

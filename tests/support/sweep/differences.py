@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from raftkv.kv.catalog.databases import MARK
 from raftkv.server.commands.registry import standard_commands
 from tests.support.differential.replies import Failed
-from tests.support.sweep.cases import LONG_NUMBER, NOT_UTF8, PREFIXED, Case
+from tests.support.sweep.cases import LONG_NUMBER, NOT_UTF8, PREFIXED, WRITE_ONLY_KEY, Case
 from tests.support.sweep.contexts import Context
 
 ANY = "(?s).*"
@@ -111,6 +111,8 @@ _OOM = "OOM |EXECABORT .*OOM"
 
 # fmt: off
 ACCEPTED = (
+    Difference("a condition reveals the value, so it needs read access", "DELIFEQ",
+               "NOPERM|ERR The user executing", when=_odd(WRITE_ONLY_KEY), is_rare=True),
     # Limits.
     Difference("values and replies are limited to less than in Redis", ANY,
                r".*\(limits\.value_bytes_max\)|ERR value is out of range, at most", None),

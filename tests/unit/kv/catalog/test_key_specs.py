@@ -199,3 +199,11 @@ def test_a_dryrun_knows_implied_denials_from_version_5(level, is_allowed):
         (int(Opcode.ACL_DRYRUN), b"ann", b"RAFT", b"SETTINGS"),
     ])  # fmt: skip
     assert (result == "OK") is is_allowed
+
+
+@pytest.mark.parametrize("line", ["SET k v IFEQ guess", "DELEX k IFEQ guess", "DELIFEQ k guess"])
+def test_a_write_only_user_cannot_compare_a_value(line):
+    client = Node().client()
+    client.ask("ACL SETUSER app on nopass +@all %W~k")
+    client.ask("AUTH app any")
+    assert client.ask(line) == NO_KEY
