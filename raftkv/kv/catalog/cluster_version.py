@@ -95,6 +95,7 @@ HGETEX_DELETES_ONCE: Final = VERSION_6  # with a past deadline, a repeated field
 LONG_COMMAND_REPORTS: Final = VERSION_6
 SHARED_TIME_LIMITS: Final = VERSION_6
 MEMORY_CAPACITY: Final = VERSION_6  # nodes report their capacity, and the leader logs a limit
+UNDEFINED_PRODUCTS: Final = VERSION_6  # ZINTER treats infinity times zero as Redis does
 
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1

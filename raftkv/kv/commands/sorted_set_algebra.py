@@ -7,7 +7,7 @@ the largest, as in Redis, because floating-point sums depend on the order.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from math import isnan
+from math import isnan, nan
 from typing import Final, NamedTuple
 
 from raftkv.config.schema import Limits
@@ -15,6 +15,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_list, persistent_map
 from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.algorithms.numbers import parse_double
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import (
     NEGATIVE_LIMIT,
     SYNTAX_ERROR,
@@ -51,13 +52,15 @@ class WeightedSet(NamedTuple):
     value: SortedSet | Set
     weight: float
     ignores_scores: bool = False
+    # What `score` returns for infinity times zero. NaN loses in MIN and MAX, and resets a sum.
+    undefined: float = 0.0
 
     def score(self, member: bytes) -> float | None:
         """Return a member's weighted score, or None if it is not in this set."""
         value = self.value
         if type(value) is SortedSet:
             score = value.get(member)
-            return None if score is None else self._weighted(score)
+            return None if score is None else self._weighted(score, self.undefined)
         return self.weight if value.has(member) else None  # type: ignore[union-attr]
 
     def scores(self) -> Iterator[tuple[bytes, float]]:
@@ -70,9 +73,9 @@ class WeightedSet(NamedTuple):
             for member in persistent_map.keys(self.value.root):
                 yield member, self.weight
 
-    def _weighted(self, score: float) -> float:
+    def _weighted(self, score: float, undefined: float = 0.0) -> float:
         product = self.weight if self.ignores_scores else score * self.weight
-        return 0.0 if isnan(product) else product
+        return undefined if isnan(product) else product
 
 
 def _sources(
@@ -161,6 +164,8 @@ def _combined(keyspace: Keyspace, command: Command) -> dict[bytes, float]:
         raise CommandError(error_text.decode())
     if opcode in _COUNTING.values():
         sources = [source._replace(ignores_scores=True) for source in sources]
+    elif weights and keyspace.cluster_version >= cluster_version.UNDEFINED_PRODUCTS:
+        sources = [source._replace(undefined=nan) for source in sources]
     return _COMBINATIONS[Opcode(opcode)](sources, aggregate)
 
 
