@@ -74,6 +74,19 @@ def test_each_newer_option_on_a_key_of_another_type_and_none(pair_of, name: str)
             pair.check_content()
 
 
+@pytest.mark.parametrize("name", NEWER)
+def test_each_newer_option_on_keys_with_a_ttl_agrees_in_resp3(pair_of, name: str) -> None:
+    for case in cases_of(NEWER[name], varied=False):
+        pair = pair_of(case.oracle)
+        pair.redis.call(b"HELLO", b"3")
+        pair.ours.protocol = 3
+        ttls = [(b"EXPIRE", key, b"500") for key, _ in case.keys]
+        for request in (*case.fixtures(), *ttls, case.words):
+            pair.check(*request)
+        pair.check_content()
+        pair.redis.call(b"RESET")
+
+
 BAD = r"""
 hset k f; hset k f v g; hmset k f v g; hincrby k f x; hincrby k f 9223372036854775808;
 hset k f x; hincrby k f 1; hincrbyfloat k f 1; hincrbyfloat k f x; hincrbyfloat k f nan;

@@ -16,6 +16,7 @@ from tests.support.sweep.contexts import PLAIN, Context
 from tests.support.sweep.examples import FIXTURES, examples
 
 ON_KEYS = [row for row in ROWS if row.group in (*FIXTURES, "bitmap", "generic")]
+ADVICE = "give the row in table.py valid examples (`> arguments`) that use every option"
 GET = next(row for row in ROWS if row.name == "GET")
 
 
@@ -29,14 +30,14 @@ def test_the_examples_of_commands_on_keys_succeed():
             if isinstance(reply, Failed):
                 failed[case.words] = reply.text
     # Access frequencies are not tracked.
-    assert list(failed) == [(b"OBJECT", b"FREQ", b"k:1")], failed
+    assert list(failed) == [(b"OBJECT", b"FREQ", b"k:1")], f"{ADVICE}: {failed}"
 
 
 def test_every_word_of_every_syntax_is_in_an_example():
     for row in ON_KEYS:
         used = {word.text.decode("latin-1") for example in examples(row) for word in example}
         words = row.syntax.translate(str.maketrans("[]()|", "     ")).split()
-        assert {word for word in words if word.isupper()} <= used, row.name
+        assert {word for word in words if word.isupper()} <= used, f"{ADVICE}: {row.name}"
 
 
 def test_a_key_is_varied_in_name_and_type():

@@ -159,7 +159,9 @@ def _same_times(expected: Any, actual: Any, tolerance: int) -> bool:
 def same(name: str, expected: Any, actual: Any, tolerance_ms: int = TOLERANCE_MS) -> bool:
     """Whether our reply to a request matches that of Redis."""
     if type(expected) is not type(actual):
-        # Redis does not read the condition of DELEX if the key is missing.
+        # For a missing key, Redis reads neither these ids nor the condition of DELEX.
+        if name in ("xdelex", "xackdel") and isinstance(actual, Failed):
+            return actual.text.startswith("ERR Invalid stream ID") and set(expected) == {-1}
         return (name, expected, actual) == ("delex", 0, Failed("ERR syntax error"))
     if isinstance(actual, Failed):
         return _same_error(name, expected.text, actual.text)

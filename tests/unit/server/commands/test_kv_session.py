@@ -9,6 +9,7 @@ from redis.lock import Lock
 from valkey.lock import Lock as ValkeyLock
 
 from raftkv.config.schema import Limits
+from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import ONCE_OPCODES
 from raftkv.kv.state.sessions import OnceSession
 from raftkv.kv.store import KvStore
@@ -136,6 +137,13 @@ def requests(text: str) -> list[list[str]]:
     return [line.replace("KV|", "KV ").split() for line in lines]
 
 
+def is_numbered(spec, request) -> bool:
+    try:
+        return spec.parse(request, Limits())[0] in ONCE_OPCODES
+    except CommandError:
+        return False  # sweep/test_cases.py reports an invalid example
+
+
 def all_writes() -> list[list[bytes]]:
     """Return the examples of every write to keys, rare results, and the scripts of locks."""
     writes = requests(RARE_RESULTS)
@@ -148,7 +156,7 @@ def all_writes() -> list[list[bytes]]:
         request
         for spec in PARSED
         for request in request_for(spec)
-        if spec.kind == Kind.WRITE and spec.parse(request, Limits())[0] in ONCE_OPCODES
+        if spec.kind == Kind.WRITE and is_numbered(spec, request)
     ]
     return examples + [[word.encode() for word in words] for words in writes]
 
