@@ -9,7 +9,8 @@ Each command has two functions:
 
 A handler validates the whole command first, then changes the keyspace under one new revision and
 returns the result. If it raises `CommandError`, nothing has changed. Handlers turn relative times
-into deadlines, using the log time of the batch.
+into deadlines, using the log time of the batch. One that replaces a value and its TTL releases the
+key from its lease; one that changes a value keeps the lease.
 
 Redis reports some argument errors only after it has looked up the key. The parser passes such an
 error on as an "error text" operand, and the handler raises it at the same point as Redis.
