@@ -148,7 +148,7 @@ def pages(source: persistent_list.Node, first: int, wanted: int) -> Iterator[lis
         yield persistent_list.part(source, index, min(index + step, size))
 
 
-def growing_pages(source: persistent_list.Node, end: int, wanted: int) -> Iterator[list[Any]]:
+def _growing_pages(source: persistent_list.Node, end: int, wanted: int) -> Iterator[list[Any]]:
     """Yield the elements before position `end`, for a search that may pass over many of them."""
     first = 0
     while first < end:
@@ -176,7 +176,7 @@ def longest_idle(
         end = persistent_list.rank_of(index, (until_ms + 1,))
     found: list[tuple[Delivery, StreamEntry]] = []
     count = max_count or end
-    for page in growing_pages(index, end, count):
+    for page in _growing_pages(index, end, count):
         ids = [id_ for one in page if (id_ := one[1:]) >= lowest]
         entries = stream.entries(ids)
         held = group.deliveries(entries)

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from raftkv.kv.catalog import cluster_version
+from raftkv.kv.commands.streams import references
+from raftkv.kv.commands.streams.packing import unpack_all
 from tests.support.kv.commands import parsed
 from tests.support.kv.streams import Jobs
 
@@ -77,3 +81,33 @@ def test_acked_trims_behind_a_long_run_of_pending_entries():
     jobs("XREADGROUP GROUP g c STREAMS s >", "XACK s g 700 998 999")
     assert jobs("XTRIM s MAXLEN 998 ACKED") == 2
     assert set(range(1, 1001)) - set(jobs.entries()) == {700, 998}
+
+
+def backlog(count):
+    jobs = Jobs()
+    jobs(*(f"XADD b {id_} f v" for id_ in range(1, count + 1)))
+    for group in "gh":
+        jobs(f"XGROUP CREATE b {group} 0", f"XREADGROUP GROUP {group} c STREAMS b >")
+    return jobs
+
+
+def test_a_trim_does_not_unpack_a_backlog_of_pending_entries(monkeypatch):
+    jobs, unpacked = backlog(2000), []
+    jobs("XACK b g 5 1900", "XACK b h 1900")
+    monkeypatch.setattr(
+        references, "unpack_all", lambda page: unpacked.extend(page) or unpack_all(page)
+    )
+    assert [jobs("XTRIM b MAXLEN 10 ACKED") for _ in range(2)] == [1, 0]
+    assert len(unpacked) <= 256
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_trim_finds_the_acknowledged_entries_between_pending_ones(seed):
+    jobs, dice = backlog(700), Random(seed)
+    some = dice.sample(range(1, 701), 12)
+    deleted, of_g, of_h = set(some[: seed % 3]), set(some[2:10]), set(some[4:])
+    for prefix, ids in (("XDEL b", deleted), ("XACK b g", of_g), ("XACK b h", of_h)):
+        jobs(" ".join([prefix, "9999", *map(str, ids)]))
+    left = set(range(1, 701)) - deleted - set(sorted(of_g & of_h)[:4])
+    assert jobs(f"XTRIM b MAXLEN {len(left)} ACKED") == 4
+    assert {int(id_[:-2]) for id_, _ in jobs("XRANGE b - +")} == left
