@@ -26,15 +26,29 @@ def equivalent(command: Command) -> list[Command]:
         return []
     if len(command) < 4:
         return [command]
+    if name == b"SET" and not {b"IFDEQ", b"IFDNE"}.isdisjoint(map(bytes.upper, command[3:])):
+        return [(*command[:3], *_expiry_option(command[3:]))]
     if name == b"MSETEX":
         end = 2 + 2 * max(parse_integer(command[1]) or 0, 0)
-        options = [word for word in command[end:] if word.upper() not in (b"NX", b"XX")]
+        options = _expiry_option(command[end:])
         return [
             (b"SET", *command[at : at + 2], *options) for at in range(2, end, 2)[: len(command)]
         ]
     if name in (b"XADD", b"XTRIM"):
         return [_replayed_options(command)[0]]
     return [command]
+
+
+def _expiry_option(options: Command) -> Command:
+    """Return the last of the options of SET or MSETEX that concerns the TTL, with its value."""
+    found: Command = ()
+    words = iter(options)
+    for option in map(bytes.upper, words):
+        if option.startswith(b"IF"):
+            next(words, None)
+        elif option not in (b"NX", b"XX", b"GET"):
+            found = (option,) if option == b"KEEPTTL" else (option, next(words, b""))
+    return found
 
 
 def names_producer(command: Command) -> bool:

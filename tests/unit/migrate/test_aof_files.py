@@ -52,6 +52,8 @@ def strings(data):
         (("SETEX k 5 v", f"PEXPIREAT k {PAST} GT"), (b"v", LATER)),
         (("SET a v", "PEXPIREAT a 0", "RENAME a k", "APPEND k w"), (b"vw", 1)),
         ((f"MSETEX 1 k EX NX PXAT {PAST}", "SET k b IFEQ EX KEEPTTL"), (b"b", PAST)),
+        ((f"MSETEX 1 k v EX 100 PXAT {LATER}",), (b"v", LATER)),
+        (("SET k a", f"SET k IFDEQ IFDEQ 0123456789abcdef PXAT {LATER}"), (b"IFDEQ", LATER)),
         ((f"SET k v PXAT {(1 << 63) - 1}",), (b"v", (1 << 63) - 1)),
     ],
 )
