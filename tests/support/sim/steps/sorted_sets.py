@@ -25,6 +25,8 @@ _MEMBERS = ("a", "b", "c", "d", "e")
 _ENDS = ("lowest", "highest")
 _KINDS = {"rank": RangeKind.RANK, "score": RangeKind.SCORE, "name": RangeKind.NAME}
 _FLAGS = ((), (), (), ("ch",), ("nx",), ("xx",), ("gt",), ("lt", "ch"), ("incr",), ("incr", "gt"))
+# COUNT has opcodes of its own, which a sweep must reach as often as the others.
+_AGGREGATES = ("sum", "min", "max", "count", "count", "count")
 _COMBINED = {
     "inter": (Opcode.ZINTER, Opcode.ZINTERSTORE),
     "union": (Opcode.ZUNION, Opcode.ZUNIONSTORE),
@@ -53,7 +55,7 @@ class SortedSetSteps(Steps):
         ]  # fmt: skip
         group: Mix = [
             (self._add_one, 26), (self._whole_one, 22), (self._pop_first, 4),
-            (self._pop_first_one, 4), (self._combine, 14), (self._store, 12),
+            (self._pop_first_one, 4), (self._combine, 28), (self._store, 24),
             (self._store_range, 10), (self._count_common, 4), (self._store_places, 3),
         ]  # fmt: skip
         return {"sorted set": alone, "names": names, "sorted set group": group}
@@ -219,7 +221,7 @@ class SortedSetSteps(Steps):
         """Pick an operation on two keys: its name, model arguments and command arguments."""
         keys = tuple(self._dice.sample(members_of(group), 2))
         name = self._dice.choice(list(_COMBINED))
-        aggregate = "sum" if name == "diff" else self._dice.choice(("sum", "min", "max", "count"))
+        aggregate = "sum" if name == "diff" else self._dice.choice(_AGGREGATES)
         weights = () if name == "diff" else self._dice.choice(((), (2, 3)))
         words = (
             int(Aggregate[aggregate.replace("count", "sum").upper()]), None, len(keys),
