@@ -24,6 +24,7 @@ from typing import Any
 from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode, RangeReadFlag
 from raftkv.kv.store import KvStore
+from raftkv.replica.reads.expiry import CANNOT_EXPIRE
 from raftkv.seams import Failure
 from tests.support.sim.checks.past_record import Kept, PastRecord
 from tests.support.sim.clients.workload import FAMILIES
@@ -194,6 +195,9 @@ class PastReaders:
         if message.startswith("TRYAGAIN"):
             is_right = store is not question.store
             self.counts["past_replaced"] += 1
+        elif message == CANNOT_EXPIRE.message:
+            # Only a read of the present waits for the entry that expires a key.
+            is_right = revision is None and "disk_full" in self.cluster.events
         elif found := _COMPACTED.fullmatch(message):
             oldest = self.record.extent(store.applied_index)[1]
             is_right = revision is not None and revision < oldest == int(found[1])
