@@ -36,6 +36,13 @@ def _loses(commands: list[Command]) -> list[Command]:
     return [(Opcode.GET, b"nothing") if one[0] == Opcode.SET else one for one in commands]
 
 
+def _run_seeds() -> None:
+    # A run loses about one SET, which shows only if it is read before it is overwritten. Each new
+    # step changes in which runs it is, so seeds are tried in turn.
+    for seed in range(3, 9):
+        run_workload(seed, duration_ms=60_000)
+
+
 def _doubles(commands: list[Command]) -> list[Command]:
     return [one for one in commands for _ in range(2)]
 
@@ -56,7 +63,7 @@ def test_a_store_that_errs_on_all_nodes_is_noticed(
 
     monkeypatch.setattr(KvStore, "_run", wrong)
     with pytest.raises(Violation) as caught:
-        run_workload(duration_ms=60_000)
+        _run_seeds()
     assert caught.value.invariant == "linearizable"
 
 
