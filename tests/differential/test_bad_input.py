@@ -81,9 +81,11 @@ def test_each_newer_option_on_keys_with_a_ttl_agrees_in_resp3(pair_of, name: str
         pair.redis.call(b"HELLO", b"3")
         pair.ours.protocol = 3
         ttls = [(b"EXPIRE", key, b"500") for key, _ in case.keys]
-        for request in (*case.fixtures(), *ttls, case.words):
-            pair.check(*request)
-        pair.check_content()
+        # The second time, a key that the command has created has a TTL too.
+        for setup in (case.fixtures(), []):
+            for request in (*setup, *ttls, case.words):
+                pair.check(*request)
+            pair.check_content()
         pair.redis.call(b"RESET")
 
 
