@@ -58,18 +58,23 @@ def names_producer(command: Command) -> bool:
 
 
 def _replayed_options(command: Command) -> tuple[Command, bool]:
-    """Strip LIMIT and the IDMP options from XADD or XTRIM; also return whether it had the latter.
+    """Strip IDMP options and the LIMIT of an exact trim; also return whether IDMP was used.
 
     Redis logs an approximate trim as the exact one that it made, and ignores the remaining LIMIT.
     """
     kept, position, has_producer = list(command[:2]), 2, False
+    limit: Command = ()
     while position < len(command) and (option := command[position].upper()) in _XADD_OPTIONS:
         end = position + 1 + _XADD_OPTIONS[option]
         if option in (b"MAXLEN", b"MINID") and command[end - 1 : end] in ((b"=",), (b"~",)):
             end += 1
         if option.startswith(b"IDMP"):
             has_producer = True
-        elif option != b"LIMIT":
+        elif option == b"LIMIT":
+            limit = command[position:end]
+        else:
             kept += command[position:end]
         position = end
+    if b"~" in kept[2:]:
+        kept += limit
     return (*kept, *command[position:]), has_producer

@@ -191,3 +191,10 @@ def test_the_limit_of_a_trim_that_redis_made_exact_is_ignored(line):
     reader = Reader(records[0, b"s"].value, bytes_max=1000, items_max=100)
     entries = read_stream(reader.take(1)[0], reader).entries
     assert [tuple(entry[2]) for entry in entries] == [(b"LIMIT", b"1")]
+
+
+@pytest.mark.parametrize("options", ["MAXLEN ~ 0 LIMIT 1", "LIMIT 1 MINID ~ 9"])
+def test_an_approximate_trim_keeps_its_limit(options):
+    _, records = replay(log_of(*(f"XADD s {id_} f v" for id_ in (1, 2, 3)), f"XTRIM s {options}"))
+    reader = Reader(records[0, b"s"].value, bytes_max=1000, items_max=100)
+    assert [entry[0] for entry in read_stream(reader.take(1)[0], reader).entries] == [2, 3]
