@@ -6,8 +6,12 @@
 Each workload runs in turn on three nodes of each source tree, each variant, one Redis with
 `appendfsync always`, and three etcd members if etcd has the operation. Variants use the compiled
 tree, if there is one. Servers that are not in turn are idle. Ratios are taken within a round, and
-the tables have the medians of all rounds. Processor time is that of the servers alone. Memory is
-the growth of one fresh node's resident set. `harness.durations` describes the other parts.
+the tables have the medians of all rounds. Processor time is that of the servers alone; the
+leader's share limits a cluster whose nodes have a machine each. `memory` is the growth of one fresh
+node's resident set, and `heap` what each further item takes in a store of this checkout.
+`harness.durations` describes the other parts.
+
+To compare two compiled trees: `--compiled NEW --against OLD --without-pure`.
 
 Writes costs.json, costs.md and the plot costs.svg to DIR. A round of the workloads takes about a
 minute for each tree.
@@ -20,13 +24,18 @@ import statistics
 import sys
 import tempfile
 import time
+import tracemalloc
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from itertools import pairwise, product
 from pathlib import Path
 from typing import Any
 
+from raftkv.config.schema import Limits
+from raftkv.kv.apply.registry import PARSERS
+from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from tests.support.cluster.wire import Wire
+from tests.support.kv.driver import apply, store_at
 from tests.tools.bench.harness import durations, plot, report
 from tests.tools.bench.harness.contenders import Contender, Etcd, RaftKv, Redis, running
 from tests.tools.bench.harness.cost_workloads import (
@@ -34,6 +43,7 @@ from tests.tools.bench.harness.cost_workloads import (
     GROUPS,
     SHAPES,
     WORKS,
+    Request,
     Shape,
     Timing,
     Work,
@@ -50,7 +60,6 @@ KILLS = 20
 FOLLOWERS_APPLY_S = 0.1
 ETCD_TURN_S = 1.5
 IDLE_S = 10.0
-FILL_DEPTH = 500
 
 
 @dataclass(frozen=True)
@@ -135,17 +144,39 @@ def idle_shares(servers: Sequence[Contender], seconds: float) -> dict[str, list[
     }
 
 
-def bytes_each(server: Contender, shape: Shape, scale: float) -> float:
+def bytes_each(server: Contender, shape: Shape, count: int) -> float:
     """Fill a fresh server with one shape; return the growth of its memory per item."""
     (pid,) = server.pids()
-    count = max(1, int(shape.count * scale) // FILL_DEPTH) * FILL_DEPTH
     before = resident_bytes(pid)
     with Wire(server.address) as wire:
-        for first in range(0, count, FILL_DEPTH):
-            checked(wire.pipeline([shape.request(first + more) for more in range(FILL_DEPTH)]))
+        for requests in shape.batches(count):
+            checked(wire.pipeline(requests))
     time.sleep(FOLLOWERS_APPLY_S)
     wait_for_snapshot(server)
     return (resident_bytes(pid) - before) / count
+
+
+def _parsed(request: Request) -> Command:
+    words = [word if isinstance(word, bytes) else str(word).encode() for word in request]
+    return PARSERS[words[0]](words, Limits())
+
+
+def heap_bytes_each(shape: Shape, count: int) -> float:
+    """Fill a store that keeps no history; return the heap's growth per item of the second half."""
+    store, half, sizes = store_at(), max(1, count // 2), []
+    tracemalloc.start()
+    try:
+        for first in (0, half):
+            for requests in shape.batches(half, first):
+                results = apply(store, [*map(_parsed, requests)], at_ms=1)
+                assert ErrorReply not in map(type, results), results
+                apply(store, [(int(Opcode.COMPACT), store.revision, 0, 0)], at_ms=1)
+            while store.free_slice():
+                pass
+            sizes.append(tracemalloc.get_traced_memory()[0])
+    finally:
+        tracemalloc.stop()
+    return (sizes[1] - sizes[0]) / half
 
 
 # ------------------------------------------------------------------- the tables
@@ -179,7 +210,9 @@ def _median(turns: Sequence[Cost], metric: str, digits: int = 0) -> str:
 
 
 def _ratio_table(costs: Costs, upper: str, lower: str) -> str:
-    metrics = ("rate", "p50_ms", "processor_us")
+    metrics = {"rate": "rate", "p50_ms": "p50", "processor_us": "processor time"}
+    if lower != Etcd.name:  # whose first process need not be its leader
+        metrics["leader_us"] = "the leader's alone"
     rows = []
     for work, turns in costs.items():
         spreads = [ratio(turns, upper, lower, one) for one in metrics]
@@ -187,7 +220,7 @@ def _ratio_table(costs: Costs, upper: str, lower: str) -> str:
             rows.append([work, *(spread.text() for spread in spreads)])
     if all(means := [core_mean(costs, upper, lower, one) for one in metrics]):
         rows.append([f"geometric mean of the {len(CORE)} core workloads", *map(number, means)])
-    return table([f"{upper} beside {lower}", "rate", "p50", "processor time"], rows)
+    return table([f"{upper} beside {lower}", *metrics.values()], rows)
 
 
 def _figure_table(costs: Costs) -> str:
@@ -203,7 +236,7 @@ def _figure_table(costs: Costs) -> str:
 
 # -------------------------------------------------------------------- the parts
 
-PARTS = ("workloads", "memory", "idle", "failover", "restart", "cli")
+PARTS = ("workloads", "memory", "heap", "idle", "failover", "restart", "cli")
 # The measurements of a part by row and server, and their tables.
 Result = tuple[dict[str, dict[str, Any]], str]
 
@@ -236,6 +269,8 @@ class Benchmark:
         self._options = options
         self._directory = directory
         self._sources = chosen_trees(options, directory)
+        if options.without_pure:
+            del self._sources[PURE]
 
     def _trees(self, nodes: int = 3, settings: Sequence[str] = SETTINGS) -> list[RaftKv]:
         return [RaftKv(nodes, settings).of_tree(*tree) for tree in self._sources.items()]
@@ -281,13 +316,20 @@ class Benchmark:
         for shape in _selected(SHAPES, self._options.only):
             with running([*self._trees(1), Redis()], self._directory) as servers:
                 sizes[shape.name] = {
-                    server.name: bytes_each(server, shape, self._options.scale)
+                    server.name: bytes_each(server, shape, self._scaled(shape.count))
                     for server in servers
                 }
         if sizes:
             with running([*self._trees(1), Redis()], self._directory) as servers:
                 sizes["empty node"] = {one.name: resident_bytes(*one.pids()) for one in servers}
         return _result("bytes", sizes, lambda size: number(size, 0))
+
+    def heap(self) -> Result:
+        sizes = {
+            shape.name: {PURE: heap_bytes_each(shape, self._scaled(shape.count))}
+            for shape in _selected(SHAPES, self._options.only)
+        }
+        return _result("bytes on the heap for each further", sizes, lambda size: number(size, 0))
 
     def idle(self) -> Result:
         with running([*self._trees(), Redis()], self._directory) as servers:
@@ -326,16 +368,19 @@ def _parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("--out", type=Path, required=True, help="for the data and the results")
     add_tree_options(parser)
-    add("--parts", nargs="+", choices=PARTS, help="default: all; with --only, the first two")
+    add("--without-pure", action="store_true", help="start no nodes of this checkout")
+    add("--parts", nargs="+", choices=PARTS, help="default: all; with --only, the first three")
     add("--variants", nargs="+", choices=[one.name for one in all_variants()], default=[])
     add("--only", default="", help="core, jobs, or parts of the names of rows, with commas")
     add("--rounds", type=int, default=5)
     add("--scale", type=float, default=1.0, help="multiplies the requests, keys and kills")
     add("--quick", action="store_true", help="a smoke test, without etcd")
     options = parser.parse_args()
+    if options.without_pure and not options.compiled:
+        parser.error("--without-pure needs --compiled")
     if not _selected([*WORKS, *SHAPES], options.only):
         parser.error(f"no workload or shape has {options.only!r} in its name")
-    options.parts = options.parts or (PARTS[:2] if options.only else PARTS)
+    options.parts = options.parts or (PARTS[:3] if options.only else PARTS)
     if options.quick:
         options.rounds, options.scale = 1, 0.02
     return options

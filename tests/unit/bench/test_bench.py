@@ -79,12 +79,14 @@ def test_a_tree_must_have_the_build_that_it_is_said_to_have(tmp_path: Path) -> N
 @pytest.mark.long
 def test_a_short_run_of_every_cost(tmp_path: Path) -> None:
     require_tool("redis-benchmark")
-    facts = run_bench("costs", tmp_path, "--quick", "--parts", "workloads", "memory", "idle")
+    parts = ("workloads", "memory", "heap", "idle")
+    facts = run_bench("costs", tmp_path, "--quick", "--parts", *parts)
     assert set(facts["workloads"]) == {work.name for work in WORKS if not work.missing()}
     for by_server in facts["workloads"].values():
         assert set(by_server) == {PURE, "Redis"}
         assert all(turn["rate"] > 0 < turn["processor_us"] for (turn,) in by_server.values())
     assert set(facts["memory"]) == {"empty node", *(shape.name for shape in SHAPES)}
+    assert all(facts["heap"][shape.name][PURE] > 20 for shape in SHAPES)
     assert all(f">{name}<" in (tmp_path / "costs.svg").read_text() for name in CORE)
 
 

@@ -28,11 +28,21 @@ Request = tuple[str | bytes | int, ...]
 
 RANDOM = "__rand_int__"  # redis-benchmark replaces it with a number below KEYS
 VALUE = "v" * VALUE_BYTES
+FILL_DEPTH = 500
 BITMAP_BITS = 8_000_000
 RATE_LIMITER = """
 local hits = redis.call('INCR', KEYS[1])
 if hits == 1 then redis.call('EXPIRE', KEYS[1], ARGV[1]) end
 return hits"""
+SLIDING_WINDOW = """
+local now, window, limit = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
+redis.call('ZREMRANGEBYSCORE', KEYS[1], '-inf', now - window)
+local hits = redis.call('ZCARD', KEYS[1])
+if hits >= limit then return {0, 0} end
+redis.call('ZADD', KEYS[1], now, 'request:' .. ARGV[1])
+redis.call('EXPIRE', KEYS[1], window)
+return {1, limit - hits - 1}"""
+WINDOWS = tuple(f"window:{number}" for number in range(100))
 
 
 @dataclass(frozen=True)
@@ -168,7 +178,7 @@ class Connect(Work):
 
 @dataclass(frozen=True, kw_only=True)
 class Job(Work):
-    """A job of a real queue library, from enqueueing to its result."""
+    """A job of a real queue library, from enqueueing to its result; `clients` run at once."""
 
     library: str
     clients: int = 1
@@ -184,7 +194,7 @@ class Job(Work):
     @contextlib.contextmanager
     def prepared(self, address: str, count: int) -> Iterator[Callable[[], Timing]]:
         if self.library == "bullmq":
-            program = ["node", str(Path(__file__).with_name("bullmq_jobs.js"))]
+            program = ["node", str(Path(__file__).with_name("bullmq_jobs.js")), str(self.clients)]
         else:
             program = [_python_of_apps(), "-m", f"{__package__}.python_jobs", self.library]
 
@@ -193,7 +203,7 @@ class Job(Work):
             if process.returncode:
                 raise RuntimeError(f"{self.name} failed: {errors[-1500:]}")
             latencies = json.loads(output)
-            return Timing.of(latencies, sum(latencies))
+            return Timing.of(latencies, sum(latencies) / self.clients)
 
         with subprocess.Popen(
             [*program, address, str(count)], cwd=ROOT, env=os.environ | node_path(), text=True,
@@ -229,6 +239,12 @@ def _set_or_script(number: int) -> list[Request]:
     return [("EVAL", RATE_LIMITER, 1, f"hits:{number}", 3600)]
 
 
+def _slide_window(number: int) -> list[Request]:
+    """The request's number is its time, so a window has ten members at any rate."""
+    key = WINDOWS[number % len(WINDOWS)]
+    return [("EVAL", SLIDING_WINDOW, 1, key, number, 10 * len(WINDOWS), 20)]
+
+
 _SET = ("SET", f"key:{RANDOM}", VALUE)
 _GET = ("GET", f"key:{RANDOM}")
 _INCR = ("INCR", f"counter:{RANDOM}")
@@ -257,6 +273,8 @@ WORKS: tuple[Work, ...] = (
     Command(name="XADD", count=10_000, words=("XADD", "stream", "*", "field", VALUE)),
     Command(name="Lua rate limiter", count=5_000, setup=("SCRIPT", "LOAD", RATE_LIMITER),
             words=("EVALSHA", None, 1, f"hits:{RANDOM}", 3600)),
+    Exchange(name="Lua sliding-window limiter", count=4_000, requests=_slide_window,
+             setup=("DEL", *WINDOWS)),
     Connect(name="new connection", count=200),
     Exchange(name="GET in lockstep", count=20_000,
              requests=lambda number: [("GET", f"key:{number:012}")]),
@@ -270,6 +288,7 @@ WORKS: tuple[Work, ...] = (
     Job(name="RQ job", count=40, library="rq"),
     Job(name="Celery task", count=100, library="celery"),
     Job(name="BullMQ job", count=150, library="bullmq"),
+    Job(name="BullMQ job, 50 at once", count=1_000, library="bullmq", clients=50),
 )  # fmt: skip
 # The workloads whose geometric mean sums up a comparison.
 CORE = (
@@ -281,19 +300,39 @@ GROUPS = {"core": CORE, "jobs": tuple(work.name for work in WORKS if isinstance(
 
 @dataclass(frozen=True)
 class Shape:
-    """A kind of data, and the request that stores one more of it."""
+    """A kind of data, and the requests that store one more of it, given an unused key."""
 
     name: str
     count: int
-    request: Callable[[int], Request]
+    requests: Callable[[str], list[Request]]
 
+    def batches(self, count: int, start: int = 0) -> Iterator[list[Request]]:
+        """Yield the requests for `count` items from number `start` on, `FILL_DEPTH` at a time."""
+        for first in range(start, start + count, FILL_DEPTH):
+            numbers = range(first, min(first + FILL_DEPTH, start + count))
+            yield [request for number in numbers for request in self.requests(f"key:{number:012}")]
+
+
+def _members() -> list[str]:
+    return [_text(10) for _ in range(10)]
+
+
+def _pairs(prefix: str) -> list[str]:
+    """Return ten members, each after a field or score that begins with `prefix`."""
+    return [word for place, one in enumerate(_members()) for word in (f"{prefix}{place}", one)]
+
+
+_SCORE = "170000000000"  # with one more digit, a time in milliseconds
 
 SHAPES = (
     Shape("string of 100 B with TTL", 100_000,
-          lambda number: ("SET", f"key:{number:012}", _text(100), "EX", 86_400)),
-    Shape("hash of 10 fields of 10 B", 50_000,
-          lambda number: ("HSET", f"key:{number:012}",
-                          *[word for field in range(10) for word in (f"field{field}", _text(10))])),
+          lambda key: [("SET", key, _text(100), "EX", 86_400)]),
+    Shape("hash of 10 fields of 10 B", 50_000, lambda key: [("HSET", key, *_pairs("field"))]),
+    Shape("list of 10 elements of 10 B", 50_000, lambda key: [("RPUSH", key, *_members())]),
+    Shape("set of 10 members of 10 B", 50_000, lambda key: [("SADD", key, *_members())]),
+    Shape("sorted set of 10 members of 10 B", 50_000, lambda key: [("ZADD", key, *_pairs(_SCORE))]),
+    Shape("sorted set of 10 members of 10 B with TTL", 50_000,
+          lambda key: [("ZADD", key, *_pairs(_SCORE)), ("EXPIRE", key, 86_400)]),
     Shape("stream entry of 2 fields", 100_000,
-          lambda _: ("XADD", "stream", "*", "kind", "click", "data", _text(20))),
+          lambda _: [("XADD", "stream", "*", "kind", "click", "data", _text(20))]),
 )  # fmt: skip
