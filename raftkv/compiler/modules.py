@@ -24,7 +24,7 @@ COMPILED: Final = _names("""
     kv.apply: state_hash tentative transactions
     kv.catalog: arguments cluster_version databases key_specs request_keys
     kv.commands: counters expire generic hash_value hashes lists sets sorted_set_ranges sorted_sets
-    kv.commands: messages strings
+    kv.commands: messages sorted_set_value strings
     kv.commands.streams: entries packing value
     kv.lua: calls dry_run effects interpreter runner runtime script_state
     kv.scripts: eval

@@ -18,7 +18,7 @@ from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.commands.hash_value import ExpiringHash, Hash
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.sets import Set
-from raftkv.kv.commands.sorted_sets import SortedSet
+from raftkv.kv.commands.sorted_set_value import SortedSet
 from raftkv.kv.rdb.dump_restore import unseal
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASH, read_expiring_hash
 from raftkv.kv.rdb.reader import HASH, Reader, groups_of

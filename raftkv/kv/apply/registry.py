@@ -35,6 +35,7 @@ from raftkv.kv.commands import (
     sort,
     sorted_set_algebra,
     sorted_set_ranges,
+    sorted_set_value,
     sorted_sets,
     strings,
 )
@@ -55,7 +56,7 @@ COLLECTIONS: Final[dict[int, type[Collection]]] = {
         hash_value.ExpiringHash,
         lists.List,
         sets.Set,
-        sorted_sets.SortedSet,
+        sorted_set_value.SortedSet,
         Stream,
     )
 }

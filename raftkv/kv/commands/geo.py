@@ -37,7 +37,7 @@ from raftkv.kv.catalog.arguments import (
 from raftkv.kv.catalog.opcodes import Command, GeoFlag, Opcode, ZaddFlag
 from raftkv.kv.commands.events import emits_for_target
 from raftkv.kv.commands.operation import ONE_KEY, TWO_KEYS, Operation
-from raftkv.kv.commands.sorted_sets import SortedSet, sorted_set_of
+from raftkv.kv.commands.sorted_set_value import SortedSet, sorted_set_of
 from raftkv.kv.commands.strings import NOT_A_FLOAT
 from raftkv.kv.state.collection import charge, store_result
 from raftkv.kv.state.keyspace import Keyspace

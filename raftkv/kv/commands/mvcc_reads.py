@@ -15,7 +15,7 @@ from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.operation import NO_KEYS, ONE_KEY, Cost, Operation
 from raftkv.kv.commands.past_values import changed_fields, rebuild, trail_of
 from raftkv.kv.commands.sets import Set
-from raftkv.kv.commands.sorted_sets import SortedSet
+from raftkv.kv.commands.sorted_set_value import SortedSet
 from raftkv.kv.commands.streams.entries import entries_result
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.commands.strings import string_of

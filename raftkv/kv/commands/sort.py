@@ -29,7 +29,7 @@ from raftkv.kv.commands.hash_value import Hash
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.operation import ONE_KEY, TWO_KEYS, Operation
 from raftkv.kv.commands.sets import Set
-from raftkv.kv.commands.sorted_sets import SortedSet
+from raftkv.kv.commands.sorted_set_value import SortedSet
 from raftkv.kv.state.collection import WRONG_TYPE, charge, store_result
 from raftkv.kv.state.entries import VALUE, Entry, is_string
 from raftkv.kv.state.keyspace import Keyspace

@@ -28,7 +28,7 @@ from raftkv.kv.catalog.opcodes import Aggregate, Command, Opcode
 from raftkv.kv.commands.events import emits_for_target
 from raftkv.kv.commands.operation import Keys, Operation
 from raftkv.kv.commands.sets import Set
-from raftkv.kv.commands.sorted_sets import SortedSet, couples
+from raftkv.kv.commands.sorted_set_value import SortedSet, couples
 from raftkv.kv.state.collection import WRONG_TYPE, charge, store_result
 from raftkv.kv.state.entries import VALUE
 from raftkv.kv.state.keyspace import Keyspace

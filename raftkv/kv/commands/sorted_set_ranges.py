@@ -27,7 +27,8 @@ from raftkv.kv.catalog.arguments import (
 from raftkv.kv.catalog.opcodes import Command, Opcode, RangeFlag, RangeKind
 from raftkv.kv.commands.events import emits, emits_for_target
 from raftkv.kv.commands.operation import ONE_KEY, TWO_KEYS, Cost, Operation
-from raftkv.kv.commands.sorted_sets import Ranked, SortedSet, couples, remove_ranks, sorted_set_of
+from raftkv.kv.commands.sorted_set_value import Ranked, SortedSet, couples, sorted_set_of
+from raftkv.kv.commands.sorted_sets import remove_ranks
 from raftkv.kv.state.collection import charge, positions_of, store_result
 from raftkv.kv.state.keyspace import Keyspace
 

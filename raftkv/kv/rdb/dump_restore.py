@@ -30,7 +30,7 @@ from raftkv.kv.commands.hash_value import ExpiringHash, Hash
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.operation import ONE_KEY, Operation
 from raftkv.kv.commands.sets import Set
-from raftkv.kv.commands.sorted_sets import SortedSet
+from raftkv.kv.commands.sorted_set_value import SortedSet
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.commands.strings import deadline_after
 from raftkv.kv.rdb.convert import VERSION_OF_VALKEY_MIN, to_supported_encoding

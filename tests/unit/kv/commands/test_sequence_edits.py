@@ -10,7 +10,7 @@ import pytest
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.commands.sorted_sets import SortedSet
+from raftkv.kv.commands.sorted_set_value import SortedSet
 from raftkv.kv.state.edits import pack, unpack
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short

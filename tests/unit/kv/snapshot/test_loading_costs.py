@@ -15,7 +15,7 @@ from raftkv.kv.apply.registry import COLLECTIONS
 from raftkv.kv.commands.hash_value import Hash, with_times
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.sets import Set
-from raftkv.kv.commands.sorted_sets import SortedSet
+from raftkv.kv.commands.sorted_set_value import SortedSet
 from raftkv.kv.commands.streams.group_value import Delivery
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream, build_stream
