@@ -19,7 +19,7 @@ COMPILED: Final = _names("""
     engine: log_on_disk membership messages proposals read_index ready replication rounds staleness
     kv: guard store
     kv.acl: checker checker_cache legacy_checker requests
-    kv.algorithms: numbers packed_map persistent_list persistent_map
+    kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map
     kv.apply: batch_codec exactly_once fast_path forward_markers gateway_sessions small_commands
     kv.apply: state_hash tentative transactions
     kv.catalog: arguments cluster_version databases key_specs request_keys

@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.algorithms.geohash import (
     EARTH_RADIUS,
     LATITUDE_MAX,
@@ -371,8 +370,7 @@ def _search(keyspace: Keyspace, key: bytes, search: _Search) -> list[_Match]:
     up = width if height is None else height / 2
     everywhere = PI * EARTH_RADIUS
     for low, high in ranges_around(center, min(up, everywhere), min(reach, everywhere)):
-        first = persistent_list.rank_of(value.order, (low,))
-        for score, member in value.part(first, persistent_list.rank_of(value.order, (high,))):
+        for score, member in value.part(value.count_below(low), value.count_below(high)):
             point = point_of(score)
             metres = _distance_inside(center, point, reach, None if height is None else up)
             if metres is not None:

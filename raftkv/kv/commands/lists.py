@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms import persistent_list
+from raftkv.kv.algorithms import packed_items, persistent_list
 from raftkv.kv.algorithms.interruptible import dict_from_keys
 from raftkv.kv.algorithms.numbers import INT64_MAX
 from raftkv.kv.catalog.arguments import (
@@ -68,7 +68,7 @@ _REINSERT: Final = 1  # then an element, and the ascending positions that it had
 
 
 class List(Collection):
-    """A Redis list; `root` is a persistent sequence of its elements."""
+    """A Redis list; `root` holds its elements as `packed_items` or as a persistent sequence."""
 
     __slots__ = ("size",)
 
@@ -77,30 +77,35 @@ class List(Collection):
     width = 1
     overhead_bytes = 42
 
-    def __init__(self, root: persistent_list.Node, content_bytes: int, size: int) -> None:
+    def __init__(self, root: Any, content_bytes: int, size: int) -> None:
         self.root = root
         self.content_bytes = content_bytes
         self.size = size
 
     @classmethod
     def empty(cls) -> List:
-        return cls([], 0, 0)
+        return cls(packed_items.EMPTY, 0, 0)
 
     @classmethod
     def of(cls, elements: list[bytes]) -> List:
-        return cls.empty().replaced(0, 0, elements)
+        return cls.empty().inserted(0, elements)
 
     @property
     def encoding(self) -> bytes:
         return b"quicklist"
 
     def elements(self) -> Iterator[Part]:
-        return persistent_list.leaves(self.root)
+        return persistent_list.leaves(self.as_sequence())
+
+    def as_sequence(self) -> persistent_list.Node:
+        """Return the elements as a persistent sequence."""
+        root = self.root
+        return packed_items.unpack(root) if type(root) is bytes else root
 
     def extended(self, part: Part) -> List:
         if not all(type(item) is bytes for item in part):
             raise TypeError("a stored list has an element that is not bytes")
-        return self.replaced(self.size, self.size, part)
+        return self.inserted(self.size, part)
 
     def reverted(self, edit: Edit) -> List:
         if edit[0] == _REINSERT:
@@ -122,15 +127,46 @@ class List(Collection):
             return self.replaced(first, end, merged)
         value = self
         for position in positions:
-            value = value.replaced(position, position, [element])
+            value = value.inserted(position, [element])
         return value
 
     def part(self, first: int, end: int) -> list[bytes]:
         """Return the elements from `first` to `end - 1`."""
-        return persistent_list.part(self.root, first, end) if first < end else []
+        if first >= end:
+            return []
+        root = self.root
+        if type(root) is bytes:
+            return packed_items.part(root, self.size, first, end)
+        return persistent_list.part(root, first, end)
+
+    def inserted(self, position: int, elements: list[bytes]) -> List:
+        """Return the list with `elements` inserted at a position."""
+        root, size = self.root, self.size + len(elements)
+        content_bytes = self.content_bytes + _bytes_of(elements)
+        if type(root) is bytes:
+            if packed_items.fits(size, content_bytes) and (
+                packed := packed_items.inserted(root, self.size, position, elements)
+            ):
+                return List(packed, content_bytes, size)
+            root = packed_items.unpack(root)
+        root = persistent_list.replaced(root, position, position, elements)
+        return List(root, content_bytes, size)
+
+    def without_part(self, first: int, end: int) -> tuple[List, list[bytes]]:
+        """Return the list without positions `first` to `end - 1`, and what they held."""
+        root = self.root
+        if type(root) is bytes:
+            root, gone = packed_items.without_part(root, self.size, first, end)
+        else:
+            gone = persistent_list.part(root, first, end)
+            root = persistent_list.replaced(root, first, end, [])
+        return List(root, self.content_bytes - _bytes_of(gone), self.size - (end - first)), gone
 
     def replaced(self, first: int, end: int, elements: list[bytes]) -> List:
         """Return the list with positions `first` to `end - 1` replaced by `elements`."""
+        if type(self.root) is bytes:
+            rest = self.without_part(first, end)[0] if first < end else self
+            return rest.inserted(first, elements) if elements else rest
         content_bytes = self.content_bytes + sum(map(len, elements))
         kept = self.size - (end - first)
         # Measure the kept or the removed elements, whichever are fewer.
@@ -144,15 +180,19 @@ class List(Collection):
 
     def without(self, element: bytes, positions: list[int]) -> List:
         """Return the list without `positions`, which must be ascending and hold `element`."""
-        count, root = len(positions), self.root
-        if count > 1 + self.size // _REBUILD_RATIO:
+        count, root, size = len(positions), self.root, self.size
+        if count > 1 + size // _REBUILD_RATIO:
             gone = dict_from_keys(positions)
             return List.of(
                 [one for at, one in enumerate(self.part(0, self.size)) if at not in gone]
             )
         for position in reversed(positions):
-            root = persistent_list.replaced(root, position, position + 1, [])
-        return List(root, self.content_bytes - count * len(element), self.size - count)
+            if type(root) is bytes:
+                root = packed_items.without_part(root, size, position, position + 1)[0]
+            else:
+                root = persistent_list.replaced(root, position, position + 1, [])
+            size -= 1
+        return List(root, self.content_bytes - count * len(element), size)
 
     def find(self, element: bytes, count: int, reach: int) -> list[int]:
         """Return positions of an element, in the order in which a search from one end meets them.
@@ -165,7 +205,8 @@ class List(Collection):
         found: list[int] = []
         is_forward, passed = count > 0, 0
         leaves = persistent_list.leaves if is_forward else persistent_list.leaves_backward
-        for leaf in (self.root,) if type(self.root) is list else leaves(self.root):
+        root = self.as_sequence()
+        for leaf in (root,) if type(root) is list else leaves(root):
             passed += len(leaf)
             rest = iter(leaf) if is_forward else reversed(leaf)
             # `in` consumes the iterator up to the match.
@@ -201,13 +242,10 @@ def _bytes_of(elements: list[bytes]) -> int:
 
 def _pushed(value: List, elements: list[bytes], end: int) -> tuple[List, Edit]:
     """Return the list with `elements` pushed one by one onto `end`, and the inverse edit."""
-    size, count = value.size, len(elements)
-    position = size
+    position, count = value.size, len(elements)
     if end == LEFT:
         position, elements = 0, elements[::-1]
-    root = persistent_list.replaced(value.root, position, position, elements)
-    longer = List(root, value.content_bytes + _bytes_of(elements), size + count)
-    return longer, (_SPLICE, position, position + count, ())
+    return value.inserted(position, elements), (_SPLICE, position, position + count, ())
 
 
 def _popped(
@@ -223,9 +261,7 @@ def _popped(
         count = size
     charge(keyspace, count)
     first = 0 if end == LEFT else size - count
-    gone = persistent_list.part(value.root, first, first + count)
-    root = persistent_list.replaced(value.root, first, first + count, [])
-    rest = List(root, value.content_bytes - _bytes_of(gone), size - count)
+    rest, gone = value.without_part(first, first + count)
     return (gone if end == LEFT else gone[::-1]), rest, (_SPLICE, first, first, gone)
 
 
@@ -420,7 +456,7 @@ def linsert(keyspace: Keyspace, command: Command) -> object:
     if not found:
         return -1
     position = found[0] + distance
-    value = before.replaced(position, position, [element])
+    value = before.inserted(position, [element])
     change(keyspace, key, entry, value, edit=(_SPLICE, position, position + 1, ()))
     return value.size
 
@@ -527,7 +563,7 @@ def lindex(keyspace: Keyspace, command: Command) -> object:
         position += value.size
     if not 0 <= position < value.size:
         return None
-    return persistent_list.element_at(value.root, position)
+    return value.part(position, position + 1)[0]
 
 
 def parse_lpos(arguments: list[bytes], limits: Limits) -> Command:

@@ -6,11 +6,12 @@ Members are ordered in the same way as the fields of a hash.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Any, Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms import map_order, persistent_map
+from raftkv.kv.algorithms import map_order, packed_items, persistent_map
 from raftkv.kv.algorithms.interruptible import dict_from_keys
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.algorithms.prng import next_random, random_positions
@@ -56,7 +57,7 @@ _REMOVED: Final = 1
 
 
 class Set(Collection):
-    """A Redis set; `root` maps each member to None.
+    """A Redis set; `root` holds its members as `packed_items`, or maps each to None.
 
     Whatever changes a set returns the new set and the edit that takes the change back, or None if
     the old set is to be kept whole.
@@ -69,20 +70,32 @@ class Set(Collection):
     width = 1
     overhead_bytes = 100
 
-    def __init__(self, root: persistent_map.Node, content_bytes: int, size: int) -> None:
+    def __init__(self, root: Any, content_bytes: int, size: int) -> None:
         self.root = root
         self.content_bytes = content_bytes
         self.size = size
 
     @classmethod
     def empty(cls) -> Set:
-        return cls({}, 0, 0)
+        return cls(packed_items.EMPTY, 0, 0)
 
     @classmethod
     def of(cls, members: Iterable[bytes]) -> Set:
         """Build a set from `members`, in the given order."""
         root = dict_from_keys(members)
-        return cls(persistent_map.updated({}, root), sum(map(len, root)), len(root))
+        return cls(persistent_map.updated({}, root), sum(map(len, root)), len(root))._packed()
+
+    def _packed(self) -> Set:
+        """Return the same set, packed if possible."""
+        size, content_bytes = self.size, self.content_bytes
+        if packed_items.fits(size, content_bytes) and (root := packed_items.pack(self.members())):
+            return Set(root, content_bytes, size)
+        return self
+
+    def as_map(self) -> persistent_map.Node:
+        """Return the members as a persistent map."""
+        root = self.root
+        return dict.fromkeys(packed_items.unpack(root)) if type(root) is bytes else root
 
     @property
     def encoding(self) -> bytes:
@@ -94,35 +107,59 @@ class Set(Collection):
         return b"intset" if integers else b"hashtable"
 
     def elements(self) -> Iterator[Part]:
+        if type(self.root) is bytes:
+            return iter([self.members()])
         return map(list, persistent_map.leaves(self.root))
 
     def extended(self, part: Part) -> Set:
         if not all(type(item) is bytes for item in part):
             raise TypeError("a stored set has a member that is not bytes")
         size = self.size + len(part)
-        root = persistent_map.grown(self.root, dict_from_keys(part))
+        root = persistent_map.grown(self.as_map(), dict_from_keys(part))
         if persistent_map.size_of(root) != size:
             raise ValueError("duplicate member in a set")
-        return Set(root, self.content_bytes + sum(map(len, part)), size)
+        return Set(root, self.content_bytes + sum(map(len, part)), size)._packed()
 
     def has(self, member: bytes) -> bool:
-        return member in persistent_map.leaf_of(self.root, member)
+        root = self.root
+        if type(root) is bytes:
+            return packed_items.find(root, member) >= 0
+        return member in persistent_map.leaf_of(root, member)
 
     def select(self, members: Iterable[bytes], *, present: bool) -> list[bytes]:
         """Return those of `members` that are present, or those that are not, each once."""
         found: dict[bytes, None] = {}
         for member in members:
-            if (member in persistent_map.leaf_of(self.root, member)) is present:
+            if self.has(member) is present:
                 found[member] = None
         return [*found]
 
     def members(self) -> list[bytes]:
         """Return all members in order."""
-        return persistent_map.keys(self.root)
+        root = self.root
+        return packed_items.unpack(root) if type(root) is bytes else persistent_map.keys(root)
+
+    def members_at(self, positions: list[int]) -> list[bytes]:
+        """Return the members at positions in that order."""
+        root = self.root
+        if type(root) is not bytes:
+            return persistent_map.keys_at(root, positions)
+        if len(positions) == 1:
+            return packed_items.part(root, self.size, positions[0], positions[0] + 1)
+        members = packed_items.unpack(root)
+        return [members[position] for position in positions]
 
     def updated(self, members: list[bytes]) -> tuple[Set, Edit | None]:
         """Add `members`, which must be distinct and missing."""
         size = self.size + len(members)
+        if type(self.root) is bytes:
+            content_bytes = self.content_bytes + sum(map(len, members))
+            if packed_items.fits(size, content_bytes) and (
+                packed := packed_items.inserted(self.root, self.size, self.size, members)
+            ):
+                is_few = is_worth_an_edit(len(members), self.size)
+                return Set(packed, content_bytes, size), (_ADDED, members, None) if is_few else None
+            return Set(self.as_map(), self.content_bytes, self.size).updated(members)
         splits = self.size <= persistent_map.LEAF_MAX < size
         edit = (_ADDED, members, map_order.before_splitting(self.root) if splits else None)
         if len(members) == 1:
@@ -135,6 +172,11 @@ class Set(Collection):
     def without(self, members: list[bytes]) -> tuple[Set, Edit | None]:
         """Remove `members`, which must be distinct and present."""
         size = self.size - len(members)
+        if type(self.root) is bytes:
+            packed, positions = packed_items.without_items(self.root, members)
+            rest = Set(packed, self.content_bytes - sum(map(len, members)), size)
+            is_few = is_worth_an_edit(len(members), self.size)
+            return rest, (_REMOVED, members, positions) if is_few else None
         edit = (_REMOVED, members, map_order.before_removing(self.root, members))
         if len(members) == 1:
             root = persistent_map.without_key(self.root, members[0])
@@ -146,7 +188,7 @@ class Set(Collection):
     def reverted(self, edit: Edit) -> Set:
         kind, members, order = edit
         value, _ = self.without(members) if kind == _ADDED else self.updated(members)
-        return Set(map_order.restored(value.root, order), value.content_bytes, value.size)
+        return Set(map_order.restored(value.as_map(), order), value.content_bytes, value.size)
 
 
 _EMPTY: Final = Set.empty()
@@ -217,7 +259,7 @@ def spop(keyspace: Keyspace, command: Command) -> object:
     if not wanted:
         return Members()
     charge(keyspace, min(wanted, before.size))
-    gone = persistent_map.keys_at(before.root, random_positions(seed, before.size, wanted))
+    gone = before.members_at(random_positions(seed, before.size, wanted))
     value, edit = before.without(gone)
     change(keyspace, key, entry, value, edit=edit)
     return gone[0] if count is None else Members(gone)
@@ -283,10 +325,10 @@ def srandmember(keyspace: Keyspace, command: Command) -> object:
     if not size:
         return None if count is None else []
     if count is None:
-        return persistent_map.key_at(value.root, random_positions(seed, size, -1)[0])
+        return value.members_at(random_positions(seed, size, -1))[0]
     chosen = -count if count < 0 else min(count, size)
     charge(keyspace, chosen, chosen * (value.content_bytes // size))
-    return persistent_map.keys_at(value.root, random_positions(seed, size, count))
+    return value.members_at(random_positions(seed, size, count))
 
 
 def sscan(keyspace: Keyspace, command: Command) -> object:
@@ -294,7 +336,7 @@ def sscan(keyspace: Keyspace, command: Command) -> object:
 
     The error text reports invalid options, and is raised only if the key exists.
     """
-    return list(scan_page(set_of(keyspace.find(command[1])).root, command))
+    return list(scan_page(set_of(keyspace.find(command[1])).as_map(), command))
 
 
 # ------------------------------------------------------------ several sets
@@ -304,7 +346,7 @@ def _intersection(sets: list[Set], limit: int = 0) -> list[bytes]:
     """Return the common members, in the order of the smallest set; at most `limit` (0: all)."""
     smallest, *others = sorted(_distinct(sets), key=lambda one: one.size)
     found: list[bytes] = []
-    for member, _ in persistent_map.items(smallest.root):
+    for member in chain.from_iterable(smallest.elements()):
         if all(other.has(member) for other in others):
             found.append(member)
             if len(found) == limit:
@@ -315,7 +357,7 @@ def _intersection(sets: list[Set], limit: int = 0) -> list[bytes]:
 def _union(sets: list[Set]) -> dict[bytes, None]:
     members: dict[bytes, None] = {}
     for one in _distinct(sets):
-        for leaf in persistent_map.leaves(one.root):
+        for leaf in persistent_map.leaves(one.as_map()):
             members.update(leaf)
     return members
 

@@ -11,7 +11,6 @@ from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms import persistent_list, persistent_map
 from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.algorithms.numbers import parse_double
 from raftkv.kv.catalog import cluster_version
@@ -145,9 +144,9 @@ def _elements_of(entry: Entry | None) -> list[bytes]:
     if type(value) is List:
         return value.part(0, value.size)
     if type(value) is Set:
-        return persistent_map.keys(value.root)
+        return value.members()
     if type(value) is SortedSet:
-        return [member for leaf in persistent_list.leaves(value.order) for _, member in leaf]
+        return value.members(0, value.size)
     raise CommandError(WRONG_TYPE)
 
 

@@ -66,11 +66,11 @@ class WeightedSet(NamedTuple):
     def scores(self) -> Iterator[tuple[bytes, float]]:
         """Yield each member with its weighted score."""
         if type(self.value) is SortedSet:
-            for leaf in persistent_list.leaves(self.value.order):
+            for leaf in persistent_list.leaves(self.value.as_sequence()):
                 for score, member in leaf:
                     yield member, self._weighted(score)
         else:
-            for member in persistent_map.keys(self.value.root):
+            for member in persistent_map.keys(self.value.as_map()):
                 yield member, self.weight
 
     def _weighted(self, score: float, undefined: float = 0.0) -> float:
@@ -131,7 +131,7 @@ def _difference(sources: list[WeightedSet], _aggregate: int) -> dict[bytes, floa
     # Build the union of the other sets or probe each of them, whichever takes fewer steps.
     if sum(other.value.size for other in others) < first.value.size * len(others):
         unwanted = {
-            member for other in others for member, _ in persistent_map.items(other.value.root)
+            member for other in others for member, _ in persistent_map.items(other.value.as_map())
         }
         return {member: score for member, score in first.scores() if member not in unwanted}
     return {

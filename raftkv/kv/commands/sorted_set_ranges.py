@@ -27,10 +27,11 @@ from raftkv.kv.catalog.arguments import (
 from raftkv.kv.catalog.opcodes import Command, Opcode, RangeFlag, RangeKind
 from raftkv.kv.commands.events import emits, emits_for_target
 from raftkv.kv.commands.operation import ONE_KEY, TWO_KEYS, Cost, Operation
-from raftkv.kv.commands.sorted_set_value import Ranked, SortedSet, couples, sorted_set_of
+from raftkv.kv.commands.sorted_set_value import Ranked, SortedSet, sorted_set_of
 from raftkv.kv.commands.sorted_sets import remove_ranks
 from raftkv.kv.state.collection import charge, positions_of, store_result
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.types import PairList
 
 NOT_A_SCORE_RANGE: Final = "ERR min or max is not a float"
 NOT_A_LEX_RANGE: Final = "ERR min or max not valid string range item"
@@ -88,7 +89,7 @@ def _score_rank(value: SortedSet, text: bytes, *, upper: bool) -> int:
         if score == inf:
             return value.size
         score = nextafter(score, inf)
-    return persistent_list.rank_of(value.order, (score,))
+    return value.count_below(score)
 
 
 def _lex_rank(value: SortedSet, text: bytes, version: int, *, upper: bool) -> int:
@@ -98,7 +99,7 @@ def _lex_rank(value: SortedSet, text: bytes, version: int, *, upper: bool) -> in
         return value.size if flag else 0
     if upper is not flag:
         name += b"\0"  # the next possible member
-    order = value.order
+    order = value.as_sequence()
     if version < cluster_version.LEX_SEARCH_BY_RANK:
         return persistent_list.rank_of(order, name, key=_NAME)
     # If scores differ, members are not sorted, and the result depends on which ones the search
@@ -229,13 +230,13 @@ def zrange(keyspace: Keyspace, command: Command) -> object:
     if first == end:
         return []
     charge(keyspace, 2 * (end - first), (end - first) * (value.content_bytes // value.size))
-    ranked = value.part(first, end)
     flags = command[3]
-    if flags & _REVERSE:
-        ranked.reverse()
     if flags & _WITH_SCORES:
-        return couples(ranked)
-    return [member for _, member in ranked]
+        return PairList(value.flattened(first, end, reverse=bool(flags & _REVERSE)))
+    members = value.members(first, end)
+    if flags & _REVERSE:
+        members.reverse()
+    return members
 
 
 def zrangestore(keyspace: Keyspace, command: Command) -> object:

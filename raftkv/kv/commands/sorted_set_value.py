@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from math import isnan
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms import persistent_list, persistent_map
+from raftkv.kv.algorithms import packed_items, packed_scores, persistent_list, persistent_map
 from raftkv.kv.algorithms.interruptible import dict_from_pairs
 from raftkv.kv.state.collection import (
     LISTPACK_BYTES_MAX,
@@ -23,9 +24,16 @@ from raftkv.types import PairList
 
 Ranked: TypeAlias = tuple[float, bytes]
 
+# Inserting one member into the packed form costs about as much as repacking this many.
+_REBUILD_RATIO: Final = 8
+
 
 class SortedSet(Collection):
     """Members with scores; `root` maps each member to its score.
+
+    In the packed form, `root` is `packed_items` and `order` is `packed_scores`, both by rank. It
+    stands for two single leaves. Only a new value is packed, never one that shrinks: see
+    `legacy_persistent_list` for results that depend on the shape of the tree.
 
     An edit is a pair: the members to remove, and the (score, member) pairs to restore.
 
@@ -40,15 +48,15 @@ class SortedSet(Collection):
     width = 2
     overhead_bytes = 220
 
-    def __init__(self, root: Any, order: persistent_list.Node, content_bytes: int) -> None:
+    def __init__(self, root: Any, order: Any, content_bytes: int, size: int) -> None:
         self.root = root
         self.order = order
         self.content_bytes = content_bytes
-        self.size = len(order) if isinstance(order, list) else order.size
+        self.size = size
 
     @classmethod
     def empty(cls) -> SortedSet:
-        return cls({}, [], 0)
+        return cls(packed_items.EMPTY, b"", 0, 0)
 
     @classmethod
     def of(cls, scores: dict[bytes, float]) -> SortedSet:
@@ -60,11 +68,14 @@ class SortedSet(Collection):
     def encoding(self) -> bytes:
         if self.size > LISTPACK_ENTRIES_MAX:
             return b"skiplist"
-        longest = max(map(len, persistent_map.keys(self.root)))
+        longest = max(map(len, self.members(0, self.size)))
         return b"listpack" if longest <= LISTPACK_BYTES_MAX else b"skiplist"
 
     def elements(self) -> Iterator[Part]:
         """Yield members and scores in ascending order, the only order that clients can observe."""
+        if type(self.root) is bytes:
+            yield self.flattened(0, self.size)
+            return
         for leaf in persistent_list.leaves(self.order):
             yield [item for score, member in leaf for item in (member, score)]
 
@@ -80,11 +91,14 @@ class SortedSet(Collection):
         every = before + ranked
         if any(first >= second for first, second in pairwise(every)):
             raise ValueError("sorted set members are out of order")
-        root = persistent_map.grown(self.root, dict_from_pairs(members, scores))
+        root = persistent_map.grown(self.as_map() if size else {}, dict_from_pairs(members, scores))
         if persistent_map.size_of(root) != size + len(ranked):
             raise ValueError("duplicate member in a sorted set")
-        order = persistent_list.replaced(self.order, size, size, ranked)
-        return SortedSet(root, order, self.content_bytes + sum(map(len, members)))
+        content_bytes = self.content_bytes + sum(map(len, members))
+        if not size and (packed := _packed(ranked, content_bytes)) is not None:
+            return packed
+        order = persistent_list.replaced(self.as_sequence(), size, size, ranked)
+        return SortedSet(root, order, content_bytes, size + len(ranked))
 
     def reverted(self, edit: Edit) -> SortedSet:
         members, ranked = edit
@@ -95,22 +109,75 @@ class SortedSet(Collection):
         return value.updated(scores, gone, new_bytes)
 
     def roots(self) -> tuple[object, ...]:
-        return (self.root, self.order)
+        return () if type(self.root) is bytes else (self.root, self.order)
+
+    def as_map(self) -> persistent_map.Node:
+        """Return the score of each member, as a persistent map."""
+        root, size = self.root, self.size
+        if type(root) is bytes:
+            root = dict_from_pairs(self.members(0, size), packed_scores.part(self.order, 0, size))
+        return cast("persistent_map.Node", root)
+
+    def as_sequence(self) -> persistent_list.Node:
+        """Return (score, member), ascending, as a persistent sequence."""
+        return self.part(0, self.size) if type(self.root) is bytes else self.order
 
     def get(self, member: bytes) -> float | None:
         """Return the score of a member, or None if it does not exist."""
-        score: float | None = persistent_map.leaf_of(self.root, member).get(member)
+        root = self.root
+        if type(root) is bytes:
+            offset = packed_items.find(root, member)
+            if offset < 0:
+                return None
+            return packed_scores.score_at(self.order, packed_items.position_at(root, offset))
+        score: float | None = persistent_map.leaf_of(root, member).get(member)
         return score
+
+    def rank_of(self, member: bytes) -> int | None:
+        """Return the rank of a member, or None if it does not exist."""
+        root = self.root
+        if type(root) is bytes:
+            offset = packed_items.find(root, member)
+            return None if offset < 0 else packed_items.position_at(root, offset)
+        score = self.get(member)
+        return None if score is None else persistent_list.rank_of(self.order, (score, member))
+
+    def count_below(self, score: float) -> int:
+        """Return the number of members with a lower score."""
+        if type(self.root) is bytes:
+            return packed_scores.count_below(self.order, score)
+        return persistent_list.rank_of(self.order, (score,))
 
     def part(self, first: int, end: int) -> list[Ranked]:
         """Return the scores and members at ranks `first` to `end - 1`."""
-        return persistent_list.part(self.order, first, end) if first < end else []
+        if first >= end:
+            return []
+        if type(self.root) is bytes:
+            members = packed_items.part(self.root, self.size, first, end)
+            return list(zip(packed_scores.part(self.order, first, end), members))  # noqa: B905
+        return persistent_list.part(self.order, first, end)
+
+    def members(self, first: int, end: int) -> list[bytes]:
+        """Return the members at ranks `first` to `end - 1`."""
+        if type(self.root) is bytes:
+            return packed_items.part(self.root, self.size, first, end)
+        return [member for _, member in self.part(first, end)]
+
+    def flattened(self, first: int, end: int, *, reverse: bool = False) -> Part:
+        """Return member, score, member, score, ... of ranks `first` to `end - 1`."""
+        step = -1 if reverse else 1
+        if type(self.root) is not bytes:
+            return couples(self.part(first, end)[::step])
+        items: Part = [None] * (2 * (end - first))
+        items[::2] = packed_items.part(self.root, self.size, first, end)[::step]
+        items[1::2] = packed_scores.part(self.order, first, end)[::step]
+        return items
 
     def ranked(self, members: Iterable[bytes]) -> list[Ranked]:
         """Return those of `members` that exist, with their scores."""
         found = []
         for member in members:
-            score = persistent_map.leaf_of(self.root, member).get(member)
+            score = self.get(member)
             if score is not None:
                 found.append((score, member))
         return found
@@ -130,33 +197,94 @@ class SortedSet(Collection):
             new_bytes: The total length of the others.
             update: Changes `order`.
         """
+        root, order = self.root, self.order
+        content_bytes, size = self.content_bytes + new_bytes, self.size + len(scores) - len(gone)
+        if type(root) is bytes:
+            if packed_items.fits(size, content_bytes):
+                packed = self._updated_packed(scores, gone, content_bytes)
+                if packed is not None:
+                    return packed
+            root, order = self.as_map(), self.as_sequence()
         if len(scores) == 1:
             ((member, score),) = scores.items()
-            root, added = persistent_map.with_entry(self.root, member, score)[0], [(score, member)]
+            root, added = persistent_map.with_entry(root, member, score)[0], [(score, member)]
         else:
-            root = persistent_map.updated(self.root, scores)
+            root = persistent_map.updated(root, scores)
             added = [(score, member) for member, score in scores.items()]
-        return SortedSet(root, update(self.order, gone, added), self.content_bytes + new_bytes)
+        return SortedSet(root, update(order, gone, added), content_bytes, size)
+
+    def _updated_packed(
+        self, scores: dict[bytes, Shared], gone: list[Ranked], content_bytes: int
+    ) -> SortedSet | None:
+        """Like `updated`, within the limits of packing; None if a member cannot be packed."""
+        root, order, size = self.root, self.order, self.size
+        if len(scores) > 1 + size // _REBUILD_RATIO:
+            ranked = [one for one in self.part(0, size) if one[1] not in scores]
+            ranked += [(score, member) for member, score in scores.items()]
+            return _packed(sorted(ranked), content_bytes)
+        for _, member in gone:
+            root, rank = packed_items.without_item(root, member)
+            order = packed_scores.without_part(order, rank, rank + 1)
+            size -= 1
+        for member, score in scores.items():
+            rank, end = packed_scores.ranks_of(order, score)
+            if rank < end:
+                rank += bisect_left(packed_items.part(root, size, rank, end), member)
+            root = packed_items.inserted(root, size, rank, [member])
+            if root is None:
+                return None
+            order = packed_scores.inserted(order, rank, score)
+            size += 1
+        return SortedSet(root, order, content_bytes, size)
 
     def without(
         self, gone: list[Ranked], update: persistent_list.Update = persistent_list.updated
     ) -> SortedSet:
         """Return the sorted set without `gone`, which must be distinct and present."""
-        return self._without(gone, update(self.order, gone, ()))
+        root, order, content_bytes = self.root, self.order, self.content_bytes
+        if type(root) is not bytes:
+            return self._without(gone, update(order, gone, ()))
+        for _, member in gone:
+            root, rank = packed_items.without_item(root, member)
+            order = packed_scores.without_part(order, rank, rank + 1)
+            content_bytes -= len(member)
+        return SortedSet(root, order, content_bytes, self.size - len(gone))
 
     def without_ranks(self, first: int, end: int) -> tuple[SortedSet, list[Ranked]]:
         """Return the sorted set without ranks `first` to `end - 1`, and what they held."""
-        gone = persistent_list.part(self.order, first, end)
-        return self._without(gone, persistent_list.replaced(self.order, first, end, [])), gone
+        root, order = self.root, self.order
+        if type(root) is not bytes:
+            gone = persistent_list.part(order, first, end)
+            return self._without(gone, persistent_list.replaced(order, first, end, [])), gone
+        root, members = packed_items.without_part(root, self.size, first, end)
+        if len(members) == 1:
+            gone, gone_bytes = [(packed_scores.score_at(order, first), members[0])], len(members[0])
+        else:
+            gone = list(zip(packed_scores.part(order, first, end), members))  # noqa: B905
+            gone_bytes = sum(map(len, members))
+        order = packed_scores.without_part(order, first, end)
+        return SortedSet(root, order, self.content_bytes - gone_bytes, self.size - len(gone)), gone
 
     def _without(self, gone: list[Ranked], order: persistent_list.Node) -> SortedSet:
+        size = self.size - len(gone)
         if len(gone) == 1:
             member = gone[0][1]
             root, gone_bytes = persistent_map.without_key(self.root, member), len(member)
         else:
             members = [member for _, member in gone]
             root, gone_bytes = persistent_map.without(self.root, members), sum(map(len, members))
-        return SortedSet(root, order, self.content_bytes - gone_bytes)
+        return SortedSet(root, order, self.content_bytes - gone_bytes, size)
+
+
+def _packed(ranked: list[Ranked], content_bytes: int) -> SortedSet | None:
+    """Return the packed form of ascending scores and members, if there is one."""
+    if not packed_items.fits(len(ranked), content_bytes):
+        return None
+    root = packed_items.pack([member for _, member in ranked])
+    if root is None:
+        return None
+    order = packed_scores.pack([score for score, _ in ranked])
+    return SortedSet(root, order, content_bytes, len(ranked))
 
 
 _EMPTY: Final = SortedSet.empty()

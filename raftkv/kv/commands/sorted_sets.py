@@ -303,13 +303,12 @@ def zrank(keyspace: Keyspace, command: Command) -> object:
     """
     opcode, key, end, member = command
     value = sorted_set_of(keyspace.find(key))
-    score = value.get(member)
-    if score is None:
+    rank = value.rank_of(member)
+    if rank is None:
         return None if opcode == Opcode.ZRANK else NullArray()
-    rank = persistent_list.rank_of(value.order, (score, member))
     if end != LOWEST:
         rank = value.size - 1 - rank
-    return rank if opcode == Opcode.ZRANK else [rank, score]
+    return rank if opcode == Opcode.ZRANK else [rank, value.get(member)]
 
 
 def zscan(keyspace: Keyspace, command: Command) -> object:
@@ -317,11 +316,9 @@ def zscan(keyspace: Keyspace, command: Command) -> object:
 
     The error text reports invalid options, and is raised only if the key exists.
     """
-    value = sorted_set_of(keyspace.find(command[1]))
-    cursor, members = scan_page(value.root, command)
-    ranked = sorted(
-        (persistent_map.leaf_of(value.root, member)[member], member) for member in members
-    )
+    root = sorted_set_of(keyspace.find(command[1])).as_map()
+    cursor, members = scan_page(root, command)
+    ranked = sorted((persistent_map.leaf_of(root, member)[member], member) for member in members)
     return [cursor, [item for score, member in ranked for item in (member, b"%.17g" % score)]]
 
 
@@ -335,7 +332,11 @@ def zrandmember(keyspace: Keyspace, command: Command) -> object:
     chosen = 1 if count is None else -count if count < 0 else min(count, size)
     charge(keyspace, 2 * chosen, chosen * (value.content_bytes // size))
     positions = random_positions(seed, size, -1 if count is None else count)
-    ranked = [persistent_list.element_at(value.order, position) for position in positions]
+    if len(positions) == 1:
+        ranked = value.part(positions[0], positions[0] + 1)
+    else:
+        order = value.as_sequence()
+        ranked = [persistent_list.element_at(order, position) for position in positions]
     if with_scores:
         return couples(ranked)
     members = [member for _, member in ranked]

@@ -120,8 +120,9 @@ class Collection(ABC):
         """Return the root nodes of the value's trees, so that they can be freed incrementally.
 
         `root` comes first. A node with a `children` attribute is a branch; any other is a leaf.
+        A packed value has no tree.
         """
-        return (self.root,)
+        return () if type(self.root) is bytes else (self.root,)
 
 
 def parts_of(value: Collection) -> Iterator[tuple[Part, int]]:

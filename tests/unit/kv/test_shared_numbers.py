@@ -30,8 +30,8 @@ def test_keys_share_their_deadline(lines):
 @pytest.mark.parametrize(
     ("lines", "mapping"),
     [
-        ("ZADD k 1 a", "root"),
-        ("ZADD k 1 a 2 b", "root"),
+        pytest.param(f"ZADD k 2 {'b' * 5000}, ZADD k 1 a", "root", id="one member"),
+        pytest.param(f"ZADD k 1 a 2 {'b' * 5000}", "root", id="two members"),
         ("HSET k a 1, HEXPIRE k 9 FIELDS 1 a", "times"),
     ],
 )
