@@ -34,6 +34,7 @@ from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.clients.session import ClientSession, UnconfirmedLogin
 from raftkv.server.diagnostics.activity import Activity
 from raftkv.server.diagnostics.client_info import ListedConnection, describe
+from raftkv.server.diagnostics.listings import Listings
 from raftkv.server.diagnostics.remote_clients import Row
 from raftkv.server.diagnostics.traces import Trace, TraceStep
 from raftkv.server.pipeline.context import PipelineContext
@@ -100,6 +101,7 @@ class ClientServices:
         self.monitors = Monitors(table, clock)
         self.pauses = ClientPause(table)
         self.activity = Activity(clock, clients.all)
+        self.listings = Listings(context.flush_queue)
         self.logins = Logins(
             accounts=self.accounts,
             replica=context.replica,
@@ -140,8 +142,10 @@ class ClientServices:
         self.tracking.end(client)
 
     def named_clients(self) -> Iterator[Row]:
-        for client in self.clients.all():
-            if client.session.name:
+        """Yield the named clients, except those that disconnect before their turn."""
+        by_number = self.clients.by_number
+        for client in map(by_number.get, list(by_number)):
+            if client is not None and client.session.name:
                 line = self.describe(client)
                 yield client.number, client.session.is_subscribed, line
 
@@ -457,6 +461,12 @@ class ClientControl:
     def all(self) -> list[ClientHandle]:
         services = self._services
         return [ClientHandle(connection, services) for connection in services.clients.all()]
+
+    def ids(self) -> list[int]:
+        return list(self._services.clients.by_number)
+
+    def start_listing(self, listing: Iterator[None]) -> None:
+        self._services.listings.start(listing)
 
     def find(self, client_id: int) -> ClientHandle | None:
         connection = self._services.clients.by_number.get(client_id)

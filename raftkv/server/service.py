@@ -373,6 +373,7 @@ class Service(Generic[C]):
         self.push.tracking.tick()
         self.peers.tick(now_ms)
         self.client_services.activity.tick(now_ms)
+        self.client_services.listings.tick()
         self.push.tick(now_ms)
         self._position_timer.tick(now_ms, is_on=self.context.table.logs_messages)
         if self.flush_queue.dirty or self.peers.relay.replies.unsent:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
+from itertools import islice
+from typing import cast
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
@@ -10,8 +13,9 @@ from raftkv.kv.catalog.arguments import integer_argument
 from raftkv.resp.encoder import Verbatim
 from raftkv.seams import Completion
 from raftkv.server.client_control import ClientHandle
-from raftkv.server.clients.runs import DeferredResult
+from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.commands.context import CommandContext
+from raftkv.server.diagnostics.listings import SLICE_CLIENTS
 from raftkv.server.diagnostics.remote_clients import Row
 from raftkv.types import NullArray
 
@@ -146,33 +150,50 @@ def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
 
 def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT LIST [TYPE type | ID id [id ...]]"""
-    clients = context.node.clients.all()
+    clients, remote = context.node.clients, context.node.remote_clients
+    kind, ids = None, []
     if len(arguments) > 2:
         option = arguments[2].lower()
         if option == b"type" and len(arguments) == 4:
-            clients = _of_type(clients, arguments[3])
+            kind = _check_type(arguments[3])
         elif option == b"id" and len(arguments) > 3:
-            numbers = [_parse_number(arg, "ERR Invalid client ID") for arg in arguments[3:]]
-            found = map(context.node.clients.find, numbers)
-            clients = [other for other in found if other is not None]
+            ids = [_parse_number(arg, "ERR Invalid client ID") for arg in arguments[3:]]
         else:
             raise CommandError("ERR syntax error")
-    own = b"".join(one.describe(b"client|list" * (one.id == context.client.id)) for one in clients)
-    remote = context.node.remote_clients
-    is_by_id = len(arguments) > 2 and arguments[2].lower() == b"id"
-    if is_by_id or context.client.session.is_remote or not remote.is_available:
-        return Verbatim(context.shown_clients(own))
-    kind = arguments[3].lower() if len(arguments) > 2 else None
 
-    def finish(slot: Completion, rows: list[Row]) -> None:
-        lines = (
-            line
-            for _, is_subscribed, line in rows
-            if kind in (None, b"pubsub" if is_subscribed else b"normal")
-        )
-        slot.resolve([Verbatim(context.shown_clients(own + b"".join(lines)))])
+    def listing(run: Run, rows: list[Row]) -> Iterator[None]:
+        lines, parts = _lines(context, ids, kind, rows), []
+        while len(some := list(islice(lines, SLICE_CLIENTS))) == SLICE_CLIENTS:
+            if run.asker.quitting:
+                run.resolve([CommandError("ERR the connection is closing")])
+                return
+            parts.append(context.shown_clients(b"".join(some)))
+            yield
+        run.resolve([Verbatim(b"".join([*parts, context.shown_clients(b"".join(some))]))])
 
-    return DeferredResult(lambda slot: remote.ask(partial(finish, slot)))
+    def start(slot: Completion, rows: list[Row]) -> None:
+        clients.start_listing(listing(cast(Run, slot), rows))
+
+    if not ids and not context.client.session.is_remote and remote.is_available:
+        return DeferredResult(lambda slot: remote.ask(partial(start, slot)))
+    if len(ids or clients.ids()) > SLICE_CLIENTS:
+        return DeferredResult(lambda slot: start(slot, []))
+    return Verbatim(context.shown_clients(b"".join(_lines(context, ids, kind, []))))
+
+
+def _lines(
+    context: CommandContext, ids: list[int], kind: bytes | None, rows: list[Row]
+) -> Iterator[bytes]:
+    """Yield a line for each client, or each of `ids`, and each row; empty if it is left out."""
+    clients = context.node.clients
+    is_wanted = {False: kind in (None, b"normal"), True: kind in (None, b"pubsub")}
+    for one in map(clients.find, ids or clients.ids()):
+        if one is not None and is_wanted[one.session.is_subscribed]:
+            yield one.describe(b"client|list" * (one.id == context.client.id))
+        else:
+            yield b""
+    for _, is_subscribed, line in rows:
+        yield line if is_wanted[is_subscribed] else b""
 
 
 def handle_ignored_switch(context: CommandContext, arguments: list[bytes]) -> object:

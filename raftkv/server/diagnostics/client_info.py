@@ -90,54 +90,37 @@ def describe(
     tracked: TrackedClient | None,
 ) -> bytes:
     """Return the CLIENT LIST line of a connection at the clock second `seconds`."""
-    session, mailbox = connection.session, connection.mailbox
-    queue = connection.transaction.queue
+    session, mailbox, usage = connection.session, connection.mailbox, connection.usage
+    transaction, queue = connection.transaction, connection.transaction.queue
+    local_address = (session.gateway or connection.local_address).encode()
     buffers = connection.buffers()
     events = b"r" * buffers.is_read + b"w" * (buffers.unsent_bytes > 0)
-    fields: dict[str, int | bytes] = {
-        "id": connection.number,
-        "addr": connection.client_address.encode(),
-        "laddr": (session.gateway or connection.local_address).encode(),
-        "fd": buffers.descriptor,
-        "name": session.name,
-        "age": seconds - connection.usage.opened_second,
-        "idle": seconds - connection.usage.active_second,
-        "flags": _flags(connection, tracked, is_monitor=is_monitor),
-        "db": session.database,
-        "sub": len(mailbox.channels),
-        "psub": len(mailbox.patterns),
-        "ssub": len(mailbox.shard_channels),
-        "multi": -1 if queue is None else len(queue),
-        "watch": len(connection.transaction.watched),
-        "qbuf": buffers.request_bytes,
-        "qbuf-free": 0,
-        "argv-mem": 0,
-        "multi-mem": connection.transaction.queued_bytes,
-        "rbs": 0,
-        "rbp": 0,
-        "obl": buffers.reply_bytes,
-        "oll": 0,
-        "omem": buffers.unsent_bytes,
-        "tot-mem": connection.held_bytes() + connection.transaction.queued_bytes,
-        "events": events,
-        "cmd": command,
-        "user": session.user,
-        "redir": -1 if tracked is None else tracked.modes.redirect,
-        "resp": session.protocol,
-        "lib-name": session.library_name,
-        "lib-ver": session.library_version,
-        "tot-net-in": connection.usage.bytes_received,
-        "tot-net-out": connection.usage.bytes_sent,
-        "tot-cmds": connection.usage.request_count,
-    }
+    line = (
+        b"id=%d addr=%b laddr=%b fd=%d "
+        b"name=%b age=%d idle=%d "
+        b"flags=%b db=%d "
+        b"sub=%d psub=%d ssub=%d "
+        b"multi=%d watch=%d qbuf=%d qbuf-free=0 argv-mem=0 "
+        b"multi-mem=%d rbs=0 rbp=0 obl=%d oll=0 omem=%d "
+        b"tot-mem=%d events=%b cmd=%b user=%b "
+        b"redir=%d resp=%d "
+        b"lib-name=%b lib-ver=%b "
+        b"tot-net-in=%d tot-net-out=%d tot-cmds=%d"
+    ) % (
+        connection.number, connection.client_address.encode(), local_address, buffers.descriptor,
+        session.name, seconds - usage.opened_second, seconds - usage.active_second,
+        _flags(connection, tracked, is_monitor=is_monitor), session.database,
+        len(mailbox.channels), len(mailbox.patterns), len(mailbox.shard_channels),
+        -1 if queue is None else len(queue), len(transaction.watched), buffers.request_bytes,
+        transaction.queued_bytes, buffers.reply_bytes, buffers.unsent_bytes,
+        connection.held_bytes() + transaction.queued_bytes, events, command, session.user,
+        -1 if tracked is None else tracked.modes.redirect, session.protocol,
+        session.library_name, session.library_version,
+        usage.bytes_received, usage.bytes_sent, usage.request_count,
+    )  # fmt: skip
     if session.gateway:
-        fields["resumable"] = int(_is_resumable(connection))
-        fields["gateway"] = session.gateway.encode()
-    shown = (
-        b"%b=%b" % (name.encode(), value if isinstance(value, bytes) else b"%d" % value)
-        for name, value in fields.items()
-    )
-    return b" ".join(shown) + b"\n"
+        line += b" resumable=%d gateway=%b" % (_is_resumable(connection), local_address)
+    return line + b"\n"
 
 
 def without_extra_fields(lines: bytes) -> bytes:

@@ -9,12 +9,13 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 import msgspec
 
 from raftkv.kv.catalog import cluster_version
+from raftkv.server.diagnostics.listings import SLICE_CLIENTS, Listings
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
 from raftkv.types import NodeId
@@ -51,6 +52,9 @@ class RemoteClients:
         self._rows: list[Row] = []
         self._current: list[Waiter] = []
         self._next: list[Waiter] = []
+        # Not shared with this node's clients, whose listings could outlast a peer's timeout.
+        self._answers = Listings(context.flush_queue)
+        self._latest_query: dict[NodeId, int] = {}
 
     @property
     def is_available(self) -> bool:
@@ -69,6 +73,7 @@ class RemoteClients:
             self._advance()
 
     def tick(self, now_ms: int) -> None:
+        self._answers.tick()
         if self._awaited and now_ms >= self._deadline_ms:
             self._awaited = {}
             self._advance()
@@ -111,7 +116,8 @@ class RemoteClients:
             self._context.observer.event("peer_protocol_error", peer=node, reason=str(error))
             return
         if rows is None:
-            self._answer(node, number)
+            self._latest_query[node] = number
+            self._answers.start(self._answer(node, number))
         elif number == self._number and node in self._awaited:
             offset = self._awaited.pop(node)
             for client_id, is_subscribed, line in rows:
@@ -120,7 +126,7 @@ class RemoteClients:
                 self._rows.append((offset + client_id, is_subscribed, shown))
             self._advance()
 
-    def _answer(self, node: NodeId, number: int) -> None:
+    def _answer(self, node: NodeId, number: int) -> Iterator[None]:
         frame_max = self._context.config.limits.peer_frame_bytes_max
         room = min(_ANSWER_BYTES_MAX, frame_max // 2, self._room(node))
         rows = []
@@ -129,5 +135,13 @@ class RemoteClients:
             if room < 0:
                 break
             rows.append(row)
+            if len(rows) % SLICE_CLIENTS == 0:
+                if self._latest_query[node] != number:
+                    return
+                yield
+        # The link may have filled up between the slices.
+        excess = sum(len(row[2]) for row in rows) - self._room(node)
+        while excess > 0 and rows:
+            excess -= len(rows.pop()[2])
         self._network.send(node, PEER_CLIENTS, msgspec.msgpack.encode((number, rows)))
         self._network.flush()

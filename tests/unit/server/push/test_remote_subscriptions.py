@@ -7,6 +7,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.encoding.framing import encode_frame
+from raftkv.server.diagnostics.listings import SLICE_CLIENTS
 from raftkv.server.diagnostics.remote_clients import TIMEOUT_MS, RemoteClients
 from raftkv.types.peer_frames import PEER_CLIENTS, PEER_SUBSCRIPTIONS
 from tests.support.cluster.wire import encode
@@ -198,3 +199,32 @@ def test_client_list_leaves_out_a_peer_that_is_silent_or_goes_down():
     node.listener.peer_down("n3")
     node.wait(1)
     assert b"name=worker" in second.replies()[0]
+
+
+@pytest.mark.parametrize("crowded", ["n1", "n2"])
+def test_others_are_served_during_a_long_client_list(crowded):
+    cluster = Cluster()
+    first, second = cluster["n1"].client(), cluster["n1"].client()
+    crowd = [client_of(cluster[crowded], "CLIENT SETNAME w") for _ in range(SLICE_CLIENTS + 9)]
+    first.send("CLIENT LIST")
+    first.send("PING")
+    second.send("CLIENT LIST TYPE pubsub")
+    assert crowd[0].ask("ECHO served") == b"served"
+    assert first.replies() == []
+    crowd.pop().lose()
+    for node in [*cluster.nodes.values()] * 6:
+        node.wait(1)
+    lines, _ = first.replies()
+    assert lines.count(b" name=w ") == len(set(lines.splitlines())) - 2 == len(crowd)
+    assert second.replies() == [b""]
+
+
+def test_a_long_client_list_is_abandoned_with_its_connection():
+    node = Cluster()["n1"]
+    gone, other = node.client(), node.client()
+    gone.send("CLIENT LIST ID" + " 1" * 20 * SLICE_CLIENTS)
+    other.send("CLIENT LIST")
+    gone.lose()
+    for _ in range(2):
+        node.wait(1)
+    assert other.replies()[0].count(b"\n") == 1
