@@ -18,13 +18,11 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from sys import getsizeof
 from typing import Any, Final, TypeAlias, final
 from zlib import crc32
-
-from raftkv.kv.algorithms.interruptible import dict_from_keys
 
 LEAF_MAX: Final = 256
 _LONG_KEY_BYTES: Final = 8192
@@ -222,15 +220,20 @@ def without_key(node: Node, key: bytes) -> Node:
     return node
 
 
-def without(node: Node, keys: Iterable[bytes]) -> Node:
-    """Return the map without `keys`, all of which must be present."""
-    return _without(node, dict_from_keys(keys), _TOP_SHIFT)
+def without(node: Node, keys: Collection[bytes]) -> Node:
+    """Return the map without `keys`, which must be distinct and present."""
+    return _without(node, keys, _TOP_SHIFT)
 
 
-def _without(node: Node, keys: Leaf, shift: int) -> Node:
+def _without(node: Node, keys: Collection[bytes], shift: int) -> Node:
+    if len(keys) == size_of(node):
+        return {}
     if type(node) is Branch:
         children = node.children.copy()
-        for number, share in _partition(keys, shift):
+        shares: defaultdict[int, list[bytes]] = defaultdict(list)
+        for key in keys:
+            shares[crc32(key) >> shift & _FAN_MASK].append(key)
+        for number, share in shares.items():
             children[number] = _without(children[number], share, shift - _FAN_BITS)
         branch = Branch(children, node.size - len(keys))
         return branch if branch.size > LEAF_MAX else _merged(branch)

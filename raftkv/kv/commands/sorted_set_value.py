@@ -266,14 +266,19 @@ class SortedSet(Collection):
         return SortedSet(root, order, self.content_bytes - gone_bytes, self.size - len(gone)), gone
 
     def _without(self, gone: list[Ranked], order: persistent_list.Node) -> SortedSet:
+        """Complete a removal from the trees, given the new `order`."""
         size = self.size - len(gone)
         if len(gone) == 1:
             member = gone[0][1]
-            root, gone_bytes = persistent_map.without_key(self.root, member), len(member)
-        else:
-            members = [member for _, member in gone]
-            root, gone_bytes = persistent_map.without(self.root, members), sum(map(len, members))
-        return SortedSet(root, order, self.content_bytes - gone_bytes, size)
+            root = persistent_map.without_key(self.root, member)
+            return SortedSet(root, order, self.content_bytes - len(member), size)
+        if size < len(gone):
+            # The order of the map is never visible, so a new one will do.
+            kept = {member: score for score, member in persistent_list.part(order, 0, size)}
+            return SortedSet(persistent_map.updated({}, kept), order, sum(map(len, kept)), size)
+        members = [member for _, member in gone]
+        root = persistent_map.without(self.root, members)
+        return SortedSet(root, order, self.content_bytes - sum(map(len, members)), size)
 
 
 def _packed(ranked: list[Ranked], content_bytes: int) -> SortedSet | None:
