@@ -16,6 +16,7 @@ import pytest
 from tests.support.programs import require_tool
 from tests.support.repo import ROOT
 from tests.tools.bench import costs, large_cases, large_commands, turns
+from tests.tools.bench.costs import heap_bytes_each
 from tests.tools.bench.harness import loads
 from tests.tools.bench.harness.cost_workloads import CORE, SHAPES, WORKS
 from tests.tools.bench.harness.report import Spread
@@ -165,3 +166,19 @@ def test_a_short_run_of_caches() -> None:
     tables = loads.run_program([sys.executable, "-m", "tests.tools.bench.caches", *options.split()])
     for row in ("on followers", "after the leader is killed", "50 clients"):
         assert f"| {row} | " in tables
+
+
+@pytest.mark.slow
+@pytest.mark.pure
+@pytest.mark.parametrize(
+    ("name", "bytes_max"),
+    [
+        ("list of 10 elements of 10 B", 450),
+        ("set of 10 members of 10 B", 450),
+        ("sorted set of 10 members of 10 B", 600),
+        ("sorted set of 10 members of 10 B with TTL", 750),
+    ],
+)
+def test_a_small_collection_takes_little_of_the_heap(name, bytes_max):
+    (shape,) = (one for one in SHAPES if one.name == name)
+    assert 100 < heap_bytes_each(shape, 6000) <= bytes_max
