@@ -24,6 +24,8 @@ local PIECE_BYTES = 65536
 -- ------------------------------------------------------------------ encoding
 
 local ESCAPED = '[%z\1-\31"\\/\127]'
+-- Matches up to the first such byte, several times faster than a search for it.
+local UNTIL_ESCAPED = "^[_-~0-[#-. !%]^\128-\255]*()"
 local ESCAPES = {
   ['"'] = '\\"', ["\\"] = "\\\\", ["/"] = "\\/", ["\127"] = "\\u007f",
   ["\b"] = "\\b", ["\t"] = "\\t", ["\n"] = "\\n", ["\f"] = "\\f", ["\r"] = "\\r",
@@ -36,7 +38,7 @@ end
 -- Escape a string for use between quotes.
 local function escaped(text)
   if #text <= PIECE_BYTES then
-    return find(text, ESCAPED) and gsub(text, ESCAPED, ESCAPES) or text
+    return match(text, UNTIL_ESCAPED) <= #text and gsub(text, ESCAPED, ESCAPES) or text
   end
   local pieces = {}
   for first = 1, #text, PIECE_BYTES do
@@ -145,7 +147,7 @@ local function write(value, out, size, depth, settings)
     out[size] = before
     local kind = type(item)
     if kind == "string" then
-      if #item > PIECE_BYTES or find(item, ESCAPED) then
+      if #item > PIECE_BYTES or match(item, UNTIL_ESCAPED) <= #item then
         item = escaped(item)
       end
       size = size + 1

@@ -33,6 +33,12 @@ for value = -32, 127 do
   SHORT[value] = char(value % 256)
 end
 
+-- The headers of short strings, by size.
+local STRING_HEADS = {}
+for size = 0, 31 do
+  STRING_HEADS[size] = char(160 + size)
+end
+
 -- Encode an unsigned 32-bit integer in four bytes.
 local function four_bytes(value)
   local fourth = value % 256
@@ -105,7 +111,7 @@ local function write(value, out, size, depth)
   local kind = type(value)
   size = size + 1
   if kind == "string" then
-    out[size] = pack_size(#value, 160, 31, 217, 218, 219) .. value
+    out[size] = (STRING_HEADS[#value] or pack_size(#value, 160, 31, 217, 218, 219)) .. value
   elseif kind == "number" then
     if value % 1 == 0 and value >= -TWO_63 and value < TWO_63 then
       out[size] = SHORT[value] or pack_integer(value)
@@ -189,34 +195,22 @@ local FOLLOWING = {
   [217] = 1, [218] = 2, [219] = 4, [220] = 2, [221] = 4, [222] = 2, [223] = 4,
 }
 
--- Decode the value at a position inside the text; return it and the next position.
-local function read(text, at, depth)
-  local code = byte(text, at)
-  local size, is_map
+local NIL = 192
+-- By type code: the other values of one byte, and the sizes of short strings.
+local CONSTANTS, STRING_SIZES = {}, {}
+for code = 0, 255 do
+  STRING_SIZES[code] = code >= 160 and code < 192 and code - 160
+end
+for value, encoded in next, SHORT do
+  CONSTANTS[byte(encoded)] = value
+end
+CONSTANTS[194], CONSTANTS[195] = false, true
+
+-- Decode the value at a position, whose byte is `code`; return it and the next position.
+local function read(text, at, depth, code)
+  local size, following, is_map = STRING_SIZES[code], FOLLOWING[code], nil
   at = at + 1
-  if not code then
-    error("Missing bytes in input.", depth + 3)
-  elseif code < 128 then
-    return code, at
-  elseif code >= 224 then
-    return code - 256, at
-  elseif code >= 160 and code < 192 then
-    size = code - 160
-  elseif code < 144 then
-    size, is_map = code - 128, true
-  elseif code < 160 then
-    size, is_map = code - 144, false
-  elseif code == 192 then
-    return nil, at
-  elseif code == 194 then
-    return false, at
-  elseif code == 195 then
-    return true, at
-  else
-    local following = FOLLOWING[code]
-    if not following then
-      error("Bad data format in input.", depth + 3)
-    end
+  if following then
     local first, second, third, fourth = byte(text, at, at + following - 1)
     at = at + following
     if at > #text + 1 then
@@ -250,6 +244,16 @@ local function read(text, at, depth)
     elseif code > 219 then
       is_map = code > 221
     end
+  elseif not size then
+    if not code then
+      error("Missing bytes in input.", depth + 3)
+    elseif code >= 128 and code < 160 then
+      size, is_map = code % 16, code < 144
+    elseif code == NIL or CONSTANTS[code] ~= nil then
+      return CONSTANTS[code], at
+    else
+      error("Bad data format in input.", depth + 3)
+    end
   end
   if is_map == nil then
     local behind = at + size
@@ -262,24 +266,31 @@ local function read(text, at, depth)
     local kind = is_map and "hash" or "array"
     error("stack overflow (in function mp_decode_to_lua_" .. kind .. ")", depth + 3)
   end
-  local result = {}
-  if is_map then
-    for _ = 1, size do
-      local key
-      key, at = read(text, at, depth + 1)
-      if key == nil then
-        read(text, at, depth + 1)
-        error("table index is nil", 0)
-      elseif key ~= key then
-        read(text, at, depth + 1)
-        error("table index is NaN", 0)
+  -- Calls take most of the time, so short keys and values of one byte are decoded in place.
+  local result, length = {}, #text
+  for index = 1, size do
+    local key = index
+    if is_map then
+      code = byte(text, at)
+      local key_size = STRING_SIZES[code]
+      if key_size and at + key_size <= length then
+        key, at = sub(text, at + 1, at + key_size), at + key_size + 1
+      else
+        key, at = read(text, at, depth + 1, code)
+        if key == nil or key ~= key then
+          read(text, at, depth + 1, byte(text, at))
+          error(key and "table index is NaN" or "table index is nil", 0)
+        end
       end
-      result[key], at = read(text, at, depth + 1)
     end
-  else
-    for index = 1, size do
-      result[index], at = read(text, at, depth + 1)
+    code = byte(text, at)
+    local value = CONSTANTS[code]
+    if value ~= nil or code == NIL then
+      at = at + 1
+    else
+      value, at = read(text, at, depth + 1, code)
     end
+    result[key] = value
   end
   return result, at
 end
@@ -323,7 +334,7 @@ local function read_values(text, offset, limit)
   elseif offset > size then
     error("Start offset " .. offset .. " greater than input length " .. size .. ".", 3)
   end
-  local values, count, at = { false }, 1, offset + 1
+  local values, count, at = { false, false }, 1, offset + 1
   while at <= size and count - 1 ~= limit do
     if count > UNPACK_VALUES_MAX then
       error(
@@ -332,7 +343,7 @@ local function read_values(text, offset, limit)
       )
     end
     count = count + 1
-    values[count], at = read(text, at, 1)
+    values[count], at = read(text, at, 1, byte(text, at))
   end
   -- The number of bytes consumed, or -1 if the text is exhausted.
   values[1] = at <= size and at - 1 or -1
