@@ -88,14 +88,19 @@ def check_value(value: bytes, limits: Limits) -> None:
 
 def check_values(values: list[bytes], limits: Limits) -> None:
     """Raise `CommandError` if any of the values is too long."""
-    if values and max(map(len, values)) > limits.value_bytes_max:
-        raise CommandError(STRING_TOO_LONG)
+    limit = limits.value_bytes_max
+    for value in values:
+        if len(value) > limit:
+            raise CommandError(STRING_TOO_LONG)
 
 
 def check_keys(keys: list[bytes], limits: Limits) -> None:
     """Raise `CommandError` if any of the keys is too long."""
-    if keys:
-        check_key(max(keys, key=len), limits)
+    limit = limits.key_bytes_max
+    for key in keys:
+        if len(key) > limit:
+            check_key(max(keys, key=len), limits)
+            return
 
 
 def integer_argument(text: bytes) -> int:

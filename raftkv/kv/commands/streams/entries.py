@@ -19,7 +19,7 @@ from raftkv.kv.catalog.arguments import (
     Parser,
     check_key,
     check_keys,
-    check_value,
+    check_values,
     integer_argument,
     parse_key,
     parse_timeout_ms,
@@ -188,7 +188,7 @@ def parse_xadd(arguments: list[bytes], limits: Limits) -> Command:
     if (ms, number) == LOWEST:
         raise CommandError(ID_IS_ZERO)
     fields = args[1:]
-    check_value(max(fields, key=len), limits)
+    check_values(fields, limits)
     if policy != _KEEPREF:
         return (int(Opcode.XADD_WITH), arguments[1], *options, ms, number, *fields, policy)
     return (int(Opcode.XADD), arguments[1], *options, ms, number, *fields)
