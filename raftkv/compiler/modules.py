@@ -26,7 +26,7 @@ COMPILED: Final = _names("""
     kv.commands: counters expire generic hash_value hashes lists sets sorted_set_ranges sorted_sets
     kv.commands: messages sorted_set_value strings
     kv.commands.streams: entries packing value
-    kv.lua: calls dry_run effects interpreter runner runtime script_state
+    kv.lua: calls dry_run effects interpreter replies runner runtime script_state
     kv.scripts: eval
     kv.state: batch buckets caches collection database_counts deadline_index edits entries
     kv.state: entry_memory event_queue flushing history hot_loops keyspace leases memory_accounting
@@ -71,7 +71,6 @@ NEVER_COMPILED: Final = {
     "raftkv.kv.algorithms.glob_match": "the stall timer looks for its frames",
     "raftkv.kv.algorithms.interruptible": "the stall timer looks for its frames",
     "raftkv.kv.algorithms.long_string": "reads reference counts",
-    "raftkv.kv.lua.replies": "relies on RecursionError",
     "raftkv.kv.state.lazyfree": "reads reference counts",
     "raftkv.replica.stall_timer": "looks for its own frames",
     SAFE_POINT: "exists to enter the interpreter",

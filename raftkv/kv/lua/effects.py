@@ -173,7 +173,8 @@ class Scripting:
         return result
 
     def _limit_ms(self, keyspace: Keyspace) -> int:
-        return limit_in_force(keyspace.system.settings, SCRIPT_TIMEOUT, self._clock.limit_ms)
+        settings, limit_ms = keyspace.system.settings, self._clock.limit_ms
+        return limit_in_force(settings, SCRIPT_TIMEOUT, limit_ms) if settings else limit_ms
 
     def _time_left_ms(self, keyspace: Keyspace) -> int:
         """Return the time left for the scripts of a transaction.

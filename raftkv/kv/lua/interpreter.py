@@ -105,10 +105,10 @@ class Interpreter:
         references = [self._lua.globals() for _ in range(_REGISTRY_SLOTS)]
         references.clear()
 
-    def _limit_for(self, string_bytes: int) -> int:
+    def _limit_for(self, used: int, string_bytes: int) -> int:
         """Return an allocator limit under which lupa can pass strings of this total length."""
         # A new string may resize Lua's table of all strings, to at most half of its memory.
-        needed: int = self._lua.get_memory_used() * 3 // 2 + string_bytes + _CALL_BYTES
+        needed = used * 3 // 2 + string_bytes + _CALL_BYTES
         return needed if needed > self._bytes_max else self._bytes_max
 
     # ------------------------------------------------------------ tables
@@ -152,7 +152,7 @@ class Interpreter:
 
     # ------------------------------------------------------------ calls
 
-    def call(self, function: Any, string_bytes: int, *args: Any) -> Any:
+    def call(self, function: Any, string_bytes: int, args: tuple[Any, ...]) -> Any:
         """Call a Lua function under the memory limit.
 
         Args:
@@ -164,7 +164,7 @@ class Interpreter:
             ScriptStoppedError: A limit was exceeded, or the function raised an error.
         """
         lua, result = self._lua, None
-        lua.set_max_memory(self._limit_for(string_bytes))
+        lua.set_max_memory(self._limit_for(lua.get_memory_used(), string_bytes))
         try:
             result = function(*args)
         except LuaMemoryError:
@@ -201,11 +201,13 @@ class Interpreter:
             try:
                 if self._stop_reason is None:
                     result = function(*args)
+                    used: int = lua.get_memory_used()
                     if type(result) is bytes:
-                        if lua.get_memory_used() + len(result) > limit:
+                        if used + len(result) > limit:
                             self._check_fits(result)
-                        limit = self._limit_for(len(result))
-                    elif lua.get_memory_used() > limit:
+                            used = lua.get_memory_used()
+                        limit = self._limit_for(used, len(result))
+                    elif used > limit:
                         self.check_memory()
                     if lets_stack_grow:
                         limit += lua.get_memory_used()

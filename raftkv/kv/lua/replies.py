@@ -16,6 +16,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import INT64_MAX
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.lua.runtime import Runtime
+from raftkv.kv.lua.script_state import TimeLimit
 from raftkv.kv.scripts.eval import UndoneError
 from raftkv.types import Decimals, Members, NullArray, PairList, Pairs, Table
 
@@ -105,7 +106,7 @@ class ReplyConverter:
     """
 
     def __init__(
-        self, runtime: Runtime, protocol: int, bytes_max: int, check: Callable[[], None]
+        self, runtime: Runtime, protocol: int, bytes_max: int, time_limit: TimeLimit
     ) -> None:
         """Prepare to convert one reply.
 
@@ -113,13 +114,13 @@ class ReplyConverter:
             runtime: The Lua runtime that owns the values.
             protocol: The RESP version set by `redis.setresp`.
             bytes_max: Maximum accounted size of the reply.
-            check: Raises if the script's time limit has passed.
+            time_limit: That of the script.
         """
         self._runtime = runtime
         self._protocol = protocol
         self._bytes_max = bytes_max
         self.used_bytes = 0
-        self._check = check
+        self._time_limit = time_limit
 
     def read(self, value: Any) -> Any:
         """Convert a value recursively.
@@ -153,7 +154,13 @@ class ReplyConverter:
     def _read_table(self, value: Any, depth: int) -> Any:
         if depth >= DEPTH_MAX:
             raise CommandError(TOO_DEEP)
-        what, content, *rest = self._runtime.shape(value)
+        shape = self._runtime.shape(value, _UNPACKED_MAX, self._bytes_max - self.used_bytes)
+        what: bytes = shape[0]
+        content = shape[1]
+        if what == b"elements":
+            if len(shape) > 2:
+                self._time_limit.check()
+            return self._read_values(shape[2:], content, depth + 1)
         if type(content) is bytes:
             self._charge(len(content))
         if what == b"err":
@@ -164,7 +171,7 @@ class ReplyConverter:
             return float(content)
         if what == b"text":
             return content
-        elements = self._read_elements(content, rest[0], depth + 1)
+        elements = self._read_elements(content, shape[2], depth + 1)
         if what == b"map":
             return Pairs(elements)
         return Members(elements) if what == b"set" else elements
@@ -172,17 +179,20 @@ class ReplyConverter:
     def _read_elements(self, content: Any, length: int, depth: int) -> list[Any]:
         elements: list[Any] = []
         for first in range(1, length + 1, _UNPACKED_MAX):
-            self._check()
+            self._time_limit.check()
             last = min(length, first + _UNPACKED_MAX - 1)
             # Lua stores a repeated string only once, but unpacking copies every occurrence.
             room = self._bytes_max - self.used_bytes
-            size, *values = self._runtime.unpack_within(content, first, last, room)
-            self._charge(size + _ELEMENT_BYTES * len(values))
-            elements += [one if type(one) is bytes else self._read(one, depth) for one in values]
+            unpacked = self._runtime.unpack_within(content, first, last, room)
+            elements += self._read_values(unpacked[1:], unpacked[0], depth)
         return elements
 
+    def _read_values(self, values: tuple[Any, ...], string_bytes: int, depth: int) -> list[Any]:
+        self._charge(string_bytes + _ELEMENT_BYTES * len(values))
+        return [one if type(one) is bytes else self._read(one, depth) for one in values]
 
-def _integer(number: float) -> int:
+
+def _integer(number: Any) -> int:
     """Truncate a number as a C cast to a 64-bit integer does."""
     if number != number or abs(number) > INT64_MAX:
         return -INT64_MAX - 1

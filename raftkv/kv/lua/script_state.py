@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from operator import length_hint
 from typing import Final
 
 from raftkv.config.schema import Limits
@@ -42,7 +41,7 @@ class ScriptOutput:
     """
 
     def __init__(self, limits: Limits) -> None:
-        self._limits = limits
+        self._bytes_max = limits.request_bytes_max
         self.messages: list[list[bytes]] = []
         self.asker: object = None
         self.effects: list[Command] = []
@@ -57,11 +56,11 @@ class ScriptOutput:
     def note(self, command: Command, version: int) -> None:
         """Record a command as an effect that will be logged at this cluster version."""
         self.effects.append(command)
-        # `length_hint` is 0 for the operands that are not byte strings.
-        self.size = size = (
-            self.size + _OPERAND_BYTES * len(command) + sum(map(length_hint, command))
-        )
-        limit = self._limits.request_bytes_max
+        size = self.size + _OPERAND_BYTES * len(command)
+        for operand in command:
+            if type(operand) is bytes:
+                size += len(operand)
+        self.size, limit = size, self._bytes_max
         if version < cluster_version.CHUNKED_COMMANDS:
             limit = min(limit, _OLD_EFFECTS_BYTES_MAX)
         if size > limit:
@@ -72,7 +71,7 @@ class ScriptOutput:
     def publish(self, args: list[bytes]) -> None:
         """Queue a PUBLISH or SPUBLISH request."""
         self.published_bytes += sum(map(len, args)) + _MESSAGE_BYTES
-        limit = self._limits.request_bytes_max
+        limit = self._bytes_max
         if self.published_bytes > limit:
             raise ScriptStoppedError(
                 f"ERR script publishes more than {limit} bytes (limits.request_bytes_max){UNDONE}"

@@ -121,7 +121,7 @@ def _parse_run(opcode: Opcode, kind: ScriptKind) -> Parser:
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
         """EVAL script numkeys [key ...] [argument ...]"""
-        _, text, count, *args = arguments
+        text, count, args = arguments[1], arguments[2], arguments[3:]
         if is_digest:
             if len(text) != _DIGEST_LENGTH:
                 raise CommandError(NO_SCRIPT)
