@@ -110,3 +110,11 @@ def test_without_lupa_scripts_are_refused_with_the_reason(monkeypatch):
 @pytest.mark.parametrize("words", ["3 EVAL 'return 1' 0", "6 KV EVAL 0 EVAL 'return 1' 0"])
 def test_kv_txn_refuses_scripts_in_any_database(session, words):
     assert "scripts are not allowed in KV TXN" in str(session.ask(f"KV TXN 0 1 {words} 0"))
+
+
+@pytest.mark.parametrize("length", [0, 1, 200, 201])
+@pytest.mark.parametrize("metatable", ["nil", "{__index = error, __metatable = false}"])
+def test_a_returned_list_ends_at_its_first_gap_whatever_its_metatable(length, metatable):
+    fill = f"local list = {{[{length + 2}] = 0}} for i = 1, {length} do list[i] = i end"
+    reply = Leader().run(f"{fill} return setmetatable(list, {metatable})")
+    assert reply == list(range(1, length + 1))

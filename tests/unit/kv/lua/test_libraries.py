@@ -109,6 +109,10 @@ cmsgpack.unpack('\202\63\192\0\0') -> 1.5
 cmsgpack.unpack('\193') -> ! Bad data format in input.
 cmsgpack.unpack('\146\1') -> ! Missing bytes in input.
 cmsgpack.unpack('\129\192\1') -> ! table index is nil
+cmsgpack.unpack('\129\162a') -> ! Missing bytes in input.
+cmsgpack.unpack('\129\161a') -> ! Missing bytes in input.
+cmsgpack.unpack('\129\202\127\192\0\0\1') -> ! table index is NaN
+cmsgpack.unpack('\129\194\194')[false] -> false
 cmsgpack.unpack({}) -> ! bad argument #1 to 'unpack' (string expected, got table)
 cmsgpack.unpack_one('\1\2\3') -> 1 1
 cmsgpack.unpack_one('\1\2\3', 2) -> -1 3
@@ -338,3 +342,9 @@ def test_an_ordinary_document(lua: Any) -> None:
     # A null becomes a nil, and a field that is nil is none.
     del document["more"]
     assert json.loads(lua.execute("return (cjson.encode(cmsgpack.unpack(packed)))")) == document
+
+
+def test_json_escapes_only_control_bytes_quotes_and_slashes(lua: Any) -> None:
+    encode = lua.eval("function(code) return cjson.encode({'a' .. string.char(code)}) end")
+    escaped = {code for code in range(256) if encode(code) != b'["a%c"]' % code}
+    assert escaped == {*range(32), *b'"/\\\x7f'}
