@@ -151,21 +151,21 @@ class Set(Collection):
 
     def updated(self, members: list[bytes]) -> tuple[Set, Edit | None]:
         """Add `members`, which must be distinct and missing."""
-        size = self.size + len(members)
-        if type(self.root) is bytes:
+        root, size = self.root, self.size + len(members)
+        if type(root) is bytes:
             content_bytes = self.content_bytes + sum(map(len, members))
             if packed_items.fits(size, content_bytes) and (
-                packed := packed_items.inserted(self.root, self.size, self.size, members)
+                packed := packed_items.inserted(root, self.size, self.size, members)
             ):
                 is_few = is_worth_an_edit(len(members), self.size)
                 return Set(packed, content_bytes, size), (_ADDED, members, None) if is_few else None
             return Set(self.as_map(), self.content_bytes, self.size).updated(members)
         splits = self.size <= persistent_map.LEAF_MAX < size
-        edit = (_ADDED, members, map_order.before_splitting(self.root) if splits else None)
+        edit = (_ADDED, members, map_order.before_splitting(root) if splits else None)
         if len(members) == 1:
-            root, _ = persistent_map.with_entry(self.root, members[0], None)
+            root, _ = persistent_map.with_entry(root, members[0], None)
             return Set(root, self.content_bytes + len(members[0]), size), edit
-        root = persistent_map.updated(self.root, dict_from_keys(members))
+        root = persistent_map.updated(root, dict_from_keys(members))
         changed = Set(root, self.content_bytes + sum(map(len, members)), size)
         return changed, edit if is_worth_an_edit(len(members), self.size) else None
 
