@@ -45,7 +45,7 @@ def parse_integer(text: bytes) -> int | None:
 
     No plus sign, no whitespace, no leading zeros, no `-0`.
     """
-    if len(text) <= _SHORT_DIGITS_MAX and text.isdigit() and text[0] != _ZERO:
+    if len(text) <= _SHORT_DIGITS_MAX and text.isdigit() and (text[0] != _ZERO or len(text) == 1):
         return int(text)
     if _INTEGER.fullmatch(text) is None:
         return None

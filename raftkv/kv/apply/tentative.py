@@ -37,7 +37,8 @@ def expire_due(keyspace: Keyspace, keys_max: int) -> None:
     keyspace.expire_due(keys_max)
     keyspace.system.sessions.expire_due(keyspace.lease_time_ms)
     keyspace.system.sessions.expired.clear()
-    chunked_commands.discard_overdue(keyspace)
+    if keyspace.system.chunks:
+        chunked_commands.discard_overdue(keyspace)
 
 
 def execute(

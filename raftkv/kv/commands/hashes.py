@@ -7,7 +7,6 @@ from typing import Final
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import packed_map, persistent_map
-from raftkv.kv.algorithms.interruptible import dict_from_pairs
 from raftkv.kv.algorithms.numbers import (
     INT64_MAX,
     INT64_MIN,
@@ -87,7 +86,8 @@ def hset(keyspace: Keyspace, command: Command) -> object:
     key, flags = command[1], command[2]
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
-    fields = None if len(command) == 5 else dict_from_pairs(command[3::2], command[4::2])
+    end = len(command)
+    fields = None if end == 5 else {command[at]: command[at + 1] for at in range(3, end, 2)}
     if flags & _NX and before.get(command[3]) is not None:
         return 0
     if fields is None:

@@ -47,6 +47,8 @@ def to_lua(value: Any, table_from: Callable[[Any], Any], protocol: int) -> Any:
     kind = type(value)
     if kind is bytes or kind is int:
         return value
+    if kind is list:
+        return _list_to_lua(value, table_from, protocol)
     if kind is str:
         return table_from({b"ok": value.encode("utf-8", "surrogateescape")})
     if value is None or kind is NullArray:

@@ -14,7 +14,9 @@ BUCKET_COUNT: Final = 1024
 # Each bucket covers 16 of Redis Cluster's 16384 hash slots.
 SLOT_SHIFT: Final = 4
 BUCKET_MASK: Final = BUCKET_COUNT - 1
+# Compiled code looks up an imported name at each use, but not a constant.
+_crc16: Final = crc_hqx
 
 
 def bucket_of(key: bytes) -> int:
-    return crc_hqx(key, 0) >> SLOT_SHIFT & BUCKET_MASK
+    return _crc16(key, 0) >> SLOT_SHIFT & BUCKET_MASK
