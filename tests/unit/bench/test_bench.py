@@ -111,8 +111,8 @@ def test_a_short_run_of_a_variant(tmp_path: Path, variant: str) -> None:
 
 @pytest.mark.long
 def test_a_short_growth(tmp_path: Path) -> None:
-    facts = run_bench("growth", tmp_path, "--keys", "50000", "--writes", "1")
-    assert [figure > 0 for figure in facts["figures"]["50000"]] == [True] * 3
+    facts = run_bench("growth", tmp_path, "--keys", "50000", "--writes", "1", "--rounds", "1")
+    assert [figure > 0 for figure in facts["figures"]["50000"]["pure"]] == [True] * 6
 
 
 def test_a_load_program_that_fails_is_told() -> None:
