@@ -29,6 +29,7 @@ COMPILED: Final = _names("""
     kv.lua: calls dry_run effects interpreter replies runner runtime script_state
     kv.scripts: eval
     kv.state: batch buckets caches collection database_counts deadline_index edits entries
+    kv.state: deadline_loader
     kv.state: entry_memory event_queue flushing history hot_loops keyspace leases memory_accounting
     kv.state: node_local recent_messages savepoints script_cache sessions system tombstones undo
     node: peers

@@ -97,8 +97,10 @@ class SnapshotLoader:
 
     __slots__ = (
         "_buffer",
+        "_deadlines",
         "_digest",
         "_ended",
+        "_field_deadlines",
         "_history",
         "_keyspace",
         "_session",
@@ -108,6 +110,7 @@ class SnapshotLoader:
 
     def __init__(self) -> None:
         self._keyspace = Keyspace()
+        self._deadlines, self._field_deadlines = self._keyspace.deadline_loaders()
         self._history = HistoryLoader(self._keyspace.held)
         self._digest = blake2b(digest_size=SNAPSHOT_HASH_BYTES)
         self._buffer = bytearray()
@@ -145,6 +148,13 @@ class SnapshotLoader:
             position = end
         self._buffer += whole[position:]
 
+    def index_slice(self) -> bool:
+        """After the last `feed`, index some deadlines; return whether more are left.
+
+        `finish` indexes all that are left in one pause.
+        """
+        return self._deadlines.build_slice() or self._field_deadlines.build_slice()
+
     def finish(self) -> KvStore:
         """Return the store; the loader is unusable afterwards.
 
@@ -153,6 +163,8 @@ class SnapshotLoader:
         """
         if self.meta is None or not self._ended or self._buffer:
             raise ProtocolError("snapshot is truncated")
+        while self.index_slice():
+            pass
         meta, keyspace = self.meta, self._keyspace
         if meta.history is None:
             history = History(meta.revision)
@@ -403,4 +415,4 @@ class SnapshotLoader:
             raise ProtocolError(
                 f"corrupt snapshot: a key is in the wrong bucket of the hash table, bucket {number}"
             )
-        self._keyspace.load_entries(number, entries)
+        self._keyspace.load_entries(number, entries, self._deadlines, self._field_deadlines)

@@ -38,14 +38,11 @@ class DeadlineIndex:
         self._keys: list[list[bytes]] = []
         # One fewer than there are chunks: the last has no bound.
         self._bounds: list[tuple[int, bytes]] = []
+        self.count = 0
+        self.first_ms: int = NEVER
         items = iter(ordered)
         while chunk := list(islice(items, CHUNK_ITEMS_MAX)):
-            self._times.append([deadline_ms for deadline_ms, _ in chunk])
-            self._keys.append([key for _, key in chunk])
-            self._bounds.append(chunk[-1])
-        del self._bounds[-1:]
-        self.count = sum(map(len, self._times))
-        self.first_ms: int = self._times[0][0] if self._times else NEVER
+            self.extend([deadline_ms for deadline_ms, _ in chunk], [key for _, key in chunk])
 
     def __len__(self) -> int:
         return self.count
@@ -61,6 +58,17 @@ class DeadlineIndex:
     def first(self) -> tuple[int, bytes]:
         """The earliest deadline and its key; the index must not be empty."""
         return self.first_ms, self._keys[0][0]
+
+    def extend(self, times: list[Shared], keys: list[bytes]) -> None:
+        """Append items that are in order, and above all others."""
+        for first in range(0, len(keys), CHUNK_ITEMS_MAX):
+            if self._times:
+                self._bounds.append((self._times[-1][-1], self._keys[-1][-1]))
+            else:
+                self.first_ms = times[0]
+            self._times.append(times[first : first + CHUNK_ITEMS_MAX])
+            self._keys.append(keys[first : first + CHUNK_ITEMS_MAX])
+        self.count += len(keys)
 
     def add(self, deadline_ms: Shared, key: bytes) -> Shared:
         """Add a new item.

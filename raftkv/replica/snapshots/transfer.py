@@ -429,11 +429,12 @@ class SnapshotInbox:
             self._fail(outcome)
             return
         try:
-            if outcome == b"":
+            # At the end of the file, each further round indexes some deadlines.
+            if outcome == b"" and not loader.index_slice():
                 reader.close()
                 self._loaded(node, meta, loader)
                 return
-            if outcome is not None:
+            if outcome:
                 loader.feed(outcome)
         except ProtocolError as error:
             self._fail(error)
