@@ -429,6 +429,18 @@ class Limits:
             "40 ms for each MB of the data and its history if that is more.",
         ),
     ] = 3000
+    snapshot_replay_percent: Annotated[
+        int,
+        Number(
+            0,
+            10_000,
+            "percent",
+            "A snapshot is also due once the log took this share of a snapshot's encoding time to "
+            "apply, and at least `snapshot_replay_ms`. Lower values restart faster and write more. "
+            "0 disables it, and is the default if `snapshot_log_bytes`, `snapshot_log_percent` or "
+            "`snapshot_replay_ms` is set.",
+        ),
+    ] = 300
     snapshot_keep_log_bytes: Annotated[
         int,
         Number(

@@ -115,6 +115,7 @@ class SnapshotManager:
         )
         self.snapshotter = Snapshotter(
             core=context.core,
+            clock=clock,
             snapshots=recovered.snapshots,
             background=background,
             observer=observer,

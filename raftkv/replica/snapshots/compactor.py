@@ -61,13 +61,16 @@ class Compactor:
         self._free_space_ms = 0
         self._has_one_snapshot = self.owes_reserve = self.is_clearing = False
 
-    def keep_from(self, index: Index) -> Index:
+    def keep_from(self, index: Index, *, for_absent: bool = False) -> Index:
         """Return the first log index to keep when the log is compacted after a snapshot.
 
         A tail is kept for followers that lag slightly. Up to a limit, so are the entries needed by
         a follower that is receiving an older snapshot or catching up from the log. Otherwise it
         would have to start over with a snapshot, and a slow follower might never finish. If the
         disk has no space for the log, nothing is kept. The engine decides what a witness keeps.
+
+        A snapshot that only shortens the replay passes `for_absent`. The leader then also keeps the
+        log of disconnected followers that are less than an interval of bytes behind.
         """
         if self._space.missing_bytes or self._core.is_witness:
             return Index(index + 1)
@@ -80,6 +83,11 @@ class Compactor:
         needed = [
             at for at in (self._pinned(), self._core.lowest_follower_match()) if at is not None
         ]
+        if for_absent and is_wanted and self._core.is_leader:
+            oldest = Index(log.first_within(index, self._schedule.interval_bytes) - 1)
+            # A new leader does not know how far its crashed predecessor got.
+            matches = [peer.match_index or oldest for peer in self._core.peer_statuses()]
+            needed += [match for match in matches if match >= oldest]
         if needed:
             bound = PINNED_SHARE * self._schedule.interval_bytes
             pinned = max(min(needed) + 1, log.first_within(index, bound))

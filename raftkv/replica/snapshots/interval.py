@@ -5,6 +5,7 @@ That keeps the cost of a write constant. The interval is never below `limits.sna
 above it, it is bounded by the time to replay the log and by the free disk space.
 
 A few bytes of log may take seconds to apply, so there is also an interval of measured apply time.
+It follows the measured cost of a snapshot (ADR 89).
 """
 
 from __future__ import annotations
@@ -20,8 +21,10 @@ REVISION_BYTES = 100
 ENTRY_BYTES = 1000
 # About how much of a store is written or loaded in a millisecond of processor time.
 SNAPSHOT_BYTES_PER_MS = 100_000
-# Applying may take this multiple of the cost of a snapshot before one is due.
+# Limit: applying may take this multiple of that estimate before a snapshot is due.
 REPLAY_SHARE = 4
+# Limit: the speed that encoding counts as. Large values are quick to encode, but not to write.
+ENCODED_BYTES_PER_MS_MAX = 500_000
 # Stands for the apply time of a log that a shutdown snapshot let the node skip.
 UNKNOWN_REPLAY_MS = 1 << 40
 
@@ -34,9 +37,13 @@ class UncoveredLog(NamedTuple):
     revisions: int
 
 
-def interval_ms(limits: Limits, store_bytes: int) -> int:
+def interval_ms(limits: Limits, store_bytes: int, encoded_bytes_per_ms: int) -> int:
     """Return the apply time after which a snapshot is due."""
-    return max(limits.snapshot_replay_ms, REPLAY_SHARE * store_bytes // SNAPSHOT_BYTES_PER_MS)
+    interval = REPLAY_SHARE * store_bytes // SNAPSHOT_BYTES_PER_MS
+    if limits.snapshot_replay_percent:
+        encoding_ms = store_bytes // min(encoded_bytes_per_ms, ENCODED_BYTES_PER_MS_MAX)
+        interval = min(interval, encoding_ms * limits.snapshot_replay_percent // 100)
+    return max(limits.snapshot_replay_ms, interval)
 
 
 def shortens_restart(limits: Limits, store_bytes: int, replay_ms: int) -> bool:

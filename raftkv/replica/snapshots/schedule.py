@@ -9,7 +9,13 @@ from typing import Final
 from raftkv.config.schema import Limits
 from raftkv.kv.store import KvStore
 from raftkv.replica.log.disk_reserve import store_bytes
-from raftkv.replica.snapshots.interval import UncoveredLog, interval_bytes, interval_ms
+from raftkv.replica.snapshots.interval import (
+    SNAPSHOT_BYTES_PER_MS,
+    UNKNOWN_REPLAY_MS,
+    UncoveredLog,
+    interval_bytes,
+    interval_ms,
+)
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.types import Index, SnapshotMeta, SnapshotStats
 
@@ -17,6 +23,8 @@ from raftkv.types import Index, SnapshotMeta, SnapshotStats
 MEASURE_MS: Final = 100
 # Log bytes to wait for after a failed attempt.
 RETRY_BYTES: Final = 1 << 20
+# A smaller snapshot says too little about the speed of encoding.
+MEASURED_BYTES_MIN: Final = 1 << 22
 
 
 class SnapshotSchedule:
@@ -49,6 +57,7 @@ class SnapshotSchedule:
         self.interval_bytes = limits.snapshot_log_bytes
         self._log_ms = self.replay_ms = replay_ms
         self._interval_ms = limits.snapshot_replay_ms
+        self._encoded_bytes_per_ms = SNAPSHOT_BYTES_PER_MS
         self._measure_ms = 0
         self.snapshot_index = snapshot_index
         self.is_lost = False
@@ -75,6 +84,16 @@ class SnapshotSchedule:
         """The log since the last attempt, in intervals of bytes or of time, whichever is more."""
         return max(self._log_bytes / self.interval_bytes, self._log_ms / self._interval_ms)
 
+    @property
+    def replay_intervals(self) -> float:
+        """What a restart would replay, in intervals of time; 0 if that is unknown."""
+        return self.replay_ms / self._interval_ms if self.replay_ms < UNKNOWN_REPLAY_MS else 0.0
+
+    def note_encoded(self, size_bytes: int, duration_ms: int) -> None:
+        """Record the main thread's time to encode a store of this accounted size."""
+        if size_bytes >= MEASURED_BYTES_MIN:
+            self._encoded_bytes_per_ms = max(1, size_bytes // max(1, duration_ms))
+
     def measure(self, store: KvStore, now_ms: int) -> None:
         """Recompute the interval, unless that was just done."""
         if now_ms < self._measure_ms:
@@ -85,7 +104,7 @@ class SnapshotSchedule:
             entries=store.applied_index - self.snapshot_index,
             revisions=store.revision - self._saved_revision,
         )
-        self._interval_ms = interval_ms(self.limits, store_bytes(store))
+        self._interval_ms = interval_ms(self.limits, store_bytes(store), self._encoded_bytes_per_ms)
         self.interval_bytes = interval_bytes(
             self.limits, store_bytes(store), log, self._snapshots.free_bytes
         )

@@ -3,7 +3,7 @@
 A snapshot is taken on request, or once an interval of log has been applied since the last one
 (`replica.snapshots.schedule`). The main thread encodes the store piece by piece. The background
 worker compresses and writes one piece at a time, then reads the file back in pieces, with a pause
-after each (ADR 32).
+after each (ADR 32). Once a restart would take long, it keeps pace with the writes (ADR 89).
 
 The file gets its final name only once a checkpoint at or after its index shows that a quorum has
 the same data in memory (`replica.snapshots.checkpoints`). A bit flip in this node's memory must not
@@ -26,6 +26,7 @@ from raftkv.engine.ready import SnapshotTaken
 from raftkv.errors import DiskFullError
 from raftkv.kv.snapshot.writer import StateSnapshot
 from raftkv.kv.store import KvStore
+from raftkv.replica.log.disk_reserve import store_bytes
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.snapshots.compactor import Compactor
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
@@ -34,6 +35,7 @@ from raftkv.seams import (
     DISK_FULL,
     SNAPSHOT_DAMAGED,
     STATES_DIFFER,
+    Clock,
     Completion,
     Failure,
     Observer,
@@ -54,6 +56,11 @@ PIECE_INTERVAL_MS: Final = 8
 PRESSED_PIECES: Final = 3
 # So many if the values that it retains could also exhaust the memory.
 _URGENT_PIECES: Final = 12
+# To keep pace with the writes, a piece is written, or a chunk read back, for so much apply time.
+_APPLY_MS_PER_PIECE: Final = 2
+_APPLY_MS_PER_CHUNK: Final = 1
+# Limit: pieces or chunks taken at once for that reason.
+PACED_MAX: Final = 8
 # A snapshot is overdue at this multiple of the interval. A single large value would reach a
 # multiple of 1.
 OVERDUE_SHARE: Final = 2
@@ -83,6 +90,10 @@ class _Attempt:
             written file waits for a quorum.
         steps: The steps that finish the file, once a quorum has confirmed its data.
         has_checkpoint: A checkpoint that could confirm it has been applied.
+        size_bytes: Accounted size of the frozen store.
+        encoding_ms: The main thread's time for the pieces so far.
+        replay_ms: The schedule's value when the worker got its last job.
+        bounds_replay: The log has reached an interval of apply time.
     """
 
     def __init__(
@@ -93,6 +104,8 @@ class _Attempt:
         *,
         now_ms: int,
         at_checkpoint: bool,
+        size_bytes: int,
+        replay_ms: int,
     ) -> None:
         self.state_snapshot = state_snapshot
         self.pieces: Iterator[bytes] = state_snapshot.slices()
@@ -104,6 +117,10 @@ class _Attempt:
         self.steps: Iterator[SnapshotMeta | None] | None = None
         self.is_written = False
         self.written_ms: int | None = None
+        self.size_bytes = size_bytes
+        self.encoding_ms = 0
+        self.replay_ms = replay_ms
+        self.bounds_replay = False
         self._meta = meta
 
     def meta(self) -> SnapshotMeta:
@@ -116,6 +133,10 @@ class _Attempt:
 def _write_all(writer: SnapshotWriter, pieces: Sequence[bytes]) -> None:
     for piece in pieces:
         writer.write(piece)
+
+
+def _take_steps(steps: Iterator[SnapshotMeta | None], count: int) -> SnapshotMeta | None:
+    return list(islice(steps, count))[-1]
 
 
 def snapshot_meta(
@@ -149,6 +170,7 @@ class Snapshotter:
         self,
         *,
         core: RaftCore,
+        clock: Clock,
         snapshots: SnapshotStore,
         background: Worker,
         observer: Observer,
@@ -163,6 +185,7 @@ class Snapshotter:
         fail: Callable[[BaseException], None],
     ) -> None:
         self._core = core
+        self._clock = clock
         self._snapshots = snapshots
         self._background = background
         self._observer = observer
@@ -274,7 +297,13 @@ class Snapshotter:
             self._give_up(DISK_FULL)
             return
         self._attempt = _Attempt(
-            state_snapshot, writer, meta, now_ms=now_ms, at_checkpoint=at_checkpoint
+            state_snapshot,
+            writer,
+            meta,
+            now_ms=now_ms,
+            at_checkpoint=at_checkpoint,
+            size_bytes=store_bytes(store),
+            replay_ms=self._schedule.replay_ms,
         )
         self._continue(self._attempt, now_ms)
 
@@ -296,20 +325,33 @@ class Snapshotter:
             self._confirm(attempt, now_ms)
         elif now_ms >= attempt.next_ms or self._is_pressed(attempt):
             if attempt.steps is not None:
-                self._submit(attempt, partial(next, attempt.steps), self._step_done, now_ms)
+                count = self._paced_count(attempt, _APPLY_MS_PER_CHUNK)
+                job = partial(_take_steps, attempt.steps, count)
+                self._submit(attempt, job, self._step_done, now_ms)
             else:
                 self._write_pieces(attempt, now_ms)
 
     def _is_pressed(self, attempt: _Attempt) -> bool:
-        is_overdue = self._schedule.intervals >= OVERDUE_SHARE
+        # The replay includes the log from before a crash, which each further crash would lengthen.
+        is_overdue = max(self._schedule.intervals, self._schedule.replay_intervals) >= OVERDUE_SHARE
         return is_overdue or self.is_urgent or attempt.state_snapshot.retains_too_much
+
+    def _paced_count(self, attempt: _Attempt, apply_ms_each: int) -> int:
+        """Return the size of a job that makes up for the writes since the last one."""
+        if self._schedule.replay_intervals >= 1:
+            attempt.bounds_replay = True
+        applied_ms = self._schedule.replay_ms - attempt.replay_ms if attempt.bounds_replay else 0
+        return max(1, min(applied_ms // apply_ms_each, PACED_MAX))
 
     def _write_pieces(self, attempt: _Attempt, now_ms: int) -> None:
         """Pass more snapshot data to the worker, or record that all of it has been written."""
         count = PRESSED_PIECES if self._is_pressed(attempt) else 1
         if count > 1 and attempt.state_snapshot.is_short_of_memory:
             count = _URGENT_PIECES
+        count = max(count, self._paced_count(attempt, _APPLY_MS_PER_PIECE))
+        begun_ms = self._clock.now_ms()
         pieces = list(islice(attempt.pieces, count))
+        attempt.encoding_ms += self._clock.now_ms() - begun_ms
         if pieces:
             self.took_pieces = True
             job = partial(_write_all, attempt.writer, pieces)
@@ -317,6 +359,7 @@ class Snapshotter:
             return
         attempt.next_ms = None
         attempt.is_written = True
+        self._schedule.note_encoded(attempt.size_bytes, attempt.encoding_ms)
         if attempt.at_checkpoint or (self.is_urgent and not self._core.is_witness):
             image_format = attempt.state_snapshot.meta.format
             self._corruption_check.note_snapshot_hash(
@@ -332,6 +375,7 @@ class Snapshotter:
         now_ms: int,
     ) -> None:
         attempt.next_ms = None
+        attempt.replay_ms = self._schedule.replay_ms
         self._background.submit(job, partial(done, attempt, now_ms + PIECE_INTERVAL_MS))
 
     def _worked(self, attempt: _Attempt, next_ms: int, outcome: object) -> None:
@@ -347,7 +391,7 @@ class Snapshotter:
         if outcome is None or isinstance(outcome, BaseException):
             self._worked(attempt, next_ms, outcome)
         else:
-            self._finished(outcome, next_ms - PIECE_INTERVAL_MS - attempt.started_ms)
+            self._finished(attempt, outcome, next_ms - PIECE_INTERVAL_MS - attempt.started_ms)
 
     def _confirm(self, attempt: _Attempt, now_ms: int) -> None:
         """Finish the snapshot once a quorum is known to have the same data."""
@@ -431,13 +475,14 @@ class Snapshotter:
         for completion in waiting:
             completion.fail(failure)
 
-    def _finished(self, taken: SnapshotMeta, duration_ms: int) -> None:
+    def _finished(self, attempt: _Attempt, taken: SnapshotMeta, duration_ms: int) -> None:
         self._attempt = None
         self._damaged_count = 0
         # Delivering runs a turn, which may start the next attempt for other requests.
         waiting, self._waiting = self._waiting, []
         if self._schedule.note_taken(taken, duration_ms):
-            self._deliver(SnapshotTaken(taken, self._compactor.keep_from(taken.index)))
+            first = self._compactor.keep_from(taken.index, for_absent=attempt.bounds_replay)
+            self._deliver(SnapshotTaken(taken, first))
         self._observer.event("snapshot_taken", index=taken.index, keys=taken.keys)
         self._compactor.note_taken()
         for completion in waiting:

@@ -59,6 +59,18 @@ def test_an_explicit_snapshot_interval_does_not_grow_unless_that_is_set_too() ->
     assert fitted(snapshot_keep_log_bytes=64 * MIB)["snapshot_log_percent"] == 100
 
 
+@pytest.mark.parametrize(
+    "given",
+    [{"snapshot_log_bytes": MIB}, {"snapshot_log_percent": 100}, {"snapshot_replay_ms": 3000}],
+)
+def test_an_explicit_snapshot_interval_is_not_shortened_unless_that_is_set_too(
+    given: dict[str, int],
+) -> None:
+    assert fitted()["snapshot_replay_percent"] == 300
+    assert fitted(**given)["snapshot_replay_percent"] == 0
+    assert fitted(**given, snapshot_replay_percent=100)["snapshot_replay_percent"] == 100
+
+
 def test_a_short_log_keeps_less_behind_its_snapshots() -> None:
     assert fitted(snapshot_log_bytes=MIB)["snapshot_keep_log_bytes"] == MIB
 

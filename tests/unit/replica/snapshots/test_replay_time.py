@@ -42,8 +42,41 @@ def test_a_few_expensive_entries_make_a_snapshot_due(monkeypatch, when):
 
 
 def test_a_large_store_takes_snapshots_less_often():
-    assert [interval_ms(LIMITS, size) for size in (4_000_000, 10**9)] == [3000, 40_000]
+    limits = replace(LIMITS, snapshot_replay_percent=0)
+    assert [interval_ms(limits, size, 200_000) for size in (4_000_000, 10**9)] == [3000, 40_000]
     assert [shortens_restart(LIMITS, 10**9, ms) for ms in (9000, 10_000)] == [False, True]
+
+
+def test_the_interval_follows_the_speed_of_encoding_within_bounds():
+    speeds = (1, 100_000, 200_000, 10**9)
+    assert [interval_ms(LIMITS, 10**9, one) for one in speeds] == [40_000, 30_000, 15_000, 6000]
+    assert interval_ms(LIMITS, 4_000_000, 200_000) == LIMITS.snapshot_replay_ms
+
+
+@pytest.mark.parametrize(
+    ("absent", "writes", "installs"), [(follower_of, 5, 0), (leader_of, 5, 0), (follower_of, 15, 1)]
+)
+def test_a_snapshot_by_apply_time_keeps_one_interval_of_log_for_an_absent_node(
+    absent, writes, installs
+):
+    limits = replace(
+        LIMITS, snapshot_log_bytes=80_000, snapshot_log_percent=0, snapshot_keep_log_bytes=0
+    )
+    cluster = healthy(limits=limits)
+    node = absent(cluster)
+    node.crash(power_cut=False)
+    cluster.run(2000)
+    replica = leader_of(cluster).replica
+    for _ in range(writes // 5):
+        for _ in range(5):
+            write(cluster, bytes(7000))
+        written = replica.store.applied_index
+        replica.snapshots.schedule.note_apply_time(limits.snapshot_replay_ms)
+        cluster.run(1000)
+        assert replica.status().snapshot_index >= written
+    node.start()
+    cluster.run_until(cluster.converged)
+    assert cluster.events.get("snapshot_installed", 0) == installs
 
 
 def with_log(replay_ms=2000):

@@ -10,16 +10,17 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.errors import DiskFailedError, DiskFullError
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot.writer import PIECE_BYTES_MAX
+from raftkv.kv.snapshot.writer import PIECE_BYTES_MAX, StateSnapshot
 from raftkv.kv.state import views
 from raftkv.replica.snapshots import snapshotter
-from raftkv.replica.snapshots.snapshotter import PIECE_INTERVAL_MS, PRESSED_PIECES
+from raftkv.replica.snapshots.interval import UNKNOWN_REPLAY_MS
+from raftkv.replica.snapshots.snapshotter import PACED_MAX, PIECE_INTERVAL_MS, PRESSED_PIECES
 from raftkv.storage.encryption_keys import KeyRing, make_key
 from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshots import SnapshotWriter
 from raftkv.types import Index
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot
-from tests.support.sim.healthy_cluster import append, call, leader_of
+from tests.support.sim.healthy_cluster import append, call, healthy, leader_of
 
 
 def led(limits: Limits | None = None) -> tuple[Cluster, SimNode]:
@@ -249,6 +250,64 @@ def test_a_snapshot_does_not_pause_when_the_next_one_is_overdue() -> None:
     assert writing_ms < 0.5 * pauses_ms
     # Still step by step, but without pauses.
     assert reading_ms < 0.9 * pauses_ms
+
+
+@pytest.mark.parametrize(
+    ("replay_ms", "apply_ms", "pieces", "chunks"),
+    [
+        pytest.param(0, 4, 1, 1, id="short log"),
+        pytest.param(3000, 0, 1, 1, id="idle"),
+        pytest.param(3000, 4, 2, 4, id="busy"),
+        pytest.param(3000, 100, PACED_MAX, PACED_MAX, id="very busy"),
+        pytest.param(6000, 0, PRESSED_PIECES, 1, id="log of several crashes"),
+        pytest.param(UNKNOWN_REPLAY_MS, 0, 1, 1, id="after a shutdown snapshot"),
+    ],
+)
+def test_a_snapshot_keeps_pace_with_the_writes_once_the_replay_is_long(
+    monkeypatch: pytest.MonkeyPatch, replay_ms: int, apply_ms: int, pieces: int, chunks: int
+) -> None:
+    cluster = healthy(size=1, limits=Limits(wal_segment_bytes=1 << 20, disk_reserve_bytes_max=0))
+    node = leader_of(cluster)
+    fill_pieces(cluster, node, PACED_MAX + 1)
+    schedule = node.replica.snapshots.schedule
+
+    def sizes_of(name: str, size: Callable[[Any], int]) -> list[int]:
+        sizes, job = [], getattr(snapshotter, name)
+
+        def noted(target: Any, work: Any) -> Any:
+            sizes.append(size(work))
+            schedule.note_apply_time(apply_ms)
+            return job(target, work)
+
+        monkeypatch.setattr(snapshotter, name, noted)
+        return sizes
+
+    written, read = sizes_of("_write_all", len), sizes_of("_take_steps", int)
+    schedule.note_apply_time(replay_ms)
+    assert call(cluster, node.replica.snapshots.take) == [schedule.snapshot_index]
+    assert (max(written), max(read)) == (pieces, chunks)
+
+
+@pytest.mark.parametrize("encoding_ms", [40, 60])
+def test_the_next_snapshot_is_due_at_a_multiple_of_the_time_to_encode_the_last(
+    monkeypatch: pytest.MonkeyPatch, encoding_ms: int
+) -> None:
+    limits = Limits(wal_segment_bytes=1 << 20, disk_reserve_bytes_max=0, snapshot_replay_ms=100)
+    cluster = healthy(size=1, limits=limits)
+    node, later_pieces = leader_of(cluster), StateSnapshot._later_pieces
+    fill_pieces(cluster, node, 9)
+
+    def slow(state: StateSnapshot) -> Any:
+        node.clock._boot_offset_ms += encoding_ms
+        return later_pieces(state)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(StateSnapshot, "_later_pieces", slow)
+        call(cluster, node.replica.snapshots.take)
+    cluster.run(200)
+    schedule = node.replica.snapshots.schedule
+    schedule.note_apply_time(encoding_ms * limits.snapshot_replay_percent // 100)
+    assert schedule.intervals == pytest.approx(1, abs=0.03)
 
 
 @pytest.mark.slow
