@@ -440,7 +440,7 @@ class Limits:
             "0 disables it, and is the default if `snapshot_log_bytes`, `snapshot_log_percent` or "
             "`snapshot_replay_ms` is set.",
         ),
-    ] = 300
+    ] = 250
     snapshot_keep_log_bytes: Annotated[
         int,
         Number(

@@ -66,7 +66,7 @@ def test_an_explicit_snapshot_interval_does_not_grow_unless_that_is_set_too() ->
 def test_an_explicit_snapshot_interval_is_not_shortened_unless_that_is_set_too(
     given: dict[str, int],
 ) -> None:
-    assert fitted()["snapshot_replay_percent"] == 300
+    assert fitted()["snapshot_replay_percent"] == 250
     assert fitted(**given)["snapshot_replay_percent"] == 0
     assert fitted(**given, snapshot_replay_percent=100)["snapshot_replay_percent"] == 100
 

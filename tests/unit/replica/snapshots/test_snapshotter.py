@@ -288,7 +288,7 @@ def test_a_snapshot_keeps_pace_with_the_writes_once_the_replay_is_long(
     assert (max(written), max(read)) == (pieces, chunks)
 
 
-@pytest.mark.parametrize("encoding_ms", [40, 60])
+@pytest.mark.parametrize("encoding_ms", [50, 70])
 def test_the_next_snapshot_is_due_at_a_multiple_of_the_time_to_encode_the_last(
     monkeypatch: pytest.MonkeyPatch, encoding_ms: int
 ) -> None:
