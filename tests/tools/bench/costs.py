@@ -269,8 +269,6 @@ class Benchmark:
         self._options = options
         self._directory = directory
         self._sources = chosen_trees(options, directory)
-        if options.without_pure:
-            del self._sources[PURE]
 
     def _trees(self, nodes: int = 3, settings: Sequence[str] = SETTINGS) -> list[RaftKv]:
         return [RaftKv(nodes, settings).of_tree(*tree) for tree in self._sources.items()]
@@ -368,7 +366,6 @@ def _parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("--out", type=Path, required=True, help="for the data and the results")
     add_tree_options(parser)
-    add("--without-pure", action="store_true", help="start no nodes of this checkout")
     add("--parts", nargs="+", choices=PARTS, help="default: all; with --only, the first three")
     add("--variants", nargs="+", choices=[one.name for one in all_variants()], default=[])
     add("--only", default="", help="core, jobs, or parts of the names of rows, with commas")
@@ -376,8 +373,6 @@ def _parse_options() -> argparse.Namespace:
     add("--scale", type=float, default=1.0, help="multiplies the requests, keys and kills")
     add("--quick", action="store_true", help="a smoke test, without etcd")
     options = parser.parse_args()
-    if options.without_pure and not options.compiled:
-        parser.error("--without-pure needs --compiled")
     if not _selected([*WORKS, *SHAPES], options.only):
         parser.error(f"no workload or shape has {options.only!r} in its name")
     options.parts = options.parts or (PARTS[:3] if options.only else PARTS)

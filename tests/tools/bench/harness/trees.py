@@ -20,6 +20,7 @@ def add_tree_options(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("--compiled", type=Path, metavar="DIR", help="a directory with a compiled raftkv package")
     add("--against", nargs="+", default=[], help="commits, or directories with a raftkv package")
+    add("--without-pure", action="store_true", help="start no nodes of this checkout")
 
 
 def require_build(source: Path, build: str) -> None:
@@ -36,7 +37,9 @@ def require_build(source: Path, build: str) -> None:
 
 def chosen_trees(options: argparse.Namespace, directory: Path) -> dict[str, Path]:
     """Return this checkout and the other trees by name; commits are written to `directory`."""
-    trees = {PURE: ROOT}
+    if options.without_pure and not options.compiled:
+        raise SystemExit("--without-pure needs --compiled")
+    trees = {} if options.without_pure else {PURE: ROOT}
     if options.compiled:
         trees[COMPILED] = options.compiled.resolve()
     for build, source in trees.items():
