@@ -12,8 +12,8 @@ from typing import Final
 # persistent map or list, which is what they become beyond these limits.
 ITEMS_MAX: Final = 128
 CONTENT_BYTES_MAX: Final = 4096
-# Longer items would save little.
-MEAN_BYTES_MAX: Final = 128
+# A longer item would save little, and each result that holds it is a copy that nothing counts.
+ITEM_BYTES_MAX: Final = 128
 
 # Never occurs in UTF-8. Its bytes differ, so none can begin in an item and end in another marker.
 _MARKER: Final = b"\xf5\xc0"
@@ -24,16 +24,16 @@ EMPTY: Final = _MARKER
 
 def fits(count: int, content_bytes: int) -> bool:
     """Whether `count` items of this total length are within the limits."""
-    if count > ITEMS_MAX or content_bytes > CONTENT_BYTES_MAX:
-        return False
-    return content_bytes <= MEAN_BYTES_MAX * count
+    return count <= ITEMS_MAX and content_bytes <= CONTENT_BYTES_MAX
 
 
 def pack(items: list[bytes]) -> bytes | None:
-    """Return the packed items; None if one contains the marker or is not bytes."""
+    """Return the packed items; None if one is too long, contains the marker or is not bytes."""
     try:
         if len(items) == 1 and _LEAD not in items[0]:
-            return _MARKER + items[0] + _MARKER
+            return _MARKER + items[0] + _MARKER if len(items[0]) <= ITEM_BYTES_MAX else None
+        if items and max(map(len, items)) > ITEM_BYTES_MAX:
+            return None
         packed = _MARKER.join([b"", *items, b""])
     except TypeError:
         return None
@@ -49,7 +49,7 @@ def unpack(packed: bytes) -> list[bytes]:
 
 def find(packed: bytes, item: bytes) -> int:
     """Return the offset of an item, or -1. As in a dict, one of another type is just missing."""
-    if type(item) is not bytes or len(item) > CONTENT_BYTES_MAX:
+    if type(item) is not bytes or len(item) > ITEM_BYTES_MAX:
         return -1
     offset = packed.find(_MARKER + item + _MARKER)
     # An item that contains the marker could match across several.

@@ -80,3 +80,11 @@ def test_a_member_with_the_marker_does_not_match_two_neighbors():
         ("SMEMBERS", "s"),
     ]
     assert apply(store_at(), [command(*one) for one in requests]) == [2, 0, 1, [b"a", b"b", both]]
+
+
+@pytest.mark.parametrize("pushes", [["a b c {}"], ["a b c", "{}"]])
+def test_results_share_a_long_element_among_short_ones(pushes):
+    lines = [f"RPUSH l {one.format('x' * 129)}" for one in pushes] + ["LINDEX l 3"] * 2
+    *_, first, second = apply(store_at(), [*map(parsed, lines)])
+    assert len(first) == 129
+    assert first is second
