@@ -56,6 +56,11 @@ def find(packed: bytes, item: bytes) -> int:
     return -1 if offset >= 0 and _LEAD in item and _MARKER in item else offset
 
 
+def is_worth_unpacking(size: int, lookups: int) -> bool:
+    """Whether building a dict of `size` items costs less than so many calls of `find`."""
+    return lookups > 3 + size // 8
+
+
 def position_at(packed: bytes, offset: int) -> int:
     """Return the position of the item at an offset that `find` returned."""
     return packed.count(_MARKER, 0, offset)

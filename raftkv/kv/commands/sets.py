@@ -14,6 +14,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms import map_order, packed_items, persistent_map
 from raftkv.kv.algorithms.interruptible import dict_from_keys
 from raftkv.kv.algorithms.numbers import parse_integer
+from raftkv.kv.algorithms.packed_items import is_worth_unpacking
 from raftkv.kv.algorithms.prng import next_random, random_positions
 from raftkv.kv.catalog.arguments import (
     NEGATIVE_LIMIT,
@@ -120,6 +121,12 @@ class Set(Collection):
             raise ValueError("duplicate member in a set")
         return Set(root, self.content_bytes + sum(map(len, part)), size)._packed()
 
+    def for_lookups(self, count: int) -> Set:
+        """Return the same set, in the form in which `count` calls of `has` cost least."""
+        if count > 1 and type(self.root) is bytes and is_worth_unpacking(self.size, count):
+            return Set(self.as_map(), self.content_bytes, self.size)
+        return self
+
     def has(self, member: bytes) -> bool:
         root = self.root
         if type(root) is bytes:
@@ -216,7 +223,7 @@ def sadd(keyspace: Keyspace, command: Command) -> object:
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = set_of(entry)
-    added = before.select(command[2:], present=False)
+    added = before.for_lookups(len(command) - 2).select(command[2:], present=False)
     if added:
         value, edit = before.updated(added)
         change(keyspace, key, entry, value, edit=edit)
@@ -228,7 +235,7 @@ def srem(keyspace: Keyspace, command: Command) -> object:
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = set_of(entry)
-    gone = before.select(command[2:], present=True)
+    gone = before.for_lookups(len(command) - 2).select(command[2:], present=True)
     if gone:
         value, edit = before.without(gone)
         change(keyspace, key, entry, value, edit=edit)
@@ -301,7 +308,7 @@ def sismember(keyspace: Keyspace, command: Command) -> object:
 
 def smismember(keyspace: Keyspace, command: Command) -> object:
     """Execute SMISMEMBER. Operands: key, member, ..."""
-    value = set_of(keyspace.find(command[1]))
+    value = set_of(keyspace.find(command[1])).for_lookups(len(command) - 2)
     return [int(value.has(member)) for member in command[2:]]
 
 
@@ -345,6 +352,8 @@ def sscan(keyspace: Keyspace, command: Command) -> object:
 def _intersection(sets: list[Set], limit: int = 0) -> list[bytes]:
     """Return the common members, in the order of the smallest set; at most `limit` (0: all)."""
     smallest, *others = sorted(_distinct(sets), key=lambda one: one.size)
+    # Only the first, which sees every member: there may be thousands of sets.
+    others[:1] = [other.for_lookups(smallest.size) for other in others[:1]]
     found: list[bytes] = []
     for member in chain.from_iterable(smallest.elements()):
         if all(other.has(member) for other in others):
@@ -370,7 +379,8 @@ def _difference(sets: list[Set]) -> list[bytes]:
         unwanted = _union(others)
         return [member for member in members if member not in unwanted]
     for other in others:
-        members = [member for member in members if not other.has(member)]
+        probed = other.for_lookups(len(members))
+        members = [member for member in members if not probed.has(member)]
     return members
 
 

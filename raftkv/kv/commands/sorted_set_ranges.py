@@ -99,7 +99,9 @@ def _lex_rank(value: SortedSet, text: bytes, version: int, *, upper: bool) -> in
         return value.size if flag else 0
     if upper is not flag:
         name += b"\0"  # the next possible member
-    order = value.as_sequence()
+    order = value.order
+    if type(order) is bytes:
+        return bisect_left(value.members(0, value.size), name)
     if version < cluster_version.LEX_SEARCH_BY_RANK:
         return persistent_list.rank_of(order, name, key=_NAME)
     # If scores differ, members are not sorted, and the result depends on which ones the search

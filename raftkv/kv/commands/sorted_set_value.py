@@ -11,6 +11,7 @@ from typing import Any, Final, TypeAlias, cast
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import packed_items, packed_scores, persistent_list, persistent_map
 from raftkv.kv.algorithms.interruptible import dict_from_pairs
+from raftkv.kv.algorithms.packed_items import is_worth_unpacking
 from raftkv.kv.state.collection import (
     LISTPACK_BYTES_MAX,
     LISTPACK_ENTRIES_MAX,
@@ -121,6 +122,14 @@ class SortedSet(Collection):
     def as_sequence(self) -> persistent_list.Node:
         """Return (score, member), ascending, as a persistent sequence."""
         return self.part(0, self.size) if type(self.root) is bytes else self.order
+
+    def for_lookups(self, count: int) -> SortedSet:
+        """Return the same sorted set, in the form in which `count` calls of `get` cost least."""
+        if count > 1 and type(self.root) is bytes and is_worth_unpacking(self.size, count):
+            ranked = self.part(0, self.size)
+            scores = {member: score for score, member in ranked}
+            return SortedSet(scores, ranked, self.content_bytes, self.size)
+        return self
 
     def get(self, member: bytes) -> float | None:
         """Return the score of a member, or None if it does not exist."""

@@ -122,6 +122,7 @@ def zadd(keyspace: Keyspace, command: Command) -> object:
     key, flags = command[1], command[2]
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
+    known = before.for_lookups((len(command) - 3) // 2)
     scores: dict[bytes, float] = {}
     new: list[bytes] = []
     gone: list[Ranked] = []
@@ -129,7 +130,7 @@ def zadd(keyspace: Keyspace, command: Command) -> object:
     result: float | None = None
     for position in range(3, len(command), 2):
         member = command[position + 1]
-        old = scores[member] if member in scores else before.get(member)
+        old = scores[member] if member in scores else known.get(member)
         score = parse_double(command[position])
         if score is None:
             raise CommandError(NOT_A_FLOAT)
@@ -271,7 +272,7 @@ def zscore(keyspace: Keyspace, command: Command) -> object:
 
 def zmscore(keyspace: Keyspace, command: Command) -> object:
     """Execute ZMSCORE. Operands: key, member, ..."""
-    value = sorted_set_of(keyspace.find(command[1]))
+    value = sorted_set_of(keyspace.find(command[1])).for_lookups(len(command) - 2)
     return [value.get(member) for member in command[2:]]
 
 
