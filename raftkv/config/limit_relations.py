@@ -146,9 +146,10 @@ def _keep_old_configs(found: dict[str, int], fixed: Container[str]) -> None:
     if "snapshot_log_bytes" in fixed and "snapshot_log_percent" not in fixed:
         # In 0.2.0, `snapshot_log_bytes` alone decided when a snapshot was due.
         found["snapshot_log_percent"] = 0
-    intervals = ("snapshot_log_bytes", "snapshot_log_percent", "snapshot_replay_ms")
-    if "snapshot_replay_percent" not in fixed and any(name in fixed for name in intervals):
-        # In 0.4.0, these alone decided it.
+    sizes = ("snapshot_log_bytes", "snapshot_log_percent")
+    is_raised = any(name in fixed and found[name] > getattr(Limits(), name) for name in sizes)
+    if is_raised and "snapshot_replay_percent" not in fixed:
+        # In 0.4.0, that was enough to get fewer snapshots.
         found["snapshot_replay_percent"] = 0
     frames = [
         found[name] for name in ("peer_frame_bytes_max", "peer_queue_bytes_max") if name in fixed

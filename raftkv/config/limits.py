@@ -437,8 +437,8 @@ class Limits:
             "percent",
             "A snapshot is also due once the log took this share of a snapshot's encoding time to "
             "apply, and at least `snapshot_replay_ms`. Lower values restart faster and write more. "
-            "0 disables it, and is the default if `snapshot_log_bytes`, `snapshot_log_percent` or "
-            "`snapshot_replay_ms` is set.",
+            "0 disables it, and is the default if `snapshot_log_bytes` or `snapshot_log_percent` "
+            "is raised.",
         ),
     ] = 250
     snapshot_keep_log_bytes: Annotated[

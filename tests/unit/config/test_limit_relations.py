@@ -60,14 +60,17 @@ def test_an_explicit_snapshot_interval_does_not_grow_unless_that_is_set_too() ->
 
 
 @pytest.mark.parametrize(
-    "given",
-    [{"snapshot_log_bytes": MIB}, {"snapshot_log_percent": 100}, {"snapshot_replay_ms": 3000}],
+    ("given", "percent"),
+    [
+        ({}, 250),
+        ({"snapshot_log_bytes": 64 * MIB}, 0),
+        ({"snapshot_log_percent": 200}, 0),
+        ({"snapshot_log_percent": 50}, 250),
+        ({"snapshot_replay_ms": 1000}, 250),
+    ],
 )
-def test_an_explicit_snapshot_interval_is_not_shortened_unless_that_is_set_too(
-    given: dict[str, int],
-) -> None:
-    assert fitted()["snapshot_replay_percent"] == 250
-    assert fitted(**given)["snapshot_replay_percent"] == 0
+def test_only_a_raised_snapshot_interval_turns_the_measured_one_off(given, percent) -> None:
+    assert fitted(**given)["snapshot_replay_percent"] == percent
     assert fitted(**given, snapshot_replay_percent=100)["snapshot_replay_percent"] == 100
 
 
