@@ -23,8 +23,6 @@ ENTRY_BYTES = 1000
 SNAPSHOT_BYTES_PER_MS = 100_000
 # Limit: applying may take this multiple of that estimate before a snapshot is due.
 REPLAY_SHARE = 4
-# Limit: the speed that encoding counts as. Large values are quick to encode, but not to write.
-ENCODED_BYTES_PER_MS_MAX = 500_000
 # Stands for the apply time of a log that a shutdown snapshot let the node skip.
 UNKNOWN_REPLAY_MS = 1 << 40
 
@@ -41,7 +39,7 @@ def interval_ms(limits: Limits, store_bytes: int, encoded_bytes_per_ms: int) -> 
     """Return the apply time after which a snapshot is due."""
     interval = REPLAY_SHARE * store_bytes // SNAPSHOT_BYTES_PER_MS
     if limits.snapshot_replay_percent:
-        encoding_ms = store_bytes // min(encoded_bytes_per_ms, ENCODED_BYTES_PER_MS_MAX)
+        encoding_ms = store_bytes // encoded_bytes_per_ms
         interval = min(interval, encoding_ms * limits.snapshot_replay_percent // 100)
     return max(limits.snapshot_replay_ms, interval)
 

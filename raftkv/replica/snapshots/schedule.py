@@ -89,10 +89,12 @@ class SnapshotSchedule:
         """What a restart would replay, in intervals of time; 0 if that is unknown."""
         return self.replay_ms / self._interval_ms if self.replay_ms < UNKNOWN_REPLAY_MS else 0.0
 
-    def note_encoded(self, size_bytes: int, duration_ms: int) -> None:
+    def note_encoded(self, size_bytes: int, duration_ms: int, encoded_bytes: int) -> None:
         """Record the main thread's time to encode a store of this accounted size."""
         if size_bytes >= MEASURED_BYTES_MIN:
-            self._encoded_bytes_per_ms = max(1, size_bytes // max(1, duration_ms))
+            # Large values are quick to encode, but not to compress, write and read back.
+            cost_ms = max(1, duration_ms, encoded_bytes // SNAPSHOT_BYTES_PER_MS)
+            self._encoded_bytes_per_ms = max(1, size_bytes // cost_ms)
 
     def measure(self, store: KvStore, now_ms: int) -> None:
         """Recompute the interval, unless that was just done."""

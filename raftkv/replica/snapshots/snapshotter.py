@@ -92,6 +92,7 @@ class _Attempt:
         has_checkpoint: A checkpoint that could confirm it has been applied.
         size_bytes: Accounted size of the frozen store.
         encoding_ms: The main thread's time for the pieces so far.
+        encoded_bytes: Their size.
         replay_ms: The schedule's value when the worker got its last job.
         bounds_replay: The log has reached an interval of apply time.
     """
@@ -118,7 +119,7 @@ class _Attempt:
         self.is_written = False
         self.written_ms: int | None = None
         self.size_bytes = size_bytes
-        self.encoding_ms = 0
+        self.encoding_ms = self.encoded_bytes = 0
         self.replay_ms = replay_ms
         self.bounds_replay = False
         self._meta = meta
@@ -352,6 +353,7 @@ class Snapshotter:
         begun_ms = self._clock.now_ms()
         pieces = list(islice(attempt.pieces, count))
         attempt.encoding_ms += self._clock.now_ms() - begun_ms
+        attempt.encoded_bytes += sum(map(len, pieces))
         if pieces:
             self.took_pieces = True
             job = partial(_write_all, attempt.writer, pieces)
@@ -359,7 +361,7 @@ class Snapshotter:
             return
         attempt.next_ms = None
         attempt.is_written = True
-        self._schedule.note_encoded(attempt.size_bytes, attempt.encoding_ms)
+        self._schedule.note_encoded(attempt.size_bytes, attempt.encoding_ms, attempt.encoded_bytes)
         if attempt.at_checkpoint or (self.is_urgent and not self._core.is_witness):
             image_format = attempt.state_snapshot.meta.format
             self._corruption_check.note_snapshot_hash(

@@ -49,7 +49,7 @@ def test_a_large_store_takes_snapshots_less_often():
 
 def test_the_interval_follows_the_speed_of_encoding_within_bounds():
     speeds = (1, 100_000, 200_000, 10**9)
-    assert [interval_ms(LIMITS, 10**9, one) for one in speeds] == [40_000, 25_000, 12_500, 5000]
+    assert [interval_ms(LIMITS, 10**9, one) for one in speeds] == [40_000, 25_000, 12_500, 3000]
     assert interval_ms(LIMITS, 4_000_000, 200_000) == LIMITS.snapshot_replay_ms
 
 

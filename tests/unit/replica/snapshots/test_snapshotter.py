@@ -288,10 +288,11 @@ def test_a_snapshot_keeps_pace_with_the_writes_once_the_replay_is_long(
     assert (max(written), max(read)) == (pieces, chunks)
 
 
-@pytest.mark.parametrize("encoding_ms", [50, 70])
+@pytest.mark.parametrize(("encoding_ms", "cost_ms"), [(50, 50), (70, 70), (1, 47)])
 def test_the_next_snapshot_is_due_at_a_multiple_of_the_time_to_encode_the_last(
-    monkeypatch: pytest.MonkeyPatch, encoding_ms: int
+    monkeypatch: pytest.MonkeyPatch, encoding_ms: int, cost_ms: int
 ) -> None:
+    """The 4.7 MB count as 47 ms at least."""
     limits = Limits(wal_segment_bytes=1 << 20, disk_reserve_bytes_max=0, snapshot_replay_ms=100)
     cluster = healthy(size=1, limits=limits)
     node, later_pieces = leader_of(cluster), StateSnapshot._later_pieces
@@ -306,7 +307,7 @@ def test_the_next_snapshot_is_due_at_a_multiple_of_the_time_to_encode_the_last(
         call(cluster, node.replica.snapshots.take)
     cluster.run(200)
     schedule = node.replica.snapshots.schedule
-    schedule.note_apply_time(encoding_ms * limits.snapshot_replay_percent // 100)
+    schedule.note_apply_time(cost_ms * limits.snapshot_replay_percent // 100)
     assert schedule.intervals == pytest.approx(1, abs=0.03)
 
 
