@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Restarts a cluster as docs/howto/operate.md says, while our Python client writes as `app`.
+"""Restarts a cluster as docs/runbooks/restart.md says, while our Python client writes as `app`.
 
     python tests/chaos/rolling_restart.py --delay-ms 2 --store-mb 1000
     python tests/chaos/rolling_restart.py --delay-ms 2 --unions 1440

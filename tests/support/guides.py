@@ -11,9 +11,14 @@ def printed(option, output):
     return re.findall(rf"{option} ([0-9a-f]+)\b", output)[-1]
 
 
-def blocks(heading, language="", *, page="operate.md"):
-    """Return the code blocks of one section of a page in docs/howto/, with its subsections."""
-    text = (ROOT / "docs" / "howto" / page).read_text(encoding="utf-8")
+def blocks(heading, language="", *, page=None):
+    """Return the code blocks of one section, with its subsections.
+
+    The section is in `page` of docs/howto/, or else in the one runbook that has this heading.
+    """
+    paths = [ROOT / "docs" / "howto" / page] if page else (ROOT / "docs" / "runbooks").glob("*.md")
+    texts = [path.read_text(encoding="utf-8") for path in paths]
+    (text,) = [text for text in texts if page or f"\n## {heading}\n" in text]
     section = text.split(f"\n## {heading}\n")[1].split("\n## ")[0] if heading else text
     found = re.findall(r"^ *```(\w*)\n(.*?)^ *```$", section, re.DOTALL | re.MULTILINE)
     return [textwrap.dedent(block) for kind, block in found if kind == language]

@@ -2,7 +2,7 @@
 
 An entry that fails on every node stops the whole cluster, at every start. The operator can then
 skip it with `raftkv wal skip`: it stays in the log and is treated as a no-op. See
-docs/howto/operate.md.
+docs/runbooks/stuck-node.md.
 """
 
 from __future__ import annotations

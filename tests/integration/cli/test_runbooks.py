@@ -1,4 +1,4 @@
-"""The runbooks of docs/howto/operate.md, typed as they stand.
+"""The runbooks of docs/runbooks/, typed as they stand.
 
 Each test unpacks all code blocks of its section, so a new block cannot go untested.
 """

@@ -1,4 +1,4 @@
-"""The rolling restart of docs/howto/operate.md, and the data and the load that test it."""
+"""The rolling restart of docs/runbooks/restart.md, and the data and the load that test it."""
 
 from __future__ import annotations
 

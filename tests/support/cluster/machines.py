@@ -1,4 +1,4 @@
-"""Stand-ins for a deployment with TLS, on which tests type the commands of docs/howto/operate.md.
+"""Stand-ins for a deployment with TLS, on which tests type the commands of docs/runbooks/.
 
 A machine is a loopback address and a directory that stands for its root. Commands run in bash, with
 the page's host names, ports and paths replaced. `systemctl` runs the unit files, `scp`
