@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.repo import ROOT, parsed
 
-PROMISE = re.compile(r"^\| \*\*.*", re.MULTILINE)
+PROMISE = re.compile(r"^\| (\d+)\. (.*)", re.MULTILINE)
 TEST_ID = re.compile(r"`(tests/[\w/]+\.py)::(?:\w+::)?(\w+)`")
 DESELECTED = re.compile(r"\bmark\.(slow|long)\b")
 
@@ -42,9 +42,10 @@ def marks_by_test(body: list[ast.stmt], marks: str = "") -> Iterator[tuple[str, 
 
 def test_each_promise_names_a_test_of_the_default_run() -> None:
     page = (ROOT / "docs" / "concepts" / "guarantees.md").read_text(encoding="utf-8")
-    promises = PROMISE.findall(page)
+    promises = PROMISE.findall((ROOT / "docs" / "internals" / "promises.md").read_text("utf-8"))
     assert promises
-    for promise in promises:
+    assert [number for number, _ in promises] == re.findall(r"^(\d+)\. \*\*", page, re.MULTILINE)
+    for _, promise in promises:
         assert TEST_ID.search(promise), promise
         for file, name in TEST_ID.findall(promise):
             marks = dict(marks_by_test(parsed(ROOT / file).body))
