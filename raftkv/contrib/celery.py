@@ -1,6 +1,8 @@
 """A Celery transport and result backend that lose nothing in a failover.
 
-See docs/howto/one-url.md. The transport overrides internal methods of kombu's Redis channel, which
+See docs/reference/compatibility.md.
+
+The transport overrides internal methods of kombu's Redis channel, which
 has no public hook between tagging a message and queueing it;
 tests/integration/gateway/test_one_url.py checks them.
 """

@@ -1,4 +1,4 @@
-"""redis-py clients that wait out a failover; see docs/howto/one-url.md.
+"""redis-py clients that wait out a failover; see docs/reference/compatibility.md.
 
 Libraries built on redis-py recover from a lost connection, but take an error reply such as
 `CLUSTERDOWN` for a bug, and their workers exit. These connections raise `ConnectionError` for such

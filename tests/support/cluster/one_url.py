@@ -1,4 +1,4 @@
-"""The setup of docs/howto/one-url.md: its code blocks, pointed at a test cluster."""
+"""The code blocks of docs/howto/one-url.md and its alternatives, pointed at a test cluster."""
 
 import contextlib
 import os
@@ -16,17 +16,19 @@ from tests.support.free_ports import free_port
 from tests.support.repo import ROOT
 
 PAGE = ROOT / "docs" / "howto" / "one-url.md"
+PAGES = (PAGE, PAGE.with_name("connect-clients.md"), ROOT / "docs/reference/compatibility.md")
 
 
-def code_block(start: str, page: Path = PAGE) -> str:
-    """Return the one code block of a page that begins with `start`."""
-    blocks = re.findall(r"^```\w*\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE)
+def code_block(start: str, *pages: Path) -> str:
+    """Return the one code block of the pages that begins with `start`."""
+    source = "".join(page.read_text() for page in pages or PAGES)
+    blocks = re.findall(r"^```\w*\n(.*?)^```$", source, re.DOTALL | re.MULTILINE)
     (text,) = (one for one in blocks if one.startswith(start))
     return text
 
 
 def with_contrib(block: str) -> str:
-    """Change an application's code block as "Without the resuming gateway" says."""
+    """Change an application's code block for use without the resuming gateway."""
     block = changed = re.sub(r', "?socket_timeout(=|": )60', "", block)
     for old, new in re.findall(r"^-(.*\n)((?:\+.*\n)+)", code_block("@@"), re.MULTILINE):
         changed = changed.replace(old, re.sub(r"(?m)^\+", "", new))
@@ -79,6 +81,7 @@ class Manual:
         text = code_block(start)
         for host, node in zip("abc", self.cluster.nodes, strict=True):
             text = text.replace(f"{host}.example:7301", address_of(node))
+            text = text.replace(f"r{node.id[1:]}.example.net:7001", address_of(node))
         text = text.replace(":6379", f":{self.port}")
         return text.replace("/etc/raftkv", str(self.directory / "etc"))
 
