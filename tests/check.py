@@ -1,17 +1,18 @@
 """Runs the checks that every change must pass.
 
-    python tests/check.py            format, lint, imports, types and the default tests
+    python tests/check.py            format, lint, imports, types, the site and the default tests
     python tests/check.py --static   the same without tests
     python tests/check.py --full     the same with the slow and long tests too
     python tests/check.py --fix      apply ruff's fixes and formatting; no checks
 
-Only `--fix` changes files. All checks run even if one fails; the exit code is 1 if any failed.
+Only `--fix` changes sources. All checks run even if one fails; the exit code is 1 if any failed.
 The tools' settings are in pyproject.toml. This script uses only the standard library.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import subprocess
 import sys
 import time
@@ -30,6 +31,7 @@ STATIC_CHECKS = {
         "--no-cache",
     ],
     "types": [PYTHON, "-m", "mypy"],
+    "site": [PYTHON, "-m", "mkdocs", "build", "--config-file", "docs/site/mkdocs.yml"],
 }
 QUICK_TESTS = {"tests": [PYTHON, "-m", "pytest", "-q"]}
 # More workers would starve the tests that load real clusters.
@@ -70,6 +72,8 @@ def main() -> int:
         steps = STATIC_CHECKS | ALL_TESTS
     else:
         steps = STATIC_CHECKS | QUICK_TESTS
+    # The theme announces its end of life at each build; docs/contributing.md has the date.
+    os.environ["NO_MKDOCS_2_WARNING"] = "1"
     failed = run(steps)
     print(f"failed: {', '.join(failed)}" if failed else "all checks passed")
     return 1 if failed else 0
