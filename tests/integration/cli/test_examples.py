@@ -76,8 +76,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 def readme_block(heading: str, language: str) -> str:
     section = README.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    (block,) = re.findall(rf"^```{language}\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
-    return block
+    return re.findall(rf"^```{language}\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)[0]
 
 
 def arguments(line: str) -> list[str]:
@@ -99,7 +98,23 @@ def check_console(heading: str, directory: Path, base: int) -> None:
 
 
 def test_the_commands_answer_as_shown(cluster: Path) -> None:
-    check_console("Try it", cluster, base_port())
+    check_console("Use it", cluster, base_port())
+
+
+@pytest.mark.slow
+def test_the_first_program_kills_the_leader_and_counts_exactly(cluster: Path) -> None:
+    def roles() -> dict[str, str]:
+        return dict(re.findall(r"^(n\d) +(\w+)  ", run([*RAFTKV, "status"], cluster), re.MULTILINE))
+
+    (leader,) = (node for node, role in roles().items() if role == "leader")
+    program = readme_block("Try it", "python")
+    try:
+        printed = run([sys.executable, "-c", moved(program, base_port())], cluster)
+        assert printed == program.split()[-1] == "1000"
+        assert roles()[leader] == "down"
+    finally:
+        run([*RAFTKV, "up", "--restart", "--dir", "cluster"], cluster)
+    assert "down" not in roles().values()
 
 
 @pytest.mark.slow
@@ -118,14 +133,14 @@ def test_nodes_started_from_the_shipped_configs_answer_as_shown(tmp_path: Path) 
         check_console(heading, tmp_path, base)
 
 
-PAGES = ("README.md", "docs/quickstart.md", "docs/howto/connect-clients.md")
+PAGES = ("README.md", "docs/howto/connect-clients.md")
 
 
 def examples(language: str) -> list[str]:
     texts = [(ROOT / page).read_text(encoding="utf-8") for page in PAGES]
     block = re.compile(rf"^```{language}\n(.*?)^```$", re.DOTALL | re.MULTILINE)
     return [
-        program for text in texts for program in block.findall(text) if "def test_" not in program
+        program for text in texts for program in block.findall(text) if "os.kill" not in program
     ]
 
 

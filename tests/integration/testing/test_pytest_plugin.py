@@ -25,14 +25,13 @@ def run_pytest(directory, *arguments):
     return result.stdout
 
 
-@pytest.mark.parametrize(("page", "count"), [("README.md", 1), ("docs/howto/testing.md", 3)])
-def test_the_examples_pass_as_written(tmp_path, page, count):
-    text = (ROOT / page).read_text(encoding="utf-8")
+def test_the_examples_pass_as_written(tmp_path):
+    text = (ROOT / "docs/howto/testing.md").read_text(encoding="utf-8")
     blocks = re.findall(r"^```python\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
     for number, block in enumerate(blocks):
         if "def test_" in block:
             (tmp_path / f"test_{number}.py").write_text(block, encoding="utf-8")
-    assert f"{count} passed" in run_pytest(tmp_path)
+    assert "4 passed" in run_pytest(tmp_path)
 
 
 EMPTY_EACH_TIME = """
