@@ -150,6 +150,16 @@ def test_the_readme_is_short() -> None:
     assert len((ROOT / "README.md").read_text(encoding="utf-8").splitlines()) <= 150
 
 
+def test_no_page_for_users_exceeds_2000_words() -> None:
+    exempt = {"reference", "internals", "changelog.md", "contributing.md", "performance.md"}
+    words = {
+        str(path.relative_to(DOCS)): len(path.read_text(encoding="utf-8").split())
+        for path in DOCS.rglob("*.md")
+        if path.relative_to(DOCS).parts[0] not in exempt
+    }
+    assert not {name: count for name, count in words.items() if count > 2000}
+
+
 def test_pages_and_docstrings_name_files_that_exist() -> None:
     known = "".join(f"/{path.relative_to(ROOT).as_posix()}\n" for path in tracked_files())
     missing = [
