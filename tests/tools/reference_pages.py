@@ -123,10 +123,10 @@ the log.
 DECISIONS_HEAD = """\
 # Architecture decision records
 
-<!-- Written by `python -m tests.tools.reference_pages` from the titles of the pages. -->
+<!-- Written by `python -m tests.tools.reference_pages` from the names of the pages. -->
 
 Each record covers one decision that would be expensive to reverse: its reasons, its price and the
-rejected alternatives. The reference pages describe the behaviour. Write a new record only for a
+rejected alternatives. All are in force; a superseded one is deleted. Write a new record only for a
 format or a guarantee; other reasons belong in the module's docstring.
 """
 DECISION_SUBJECTS = (
@@ -185,12 +185,14 @@ def config_page() -> str:
 
 def decisions_page() -> str:
     """Return docs/adr/README.md."""
-    rows = dict.fromkeys(DECISION_SUBJECTS, "")
+    links: dict[str, list[str]] = {subject: [] for subject in DECISION_SUBJECTS}
     for path in sorted((DOCS / "adr").glob("[0-9]*.md")):
-        title, _, status = path.read_text(encoding="utf-8").splitlines()[:3]
-        subject = status.removeprefix("Subject: ").partition(".")[0]
-        rows[subject] += f"* [{title.removeprefix('# ')}]({path.name})\n"
-    return DECISIONS_HEAD + "".join(f"\n## {subject}\n\n{text}" for subject, text in rows.items())
+        subject = path.read_text(encoding="utf-8").partition("Subject: ")[2].partition(".")[0]
+        links[subject].append(f"[{path.stem.lstrip('0').replace('-', ' ')}]({path.name})")
+    sections = (
+        f"\n## {subject}\n\n" + ",\n".join(found) + "\n" for subject, found in links.items()
+    )
+    return DECISIONS_HEAD + "".join(sections)
 
 
 def marked_page(path: Path) -> str:
