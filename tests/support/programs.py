@@ -25,6 +25,7 @@ MISSING_SERVERS = {
         ("REDIS_7_4_OF_TESTS", "redis-server 7.4"),
         ("REDIS_8_OF_TESTS", "redis-server 8.8"),
         ("VALKEY_OF_TESTS", "valkey-server 9.1"),
+        ("SEAWEEDFS_OF_TESTS", "weed 4.18"),
     )
 }
 
@@ -47,6 +48,10 @@ def require_redis_8() -> str:
 
 def require_valkey() -> str:
     return _require_server("VALKEY_OF_TESTS")
+
+
+def require_seaweedfs() -> str:
+    return _require_server("SEAWEEDFS_OF_TESTS")
 
 
 def _require_server(variable: str) -> str:
