@@ -11,13 +11,13 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections.abc import Iterator
-from pathlib import Path
-from typing import BinaryIO, Final, NamedTuple
+from io import BytesIO
+from typing import BinaryIO, Final, Literal, NamedTuple, Protocol, Self, TypeVar
 
 import msgspec
 
 from raftkv.backup.backup_file import BackupHeader
-from raftkv.backup.records import BackupError, EarlyEndError, FileKind, RecordReader
+from raftkv.backup.records import BackupError, EarlyEndError, FileKind, RecordReader, RecordWriter
 from raftkv.encoding.framing import HEADER_SIZE
 from raftkv.engine.ready import KINDS, LogEntry
 from raftkv.errors import DamagedDataError
@@ -35,6 +35,26 @@ BEGUN_SUFFIX: Final = ".begun"
 _TERM_BYTES: Final = 8
 # Replaying an entry costs as much as this many further bytes of commands.
 _ENTRY_COST_BYTES: Final = 128
+
+
+class Location(Protocol):
+    """The part of `Path` that an object store offers too."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def parent(self) -> Self: ...
+    def __truediv__(self, name: str, /) -> Self: ...
+    def iterdir(self) -> Iterator[Self]: ...
+    def exists(self) -> bool: ...
+    def is_dir(self) -> bool: ...
+    def is_file(self) -> bool: ...
+    def is_symlink(self) -> bool: ...
+    def open(self, mode: Literal["rb"], /) -> BinaryIO: ...
+    def unlink(self) -> None: ...
+
+
+AnyLocation = TypeVar("AnyLocation", bound=Location)
 
 
 class OutdatedManifestError(DamagedDataError):
@@ -112,6 +132,11 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
         found = (one for one in reversed(self.spans) if one.base_index <= index <= one.last_index)
         return next(found, None)
 
+    def keeping_from(self, index: int) -> Manifest:
+        """Return it as it is once retention has deleted the files before a backup."""
+        spans = tuple(one for one in self.spans if one.last_index >= index)
+        return msgspec.structs.replace(self, spans=spans, kept_from=index)
+
 
 class LogHeader(msgspec.Struct, frozen=True, kw_only=True):
     """The first record of a log file."""
@@ -124,26 +149,26 @@ def file_name(prefix: str, index: int) -> str:
     return f"{prefix}{index:020d}.raftkv"
 
 
-def indexes_of(directory: Path, prefix: str) -> list[int]:
+def indexes_of(directory: Location, prefix: str) -> list[int]:
     """Return the indexes in the names of the backups or of the log files, in order."""
     pattern = re.compile(prefix + r"([0-9]{20})\.raftkv")
     matches = (pattern.fullmatch(path.name) for path in directory.iterdir())
     return sorted(int(match[1]) for match in matches if match)
 
 
-def log_starts(directory: Path, first: int, last: int) -> list[int]:
+def log_starts(directory: Location, first: int, last: int) -> list[int]:
     """Return the first indexes of the log files that should hold these entries."""
     starts = [start for start in indexes_of(directory, LOG_PREFIX) if start <= last]
     return starts[max(0, bisect_right(starts, first) - 1) :] if first <= last else []
 
 
-def last_named_index(directory: Path) -> int:
+def last_named_index(directory: Location) -> int:
     """Return the last entry that the names of the files show to have been archived, or 0."""
     before_logs = (start - 1 for start in indexes_of(directory, LOG_PREFIX))
     return max([0, *before_logs, *indexes_of(directory, BACKUP_PREFIX)])
 
 
-def histories_of(directory: Path) -> dict[int, Path]:
+def histories_of(directory: AnyLocation) -> dict[int, AnyLocation]:
     """Return the directories of an archive's histories by number, in order; 1 is its own."""
     pattern = re.compile(HISTORY_PREFIX + rf"([2-9]|[1-9][0-9]+)({re.escape(BEGUN_SUFFIX)})?")
     matches = (pattern.fullmatch(path.name) for path in directory.iterdir())
@@ -151,18 +176,18 @@ def histories_of(directory: Path) -> dict[int, Path]:
     return {1: directory} | {one: directory / f"{HISTORY_PREFIX}{one}" for one in numbers}
 
 
-def has_files(directory: Path) -> bool:
+def has_files(directory: Location) -> bool:
     """Whether a directory has a manifest, a backup or a log file."""
     return directory.is_dir() and (
         (directory / MANIFEST_NAME).exists() or last_named_index(directory) > 0
     )
 
 
-def not_an_archive(directory: Path) -> BackupError:
+def not_an_archive(directory: Location) -> BackupError:
     return BackupError(f"{directory} is not a log archive: it has no file {MANIFEST_NAME!r}")
 
 
-def open_file(path: Path) -> BinaryIO:
+def open_file(path: Location) -> BinaryIO:
     """Open a file for reading, or raise `BackupError`."""
     try:
         return path.open("rb")
@@ -170,7 +195,7 @@ def open_file(path: Path) -> BinaryIO:
         raise BackupError(f"cannot read {path}: {error.strerror}") from error
 
 
-def read_manifest(directory: Path, keys: DataKeys) -> Manifest:
+def read_manifest(directory: Location, keys: DataKeys) -> Manifest:
     """Read an archive's manifest. Raises like `RecordReader`."""
     path = directory / MANIFEST_NAME
     if not path.exists():
@@ -186,8 +211,14 @@ def read_manifest(directory: Path, keys: DataKeys) -> Manifest:
     return manifest
 
 
+def encode_manifest(manifest: Manifest, keys: DataKeys) -> bytes:
+    stream = BytesIO()
+    RecordWriter(stream, FileKind.MANIFEST, keys).write(msgspec.msgpack.encode(manifest))
+    return stream.getvalue()
+
+
 def read_blocks(
-    directory: Path, keys: DataKeys, cluster_id: str, first: int, last: int
+    directory: Location, keys: DataKeys, cluster_id: str, first: int, last: int
 ) -> Iterator[Block]:
     """Yield the entries from `first` to `last`, which must lie in one span.
 

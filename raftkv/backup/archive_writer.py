@@ -55,9 +55,15 @@ class ArchiveWriter:
     """
 
     def __init__(
-        self, directory: Path, keys: DataKeys, *, log_file_bytes: int = LOG_FILE_BYTES
+        self,
+        directory: Path,
+        keys: DataKeys,
+        *,
+        log_file_bytes: int = LOG_FILE_BYTES,
+        name: str = "",
     ) -> None:
         self._root = directory
+        self._name = name or str(directory)
         self._keys = keys
         self._log_file_bytes = log_file_bytes
         self._log: tuple[Path, BinaryIO, RecordWriter] | None = None
@@ -140,7 +146,7 @@ class ArchiveWriter:
         """Bind a new archive to a cluster; raise `BackupError` if it belongs to another."""
         if self._cluster_id not in ("", cluster_id):
             raise BackupError(
-                f"{self._root} is the archive of cluster {self._cluster_id}, but this "
+                f"{self._name} is the archive of cluster {self._cluster_id}, but this "
                 f"is cluster {cluster_id}; a restored or recovered cluster needs a new directory"
             )
         self._cluster_id = cluster_id
@@ -237,8 +243,7 @@ class ArchiveWriter:
         manifest = self.manifest
         if index == manifest.kept_from:
             return []
-        spans = tuple(one for one in manifest.spans if one.last_index >= index)
-        manifest = replace(manifest, spans=spans, kept_from=index)
+        manifest = manifest.keeping_from(index)
         # Readers should learn of it first, but a full disk has room for that only afterwards.
         with contextlib.suppress(OSError):
             self._save(manifest)
@@ -335,9 +340,7 @@ class ArchiveWriter:
     def _save(self, manifest: Manifest) -> None:
         self._check_directory()
         with new_file(self.directory / archive.MANIFEST_NAME, replace=True) as file:
-            RecordWriter(file, FileKind.MANIFEST, self._keys).write(
-                msgspec.msgpack.encode(manifest)
-            )
+            file.write(archive.encode_manifest(manifest, self._keys))
         self.manifest = manifest
 
 

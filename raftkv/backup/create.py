@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import time
 from collections.abc import Callable
@@ -12,6 +13,8 @@ from raftkv.backup.backup_file import BackupHeader, write_backup
 from raftkv.backup.new_file import new_file
 from raftkv.backup.nodes import Nodes
 from raftkv.backup.records import BackupError, NodeFailedError
+from raftkv.backup.s3.bucket import SCHEME, Prefix
+from raftkv.backup.s3.new_object import new_object
 from raftkv.seams import DataKeys
 from raftkv.system.file_writing import link_target
 
@@ -27,16 +30,26 @@ def create_file(
 
     Args:
         nodes: The cluster.
-        name: Path of the file.
+        name: Path of the file, or URL of the object.
         keys: The newest key, if any, encrypts it.
         replace: Whether the file may exist.
         deadline_s: How long to keep trying after a node has failed.
 
     Raises:
         BackupError: No backup was written, and an existing file is unchanged.
+        ObjectStoreError: The store has not confirmed the backup.
     """
-    path = link_target(name)
     exists = BackupError(f"{name} exists; choose another name, or give --force to replace it")
+    if name.startswith(SCHEME):
+        with contextlib.closing(Prefix(name)) as target, contextlib.suppress(FileExistsError):
+            if not target.names_object:
+                raise BackupError(f"{name} names no object; add a name such as monday.backup")
+            if not target.own_object() or replace:
+                return _on_any_node(
+                    nodes, lambda: _upload(nodes, target, keys, replace=replace), deadline_s
+                )
+        raise exists
+    path = link_target(name)
     if path.exists() and not path.is_file():
         raise BackupError(f"{name} is not a regular file; use - to write to standard output")
     if os.path.lexists(name) and not replace:
@@ -93,6 +106,12 @@ def _write(nodes: Nodes, path: Path, keys: DataKeys, *, replace: bool) -> Backup
     with new_file(path, replace=replace) as file:
         offer = nodes.begin()
         return write_backup(file, offer.origin, nodes.blocks_of(offer), keys)
+
+
+def _upload(nodes: Nodes, target: Prefix, keys: DataKeys, *, replace: bool) -> BackupHeader:
+    offer = nodes.begin()
+    with new_object(target, offer.size, replace=replace) as stream:
+        return write_backup(stream, offer.origin, nodes.blocks_of(offer), keys)
 
 
 def _on_any_node(

@@ -10,11 +10,10 @@ from __future__ import annotations
 
 import contextlib
 import errno
-from collections.abc import Callable
-from pathlib import Path
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from raftkv.backup.archive import Span
+from raftkv.backup.archive import Location, Span
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.backup_file import BackupHeader
 from raftkv.backup.continuity import Continuity, continuity_by_replay, continuity_of
@@ -34,7 +33,7 @@ SCRUB_S_MIN: Final = 10.0
 PRUNE_S_MAX: Final = 600.0
 # Time for which the log is fetched in turn with a base, or with the check of a file.
 _TURN_S: Final = 1.0
-_NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
+NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
 
 
 class Policy(NamedTuple):
@@ -66,7 +65,7 @@ class BackedUp(NamedTuple):
 
     header: BackupHeader
     overtaken: Span | None = None
-    history: Path | None = None
+    history: Location | None = None
 
 
 class Followed(NamedTuple):
@@ -103,7 +102,7 @@ class Damaged(NamedTuple):
 class Pruned(NamedTuple):
     """Files that the retention period does not need were deleted."""
 
-    files: list[Path]
+    files: Sequence[Location]
 
 
 Outcome = BackedUp | Followed | Stalled | Postponed | Damaged | Pruned
@@ -150,7 +149,7 @@ class Follower:
         try:
             return self._step()
         except OSError as error:
-            if error.errno in _NO_SPACE and (pruned := self._prune(lambda: None)):
+            if error.errno in NO_SPACE and (pruned := self._prune(lambda: None)):
                 return pruned
             raise
 
@@ -183,7 +182,7 @@ class Follower:
             try:
                 added = self._add_base()
             except OSError as error:
-                if error.errno not in _NO_SPACE:
+                if error.errno not in NO_SPACE:
                     raise
                 added = Stalled([f"{writer.directory}: {error.strerror}"])
             if isinstance(added, Stalled):

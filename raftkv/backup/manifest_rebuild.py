@@ -5,12 +5,11 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 from msgspec.structs import replace
 
 from raftkv.backup import archive
-from raftkv.backup.archive import Block, LogHeader, Manifest, Span
+from raftkv.backup.archive import Block, Location, LogHeader, Manifest, Span
 from raftkv.backup.backup_file import BackupHeader, BackupReader
 from raftkv.backup.offline.replay import ReplayError, replay
 from raftkv.backup.records import BackupError, EarlyEndError, FileKind, RecordReader
@@ -19,7 +18,7 @@ from raftkv.kv.store import KvStore
 from raftkv.seams import DataKeys
 
 
-def rebuild_manifest(directory: Path, keys: DataKeys) -> Manifest | None:
+def rebuild_manifest(directory: Location, keys: DataKeys) -> Manifest | None:
     """Return a manifest for all that can be read; None if no file tells its cluster.
 
     Revisions are known only to a replay, so this needs as much memory as a node.
@@ -53,26 +52,26 @@ def rebuild_manifest(directory: Path, keys: DataKeys) -> Manifest | None:
 
 
 @contextlib.contextmanager
-def _reader(directory: Path, index: int, keys: DataKeys) -> Iterator[BackupReader]:
+def _reader(directory: Location, index: int, keys: DataKeys) -> Iterator[BackupReader]:
     path = directory / archive.file_name(archive.BACKUP_PREFIX, index)
     with archive.open_file(path) as stream:
         yield BackupReader(stream, str(path), keys)
 
 
-def _ids_of_logs(directory: Path, keys: DataKeys) -> Iterator[str]:
+def _ids_of_logs(directory: Location, keys: DataKeys) -> Iterator[str]:
     for index in archive.indexes_of(directory, archive.LOG_PREFIX):
         path = directory / archive.file_name(archive.LOG_PREFIX, index)
         with contextlib.suppress(DamagedDataError), archive.open_file(path) as stream:
             yield RecordReader(stream, str(path), FileKind.LOG, keys).read_as(LogHeader).cluster_id
 
 
-def _blocks_after(directory: Path, keys: DataKeys, header: BackupHeader) -> Iterator[Block]:
+def _blocks_after(directory: Location, keys: DataKeys, header: BackupHeader) -> Iterator[Block]:
     first = header.meta.index + 1
     with contextlib.suppress(EarlyEndError):
         yield from archive.read_blocks(directory, keys, header.cluster_id, first, sys.maxsize)
 
 
-def _reaches(directory: Path, keys: DataKeys, header: BackupHeader, index: int) -> bool:
+def _reaches(directory: Location, keys: DataKeys, header: BackupHeader, index: int) -> bool:
     try:
         return any(one.entries[-1][1] >= index for one in _blocks_after(directory, keys, header))
     except DamagedDataError:
@@ -80,7 +79,7 @@ def _reaches(directory: Path, keys: DataKeys, header: BackupHeader, index: int) 
         return True
 
 
-def _replayed_span(directory: Path, keys: DataKeys, header: BackupHeader) -> Span:
+def _replayed_span(directory: Location, keys: DataKeys, header: BackupHeader) -> Span:
     with _reader(directory, header.meta.index, keys) as reader:
         store = reader.load()
     span, is_good = Span.at(header), True

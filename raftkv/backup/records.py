@@ -64,6 +64,7 @@ class FileKind(enum.IntEnum):
     BACKUP = 1
     LOG = 2
     MANIFEST = 3
+    INDEX = 4
 
 
 class RecordWriter:

@@ -10,11 +10,10 @@ import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
-from pathlib import Path
 from typing import NamedTuple
 
 from raftkv.backup import archive
-from raftkv.backup.archive import LogHeader, Manifest
+from raftkv.backup.archive import AnyLocation, Location, LogHeader, Manifest
 from raftkv.backup.records import UNREADABLE, BackupError, FileKind, RecordReader
 from raftkv.backup.source import BackupFile, open_base
 from raftkv.errors import DamagedDataError, RaftKvError
@@ -22,7 +21,7 @@ from raftkv.seams import DataKeys
 
 
 def oldest_needed_base(
-    directory: Path,
+    directory: Location,
     keys: DataKeys,
     manifest: Manifest,
     since_ms: int,
@@ -44,7 +43,9 @@ def oldest_needed_base(
     return manifest.kept_from
 
 
-def expired_files(directory: Path, keys: DataKeys, manifest: Manifest) -> Iterator[Path]:
+def expired_files(
+    directory: AnyLocation, keys: DataKeys, manifest: Manifest
+) -> Iterator[AnyLocation]:
     """Yield the files before `manifest.kept_from`; bases first, so that none lacks its log."""
     kept_from = manifest.kept_from
     for index in archive.indexes_of(directory, archive.BACKUP_PREFIX):
@@ -58,10 +59,10 @@ def expired_files(directory: Path, keys: DataKeys, manifest: Manifest) -> Iterat
             yield path
 
 
-def _belongs(path: Path, keys: DataKeys, cluster_id: str) -> bool:
+def _belongs(path: Location, keys: DataKeys, cluster_id: str) -> bool:
     try:
         if path.name.startswith(archive.BACKUP_PREFIX):
-            return BackupFile(str(path), keys).header.cluster_id == cluster_id
+            return BackupFile(path, keys).header.cluster_id == cluster_id
         with archive.open_file(path) as stream:
             reader = RecordReader(stream, str(path), FileKind.LOG, keys)
             return reader.read_as(LogHeader).cluster_id == cluster_id
@@ -80,22 +81,22 @@ class Surplus(NamedTuple):
         problems: One for each file that cannot be read, which is neither counted nor deleted.
     """
 
-    files: list[Path]
+    files: list[Location]
     kept: Counter[str]
     problems: list[RaftKvError]
 
 
-def surplus_backups(paths: Iterable[Path], keys: DataKeys, count: int) -> Surplus:
+def surplus_backups(paths: Iterable[Location], keys: DataKeys, count: int) -> Surplus:
     """Find the backups of which `count` newer intact ones of the same cluster exist."""
     surplus, backups = Surplus([], Counter(), []), []
     for path in paths:
         try:
-            backups.append(BackupFile(str(path), keys))
+            backups.append(BackupFile(path, keys))
         except UNREADABLE as error:
             surplus.problems.append(error)
     for backup in sorted(backups, key=lambda one: (one.header.time_ms, one.name), reverse=True):
         if surplus.kept[backup.header.cluster_id] >= count:
-            surplus.files.append(Path(backup.name))
+            surplus.files.append(backup.path)
             continue
         try:
             backup.verify()

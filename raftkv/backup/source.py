@@ -1,4 +1,4 @@
-"""Opens a backup file, a pipe, a log archive or a data directory in the same way."""
+"""Opens a backup file, a pipe, a log archive, a data directory or a URL in the same way."""
 
 from __future__ import annotations
 
@@ -11,16 +11,23 @@ from pathlib import Path
 from typing import Protocol
 
 from raftkv.backup import archive
-from raftkv.backup.archive import Block, Manifest, Span
+from raftkv.backup.archive import Block, Location, Manifest, Span
 from raftkv.backup.backup_file import BackupHeader, BackupReader
 from raftkv.backup.manifest_rebuild import rebuild_manifest
 from raftkv.backup.node_directory import is_node_directory, open_node_directory
 from raftkv.backup.records import UNREADABLE, BackupError
+from raftkv.backup.s3.bucket import SCHEME
+from raftkv.backup.s3.tree import open_url
 from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.store import KvStore
 from raftkv.seams import DataKeys
 
 STANDARD_STREAM = "-"
+
+
+def locate(source: str, *, lists: bool = False) -> Location:
+    """Return what a path or a URL names; `lists` asks for plain objects, and not for an archive."""
+    return open_url(source, lists=lists) if source.startswith(SCHEME) else Path(source)
 
 
 class Backup(Protocol):
@@ -58,16 +65,16 @@ class Backup(Protocol):
 class BackupFile:
     """A `Backup` in a file or pipe, with the log of its span if it is part of an archive."""
 
-    def __init__(self, path: str, keys: DataKeys, span: Span | None = None) -> None:
-        self._path = Path(path)
+    def __init__(self, path: str | Location, keys: DataKeys, span: Span | None = None) -> None:
+        self.path = locate(path) if isinstance(path, str) else path
         self._keys = keys
         self._piped: BackupReader | None = None
-        self.name = path
+        self.name = str(path)
         if path == STANDARD_STREAM:
             self.name = "standard input"
             self._piped = BackupReader(sys.stdin.buffer, self.name, keys)
-        elif self._path.exists() and not self._path.is_file():
-            stream = archive.open_file(self._path)
+        elif self.path.exists() and not self.path.is_file():
+            stream = archive.open_file(self.path)
             weakref.finalize(self, stream.close)
             self._piped = BackupReader(stream, self.name, keys)
         with self._reader() as reader:
@@ -88,7 +95,7 @@ class BackupFile:
 
     def blocks(self) -> Iterator[Block]:
         first, cluster_id = self.header.meta.index + 1, self.header.cluster_id
-        directory = self._path.parent
+        directory = self.path.parent
         return archive.read_blocks(directory, self._keys, cluster_id, first, self.last_index)
 
     @contextlib.contextmanager
@@ -96,7 +103,7 @@ class BackupFile:
         if self._piped is not None:
             yield self._piped
             return
-        with archive.open_file(self._path) as stream:
+        with archive.open_file(self.path) as stream:
             yield BackupReader(stream, self.name, self._keys)
 
 
@@ -105,6 +112,7 @@ class BackupHistory(list[Backup]):
 
     Attributes:
         number: Its number in the archive.
+        is_directory: It comes from an archive or a data directory, and not from a single backup.
         others: The archive's earlier histories, unless this one was chosen by number.
         problems: The damage that was found while it was opened.
         unopened: Those problems that keep a backup out of the list.
@@ -118,13 +126,14 @@ class BackupHistory(list[Backup]):
     def __init__(self, backups: Iterable[Backup] = (), number: int = 1) -> None:
         super().__init__(backups)
         self.number = number
+        self.is_directory = False
         self.others: list[BackupHistory] = []
         self.problems: list[RaftKvError] = []
         self.unopened: list[RaftKvError] = []
         self.warnings: list[str] = []
         self.caveats: Callable[[int], list[str]] = lambda _index: []
         self.lost_end: RaftKvError | None = None
-        self.deleted: list[Path] = []
+        self.deleted: list[Location] = []
         self.has_expired: Callable[[int], bool] = lambda _index: False
 
 
@@ -132,20 +141,20 @@ def open_backups(path: str, keys: DataKeys, history: int | None = None) -> Backu
     """Return the backups at `path`, reading only their headers. It or its `others` has one.
 
     Args:
-        path: A backup file, a log archive, a data directory, or `-` for standard input.
+        path: A backup file, a log archive, the URL of either, a data directory, or `-` for a pipe.
         keys: Encryption keys of the files.
         history: The number of one of the archive's histories; by default the newest.
 
     Raises:
         BackupError, DamagedDataError: No backup can be opened.
     """
-    directory = Path(path)
+    directory = locate(path)
     if path == STANDARD_STREAM or not directory.is_dir() or is_node_directory(path):
         if history is not None:
             raise BackupError(f"{path} is not a log archive, so it has no histories")
         if path != STANDARD_STREAM and directory.is_dir():
             return _node_history(path, keys)
-        return BackupHistory([BackupFile(path, keys)])
+        return BackupHistory([BackupFile(path if isinstance(directory, Path) else directory, keys)])
     named = archive.histories_of(directory)
     # An earlier history may have been deleted on purpose.
     places = {n: one for n, one in named.items() if archive.has_files(one) or 1 < n == max(named)}
@@ -168,19 +177,20 @@ def open_backups(path: str, keys: DataKeys, history: int | None = None) -> Backu
 def _node_history(path: str, keys: DataKeys) -> BackupHistory:
     backups = open_node_directory(path, keys)
     history = BackupHistory(backups)
+    history.is_directory = True
     history.problems += backups[-1].damage
     history.caveats = backups[-1].caveats
     return history
 
 
 def open_base(
-    directory: Path, keys: DataKeys, cluster_id: str, index: int, span: Span | None = None
+    directory: Location, keys: DataKeys, cluster_id: str, index: int, span: Span | None = None
 ) -> BackupFile:
     """Open a backup of an archive, and check that it is what its name says."""
     path = directory / archive.file_name(archive.BACKUP_PREFIX, index)
     if not path.is_file():
         raise DamagedDataError(str(path), 0, "the file is missing")
-    backup = BackupFile(str(path), keys, span)
+    backup = BackupFile(path, keys, span)
     found = (backup.header.cluster_id, backup.header.meta.index)
     if found != (cluster_id, index):
         raise DamagedDataError(
@@ -192,8 +202,9 @@ def open_base(
     return backup
 
 
-def _open_history(directory: Path, keys: DataKeys, number: int) -> BackupHistory:
+def _open_history(directory: Location, keys: DataKeys, number: int) -> BackupHistory:
     history = BackupHistory(number=number)
+    history.is_directory = True
     if not archive.has_files(directory):
         history.lost_end = BackupError(f"{directory} is the newest history, but has no files")
         history.problems.append(history.lost_end)
@@ -232,7 +243,7 @@ def _open_history(directory: Path, keys: DataKeys, number: int) -> BackupHistory
     return history
 
 
-def _has_expired(directory: Path, keys: DataKeys, index: int) -> bool:
+def _has_expired(directory: Location, keys: DataKeys, index: int) -> bool:
     if (directory / archive.file_name(archive.BACKUP_PREFIX, index)).exists():
         return False
     try:
@@ -241,7 +252,7 @@ def _has_expired(directory: Path, keys: DataKeys, index: int) -> bool:
         return False
 
 
-def _manifest_of(directory: Path, keys: DataKeys, history: BackupHistory) -> Manifest:
+def _manifest_of(directory: Location, keys: DataKeys, history: BackupHistory) -> Manifest:
     try:
         return archive.read_manifest(directory, keys)
     except DamagedDataError as error:

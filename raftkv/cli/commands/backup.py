@@ -19,7 +19,7 @@ from raftkv.cli import profile as profiles
 from raftkv.cli import terminal
 from raftkv.cli.commands.backup_reading import (
     KEY_FILE,
-    LocalPath,
+    PathOrUrl,
     header_fields,
     inspect,
     key_file_option,
@@ -44,7 +44,7 @@ def backup() -> None:
     """Take, check and inspect backups.
 
     A backup holds the whole store at one revision: keys, deadlines, leases, users, scripts and
-    functions. `raftkv restore` brings it back.
+    functions. `raftkv restore` brings it back. A file or directory may be s3://BUCKET/PATH.
     """
 
 
@@ -125,7 +125,7 @@ def _interrupt_on_sigterm() -> None:
 
 
 @backup.command()
-@click.argument("file", type=LocalPath(dir_okay=False, allow_dash=True, readable=False))
+@click.argument("file", type=PathOrUrl(dir_okay=False, allow_dash=True, readable=False))
 @key_file_option("Encrypt with the first key of this file; see `raftkv data-key add`.")
 @click.option("--force", is_flag=True, help="Replace FILE once the new backup is complete.")
 @click.option("--no-record", is_flag=True, help="Count it as fresh only after `backup record`.")
@@ -167,7 +167,7 @@ def create(file: str, keys: DataKeys, target: Target, *, force: bool, no_record:
 
 
 @backup.command()
-@click.argument("file", type=LocalPath(dir_okay=False, allow_dash=True, readable=False))
+@click.argument("file", type=PathOrUrl(dir_okay=False, allow_dash=True, readable=False))
 @key_file_option("Key file, if the backup is encrypted.")
 @target_options
 def record(file: str, keys: DataKeys, target: Target) -> None:
@@ -195,7 +195,7 @@ def record(file: str, keys: DataKeys, target: Target) -> None:
 
 
 @backup.command()
-@click.argument("directory", type=LocalPath(file_okay=False, path_type=Path))
+@click.argument("directory", type=PathOrUrl(file_okay=False, path_type=Path))
 @key_file_option("Encrypt with the first key of this file; see `raftkv data-key add`.")
 @click.option(
     "--interval",
@@ -212,7 +212,7 @@ def record(file: str, keys: DataKeys, target: Target) -> None:
               help="Take no new backup for a shorter log.")  # fmt: skip
 @target_options
 def follow(
-    directory: Path, keys: DataKeys, interval: float, keep_ms: int, base_after: int,
+    directory: Path | str, keys: DataKeys, interval: float, keep_ms: int, base_after: int,
     target: Target, *, once: bool,
 ) -> None:  # fmt: skip
     """Keep backups and the committed log after them in DIRECTORY, until interrupted.
@@ -223,13 +223,15 @@ def follow(
     """
     from raftkv.backup.follow import Policy
     from raftkv.cli.commands.backup_following import Following
+    from raftkv.cli.commands.backup_uploading import Uploading
 
     key_file = click.get_current_context().meta[KEY_FILE]
     _interrupt_on_sigterm()
     try:
         with _nodes(target) as nodes:
             policy = Policy(keep_ms, base_after)
-            following = Following(nodes, directory, policy, target, key_file, wall_ms=_wall_ms)
+            kind = Following if isinstance(directory, Path) else Uploading
+            following = kind(nodes, str(directory), policy, target, key_file, wall_ms=_wall_ms)
             following.run(keys, interval, once=once)
     except OSError as error:
         raise RaftKvError(f"cannot write to {directory}: {error.strerror or error}") from error

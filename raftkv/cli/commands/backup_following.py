@@ -28,7 +28,7 @@ class Following:
     """One run of the command."""
 
     def __init__(
-        self, nodes: Nodes, directory: Path, policy: Policy, target: Target, key_file: str | None,
+        self, nodes: Nodes, directory: str, policy: Policy, target: Target, key_file: str | None,
         *, wall_ms: Callable[[], int],
     ) -> None:  # fmt: skip
         self._nodes = nodes
@@ -43,7 +43,7 @@ class Following:
     def run(self, keys: DataKeys | None, interval_s: float, *, once: bool) -> None:
         """Follow until interrupted, or `once` until up to date. Raises like `Follower.step`."""
         while keys is not None:
-            with contextlib.closing(ArchiveWriter(self._directory, keys)) as writer:
+            with contextlib.closing(self._open(keys)) as writer:
                 keys = self._follow(writer, interval_s, once=once)
 
     def _follow(self, writer: ArchiveWriter, interval_s: float, *, once: bool) -> DataKeys | None:
@@ -59,7 +59,7 @@ class Following:
         follower.on_progress = partial(self._report, reporter)
         served_s = time.monotonic()
         while (keys := self._changed_keys()) is None:
-            outcome = follower.step()
+            outcome = self._step(follower)
             self._report(reporter, outcome)
             if not isinstance(outcome, Stalled):
                 served_s = time.monotonic()
@@ -67,10 +67,20 @@ class Following:
                 raise RaftKvError(f"no node can serve the log: {'; '.join(outcome.reasons)}")
             is_current = isinstance(outcome, Followed) and not outcome.lag_entries
             if once and is_current:
+                self._finish(reporter)
                 break
             if is_current or isinstance(outcome, Stalled):
                 time.sleep(interval_s)
         return keys
+
+    def _open(self, keys: DataKeys) -> ArchiveWriter:
+        return ArchiveWriter(Path(self._directory), keys)
+
+    def _step(self, follower: Follower) -> Outcome:
+        return follower.step()
+
+    def _finish(self, reporter: Reporter) -> None:
+        """Wait until all is stored; in a directory, it already is."""
 
     def _report(self, reporter: Reporter, outcome: Outcome) -> None:
         reporter.report(outcome)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Final
 
 from raftkv.backup.archive import Span
@@ -22,7 +21,7 @@ REPORT_S: Final = 10.0
 class Reporter:
     """Prints each change in the state of `follow`, and its lag at intervals."""
 
-    def __init__(self, directory: Path, span: Span | None, *, as_json: bool) -> None:
+    def __init__(self, directory: str, span: Span | None, *, as_json: bool) -> None:
         self._directory = directory
         self._as_json = as_json
         # When the archive was last complete. Until a node answers, the local clock has to tell.

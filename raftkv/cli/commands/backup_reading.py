@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 from collections.abc import Callable, Iterator
+from fnmatch import fnmatchcase
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -27,22 +28,24 @@ if TYPE_CHECKING:
 _URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
 
 
-class LocalPath(click.Path):
-    """A path, and not a URL, which would name a local directory such as `s3:`."""
+class PathOrUrl(click.Path):
+    """A path, or the URL of an object store, which stays a string."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Refuse a URL."""
+        """Refuse other URLs, which would name a local directory such as `gs:`."""
         if isinstance(value, str) and (found := _URL.match(value)):
+            if found[0] == "s3://":
+                return value
             self.fail(
-                f"{found[0]} is not supported: name a local path, and copy it to or from other "
-                "storage with a tool such as rclone.",
+                f"{found[0]} is not supported: use s3://, or name a local path and copy it to or "
+                "from other storage with a tool such as rclone.",
                 param,
                 ctx,
             )
         return super().convert(value, param, ctx)
 
 
-_SOURCE = click.argument("source", type=LocalPath(allow_dash=True, readable=False))
+_SOURCE = click.argument("source", type=PathOrUrl(allow_dash=True, readable=False))
 _HISTORY = click.option(
     "--history", type=click.IntRange(min=1), metavar="N", help="Only this history of an archive."
 )
@@ -116,7 +119,7 @@ def _reporting(source: str, *, as_json: bool) -> Iterator[None]:
         if (
             isinstance(error, DamagedDataError)
             and error.advice
-            and not (as_json or os.path.isdir(source))
+            and not (as_json or os.path.isdir(source) or _URL.match(source))
         ):
             click.echo(error.advice, err=True)
         raise SystemExit(terminal.EXIT_FAILED) from None
@@ -153,7 +156,7 @@ def verify(
             verdict = verify_history(one, replays=replay)
             for segment in verdict.segments:
                 _show_segment(segment, as_json=as_json)
-            if os.path.isdir(source):
+            if newest.is_directory:
                 _show_ranges([run.range for run in verdict.runs], one, newest, as_json=as_json)
             problems += verdict.problems
         if strict:
@@ -193,23 +196,27 @@ def _fail_with(problems: list[RaftKvError], *, as_json: bool) -> None:
 
 
 @click.command()
-@click.argument("directory", type=LocalPath(exists=True, file_okay=False, path_type=Path))
+@click.argument("directory", type=PathOrUrl(exists=True, file_okay=False, path_type=Path))
 @click.option("--keep", type=click.IntRange(min=1), required=True, metavar="N",
               help="How many backups of each cluster to keep.")  # fmt: skip
 @key_file_option(_KEY_HELP)
 @click.option("--dry-run", is_flag=True, help="Only show what would be deleted.")
 @_JSON
-def prune(directory: Path, keep: int, keys: DataKeys, *, dry_run: bool, json_output: bool) -> None:
+def prune(
+    directory: Path | str, keep: int, keys: DataKeys, *, dry_run: bool, json_output: bool
+) -> None:
     """Delete all but the newest of the backups named raftkv-*Z.backup in DIRECTORY.
 
     Only intact backups of the same cluster displace an older one, so those of a cluster that came
     back empty never displace the real ones. A file that cannot be read stays, with a warning.
     """
     from raftkv.backup.retention import surplus_backups
+    from raftkv.backup.source import locate
 
     as_json = _wants_json(json_output)
     with _reporting(str(directory), as_json=as_json):
-        found = sorted(directory.glob("raftkv-*Z.backup"))
+        listed = sorted(locate(str(directory), lists=True).iterdir(), key=str)
+        found = [path for path in listed if fnmatchcase(path.name, "raftkv-*Z.backup")]
         paths = [path for path in found if path.is_file() and not path.is_symlink()]
         files, kept, problems = surplus_backups(paths, keys, keep)
         if not kept:
@@ -253,16 +260,16 @@ def inspect(
     `raftkv restore --at` that gives the state just before. It needs as much memory as a node.
     """
     from raftkv.backup.inspection import contents_of
-    from raftkv.backup.source import open_backups
+    from raftkv.backup.source import locate, open_backups
     from raftkv.kv.catalog.databases import prefix_of
 
-    as_json, is_archive = _wants_json(json_output), os.path.isdir(source)
-    if key is not None and (header or not is_archive):
+    as_json = _wants_json(json_output)
+    if key is not None and (header or not locate(source).is_dir()):
         raise click.UsageError("--changes needs a directory of `backup follow`, and no --header.")
     stored_key = None if key is None else prefix_of(db) + os.fsencode(key)
     with _reporting(source, as_json=as_json):
         newest, problems = open_backups(source, keys, history), []
-        if not is_archive:
+        if not newest.is_directory:
             contents = None if header else contents_of(newest[0].load())
             _show_backup(newest[0], contents, as_json=as_json)
             return

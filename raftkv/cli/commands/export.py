@@ -21,7 +21,7 @@ import click
 import msgspec
 
 from raftkv.cli import terminal
-from raftkv.cli.commands.backup_reading import KEY_FILE, key_file_option
+from raftkv.cli.commands.backup_reading import KEY_FILE, PathOrUrl, key_file_option
 from raftkv.cli.options import Target, offline_if
 from raftkv.cli.progress import shown_progress
 from raftkv.cli.transfers import STDIO, counted, file_errors, on_interrupt, summarise
@@ -184,7 +184,7 @@ def _rdb_server(text: str) -> RdbServer:
                    "if possible and unfiltered.")  # fmt: skip
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.option("--restart", is_flag=True, help="Start again instead of resuming.")
-@click.option("--backup", type=click.Path(exists=True, allow_dash=True), metavar="SOURCE",
+@click.option("--backup", type=PathOrUrl(exists=True, allow_dash=True), metavar="SOURCE",
               help="Read a backup or a log archive instead of the cluster.")  # fmt: skip
 @click.option("--at", metavar="TIME|REVISION",
               help="With --backup: a revision, or an ISO 8601 time.")  # fmt: skip

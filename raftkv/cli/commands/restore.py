@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.commands.backup_reading import key_file_option
+from raftkv.cli.commands.backup_reading import PathOrUrl, key_file_option
 from raftkv.cli.commands.node import OBSERVERS, OVERRIDES, WITNESSES, load_file
 from raftkv.cli.options import Target, offline_if
 from raftkv.cli.target import open_clients
@@ -54,7 +54,7 @@ _FIRST_START_ONLY: Final = (
 
 
 @click.command()
-@click.argument("source", type=click.Path(exists=True, allow_dash=True))
+@click.argument("source", type=PathOrUrl(exists=True, allow_dash=True))
 @click.option("--at", metavar="TIME|REVISION",
               help="A revision, or an ISO 8601 time. [default: the newest state]")  # fmt: skip
 @click.option("--history", type=click.IntRange(1), metavar="N",

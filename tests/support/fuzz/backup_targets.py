@@ -11,6 +11,14 @@ import msgspec
 from raftkv.backup.archive import Block, LogHeader, Manifest, Span, encode_block, read_log
 from raftkv.backup.backup_file import BackupReader
 from raftkv.backup.records import BackupError, FileKind, RecordReader, RecordWriter
+from raftkv.backup.s3.index import (
+    ARCHIVE_FILE,
+    ArchiveIndex,
+    Piece,
+    StoredFile,
+    decode_index,
+    encode_index,
+)
 from raftkv.errors import DamagedDataError
 from raftkv.storage.encryption_keys import NO_KEYS
 from tests.support.backups import CLUSTER_ID, sample, sample_keys
@@ -66,7 +74,23 @@ def archive_seeds() -> list[bytes]:
     return seeds
 
 
+def run_index(data: bytes) -> None:
+    """An index is refused, or names only objects of an archive."""
+    for content in (data, signed(data)):
+        with contextlib.suppress(BackupError, DamagedDataError):
+            for name, file in decode_index(content, "index").files.items():
+                for piece in file.pieces if file else ():
+                    assert ARCHIVE_FILE.fullmatch(name + piece.suffix)
+
+
+def index_seeds() -> list[bytes]:
+    suffix = ".000000000001-0-0123456789ab"
+    files = {f"log-{1:020}.raftkv": StoredFile((Piece(suffix, 9, 7),), b"tail")}
+    return [encode_index(ArchiveIndex(writer="ab", catalog=suffix, files=files))]
+
+
 TARGETS = {
+    "archive_index": Target(run_index, index_seeds),
     "backup": Target(run_backup, backup_seeds),
     "log_archive": Target(run_archive, archive_seeds),
 }

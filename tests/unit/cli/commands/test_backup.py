@@ -7,6 +7,7 @@ import json
 import os
 import shutil
 import socket
+import sys
 
 import pytest
 
@@ -157,9 +158,23 @@ def test_a_pipe_with_a_name_is_read_once(command):
 @pytest.mark.parametrize("words", [["create"], ["follow", "--once"]])
 def test_a_url_does_not_become_a_local_directory(tmp_path, monkeypatch, dead_node, words):
     monkeypatch.chdir(tmp_path)
-    result = backup(*words, "s3://bucket/a", "--nodes", dead_node, "--deadline", "0.01")
+    result = backup(*words, "gs://bucket/a", "--nodes", dead_node, "--deadline", "0.01")
     assert (result.exit_code, list(tmp_path.iterdir())) == (2, [])
     assert "rclone" in result.stderr
+
+
+@pytest.mark.parametrize("command", ["verify", "inspect"])
+@pytest.mark.parametrize(("url", "advice"), [
+    ("s3://bucket/a", "pip install 'raftkv[s3]'"),
+    ("s3://", "s3://BUCKET/PATH"),
+    ("s3://key:secret@bucket/a", "s3://BUCKET/PATH"),
+    ("s3://bucket/a/../b", "'..'"),
+])  # fmt: skip
+def test_a_bad_url_or_a_missing_library_is_explained(monkeypatch, command, url, advice):
+    monkeypatch.setitem(sys.modules, "boto3", None)
+    result = backup(command, url)
+    assert (result.exit_code, advice in result.stderr) == (1, True)
+    assert "secret" not in result.stderr
 
 
 @pytest.mark.parametrize("period", ["", "14", "3m", "0d", "-1d"])
