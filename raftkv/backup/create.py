@@ -79,8 +79,10 @@ def create_stream(
     return header
 
 
-def create_in(nodes: Nodes, file: BinaryIO, keys: DataKeys) -> BackupHeader:
-    """Write a backup into an open file, trying each node once. Raises like `create_stream`."""
+def create_in(
+    nodes: Nodes, file: BinaryIO, keys: DataKeys, *, deadline_s: float = 0
+) -> BackupHeader:
+    """Write a backup into an open file, trying every node. Raises like `create_stream`."""
 
     def attempt() -> BackupHeader:
         file.seek(0)
@@ -88,7 +90,7 @@ def create_in(nodes: Nodes, file: BinaryIO, keys: DataKeys) -> BackupHeader:
         offer = nodes.begin()
         return write_backup(file, offer.origin, nodes.blocks_of(offer), keys)
 
-    return _on_any_node(nodes, attempt, 0)
+    return _on_any_node(nodes, attempt, deadline_s)
 
 
 def record_stored(nodes: Nodes, header: BackupHeader, *, deadline_s: float) -> None:

@@ -102,19 +102,28 @@ class Target:
         if self.is_from_default_profile:
             terminal.echo_warning(f"writing to the cluster of the profile {self.source}")
 
-    def confirm(self, action: str, refusal: str, *, yes: bool) -> None:
+    def confirm(self, action: str, refusal: str, *, yes: bool, reads_pipe: bool = False) -> None:
         """Exit unless the user agrees to something that can destroy data.
 
         Args:
             action: The question, up to the words "the cluster".
             refusal: What to say if there is no terminal to ask on.
             yes: The value of --yes.
+            reads_pipe: Also take the answer from a standard input that is no terminal.
         """
         if not yes:
-            if not sys.stdin.isatty():
-                raise click.UsageError(f"{refusal} In a script, add --yes.")
+            unanswered = click.UsageError(f"{refusal} In a script, add --yes.")
+            if not (reads_pipe or sys.stdin.isatty()):
+                raise unanswered
             where = ", ".join(self.addresses) + (f" ({self.source})" if self.source else "")
-            click.confirm(f"{action} the cluster at {where}?", abort=True, err=True)
+            try:
+                is_agreed = click.confirm(f"{action} the cluster at {where}?", err=True)
+            except click.Abort:
+                if sys.stdin.isatty():
+                    raise
+                raise unanswered from None
+            if not is_agreed:
+                raise click.Abort
         elif self.is_from_default_profile:
             # A script that names no nodes was probably written for a cluster on this machine.
             raise click.UsageError(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from raftkv.backup.restore import PastState, settle_deadlines
@@ -84,13 +84,21 @@ class BackupKeys:
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         """Yield batches of records. There is no offset: an interrupted copy is simply repeated."""
         for database, entries in sorted(self.by_database.items()):
-            records: list[Record] = []
-            size = 0
-            for key, entry in entries:
-                value = write_value(entry[VALUE])
-                records.append(Record(key, value, own_deadline(entry), database))
-                size += len(key) + len(value)
-                if len(records) >= BATCH_KEYS or size >= BATCH_BYTES:
-                    yield 0, records
-                    records, size = [], 0
-            yield 0, records
+            records = (
+                Record(key, write_value(entry[VALUE]), own_deadline(entry), database)
+                for key, entry in entries
+            )
+            yield from ((0, batch) for batch in batches_of(records))
+
+
+def batches_of(records: Iterable[Record]) -> Iterator[list[Record]]:
+    """Group records for the importer; the last batch may be empty."""
+    batch: list[Record] = []
+    size = 0
+    for record in records:
+        batch.append(record)
+        size += len(record.key) + len(record.value)
+        if len(batch) >= BATCH_KEYS or size >= BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+    yield batch

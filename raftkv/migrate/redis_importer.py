@@ -136,7 +136,7 @@ class RedisImporter:
         """Load the function libraries; each replaces only the one with the same name."""
         replace = () if self._keep_existing else (b"REPLACE",)
         commands = [(b"FUNCTION", b"LOAD", *replace, code) for code in self._source.libraries]
-        replies = _repeated(partial(self._execute, commands))
+        replies = repeated(partial(self._execute, commands))
         for code, reply in zip(self._source.libraries, replies, strict=True):
             if not isinstance(reply, RaftKvError):
                 self.libraries += 1
@@ -150,7 +150,7 @@ class RedisImporter:
             return
         small = [record for record in records if self._is_small(record)]
         commands = [self._command(record) for record in small]
-        replies = _repeated(lambda: self._execute([(b"TIME",), *commands]))
+        replies = repeated(lambda: self._execute([(b"TIME",), *commands]))
         now_ms = int(replies[0][0]) * 1000 + int(replies[0][1]) // 1000
         large = [record for record in records if not self._is_small(record)]
         for record, reply in zip(small, replies[1:], strict=True):
@@ -159,7 +159,7 @@ class RedisImporter:
             else:
                 self._on_key(record, self._count(record, reply, now_ms))
         for record in large:
-            reply = _repeated(partial(self._send_large, record))
+            reply = repeated(partial(self._send_large, record))
             self._on_key(record, self._count(record, reply, now_ms))
 
     @staticmethod
@@ -248,7 +248,7 @@ def _all_fields_expired(record: Record, now_ms: int) -> bool:
     return all(0 < one <= now_ms for one in read_expiring_hash(code, reader)[2::3])
 
 
-def _repeated(ask: Callable[[], Any]) -> Any:
+def repeated(ask: Callable[[], Any]) -> Any:
     """Call the idempotent function `ask`, retrying while its outcome is unknown."""
     for _ in range(TRIES - 1):
         try:

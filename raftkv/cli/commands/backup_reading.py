@@ -370,7 +370,7 @@ def _show_findings(
         if count == 1:
             click.echo(f"{'time':<24}  {'effect':<7}  {'command':<24}  to restore to just before")
         words = f"--at {at}" + (f" --history {history}" if history else "")
-        words += "" if database is None else f" (with --keys, add --db {database})"
+        words += "" if database is None else f" (with --in-place or --keys, add --db {database})"
         click.echo(f"{time}  {effect:<7}  {command:<24}  {words}")
     if not as_json:
         terminal.echo_value("" if count else f"No {what} in the log after this backup.\n")

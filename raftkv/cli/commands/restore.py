@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.commands.backup_reading import PathOrUrl, key_file_option
+from raftkv.cli.commands.backup_reading import KEY_FILE, PathOrUrl, key_file_option
 from raftkv.cli.commands.node import OBSERVERS, OVERRIDES, WITNESSES, load_file
 from raftkv.cli.options import Target, offline_if
 from raftkv.cli.target import open_clients
@@ -45,6 +45,7 @@ _OPTIONS_OF: Final = {
     ),
     "--config": ("--token", "--set", "--new-password"),
     "--keys": ("--replace", "--db", "--into", "--prefix", "--nodes", "--host", "--port"),
+    "--in-place": ("--db", "--undo-dir", "--other-cluster", "--yes", "--nodes", "--host", "--port"),
 }
 _USERS_SHOWN: Final = 10
 _FIRST_START_ONLY: Final = (
@@ -62,7 +63,14 @@ _FIRST_START_ONLY: Final = (
 @click.option("--dry-run", is_flag=True, help="Show what would be restored; write nothing.")
 @click.option("--keep-ttl", is_flag=True,
               help="Give keys the time that they had left, not their deadlines.")  # fmt: skip
-@key_file_option("Key file, if SOURCE is encrypted.")
+@key_file_option("Key file, if SOURCE is encrypted; it also encrypts the undo backup.")
+@click.option("--in-place", is_flag=True, help="Take the keys of a running cluster back.")
+@click.option("--undo-dir", metavar="DIR",
+              type=click.Path(exists=True, file_okay=False, path_type=Path),
+              help="With --in-place: where to save the undo backup. [default: .]")  # fmt: skip
+@click.option("--other-cluster", is_flag=True,
+              help="With --in-place: accept a backup of another cluster.")  # fmt: skip
+@click.option("--yes", is_flag=True, help="With --in-place: skip the confirmation.")
 @click.option("--dir", "directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path),
               help="Write a new cluster for `raftkv up --dir DIR`.")  # fmt: skip
 @click.option("--size", type=click.IntRange(1, MEMBERS_MAX), metavar="N",
@@ -82,7 +90,7 @@ _FIRST_START_ONLY: Final = (
 @click.option("--keys", "patterns", multiple=True, metavar="PATTERN",
               help="Copy the keys that match into a running cluster; may be repeated.")  # fmt: skip
 @click.option("--db", "database", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
-              help="With --keys: only this database. [default: all]")  # fmt: skip
+              help="With --in-place or --keys: only this database. [default: all]")  # fmt: skip
 @click.option("--into", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
               help="With --db: copy into this database.")  # fmt: skip
 @click.option("--prefix", default="", help="With --keys: put this before each name.")
@@ -94,9 +102,13 @@ def restore(
     overrides: tuple[str, ...], token: str | None, new_passwords: tuple[str, ...],
     patterns: tuple[str, ...], database: int | None, replace: bool, observers: int | None,
     witnesses: int | None, history: int | None, dry_run: bool, into: int | None, prefix: str,
-    target: Target,
+    in_place: bool, undo_dir: Path | None, other_cluster: bool, yes: bool, target: Target,
 ) -> None:  # fmt: skip
     """Restore SOURCE: a backup, an archive, a stopped node's data directory, or - for a pipe.
+
+    With --in-place, a running cluster goes back to the moment, and loses the keys that did not
+    exist then. That is not atomic, so stop all writers. It asks first, saves a backup, and prints
+    the command that undoes it.
 
     With --dir or --config, the result is a new cluster, whose revisions are above all of the old
     one's; the directory must be empty. With --keys, some keys are copied into a running cluster.
@@ -108,6 +120,17 @@ def restore(
     if patterns and not dry_run:
         target.announce_writes()
     load = state_loader(source, at, keys, history)
+    if in_place:
+        from raftkv.cli.commands.restore_in_place import InPlaceOptions, restore_in_place
+
+        options = InPlaceOptions(
+            database, keys, click.get_current_context().meta[KEY_FILE], undo_dir or Path(),
+            keeps_ttls=keep_ttl, allows_other_cluster=other_cluster, dry_run=dry_run, yes=yes,
+        )  # fmt: skip
+        if source == "-" and not (yes or dry_run):
+            raise click.UsageError("With SOURCE on standard input, --in-place needs --yes.")
+        restore_in_place(load, _moment_of, options, target)
+        return
     if patterns:
         selection = _selection(patterns, database, into, prefix)
         _copy_keys(load, selection, target, keeps_ttls=keep_ttl, replaces=replace, dry_run=dry_run)
@@ -136,7 +159,7 @@ def _check_options() -> None:
     ]
     chosen = [one for one in _OPTIONS_OF if one in given]
     if len(chosen) != 1:
-        raise click.UsageError("Give exactly one of --dir, --config and --keys.")
+        raise click.UsageError("Give exactly one of --in-place, --dir, --config and --keys.")
     if "--data-key-file" in given and not context.params["data_key_file"]:
         # An unset shell variable must not turn encryption off.
         raise click.UsageError("--data-key-file must name a file, got ''.")

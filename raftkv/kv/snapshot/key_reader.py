@@ -11,12 +11,14 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.apply.registry import COLLECTIONS
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.snapshot.writer import (
+    PIECE_CACHES,
     PIECE_KEYS,
     PIECE_LEASES,
     PIECE_META,
     PIECE_SCRIPTS,
     TYPE_STRING,
 )
+from raftkv.kv.state.caches import Caches
 from raftkv.kv.state.entries import Bucket, Entry
 from raftkv.kv.state.script_cache import ScriptCache
 
@@ -41,6 +43,10 @@ class KeyReader(SnapshotLoader):
     def scripts(self) -> ScriptCache:
         return self._keyspace.system.scripts
 
+    @property
+    def caches(self) -> Caches:
+        return self._keyspace.system.caches
+
     def entries(self, data: Iterable[bytes]) -> Iterator[tuple[bytes, Entry]]:
         """Yield the wanted keys, expired or not. Raises like `feed`."""
         for piece in data:
@@ -50,7 +56,7 @@ class KeyReader(SnapshotLoader):
         self._expect_whole()
 
     def _take(self, kind: int, body: memoryview) -> None:
-        if kind in (PIECE_META, PIECE_KEYS, PIECE_LEASES, PIECE_SCRIPTS):
+        if kind in (PIECE_META, PIECE_KEYS, PIECE_LEASES, PIECE_SCRIPTS, PIECE_CACHES):
             super()._take(kind, body)
 
     def _take_keys(self, body: memoryview) -> None:

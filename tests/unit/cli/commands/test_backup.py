@@ -141,7 +141,7 @@ def test_inspect_names_the_database_of_a_flush(tmp_path):
     logged.write((int(Opcode.SET), prefix_of(3) + b"k", b"v"), (int(Opcode.FLUSH), 3))
     logged.append_to(writer)
     writer.close()
-    assert "--at 6 (with --keys, add --db 3)" in backup("inspect", tmp_path).stdout
+    assert "--at 6 (with --in-place or --keys, add --db 3)" in backup("inspect", tmp_path).stdout
 
 
 @pytest.mark.parametrize("command", ["verify", "inspect"])
