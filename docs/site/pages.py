@@ -86,7 +86,9 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    """Point links at their targets' places on the site."""
+    """Point links at their targets' places on the site, and rank history last in the search."""
+    if page.file.src_uri.startswith(("adr/", "changelog")):
+        page.meta["search"] = {"boost": 0.2}
     if page.file.abs_src_path is None:
         return markdown
     source, here = Path(page.file.abs_src_path).parent, Path(page.file.src_uri).parent
