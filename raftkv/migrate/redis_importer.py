@@ -154,7 +154,7 @@ class RedisImporter:
         now_ms = int(replies[0][0]) * 1000 + int(replies[0][1]) // 1000
         large = [record for record in records if not self._is_small(record)]
         for record, reply in zip(small, replies[1:], strict=True):
-            if isinstance(reply, CommandError) and str(reply) in _IN_PARTS:
+            if _needs_parts(record, reply):
                 large.append(record)
             else:
                 self._on_key(record, self._count(record, reply, now_ms))
@@ -236,6 +236,13 @@ class RedisImporter:
         self.left_out.add(record.key, reason)
         self._has_rejected = True
         return "refused"
+
+
+def _needs_parts(record: Record, reply: object) -> bool:
+    """Whether a reply says that a collection does not fit into one request."""
+    if not isinstance(reply, CommandError) or record.value[0] == STRING:
+        return False
+    return str(reply) in _IN_PARTS or str(reply).startswith("ERR Protocol error")
 
 
 def _all_fields_expired(record: Record, now_ms: int) -> bool:
