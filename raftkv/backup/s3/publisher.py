@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import posixpath
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -87,10 +87,14 @@ class Publisher:
             for name, last in history.logs.items():
                 is_open = history is histories[-1] and last == history.manifest.spans[-1].last_index
                 self._send_log(name, TAIL_BYTES if is_open else 0, meanwhile)
-        self._tree.change(self._logs)
+        uploaded = dict(base for one in histories for base in self._uploaded_bases(one))
+        manifests = {one.directory: self._next_manifest(one, uploaded) for one in histories}
+        # Nothing may fail between these changes, or a later commit would store a part of them.
+        self._tree.change(self._logs | {key[0]: self._bases.pop(key) for key in uploaded.items()})
         self._logs.clear()
-        for history in histories:
-            self._adopt(history)
+        self._finished |= uploaded
+        for directory, manifest in manifests.items():
+            self._set_manifest(directory, manifest)
         self._tree.commit()
         self._histories = histories
         self._trim()
@@ -230,24 +234,24 @@ class Publisher:
             }
             yield _History(directory, manifest, bases, logs)
 
-    def _adopt(self, history: _History) -> None:
-        """Give the tree a history's uploaded bases, and a manifest that relies on no other."""
-        tree, (*earlier, span) = self._tree, history.manifest.spans
+    def _uploaded_bases(self, history: _History) -> Iterator[tuple[str, int]]:
         for name in history.bases:
-            stamp = self._stamp(name)
-            if (file := self._bases.get((name, stamp))) and file.size == self._size(name):
-                tree.change({name: self._bases.pop((name, stamp))})
-                self._finished[name] = stamp
-        bases = [span.base_index, *(at for name, at in history.bases.items() if name in tree.files)]
+            key = (name, self._stamp(name))
+            if key in self._bases and self._bases[key].size == self._size(name):
+                yield key
+
+    def _next_manifest(self, history: _History, uploaded: Container[str]) -> Manifest:
+        """Return the local manifest, without the bases that the store lacks or has given up."""
+        tree, (*earlier, span) = self._tree, history.manifest.spans
+        bases = [at for name, at in history.bases.items() if name in tree.files or name in uploaded]
         stored, directory = self._manifests.get(history.directory), tree.root / history.directory
         if stored is None and (directory / MANIFEST_NAME).is_file():
             stored = archive.read_manifest(directory, self.keys)
         if stored is not None:
             bases.append(stored.spans[-1].newest_base)
-        manifest = replace(
-            history.manifest, spans=(*earlier, replace(span, newest_base=max(bases)))
-        )
-        self._set_manifest(history.directory, manifest.keeping_from((stored or manifest).kept_from))
+        span = replace(span, newest_base=max([span.base_index, *bases]))
+        manifest = replace(history.manifest, spans=(*earlier, span))
+        return manifest.keeping_from((stored or manifest).kept_from)
 
     def _set_manifest(self, directory: str, manifest: Manifest) -> None:
         self._manifests[directory] = manifest

@@ -107,12 +107,13 @@ class Machine:
         if self.writer:
             self.writer.close()
 
-    def write(self, count=1):
+    def write(self, count=1, *, publishes=True):
         for _ in range(count):
             self.nodes.logged.write("INCR n")
             while not isinstance(found := self.follower.step(), Followed) or found.lag_entries:
                 pass
-            self.publisher.publish(0, nothing)
+            if publishes:
+                self.publisher.publish(0, self.tree.commit)
 
     def tidy(self, keep_ms=10**9):
         while self.publisher.send_more():
@@ -163,6 +164,7 @@ class TestArchive:
             proxy.fault = lambda _: dice.choice(["drop", "fail", "lose", *[None] * 45])
             try:
                 one = one or machine(name)
+                one.write(dice.choice((0, 0, 7)), publishes=False)
                 one.write(dice.randrange(1, 4))
                 published = nodes.logged.store.revision
                 one.tidy(keep_ms=8000)
@@ -212,6 +214,13 @@ class TestArchive:
         assert restored(prefix).state_hash == nodes.logged.store.state_hash
         with pytest.raises(StaleCopyError):
             machine()
+
+    def test_a_restart_uploads_a_backlog_of_several_files(self, machine, prefix, nodes):
+        one = machine()
+        one.write(2)
+        one.write(12, publishes=False)
+        machine().write()
+        assert restored(prefix).state_hash == nodes.logged.store.state_hash
 
     def test_an_old_copy_of_the_disk_does_not_shorten_it(self, machine, tmp_path):
         one = machine()
