@@ -413,10 +413,11 @@ class TestCommands:
             assert not self.events("progress")
             proxy.fault = nothing
             self.wait_for("progress", revision)
-            self.check_restores(prefix.url, b"during")
+            raftkv("backup", "verify", prefix.url, "--strict", "--replay", *self.key)
             process.terminate()
             assert process.wait(WAIT_S) == 0
         assert locate(prefix.url).tree.index.is_released
+        self.check_restores(prefix.url, b"during")
 
     @pytest.mark.long
     def test_follow_reports_a_store_that_hangs(self, prefix, proxy):
