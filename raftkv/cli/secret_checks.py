@@ -16,6 +16,7 @@ from raftkv.config.schema import Config
 from raftkv.deploy.cluster_files import is_local_cluster
 from raftkv.errors import ConfigError
 from raftkv.server.auth.initial_password import initial_password_warnings, read_password_file
+from raftkv.server.auth.initial_users import read_users_file
 from raftkv.storage.encryption_keys import load_data_keys
 from raftkv.transport.peer_secret import load_secrets
 from raftkv.transport.tls_certificates import missing_file, read_certificates, uses_tls
@@ -53,6 +54,7 @@ def check_secret_files(config: Config) -> Findings:
     if os.path.exists(files.peer_secret_file) or not is_local_cluster(config):
         check(files.peer_secret_file, lambda path: load_secrets(path).warnings)
     check(files.password_file, lambda path: initial_password_warnings(read_password_file(path)))
+    check(files.users_file, _users_warnings)
     check(files.data_key_file, _data_key_warnings)
     if missing := missing_file(config):
         unavailable.append(missing)
@@ -64,6 +66,10 @@ def check_secret_files(config: Config) -> Findings:
         except ConfigError as error:
             problems.extend(error.problems)
     return findings
+
+
+def _users_warnings(path: str) -> Sequence[str]:
+    return () if read_users_file(path) else [f"security.users_file: {path} lists no user"]
 
 
 def _data_key_warnings(path: str) -> Sequence[str]:

@@ -304,7 +304,7 @@ class TimingConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SecurityConfig:
-    """[security]: peer authentication, the initial password and encryption at rest."""
+    """[security]: peer authentication, the initial users and encryption at rest."""
 
     peer_secret_file: Annotated[
         str,
@@ -320,6 +320,15 @@ class SecurityConfig:
             "File with the initial password of the `default` user in a new cluster. Must be the "
             "same on every node, and not world-readable. Use `ACL SETUSER default` to change the "
             "password later.",
+            may_be_empty=True,
+        ),
+    ] = ""
+    users_file: Annotated[
+        str,
+        FilePath(
+            "File with further users of a new cluster, one `user NAME RULE...` on each line. They "
+            "are created once, together with the initial password. Must be the same on every "
+            "founding node, and not world-readable.",
             may_be_empty=True,
         ),
     ] = ""
@@ -442,6 +451,10 @@ class BackupConfig:
             "`backup follow` reports every 30 s, so allow a few minutes.",
         ),
     ] = 0
+    warn_if_none: Annotated[
+        bool,
+        Switch("If false, each of these warnings begins with the first report to the cluster."),
+    ] = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -198,6 +198,7 @@ def check_relations(values: Mapping[str, Any]) -> list[str]:
     problems += _check_addresses(values)
     problems += _check_members(values)
     problems += _check_secret(values)
+    problems += _check_users_file(values)
     problems += _check_tls(values)
     return problems
 
@@ -263,6 +264,12 @@ def _check_secret(values: Mapping[str, Any]) -> list[str]:
         "security.peer_secret_file: is missing; it is required because the peer address "
         f"{outside[0]} is not a loopback address (`raftkv init` writes such a file)"
     ]
+
+
+def _check_users_file(values: Mapping[str, Any]) -> list[str]:
+    if values.get("security.users_file") and not values.get("security.password_file", "unknown"):
+        return ["security.password_file: is missing; it is required because of security.users_file"]
+    return []
 
 
 def _check_tls(values: Mapping[str, Any]) -> list[str]:

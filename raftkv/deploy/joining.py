@@ -62,6 +62,7 @@ def joining_config(template: Config, members: Sequence[Member], node: NodeId) ->
             security,
             peer_secret_file=_absolute(security.peer_secret_file),
             password_file=_absolute(security.password_file),
+            users_file="",
             data_key_file=_absolute(security.data_key_file),
         ),
         tls=replace(

@@ -114,7 +114,7 @@ class Service(Generic[C]):
         )
         self.redirected_clients = RedirectedClients(clock)
         self.memory_budget = MemoryBudget(limits.uncommitted_bytes_max)
-        first_password = InitialPassword(config.security.password_file, replica, observer)
+        first_password = InitialPassword(config.security, replica, observer)
         self.accounts = Accounts(replica, first_password)
         self.accounts.on_change = self._users_changed
         self.clients: ClientRegistry[C] = ClientRegistry(

@@ -21,12 +21,16 @@ def age_ms(time_ms: int, present_ms: int) -> int:
 
 def backup_warning(passed_ms: int, config: BackupConfig, version: int) -> str:
     """Return the warning about the newest backup at this cluster version, or an empty string."""
+    if passed_ms == NEVER and not config.warn_if_none:
+        return ""
     late = "the last backup is older than {} (backup.age_seconds_max)"
     return _warning(passed_ms, config.age_seconds_max, version, "backup", late, "create")
 
 
 def archive_warning(passed_ms: int, config: BackupConfig, version: int) -> str:
     """Return the warning about the archive at this cluster version, or an empty string."""
+    if passed_ms == NEVER and not config.warn_if_none:
+        return ""
     late = "the archive is more than {} behind (backup.archive_lag_seconds_max)"
     return _warning(passed_ms, config.archive_lag_seconds_max, version, "archive", late, "follow")
 

@@ -2,7 +2,8 @@
 
 The node enforces it from startup, so the cluster is protected before it has committed anything. The
 leader writes it to the log once all members support ACL users. From then on, or once ACL SETUSER
-has changed `default`, only the replicated users count.
+has changed `default`, only the replicated users count. The users of `security.users_file` are
+proposed with the password, so they too are created once, and never reset or revived.
 
 Runs only on the event loop thread.
 """
@@ -12,12 +13,13 @@ from __future__ import annotations
 import secrets
 from collections.abc import Sequence
 
-from raftkv.config.schema import Config, is_loopback
+from raftkv.config.schema import Config, SecurityConfig, is_loopback
 from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.kv.acl.users import DEFAULT, Users
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.seams import Failure, Observer
+from raftkv.server.auth.initial_users import read_users_file
 from raftkv.server.ports import Replica
 from raftkv.system.secret_files import (
     SecretFile,
@@ -74,19 +76,22 @@ def open_address(config: Config) -> str:
 class InitialPassword:
     """Enforces the initial password of `default`, and proposes it to the log."""
 
-    def __init__(self, path: str, replica: Replica, observer: Observer) -> None:
-        """Read the file; with an empty path, the cluster starts without a password.
+    def __init__(self, files: SecurityConfig, replica: Replica, observer: Observer) -> None:
+        """Read the files; without them, the cluster starts without a password.
 
         Raises:
-            ConfigError: See `read_password_file`.
+            ConfigError: See `read_password_file` and `read_users_file`.
         """
         self._replica = replica
         self._rules: tuple[bytes, ...] = ()
         self._users: Users | None = None
         self._before: Users | None = None
         self._is_proposing = False
-        if path:
-            file = read_password_file(path)
+        self._others: dict[bytes, list[bytes]] = {}
+        if files.users_file and not replica.store.users.is_decided:
+            self._others = read_users_file(files.users_file)
+        if files.password_file:
+            file = read_password_file(files.password_file)
             salt = secrets.token_bytes(SALT_BYTES)
             self._rules = tuple(b"$" + derive(redis_hash(one), salt) for one in _passwords(file))
             for warning in initial_password_warnings(file):
@@ -101,7 +106,7 @@ class InitialPassword:
         return self._users
 
     def tick(self, *, leads: bool) -> None:
-        """Propose the password once all members support ACL users."""
+        """Propose the password and the other users once all members support ACL users."""
         store = self._replica.store
         if (
             self._rules
@@ -111,7 +116,14 @@ class InitialPassword:
             and store.cluster_version >= cluster_version.USERS
         ):
             self._is_proposing = True
-            self._replica.writes.propose(((int(Opcode.ACL_SETUSER), DEFAULT, *self._rules),), self)
+            commands: list[Command] = [
+                (int(Opcode.ACL_SETUSER), name, *rules)
+                for name, rules in self._others.items()
+                if name not in store.users.by_name
+            ]
+            # Last, because no leader proposes anything once `default` is decided.
+            commands.append((int(Opcode.ACL_SETUSER), DEFAULT, *self._rules))
+            self._replica.writes.propose(tuple(commands), self)
 
     def resolve(self, _results: Sequence[object]) -> None:
         self._is_proposing = False

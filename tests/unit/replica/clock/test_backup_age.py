@@ -24,3 +24,10 @@ def test_it_warns_past_the_limit_and_of_none_but_not_by_default(warning, limit_m
 
 def test_a_node_whose_estimate_of_the_time_is_behind_does_not_say_never():
     assert (age_ms(1000, 999), age_ms(1000, 1500), age_ms(0, 1500)) == (0, 500, NEVER)
+
+
+@pytest.mark.parametrize("warning", [backup_warning, archive_warning])
+def test_the_warnings_can_begin_with_the_first_report(warning):
+    config = BackupConfig(age_seconds_max=1, archive_lag_seconds_max=1, warn_if_none=False)
+    assert warning(NEVER, config, 6) == ""
+    assert "check the job" in warning(1001, config, 6)

@@ -404,6 +404,39 @@ class TestFirstPassword:
         again.replica.turn()
         assert again.client().ask("GET a") is None
 
+    def with_users(self, file, text, encoding="utf-8"):
+        users = file.with_name("users.acl")
+        users.touch(0o600)
+        users.write_text(text, encoding)
+        return SecurityConfig(password_file=str(file), users_file=str(users))
+
+    def test_other_users_are_created_once_and_never_reset_or_revived(self, file):
+        text = "# Ours.\r\n\r\nuser ann on >pw ~a +get\r\nuser bob on nopass\r\n"
+        security = self.with_users(file, text, "utf-16")
+        node = Node(leader="n1", security=security)
+        # It reads the file now, as every founder does.
+        later = Node(shared=node.shared, security=security)
+        node.wait(50)
+        node.replica.turn()
+        admin, ann = node.client(), node.client()
+        assert (admin.ask("AUTH first"), ann.ask("AUTH ann pw")) == (b"OK", b"OK")
+        assert ann.ask("GET a") is None
+        assert "NOPERM" in str(ann.ask("GET b"))
+        assert (admin.ask("ACL DELUSER bob"), admin.ask("ACL SETUSER ann off")) == (1, b"OK")
+        users = admin.ask("ACL LIST")
+        for one in (node, later, Node(shared=node.shared, security=security)):
+            one.wait(50)
+            one.replica.turn()
+        assert admin.ask("ACL LIST") == users
+
+    @pytest.mark.parametrize(
+        "line", ["hunter2", "user", "user ann hunter2", "user default on", "user bob on"]
+    )
+    def test_a_bad_line_of_the_users_file_is_named_but_not_shown(self, file, line):
+        with pytest.raises(ConfigError, match=r"users.acl line 2: ") as caught:
+            Node(security=self.with_users(file, f"user bob\n{line}\n"))
+        assert "hunter2" not in str(caught.value).partition("users.acl")[2]
+
     def test_a_file_that_others_may_read_is_refused(self, file: Path) -> None:
         file.chmod(0o644)
         with pytest.raises(ConfigError, match=r"security.password_file: .* `chmod 600 "):
