@@ -14,9 +14,11 @@ import click
 from raftkv.cli import terminal
 from raftkv.cli.diagnosis import findings
 from raftkv.cli.diagnosis.causes import Cause
+from raftkv.cli.diagnosis.redundancy import why_not_whole
 from raftkv.cli.diagnosis.survey import Survey, survey
 from raftkv.cli.options import Target, target_options
 from raftkv.cli.terminal import Note
+from raftkv.cli.waiting import wait_while
 from raftkv.client.retry_policy import Request
 from raftkv.errors import CommandError, IndefiniteError, RequestError
 
@@ -31,11 +33,13 @@ class HealthVerdict:
     Attributes:
         problem: Why the cluster takes no writes; empty if it does.
         is_tested: Whether a test write was allowed.
+        awaited: What `--wait` was still waiting for when its time was up.
     """
 
     survey: Survey
     problem: str
     is_tested: bool
+    awaited: str = ""
 
 
 def check(target: Target) -> HealthVerdict:
@@ -83,21 +87,51 @@ def _problem(error: RequestError | None, found: Survey) -> str:
     return f"a test write {outcome}: {error}"
 
 
+def _check_until_whole(target: Target, timeout_s: float, *, strict: bool) -> HealthVerdict:
+    """Repeat the check until the cluster could lose any node, or the time is up."""
+    verdicts: list[HealthVerdict] = []
+    goal_index = 0
+
+    def obstacle() -> str:
+        nonlocal goal_index
+        verdicts[:] = [check(target)]
+        found = verdicts[0].survey
+        # Fixed while all nodes answer, because under load every follower lags a little.
+        if found.leader is None or any(node.failure for node in found.nodes):
+            goal_index = 0
+        elif not goal_index:
+            goal_index = found.leader.status.commit_index
+        notes = findings.notes(found, target) if strict else []
+        why = verdicts[0].problem or why_not_whole(found, goal_index)
+        return why or next((note.text for note in notes), "")
+
+    awaited = wait_while(obstacle, timeout_s)
+    return replace(verdicts[0], awaited=awaited)
+
+
 @click.command()
 @click.option("--strict", is_flag=True, help="Also exit with 1 if there is a warning.")
+@click.option("--wait", is_flag=True, help="Wait until every member runs and has caught up.")
+@click.option("--timeout", type=click.FloatRange(min=0.001), default=600.0, metavar="SECONDS",
+              show_default=True, help="With --wait: exit with 1 after this time.")  # fmt: skip
 @target_options
-def health(strict: bool, target: Target) -> None:
+def health(strict: bool, wait: bool, timeout: float, target: Target) -> None:
     """Check that the cluster takes writes: exit with 0 if it does, and with 1 if not.
 
     Commits an empty transaction, which changes no key, and lists whatever needs attention, such as
     a node that is down. Fails if the nodes belong to different clusters. Ends by --deadline.
+    In a rolling restart, run it with --wait before you stop the next node.
     """
     try:
-        verdict = check(target)
+        verdict = _check_until_whole(target, timeout, strict=strict) if wait else check(target)
     except KeyboardInterrupt:
         raise click.Abort from None
     notes = findings.notes(verdict.survey, target)
-    is_healthy = not verdict.problem and not (strict and notes)
+    if verdict.awaited:
+        notes.insert(
+            0, Note(f"gave up after {timeout:g} s: {verdict.awaited}", "Stop no other node.")
+        )
+    is_healthy = not (verdict.problem or verdict.awaited) and not (strict and notes)
     if target.json:
         terminal.echo_json(_as_json(verdict, notes, is_healthy=is_healthy))
     else:

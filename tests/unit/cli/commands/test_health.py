@@ -93,3 +93,23 @@ def test_no_node_is_unhealthy(run: Run, cluster: FakeCluster) -> None:
     result = run("health")
     assert result.exit_code == 1
     assert result.stdout.startswith("unhealthy: cannot check the cluster: no node answers\n")
+
+
+@pytest.mark.parametrize(
+    ("fields", "why"),
+    [
+        ({b"raft_leader_id": b""}, "not following the leader n1"),
+        ({b"raft_admitted": 0}, "the new disk does not count yet"),
+        ({b"raft_applied_index": 3}, "6 committed entries are not applied yet"),
+        ({b"raft_damage_warning": b"repairing: wal"}, "repairing its files"),
+    ],
+)
+def test_waiting_ends_only_once_every_member_could_take_over(run, cluster, fields, why):
+    caught_up = {b"raft_commit_index": 9, b"raft_applied_index": 9}
+    for node in cluster.nodes:
+        node.status = caught_up
+    assert run("health", "--wait", "--timeout", "0.001").exit_code == 0
+    cluster.nodes[2].status = caught_up | fields
+    result = run("health", "--wait", "--timeout", "0.001")
+    assert result.exit_code == 1
+    assert f"gave up after 0.001 s: n3: {why}" in result.stdout

@@ -1,0 +1,64 @@
+"""Judges from a survey whether a cluster can spare a node. No I/O.
+
+It uses only fields that older nodes report too, because an upgrade is a rolling restart.
+"""
+
+from __future__ import annotations
+
+from raftkv.cli.diagnosis import findings
+from raftkv.cli.diagnosis.probe import Report
+from raftkv.cli.diagnosis.survey import Survey
+
+
+def _why_not_counted(node: Report, leader: Report) -> str:
+    status = node.status
+    if node.failure is not None:
+        return node.failure.text
+    if status.leader_id != leader.status.node_id:
+        return f"not following the leader {leader.status.node_id}"
+    if not status.fields.get("admitted", 1):
+        return "the new disk does not count yet"
+    if status.fields.get("disk_full"):
+        return "the disk is full"
+    if str(status.fields.get("damage_warning")).startswith("repairing"):
+        return "repairing its files"
+    return ""
+
+
+def _why_behind(node: Report, goal_index: int) -> str:
+    if (missing := goal_index - node.status.applied_index) > 0:
+        return f"{missing} committed entries are not applied yet"
+    voters = {str(one["id"]): one.get("connected", 1) for one in node.members if one.get("voter")}
+    if node.status.node_id in voters and not all(voters.values()):
+        return f"not linked to {', '.join(name for name in voters if not voters[name])}"
+    return str(node.status.fields.get("lag_warning") or "")
+
+
+def why_not_whole(survey: Survey, goal_index: int) -> str:
+    """Return why not every member counts and has applied the log up to `goal_index`, or ""."""
+    leader = survey.leader
+    if leader is None or survey.conflict:
+        return findings.headline(survey)[0]
+    if len(survey.nodes) < leader.status.fields.get("members", 0):
+        return "some members are unknown; name all in --nodes, or allow +raft|members"
+    for node in survey.nodes:
+        if why := _why_not_counted(node, leader) or _why_behind(node, goal_index):
+            return f"{node.status.node_id or node.status.address}: {why}"
+    return ""
+
+
+def why_not_replaceable(survey: Survey, node_id: str) -> str:
+    """Return why a member must not get an empty disk now, or an empty string."""
+    leader = survey.leader
+    if leader is None or survey.conflict:
+        return findings.headline(survey)[0]
+    nodes = {node.status.node_id: node for node in survey.nodes}
+    if node_id not in nodes:
+        return f"{node_id} is not a member"
+    if (failure := nodes[node_id].failure) is None or failure.cause.role in ("busy", "loading"):
+        return f"{node_id} still runs; stop it first"
+    voters = [str(member["id"]) for member in survey.members if member.get("voter")]
+    healthy = [voter for voter in voters if not _why_not_counted(nodes[voter], leader)]
+    if 2 * len(healthy) <= len(voters):
+        return f"only {len(healthy)} of the {len(voters)} voters are healthy"
+    return ""
