@@ -240,16 +240,28 @@ def _with_global_option(option: str, value: Any) -> Any:
     return own.process_value(context, given[option])
 
 
-def offline_if(*parameters: str) -> Callable[[Function], Function]:
+def offline_if(*parameters: str, profile_in: str = "") -> Callable[[Function], Function]:
     """Like `target_options`, for a command that needs no cluster if one of `parameters` is given.
 
     It then reads no profile, whose files may have been lost with the cluster.
     """
-    return functools.partial(target_options, offline=parameters)
+    return functools.partial(target_options, offline=parameters, profile_in=profile_in)
 
 
-def target_options(function: Function, offline: tuple[str, ...] = ()) -> Function:
-    """Add the shared options to a command, which receives them as `target`."""
+def _profile_beside(paths: object) -> str | None:
+    """Return the profile in the first of these paths that is a directory with one."""
+    given = paths if isinstance(paths, tuple) else (paths,)
+    candidates = (os.path.join(str(one), "profile.toml") for one in given if one)
+    return next(filter(os.path.exists, candidates), None)
+
+
+def target_options(
+    function: Function, offline: tuple[str, ...] = (), profile_in: str = ""
+) -> Function:
+    """Add the shared options to a command, which receives them as `target`.
+
+    If the parameter `profile_in` names a directory, its profile yields only to `--profile`.
+    """
 
     @click.option(
         "--nodes", "-n", envvar="RAFTKV_NODES", default=NODES_DEFAULT, callback=_read_nodes,
@@ -311,6 +323,8 @@ def target_options(function: Function, offline: tuple[str, ...] = ()) -> Functio
         cluster_id = _with_global_option("cluster-id", cluster_id)
         given = options | {"cluster_id": cluster_id}
         is_offline = any(given[name] is not None for name in offline)
+        if not _on_command_line("profile"):
+            profile = _profile_beside(options.get(profile_in)) or profile
         profile = profiles.NONE if is_offline else _with_global_option("profile", profile)
         saved, unused = _profile(profile, addresses, source)
         is_from_default_profile = bool(saved.nodes) and not (source or profile)

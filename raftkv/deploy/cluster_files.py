@@ -58,7 +58,6 @@ HOST_DATA = "/var/lib/raftkv"
 PASSWORD_NAME = "password"
 PROFILE_NAME = "profile.toml"
 GATEWAY_PROFILE_NAME = "gateway.toml"
-GATEWAY_PASSWORD_NAME = "gateway-password"
 GATEWAY_USER = "gateway"
 GATEWAY_RULES = "+raft|status +raft|members +raft|routing +raft|gateway"
 # The secret is as long as the HMAC-SHA256 digest that it keys.
@@ -324,12 +323,11 @@ def write_for_hosts(
         for number, member in enumerate(members, start=1)
     }
     texts[Path(directory) / PROFILE_NAME] = render_profile(members)
-    texts[Path(directory) / GATEWAY_PROFILE_NAME] = render_gateway_profile(members)
+    texts[Path(directory) / GATEWAY_PROFILE_NAME] = render_profile(members, user=GATEWAY_USER)
     secret_path, password_path = (
         Path(directory) / name for name in (PEER_SECRET_NAME, PASSWORD_NAME)
     )
-    gateway_password = Path(directory) / GATEWAY_PASSWORD_NAME
-    write_files(texts, secret_path, password_path, gateway_password, overwrite=overwrite)
+    write_files(texts, secret_path, password_path, overwrite=overwrite)
     return ClusterFiles(
         configs=tuple(texts)[: len(members)],
         peer_secret=secret_path,
@@ -398,23 +396,11 @@ def render_host_config(
     )
 
 
-def render_profile(members: Sequence[Member], *, cacert: str = "") -> str:
-    """Render the profile of the command line. It is valid in any directory with its files."""
-    return _profile("`raftkv` commands", members, password_file=PASSWORD_NAME, cacert=cacert)
-
-
-def render_gateway_profile(members: Sequence[Member], *, cacert: str = "") -> str:
-    """Render the profile of the gateways, which log in as a user of their own."""
-    return _profile(
-        "the gateway",
-        members,
-        user=GATEWAY_USER,
-        password_file=GATEWAY_PASSWORD_NAME,
-        cacert=cacert,
-    )
-
-
-def _profile(reader: str, members: Sequence[Member], **entries: str) -> str:
+def render_profile(members: Sequence[Member], *, user: str = "", cacert: str = "") -> str:
+    """Render the profile of the operator, or of a user. It is valid wherever its files are."""
+    reader = f"the user `{user}`" if user else "`raftkv` commands"
+    password_file = f"{user}-{PASSWORD_NAME}" if user else PASSWORD_NAME
+    entries = {"user": user, "password_file": password_file, "cacert": cacert}
     return (
         f"# Tells {reader} where the cluster is. Paths are relative to this file.\n"
         f"nodes = [{', '.join(quoted(member.client) for member in members)}]\n"

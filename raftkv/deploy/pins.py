@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import codecs
 import contextlib
+import json
 import os
 import re
 import stat
@@ -35,6 +36,10 @@ class PinFile:
     text: str
     encoding: str
     document: dict[str, Any]
+
+    @property
+    def data(self) -> bytes:
+        return self.text.encode(self.encoding)
 
     @property
     def is_profile(self) -> bool:
@@ -85,12 +90,11 @@ def write_settings(path: str | Path, settings: Mapping[str, str]) -> None:
     """Set keys of a profile, or of a config's [node], in one step. Raises like `write_pin`."""
     file = before = read_pin_file(path)
     for key, value in settings.items():
-        file = _with_setting(file, key, value)
+        file = with_setting(file, key, value)
     if file.document == before.document:
         return
-    data = file.text.encode(file.encoding)
     try:
-        replace_file(path, data, mode=stat.S_IMODE(os.stat(path).st_mode))
+        replace_file(path, file.data, mode=stat.S_IMODE(os.stat(path).st_mode))
     except OSError as error:
         raise ConfigError([f"{path}: cannot be written: {error.strerror or error}"]) from None
 
@@ -99,27 +103,28 @@ def _parse(text: str) -> dict[str, Any]:
     return tomllib.loads(_LINE_END.sub("\n", text.removeprefix(_BOM)))
 
 
-def _with_setting(file: PinFile, key: str, value: str) -> PinFile:
+def with_setting(file: PinFile, key: str, value: str | bool, *, table: str = "node") -> PinFile:
+    """Return a profile with this key set, or a config with it set in `table`."""
     pin, document = {key: value}, file.document
-    wanted = document | (pin if file.is_profile else {"node": document.get("node", {}) | pin})
-    for text in (file.text, *_edits(file, key, f'"{value}"')):
+    wanted = document | (pin if file.is_profile else {table: document.get(table, {}) | pin})
+    for text in (file.text, *_edits(file, table, key, json.dumps(value))):
         with contextlib.suppress(tomllib.TOMLDecodeError):
             if _parse(text) == wanted:
                 return replace(file, text=text, document=wanted)
-    raise ConfigError([f'{file.path}: cannot be edited; set {key} = "{value}" by hand'])
+    raise ConfigError([f"{file.path}: cannot be edited; set {key} = {json.dumps(value)} by hand"])
 
 
-def _edits(file: PinFile, key: str, value: str) -> Iterator[str]:
+def _edits(file: PinFile, table: str, key: str, value: str) -> Iterator[str]:
     """Yield the text with the setting in each place where TOML might want it."""
     text, entry = file.text, f"{key} = {value}"
     end = found[0] if (found := _LINE_END.search(text)) else "\n"
     for found in re.finditer(key + _VALUE, text):
         yield text[: found.start(1)] + value + text[found.end(1) :]
-    for found in re.finditer(r"""\[[ \t"']*node[ \t"']*\][^\r\n]*""", text):
+    for found in re.finditer(rf"""\[[ \t"']*{table}[ \t"']*\][^\r\n]*""", text):
         yield text[: found.end()] + end + entry + text[found.end() :]
     for found in re.finditer(r"\{", text):
         yield f"{text[: found.end()]} {entry},{text[found.end() :]}"
     whole = text if text.endswith(("\r", "\n")) else text + end
-    yield whole + ("" if file.is_profile else f"{end}[node]{end}") + entry + end
+    yield whole + ("" if file.is_profile else f"{end}[{table}]{end}") + entry + end
     start = int(text.startswith(_BOM))
-    yield f"{text[:start]}node.{entry}{end}{text[start:]}"
+    yield f"{text[:start]}{table}.{entry}{end}{text[start:]}"

@@ -16,9 +16,6 @@ from pathlib import Path
 from raftkv.config.writer import quoted
 from raftkv.deploy import ca, cluster_files
 from raftkv.deploy.cluster_files import HOST_DIRECTORY, PROFILE_NAME, ClusterFiles, RoleCounts
-from raftkv.deploy.git_ignore import ignore
-from raftkv.errors import ConfigError
-from raftkv.system.file_writing import replace_file
 
 
 def write_with_tls(
@@ -60,8 +57,8 @@ def write_with_tls(
     }
     profile = cluster_files.render_profile(members, cacert=f"{ca.CA_NAME}.pem")
     texts = {home / PROFILE_NAME: profile for home in (directory, *homes)} | configs
-    texts[directory / cluster_files.GATEWAY_PROFILE_NAME] = cluster_files.render_gateway_profile(
-        members, cacert=f"{ca.CA_NAME}.pem"
+    texts[directory / cluster_files.GATEWAY_PROFILE_NAME] = cluster_files.render_profile(
+        members, user=cluster_files.GATEWAY_USER, cacert=f"{ca.CA_NAME}.pem"
     )
     if not overwrite:
         cluster_files.check_absent(texts)
@@ -72,15 +69,7 @@ def write_with_tls(
     ca.write_certificates(directory, nodes, cluster=cluster, days=days, now=datetime.now(UTC))
     peer_secret = directory / cluster_files.PEER_SECRET_NAME
     password = directory / cluster_files.PASSWORD_NAME
-    gateway_password = directory / cluster_files.GATEWAY_PASSWORD_NAME
-    cluster_files.write_files(texts, peer_secret, password, gateway_password, overwrite=True)
-    try:
-        for home in homes:
-            for secret in (peer_secret, password):
-                ignore(directory, f"/{home.name}/{secret.name}")
-                replace_file(home / secret.name, secret.read_bytes())
-    except OSError as error:
-        raise ConfigError([f"{error.filename or directory}: {error.strerror or error}"]) from None
+    cluster_files.write_files(texts, peer_secret, password, overwrite=True)
     return ClusterFiles(
         configs=tuple(configs),
         peer_secret=peer_secret,

@@ -194,7 +194,7 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
 @OBSERVERS
 @WITNESSES
 @click.option("--hosts", metavar="HOST,...", help="Configure one node on each of these machines.")
-@click.option("--tls", is_flag=True, help="With --hosts: TLS on all ports; a directory per node.")
+@click.option("--tls", is_flag=True, help="With --hosts: TLS on all ports.")
 @CLUSTER
 @EXTRA_HOSTS
 @DAYS
@@ -215,10 +215,11 @@ def init(
     """Write a config file for each node, and the secret that the nodes share.
 
     The files are for a cluster on this machine or, with --hosts, on several machines. Voters come
-    first, then observers, then witnesses. --hosts also writes a profile for commands, and one for
-    gateways.
+    first, then observers, then witnesses. --hosts also writes a directory for `raftkv install` on
+    each node, gateway and backup machine, with the users app, gateway and backup.
     """
     from raftkv.deploy.cluster_files import RoleCounts, write_cluster, write_for_hosts
+    from raftkv.deploy.machine_directories import write_for_new_cluster
 
     check_routing(routing, standalone=standalone)
     if tls and hosts is None:
@@ -260,12 +261,13 @@ def init(
                 durable_pubsub=durable_pubsub,
                 overwrite=force,
             )
+        if hosts is not None:
+            write_for_new_cluster(directory, files, tls=tls)
     except ConfigError as error:
         refuse(error)
     notes = ["" if one.role == "voter" else f" ({one.role})" for one in files.members]
     if hosts is not None:
         _say_where_files_belong(files, names, notes, tls=tls)
-        _say_what_gateways_need(directory, tls=tls)
         return
     for path, note in zip(files.configs, notes, strict=True):
         click.echo(f"wrote {path}{note}")
@@ -282,44 +284,17 @@ def init(
 def _say_where_files_belong(
     files: ClusterFiles, hosts: list[str], notes: list[str], *, tls: bool
 ) -> None:
-    from raftkv.deploy import cluster_files as names
+    from raftkv.deploy import machine_directories as names
 
     directory = files.peer_secret.parent
-    profile = directory / names.PROFILE_NAME
-    places = zip(hosts, files.configs, notes, strict=True)
-    if tls:
-        for host, path, note in places:
-            click.echo(f"{path.parent} is {names.HOST_DIRECTORY} on {host}{note}: keep it private")
-        click.echo(f"{directory / 'ca-key.pem'} is the CA's private key: copy it to no node")
-        click.echo(
-            f"\nClients need {directory / 'ca.pem'}, and {files.password} for the user `default`:"
-        )
-        click.echo(f"  raftkv status --profile {profile}")
-        return
-    for host, path, note in places:
-        click.echo(f"{path} is {names.HOST_CONFIG} on {host}{note}")
-    click.echo(f"{profile} is {names.HOST_DIRECTORY}/{profile.name} on all of them")
-    click.echo(f"{files.peer_secret} is {names.HOST_SECRET} on all of them: keep it private")
-    click.echo(f"{files.password} is {names.HOST_PASSWORD} on all of them: keep it private")
-    click.echo(
-        "\nThat is the password of the user `default`, which clients need:\n"
-        f"  raftkv status --nodes {files.members[0].client} --password-file {files.password}"
-    )
-
-
-def _say_what_gateways_need(directory: Path, *, tls: bool) -> None:
-    from raftkv.deploy import cluster_files as names
-
-    password = directory / names.GATEWAY_PASSWORD_NAME
-    authority = f", {directory / 'ca.pem'}" if tls else ""
-    # Through a pipe, the password appears in no list of processes.
-    click.echo(
-        f"\nGateways need {directory / names.GATEWAY_PROFILE_NAME}{authority} and {password} in "
-        f"{names.HOST_DIRECTORY}.\nOnce the cluster runs, add their user:\n"
-        f'  echo "ACL SETUSER {names.GATEWAY_USER} on >$(cat {shlex.quote(str(password))}) '
-        f'{names.GATEWAY_RULES}" |\n'
-        f"    raftkv cli --profile {shlex.quote(str(directory / names.PROFILE_NAME))}"
-    )
+    click.echo("Copy each directory to its machine, and run `raftkv install DIR` there as root:")
+    for host, member, note in zip(hosts, files.members, notes, strict=True):
+        click.echo(f"  {directory / member.id} on {host}{note}")
+    click.echo(f"  {directory / names.GATEWAY_DIRECTORY} on each application machine")
+    click.echo(f"  {directory / names.BACKUP_DIRECTORY} on the backup machine")
+    click.echo(f"Once the nodes run: raftkv pin {shlex.quote(str(directory))}")
+    keys = "the keys of the CA and of the backups" if tls else "the key of the backups"
+    click.echo(f"\nKeep {directory} safe and private: it has all passwords, and {keys}.")
 
 
 @click.group()

@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import os
+import time
+from collections.abc import Sequence
 from dataclasses import replace
+from pathlib import Path
 
 import click
 
@@ -18,26 +21,39 @@ from raftkv.cli.diagnosis.survey import Survey, survey
 from raftkv.cli.options import Target, offline_if
 from raftkv.cli.profile import read_profile
 from raftkv.client.protocol import parse_addresses
+from raftkv.deploy.machine_directories import pinnable_files
 from raftkv.deploy.pins import PinFile, read_pin_file, write_pin
 from raftkv.errors import ConfigError, RaftKvError
 from raftkv.storage.identity import read_identity
 from raftkv.storage.read_only import ReadOnlyDisk
 from raftkv.types.cluster_ids import RESTORED_REVISION_MIN
 
+_POLL_S = 0.5
 _BY_HAND = "Nothing was changed; --cluster-id ID chooses the cluster"
 
 
 @click.command()
 @click.argument("paths", nargs=-1, required=True, metavar="FILE...")
 @click.option("--replace", "replaces", is_flag=True, help="Change a pin of another cluster.")
-@offline_if("cluster_id")
-def pin(paths: tuple[str, ...], replaces: bool, target: Target) -> None:
+@click.option("--wait", "waits", is_flag=True, default=None,
+              help="Wait for the id in the node's data directory; keep existing pins.")  # fmt: skip
+@offline_if("cluster_id", "waits", profile_in="paths")
+def pin(paths: tuple[str, ...], replaces: bool, waits: bool | None, target: Target) -> None:
     """Write the cluster's id into config files and profiles.
 
     A pinned node never founds a cluster, even with an empty disk, and a pinned profile reaches no
-    other cluster. The running cluster is asked for its id, unless --cluster-id gives it.
+    other cluster. The running cluster is asked for its id, unless --cluster-id gives it. A
+    directory from `raftkv init --hosts` stands for all of its files, and its profile is used.
     """
+    if waits and (replaces or target.cluster_id or target.json):
+        raise click.UsageError("--wait takes none of --replace, --cluster-id and --json.")
+    paths = tuple(
+        one for path in paths for one in [*map(str, pinnable_files(Path(path)))] or [path]
+    )
     try:
+        if waits:
+            click.echo(f"the node is pinned to cluster {pin_from_data(paths)}")
+            return
         files = [read_pin_file(path) for path in paths]
     except ConfigError as error:
         raise click.UsageError(str(error)) from None
@@ -61,6 +77,33 @@ def pin(paths: tuple[str, ...], replaces: bool, target: Target) -> None:
     if target.json:
         changed = [file.path for file in files if file.pin != cluster_id]
         terminal.echo_json({"cluster_id": cluster_id, "changed": changed})
+
+
+def pin_from_data(paths: Sequence[str]) -> str:
+    """Wait until a node has a cluster id, write it into its unpinned files, and return it.
+
+    Raises:
+        ConfigError: The files are not one config and any number of profiles.
+        IdentityRefusedError: Another cluster has claimed the node, which a pin would overrule.
+    """
+    from raftkv.config.loader import load_config
+    from raftkv.replica.cluster.belonging import check_directory
+
+    configs = [path for path in paths if not read_pin_file(path).is_profile]
+    if len(configs) != 1:
+        raise ConfigError(["--wait needs the config file of exactly one node"])
+    node = load_config(configs[0], environment=os.environ).config.node
+    cluster_id = node.cluster_id
+    while not cluster_id:
+        disk = ReadOnlyDisk(node.data_dir) if os.path.isdir(node.data_dir) else None
+        if disk and (identity := read_identity(disk)) and (cluster_id := identity.cluster_id):
+            check_directory(disk, "", cluster_id, revision=0)
+        else:
+            time.sleep(_POLL_S)
+    for path in paths:
+        if not read_pin_file(path).pin:
+            write_pin(path, cluster_id)
+    return cluster_id
 
 
 def _ask(target: Target, files: list[PinFile]) -> str:

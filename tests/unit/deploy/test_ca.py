@@ -259,12 +259,12 @@ INIT = ["init", "--hosts", "a.example,fd00::2,c.example", "--tls", "--dir", "new
 
 def test_init_writes_one_directory_per_machine():
     result = run_command([*INIT, "--cluster", "prod", "--extra-host", "all.example"])
-    assert "new/n2 is /etc/raftkv on fd00::2" in result.stdout
+    assert "new/n2 on fd00::2" in result.stdout
     for node in ("n1", "n2", "n3"):
         home = Path("new", node)
         assert sorted(path.name for path in home.iterdir()) == [
             "ca.pem", "node-key.pem", "node.pem", "node.toml", "password", "peer.secret",
-            "profile.toml",
+            "profile.toml", "users.acl",
         ]  # fmt: skip
         for name in ("ca.pem", "password", "peer.secret", "profile.toml"):
             assert (home / name).read_bytes() == Path("new", name).read_bytes()
@@ -354,7 +354,8 @@ def test_git_sees_no_secret_in_any_repository(words):
     assert run_command(words).exit_code == 0
     names = {path.name for path in seen_by_git()}
     assert names & {"node1.toml", "ca.pem"}
-    assert not [one for one in names if one.endswith(("mine", "password", "secret", "-key.pem"))]
+    secret = ("mine", "password", "secret", "-key.pem", ".keys", ".env", ".acl")
+    assert not [one for one in names if one.endswith(secret)]
 
 
 def test_this_repository_ignores_the_secrets_of_the_guides():

@@ -11,7 +11,6 @@ from raftkv.storage.disk import RealDisk
 from raftkv.storage.identity import Identity, save_identity
 from tests.support.cli.runner import Run
 from tests.support.free_ports import free_base_port
-from tests.support.guides import blocks
 
 
 @pytest.fixture(autouse=True)
@@ -56,8 +55,7 @@ def test_init_writes_standalone_mode_and_durable_pubsub_on_request(run, place, p
 @pytest.mark.parametrize("tls", [[], ["--tls"]])
 def test_init_gives_gateways_a_profile_and_a_password_of_their_own(run, tls):
     init = ("init", "--hosts", "a.example,b.example", "--dir", "new-cluster", *tls)
-    (add_user,) = blocks("6. Add the gateways", page="deploy.md")
-    assert add_user.splitlines()[0] in run(*init).stdout
+    assert "new-cluster/gateway on each application machine" in run(*init).stdout
     own, operator = (read_profile(f"new-cluster/{name}.toml") for name in ("gateway", "profile"))
     assert (own.nodes, own.cacert, own.user) == (operator.nodes, operator.cacert, "gateway")
     file = Path(own.password_file)
@@ -204,7 +202,7 @@ def test_show_without_a_file_is_the_table_of_settings(run: Run) -> None:
 
 def test_files_for_several_machines_say_where_they_belong(run: Run) -> None:
     told = run("init", "--hosts", "a.example,b.example", "--dir", "new")
-    assert "new/node2.toml is /etc/raftkv/node.toml on b.example" in told.stdout
+    assert "new/n2 on b.example" in told.stdout
     checked = run("config", "check", "new/node1.toml")
     assert checked.exit_code == 0
     assert "a node cannot start here: security.peer_secret_file: /etc/raftkv" in checked.stderr

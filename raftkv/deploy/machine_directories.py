@@ -1,0 +1,168 @@
+"""Writes one directory for each machine, which `raftkv install` turns into a service.
+
+They are made from the files in the operator's directory, and lie inside it.
+
+Invariants: a machine's directory has only the passwords that this machine uses, and never the CA's
+key. Existing passwords and backup keys are kept.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from raftkv.config.schema import Config, split_address
+from raftkv.config.writer import render_config
+from raftkv.deploy import cluster_files as names
+from raftkv.deploy.cluster_files import ClusterFiles, render_profile
+from raftkv.deploy.git_ignore import ignore
+from raftkv.errors import ConfigError
+from raftkv.kv.acl.passwords import redis_hash
+from raftkv.storage.encryption_keys import add_data_key
+from raftkv.system.file_writing import replace_file
+from raftkv.system.secret_files import password_of, read_option_file
+
+CONFIG_NAME: Final = "node.toml"
+USERS_NAME: Final = "users.acl"
+BACKUP_PROFILE_NAME: Final = "backup.toml"
+BACKUP_KEYS_NAME: Final = "backup.keys"
+APP_ENVIRONMENT_NAME: Final = "app.env"
+# An empty file: the node is new, and `install` lets it vote.
+JOINING_NAME: Final = "joining"
+GATEWAY_ADDRESS: Final = "127.0.0.1:6379"
+GATEWAY_DIRECTORY: Final = "gateway"
+BACKUP_DIRECTORY: Final = "backup"
+
+USER_RULES: Final = {
+    "app": "~* &* +@all -@admin",
+    names.GATEWAY_USER: names.GATEWAY_RULES,
+    "backup": "%R~* +raft|backup +acl|list +raft|members",
+}
+_CA: Final = "ca.pem"
+_CERTIFICATE_DAYS: Final = 365
+
+
+def write_for_new_cluster(directory: Path, cluster: ClusterFiles, *, tls: bool) -> None:
+    """Write the directories of the founding nodes, of the gateways and of the backup machine.
+
+    Raises:
+        ConfigError: A file cannot be read or written.
+    """
+    authority = [_CA] if tls else []
+    with _file_errors(directory):
+        passwords = {user: _password(directory / f"{user}-password") for user in USER_RULES}
+        users = b"# Created when the cluster is founded. Later changes here have no effect.\n"
+        for user, rules in USER_RULES.items():
+            users += f"user {user} on #{redis_hash(passwords[user]).decode()} {rules}\n".encode()
+        shared = _read(directory, names.PEER_SECRET_NAME, names.PASSWORD_NAME, names.PROFILE_NAME)
+        for member, config in zip(cluster.members, cluster.configs, strict=True):
+            own = {CONFIG_NAME: config.read_bytes(), USERS_NAME: users}
+            _write(directory / member.id, shared | own)
+
+        files = _read(directory, names.GATEWAY_PROFILE_NAME, "gateway-password", *authority)
+        url = f"redis://app:{quote(passwords['app'], safe='')}@{GATEWAY_ADDRESS}"
+        files[APP_ENVIRONMENT_NAME] = f"REDIS_URL={url}\n".encode()
+        _write(directory / GATEWAY_DIRECTORY, files)
+
+        ignore(directory, f"/{BACKUP_KEYS_NAME}")
+        if not (directory / BACKUP_KEYS_NAME).exists():
+            add_data_key(str(directory / BACKUP_KEYS_NAME))
+        files = _read(directory, BACKUP_KEYS_NAME, "backup-password", *authority)
+        profile = render_profile(cluster.members, user="backup", cacert="".join(authority))
+        _write(directory / BACKUP_DIRECTORY, files | {BACKUP_PROFILE_NAME: profile.encode()})
+
+
+def write_for_member(
+    directory: Path, config: Config, profile_files: Mapping[str, bytes], *, is_joining: bool
+) -> Path:
+    """Write the directory of a node of a running cluster, and return it.
+
+    Args:
+        directory: The operator's directory, with the cluster's secrets and its CA.
+        config: The node's config.
+        profile_files: The node's profile and the files that it names.
+        is_joining: The node is a new member, and does not replace one.
+
+    Raises:
+        ConfigError: A file is missing, or cannot be written.
+    """
+    home, security, tls = directory / config.node.id, config.security, config.tls
+    if config.node.id in (GATEWAY_DIRECTORY, BACKUP_DIRECTORY, os.curdir, os.pardir):
+        raise ConfigError([f"{home}: cannot be the directory of a node; choose another name"])
+    shared = (security.peer_secret_file, security.password_file, security.data_key_file)
+    paths = [Path(one) for one in (*shared, tls.ca_file, tls.cert_file, tls.key_file) if one]
+    if foreign := [path for path in paths if path.parent != Path(names.HOST_DIRECTORY)]:
+        raise ConfigError([
+            f"{path}: the leader keeps this file outside {names.HOST_DIRECTORY}; change the "
+            "setting with --set, or use --write-config" for path in foreign
+        ])  # fmt: skip
+    with _file_errors(directory):
+        files = _read(directory, *(Path(one).name for one in (*shared, tls.ca_file) if one))
+        files |= {**profile_files, CONFIG_NAME: render_config(config).encode()}
+        if tls.cert_file:
+            files |= _certificate(directory, config)
+        _write(home, files | ({JOINING_NAME: b""} if is_joining else {}))
+    return home
+
+
+def _certificate(directory: Path, config: Config) -> dict[str, bytes]:
+    """Issue the node's certificate; return it and its key by the names in the config."""
+    from raftkv.deploy import ca
+
+    if not (key := ca.files_of(directory, ca.CA_NAME).key).exists():
+        raise ConfigError([f"{key}: is missing; the node's certificate needs the CA's key"])
+    tls, issued = config.tls, [node.hosts for _, node in ca.issued_in(directory)]
+    own = split_address(tls.client_address or config.own_member.client)[0]
+    members = {split_address(member.client)[0] for member in config.members}
+    # Those of `--extra-host` are in every certificate, after the node's own host.
+    extra = {one for hosts in issued for one in hosts[1:] if all(one in it for it in issued)}
+    node = ca.for_member(directory, config.node.id, [own, *sorted(extra - members)])
+    cluster = tls.cluster_name or ca.cluster_of(directory) or ca.CLUSTER_DEFAULT
+    now = datetime.now(UTC)
+    ca.write_certificates(directory, [node], cluster=cluster, days=_CERTIFICATE_DAYS, now=now)
+    return {
+        Path(tls.cert_file).name: node.files.certificate.read_bytes(),
+        Path(tls.key_file).name: node.files.key.read_bytes(),
+    }
+
+
+def pinnable_files(directory: Path) -> Sequence[Path]:
+    """Return the configs and profiles in the operator's directory, and in those of its machines."""
+    patterns = ("node*.toml", names.PROFILE_NAME, names.GATEWAY_PROFILE_NAME, BACKUP_PROFILE_NAME)
+    return sorted(
+        path for depth in ("", "*/") for name in patterns for path in directory.glob(depth + name)
+    )
+
+
+def _password(path: Path) -> bytes:
+    ignore(path.parent, f"/{path.name}")
+    names.ensure_peer_secret(path)
+    return password_of(read_option_file("password file", str(path)))
+
+
+def _read(directory: Path, *files: str) -> dict[str, bytes]:
+    return {name: (directory / name).read_bytes() for name in files}
+
+
+def _write(home: Path, files: Mapping[str, bytes]) -> None:
+    home.mkdir(mode=0o700, exist_ok=True)
+    for name in {USERS_NAME, JOINING_NAME} - files.keys():
+        (home / name).unlink(missing_ok=True)
+    for name, data in files.items():
+        is_public = name.endswith(".toml") or name in (_CA, "node.pem")
+        if not is_public:
+            ignore(home.parent, f"/{home.name}/{name}")
+        replace_file(home / name, data, mode=0o644 if is_public else 0o600)
+
+
+@contextlib.contextmanager
+def _file_errors(directory: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise ConfigError([f"{error.filename or directory}: {error.strerror or error}"]) from None
