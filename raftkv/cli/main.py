@@ -29,6 +29,7 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
     ),
     "start": ("commands.node:start", "Nodes", "Run one node in the foreground."),
     "init": ("commands.node:init", "Nodes", "Write the config files of a new cluster."),
+    "install": ("install.command:install", "Nodes", "Run a node, gateway or backups as a service."),
     "pin": ("commands.pin:pin", "Nodes", "Tie config files and profiles to one cluster."),
     "certs": ("commands.certs:certs", "Nodes", "Create a CA and node certificates."),
     "data-key": (

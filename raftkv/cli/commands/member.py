@@ -12,6 +12,7 @@ import os
 import stat
 import time
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -25,9 +26,7 @@ from raftkv.cli.diagnosis.causes import Cause
 from raftkv.cli.diagnosis.probe import ANSWER_S_MAX, reach
 from raftkv.cli.options import Target, target_options
 from raftkv.cli.terminal import Cell
-from raftkv.client.cluster_check import ASK_CLUSTER_ID, cluster_in
 from raftkv.client.protocol import split_address
-from raftkv.client.retry_policy import Request
 from raftkv.client.status import status_from_reply
 from raftkv.errors import (
     CommandError,
@@ -50,6 +49,9 @@ _OVERRIDES = click.option(
     "--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE",
     help="Change one setting in the node's config; may be repeated.",
 )  # fmt: skip
+
+_DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
+_DIRECTORY_HELP = "The directory from `raftkv init --hosts`; write DIR/NODE for `raftkv install`."
 
 
 @click.group(commands=[readdress_members])
@@ -88,25 +90,32 @@ def _member_cell(name: str, value: Any) -> Cell:
               help="An observer never votes; a witness votes but holds no data.")  # fmt: skip
 @click.option("--write-config", "path", metavar="FILE",
               help="Write the node's config to a new FILE; - prints it.")  # fmt: skip
+@click.option("--dir", "directory", type=_DIRECTORY, metavar="DIR", help=_DIRECTORY_HELP)
 @_OVERRIDES
 @click.option("--wait", is_flag=True, help="Wait until the node runs and has caught up.")
 @click.option("--promote", is_flag=True, help="Wait, then make the learner a voter.")
 @click.option("--timeout", type=click.FloatRange(min=0.001), default=3600.0, metavar="SECONDS",
               show_default=True, help="Stop waiting after this time.")  # fmt: skip
-@target_options
+@partial(target_options, profile_in="directory")
 def add_member(
     node: str, client: str, peer: str, role: str, path: str | None, overrides: tuple[str, ...],
-    wait: bool, promote: bool, timeout: float, target: Target,
+    wait: bool, promote: bool, timeout: float, directory: Path | None, target: Target,
 ) -> None:  # fmt: skip
     """Add NODE, by default as a learner, which receives data but does not vote.
 
     CLIENT and PEER are its HOST:PORT addresses for clients and for other nodes. Its config has the
-    leader's settings, the cluster id and no secret; the output says which files to copy.
+    leader's settings, the cluster id and no secret; the output says which files to copy. With
+    --dir it gets all files and a certificate, and `raftkv install` makes a learner vote.
     """
     if promote and role != "learner":
         raise click.UsageError(f"--promote is for a learner, not for --role {role}")
+    if directory is not None and (path is not None or wait or promote):
+        raise click.UsageError("--dir takes none of --write-config, --wait and --promote")
+    if directory is not None:
+        _add_machine(node, client, peer, role, directory, overrides, target)
+        return
     if overrides and path is None:
-        raise click.UsageError("--set needs --write-config")
+        raise click.UsageError("--set needs --write-config or --dir")
     result: dict[str, Any] = {"member": node, "change": "add", "done": True}
 
     def say(text: str) -> None:
@@ -129,13 +138,67 @@ def add_member(
         if wait or promote:
             say(f"Waiting for {node} to start and catch up ...")
             try:
-                _finish_joining(cluster, node, promote=promote, timeout_s=timeout)
+                finish_joining(cluster, node, promote=promote, timeout_s=timeout)
             except KeyboardInterrupt:
                 raise RaftKvError(f"stopped waiting; {node} remains a member") from None
             result |= {"caught_up": True, "promoted": promote}
             say(f"{node} votes now" if promote else f"{node} has caught up")
     if target.json:
         terminal.echo_json(result)
+
+
+def _add_machine(
+    node: str, client: str, peer: str, role: str, directory: Path, overrides: Sequence[str],
+    target: Target,
+) -> None:  # fmt: skip
+    with target.open() as cluster:
+        text = cluster.member_config(node, client, peer, role=role)
+        steps = _write_directory(cluster, text, overrides, directory, is_joining=True)
+        cluster.member_add(node, client, peer, role=role)
+    _warn_if_unreachable(node, client, peer)
+    _show_steps(node, "add", steps, target)
+
+
+@member.command("replace")
+@click.argument("node")
+@click.option("--dir", "directory", type=_DIRECTORY, required=True, metavar="DIR",
+              help=_DIRECTORY_HELP)  # fmt: skip
+@_OVERRIDES
+@partial(target_options, profile_in="directory")
+def replace_member(node: str, directory: Path, overrides: tuple[str, ...], target: Target) -> None:
+    """Write the files of a machine that takes the place of the lost member NODE.
+
+    The member must be stopped, and the others a healthy majority. The new machine has the member's
+    addresses; `member move` changes them.
+    """
+    from raftkv.cli.commands.member_machine import check_replaceable
+
+    check_replaceable(target, node)
+    with target.open() as cluster:
+        text = cluster.member_config(node)
+        steps = _write_directory(cluster, text, overrides, directory, is_joining=False)
+    _show_steps(node, "replace", steps, target)
+
+
+def _write_directory(
+    cluster: Client[bytes], text: str, overrides: Sequence[str], directory: Path,
+    *, is_joining: bool,
+) -> list[str]:  # fmt: skip
+    from raftkv.cli.commands.member_machine import write_directory
+
+    text, _ = _checked(text, [*_pin(cluster), *overrides])
+    try:
+        return write_directory(directory, text, is_joining=is_joining)
+    except ConfigError as error:
+        refuse(error)
+
+
+def _show_steps(node: str, change: str, steps: list[str], target: Target) -> None:
+    if target.json:
+        terminal.echo_json({"member": node, "change": change, "steps": steps})
+        return
+    copy, install = steps
+    click.echo(f"Wrote the files of {node}. Copy them:\n  {copy}\nOn that machine:\n  {install}")
 
 
 def _warn_if_unreachable(node: str, *addresses: str) -> None:
@@ -179,11 +242,9 @@ def member_config(
 
 def _pin(cluster: Client[bytes]) -> list[str]:
     """Return the setting that pins a config to the cluster; none if its leader is too old."""
-    leader = cluster.node(cluster.leader) if cluster.leader else cluster
-    (reply,) = leader.converse([Request(ASK_CLUSTER_ID, reads=True, stateful=False)])
-    if isinstance(reply, RequestError) and not isinstance(reply, CommandError):
-        raise reply
-    cluster_id = cluster_in(reply)
+    from raftkv.cli.commands.member_machine import cluster_id_of
+
+    cluster_id = cluster_id_of(cluster)
     return [f"node.cluster_id={cluster_id}"] if cluster_id else []
 
 
@@ -262,7 +323,7 @@ def _show_config(
     return {"config": text, "steps": [*steps, start]}
 
 
-def _finish_joining(cluster: Client[bytes], node: str, *, promote: bool, timeout_s: float) -> None:
+def finish_joining(cluster: Client[bytes], node: str, *, promote: bool, timeout_s: float) -> None:
     """Wait until the node counts as a member and has the leader's log; then promote it if asked.
 
     Only the leader is asked, because the new node may be unreachable from here.

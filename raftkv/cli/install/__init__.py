@@ -1,0 +1,1 @@
+"""`raftkv install`: turns a machine's directory into a running service."""

@@ -1,0 +1,109 @@
+"""The options of `raftkv install`, and the run of its steps.
+
+Every refusal comes before the first step.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple, NoReturn
+
+import click
+
+from raftkv.cli import terminal
+from raftkv.cli.commands.node import refuse
+from raftkv.cli.install import clients, machine
+from raftkv.cli.install.machine import Step
+from raftkv.cli.install.node import NodeInstaller
+from raftkv.deploy.installation import Kind, Planner, kind_of
+from raftkv.deploy.machine_directories import APP_ENVIRONMENT_NAME
+from raftkv.deploy.unit_files import BACKUPS_DEFAULT
+from raftkv.errors import ConfigError, RaftKvError
+
+
+class _Plan(NamedTuple):
+    replaced: list[Path]
+    steps: list[Step]
+    outcome: Callable[[], str]
+
+
+@click.command()
+@click.argument("directory", metavar="DIR",
+                type=click.Path(exists=True, file_okay=False, path_type=Path))  # fmt: skip
+@click.option("--to", "place", metavar="DIR|URL",
+              help="Where backups go, such as s3://BUCKET/PREFIX. "
+                   f"[default: {BACKUPS_DEFAULT}]")  # fmt: skip
+@click.option("--force", is_flag=True, help="Replace installed files that differ, keeping copies.")
+@click.option("--rejoin", "rejoins", is_flag=True,
+              help="Move a stopped node's data aside; it gets the leader's.")  # fmt: skip
+@click.option("--dry-run", is_flag=True, help="Print each step; change nothing.")
+@click.option("--timeout", type=click.FloatRange(min=0.001), default=3600.0, metavar="SECONDS",
+              show_default=True, help="Stop waiting for the service after this time.")  # fmt: skip
+def install(
+    directory: Path, place: str | None, force: bool, rejoins: bool, dry_run: bool, timeout: float
+) -> None:
+    """Run a node, a gateway or the backups on this machine, as a systemd service.
+
+    DIR is this machine's directory from `raftkv init --hosts`, `member add` or `member replace`.
+    The command needs root, and is safe to repeat. For an object store, the services get the AWS_
+    variables that are set now.
+    """
+    try:
+        kind = kind_of(directory)
+        if place is not None and kind is not Kind.BACKUPS:
+            raise click.UsageError("--to is for the directory of the backup machine.")
+        if rejoins and kind is not Kind.NODE:
+            raise click.UsageError("--rejoin is for the directory of a node.")
+        if not dry_run and not machine.has_systemd():
+            raise RaftKvError("this machine does not run systemd; --dry-run lists the steps")
+        if not dry_run and os.geteuid() != 0:
+            raise RaftKvError("this command must run as root")
+        place = BACKUPS_DEFAULT if place is None else place.rstrip("/")
+        plan = _plan(kind, directory, place, rejoins=rejoins, timeout_s=timeout)
+    except ConfigError as error:
+        refuse(error)
+    except (OSError, RaftKvError) as error:
+        _fail(error, "Nothing was changed.")
+    if plan.replaced and not force:
+        listed = "".join(f"\n  {path}" for path in plan.replaced)
+        _fail(
+            RaftKvError(f"these files differ from what would be installed:{listed}"),
+            "Nothing was changed. --force replaces them, and keeps a copy of each.",
+        )
+    try:
+        for step in plan.steps:
+            click.echo(terminal.printable_text(step.text))
+            if not dry_run:
+                step.run()
+    except (OSError, RaftKvError) as error:
+        _fail(error, "The installation is not finished. Remove the cause, and run it again.")
+    click.secho("Nothing was changed." if dry_run else plan.outcome(), bold=True)
+
+
+def _plan(kind: Kind, directory: Path, place: str, *, rejoins: bool, timeout_s: float) -> _Plan:
+    planner = Planner(directory, machine.program())
+    if kind is Kind.NODE:
+        files = planner.node()
+        node = NodeInstaller(directory, files, rejoins=rejoins, timeout_s=timeout_s)
+        return _Plan(files.replaced, list(node.steps()), lambda: node.outcome)
+    if kind is Kind.GATEWAY:
+        files, outcome = planner.gateway(), "The gateway is ready."
+        steps = clients.gateway_steps(files, timeout_s)
+        for file in files.files:
+            if file.path.name == APP_ENVIRONMENT_NAME:
+                outcome += f" {file.path} has the REDIS_URL for applications."
+    else:
+        files = planner.backups(place, clients.store_variables(place))
+        steps = clients.backup_steps(files, place)
+        outcome = f"The services run, and keep their backups in {place}."
+    return _Plan(files.replaced, list(steps), lambda: outcome)
+
+
+def _fail(error: Exception, advice: str) -> NoReturn:
+    if isinstance(error, OSError) and error.filename:
+        error = RaftKvError(f"{error.filename}: {error.strerror}")
+    terminal.echo_error(error)
+    click.echo(advice, err=True)
+    raise SystemExit(terminal.EXIT_FAILED)

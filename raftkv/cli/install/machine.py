@@ -1,0 +1,153 @@
+"""The steps of `raftkv install` that change this machine: its user, files and services.
+
+Making a step changes nothing, so that `--dry-run` can print them all. Each can be repeated.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftkv.deploy.cluster_files import HOST_DATA, HOST_DIRECTORY
+from raftkv.deploy.installation import SERVICE_MODE, Action, File, Installation
+from raftkv.deploy.unit_files import check_path
+from raftkv.errors import ConfigError, RaftKvError
+from raftkv.system.file_writing import replace_file
+
+USER: Final = "raftkv"
+# `su` without a login leaves out the directories of useradd and runuser.
+_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_LOG_LINES: Final = 15
+
+
+class Step(NamedTuple):
+    """One thing to do, and how to announce it."""
+
+    text: str
+    run: Callable[[], object]
+
+
+def has_systemd() -> bool:
+    return os.path.isdir("/run/systemd/system")
+
+
+def program() -> str:
+    """Return the command by which the services run this installation of raftkv.
+
+    Raises:
+        ConfigError: They could not.
+    """
+    try:
+        check_path("raftkv", str(Path(__file__).resolve().parents[2]))
+        for path in (sys.executable, os.path.realpath(sys.executable)):
+            check_path("Python", path)
+    except ConfigError as error:
+        advice = "install raftkv with the system's Python: python3 -m venv /opt/raftkv"
+        raise ConfigError([f"{error.problems[0]}; {advice}"]) from None
+    script = Path(sys.executable).with_name("raftkv")
+    return str(script) if script.exists() else f"{sys.executable} -P -m raftkv"
+
+
+def _execute(
+    *words: str, variables: Mapping[str, str] | None = None
+) -> subprocess.CompletedProcess[str]:
+    # As for a service, the caller's RAFTKV_ variables must not count.
+    kept = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
+    environment = kept | {"PATH": f"{os.environ.get('PATH') or _PATH}:{_PATH}", **(variables or {})}
+    return subprocess.run(
+        words, cwd="/", env=environment, text=True, errors="replace", check=False,
+        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+    )  # fmt: skip
+
+
+def command(*words: str, unit: str = "", variables: Callable[[], Mapping[str, str]] = dict) -> Step:
+    """Return a step that runs a program. If that fails, the error shows the log of `unit`."""
+
+    def run() -> None:
+        done = _execute(*words, variables=variables())
+        if done.returncode:
+            said = f"{done.stdout}{log_of(unit) if unit else ''}".rstrip()
+            raise RaftKvError(f"this step failed with exit code {done.returncode}:\n{said}")
+
+    return Step(shlex.join(words), run)
+
+
+def as_service(*arguments: str, variables: Callable[[], Mapping[str, str]] = dict) -> Step:
+    """Return a step that runs raftkv as the user of the services."""
+    words = ("runuser", "-u", USER, "--", *program().split(), *arguments)
+    return command(*words, variables=variables)
+
+
+def start(*units: str) -> Iterator[Step]:
+    """Start units, now and at every boot."""
+    yield command("systemctl", "enable", *units)
+    # `enable --now` exits with 0 even if the start fails.
+    yield command("systemctl", "start", *units, unit=units[0])
+
+
+def is_active(unit: str) -> bool:
+    return has_systemd() and not _execute("systemctl", "is-active", unit).returncode
+
+
+def property_of(unit: str, name: str) -> str:
+    words = ("systemctl", "show", "--value", "--property", name, unit)
+    return _execute(*words).stdout.strip()
+
+
+def check_active(unit: str) -> None:
+    """Raise `RaftKvError`, with its log, if a service does not run."""
+    if not is_active(unit):
+        raise RaftKvError(f"{unit} has stopped:\n{log_of(unit).rstrip()}")
+
+
+def log_of(unit: str) -> str:
+    _execute("journalctl", "--sync")
+    return _execute("journalctl", "--unit", unit, f"--lines={_LOG_LINES}", "--output=cat").stdout
+
+
+def service_directory(path: str) -> Iterator[Step]:
+    """Create a directory for the services. One that has other files keeps its owner."""
+    if not os.path.isdir(path) or set(os.listdir(path)) <= {"lost+found"}:
+        yield command("install", "-d", "-m", "0700", "-o", USER, "-g", USER, path)
+
+
+def put_files(installation: Installation) -> Iterator[Step]:
+    """Create the user, and write the files and units."""
+    if _execute("id", USER).returncode:
+        yield command(
+            "useradd", "--system", "--user-group", "--home-dir", HOST_DATA,
+            "--shell", "/usr/sbin/nologin", USER,
+        )  # fmt: skip
+    yield command("install", "-d", "-m", "0750", "-o", "root", "-g", USER, HOST_DIRECTORY)
+    for file in installation.files:
+        group = USER if file.mode == SERVICE_MODE else "root"
+        text = f"{file.action.value} {file.path} (root:{group}, {file.mode:04o})"
+        if file.action is Action.REPLACE:
+            text += f"; the old file becomes {_name_of_copy(file.path).name}"
+        yield Step(text, partial(_put, file, group))
+    yield command("systemctl", "daemon-reload")
+
+
+def _name_of_copy(path: Path) -> Path:
+    names = (path.with_name(f"{path.name}.~{number}~") for number in itertools.count(1))
+    return next(name for name in names if not os.path.lexists(name))
+
+
+def _put(file: File, group: str) -> None:
+    if file.action is Action.REPLACE:
+        replace_file(_name_of_copy(file.path), file.path.read_bytes())
+    if file.action is not Action.KEEP:
+        file.path.parent.mkdir(exist_ok=True)
+        replace_file(file.path, file.data)
+    # The target of a link may serve other programs.
+    if file.action is not Action.KEEP or not file.path.is_symlink():
+        shutil.chown(file.path, "root", group)
+        file.path.chmod(file.mode)

@@ -1,0 +1,57 @@
+"""How `raftkv install` reaches the service that it has started, and the cluster."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import ssl
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from pathlib import Path
+
+from raftkv.cli.diagnosis.probe import ANSWER_S_MAX
+from raftkv.cli.profile import read_profile
+from raftkv.cli.target import Access, Target
+from raftkv.client.protocol import decode_text, parse_addresses, split_address
+from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
+from raftkv.system.secret_files import password_of, read_option_file
+
+
+def target_of(path: str | Path) -> Target:
+    """Return the cluster of a profile, whatever the environment says."""
+    profile, password = read_profile(path), None
+    if profile.password_file:
+        file = read_option_file(f"{path}: password_file", profile.password_file)
+        password = decode_text(password_of(file))
+    return Target(
+        addresses=parse_addresses(profile.nodes),
+        json=False,
+        deadline_s=DEADLINE_S_DEFAULT,
+        access=Access(
+            tls=profile.tls, cacert=profile.cacert, cert=profile.cert, key=profile.key,
+            user=profile.user, password=password,
+        ),
+        source=profile.path,
+        cluster_id=profile.cluster_id,
+    )  # fmt: skip
+
+
+def why_not_ready(address: str, *, tls: bool) -> str:
+    """Ask `/readyz` of the node on this machine; return "" if it is ready."""
+    host, port = split_address(address)
+    connection = HTTPConnection(host, port, ANSWER_S_MAX)
+    if tls:
+        # Nothing secret is sent, and the certificate need not name the address that is bound.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        connection = HTTPSConnection(host, port, timeout=ANSWER_S_MAX, context=context)
+    try:
+        with contextlib.closing(connection):
+            connection.request("GET", "/readyz?allow_witness")
+            document = json.load(connection.getresponse())
+        return (
+            ""
+            if document["ready"]
+            else "; ".join(document["reasons"] + document.get("warnings", []))
+        )
+    except (OSError, HTTPException, ValueError, KeyError) as error:
+        return f"/readyz at {address} does not answer: {error}"

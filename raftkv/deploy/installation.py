@@ -1,0 +1,191 @@
+"""Works out which files `raftkv install` writes for a machine's directory. It only reads.
+
+Invariants: only files that the config or the profile names are taken from the directory. An
+installed pin is never dropped.
+"""
+
+from __future__ import annotations
+
+import enum
+import shlex
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftkv.config.loader import load_config
+from raftkv.config.schema import Config
+from raftkv.deploy import cluster_files as names
+from raftkv.deploy import machine_directories as machines
+from raftkv.deploy import unit_files
+from raftkv.deploy.pins import PinFile, read_pin_file, with_setting
+from raftkv.errors import ConfigError
+
+FILES_OF_PROFILE: Final = ("cacert", "cert", "key", "password_file")
+SERVICE_MODE: Final = 0o640
+_ROOT_MODE: Final = 0o600
+_UNIT_MODE: Final = 0o644
+_BACKUP_WARNINGS: Final[dict[str, str | bool]] = {
+    "warn_if_none": False,
+    "archive_lag_seconds_max": "5min",
+    "age_seconds_max": "26h",
+}
+
+
+class Kind(enum.Enum):
+    """What a directory installs. The value is the file by which it is recognised."""
+
+    NODE = machines.CONFIG_NAME
+    BACKUPS = machines.BACKUP_PROFILE_NAME
+    GATEWAY = names.GATEWAY_PROFILE_NAME
+
+
+class Action(enum.Enum):
+    """What installing does to a file."""
+
+    CREATE = "create"
+    KEEP = "keep"
+    PIN = "pin"
+    REPLACE = "replace"
+
+
+class File(NamedTuple):
+    """A file as it is to be installed. With `SERVICE_MODE`, its group is the service's."""
+
+    path: Path
+    data: bytes
+    mode: int
+    action: Action
+
+
+@dataclass(frozen=True, slots=True)
+class Installation:
+    """The files of one service.
+
+    Attributes:
+        cluster_id: The pin that its config or profile will have; empty if none.
+        config: A node's config, as the directory has it.
+    """
+
+    files: list[File]
+    cluster_id: str
+    config: Config | None = None
+
+    @property
+    def replaced(self) -> list[Path]:
+        return [file.path for file in self.files if file.action is Action.REPLACE]
+
+    @property
+    def needs_restart(self) -> bool:
+        return any(file.action in (Action.CREATE, Action.REPLACE) for file in self.files)
+
+
+def kind_of(directory: Path) -> Kind:
+    """Return what a directory installs, or raise `ConfigError`."""
+    kind = next((one for one in Kind if (directory / one.value).exists()), None)
+    if kind is not Kind.NODE and (directory / names.PEER_SECRET_NAME).exists():
+        raise ConfigError([
+            f"{directory}: has the files of the whole cluster. Keep it on your own machine, and "
+            "install one of the directories in it, such as n1"
+        ])  # fmt: skip
+    if kind is None:
+        wanted = ", ".join(one.value for one in Kind)
+        raise ConfigError([f"{directory}: has none of {wanted}; `raftkv init --hosts` writes them"])
+    return kind
+
+
+class Planner:
+    """Compares a machine's directory with what is installed below `root`.
+
+    Its methods raise `ConfigError` or `OSError` for a file that is missing or invalid.
+    """
+
+    def __init__(self, directory: Path, program: str, root: Path = Path("/")) -> None:
+        self._directory = directory
+        self._program = program
+        self._etc = root / names.HOST_DIRECTORY.lstrip("/")
+        self._units = root / "etc/systemd/system"
+
+    def node(self) -> Installation:
+        config = load_config(self._directory / machines.CONFIG_NAME).config
+        written = wanted = read_pin_file(self._directory / machines.CONFIG_NAME)
+        security, tls = config.security, config.tls
+        paths = [
+            security.peer_secret_file, security.password_file, security.users_file,
+            security.data_key_file, tls.ca_file, tls.cert_file, tls.key_file,
+        ]  # fmt: skip
+        # Not in the config of `init`, whose older callers add users and a [backup] of their own.
+        if (self._directory / machines.USERS_NAME).exists():
+            if security.password_file and not security.users_file:
+                paths.append(f"{names.HOST_DIRECTORY}/{machines.USERS_NAME}")
+                wanted = with_setting(wanted, "users_file", paths[-1], table="security")
+            if "backup" not in written.document:
+                for key, value in _BACKUP_WARNINGS.items():
+                    wanted = with_setting(wanted, key, value, table="backup")
+        own, pin = self._pinnable(wanted, written)
+        files = [*self._named(paths), *self._profile(names.PROFILE_NAME)[0], own]
+        units = unit_files.for_node(self._program, config.node.data_dir)
+        return Installation(self._with_units(files, units), pin, config)
+
+    def gateway(self) -> Installation:
+        files, pin = self._profile(names.GATEWAY_PROFILE_NAME)
+        if (url := self._directory / machines.APP_ENVIRONMENT_NAME).exists():
+            files.append(_compared(self._etc / url.name, url.read_bytes(), _ROOT_MODE))
+        return Installation(self._with_units(files, unit_files.for_gateway(self._program)), pin)
+
+    def backups(self, place: str, variables: Mapping[str, str]) -> Installation:
+        """Plan the backup machine; without `variables`, the installed ones stay."""
+        files, pin = self._profile(machines.BACKUP_PROFILE_NAME)
+        files += self._named([unit_files.BACKUP_KEYS])
+        if variables:
+            text = "".join(f"{name}={shlex.quote(variables[name])}\n" for name in sorted(variables))
+            path = self._etc / Path(unit_files.BACKUP_ENVIRONMENT).name
+            files.append(_compared(path, text.encode(), _ROOT_MODE))
+        units = unit_files.for_backups(self._program, place)
+        return Installation(self._with_units(files, units), pin)
+
+    def _with_units(self, files: list[File], units: Mapping[str, str]) -> list[File]:
+        return [
+            *dict.fromkeys(files),
+            *(_compared(self._units / name, units[name].encode(), _UNIT_MODE) for name in units),
+        ]
+
+    def _named(self, paths: Iterable[str]) -> list[File]:
+        """Return those of these files that belong into the directory of configs."""
+        files = []
+        for path in (Path(names.HOST_DIRECTORY, one) for one in paths if one):
+            source, target = self._directory / path.name, self._etc / path.name
+            if path.parent == Path(names.HOST_DIRECTORY):
+                # A key or certificate from elsewhere may be in place already.
+                data = (target if target.exists() and not source.exists() else source).read_bytes()
+                files.append(_compared(target, data, SERVICE_MODE))
+        return files
+
+    def _profile(self, name: str) -> tuple[list[File], str]:
+        profile = read_pin_file(self._directory / name)
+        own, pin = self._pinnable(profile)
+        named = self._named(str(profile.document.get(key, "")) for key in FILES_OF_PROFILE)
+        return [*named, own], pin
+
+    def _pinnable(self, wanted: PinFile, *as_good: PinFile) -> tuple[File, str]:
+        """Compare a config or a profile by its settings; also return the pin that it will have."""
+        path = self._etc / Path(wanted.path).name
+        try:
+            installed = read_pin_file(path)
+        except ConfigError:
+            return _compared(path, wanted.data, SERVICE_MODE), wanted.pin
+        pin = wanted.pin or installed.pin
+
+        def pinned(file: PinFile) -> PinFile:
+            return with_setting(file, "cluster_id", pin) if pin and not file.pin else file
+
+        if all(pinned(one).document != pinned(installed).document for one in (wanted, *as_good)):
+            return File(path, pinned(wanted).data, SERVICE_MODE, Action.REPLACE), pin
+        action = Action.KEEP if installed.pin == pin else Action.PIN
+        return File(path, pinned(installed).data, SERVICE_MODE, action), pin
+
+
+def _compared(path: Path, data: bytes, mode: int) -> File:
+    if not path.exists():
+        return File(path, data, mode, Action.CREATE)
+    return File(path, data, mode, Action.KEEP if path.read_bytes() == data else Action.REPLACE)

@@ -1,0 +1,108 @@
+"""The systemd units of each kind of machine, by their paths below the directory of units.
+
+The units in `units/` are installed as they are, apart from the path of the program. What depends on
+the machine goes into a drop-in, which sorts before that of `systemctl edit`.
+"""
+
+from __future__ import annotations
+
+import re
+from importlib import resources
+from typing import Final
+
+from raftkv.deploy.cluster_files import HOST_DATA, HOST_DIRECTORY
+from raftkv.deploy.machine_directories import BACKUP_KEYS_NAME, BACKUP_PROFILE_NAME
+from raftkv.errors import ConfigError
+
+BACKUPS_DEFAULT: Final = "/var/backups/raftkv"
+BACKUP_KEYS: Final = f"{HOST_DIRECTORY}/{BACKUP_KEYS_NAME}"
+BACKUP_PROFILE: Final = f"{HOST_DIRECTORY}/{BACKUP_PROFILE_NAME}"
+BACKUP_ENVIRONMENT: Final = f"{HOST_DIRECTORY}/backup.env"
+CACHE_DIRECTORY: Final = "/var/cache/raftkv"
+
+_PROGRAM: Final = "/opt/raftkv/bin/raftkv"
+# What neither systemd nor a shell interprets.
+_PLAIN: Final = re.compile(r"[\w/.:+=,@-]+")
+# The sandbox of the units hides these.
+_HIDDEN: Final = ("/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/")
+
+
+def is_object_store(place: str) -> bool:
+    return place.startswith("s3://")
+
+
+def check_path(what: str, path: str) -> None:
+    """Raise `ConfigError` if a unit cannot name this path or URL, or its service cannot see it."""
+    if not _PLAIN.fullmatch(path):
+        raise ConfigError([f"{what}: {path!r} has a space or a special character"])
+    if not path.startswith("/") and not is_object_store(path):
+        raise ConfigError([f"{what}: {path} is not an absolute path"])
+    if hidden := next(filter(f"{path}/".startswith, _HIDDEN), ""):
+        raise ConfigError([f"{what}: the service cannot use {path}, because it is in {hidden}"])
+
+
+def for_node(program: str, data_directory: str) -> dict[str, str]:
+    check_path("node.data_dir", data_directory)
+    units = _shipped(program, "raftkv.service", "raftkv-pin.service")
+    if data_directory != HOST_DATA:
+        units |= _drop_in("raftkv", f"ReadWritePaths={data_directory}")
+    return units
+
+
+def for_gateway(program: str) -> dict[str, str]:
+    return _shipped(program, "raftkv-gateway.service", "raftkv-gateway.socket")
+
+
+def for_backups(program: str, place: str) -> dict[str, str]:
+    """Return the units that keep backups in a directory or an object store."""
+    check_path("--to", place)
+    services = ("raftkv-archive", "raftkv-backup", "raftkv-verify")
+    units = _shipped(
+        program,
+        *(f"{one}.service" for one in services),
+        "raftkv-backup.timer",
+        "raftkv-verify.timer",
+    )
+
+    def command(words: str) -> str:
+        return f"{program} backup {words} --key-file {BACKUP_KEYS}"
+
+    shared = [f"Environment=RAFTKV_PROFILE={BACKUP_PROFILE}", "ReadWritePaths="]
+    follow = _instead(command(f"follow {place}/archive --keep 14d"))
+    if is_object_store(place):
+        shared += [
+            f"EnvironmentFile=-{BACKUP_ENVIRONMENT}",
+            "CacheDirectory=raftkv",
+            "CacheDirectoryMode=0700",
+            "WorkingDirectory=/",
+            "RestrictAddressFamilies=AF_INET AF_INET6 AF_NETLINK",
+        ]
+        script = (
+            f"new={place}/raftkv-$$(date -u +%%Y%%m%%dT%%H%%M%%SZ).backup",
+            command('create "$$new" --deadline 60'),
+            command('verify "$$new" --replay'),
+            command(f'prune {place} --keep "$$KEEP"'),
+        )
+        nightly = _instead(f"/bin/sh -ec '{'; '.join(script)}'")
+        verify = _instead(command(f"verify {place}/archive --strict --replay"))
+    else:
+        shared.append(f"WorkingDirectory={place}")
+        nightly, verify = [f"ReadWritePaths={place}"], []
+        follow += nightly
+    for service, own in zip(services, (follow, nightly, verify), strict=True):
+        units |= _drop_in(service, *shared, *own)
+    return units
+
+
+def _instead(command: str) -> list[str]:
+    return ["ExecStart=", f"ExecStart={command}"]
+
+
+def _shipped(program: str, *units: str) -> dict[str, str]:
+    directory = resources.files("raftkv.deploy") / "units"
+    return {one: (directory / one).read_text("utf-8").replace(_PROGRAM, program) for one in units}
+
+
+def _drop_in(service: str, *lines: str) -> dict[str, str]:
+    head = f"# Written by `raftkv install`. Make your changes with `systemctl edit {service}`."
+    return {f"{service}.service.d/install.conf": "\n".join((head, "[Service]", *lines, ""))}

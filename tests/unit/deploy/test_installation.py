@@ -1,0 +1,93 @@
+"""Which files `raftkv install` would write, and which it would have to replace."""
+
+from pathlib import Path
+
+import pytest
+
+from raftkv.config.loader import load_config
+from raftkv.deploy.installation import Action, Planner, kind_of
+from raftkv.deploy.pins import read_pin_file, write_pin
+from raftkv.errors import ConfigError
+from tests.support.cli.runner import run_command
+
+ID, OTHER_ID = "a" * 32, "b" * 32
+SOURCE, INSTALLED = Path("new/n1/node.toml"), Path("root/etc/raftkv/node.toml")
+
+
+@pytest.fixture(autouse=True)
+def new_cluster(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert run_command(["init", "--hosts", "a.example,b.example", "--dir", "new"]).exit_code == 0
+
+
+def planner(name="n1"):
+    return Planner(Path("new", name), "/srv/bin/raftkv", Path("root"))
+
+
+def install(installation):
+    for file in installation.files:
+        file.path.parent.mkdir(parents=True, exist_ok=True)
+        file.path.write_bytes(file.data)
+
+
+def changes(installation):
+    return {one.path.name: one.action for one in installation.files if one.action != Action.KEEP}
+
+
+def test_only_an_installed_config_creates_users_and_watches_the_backups():
+    Path("new/n1/notes.txt").touch()
+    install(planner().node())
+    written, installed = load_config(SOURCE).config, load_config(INSTALLED).config
+    assert (written.security.users_file, written.backup.age_seconds_max) == ("", 0)
+    assert installed.security.users_file == "/etc/raftkv/users.acl"
+    assert (installed.backup.age_seconds_max, installed.backup.warn_if_none) == (26 * 3600, False)
+    assert sorted(path.name for path in INSTALLED.parent.iterdir()) == [
+        "node.toml", "password", "peer.secret", "profile.toml", "users.acl",
+    ]  # fmt: skip
+    assert "=/srv/bin/raftkv start" in Path("root/etc/systemd/system/raftkv.service").read_text()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_config_keeps_its_encoding_and_its_own_backup_settings(encoding):
+    text = SOURCE.read_text() + "\n[backup]\nage_seconds_max = 7\n"
+    SOURCE.write_text(text, encoding, newline="\r\n")
+    install(planner().node())
+    assert "users_file" in INSTALLED.read_text(encoding)
+    assert load_config(INSTALLED).config.backup == load_config(SOURCE).config.backup
+
+
+def test_a_pin_is_added_or_kept_but_not_changed_unasked():
+    install(planner().node())
+    INSTALLED.write_text(INSTALLED.read_text() + "# Mine.\n")
+    unpinned = SOURCE.read_text()
+    write_pin(SOURCE, ID)
+    assert changes(planner().node()) == {"node.toml": Action.PIN}
+    install(planner().node())
+    assert "# Mine." in INSTALLED.read_text()
+    write_pin(SOURCE, OTHER_ID)
+    assert planner().node().replaced == [INSTALLED]
+    SOURCE.write_text(unpinned)
+    assert changes(planner().node()) == {}
+    SOURCE.write_text(unpinned.replace("= 50", "= 60"))
+    assert planner().node().replaced == [INSTALLED]
+    install(planner().node())
+    assert read_pin_file(INSTALLED).pin == ID
+
+
+def test_the_credentials_of_the_store_stay_unless_others_are_given():
+    install(planner("backup").backups("s3://a/b", {"AWS_SECRET_ACCESS_KEY": "one"}))
+    assert changes(planner("backup").backups("s3://a/b", {})) == {}
+    again = planner("backup").backups("s3://a/b", {"AWS_SECRET_ACCESS_KEY": "two"})
+    assert changes(again) == {"backup.env": Action.REPLACE}
+
+
+@pytest.mark.parametrize("place", ["", "here", "/a b", "/home", "s3://a/$b", "/a\n", "gs://a"])
+def test_a_place_that_a_unit_cannot_use_is_refused(place):
+    with pytest.raises(ConfigError, match="--to: "):
+        planner("backup").backups(place, {})
+
+
+@pytest.mark.parametrize(("path", "words"), [("new", "the whole cluster"), (".", "has none of")])
+def test_a_directory_of_no_machine_is_refused(path, words):
+    with pytest.raises(ConfigError, match=words):
+        kind_of(Path(path))
