@@ -1,8 +1,11 @@
 """Takes the code blocks out of the guides, for the tests that type them."""
 
 import re
+import subprocess
 import textwrap
 
+from tests.support.programs import report_absence
+from tests.support.releases import RELEASES
 from tests.support.repo import ROOT
 
 
@@ -19,6 +22,26 @@ def blocks(heading, language="", *, page=None):
     paths = [ROOT / "docs" / "howto" / page] if page else (ROOT / "docs" / "runbooks").glob("*.md")
     texts = [path.read_text(encoding="utf-8") for path in paths]
     (text,) = [text for text in texts if page or f"\n## {heading}\n" in text]
+    return _blocks_in(text, heading, language)
+
+
+def released_blocks(heading, page="operate.md"):
+    """Return the commands of a section of the guides of 0.4.0, which must keep working."""
+    name = f"{RELEASES['0.4.0'].commit}:docs/howto/{page}"
+    shown = subprocess.run(["git", "show", name], cwd=ROOT, capture_output=True, check=False)
+    if shown.returncode:
+        report_absence("the repository's history")
+    return _blocks_in(shown.stdout.decode(), heading, "")
+
+
+def command_count(block):
+    """Count the lines of a block, and a loop once for each of its passes."""
+    assert not re.search(r"&&|\|", block)
+    loops = (re.fullmatch(r"for \w+ in (.*); do [^;]*; done", line) for line in block.splitlines())
+    return sum(len(loop[1].split()) if loop else 1 for loop in loops)
+
+
+def _blocks_in(text, heading, language):
     section = text.split(f"\n## {heading}\n")[1].split("\n## ")[0] if heading else text
     found = re.findall(r"^ *```(\w*)\n(.*?)^ *```$", section, re.DOTALL | re.MULTILINE)
     return [textwrap.dedent(block) for kind, block in found if kind == language]

@@ -1,4 +1,4 @@
-"""The runbooks of docs/runbooks/, typed as they stand.
+"""Runbooks that need no `raftkv install`, typed as they stand: today's, and those of 0.4.0.
 
 Each test unpacks all code blocks of its section, so a new block cannot go untested.
 """
@@ -15,7 +15,7 @@ from raftkv.storage.identity import read_identity
 from tests.support.cli.runner import run_command
 from tests.support.cluster.machines import Machines
 from tests.support.cluster.processes import WAIT_S
-from tests.support.guides import blocks, printed
+from tests.support.guides import blocks, printed, released_blocks
 
 pytestmark = pytest.mark.slow
 
@@ -26,8 +26,8 @@ DATA = {f"user:{number}": f"name {number}" for number in range(20)}
 @pytest.fixture
 def machines(tmp_path):
     """A deployed and pinned cluster with TLS that holds `DATA`, and spare machines."""
-    (init_and_copy,) = blocks("2. Write the files", page="deploy.md")
-    (start,) = blocks("3. Start", page="deploy.md")
+    (init_and_copy,) = released_blocks("2. Write the files", page="deploy.md")
+    (start,) = released_blocks("3. Start", page="deploy.md")
     with contextlib.closing(Machines(tmp_path)) as machines:
         machines["r1"].type(
             init_and_copy.splitlines()[0], {"init": f"init --base-port {machines.port}"}
@@ -77,7 +77,7 @@ def voters(machines, *names):
 
 def back_up(machines):
     # Installing the services needs root; tests/integration/deploy/test_systemd_units.py types that.
-    make_user, prepare, _install = blocks("Back up")
+    make_user, prepare, _install = released_blocks("Back up")
     machines["r1"].type(make_user)
     machines["vault"].type(prepare + "systemctl enable --now raftkv-archive\n")
     wait_for_archive(machines)
@@ -91,16 +91,16 @@ def wait_for_archive(machines):
 
 
 def add_node(machines, name):
-    secrets, join = blocks("Add a node")
+    secrets, join = released_blocks("Add a node")
     names = {"n4": f"n{name[1]}", "r4.": f"{name}."}
     if name not in FOUNDERS:
-        machines["r1"].type(blocks("Make certificates", page="tls.md")[0], names)
+        machines["r1"].type(released_blocks("Make certificates", page="tls.md")[0], names)
     machines[name].type(secrets + join, names)
     wait_until_ready(machines, name)
 
 
 def test_back_up_and_restore_to_the_moment_before_a_flush(machines):
-    find, fetch, keys, first, others, rewrite, stop, restore, new_archive = blocks(
+    find, fetch, keys, first, others, stop, restore, new_archive = released_blocks(
         "Restore to a moment"
     )
     vault = machines["vault"]
@@ -121,7 +121,9 @@ def test_back_up_and_restore_to_the_moment_before_a_flush(machines):
         machines["r2"].type(keys, moment | {" --dry-run": ""})
 
         for name in FOUNDERS:
-            machines[name].type(rewrite, {"n2": f"n{name[1]}"})
+            machines[name].type(
+                f"raftkv member config n{name[1]} --write-config /etc/raftkv/node.toml --force"
+            )
         tried = machines["r1"].type(first, moment)
         moment["TOKEN"] = printed("--token", tried)
         pin = {"CLUSTER_ID": printed("new cluster", tried)}
@@ -141,7 +143,7 @@ def test_back_up_and_restore_to_the_moment_before_a_flush(machines):
 
 
 def test_recover_from_a_lost_majority(machines):
-    look, recover, start = blocks("Recover from a lost majority")
+    look, recover, start = released_blocks("Recover from a lost majority")
     wait_until_held(machines, DATA, "r3")
     for name in ("r1", "r2"):
         machines[name].power_off()
@@ -159,7 +161,7 @@ def test_recover_from_a_lost_majority(machines):
 
 
 def test_replace_a_node(machines):
-    clear, rejoin = blocks("Replace a node")
+    clear, rejoin = released_blocks("Replace a node")
     machines["r2"].type(clear)
     with connect(machines, "r1", "r3") as client:
         client.set("meanwhile", "1")

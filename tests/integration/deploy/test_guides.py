@@ -1,6 +1,6 @@
-"""docs/howto/deploy.md and docs/howto/tls.md, typed as they stand on machines of their own.
+"""docs/howto/tls.md, typed as it stands on machines of their own.
 
-Every block of both pages is unpacked here, so a new one cannot go untested. The stand-ins are
+Every block of the page is unpacked here, so a new one cannot go untested. The stand-ins are
 listed in `tests.support.deploy.hosts`. The only change to a block is one that its page asks for: a
 node's own host name.
 """
@@ -11,22 +11,18 @@ import shlex
 
 import pytest
 
+from tests.support.deploy.deployment import Operator, prepare_by_hand, voters
 from tests.support.deploy.hosts import Hosts
-from tests.support.guides import blocks
+from tests.support.guides import blocks, released_blocks
 from tests.support.programs import require_tool
 
 pytestmark = pytest.mark.slow
 
 (
-    INSTALL, INIT_WITH_TLS, START, CHECK, PIN_NODE, PIN_COPIES, ADD_GATEWAY_USER,
-    COMPILE, INIT_WITHOUT_TLS,
-) = blocks("", page="deploy.md")  # fmt: skip
-(
-    CONNECT, CERTIFY_N4,
+    CONNECT,
     CERTIFY, OFFER, REQUIRE, MOVE_CLIENTS, CLOSE_PLAIN_PORT,
     RENEW, SHOW_DATES, TRUST_BOTH, USE_NEW, TRUST_NEW, ADD_SECRET, DROP_SECRET,
 ) = blocks("", page="tls.md")  # fmt: skip
-COPY_SECRETS, JOIN = blocks("Add a node")
 
 # Prints the metrics, if they come over HTTPS with a certificate from the node's CA.
 FETCH = """
@@ -43,37 +39,37 @@ def hosts():
     require_tool("openssl")
     users = pwd.getpwall()
     with Hosts(nodes=4) as hosts:
-        for host in (hosts.admin, *hosts.nodes):
-            host.type(INSTALL)
         yield hosts
     assert pwd.getpwall() == users
 
 
-def deploy(hosts, init):
-    hosts.admin.type(init)
+def deploy_by_hand(hosts):
+    """Follow the guide of 0.4.0, without TLS."""
+    _, _, start, check, pin_node, pin_copies, *_, init = released_blocks("", "deploy.md")
     for node in hosts.nodes[:3]:
-        node.type(START)
+        prepare_by_hand(node)
+    hosts.admin.type(init, {"--dir": "--durable-pubsub --dir"})
+    for node in hosts.nodes[:3]:
+        node.type(start)
     wait_until_healthy(hosts, hosts.nodes[0])
-    assert "n3" in hosts.admin.type(CHECK)
+    assert "n3" in hosts.admin.type(check)
     for node in hosts.nodes[:3]:
-        node.type(PIN_NODE)
-    assert "gateway.toml is now pinned" in hosts.admin.type(PIN_COPIES)
-    assert hosts.admin.type(ADD_GATEWAY_USER) == "OK\n"
+        node.type(pin_node)
+    assert "gateway.toml is now pinned" in hosts.admin.type(pin_copies)
+    # A script that adds its own `app` must not find one with wider permissions.
+    assert hosts.admin.type("raftkv exec ACL USERS") == "default\n"
+    hosts.admin.type(
+        "sed -n 's/^user gateway/ACL SETUSER gateway/p' new-cluster/n1/users.acl | raftkv cli"
+    )
 
 
 def assert_that_a_gateway_serves(hosts):
-    """Run one with the profile that `init` wrote."""
-    said = hosts.admin.type("""(
-        raftkv gateway --resume --profile new-cluster/gateway.toml > gateway.log 2>&1 &
-        trap "kill $!" EXIT
-        timeout 60 sh -c 'until grep -qs " ready$" gateway.log; do sleep 0.05; done' ||
-            cat gateway.log
-        REDISCLI_AUTH=$(cat new-cluster/password) redis-cli CONFIG GET durable-pubsub
-    )""")
-    assert said.split() == ["durable-pubsub", "yes"]
+    hosts.admin.type("raftkv install new-cluster/gateway --force")
+    ask = "REDISCLI_AUTH=$(cat new-cluster/password) redis-cli CONFIG GET durable-pubsub"
+    assert hosts.admin.type(ask).split() == ["durable-pubsub", "yes"]
 
 
-def wait_until_healthy(hosts, asking, *, nodes=3):
+def wait_until_healthy(hosts, asking):
     """Wait until the cluster takes writes, and all nodes answer and know its leader."""
 
     def is_healthy():
@@ -83,7 +79,7 @@ def wait_until_healthy(hosts, asking, *, nodes=3):
         health = json.loads(done.stdout)
         # The machine that runs the tests may be short of memory or disk space.
         about_tls = [one for one in health["warnings"] if "/etc/raftkv" in str(one)]
-        return health["answering"] == nodes and not about_tls
+        return health["answering"] == 3 and not about_tls
 
     hosts.wait_until(is_healthy, "a healthy cluster")
 
@@ -91,7 +87,7 @@ def wait_until_healthy(hosts, asking, *, nodes=3):
 def in_turn(hosts, block):
     for node in hosts.nodes[:3]:
         node.type(block.replace("r1.example.net", node.name))
-        wait_until_healthy(hosts, hosts.admin)
+        hosts.admin.type("raftkv health --wait")
 
 
 def round_of(hosts, block):
@@ -114,11 +110,8 @@ def served_certificate(hosts, node):
 
 
 def add_a_fourth_node(hosts):
-    hosts.admin.type(CERTIFY_N4)
-    hosts.nodes[3].type(COPY_SECRETS + JOIN)
-    wait_until_healthy(hosts, hosts.admin, nodes=4)
-    members = json.loads(hosts.admin.type("raftkv member list --json"))
-    assert [one["id"] for one in members if one["voter"]] == ["n1", "n2", "n3", "n4"]
+    Operator(hosts).add_node(4)
+    assert voters(hosts.nodes[3]) == ["n1", "n2", "n3", "n4"]
 
 
 def assert_only_tls(hosts):
@@ -134,7 +127,7 @@ def assert_only_tls(hosts):
 
 def test_tls_from_the_start_and_every_renewal(hosts):
     admin, r1 = hosts.admin, hosts.nodes[0]
-    deploy(hosts, INIT_WITH_TLS)
+    Operator(hosts).deploy()
     assert admin.type(CONNECT) == "OK\n"
     assert_only_tls(hosts)
     assert_that_a_gateway_serves(hosts)
@@ -148,20 +141,20 @@ def test_tls_from_the_start_and_every_renewal(hosts):
     assert first != served_certificate(hosts, r1) == r1.file("/etc/raftkv/node.pem").read_text()
     for block in (TRUST_BOTH, USE_NEW, TRUST_NEW, ADD_SECRET, DROP_SECRET):
         round_of(hosts, block)
-        wait_until_healthy(hosts, admin)
+        wait_until_healthy(hosts, r1)
     assert not [text for text, file in zip(old, files, strict=True) if text in file.read_text()]
 
     # Only new links show that the peers accept the new files.
     r1.type("systemctl restart raftkv")
     wait_until_healthy(hosts, r1)
+    assert_that_a_gateway_serves(hosts)
     assert r1.type(f"raftkv get greeting --nodes {r1.name}:7001") == "hello\n"
     add_a_fourth_node(hosts)
 
 
-def test_tls_turned_on_later(hosts):
+def test_tls_turned_on_later_in_a_cluster_deployed_by_hand(hosts):
     admin = hosts.admin
-    assert hosts.nodes[0].type(COMPILE).startswith("raftkv ")
-    deploy(hosts, INIT_WITHOUT_TLS)
+    deploy_by_hand(hosts)
     admin.type("raftkv set greeting hello")
     admin.type(CERTIFY)
     in_turn(hosts, OFFER)

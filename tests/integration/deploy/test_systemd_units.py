@@ -1,4 +1,4 @@
-"""The files in cluster-configs/systemd/, and real nodes that report to a notification socket."""
+"""The systemd units, and real nodes that report to a notification socket."""
 
 import json
 import os
@@ -13,9 +13,10 @@ from raftkv.backup.new_file import PARTIAL_SUFFIX
 from raftkv.config.loader import SETTINGS
 from raftkv.replica.runtime.stalls import APPLY_MS_MAX
 from tests.support.cluster.processes import WAIT_S, Cluster, node_environment, run_raftkv
+from tests.support.deploy.deployment import prepare_by_hand
 from tests.support.deploy.hosts import Hosts
 from tests.support.deploy.systemd import UNITS, NotifySocket, commands, values
-from tests.support.guides import blocks, printed
+from tests.support.guides import blocks, printed, released_blocks
 from tests.support.programs import require_tool
 
 pytestmark = [
@@ -168,10 +169,10 @@ def test_the_backup_service_keeps_the_newest_good_backups_of_each_cluster(tmp_pa
     assert (backups / new).stat().st_size
 
 
-def test_the_runbooks_work_for_root_with_unprivileged_services_and_a_mount_point():
-    install, _, start, *_ = blocks("", page="deploy.md")
-    make_user, prepare, services = blocks("Back up")
-    find, fetch, _, first, _, _, stop, restore, new_archive = blocks("Restore to a moment")
+def test_the_runbooks_of_0_4_0_work_with_unprivileged_services_and_a_mount_point():
+    (start,) = released_blocks("3. Start", "deploy.md")
+    make_user, prepare, services = released_blocks("Back up")
+    find, fetch, _, first, *_, stop, restore, new_archive = released_blocks("Restore to a moment")
     (skip,) = blocks("Skip an entry that stops every node")
     with Hosts(nodes=1) as hosts:
         vault, (node,) = hosts.admin, hosts.nodes
@@ -181,7 +182,7 @@ def test_the_runbooks_work_for_root_with_unprivileged_services_and_a_mount_point
             hosts.wait_until(lambda: not vault.run(check).returncode, "an archive without gaps")
 
         for host in (vault, node):
-            host.type(install)
+            prepare_by_hand(host)
         vault.type(f"raftkv init --hosts {node.name} --tls --dir new")
         vault.type(f"scp new/n1/* {node.name}:/etc/raftkv/")
         node.type(f"mkdir /var/lib/raftkv; mount -t tmpfs none /var/lib/raftkv\n{start}{make_user}")

@@ -79,8 +79,7 @@ class Manual:
     def block(self, start):
         """Return the code block that begins with `start`, with this cluster's paths and ports."""
         text = code_block(start)
-        for host, node in zip("abc", self.cluster.nodes, strict=True):
-            text = text.replace(f"{host}.example:7301", address_of(node))
+        for node in self.cluster.nodes:
             text = text.replace(f"r{node.id[1:]}.example.net:7001", address_of(node))
         text = text.replace(":6379", f":{self.port}")
         return text.replace("/etc/raftkv", str(self.directory / "etc"))

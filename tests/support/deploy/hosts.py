@@ -1,86 +1,92 @@
 """Linux machines on which tests type the deployment guides unchanged. Needs root.
 
-A machine has its own network, mount and process namespaces, and so its own addresses, users and
-host names. Changes to /etc and /usr/local go to an overlay; /opt, /var, /root and /tmp start empty.
-All of it is in memory, and disappears with the test's process.
+A machine is a set of namespaces that runs systemd, and so has its own addresses, users, services
+and journal. Its changes to files are in memory, and disappear with the test's process. It cannot
+see the checkout; root's home has a wheel of it.
 
-Only these commands are stand-ins:
+These differ from a real machine:
 
-* `python3 -m venv` installs no pip, and that environment's `pip install DIR` links to DIR and to
-  the packages of the tests' environment, because there is no package index. It compiles nothing.
+* `python3 -m venv` gives an environment that has pip and the dependencies already, because there is
+  no package index. To save time, only the first machine runs pip, and the others get a copy.
 * `scp` is `cp`, with HOST:PATH leading into the other machine's files.
-* `systemctl` is `tests/support/deploy/systemctl.py`.
 """
 
 from __future__ import annotations
 
+import atexit
+import functools
 import os
+import pty
+import re
 import shlex
+import shutil
 import site
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 from tests.support.chaos.network import node_address, why_impossible
+from tests.support.cluster.fork_server import die_with_parent
+from tests.support.guides import blocks
 from tests.support.programs import report_absence, require_tool
-from tests.support.repo import PACKAGE, ROOT
+from tests.support.repo import ROOT
 from tests.support.waiting import wait_until
 
 WAIT_S = 120
 ADMIN = "admin"
-_PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-_PYTHON = os.path.realpath(sys.executable)
 _LOG_TAIL_LINES = 15
-
-_PIP = f"""#!/bin/sh -eu
-test "$1" = install
-cd "$(dirname "$0")/.."
-printf '%s\\n' "$(realpath "$2")" {shlex.join(site.getsitepackages())} \\
-    > "$(echo lib/python3.*/site-packages)/raftkv.pth"
-printf '#!/bin/sh\\nexec %s -P -m raftkv "$@"\\n' "$PWD/bin/python" > bin/raftkv
-chmod 755 bin/raftkv
+# The services cannot see a Python in a home directory.
+_PYTHON = Path(
+    "/opt/python", Path(sys.executable).resolve().relative_to(Path(sys.base_prefix).resolve())
+)
+_FOR_ALL = {
+    "LD_LIBRARY_PATH": "/opt/python/lib",
+    "PYTHONPYCACHEPREFIX": "/opt/cache/bytecode",
+    "AWS_EC2_METADATA_DISABLED": "true",
+}
+# A typed command is not retried, so a busy machine must not cause elections.
+_FOR_SERVICES = _FOR_ALL | {"RAFTKV_TIMING_ELECTION_TIMEOUT_MS": "[2000,4000]"}
+_FOR_ROOT = _FOR_ALL | {
+    "PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+    "HOME": "/root",
+    "PIP_CONFIG_FILE": "/dev/null",
+    "PIP_NO_INDEX": "1",
+    "PIP_COMPILE": "0",
+}
+_STAND_INS = rf"""
+python3() {{
+    {_PYTHON} "$@" --without-pip
+    echo /opt/cache/packages > "$(echo "$3"/lib/python3.*/site-packages)/packages.pth"
+    printf '#!/bin/sh\nexec %s/bin/python -m pip "$@"\n' "$3" > "$3/bin/pip"
+    chmod 755 "$3/bin/pip"
+}}
+scp() {{
+    cp $(printf '%s\n' "$@" | sed -E 's|:$|:/root|; s|^([a-z0-9.]+):|/run/hosts/\1|')
+}}
 """
-_STAND_INS = f"""
-python3() {{ {_PYTHON} "$@" --without-pip; install /run/pip "$3/bin/pip"; }}
-scp() {{ cp $(printf '%s\\n' "$@" | sed -E 's|^([a-z0-9.]+):|/run/hosts/\\1|'); }}
-systemctl() {{ {_PYTHON} -S /run/systemctl.py "$@"; }}
-"""
 
 
-def _boot_script():
-    """Return the script that gives a machine its own files, and then waits for its end."""
-    shared = {
-        sys.base_prefix: "ro",
-        sys.prefix: "ro",
-        PACKAGE: "ro",
-        ROOT / "cluster-configs": "ro",
-    }
-    if sys.pycache_prefix and os.path.isdir(sys.pycache_prefix):
-        shared[sys.pycache_prefix] = "rw"
-    shared = {Path(path): mode for path, mode in shared.items() if Path(path).parts[1] != "usr"}
-    # Hiding the directories above them lets every user reach them, even in root's home.
-    hidden = {"opt", "var", "root", "tmp", *(path.parts[1] for path in shared)}
-    places = [(f"/run/{n}", shlex.quote(str(path)), shared[path]) for n, path in enumerate(shared)]
-    return "\n".join([
-        "umask 022; mount -t tmpfs -o mode=755 none /run; mkdir /run/hosts",
-        f"cp {shlex.quote(str(Path(__file__).with_name('systemctl.py')))} /run/",
-        f"printf %s {shlex.quote(_PIP)} > /run/pip",
-        *(f"mkdir {kept}; mount --bind {path} {kept}" for kept, path, _ in places),
-        *(f"mount -t tmpfs -o mode=755 none /{name}" for name in sorted(hidden)),
-        *(f"mkdir -p {path}; mount --bind -o {mode} {kept} {path}" for kept, path, mode in places),
-        "for path in /etc /usr/local; do",
-        "  mkdir -p /run/upper$path /run/work$path",
-        "  mount -t overlay -o lowerdir=$path,upperdir=/run/upper$path,workdir=/run/work$path"
-        " none $path",
-        "done",
-        "rm -rf /etc/raftkv /usr/local/bin/raftkv /usr/local/src/raftkv",
-        "mkdir -p /var/lib /var/log /etc/systemd/system /usr/local/src",
-        f"ln -s {shlex.quote(str(ROOT))} /usr/local/src/raftkv",
-        "echo 'hosts: files' > /etc/nsswitch.conf",
-        "ip link set lo up",
-        # The shell stays, as the process that collects the orphans.
-        "echo booted; cat; exit",
-    ])  # fmt: skip
+@functools.cache
+def _cache():
+    """Return the directory that all machines share: the wheel, its dependencies and bytecode."""
+    cache = Path(tempfile.mkdtemp(prefix="raftkv-hosts-"))
+    atexit.register(shutil.rmtree, cache)
+    cache.chmod(0o755)
+    (cache / "packages").mkdir()
+    for path in Path(site.getsitepackages()[0]).iterdir():
+        if "raftkv" not in path.name:
+            (cache / "packages" / path.name).symlink_to(f"/opt/site/{path.name}")
+    build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", cache]
+    subprocess.run(build, cwd=ROOT, env=os.environ | {"RAFTKV_COMPILE": "0"}, check=True)
+    return cache
+
+
+def _own_cgroup():
+    """Return this process' control group, or None if systemd could not be given one below it."""
+    mount = re.search(r"^\S+ (\S+) cgroup2 rw", Path("/proc/mounts").read_text(), re.M)
+    own = re.search(r"^0::(.*)", Path("/proc/self/cgroup").read_text(), re.M)
+    return Path(mount[1] + own[1]) if mount and own else None
 
 
 class Host:
@@ -89,83 +95,141 @@ class Host:
     def __init__(self, hosts, name):
         self._hosts = hosts
         self.name = f"{name}.example.net"
-        self._environment = {"PATH": _PATH, "HOME": "/root"}
-        if sys.pycache_prefix:
-            self._environment["PYTHONPYCACHEPREFIX"] = sys.pycache_prefix
-        self._process = subprocess.Popen(
-            ["unshare", "--net", "--mount", "--propagation", "private", "--pid", "--kill-child",
-             "sh", "-euc", _boot_script()],
-            cwd="/", env=self._environment, text=True,
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-        )  # fmt: skip
-        self.pid = self._process.pid
-        self._is_booted = False
+        self._process = None
 
-    def wait_for_boot(self):
+    def power_on(self):
+        """Start it with empty disks."""
+        shared = [
+            *(sys.base_prefix, "/opt/python", "ro"),
+            *(site.getsitepackages()[0], "/opt/site", "ro"),
+            *(_cache(), "/opt/cache", "rw"),
+        ]
+        self._cgroup = _own_cgroup() / f"raftkv-{os.urandom(8).hex()}"
+        self._cgroup.mkdir()
+        variables = " ".join(f"{name}={value}" for name, value in _FOR_SERVICES.items())
+        self._process = subprocess.Popen(
+            ["sh", "-ec", 'echo $$ > "$0/cgroup.procs"; exec "$@"', self._cgroup,
+             "unshare", "--net", "--mount", "--propagation", "private", "--pid", "--ipc", "--uts",
+             "--cgroup", "--kill-child",
+             "bash", "-c", Path(__file__).with_name("boot.sh").read_text(), "boot", *shared],
+            cwd="/", env={"PATH": _FOR_ROOT["PATH"], "SERVICE_VARIABLES": variables}, text=True,
+            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            preexec_fn=die_with_parent,
+        )  # fmt: skip
         line = self._process.stdout.readline()
         assert line == "booted\n", line
-        self._is_booted = True
+        self.pid = self._process.pid
+        is_up = "systemctl is-active multi-user.target"
+        wait_until(lambda: not self.run(is_up).returncode, "systemd", WAIT_S, pause_s=0.05)
+        checkout = shlex.quote(str(ROOT))
+        self.type(f"test ! -e {checkout} || mount -t tmpfs none {checkout}; cp /opt/cache/*.whl .")
 
     def power_off(self):
+        """End all of its processes at once. Its disks are lost."""
+        if self._process is None:
+            return
+        self._process.kill()
         self._process.communicate(timeout=WAIT_S)
+        self._process = None
+        events = self._cgroup / "cgroup.events"
+        wait_until(lambda: "populated 0" in events.read_text(), "the last process", WAIT_S)
+        for path, _, _ in os.walk(self._cgroup, topdown=False):
+            os.rmdir(path)
+
+    @property
+    def is_on(self):
+        return self._process is not None
 
     def file(self, path):
         """Return the path by which the test reaches a file of this machine."""
-        assert self._is_booted
+        assert self.is_on
         return Path(f"/proc/{self.pid}/root{path}")
 
-    def log(self):
-        path = self.file("/var/log/raftkv.log")
-        return path.read_text() if path.exists() else ""
+    def log(self, unit="raftkv"):
+        return self.run(f"journalctl --quiet --output cat --unit '{unit}'").stdout
+
+    @property
+    def network(self):
+        """The command prefix that runs a program of the test in this machine's network."""
+        return ["nsenter", f"--net=/proc/{self.pid}/ns/net"]
 
     def ip(self, *commands):
         subprocess.run(
-            ["nsenter", f"--net=/proc/{self.pid}/ns/net", "ip", "-batch", "-"],
-            input="\n".join(commands) + "\n", env=self._environment, text=True, check=True,
-            timeout=WAIT_S,
+            [*self.network, "ip", "-batch", "-"], input="\n".join(commands) + "\n",
+            env={"PATH": _FOR_ROOT["PATH"]}, text=True, check=True, timeout=WAIT_S,
         )  # fmt: skip
 
-    def run(self, script):
-        """Run commands as root in its home, up to the first that fails."""
-        assert self._is_booted
+    def run(self, script, *, answer=""):
+        """Run commands as root in its home, up to the first that fails.
+
+        With an `answer`, their input is a terminal on which it is typed.
+        """
+        assert self.is_on
         spaces = f"/proc/{self.pid}/ns"
         script = (
             f"umask 022; cd; {_STAND_INS}\ntest ! -e /run/exported || . /run/exported\n"
             f"{script}\nexport -p > /run/exported"
         )
-        return subprocess.run(
-            ["nsenter", f"--net={spaces}/net", f"--mount={spaces}/mnt",
-             f"--pid={spaces}/pid_for_children", "bash", "-euc", script],
-            env=self._environment, stdin=subprocess.DEVNULL, capture_output=True, text=True,
-            timeout=WAIT_S, check=False,
-        )  # fmt: skip
+        keyboard, terminal = pty.openpty()
+        try:
+            os.write(keyboard, f"{answer}\n".encode())
+            return subprocess.run(
+                [*self.network, f"--mount={spaces}/mnt", f"--pid={spaces}/pid_for_children",
+                 "bash", "-euc", script],
+                env=_FOR_ROOT, stdin=terminal if answer else subprocess.DEVNULL,
+                capture_output=True, text=True, timeout=WAIT_S, check=False,
+            )  # fmt: skip
+        finally:
+            os.close(keyboard)
+            os.close(terminal)
 
-    def type(self, block):
-        """Run commands, which must all succeed; return their output."""
-        done = self.run(block)
+    def type(self, block, replacing=None, *, answer=""):
+        """Run a block, with its example values replaced; return the output. All must succeed."""
+        for example, value in (replacing or {}).items():
+            assert example in block
+            block = block.replace(example, value)
+        done = self.run(block, answer=answer)
         assert done.returncode == 0, (
             f"on {self.name}:\n{block}\n{done.stdout}{done.stderr}{self._hosts.log_tails()}"
         )
         return done.stdout
 
+    def install_package(self):
+        """Do step 1 of the deployment guide."""
+        if (_cache() / "installed.tar").exists():
+            self.type("tar -xf /opt/cache/installed.tar -C /")
+            return
+        self.type(blocks("1. Install", page="deploy.md")[0])
+        # Fills the bytecode cache, which the services cannot write.
+        self.type("/opt/raftkv/bin/python -c 'import raftkv.node.node, raftkv.admin.server, boto3'")
+        self.type("raftkv gateway --help; raftkv backup follow --help")
+        self.type("tar -cf /opt/cache/installed.tar -C / opt/raftkv usr/local/bin/raftkv")
+
 
 class Hosts:
-    """The administrator's machine and r1, r2, ..., each linked to it. Use it in a `with` block."""
+    """The administrator's machine, r1, r2, ... and `others`, each with the package installed.
 
-    def __init__(self, nodes):
-        if os.geteuid() != 0:
+    Use it in a `with` block.
+    """
+
+    def __init__(self, nodes, others=()):
+        if os.geteuid() != 0 or _own_cgroup() is None:
             report_absence("root, which machines with their own users need,")
-        for program in ("useradd", "runuser"):
+        for program in ("useradd", "runuser", "systemctl"):
             require_tool(program)
         if why := why_impossible():
             report_absence(f"a network namespace ({why})")
         self.admin = Host(self, ADMIN)
         self.nodes = [Host(self, f"r{number}") for number in range(1, nodes + 1)]
-        self._all = [self.admin, *self.nodes]
+        self.others = [Host(self, name) for name in others]
+        self._all = [self.admin, *self.nodes, *self.others]
+        # The administrator's machine is also the router.
+        self.admin_address = node_address(len(self._all))
 
     def __enter__(self):
         try:
-            self._connect()
+            for host in self._all:
+                self.renew(host)
         except BaseException:
             self.__exit__()
             raise
@@ -175,39 +239,41 @@ class Hosts:
         for host in self._all:
             host.power_off()
 
-    def _connect(self):
-        for host in self._all:
-            host.wait_for_boot()
-        # Fills the bytecode cache, which the nodes' user cannot write.
-        self.admin.type(
-            shlex.join(["env", "-C", str(ROOT), sys.executable, "-c", "import raftkv.node.node"])
-        )
-        self.admin.type("echo 1 > /proc/sys/net/ipv4/ip_forward")
-        names = "127.0.0.1 localhost\n"
-        for number, node in enumerate(self.nodes, start=1):
+    def renew(self, host):
+        """Put an empty machine in the place of this one."""
+        host.power_off()
+        host.power_on()
+        if number := self._all.index(host):
             address = node_address(number)
             router = f"{address.rpartition('.')[0]}.1"
+            self.admin.run(f"ip link delete v{number}")
             self.admin.ip(
-                f"link add v{number} type veth peer name eth0 netns {node.pid}",
+                f"link add v{number} type veth peer name eth0 netns {host.pid}",
                 f"addr add {router}/30 dev v{number}",
                 f"link set v{number} up",
             )
-            node.ip(
+            host.ip(
                 f"addr add {address}/30 dev eth0", "link set eth0 up",
                 f"route add default via {router}",
             )  # fmt: skip
-            names += f"{address} {node.name}\n"
-        for host in self._all:
-            host.type(f"rm -f /etc/hosts; printf %s {shlex.quote(names)} > /etc/hosts")
-            for other in self._all:
-                host.file(f"/run/hosts/{other.name}").symlink_to(other.file(""))
+        else:
+            host.ip(f"addr add {self.admin_address}/32 dev lo")
+        names = [f"{node_address(n)} {one.name}\n" for n, one in enumerate(self._all) if n]
+        host.file("/etc/hosts").write_text("".join(["127.0.0.1 localhost\n", *names]))
+        for other in filter(lambda one: one.is_on, self._all):
+            for here, there in ((host, other), (other, host)):
+                link = here.file(f"/run/hosts/{there.name}")
+                link.unlink(missing_ok=True)
+                link.symlink_to(f"/run/outer-proc/{there.pid}/root")
+        host.install_package()
 
     def wait_until(self, condition, what):
-        wait_until(condition, what, WAIT_S, details=self.log_tails, pause_s=0.1)
+        return wait_until(condition, what, WAIT_S, details=self.log_tails, pause_s=0.1)
 
     def log_tails(self):
         return "".join(
-            f"\n{node.name}: {line}"
-            for node in self.nodes
-            for line in node.log().splitlines()[-_LOG_TAIL_LINES:]
+            f"\n{host.name}: {line}"
+            for host in self._all
+            if host.is_on
+            for line in host.log("raftkv*").splitlines()[-_LOG_TAIL_LINES:]
         )

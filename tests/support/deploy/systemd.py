@@ -9,7 +9,7 @@ import time
 
 from tests.support.repo import ROOT
 
-UNITS = ROOT / "cluster-configs" / "systemd"
+UNITS = ROOT / "raftkv" / "deploy" / "units"
 WAIT_S = 60
 
 

@@ -1,0 +1,151 @@
+"""The guides, typed as written and in order: from empty machines to the loss of them all."""
+
+import json
+
+import pytest
+
+from tests.support.deploy.deployment import Operator, voters
+from tests.support.deploy.hosts import Hosts
+from tests.support.guides import blocks, printed
+from tests.support.object_store import object_store
+
+pytestmark = pytest.mark.slow
+
+# redis-py with its defaults. Any error, or a write that is lost or repeated, ends it.
+APPLICATION = """
+import os, time, redis
+client = redis.from_url(os.environ["REDIS_URL"])
+assert client.acl_whoami() == "app"
+count = int(client.get("orders") or 0)
+while True:
+    count += 1
+    assert client.incr("orders") == count
+    print(count, flush=True)
+    time.sleep(0.02)
+"""
+
+
+class Application:
+    """A service of an ordinary user, whose unit has the lines of the guide."""
+
+    def __init__(self, hosts, host):
+        self._hosts, self._host = hosts, host
+        (unit,) = blocks("Add a gateway", "ini", page="deploy.md")
+        unit += "User=nobody\nExecStart=/opt/raftkv/bin/python /usr/local/src/shop.py\n"
+        host.file("/usr/local/src/shop.py").write_text(APPLICATION)
+        host.file("/etc/systemd/system/shop.service").write_text(unit)
+        host.type("chmod 644 /usr/local/src/shop.py; systemctl daemon-reload; systemctl start shop")
+        self.wait_for_writes()
+
+    def counts(self):
+        log = self._host.log("shop")
+        assert "Traceback" not in log, log
+        return [int(line) for line in log.splitlines() if line.isdecimal()]
+
+    def wait_for_writes(self):
+        goal = len(self.counts()) + 20
+        self._hosts.wait_until(lambda: len(self.counts()) >= goal, "writes of the application")
+
+
+def assert_pinned(hosts):
+    cluster_id = json.loads(hosts.nodes[0].type("raftkv health --json"))["cluster_id"]
+    for host in (*hosts.nodes, *hosts.others):
+        files = [path.read_text() for path in host.file("/etc/raftkv").glob("*.toml")]
+        assert {f'cluster_id = "{cluster_id}"' in text for text in files} == {True}, host.name
+
+
+def secrets_on(hosts, host):
+    names = (
+        "password",
+        "app-password",
+        "gateway-password",
+        "backup-password",
+        "peer.secret",
+        "backup.keys",
+        "ca-key.pem",
+    )
+    files = [*host.file("/etc/raftkv").iterdir(), *host.file("/root").rglob("*")]
+    held = b"".join(path.read_bytes() for path in files if path.is_file())
+    return {
+        one for one in names if hosts.admin.type(f"cat new-cluster/{one}").strip().encode() in held
+    }
+
+
+def test_the_guides_work_in_order_and_stay_short(tmp_path):
+    send_backup, install_backup = blocks("Back up")
+    write_n2, install_n2, _keep_the_machine = blocks("Replace a node")
+    find, take_back = blocks("Restore to a moment")
+    try_archive, send, _clear_old_node, restore = blocks("Restore after losing all machines")
+    with (
+        Hosts(nodes=3, others=("web", "vault")) as hosts,
+        object_store(tmp_path, host=hosts.admin_address, inside=hosts.admin.network) as store,
+    ):
+        admin, (r1, r2, r3), (web, vault) = hosts.admin, hosts.nodes, hosts.others
+        operator, variables = Operator(hosts), store.environment
+        login = {
+            "=KEY": f"={variables['AWS_ACCESS_KEY_ID']}",
+            "=PASSWORD": f"={variables['AWS_SECRET_ACCESS_KEY']}",
+            "https://s3.example.net": variables["AWS_ENDPOINT_URL"],
+        }
+        export, install_backup = install_backup.splitlines()
+        for host in (admin, vault):
+            host.type(export, login)
+
+        operator.deploy()
+        operator.add_gateway(web)
+        assert "backup" not in r1.type("raftkv health")
+        operator.type(admin, send_backup)
+        operator.type(vault, install_backup)
+        assert operator.take_count() == 12, "without the export of the store's credentials"
+        assert "last backup:" in r1.type("raftkv status")
+        assert_pinned(hosts)
+        assert secrets_on(hosts, r1) == {"password", "peer.secret"}
+        assert secrets_on(hosts, web) == {"app-password", "gateway-password"}
+        assert secrets_on(hosts, vault) == {"backup-password", "backup.keys"}
+        application = Application(hosts, web)
+
+        r1.type("raftkv transfer n2")
+        application.wait_for_writes()
+        hosts.renew(r2)
+        application.wait_for_writes()
+        operator.type(admin, write_n2)
+        operator.type(r2, install_n2)
+        assert operator.take_count() == 3
+        # Writes now need the new machine.
+        r3.type("systemctl stop raftkv")
+        application.wait_for_writes()
+        assert "n3: connection refused" in r1.run("raftkv health --wait --timeout 1").stdout
+        r3.type(blocks("Restart")[0])
+
+        def archived(options, words):
+            found = admin.type(f"{find.strip()} {options}")
+            return found if words in found else None
+
+        web.type("systemctl stop shop")
+        orders = int(r1.type("raftkv get orders"))
+        assert orders - application.counts()[-1] in (0, 1)
+        r1.type("raftkv exec FLUSHALL; raftkv set mistake 1")
+        hosts.wait_until(lambda: archived("", "FLUSHALL"), "the flush in the archive")
+        moment = {"48211": printed("--at", operator.type(admin, find))}
+        operator.type(admin, take_back, moment, answer="y")
+        assert operator.take_count() == 2
+        assert r2.type("raftkv keys '*'; raftkv get orders").split() == ["orders", str(orders)]
+        r1.type("raftkv set last 1")
+        hosts.wait_until(lambda: archived("--changes last", "created"), "the end of the archive")
+        vault.type("systemctl start raftkv-verify")
+
+        for host in (r1, r2, r3, web, vault):
+            host.power_off()
+        for host in (r1, r2, r3, web, vault):
+            hosts.renew(host)
+            host.type(export, login)
+        tried = operator.type(admin, try_archive)
+        operator.type(admin, send, {"CLUSTER_ID": printed("new cluster", tried)})
+        operator.on_founders(restore, {"TOKEN": printed("--token", tried)})
+        assert operator.take_count() == 15
+        operator.add_gateway(web, "--force")
+        admin.type(send_backup)
+        vault.type(install_backup, {"/raftkv": "/second --force"})
+        assert_pinned(hosts)
+        assert voters(r3) == ["n1", "n2", "n3"]
+        assert Application(hosts, web).counts()[0] == orders + 1
