@@ -43,7 +43,9 @@ class _FrontEnd:
         replica: Any = node.replica
         timeout_ms = config.timing.election_timeout_ms[1]
         self.leader_tracker = LeaderTracker(replica, replica.context.clock, timeout_ms)
-        self._accounts = Accounts(replica, InitialPassword("", replica, replica.context.observer))
+        self._accounts = Accounts(
+            replica, InitialPassword(config.security, replica, replica.context.observer)
+        )
         self._session = ClientSession(config)
         self._rests_until_ms = 0.0
 
