@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.config.schema import SecurityConfig
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.kv.catalog.opcodes import Opcode
@@ -94,7 +95,9 @@ def test_no_moment_of_the_replay_is_open(restarts):
     def try_to_read(turned):
         if turned is node:
             replica, session = node.replica, ClientSession(node.config)
-            Accounts(replica, InitialPassword("", replica, replica.context.observer)).admit(session)
+            Accounts(
+                replica, InitialPassword(SecurityConfig(), replica, replica.context.observer)
+            ).admit(session)
             assert session.acl_checker is not None
             if replica.store.key_count:
                 refusals.append(session.acl_checker.refusal([b"GET", b"key"]))
