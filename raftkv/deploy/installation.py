@@ -7,6 +7,7 @@ installed pin is never dropped.
 from __future__ import annotations
 
 import enum
+import re
 import shlex
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -133,11 +134,29 @@ class Planner:
             files.append(_compared(self._etc / url.name, url.read_bytes(), _ROOT_MODE))
         return Installation(self._with_units(files, unit_files.for_gateway(self._program)), pin)
 
+    def installed_place(self) -> str:
+        """Return where the installed services keep their backups, or else the default."""
+        for path in self._units.glob("raftkv-archive.service.d/install.conf"):
+            if found := re.search(r" follow (\S+)/archive ", path.read_text("utf-8", "replace")):
+                return found[1]
+        return unit_files.BACKUPS_DEFAULT
+
+    def store_variables(self, environment: Mapping[str, str]) -> dict[str, str]:
+        """Return the installed variables for the object store, updated from `environment`."""
+        path = self._etc / Path(unit_files.BACKUP_ENVIRONMENT).name
+        try:
+            words = shlex.split(path.read_text("utf-8"), comments=True) if path.exists() else []
+            installed = dict(word.split("=", 1) for word in words)
+        except ValueError:
+            raise ConfigError([f"{path}: must have one NAME=VALUE on each line"]) from None
+        return installed | {
+            name: value for name, value in environment.items() if name.startswith("AWS_") and value
+        }
+
     def backups(self, place: str, variables: Mapping[str, str]) -> Installation:
-        """Plan the backup machine; without `variables`, the installed ones stay."""
         files, pin = self._profile(machines.BACKUP_PROFILE_NAME)
         files += self._named([unit_files.BACKUP_KEYS])
-        if variables:
+        if variables and variables != self.store_variables({}):
             text = "".join(f"{name}={shlex.quote(variables[name])}\n" for name in sorted(variables))
             path = self._etc / Path(unit_files.BACKUP_ENVIRONMENT).name
             files.append(_compared(path, text.encode(), _ROOT_MODE))

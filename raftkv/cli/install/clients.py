@@ -1,40 +1,55 @@
-"""The steps that install a gateway or the backup machine. Both need a running cluster."""
+"""The steps that install a gateway or the backup machine.
+
+They try the cluster and the store first, so that wrong files do not displace working ones.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
-import shlex
-from collections.abc import Iterator
-from functools import partial
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
+from raftkv.backup.s3.bucket import Prefix
 from raftkv.cli.commands.member_machine import cluster_id_of
 from raftkv.cli.diagnosis.advice import advice
 from raftkv.cli.diagnosis.survey import survey
 from raftkv.cli.install import machine
 from raftkv.cli.install.machine import Step
 from raftkv.cli.install.probes import target_of
+from raftkv.cli.target import Target
 from raftkv.cli.waiting import wait_while
 from raftkv.deploy import unit_files
 from raftkv.deploy.cluster_files import GATEWAY_PROFILE_NAME, HOST_DIRECTORY
 from raftkv.deploy.installation import Installation
+from raftkv.deploy.machine_directories import BACKUP_PROFILE_NAME
 from raftkv.deploy.pins import write_pin
 from raftkv.errors import RaftKvError
 
 _GATEWAY: Final = "raftkv-gateway"
 _ARCHIVE: Final = "raftkv-archive"
+_TIMERS: Final = ("raftkv-backup.timer", "raftkv-verify.timer")
 # The cluster has just answered, so only an election can delay the gateway.
 _GATEWAY_S_MAX: Final = 30.0
 
 
-def gateway_steps(installation: Installation, timeout_s: float) -> Iterator[Step]:
+def _put_pinned(profile: Path, installation: Installation) -> Iterator[Step]:
+    """Log in with the directory's profile, install the files, and pin the installed profile."""
+    target = replace(target_of(profile), cluster_id=installation.cluster_id or None)
+    cluster_id = cache(partial(_log_in, target))
+    installed = f"{HOST_DIRECTORY}/{profile.name}"
+    yield Step(f"log in to the cluster with {profile}", cluster_id)
     yield from machine.put_files(installation)
-    # At once: if a later step fails, the next run finds no file changed.
+    yield Step(f"pin {installed}", lambda: write_pin(installed, cluster_id()))
+
+
+def gateway_steps(directory: Path, installation: Installation, timeout_s: float) -> Iterator[Step]:
+    yield from _put_pinned(directory / GATEWAY_PROFILE_NAME, installation)
     if installation.needs_restart and machine.is_active(_GATEWAY):
         yield machine.command("systemctl", "restart", _GATEWAY, unit=_GATEWAY)
-    yield _pin_step(f"{HOST_DIRECTORY}/{GATEWAY_PROFILE_NAME}")
     yield from machine.start(f"{_GATEWAY}.socket")
     yield from machine.start(_GATEWAY)
     yield Step("wait until the gateway is ready", partial(_await_gateway, timeout_s))
@@ -50,49 +65,35 @@ def _await_gateway(timeout_s: float) -> None:
         raise RaftKvError(f"the gateway runs, but says: {why}")
 
 
-def store_variables(place: str) -> dict[str, str]:
-    """Return the variables of this process that the object store's library reads."""
-    if not unit_files.is_object_store(place):
-        return {}
-    return {name: value for name, value in os.environ.items() if name.startswith("AWS_")}
-
-
-def backup_steps(installation: Installation, place: str) -> Iterator[Step]:
-    is_new = not machine.is_active(_ARCHIVE) or installation.needs_restart
+def backup_steps(
+    directory: Path, installation: Installation, place: str, variables: Mapping[str, str]
+) -> Iterator[Step]:
+    was_installed = any(map(machine.is_active, (_ARCHIVE, *_TIMERS)))
     is_remote = unit_files.is_object_store(place)
-    yield from machine.put_files(installation)
-    if is_new:
-        yield machine.command("systemctl", "stop", _ARCHIVE)
+    if is_remote:
+        yield Step(f"list {place}", partial(_list, place, variables))
+    yield from _put_pinned(directory / BACKUP_PROFILE_NAME, installation)
     yield from machine.service_directory(unit_files.CACHE_DIRECTORY if is_remote else place)
-    yield _pin_step(unit_files.BACKUP_PROFILE)
-    if is_new:
-        # In the foreground, because the start of the service shows nothing about the store.
-        yield machine.as_service(
-            "backup", "follow", f"{place}/archive", "--once", "--key-file", unit_files.BACKUP_KEYS,
-            "--profile", unit_files.BACKUP_PROFILE, variables=_service_variables,
-        )  # fmt: skip
+    # In the foreground, because a running service shows nothing about the store.
+    catch_up = machine.as_service(
+        "backup", "follow", f"{place}/archive", "--once", "--key-file", unit_files.BACKUP_KEYS,
+        "--profile", unit_files.BACKUP_PROFILE,
+        variables={**variables, "CACHE_DIRECTORY": unit_files.CACHE_DIRECTORY},
+    )  # fmt: skip
+    yield machine.while_stopped(_ARCHIVE, catch_up) if was_installed else catch_up
+    if installation.needs_restart or not was_installed:
         yield machine.command("systemctl", "start", "raftkv-backup", unit="raftkv-backup")
-    yield from machine.start(_ARCHIVE, "raftkv-backup.timer", "raftkv-verify.timer")
+    yield from machine.start(_ARCHIVE, *_TIMERS)
 
 
-def _service_variables() -> dict[str, str]:
-    variables = {"CACHE_DIRECTORY": unit_files.CACHE_DIRECTORY}
-    path = Path(unit_files.BACKUP_ENVIRONMENT)
-    try:
-        with contextlib.suppress(FileNotFoundError):
-            words = shlex.split(path.read_text("utf-8"), comments=True)
-            variables |= dict(word.split("=", 1) for word in words)
-    except ValueError:
-        raise RaftKvError(f"{path} must have one NAME=VALUE on each line") from None
-    return variables
+def _list(place: str, variables: Mapping[str, str]) -> None:
+    os.environ.update(variables)
+    with contextlib.closing(Prefix(place)) as bucket:
+        next(bucket.objects(), None)
 
 
-def _pin_step(profile: str) -> Step:
-    return Step(f"log in to the cluster, and pin {profile}", partial(_pin, profile))
-
-
-def _pin(profile: str) -> None:
-    target = target_of(profile)
+def _log_in(target: Target) -> str:
+    """Return the id of the cluster, once it has accepted the login."""
     try:
         with target.open() as cluster:
             cluster.members()
@@ -104,4 +105,4 @@ def _pin(profile: str) -> None:
         raise RaftKvError(conflict)
     if not cluster_id:
         raise RaftKvError("the cluster has no id yet; install all of its nodes first")
-    write_pin(profile, cluster_id)
+    return cluster_id

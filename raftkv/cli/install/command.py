@@ -19,7 +19,7 @@ from raftkv.cli.install.machine import Step
 from raftkv.cli.install.node import NodeInstaller
 from raftkv.deploy.installation import Kind, Planner, kind_of
 from raftkv.deploy.machine_directories import APP_ENVIRONMENT_NAME
-from raftkv.deploy.unit_files import BACKUPS_DEFAULT
+from raftkv.deploy.unit_files import BACKUPS_DEFAULT, is_object_store
 from raftkv.errors import ConfigError, RaftKvError
 
 
@@ -34,7 +34,7 @@ class _Plan(NamedTuple):
                 type=click.Path(exists=True, file_okay=False, path_type=Path))  # fmt: skip
 @click.option("--to", "place", metavar="DIR|URL",
               help="Where backups go, such as s3://BUCKET/PREFIX. "
-                   f"[default: {BACKUPS_DEFAULT}]")  # fmt: skip
+                   f"[default: as installed, or {BACKUPS_DEFAULT}]")  # fmt: skip
 @click.option("--force", is_flag=True, help="Replace installed files that differ, keeping copies.")
 @click.option("--rejoin", "rejoins", is_flag=True,
               help="Move a stopped node's data aside; it gets the leader's.")  # fmt: skip
@@ -60,7 +60,6 @@ def install(
             raise RaftKvError("this machine does not run systemd; --dry-run lists the steps")
         if not dry_run and os.geteuid() != 0:
             raise RaftKvError("this command must run as root")
-        place = BACKUPS_DEFAULT if place is None else place.rstrip("/")
         plan = _plan(kind, directory, place, rejoins=rejoins, timeout_s=timeout)
     except ConfigError as error:
         refuse(error)
@@ -82,7 +81,9 @@ def install(
     click.secho("Nothing was changed." if dry_run else plan.outcome(), bold=True)
 
 
-def _plan(kind: Kind, directory: Path, place: str, *, rejoins: bool, timeout_s: float) -> _Plan:
+def _plan(
+    kind: Kind, directory: Path, place: str | None, *, rejoins: bool, timeout_s: float
+) -> _Plan:
     planner = Planner(directory, machine.program())
     if kind is Kind.NODE:
         files = planner.node()
@@ -90,13 +91,15 @@ def _plan(kind: Kind, directory: Path, place: str, *, rejoins: bool, timeout_s: 
         return _Plan(files.replaced, list(node.steps()), lambda: node.outcome)
     if kind is Kind.GATEWAY:
         files, outcome = planner.gateway(), "The gateway is ready."
-        steps = clients.gateway_steps(files, timeout_s)
+        steps = clients.gateway_steps(directory, files, timeout_s)
         for file in files.files:
             if file.path.name == APP_ENVIRONMENT_NAME:
                 outcome += f" {file.path} has the REDIS_URL for applications."
     else:
-        files = planner.backups(place, clients.store_variables(place))
-        steps = clients.backup_steps(files, place)
+        place = planner.installed_place() if place is None else place.rstrip("/")
+        variables = planner.store_variables(os.environ) if is_object_store(place) else {}
+        files = planner.backups(place, variables)
+        steps = clients.backup_steps(directory, files, place, variables)
         outcome = f"The services run, and keep their backups in {place}."
     return _Plan(files.replaced, list(steps), lambda: outcome)
 

@@ -68,11 +68,11 @@ def _execute(
     )  # fmt: skip
 
 
-def command(*words: str, unit: str = "", variables: Callable[[], Mapping[str, str]] = dict) -> Step:
+def command(*words: str, unit: str = "", variables: Mapping[str, str] | None = None) -> Step:
     """Return a step that runs a program. If that fails, the error shows the log of `unit`."""
 
     def run() -> None:
-        done = _execute(*words, variables=variables())
+        done = _execute(*words, variables=variables)
         if done.returncode:
             said = f"{done.stdout}{log_of(unit) if unit else ''}".rstrip()
             raise RaftKvError(f"this step failed with exit code {done.returncode}:\n{said}")
@@ -80,7 +80,7 @@ def command(*words: str, unit: str = "", variables: Callable[[], Mapping[str, st
     return Step(shlex.join(words), run)
 
 
-def as_service(*arguments: str, variables: Callable[[], Mapping[str, str]] = dict) -> Step:
+def as_service(*arguments: str, variables: Mapping[str, str] | None = None) -> Step:
     """Return a step that runs raftkv as the user of the services."""
     words = ("runuser", "-u", USER, "--", *program().split(), *arguments)
     return command(*words, variables=variables)
@@ -91,6 +91,19 @@ def start(*units: str) -> Iterator[Step]:
     yield command("systemctl", "enable", *units)
     # `enable --now` exits with 0 even if the start fails.
     yield command("systemctl", "start", *units, unit=units[0])
+
+
+def while_stopped(unit: str, step: Step) -> Step:
+    """Return a step that pauses a service for another step, and starts it again in any case."""
+
+    def run() -> None:
+        try:
+            command("systemctl", "stop", unit).run()
+            step.run()
+        finally:
+            _execute("systemctl", "start", unit)
+
+    return Step(f"while {unit} is stopped: {step.text}", run)
 
 
 def is_active(unit: str) -> bool:

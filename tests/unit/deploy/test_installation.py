@@ -74,11 +74,16 @@ def test_a_pin_is_added_or_kept_but_not_changed_unasked():
     assert read_pin_file(INSTALLED).pin == ID
 
 
-def test_the_credentials_of_the_store_stay_unless_others_are_given():
-    install(planner("backup").backups("s3://a/b", {"AWS_SECRET_ACCESS_KEY": "one"}))
-    assert changes(planner("backup").backups("s3://a/b", {})) == {}
-    again = planner("backup").backups("s3://a/b", {"AWS_SECRET_ACCESS_KEY": "two"})
-    assert changes(again) == {"backup.env": Action.REPLACE}
+def test_the_store_and_its_variables_stay_unless_others_are_given():
+    backup, installed = planner("backup"), {"AWS_REGION": "here", "AWS_SECRET_ACCESS_KEY": "a #b"}
+    assert backup.installed_place() == "/var/backups/raftkv"
+    install(backup.backups("s3://a/b", installed))
+    assert backup.installed_place() == "s3://a/b"
+    assert backup.store_variables({"AWS_PAGER": "", "LANG": "C"}) == installed
+    assert changes(backup.backups("s3://a/b", installed)) == {}
+    moved = backup.store_variables({"AWS_REGION": "there"})
+    assert moved == installed | {"AWS_REGION": "there"}
+    assert changes(backup.backups("s3://a/b", moved)) == {"backup.env": Action.REPLACE}
 
 
 @pytest.mark.parametrize("place", ["", "here", "/a b", "/home", "s3://a/$b", "/a\n", "gs://a"])
