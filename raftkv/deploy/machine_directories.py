@@ -101,8 +101,11 @@ def write_for_member(
             f"{path}: the leader keeps this file outside {names.HOST_DIRECTORY}; change the "
             "setting with --set, or use --write-config" for path in foreign
         ])  # fmt: skip
+    copied = [Path(one).name for one in (*shared, tls.ca_file) if one]
+    if missing := [directory / name for name in copied if not (directory / name).exists()]:
+        raise ConfigError([f"{path}: is missing; copy it there from a node" for path in missing])
     with _file_errors(directory):
-        files = _read(directory, *(Path(one).name for one in (*shared, tls.ca_file) if one))
+        files = _read(directory, *copied)
         files |= {**profile_files, CONFIG_NAME: render_config(config).encode()}
         if tls.cert_file:
             files |= _certificate(directory, config)

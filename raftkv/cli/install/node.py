@@ -30,6 +30,7 @@ from raftkv.deploy.cluster_files import HOST_CONFIG, HOST_DIRECTORY, PROFILE_NAM
 from raftkv.deploy.installation import Installation
 from raftkv.deploy.machine_directories import JOINING_NAME
 from raftkv.errors import ConfigError, RaftKvError
+from raftkv.storage.disk import LOCK_NAME
 from raftkv.storage.identity import IDENTITY_NAME, read_identity
 from raftkv.storage.read_only import ReadOnlyDisk
 from raftkv.storage.replacement import RESTORE_MARKER
@@ -70,8 +71,9 @@ class NodeInstaller:
             self._check_data()
         yield from machine.put_files(self._installation)
         yield from machine.service_directory(str(self._data))
-        if (self._data / IDENTITY_NAME).exists() and not self._was_running:
-            # As after a restore by root.
+        is_ours = any((self._data / name).exists() for name in (IDENTITY_NAME, LOCK_NAME))
+        if is_ours and not self._was_running:
+            # As after a restore by root, even one that failed.
             yield machine.command("chown", "-R", f"{machine.USER}:", f"{self._data}/")
         yield machine.as_service("config", "check", "--strict", HOST_CONFIG)
         yield from machine.start("raftkv", "raftkv-pin")
@@ -87,6 +89,8 @@ class NodeInstaller:
         terminal.echo_warning(f"{self._id} belongs on {host}, which is no address of this machine")
 
     def _check_data(self) -> None:
+        if (self._data / RESTORE_MARKER).exists():
+            raise RaftKvError(f"a restore or --rejoin has not finished in {self._data}; repeat it")
         with contextlib.suppress(ConfigError):
             used = Path(load_config(HOST_CONFIG).config.node.data_dir)
             if used.resolve() != self._data.resolve() and (used / IDENTITY_NAME).exists():
@@ -104,7 +108,7 @@ class NodeInstaller:
             return
         raise RaftKvError(
             f"{self._data} belongs to {owner}. If this is the right machine, stop the node and "
-            "move that directory away, or add --rejoin"
+            f"move that directory away{', or add --rejoin' if pin else ''}"
         )
 
     def _check_rejoining(self) -> None:
@@ -156,9 +160,10 @@ class NodeInstaller:
         if why := wait_while(obstacle, self._timeout_s):
             raise RaftKvError(f"{self._id} runs, but is not ready: {why}")
         if absent:
+            self._warn_if_elsewhere()
             self.outcome = (
                 f"{self._id} runs, but has no leader yet: it cannot reach {', '.join(absent)}. "
-                "Install the other nodes; this one needs nothing more."
+                "Install the other nodes."
             )
         else:
             cluster_id = pin_from_data([_PROFILE, HOST_CONFIG])

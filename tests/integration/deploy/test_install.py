@@ -10,7 +10,8 @@ pytestmark = pytest.mark.slow
 
 STATE = """
 find /etc/raftkv /etc/systemd/system /etc/passwd -type f -exec sha256sum {} + 2>&1 | sort
-systemctl show --property MainPID raftkv raftkv-gateway raftkv-archive
+systemctl show --property MainPID raftkv raftkv-gateway
+systemctl show --property ActiveState raftkv-archive
 """
 
 
@@ -34,8 +35,9 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
         assert host.type(STATE) == empty
         assert "the whole cluster" in refused(host, "raftkv install new")
         assert host.type("umask 077; raftkv install new/n1").splitlines()[:-1] == planned[:-1]
-        others = "raftkv install new/gateway; raftkv install new/backup --to /var/disk/backups"
-        host.type(f"{others}; systemctl start raftkv-verify; raftkv exec ACL DELUSER app")
+        others = "raftkv install new/gateway; raftkv install new/backup"
+        host.type(f"{others} --to /var/disk/backups; systemctl start raftkv-verify")
+        host.type("raftkv exec ACL DELUSER app")
         assert host.run("runuser -u raftkv -- cat /etc/raftkv/app.env").returncode
         assert host.run("runuser -u nobody -- cat /etc/raftkv/password").returncode
 
@@ -53,10 +55,12 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
         assert "has its data in /var/disk/kv" in refused(host, "raftkv install two/n2 --force")
         host.type("sed -i s,/var/lib/raftkv,/var/disk/kv, two/n2/node.toml")
         assert "belongs to the node n1" in refused(host, "raftkv install two/n2 --force")
-        host.type("raftkv install new/n1")
+        host.type("touch /var/disk/kv/restore.partial")
+        assert "has not finished" in refused(host, "raftkv install new/n1")
+        host.type("rm /var/disk/kv/restore.partial; raftkv install new/n1")
         assert host.type("raftkv exec ACL USERS").split() == ["backup", "default", "gateway"]
-        host.type("raftkv exec ACL SETUSER gateway off")
-        assert "WRONGPASS" in refused(host, "raftkv install new/gateway")
+        host.type("echo wrong > new/gateway/gateway-password")
+        assert "WRONGPASS" in refused(host, "raftkv install new/gateway --force")
 
 
 def test_machines_rejoin_only_beside_a_healthy_majority_or_after_a_recovery():

@@ -75,7 +75,7 @@ def test_the_guides_work_in_order_and_stay_short(tmp_path):
     send_backup, install_backup = blocks("Back up")
     write_n2, install_n2, _keep_the_machine = blocks("Replace a node")
     find, take_back = blocks("Restore to a moment")
-    try_archive, send, _clear_old_node, restore = blocks("Restore after losing all machines")
+    _clear_old_node, try_archive, send, restore = blocks("Restore after losing all machines")
     with (
         Hosts(nodes=3, others=("web", "vault")) as hosts,
         object_store(tmp_path, host=hosts.admin_address, inside=hosts.admin.network) as store,
@@ -97,6 +97,8 @@ def test_the_guides_work_in_order_and_stay_short(tmp_path):
         operator.type(admin, send_backup)
         operator.type(vault, install_backup)
         assert operator.take_count() == 12, "without the export of the store's credentials"
+        assert vault.run("AWS_SECRET_ACCESS_KEY=wrong raftkv install backup --force").returncode
+        assert "wrong" not in vault.file("/etc/raftkv/backup.env").read_text()
         assert "last backup:" in r1.type("raftkv status")
         assert_pinned(hosts)
         assert secrets_on(hosts, r1) == {"password", "peer.secret"}
