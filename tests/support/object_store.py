@@ -104,6 +104,9 @@ def object_store(
             yield store
         finally:
             server.kill()
+            for number, name in enumerate(_SERVICES):
+                left = f"seaweedfs-{name}-grpc-{port + 2 * number + 1}.sock"
+                Path("/tmp", left).unlink(missing_ok=True)
 
 
 class Request(NamedTuple):

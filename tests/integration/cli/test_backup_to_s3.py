@@ -35,7 +35,8 @@ from tests.support.object_store import BUCKET, FaultyProxy, object_store
 from tests.support.repo import GOLDEN
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+# A new SeaweedFS delays writes for up to 15 s; the cluster starts meanwhile.
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("store", "production")]
 KEYS = sample_keys()
 
 
