@@ -139,9 +139,12 @@ class Uploader:
                 self._tree.prefix.connect()
 
     def _work(self) -> None:
-        if not self._is_writer:
+        if self._is_writer:
+            # A small request finds out whether the outage is over.
+            self._tree.commit()
+        else:
             self._publisher.claim()
-            self._is_writer, self._committed_s = True, time.monotonic()
+        self._is_writer, self._committed_s = True, time.monotonic()
         self._audit_if_due(self._keep_prefix)
         self._publish()
         is_final = False
