@@ -42,8 +42,8 @@ def create_file(
     exists = BackupError(f"{name} exists; choose another name, or give --force to replace it")
     if name.startswith(SCHEME):
         with contextlib.closing(Prefix(name)) as target, contextlib.suppress(FileExistsError):
-            if not target.names_object:
-                raise BackupError(f"{name} names no object; add a name such as monday.backup")
+            if not target.names_object or any(target.objects()):
+                raise BackupError(f"{name} is a prefix; add a name such as monday.backup")
             if not target.own_object() or replace:
                 return _on_any_node(
                     nodes, lambda: _upload(nodes, target, keys, replace=replace), deadline_s

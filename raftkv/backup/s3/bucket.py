@@ -119,7 +119,7 @@ class Prefix:
 
     def own_object(self) -> Listed | None:
         """Return the object that the URL itself names, if any."""
-        if not self.names_object:
+        if not self._path:
             return None
         # Unlike HEAD, a listing tells why it fails.
         with self._translating(""):

@@ -80,7 +80,8 @@ class Tree:
 
     def load_object(self) -> bool:
         """Make the root a file, if the URL names an object."""
-        if found := self.prefix.own_object():
+        found = self.prefix.own_object() if self.prefix.names_object else None
+        if found:
             self.files, self._etags = {"": StoredFile((Piece("", found.size),))}, {"": found.etag}
         return found is not None
 

@@ -100,6 +100,8 @@ class WorkingCopy:
     def fetch(self, tree: Tree, keys: DataKeys) -> None:
         """Replace it with the newest stored files, unless their writer is alive. Stores nothing."""
         if not tree.load_index():
+            if tree.prefix.own_object():
+                raise BackupError(f"{tree.prefix.url} is an object; `follow` needs a prefix")
             if any(ARCHIVE_FILE.fullmatch(name) for name, _ in tree.prefix.objects()):
                 raise BackupError(
                     f"{tree.prefix.url} has files of an archive, but no {INDEX_NAME}; they can be "

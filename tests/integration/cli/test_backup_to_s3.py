@@ -396,6 +396,10 @@ class TestCommands:
         assert self.recorded() != before
         assert "--force" in raftkv("backup", "create", url, *self.user, code=1)
         raftkv("backup", "create", url, "--force", *self.user)
+        assert "is a prefix" in raftkv(
+            "backup", "create", prefix.url, "--force", *self.user, code=1
+        )
+        assert "is an object" in raftkv("backup", "follow", url, "--once", *self.user, code=1)
         assert f"{url}: intact and recorded" in raftkv("backup", "record", url, *self.user)
         raftkv("restore", url, "--dir", tmp_path / "new", *self.key)
         self.check_restores(url, b"saved")
