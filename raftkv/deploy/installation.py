@@ -1,7 +1,7 @@
 """Works out which files `raftkv install` writes for a machine's directory. It only reads.
 
 Invariants: only files that the config or the profile names are taken from the directory. An
-installed pin is never dropped.
+installed pin or encryption key is never dropped.
 """
 
 from __future__ import annotations
@@ -207,4 +207,5 @@ class Planner:
 def _compared(path: Path, data: bytes, mode: int) -> File:
     if not path.exists():
         return File(path, data, mode, Action.CREATE)
+    machines.check_keeps_keys(path, data)
     return File(path, data, mode, Action.KEEP if path.read_bytes() == data else Action.REPLACE)

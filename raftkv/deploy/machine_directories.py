@@ -23,9 +23,9 @@ from raftkv.deploy.cluster_files import ClusterFiles, render_profile
 from raftkv.deploy.git_ignore import ignore
 from raftkv.errors import ConfigError
 from raftkv.kv.acl.passwords import redis_hash
-from raftkv.storage.encryption_keys import add_data_key
+from raftkv.storage.encryption_keys import add_data_key, parse_keys
 from raftkv.system.file_writing import replace_file
-from raftkv.system.secret_files import password_of, read_option_file
+from raftkv.system.secret_files import SecretFile, password_of, read_option_file
 
 CONFIG_NAME: Final = "node.toml"
 USERS_NAME: Final = "users.acl"
@@ -142,6 +142,23 @@ def pinnable_files(directory: Path) -> Sequence[Path]:
     )
 
 
+def check_keeps_keys(path: Path, new: bytes) -> None:
+    """Raise `ConfigError` if `path` is a key file, and has a key that the new content lacks."""
+
+    def ids(data: bytes) -> set[str]:
+        text = SecretFile("", "", data).text.decode("utf-8", "replace")
+        try:
+            return {key.id.hex() for key in parse_keys(str(path), text)[0]}
+        except ConfigError:
+            return set()
+
+    if path.exists() and (lost := ids(path.read_bytes()) - ids(new)):
+        raise ConfigError([
+            f"{path}: has the key {min(lost)}, which its replacement lacks. Copy that line to the "
+            f"other {path.name}, or delete it if no data needs it"
+        ])  # fmt: skip
+
+
 def _password(path: Path) -> bytes:
     ignore(path.parent, f"/{path.name}")
     names.ensure_peer_secret(path)
@@ -157,6 +174,7 @@ def _write(home: Path, files: Mapping[str, bytes]) -> None:
     for name in {USERS_NAME, JOINING_NAME} - files.keys():
         (home / name).unlink(missing_ok=True)
     for name, data in files.items():
+        check_keeps_keys(home / name, data)
         is_public = name.endswith(".toml") or name in (_CA, "node.pem")
         if not is_public:
             ignore(home.parent, f"/{home.name}/{name}")

@@ -8,6 +8,7 @@ from raftkv.config.loader import load_config
 from raftkv.deploy.installation import Action, Planner, kind_of
 from raftkv.deploy.pins import read_pin_file, write_pin
 from raftkv.errors import ConfigError
+from raftkv.storage.encryption_keys import add_data_key
 from tests.support.cli.runner import run_command
 
 ID, OTHER_ID = "a" * 32, "b" * 32
@@ -96,3 +97,15 @@ def test_a_place_that_a_unit_cannot_use_is_refused(place):
 def test_a_directory_of_no_machine_is_refused(path, words):
     with pytest.raises(ConfigError, match=words):
         kind_of(Path(path))
+
+
+def test_no_key_file_is_replaced_by_one_that_lacks_a_key():
+    install(planner("backup").backups("/srv", {}))
+    add_data_key("new/backup/backup.keys")
+    assert changes(planner("backup").backups("/srv", {})) == {"backup.keys": Action.REPLACE}
+    again = run_command(["init", "--hosts", "a.example", "--dir", "new", "--force"])
+    assert (again.exit_code, "backup/backup.keys: has the key" in again.stderr) == (2, True)
+    Path("root/etc/raftkv/backup.keys").chmod(0o600)
+    added = add_data_key("root/etc/raftkv/backup.keys")
+    with pytest.raises(ConfigError, match=f"has the key {added}"):
+        planner("backup").backups("/srv", {})
