@@ -8,6 +8,7 @@ local cluster gets its config files last.
 from __future__ import annotations
 
 import contextlib
+import glob
 import os
 import shutil
 from collections.abc import Callable, Iterator
@@ -21,9 +22,12 @@ from raftkv.config.schema import Config
 from raftkv.config.writer import quoted
 from raftkv.deploy.cluster_files import DATA_DIRECTORY, RoleCounts, write_cluster
 from raftkv.deploy.restore_marker import unfinished_restore
+from raftkv.errors import RaftKvError
 from raftkv.seams import DataKeys
 from raftkv.storage.apply_marker import MARKER_NAME
 from raftkv.storage.disk import LOCK_NAME, RealDisk
+from raftkv.storage.identity import read_identity
+from raftkv.storage.read_only import ReadOnlyDisk
 from raftkv.storage.replacement import RESTORE_MARKER
 from raftkv.system.file_writing import create_file, sync_directory
 from raftkv.types import MemberRole
@@ -98,6 +102,27 @@ def _finish_config(path: Path, key_file: str) -> None:
         if key_file:
             file.write(os.fsencode(f"data_key_file = {quoted(os.path.abspath(key_file))}\n"))
         sync_file(file)
+
+
+def check_first_restore(config: Config, cluster_id: str) -> None:
+    """Raise `RaftKvError` if the runbook has moved this node's data of that cluster aside.
+
+    Restored again, the node would count at once, without the writes that it has acknowledged.
+    """
+    directory = Path(config.node.data_dir)
+    for old in directory.parent.glob(f"{glob.escape(directory.name)}.old.*"):
+        try:
+            found = (
+                None if (old / RESTORE_MARKER).exists() else read_identity(ReadOnlyDisk(str(old)))
+            )
+        except (OSError, RaftKvError):
+            continue
+        if found is not None and (found.node_id, found.cluster_id) == (config.node.id, cluster_id):
+            raise RaftKvError(
+                f"{found.node_id} was already restored with this token, and a second restore could "
+                f"lose acknowledged writes. Move the files of {old} back and delete "
+                f"{directory / RESTORE_MARKER}, or replace the node"
+            )
 
 
 @contextlib.contextmanager

@@ -299,7 +299,7 @@ def _restore_node(
     load: Callable[[], PastState], changes: Changes, path: str, overrides: tuple[str, ...],
     given_token: str | None, *, dry_run: bool,
 ) -> _Restored:  # fmt: skip
-    from raftkv.backup.restored_files import writing_member
+    from raftkv.backup.restored_files import check_first_restore, writing_member
 
     config = load_file(path, overrides).config
     if all(member.id != config.node.id for member in config.members):
@@ -310,6 +310,7 @@ def _restore_node(
         has_password = state.store.users.is_decided
         cluster, token, facts = _begin(state, config.members, changes, given_token)
         if write:
+            check_first_restore(config, facts["cluster_id"])
             write(cluster)
     _warn_if_plain(state, keys, "security.data_key_file")
     if config.security.password_file and has_password and b"default" not in changes.passwords:

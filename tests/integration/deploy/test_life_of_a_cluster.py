@@ -75,7 +75,7 @@ def test_the_guides_work_in_order_and_stay_short(tmp_path):
     send_backup, install_backup = blocks("Back up")
     write_n2, install_n2, _keep_the_machine = blocks("Replace a node")
     find, take_back = blocks("Restore to a moment")
-    _clear_old_node, try_archive, send, restore = blocks("Restore after losing all machines")
+    clear_old_node, try_archive, send, restore = blocks("Restore after losing all machines")
     with (
         Hosts(nodes=3, others=("web", "vault")) as hosts,
         object_store(tmp_path, host=hosts.admin_address, inside=hosts.admin.network) as store,
@@ -151,3 +151,7 @@ def test_the_guides_work_in_order_and_stay_short(tmp_path):
         assert_pinned(hosts)
         assert voters(r3) == ["n1", "n2", "n3"]
         assert Application(hosts, web).counts()[0] == orders + 1
+
+        admin.type(send.splitlines()[-1])
+        again = r1.run(clear_old_node + restore.replace("TOKEN", printed("--token", tried)))
+        assert "n1 was already restored with this token" in again.stderr
