@@ -22,7 +22,7 @@ from raftkv.deploy import unit_files
 from raftkv.deploy.pins import PinFile, read_pin_file, with_setting
 from raftkv.errors import ConfigError
 
-FILES_OF_PROFILE: Final = ("cacert", "cert", "key", "password_file")
+_FILES_OF_PROFILE: Final = ("cacert", "cert", "key", "password_file")
 SERVICE_MODE: Final = 0o640
 _ROOT_MODE: Final = 0o600
 _UNIT_MODE: Final = 0o644
@@ -183,7 +183,7 @@ class Planner:
     def _profile(self, name: str) -> tuple[list[File], str]:
         profile = read_pin_file(self._directory / name)
         own, pin = self._pinnable(profile)
-        named = self._named(str(profile.document.get(key, "")) for key in FILES_OF_PROFILE)
+        named = self._named(str(profile.document.get(key, "")) for key in _FILES_OF_PROFILE)
         return [*named, own], pin
 
     def _pinnable(self, wanted: PinFile, *as_good: PinFile) -> tuple[File, str]:

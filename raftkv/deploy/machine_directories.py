@@ -17,7 +17,7 @@ from typing import Final
 from urllib.parse import quote
 
 from raftkv.config.schema import Config, split_address
-from raftkv.config.writer import render_config
+from raftkv.config.writer import quoted, render_config
 from raftkv.deploy import cluster_files as names
 from raftkv.deploy.cluster_files import ClusterFiles, render_profile
 from raftkv.deploy.git_ignore import ignore
@@ -77,15 +77,12 @@ def write_for_new_cluster(directory: Path, cluster: ClusterFiles, *, tls: bool) 
         _write(directory / BACKUP_DIRECTORY, files | {BACKUP_PROFILE_NAME: profile.encode()})
 
 
-def write_for_member(
-    directory: Path, config: Config, profile_files: Mapping[str, bytes], *, is_joining: bool
-) -> Path:
+def write_for_member(directory: Path, config: Config, *, is_joining: bool) -> Path:
     """Write the directory of a node of a running cluster, and return it.
 
     Args:
         directory: The operator's directory, with the cluster's secrets and its CA.
         config: The node's config.
-        profile_files: The node's profile and the files that it names.
         is_joining: The node is a new member, and does not replace one.
 
     Raises:
@@ -106,11 +103,34 @@ def write_for_member(
         raise ConfigError([f"{path}: is missing; copy it there from a node" for path in missing])
     with _file_errors(directory):
         files = _read(directory, *copied)
-        files |= {**profile_files, CONFIG_NAME: render_config(config).encode()}
+        files |= {
+            names.PROFILE_NAME: _profile_of(config).encode(),
+            CONFIG_NAME: render_config(config).encode(),
+        }
         if tls.cert_file:
             files |= _certificate(directory, config)
         _write(home, files | ({JOINING_NAME: b""} if is_joining else {}))
     return home
+
+
+def _profile_of(config: Config) -> str:
+    """Render a profile that uses only the node's own files, not the operator's login."""
+    tls, nodes = config.tls, [member.client for member in config.members]
+    if tls.client_address:
+        port = split_address(tls.client_address)[1]
+        nodes = [f"{one.rpartition(':')[0]}:{port}" for one in nodes]
+    lines = [
+        f"nodes = [{', '.join(map(quoted, nodes))}]",
+        f'cluster_id = "{config.node.cluster_id}"',
+    ]
+    files = {"password_file": config.security.password_file}
+    if tls.client_address or not config.listen.client:
+        lines.append("tls = true")
+        files["cacert"] = tls.ca_file
+        if tls.client_certificates == "required":
+            files |= {"cert": tls.cert_file, "key": tls.key_file}
+    lines += [f"{key} = {quoted(Path(path).name)}" for key, path in files.items() if path]
+    return "\n".join([*lines, ""])
 
 
 def _certificate(directory: Path, config: Config) -> dict[str, bytes]:

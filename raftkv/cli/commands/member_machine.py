@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
 from pathlib import Path
 
 from raftkv import Client
@@ -16,14 +15,10 @@ from raftkv.cli.waiting import wait_while
 from raftkv.client.cluster_check import ASK_CLUSTER_ID, cluster_in
 from raftkv.client.retry_policy import Request
 from raftkv.config.loader import parse_config
-from raftkv.config.schema import Config, split_address
-from raftkv.config.writer import quoted
 from raftkv.deploy.cluster_files import PROFILE_NAME
-from raftkv.deploy.installation import FILES_OF_PROFILE
 from raftkv.deploy.machine_directories import pinnable_files, write_for_member
 from raftkv.deploy.pins import read_pin_file, write_pin
 from raftkv.errors import CommandError, ConfigError, RaftKvError, RequestError
-from raftkv.system.secret_files import read_option_file
 
 
 def cluster_id_of(cluster: Client[bytes]) -> str:
@@ -61,28 +56,10 @@ def write_directory(directory: Path, text: str, *, is_joining: bool) -> list[str
         raise ConfigError(["--dir: the leader is too old to name its cluster; upgrade it first"])
     if profile.cluster_id not in (None, cluster_id):
         raise ConfigError([f"{profile.path}: is pinned to another cluster than {cluster_id}"])
-    lines = [f"nodes = [{', '.join(map(quoted, _addresses(config)))}]"]
-    lines += [f"cluster_id = {quoted(cluster_id)}", *["tls = true"] * profile.tls]
-    if profile.user:
-        lines.append(f"user = {quoted(profile.user)}")
-    files = {}
-    for key in FILES_OF_PROFILE:
-        if path := getattr(profile, key):
-            files[Path(path).name] = read_option_file(f"{profile.path}: {key}", path).raw
-            lines.append(f"{key} = {quoted(Path(path).name)}")
-    files[PROFILE_NAME] = "\n".join([*lines, ""]).encode()
-    home = write_for_member(directory, config, files, is_joining=is_joining)
+    home = write_for_member(directory, config, is_joining=is_joining)
     # The founders' old files could now found a second cluster.
     for other in pinnable_files(directory):
         if not read_pin_file(other).pin:
             write_pin(other, cluster_id)
     host = config.own_member.client.rpartition(":")[0]
     return [f"scp -r {shlex.quote(str(home))} {host}:", f"raftkv install {home.name}"]
-
-
-def _addresses(config: Config) -> Sequence[str]:
-    """Return the members' addresses for a profile: those for TLS, if it has a port of its own."""
-    if not config.tls.client_address:
-        return [member.client for member in config.members]
-    port = split_address(config.tls.client_address)[1]
-    return [f"{member.client.rpartition(':')[0]}:{port}" for member in config.members]

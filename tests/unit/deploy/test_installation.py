@@ -4,7 +4,10 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.cli.commands.member_machine import write_directory
+from raftkv.cli.profile import read_profile
 from raftkv.config.loader import load_config
+from raftkv.deploy.ca import read_node_certificate
 from raftkv.deploy.installation import Action, Planner, kind_of
 from raftkv.deploy.pins import read_pin_file, write_pin
 from raftkv.errors import ConfigError
@@ -109,3 +112,18 @@ def test_no_key_file_is_replaced_by_one_that_lacks_a_key():
     added = add_data_key("root/etc/raftkv/backup.keys")
     with pytest.raises(ConfigError, match=f"has the key {added}"):
         planner("backup").backups("/srv", {})
+
+
+def test_a_new_member_gets_its_own_certificate_and_not_the_operators_login():
+    hosts = ["--hosts", "a.example,b.example", "--extra-host", "all.example"]
+    assert run_command(["init", *hosts, "--tls", "--dir", "new", "--force"]).exit_code == 0
+    with open("new/profile.toml", "a") as profile:
+        profile.write('user = "ann"\ncert = "ann.pem"\nkey = "ann-key.pem"\n')
+    write_pin(SOURCE, ID)
+    text = SOURCE.read_text().replace('"n1"', '"n4"').replace("a.example", "d.example")
+    write_directory(Path("new"), text.replace('s = "off"', 's = "required"'), is_joining=True)
+    own = read_profile("new/n4/profile.toml")
+    assert (own.user, Path(own.key).name, own.cluster_id) == (None, "node-key.pem", ID)
+    names = read_node_certificate(Path(own.cert))[1].hosts
+    assert [name for name in names if "example" in name] == ["d.example", "all.example"]
+    assert read_pin_file("new/n2/node.toml").pin == ID
