@@ -172,11 +172,16 @@ def replace_member(node: str, directory: Path, overrides: tuple[str, ...], targe
     addresses; `member move` changes them.
     """
     from raftkv.cli.commands.member_machine import check_replaceable
+    from raftkv.deploy.machine_directories import JOINING_NAME
 
     check_replaceable(target, node)
     with target.open() as cluster:
         text = cluster.member_config(node)
-        steps = _write_directory(cluster, text, overrides, directory, is_joining=False)
+        # It may have been lost before its first `install` had ended.
+        is_joining = (directory / node / JOINING_NAME).exists() and any(
+            one["id"] == node and not one["voter"] for one in cluster.members()
+        )
+        steps = _write_directory(cluster, text, overrides, directory, is_joining=is_joining)
     _show_steps(node, "replace", steps, target)
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import cache, partial
@@ -14,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.backup.s3.bucket import Prefix
+from raftkv.cli import terminal
 from raftkv.cli.commands.member_machine import cluster_id_of
 from raftkv.cli.diagnosis.advice import advice
 from raftkv.cli.diagnosis.survey import survey
@@ -22,10 +24,11 @@ from raftkv.cli.install.machine import Step
 from raftkv.cli.install.probes import target_of
 from raftkv.cli.target import Target
 from raftkv.cli.waiting import wait_while
+from raftkv.client.protocol import credentials_in
 from raftkv.deploy import unit_files
 from raftkv.deploy.cluster_files import GATEWAY_PROFILE_NAME, HOST_DIRECTORY
 from raftkv.deploy.installation import Installation
-from raftkv.deploy.machine_directories import BACKUP_PROFILE_NAME
+from raftkv.deploy.machine_directories import APP_ENVIRONMENT_NAME, BACKUP_PROFILE_NAME
 from raftkv.deploy.pins import write_pin
 from raftkv.errors import RaftKvError
 
@@ -53,6 +56,19 @@ def gateway_steps(directory: Path, installation: Installation, timeout_s: float)
     yield from machine.start(f"{_GATEWAY}.socket")
     yield from machine.start(_GATEWAY)
     yield Step("wait until the gateway is ready", partial(_await_gateway, timeout_s))
+    if (url := directory / APP_ENVIRONMENT_NAME).exists():
+        yield Step(f"try the login in {url}", partial(_try_login, url))
+
+
+def _try_login(path: Path) -> None:
+    """Warn if the URL for applications is outdated; they may well use another."""
+    target = target_of(f"{HOST_DIRECTORY}/{GATEWAY_PROFILE_NAME}")
+    for url in re.findall(r"^REDIS_URL=(redis://\S+)", path.read_text("utf-8", "replace"), re.M):
+        try:
+            with target.with_login(*credentials_in(url)).open() as client:
+                client.ping()
+        except (RaftKvError, ValueError) as error:
+            terminal.echo_warning(f"the REDIS_URL in {path} does not work: {error}")
 
 
 def _await_gateway(timeout_s: float) -> None:

@@ -22,7 +22,7 @@ from raftkv.cli.commands.pin import pin_from_data
 from raftkv.cli.diagnosis.probe import ANSWER_S_MAX, reach
 from raftkv.cli.install import machine
 from raftkv.cli.install.machine import Step
-from raftkv.cli.install.probes import target_of, why_not_ready
+from raftkv.cli.install.probes import readiness, target_of
 from raftkv.cli.waiting import wait_while
 from raftkv.config.loader import load_config
 from raftkv.config.schema import split_address
@@ -55,7 +55,8 @@ class NodeInstaller:
         self._rejoins = rejoins
         self._timeout_s = timeout_s
         self._was_running = machine.is_active("raftkv")
-        self.outcome = ""
+        self._reached = {self._id}
+        self._role = self.outcome = ""
 
     def steps(self) -> Iterator[Step]:
         """Yield the steps, or raise `RaftKvError` if the data directory rules them out."""
@@ -137,11 +138,13 @@ class NodeInstaller:
         if not any(cause in obstacle for cause in ("founding:", "no leader:")):
             return []
         members = self._config.members
-        absent = [
-            str(one.id)
-            for one in members
-            if one.id != self._id and reach(one.peer, end_s=time.monotonic() + ANSWER_S_MAX)
-        ]
+        for one in members:
+            # Only until it answers, because a peer logs each such connection.
+            if one.id not in self._reached and not reach(
+                one.peer, end_s=time.monotonic() + ANSWER_S_MAX
+            ):
+                self._reached.add(one.id)
+        absent = [str(one.id) for one in members if one.id not in self._reached]
         if "founding:" in obstacle and not self._installation.cluster_id:
             return absent
         voters = [one.id not in absent for one in members if one.voter]
@@ -153,7 +156,7 @@ class NodeInstaller:
 
         def obstacle() -> str:
             machine.check_active("raftkv")
-            found = why_not_ready(config.listen.admin, tls=config.tls.admin != "off")
+            found, self._role = readiness(config.listen.admin, tls=config.tls.admin != "off")
             absent[:] = self._absent_peers(found)
             return "" if absent else found
 
@@ -168,7 +171,9 @@ class NodeInstaller:
         else:
             cluster_id = pin_from_data([_PROFILE, HOST_CONFIG])
             self._join()
-            self.outcome = f"{self._id} is ready, and counts as a member of cluster {cluster_id}."
+            self.outcome = f"{self._id} is ready in cluster {cluster_id}, as {self._role}."
+            if self._role == MemberRole.LEARNER.value:
+                self.outcome += f" It votes only after `raftkv member promote {self._id}`."
         if self._was_running and self._installation.needs_restart:
             self.outcome += "\nIt was not restarted. For the new files: systemctl restart raftkv"
 
@@ -177,6 +182,7 @@ class NodeInstaller:
             promotes = self._config.own_member.role is MemberRole.VOTER
             with target_of(_PROFILE).open() as cluster:
                 finish_joining(cluster, self._id, promote=promotes, timeout_s=self._timeout_s)
+            self._role = self._config.own_member.role.value
             # A later run must not undo a `member demote`. The directory may be read-only.
             with contextlib.suppress(OSError):
                 marker.unlink()

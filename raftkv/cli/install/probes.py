@@ -35,8 +35,8 @@ def target_of(path: str | Path) -> Target:
     )  # fmt: skip
 
 
-def why_not_ready(address: str, *, tls: bool) -> str:
-    """Ask `/readyz` of the node on this machine; return "" if it is ready."""
+def readiness(address: str, *, tls: bool) -> tuple[str, str]:
+    """Ask `/readyz` of the node on this machine; return why it is not ready, and its role."""
     host, port = split_address(address)
     connection = HTTPConnection(host, port, ANSWER_S_MAX)
     if tls:
@@ -48,10 +48,7 @@ def why_not_ready(address: str, *, tls: bool) -> str:
         with contextlib.closing(connection):
             connection.request("GET", "/readyz?allow_witness")
             document = json.load(connection.getresponse())
-        return (
-            ""
-            if document["ready"]
-            else "; ".join(document["reasons"] + document.get("warnings", []))
-        )
+        reasons = document["reasons"] and document["reasons"] + document.get("warnings", [])
+        return "; ".join(reasons), document.get("member_role", "")
     except (OSError, HTTPException, ValueError, KeyError) as error:
-        return f"/readyz at {address} does not answer: {error}"
+        return f"/readyz at {address} does not answer: {error}", ""

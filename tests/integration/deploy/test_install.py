@@ -42,7 +42,7 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
         assert host.run("runuser -u nobody -- cat /etc/raftkv/password").returncode
 
         installed = host.type(STATE)
-        host.type(f"raftkv install new/n1; {others}")
+        assert "app.env does not work" in host.type(f"exec 2>&1; raftkv install new/n1; {others}")
         assert host.type(STATE) == installed
         assert len([*host.file("/var/disk/backups").glob("*.backup")]) == 1
 
@@ -84,7 +84,11 @@ def test_machines_rejoin_only_beside_a_healthy_majority_or_after_a_recovery():
         new = {"CLUSTER_ID": printed("--cluster-id", r3.type(recover, {"TOKEN": token}))}
         r3.type(start, new)
         admin.type(pin, new)
-        operator.add_node(1)
+        admin.type(blocks("Add a node")[0], {"n4": "n1", "r4": "r1"})
+        # The new machine is lost before its installation.
+        hosts.renew(r1)
+        admin.type(write, {"n2": "n1", "r2": "r1"})
+        assert "as voter" in r1.type("raftkv install n1")
         operator.add_node(2, "--rejoin --force")
         assert voters(r2) == ["n1", "n2", "n3"]
         r3.type("systemctl stop raftkv")
