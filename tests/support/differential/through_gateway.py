@@ -29,6 +29,7 @@ LEFT_OUT = (
     "sweep/",
     # These call our modules, and send no requests.
     "test_acl.py",
+    "test_acl_rules.py",
     "test_lua_libraries.py",
     "test_oracles.py",
     # These need other limits than the node's.
@@ -121,6 +122,12 @@ def gateway_and_node(
     assert not any([*counts.relayed_total.values(), *counts.closed_total.values()]), counts
 
 
+def _empty(node: str) -> None:
+    with Wire(node) as wire:
+        flushes = [("FLUSHALL",), ("SCRIPT", "FLUSH"), ("FUNCTION", "FLUSH")]
+        assert set(wire.pipeline(flushes)) == {b"OK"}
+
+
 @pytest.fixture(autouse=True)
 def _remote_side(
     gateway_and_node: tuple[str, str],
@@ -128,9 +135,7 @@ def _remote_side(
     monkeypatch: pytest.MonkeyPatch,
 ) -> Iterator[None]:
     gateway, node = gateway_and_node
-    with Wire(node) as wire:
-        flushes = [("FLUSHALL",), ("SCRIPT", "FLUSH"), ("FUNCTION", "FLUSH")]
-        assert set(wire.pipeline(flushes)) == {b"OK"}
+    _empty(node)
     # The generator's own questions would be nine in ten of the gateway's requests.
     monkeypatch.setattr(
         side_by_side.SideBySide, "type_of", lambda sides, key: sides.their(b"TYPE", key).text
@@ -140,8 +145,12 @@ def _remote_side(
         def connect() -> RedisConnection:
             return connections.enter_context(RedisConnection(gateway, TIMEOUT_S))
 
+        def new_store() -> RemoteStore:
+            _empty(node)
+            return RemoteStore(connect())
+
         substitutes = {
-            "StoreUnderTest": lambda: RemoteStore(connect()),
+            "StoreUnderTest": new_store,
             "NodeUnderTest": lambda: RemoteNode(connect),
         }
         for module in (pair, side_by_side, request.module):
