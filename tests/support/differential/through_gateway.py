@@ -15,9 +15,10 @@ from typing import Any
 
 import pytest
 
+from raftkv.kv.catalog.utf8 import utf8_text
 from tests.support.cluster.lossy_gateway import lossy_gateway
 from tests.support.cluster.wire import Wire
-from tests.support.differential import pair, side_by_side
+from tests.support.differential import compare, pair, side_by_side
 from tests.support.differential.redis_process import RedisConnection
 from tests.support.differential.replies import Failed
 
@@ -39,6 +40,8 @@ LEFT_OUT = (
     "test_stream_groups.py",
     *(f"test_a_value_moves_there_and_back[{number}-stream]" for number in range(3)),
     "test_old_encodings_mean_the_same[a stream",
+    # This begins at an older cluster version.
+    "changes_with_version_6",
     # This starts the run.
     "test_through_gateway.py",
 )
@@ -139,6 +142,13 @@ def _remote_side(
     # The generator's own questions would be nine in ten of the gateway's requests.
     monkeypatch.setattr(
         side_by_side.SideBySide, "type_of", lambda sides, key: sides.their(b"TYPE", key).text
+    )
+    # A session keeps its results as UTF-8, so an error in them loses other bytes that it quotes.
+    same_error = compare._same_error
+    monkeypatch.setattr(
+        compare,
+        "_same_error",
+        lambda name, theirs, ours: same_error(name, theirs, ours) or utf8_text(theirs) == ours,
     )
     with contextlib.ExitStack() as connections:
 
