@@ -67,7 +67,7 @@ class Prefix:
             import boto3
             from botocore.config import Config
         except ImportError:
-            raise ObjectStoreError(f"{SCHEME} needs boto3: pip install 'raftkv[s3]'") from None
+            raise ObjectStoreError(f"{SCHEME} needs the extra s3: pip install boto3") from None
         config = Config(
             connect_timeout=CONNECT_S_MAX,
             read_timeout=SILENCE_S_MAX,

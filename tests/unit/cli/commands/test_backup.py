@@ -165,7 +165,7 @@ def test_a_url_does_not_become_a_local_directory(tmp_path, monkeypatch, dead_nod
 
 @pytest.mark.parametrize("command", ["verify", "inspect"])
 @pytest.mark.parametrize(("url", "advice"), [
-    ("s3://bucket/a", "pip install 'raftkv[s3]'"),
+    ("s3://bucket/a", "pip install boto3"),
     ("s3://", "s3://BUCKET/PATH"),
     ("s3://key:secret@bucket/a", "s3://BUCKET/PATH"),
     ("s3://bucket/a/../b", "'..'"),
