@@ -30,10 +30,10 @@ VERSION_3: Final = 3
 VERSION_4: Final = 4
 # Release 0.4.0, with snapshot format 5.
 VERSION_5: Final = 5
-# Release 0.5.0, in development.
+# Release 0.5.0.
 VERSION_6: Final = 6
 
-LAST_RELEASED: Final = VERSION_5
+LAST_RELEASED: Final = VERSION_6
 NEWEST: Final = VERSION_6
 
 # Each feature, with the first version that has it. Other modules compare with these names only.
@@ -137,11 +137,16 @@ CONFIGURE EXEC_TIME EXEC_KEYS EXEC_SCAN HSCAN_NOVALUES ZRANK_WITHSCORE XREAD_LAS
 _OPCODES_V5: Final = """
 BACKUP_DONE WATCH_TOKENS SESSION_FENCE CACHE_ADD CACHE_REMOVE CACHE_SEED CACHE_FULL EVICT
 """
+_OPCODES_V6: Final = """
+MSETEX LIMIT_MEMORY ZUNION_COUNT ZINTER_COUNT ZUNIONSTORE_COUNT ZINTERSTORE_COUNT BITOP_EXTENDED
+XDELEX XACKDEL XADD_WITH XTRIM_WITH XREADGROUP_CLAIM XNACK RESTORE_RELEASED STREAM_IDLE PUBLISH
+"""
 _RELEASED: Final = {
     **dict.fromkeys(_OPCODES_V2.split(), VERSION_2),
     **dict.fromkeys(_OPCODES_V3.split(), VERSION_3),
     **dict.fromkeys(_OPCODES_V4.split(), VERSION_4),
     **dict.fromkeys(_OPCODES_V5.split(), VERSION_5),
+    **dict.fromkeys(_OPCODES_V6.split(), VERSION_6),
 }
 
 # The version that introduced each opcode. Version 1 opcodes are omitted.

@@ -463,10 +463,24 @@ def newer_streams():
     return log
 
 
+def memory_limit():
+    """Writes below and above the limit that the leader derives from the nodes' memory."""
+    log = Log()
+    log.append([(int(Opcode.LIMIT_MEMORY), 2000)])
+    log.send("SETRANGE big 4000 x")
+    log.take_snapshot()
+    for _ in range(2):
+        log.send(
+            "SET k v", transaction("DEL k", "SET k v"), script("return redis.call('INCR', 'n')")
+        )
+        log.append([(int(Opcode.LIMIT_MEMORY), 0)])
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
     new_in_version_4, new_in_version_5, gateway_sessions, caches, results_of_version_5,
-    counted_chunks, logged_messages, commands_of_redis_8, newer_streams,
+    counted_chunks, logged_messages, commands_of_redis_8, newer_streams, memory_limit,
 )  # fmt: skip
 
 if __name__ == "__main__":

@@ -181,6 +181,30 @@ RAFT CACHE ADD 0 page:lock KEEP
 RAFT CACHE REMOVE 0 page:
 RAFT CACHE REMOVE 0 missing
 """
+ADDED_IN_0_5_0 = """
+FLUSHALL
+MSETEX 2 a ab b cde EX 9
+MSETEX 2 a 1 c 2 NX
+BITOP DIFF d a b
+BITOP DIFF1 d a b
+BITOP ANDOR d a b
+BITOP ONE d a b
+GET d
+DELIFEQ a ab
+ZADD z 5 m 7 n
+ZUNION 2 z z AGGREGATE COUNT WITHSCORES
+XADD s 1 f v
+XADD s 2 f v
+XADD s KEEPREF MAXLEN 9 3 f v
+XGROUP CREATE s g 0
+XREADGROUP GROUP g c STREAMS s >
+XNACK s g FAIL IDS 1 2
+XPENDING s g - + 9
+XREADGROUP GROUP g d CLAIM 1 STREAMS s >
+XACKDEL s g ACKED IDS 2 1 9
+XDELEX s ACKED IDS 2 2 9
+XTRIM s MAXLEN 0 DELREF
+"""
 LIBRARY = (
     b"#!lua name=counters\n"
     b"redis.register_function('bump', function(keys) return redis.call('INCR', keys[1]) end)"
@@ -213,7 +237,7 @@ def requests(store):
         yield line.encode().split()
     yield [b"FLUSHALL"]
     yield from later_requests()
-    for line in filter(None, (ADDED_IN_0_3_0 + ADDED_IN_0_4_0).splitlines()):
+    for line in filter(None, (ADDED_IN_0_3_0 + ADDED_IN_0_4_0 + ADDED_IN_0_5_0).splitlines()):
         yield line.encode().split()
 
 
