@@ -97,7 +97,8 @@ def backup_steps(
         variables={**variables, "CACHE_DIRECTORY": unit_files.CACHE_DIRECTORY},
     )  # fmt: skip
     yield machine.while_stopped(_ARCHIVE, catch_up) if was_installed else catch_up
-    if installation.needs_restart or not was_installed:
+    has_worked = was_installed and machine.property_of("raftkv-backup", "Result") == "success"
+    if installation.needs_restart or not has_worked:
         yield machine.command("systemctl", "start", "raftkv-backup", unit="raftkv-backup")
     yield from machine.start(_ARCHIVE, *_TIMERS)
 

@@ -72,8 +72,8 @@ class NodeInstaller:
             self._check_data()
         yield from machine.put_files(self._installation)
         yield from machine.service_directory(str(self._data))
-        is_ours = any((self._data / name).exists() for name in (IDENTITY_NAME, LOCK_NAME))
-        if is_ours and not self._was_running:
+        names = {path.name for path in self._data.glob("*")} - {"lost+found"}
+        if (IDENTITY_NAME in names or names == {LOCK_NAME}) and not self._was_running:
             # As after a restore by root, even one that failed.
             yield machine.command("chown", "-R", f"{machine.USER}:", f"{self._data}/")
         yield machine.as_service("config", "check", "--strict", HOST_CONFIG)

@@ -30,6 +30,9 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
         (host,) = hosts.nodes
         host.type("raftkv init --hosts r1.example.net --dir new")
         host.type("sed -i s,/var/lib/raftkv,/var/disk/kv, new/n1/node.toml")
+        host.type("mkdir -p /var/disk/kv; touch /var/disk/kv/{lock,foreign}")
+        assert "chown" not in host.type("raftkv install new/n1 --dry-run")
+        host.type("rm /var/disk/kv/foreign")
         empty = host.type(STATE)
         planned = host.type("raftkv install new/n1 --dry-run").splitlines()
         assert host.type(STATE) == empty
@@ -45,6 +48,10 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
         assert "app.env does not work" in host.type(f"exec 2>&1; raftkv install new/n1; {others}")
         assert host.type(STATE) == installed
         assert len([*host.file("/var/disk/backups").glob("*.backup")]) == 1
+        assert host.run(
+            "mkdir /var/disk/backups/unverified; systemctl start raftkv-backup"
+        ).returncode
+        assert "is not finished" in refused(host, "raftkv install new/backup")
 
         host.type("sed -i 's/heartbeat_ms = 50/heartbeat_ms = 60/' /etc/raftkv/node.toml")
         assert "/etc/raftkv/node.toml" in refused(host, "raftkv install new/n1")
