@@ -48,7 +48,7 @@ class Following:
 
     def _follow(self, writer: ArchiveWriter, interval_s: float, *, once: bool) -> DataKeys | None:
         """Return the keys if they change, so that the archive is opened and checked with them."""
-        reporter = Reporter(self._directory, writer.span, as_json=self._target.json)
+        reporter = Reporter(self._directory, self._complete_ms(writer), as_json=self._target.json)
         if writer.lost_manifest:
             reporter.damaged(writer.lost_manifest, "it was rebuilt")
         if conflict := self._nodes.compare_clusters(is_urgent=True):
@@ -75,6 +75,10 @@ class Following:
 
     def _open(self, keys: DataKeys) -> ArchiveWriter:
         return ArchiveWriter(Path(self._directory), keys)
+
+    def _complete_ms(self, writer: ArchiveWriter) -> int | None:
+        """Return the time from which the lag counts until the first progress."""
+        return self._wall_ms() if writer.span is None else writer.span.until_ms
 
     def _step(self, follower: Follower) -> Outcome:
         return follower.step()

@@ -6,7 +6,6 @@ import time
 from datetime import UTC, datetime
 from typing import Final
 
-from raftkv.backup.archive import Span
 from raftkv.backup.follow import BackedUp, Damaged, Followed, Outcome, Postponed, Pruned
 from raftkv.backup.moments import format_time
 from raftkv.cli import terminal
@@ -21,12 +20,15 @@ REPORT_S: Final = 10.0
 class Reporter:
     """Prints each change in the state of `follow`, and its lag at intervals."""
 
-    def __init__(self, directory: str, span: Span | None, *, as_json: bool) -> None:
+    def __init__(self, directory: str, complete_ms: int | None, *, as_json: bool) -> None:
+        """`complete_ms` is the Unix time up to which the archive is stored; None if unknown."""
         self._directory = directory
         self._as_json = as_json
         # When the archive was last complete. Until a node answers, the local clock has to tell.
-        age_s = 0 if span is None else datetime.now(UTC).timestamp() - span.until_ms / 1000
-        self._complete_s = time.monotonic() - max(0, age_s)
+        self._complete_s: float | None = None
+        if complete_ms is not None:
+            age_s = datetime.now(UTC).timestamp() - complete_ms / 1000
+            self._complete_s = time.monotonic() - max(0, age_s)
         self._due_s = 0.0
         self._state = ""
 
@@ -61,8 +63,9 @@ class Reporter:
             text = f"cannot take a new backup now: {'; '.join(outcome.reasons)}"
             self._say(text, "postponed", reasons=outcome.reasons)
         elif self._is_due("stalled", now_s):
-            lag_s = round(now_s - self._complete_s, 3)
-            text = f"stalled, lag {lag_s:.1f} s: {'; '.join(outcome.reasons)}"
+            lag_s = None if self._complete_s is None else round(now_s - self._complete_s, 3)
+            lag = "unknown" if lag_s is None else f"{lag_s:.1f} s"
+            text = f"stalled, lag {lag}: {'; '.join(outcome.reasons)}"
             self._say(text, "stalled", lag_s=lag_s, reasons=outcome.reasons)
 
     def damaged(self, error: DamagedDataError, remark: str) -> None:

@@ -91,6 +91,9 @@ class Uploading(Following):
         self._uploader.use_keys(keys)
         return _CopyWriter(self._copy, keys, self._directory, self._uploader)
 
+    def _complete_ms(self, writer: ArchiveWriter) -> None:
+        """The working copy may be far ahead of the store, so its age says nothing."""
+
     def _step(self, follower: Follower) -> Outcome:
         try:
             return follower.step()

@@ -411,11 +411,13 @@ class TestCommands:
             revision = self.write("during")
             self.wait_for("stalled")
             assert not self.events("progress", revision)
+            assert self.events("stalled")[-1]["lag_s"] > 0
         words = ["backup", "follow", prefix.url, "--once", "--deadline", 0.1, *self.user]
         assert "complete" not in raftkv(*words, code=1)
         with self.following(prefix.url) as process:
             self.wait_for("stalled")
             assert not self.events("progress")
+            assert self.events("stalled")[0]["lag_s"] is None
             proxy.fault = nothing
             self.wait_for("progress", revision)
             raftkv("backup", "verify", prefix.url, "--strict", "--replay", *self.key)
@@ -423,6 +425,12 @@ class TestCommands:
             assert process.wait(WAIT_S) == 0
         assert locate(prefix.url).tree.index.is_released
         self.check_restores(prefix.url, b"during")
+
+    def test_follow_on_a_new_machine_reports_an_unknown_lag_in_an_outage(self, prefix, proxy):
+        proxy.fault = lambda _: "drop"
+        with self.following(prefix.url):
+            self.wait_for("stalled")
+            assert self.events("stalled")[0]["lag_s"] is None
 
     @pytest.mark.long
     def test_follow_reports_a_store_that_hangs(self, prefix, proxy):
