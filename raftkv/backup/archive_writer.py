@@ -35,7 +35,7 @@ from raftkv.system.file_writing import create_file, sync_directory
 LOG_FILE_BYTES: Final = 64 * 1024 * 1024
 # Below the speed of ordinary commands, so that time counts only for the expensive ones.
 _REPLAY_BYTES_PER_MS: Final = 2048
-_SET_ASIDE_SUFFIX: Final = ".unused"
+SET_ASIDE_SUFFIX: Final = ".unused"
 
 
 class ArchiveWriter:
@@ -349,9 +349,9 @@ def _set_aside(path: Path) -> None:
     if path.is_file() and not path.stat().st_size:
         path.unlink()
     elif os.path.lexists(path):
-        names = (f"{path}.{number}{_SET_ASIDE_SUFFIX}" for number in itertools.count(1))
+        names = (f"{path}.{number}{SET_ASIDE_SUFFIX}" for number in itertools.count(1))
         path.rename(next(name for name in names if not os.path.lexists(name)))
 
 
 def _is_leftover(path: Path) -> bool:
-    return path.name == "lost+found" or path.suffix == _SET_ASIDE_SUFFIX
+    return path.name == "lost+found" or path.suffix == SET_ASIDE_SUFFIX

@@ -136,6 +136,7 @@ class Follower:
         self._applied: tuple[object, int] = (None, 0)
         self._base: BackupHeader | None = None
         self._is_damaged = False
+        self._held_back = (now_s(), Stalled([]))
         self._base_due_s = self._scrub_due_s = self._prune_due_s = self._turn_due_s = now_s()
 
     def step(self) -> Outcome:
@@ -153,6 +154,11 @@ class Follower:
                 return pruned
             raise
 
+    def require_base(self, after_s: float, meanwhile: Stalled) -> None:
+        """Stop relying on the log so far: only append for this time, then take a new base."""
+        self._is_damaged = True
+        self._held_back = (max(self._held_back[0], self._now_s() + after_s), meanwhile)
+
     def _step(self) -> Outcome:
         if self._writer.span is None:
             return self._start_again(has_diverged=False)
@@ -163,7 +169,8 @@ class Follower:
             return followed
         self._turn_due_s = self._now_s() + _TURN_S
         if self._is_damaged or not self._writer.has_proved_base:
-            return self._add_base()
+            due_s, stalled = self._held_back
+            return self._add_base() if self._now_s() >= due_s else self._stall(stalled)
         try:
             return self._upkeep(followed) or followed
         except DamagedDataError as error:
@@ -310,10 +317,13 @@ class Follower:
                 writer.adopt_base(header)
                 self._is_damaged = False
                 return BackedUp(header)
+        return self._stall(Stalled(reasons))
+
+    def _stall(self, stalled: Stalled) -> Stalled:
         # The caller pauses now, and the log must not fall behind for that.
         self._turn_due_s = 0
         self._take_turn()
-        return Stalled(reasons)
+        return stalled
 
     @property
     def _is_intact(self) -> bool:

@@ -51,10 +51,13 @@ class Publisher:
 
     Attributes:
         keys: Those of the working copy's writer.
+        unneeded_index: Local log up to this entry is deleted once it is stored, even if no base
+            follows it. The last file always stays.
     """
 
     def __init__(self, copy: WorkingCopy, tree: TreeWriter, keys: DataKeys) -> None:
         self.keys = keys
+        self.unneeded_index = 0
         self._copy = copy
         self._tree = tree
         self._histories: list[_History] = []
@@ -270,10 +273,15 @@ class Publisher:
 
     def _trim(self) -> None:
         for history in self._histories:
-            for files, margin in ((history.bases, 0), (history.logs, 1)):
-                for name, index in list(files.items()):
-                    if name in self._finished and self._is_old(history, index - margin):
-                        self._remove(history, name)
+            names = [name for name, index in history.bases.items() if self._is_old(history, index)]
+            names += [
+                name
+                for name, last in history.logs.items()
+                if self._is_old(history, last - 1) or last <= self.unneeded_index
+            ]
+            for name in names:
+                if name in self._finished:
+                    self._remove(history, name)
             if history is not self._histories[-1] and not history.bases and not history.logs:
                 directory = self._copy.directory / history.directory
                 # Any others are interrupted writes.

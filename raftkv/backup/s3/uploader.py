@@ -67,6 +67,15 @@ class Uploader:
     def prune(self, since_ms: int) -> None:
         self._since_ms = since_ms
 
+    def free_log(self, index: int) -> None:
+        """Delete the local log up to an entry once it is stored; the next base ends that."""
+        self._followed, self._needed_base = None, 0
+        self._publisher.unneeded_index = index
+
+    @property
+    def is_freeing_log(self) -> bool:
+        return self._publisher.unneeded_index > 0
+
     def submit(self, outcome: Outcome) -> list[Outcome]:
         """Take an outcome of the follower, and return those to report. Raises like `collect`."""
         # The prefix stays untouched until a node has shown that this is its cluster.
@@ -79,6 +88,7 @@ class Uploader:
             return self.collect()
         if isinstance(outcome, BackedUp):
             self._bases.append(outcome)
+            self._publisher.unneeded_index = 0
             return self.collect()
         if isinstance(outcome, Damaged):
             self._needed_base = 0

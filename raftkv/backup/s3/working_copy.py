@@ -1,7 +1,7 @@
 """The local archive into which `follow` writes, and from which it uploads.
 
-It has the newest base, the log after it, and whatever is not stored yet. Invariant: it is uploaded
-only if it continues the stored archive; otherwise it is fetched again.
+It has the newest base, the log after it if that fits, and whatever is not stored yet. Invariant: it
+is uploaded only if it continues the stored archive; otherwise it is fetched again.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.backup import archive
+from raftkv.backup.follow import NO_SPACE
 from raftkv.backup.new_file import new_file, sync_file
 from raftkv.backup.records import BackupError
 from raftkv.backup.s3.bucket import Prefix
@@ -63,7 +64,7 @@ class WorkingCopy:
             raise BackupError(
                 f"cannot keep a working copy in {home}: {error.strerror}; set CACHE_DIRECTORY"
             ) from error
-        self._record = os.fdopen(descriptor, "r+b")
+        self._record = os.fdopen(descriptor, "r+b", buffering=0)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -107,7 +108,7 @@ class WorkingCopy:
                     f"{tree.prefix.url} has files of an archive, but no {INDEX_NAME}; they can be "
                     "restored, but `follow` needs a new prefix"
                 )
-        index, paths = tree.index, _newest_files(tree, keys)
+        index, (essential, logs) = tree.index, _newest_files(tree, keys)
         if tree.etag and not index.is_released:
             end_s = time.monotonic() + TAKEOVER_S
             while time.monotonic() < end_s:
@@ -118,25 +119,39 @@ class WorkingCopy:
         with contextlib.suppress(FileNotFoundError):
             shutil.rmtree(self.directory)
         self.directory.mkdir(0o700)
+        self._download(essential)
+        try:
+            self._download(logs)
+        except OSError as error:
+            if error.errno not in NO_SPACE:
+                raise
+            for path in logs:
+                (self.directory / path.relative).unlink(missing_ok=True)
+        self.set_origins(index.version)
+
+    def _download(self, paths: list[StoredPath]) -> None:
         for path in paths:
             target = self.directory / path.relative
             target.parent.mkdir(0o700, exist_ok=True)
             # The follower finds out what is missing, and takes a new base.
             with new_file(target, replace=True) as file, contextlib.suppress(FileNotFoundError):
                 shutil.copyfileobj(path.open("rb"), file)
-        self.set_origins(index.version)
 
     def origin_in(self, tree: Tree, keys: DataKeys) -> str:
         """Return the origin by which it continues a tree, or raise `StaleCopyError`."""
         if tree.index.version in self.origins:
             return tree.index.version
-        # The machine may have returned to an older copy of its disk.
-        if tree.index.writer in self.origins and all(
-            self.begins_with(path.relative, tree.files.get(path.relative, StoredFile()))
-            for path in _newest_files(tree, keys)
-            if path.name != archive.MANIFEST_NAME
-        ):
-            return tree.index.writer
+        if tree.index.writer in self.origins:
+            # The machine may have returned to an older copy of its disk. The last log file shows
+            # that; the others may have been deleted to make room.
+            essential, logs = _newest_files(tree, keys)
+            kept = [path for path in logs[:-1] if (self.directory / path.relative).exists()]
+            if all(
+                self.begins_with(path.relative, tree.files.get(path.relative, StoredFile()))
+                for path in (*essential, *kept, *logs[-1:])
+                if path.name != archive.MANIFEST_NAME
+            ):
+                return tree.index.writer
         raise StaleCopyError(f"{self.directory} does not continue {tree.prefix.url}")
 
     def begins_with(self, name: str, stored: StoredFile) -> bool:
@@ -155,15 +170,13 @@ class WorkingCopy:
             return file.read(size)
 
 
-def _newest_files(tree: Tree, keys: DataKeys) -> list[StoredPath]:
-    """Return the files that a restore of the newest state reads."""
+def _newest_files(tree: Tree, keys: DataKeys) -> tuple[list[StoredPath], list[StoredPath]]:
+    """Return what a restore of the newest state reads: its base and manifest, and its log."""
     if not tree.files:
-        return []
+        return [], []
     *_, directory = archive.histories_of(tree.root).values()
     span = archive.read_manifest(directory, keys).spans[-1]
     starts = archive.log_starts(directory, span.newest_base + 1, span.last_index)
-    return [
-        directory / archive.file_name(archive.BACKUP_PREFIX, span.newest_base),
-        *(directory / archive.file_name(archive.LOG_PREFIX, start) for start in starts),
-        directory / archive.MANIFEST_NAME,
-    ]
+    base = directory / archive.file_name(archive.BACKUP_PREFIX, span.newest_base)
+    logs = [directory / archive.file_name(archive.LOG_PREFIX, start) for start in starts]
+    return [base, directory / archive.MANIFEST_NAME], logs

@@ -27,6 +27,8 @@ RECORD_S: Final = 30.0
 class Following:
     """One run of the command."""
 
+    _stall_title = "no node can serve the log"
+
     def __init__(
         self, nodes: Nodes, directory: str, policy: Policy, target: Target, key_file: str | None,
         *, wall_ms: Callable[[], int],
@@ -64,7 +66,7 @@ class Following:
             if not isinstance(outcome, Stalled):
                 served_s = time.monotonic()
             elif once and time.monotonic() - served_s > self._target.deadline_s:
-                raise RaftKvError(f"no node can serve the log: {'; '.join(outcome.reasons)}")
+                raise RaftKvError(f"{self._stall_title}: {'; '.join(outcome.reasons)}")
             is_current = isinstance(outcome, Followed) and not outcome.lag_entries
             if once and is_current:
                 self._finish(reporter)

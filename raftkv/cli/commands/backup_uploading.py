@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from raftkv.backup.archive_writer import ArchiveWriter
+from raftkv.backup.archive_writer import SET_ASIDE_SUFFIX, ArchiveWriter
 from raftkv.backup.follow import NO_SPACE, BackedUp, Follower, Outcome, Stalled
 from raftkv.backup.records import BackupError
 from raftkv.backup.s3.bucket import OutageError, Prefix
@@ -23,6 +23,8 @@ from raftkv.errors import RaftKvError
 from raftkv.seams import DataKeys
 
 _RETRY_S: Final = 1.0
+# After a full disk, the uploads get at least this time to make room for a base.
+_FREEING_S: Final = 5.0
 
 
 class _CopyWriter(ArchiveWriter):
@@ -36,9 +38,15 @@ class _CopyWriter(ArchiveWriter):
         self._uploader.prune(since_ms)
         return []
 
+    def delete_unused(self) -> None:
+        for path in self.directory.glob(f"*{SET_ASIDE_SUFFIX}"):
+            path.unlink()
+
 
 class Uploading(Following):
     """One run of the command with a URL."""
+
+    _stall_title = "the archive is not up to date"
 
     def run(self, keys: DataKeys | None, interval_s: float, *, once: bool) -> None:
         assert keys is not None
@@ -89,19 +97,32 @@ class Uploading(Following):
     def _open(self, keys: DataKeys) -> ArchiveWriter:
         self._keys = keys
         self._uploader.use_keys(keys)
-        return _CopyWriter(self._copy, keys, self._directory, self._uploader)
+        self._writer = _CopyWriter(self._copy, keys, self._directory, self._uploader)
+        return self._writer
 
     def _complete_ms(self, writer: ArchiveWriter) -> None:
         """The working copy may be far ahead of the store, so its age says nothing."""
 
     def _step(self, follower: Follower) -> Outcome:
+        start_s = time.monotonic()
+        if self._uploader.is_freeing_log:
+            self._free_log()
         try:
             return follower.step()
         except OSError as error:
             if error.errno not in NO_SPACE:
                 raise
-            # Uploads make room again.
-            return Stalled([self._describe(error)])
+            # The log since the last base may be what leaves no room for the next one.
+            stalled = Stalled([self._describe(error)])
+            # The cluster spends at most a fifth of its time on bases that do not fit.
+            follower.require_base(max(_FREEING_S, 4 * (time.monotonic() - start_s)), stalled)
+            self._writer.delete_unused()
+            self._free_log()
+            return stalled
+
+    def _free_log(self) -> None:
+        if span := self._writer.span:
+            self._uploader.free_log(span.last_index)
 
     def _report(self, reporter: Reporter, outcome: Outcome) -> None:
         if isinstance(outcome, BackedUp) and outcome.history:

@@ -15,7 +15,7 @@ import threading
 import pytest
 
 from raftkv.backup.archive_writer import ArchiveWriter
-from raftkv.backup.follow import Followed, Follower, Policy
+from raftkv.backup.follow import Followed, Follower, Policy, Stalled
 from raftkv.backup.offline.replay import Moment
 from raftkv.backup.records import BackupError
 from raftkv.backup.restore import state_at
@@ -31,6 +31,7 @@ from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from tests.support.backups import LoggedStore, StoreNodes, flip_bit, sample, sample_keys
 from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import WAIT_S, node_environment
+from tests.support.cluster.tmpfs import mount
 from tests.support.object_store import BUCKET, FaultyProxy, object_store
 from tests.support.repo import GOLDEN
 from tests.support.waiting import wait_until
@@ -223,6 +224,32 @@ class TestArchive:
         machine().write()
         assert restored(prefix).state_hash == nodes.logged.store.state_hash
 
+    def test_freeing_the_log_spares_what_is_not_stored_also_across_a_restart(
+        self, machine, prefix, proxy, nodes
+    ):
+        one = machine()
+        one.write()
+        one.follower.require_base(1000, Stalled(["full"]))
+        one.publisher.unneeded_index = 10**9
+
+        def write_files():
+            for _ in range(3):
+                one.writer.close_log()
+                nodes.logged.write("INCR n")
+                assert one.follower.step() == Stalled(["full"])
+
+        write_files()
+        one.tidy()
+        one.tidy()
+        assert len(list(one.copy.directory.glob("log-*"))) == 1
+        write_files()
+        proxy.fault = lambda _: "drop"
+        with pytest.raises(OutageError):
+            one.tidy()
+        proxy.fault = nothing
+        machine().tidy()
+        assert restored(prefix).state_hash == nodes.logged.store.state_hash
+
     def test_an_old_copy_of_the_disk_does_not_shorten_it(self, machine, tmp_path):
         one = machine()
         one.write(2)
@@ -353,9 +380,9 @@ class TestCommands:
         self.user = [*self.operator, "--user", "archiver", "--password-file", tmp_path / "password"]
 
     @contextlib.contextmanager
-    def following(self, url):
+    def following(self, url, *options):
         words = ["backup", "follow", url, "--json", "--interval", "0.1", "--keep", "14d"]
-        command = [sys.executable, "-m", "raftkv", *words, *self.user]
+        command = [sys.executable, "-m", "raftkv", *words, *options, *self.user]
         with (
             self.log.open("wb") as log,
             subprocess.Popen(command, env=node_environment(), stdout=log, stderr=log) as process,
@@ -431,6 +458,34 @@ class TestCommands:
         with self.following(prefix.url):
             self.wait_for("stalled")
             assert self.events("stalled")[0]["lag_s"] is None
+
+    @pytest.mark.parametrize("is_fetched", [False, True])
+    def test_follow_catches_up_if_stored_log_fills_its_disk(self, prefix, tmp_path, is_fetched):
+        no_bases = ("--base-after", "1gb")
+
+        def write_log():
+            self.write("before")
+            for _ in range(160):
+                self.leader.call("SET", "k", os.urandom(100_000), "NX")
+            return self.write("after")
+
+        if is_fetched:
+            with self.following(prefix.url, *no_bases) as process:
+                self.wait_for("progress")
+                self.wait_for("progress", write_log())
+                process.terminate()
+                process.wait(WAIT_S)
+            shutil.rmtree(tmp_path / "cache")
+        with contextlib.ExitStack() as stack:
+            mount(tmp_path / "cache", 12 * 1024 * 1024)
+            stack.callback(subprocess.run, ["umount", tmp_path / "cache"], check=True)
+            stack.enter_context(self.following(prefix.url, *no_bases))
+            self.wait_for("progress")
+            if not is_fetched:
+                self.wait_for("progress", write_log())
+                assert "No space left" in str(self.events("stalled"))
+                assert not self.events("damaged")
+        self.check_restores(prefix.url, b"after")
 
     @pytest.mark.long
     def test_follow_reports_a_store_that_hangs(self, prefix, proxy):
