@@ -95,6 +95,11 @@ def kind_of(directory: Path) -> Kind:
     return kind
 
 
+def store_files(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return those variables of an object store that name a file."""
+    return {name: one for name, one in variables.items() if name.endswith(("_FILE", "_BUNDLE"))}
+
+
 class Planner:
     """Compares a machine's directory with what is installed below `root`.
 
@@ -154,6 +159,8 @@ class Planner:
         }
 
     def backups(self, place: str, variables: Mapping[str, str]) -> Installation:
+        for name, value in store_files(variables).items():
+            unit_files.check_path(name, value)
         files, pin = self._profile(machines.BACKUP_PROFILE_NAME)
         files += self._named([unit_files.BACKUP_KEYS])
         if variables and variables != self.store_variables({}):

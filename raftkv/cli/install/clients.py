@@ -26,8 +26,8 @@ from raftkv.cli.target import Target
 from raftkv.cli.waiting import wait_while
 from raftkv.client.protocol import credentials_in
 from raftkv.deploy import unit_files
-from raftkv.deploy.cluster_files import GATEWAY_PROFILE_NAME, HOST_DIRECTORY
-from raftkv.deploy.installation import Installation
+from raftkv.deploy.cluster_files import GATEWAY_PROFILE_NAME, HOST_DATA, HOST_DIRECTORY
+from raftkv.deploy.installation import Installation, store_files
 from raftkv.deploy.machine_directories import APP_ENVIRONMENT_NAME, BACKUP_PROFILE_NAME
 from raftkv.deploy.pins import write_pin
 from raftkv.errors import RaftKvError
@@ -88,7 +88,13 @@ def backup_steps(
     is_remote = unit_files.is_object_store(place)
     if is_remote:
         yield Step(f"list {place}", partial(_list, place, variables))
-    yield from _put_pinned(directory / BACKUP_PROFILE_NAME, installation)
+    reading = [
+        machine.command("runuser", "-u", machine.USER, "--", "head", "-c0", path)
+        for path in filter(os.path.exists, dict.fromkeys(store_files(variables).values()))
+    ]
+    putting = list(_put_pinned(directory / BACKUP_PROFILE_NAME, installation))
+    # On a new machine, the user does not exist before its files do.
+    yield from reading + putting if was_installed else putting + reading
     yield from machine.service_directory(unit_files.CACHE_DIRECTORY if is_remote else place)
     # In the foreground, because a running service shows nothing about the store.
     catch_up = machine.as_service(
@@ -97,14 +103,16 @@ def backup_steps(
         variables={**variables, "CACHE_DIRECTORY": unit_files.CACHE_DIRECTORY},
     )  # fmt: skip
     yield machine.while_stopped(_ARCHIVE, catch_up) if was_installed else catch_up
-    has_worked = was_installed and machine.property_of("raftkv-backup", "Result") == "success"
+    # First, because systemd remembers the run of a service only while its timer is loaded.
+    yield from machine.start(_ARCHIVE, *_TIMERS)
+    has_worked = was_installed and machine.has_succeeded("raftkv-backup")
     if installation.needs_restart or not has_worked:
         yield machine.command("systemctl", "start", "raftkv-backup", unit="raftkv-backup")
-    yield from machine.start(_ARCHIVE, *_TIMERS)
 
 
 def _list(place: str, variables: Mapping[str, str]) -> None:
-    os.environ.update(variables)
+    # The services cannot see root's ~/.aws.
+    os.environ.update(variables, HOME=HOST_DATA)
     with contextlib.closing(Prefix(place)) as bucket:
         next(bucket.objects(), None)
 

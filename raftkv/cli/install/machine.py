@@ -115,6 +115,12 @@ def property_of(unit: str, name: str) -> str:
     return _execute(*words).stdout.strip()
 
 
+def has_succeeded(unit: str) -> bool:
+    """Whether its last run is known to have succeeded; `Result` alone says so after any reboot."""
+    wanted = {"Result": "success", "ExecMainCode": str(os.CLD_EXITED), "ExecMainStatus": "0"}
+    return all(property_of(unit, name) == value for name, value in wanted.items())
+
+
 def check_active(unit: str) -> None:
     """Raise `RaftKvError`, with its log, if a service does not run."""
     if not is_active(unit):

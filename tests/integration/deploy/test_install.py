@@ -51,6 +51,7 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
         assert host.run(
             "mkdir /var/disk/backups/unverified; systemctl start raftkv-backup"
         ).returncode
+        host.type("systemctl reset-failed")
         assert "is not finished" in refused(host, "raftkv install new/backup")
 
         host.type("sed -i 's/heartbeat_ms = 50/heartbeat_ms = 60/' /etc/raftkv/node.toml")

@@ -98,6 +98,9 @@ def test_the_guides_work_in_order_and_stay_short(tmp_path):
         operator.type(vault, install_backup)
         assert operator.take_count() == 12, "without the export of the store's credentials"
         assert vault.run("AWS_SECRET_ACCESS_KEY=wrong raftkv install backup --force").returncode
+        vault.type("install -m 0600 /dev/null /etc/wrong.pem")
+        unreadable = vault.run("AWS_CA_BUNDLE=/etc/wrong.pem raftkv install backup --force")
+        assert "'/etc/wrong.pem' for reading: Permission denied" in unreadable.stderr
         assert "wrong" not in vault.file("/etc/raftkv/backup.env").read_text()
         assert "last backup:" in r1.type("raftkv status")
         assert_pinned(hosts)

@@ -114,6 +114,13 @@ def test_no_key_file_is_replaced_by_one_that_lacks_a_key():
         planner("backup").backups("/srv", {})
 
 
+@pytest.mark.parametrize("name", ["AWS_CA_BUNDLE", "AWS_SHARED_CREDENTIALS_FILE"])
+@pytest.mark.parametrize("path", ["/run/user/0/file", "file"])
+def test_a_file_of_the_store_that_the_services_cannot_see_is_refused(name, path):
+    with pytest.raises(ConfigError, match=f"{name}: .*{path}"):
+        planner("backup").backups("s3://bucket/prefix", {name: path})
+
+
 def test_a_new_member_gets_its_own_certificate_and_not_the_operators_login():
     hosts = ["--hosts", "a.example,b.example", "--extra-host", "all.example"]
     assert run_command(["init", *hosts, "--tls", "--dir", "new", "--force"]).exit_code == 0
