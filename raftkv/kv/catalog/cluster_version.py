@@ -32,9 +32,11 @@ VERSION_4: Final = 4
 VERSION_5: Final = 5
 # Release 0.5.0.
 VERSION_6: Final = 6
+# Release 0.6.0, in development.
+VERSION_7: Final = 7
 
 LAST_RELEASED: Final = VERSION_6
-NEWEST: Final = VERSION_6
+NEWEST: Final = VERSION_7
 
 # Each feature, with the first version that has it. Other modules compare with these names only.
 HISTORY: Final = VERSION_2
