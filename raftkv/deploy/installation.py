@@ -23,6 +23,12 @@ from raftkv.deploy.pins import PinFile, read_pin_file, with_setting
 from raftkv.errors import ConfigError
 
 _FILES_OF_PROFILE: Final = ("cacert", "cert", "key", "password_file")
+_STORE_KEYS: Final = frozenset(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"))
+_STORE_SESSION: Final = frozenset(
+    ("AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN", "AWS_CREDENTIAL_EXPIRATION")
+)
+# The library consults these only if no keys are set.
+_OTHER_LOGINS: Final = ("AWS_PROFILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_WEB_IDENTITY_TOKEN_FILE")
 SERVICE_MODE: Final = 0o640
 _ROOT_MODE: Final = 0o600
 _UNIT_MODE: Final = 0o644
@@ -100,6 +106,18 @@ def store_files(variables: Mapping[str, str]) -> dict[str, str]:
     return {name: one for name, one in variables.items() if name.endswith(("_FILE", "_BUNDLE"))}
 
 
+def _updated_variables(installed: dict[str, str], environment: Mapping[str, str]) -> dict[str, str]:
+    """A new login displaces all parts of the installed one, and an empty variable is removed."""
+    given = {name: value for name, value in environment.items() if name.startswith("AWS_")}
+    displaced: frozenset[str] = frozenset()
+    if not _STORE_KEYS.isdisjoint(given):
+        displaced = _STORE_SESSION
+    elif any(given.get(name) not in (None, "", installed.get(name)) for name in _OTHER_LOGINS):
+        displaced = _STORE_KEYS | _STORE_SESSION
+    kept = {name: value for name, value in installed.items() if name not in displaced}
+    return {name: value for name, value in (kept | given).items() if value}
+
+
 class Planner:
     """Compares a machine's directory with what is installed below `root`.
 
@@ -154,16 +172,14 @@ class Planner:
             installed = dict(word.split("=", 1) for word in words)
         except ValueError:
             raise ConfigError([f"{path}: must have one NAME=VALUE on each line"]) from None
-        return installed | {
-            name: value for name, value in environment.items() if name.startswith("AWS_") and value
-        }
+        return _updated_variables(installed, environment)
 
     def backups(self, place: str, variables: Mapping[str, str]) -> Installation:
         for name, value in store_files(variables).items():
             unit_files.check_path(name, value)
         files, pin = self._profile(machines.BACKUP_PROFILE_NAME)
         files += self._named([unit_files.BACKUP_KEYS])
-        if variables and variables != self.store_variables({}):
+        if unit_files.is_object_store(place) and variables != self.store_variables({}):
             text = "".join(f"{name}={shlex.quote(variables[name])}\n" for name in sorted(variables))
             path = self._etc / Path(unit_files.BACKUP_ENVIRONMENT).name
             files.append(_compared(path, text.encode(), _ROOT_MODE))

@@ -90,6 +90,23 @@ def test_the_store_and_its_variables_stay_unless_others_are_given():
     assert changes(backup.backups("s3://a/b", moved)) == {"backup.env": Action.REPLACE}
 
 
+KEYS = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret"}
+SESSION = KEYS | {"AWS_SESSION_TOKEN": "old", "AWS_CREDENTIAL_EXPIRATION": "2031-05-17"}
+
+
+@pytest.mark.parametrize(("given", "kept"), [
+    (KEYS, KEYS),
+    ({"AWS_SESSION_TOKEN": "new"}, SESSION | {"AWS_SESSION_TOKEN": "new"}),
+    ({"AWS_SHARED_CREDENTIALS_FILE": "/etc/keys"}, {"AWS_SHARED_CREDENTIALS_FILE": "/etc/keys"}),
+    (dict.fromkeys(KEYS, ""), {}),
+])  # fmt: skip
+def test_new_credentials_leave_nothing_of_the_old_ones(given, kept):
+    backup = planner("backup")
+    install(backup.backups("s3://a/b", SESSION))
+    install(backup.backups("s3://a/b", backup.store_variables(given)))
+    assert backup.store_variables({}) == kept
+
+
 @pytest.mark.parametrize("place", ["", "here", "/a b", "/home", "s3://a/$b", "/a\n", "gs://a"])
 def test_a_place_that_a_unit_cannot_use_is_refused(place):
     with pytest.raises(ConfigError, match="--to: "):
