@@ -54,15 +54,19 @@ class Changes(NamedTuple):
     Attributes:
         keeps_ttls: Keys get the time that they had left, instead of their old deadline.
         passwords: By user name, the password that replaces the user's old ones.
+        waits_for_all: The first election waits for every voter. That protects only if all nodes
+            agree on it, so it is part of the token.
     """
 
     keeps_ttls: bool
     passwords: Mapping[bytes, bytes]
+    waits_for_all: bool = False
 
     def described(self, state: PastState) -> bytes:
         """Return the options of a token. A token is no secret, so they omit the passwords."""
         since_ms = state.time_ms if self.keeps_ttls else None
-        return msgspec.msgpack.encode((since_ms, sorted(self.passwords)))
+        waiting = [True] * self.waits_for_all
+        return msgspec.msgpack.encode((since_ms, sorted(self.passwords), *waiting))
 
 
 def state_at(backups: Sequence[Backup], moment: Moment = NEWEST) -> PastState:

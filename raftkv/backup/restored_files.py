@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.backup.new_file import sync_file
-from raftkv.backup.offline.new_cluster import NewCluster, write_node
+from raftkv.backup.offline.new_cluster import NewCluster, with_disk_ids, write_node
 from raftkv.backup.records import BackupError
 from raftkv.config.schema import Config
 from raftkv.config.writer import quoted
@@ -63,6 +63,7 @@ def write_local_cluster(
     Raises:
         OSError, RaftKvError: The directory is not empty or cannot be written.
     """
+    cluster = with_disk_ids(cluster)
     members = cluster.configuration.members
     roles = [member.role for member in members]
     marker = directory / RESTORE_MARKER
@@ -107,7 +108,7 @@ def _finish_config(path: Path, key_file: str) -> None:
 def check_first_restore(config: Config, cluster_id: str) -> None:
     """Raise `RaftKvError` if the runbook has moved this node's data of that cluster aside.
 
-    Restored again, the node would count at once, without the writes that it has acknowledged.
+    Restored again, the node might count at once, without the writes that it has acknowledged.
     """
     directory = Path(config.node.data_dir)
     for old in directory.parent.glob(f"{glob.escape(directory.name)}.old.*"):
@@ -126,7 +127,9 @@ def check_first_restore(config: Config, cluster_id: str) -> None:
 
 
 @contextlib.contextmanager
-def writing_member(config: Config, keys: DataKeys) -> Iterator[Callable[[NewCluster], None]]:
+def writing_member(
+    config: Config, keys: DataKeys, *, waits_for_all: bool
+) -> Iterator[Callable[[NewCluster], None]]:
     """Claim the data directory of the node with this config; yield a function that writes it.
 
     The node cannot start until the block has ended, so read the backup within it. The marker of an
@@ -148,7 +151,9 @@ def writing_member(config: Config, keys: DataKeys) -> Iterator[Callable[[NewClus
             if not was_marked:
                 create_file(marker).close()
             sync_directory(directory)
-            yield lambda cluster: write_node(disk, cluster, config.node.id, limits=config.limits)
+            yield lambda cluster: write_node(
+                disk, cluster, config.node.id, waits_for_all=waits_for_all, limits=config.limits
+            )
         marker.unlink()
         sync_directory(directory)
     finally:

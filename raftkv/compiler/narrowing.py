@@ -26,7 +26,6 @@ REVIEWED: Final = frozenset({
     "DiskSpaceGuard.prepare: retry_ms",
     "LinkTimers.end_round_trip: _pinged_s",
     "Membership.counts: hello",
-    "Membership.try_bootstrap: hello",
     "MultiExec._execute: local_commands",
     "PeerMesh.set_members: peer",
     "RequestPipeline.run_finished: local_commands",

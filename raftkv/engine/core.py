@@ -271,7 +271,13 @@ class RaftCore:
     @property
     def waiting_for(self) -> tuple[NodeId, ...]:
         """Initial members that must still connect before the cluster can bootstrap."""
-        return self._engine.members.waiting_for() if self._new_cluster_id else ()
+        members = self._engine.members
+        return members.waiting_for() if self._new_cluster_id or members.is_just_restored else ()
+
+    @property
+    def is_unnamed(self) -> bool:
+        """Whether this node is a voter of a cluster that has committed no disk for it."""
+        return self._engine.members.is_unnamed
 
     @property
     def has_own_noop(self) -> bool:
@@ -340,7 +346,8 @@ class RaftCore:
             term=engine.raft.term,
             last_index=engine.log.last_index,
             founding=engine.members.is_blank,
-            admitted=engine.members.admitted,
+            # The cluster may know an earlier disk, and must then take this one for a new one.
+            admitted=engine.members.admitted and not engine.members.is_unnamed,
             refusal_ms=engine.election.refusal_ms,
             witness=self.is_witness,
         )

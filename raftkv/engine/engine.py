@@ -78,7 +78,7 @@ class Engine:
     def advance(self, new_cluster_id: str) -> None:
         """Run the duties of this node's role, except those that its state shows to be idle."""
         raft, members, changes = self.raft, self.members, self.changes
-        if not members.admitted and new_cluster_id:
+        if not members.admitted and (new_cluster_id or members.is_just_restored):
             members.try_bootstrap()
         self.election.tick()
         if members.removed or members.configurations.last_index > raft.commit_index:
@@ -89,6 +89,7 @@ class Engine:
             if raft.commit_index < self.log.last_index:
                 self.replication.advance_commit()
             if not members.quorum_view.settled:
+                changes.record_voter_disks()
                 changes.admit_new_disk()
                 changes.record_learner_disk()
                 changes.measure_learners()

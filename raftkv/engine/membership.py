@@ -9,6 +9,8 @@ because a node whose directory was wiped has forgotten its promises:
 
 * At bootstrap, a node with an empty log may vote once *every* initial member has connected and
   reported an empty log too.
+* The first configuration of a restored cluster names no disks, and its leader adds them. A restored
+  disk is admitted provisionally, from the start or as at bootstrap (ADR 94).
 * A wiped node follows the log without being counted, until a quorum without it has committed a
   configuration that names its new disk (ADR 13).
 """
@@ -366,28 +368,53 @@ class Membership:
         """Whether the log has never held an entry."""
         return self._log.last_index == 0
 
+    @property
+    def is_just_restored(self) -> bool:
+        """Whether this node is a voter that holds the state of a restore, and no entry since."""
+        history = self.configurations
+        return (
+            history.last_index == self._log.last_index
+            and self.is_unnamed
+            and not any(member.disk_id for member in history.in_force.members)
+        )
+
+    @property
+    def is_unnamed(self) -> bool:
+        """Whether this node is a voter of a cluster that has committed no disk for it."""
+        committed = self.configurations.at(self._raft.commit_index)
+        mine = committed.member(self._local.node_id)
+        return bool(committed.cluster_id) and mine is not None and mine.voter and not mine.disk_id
+
+    def _founders(self) -> list[PeerState]:
+        """Return the peers that the first election waits for; after a restore, only voters."""
+        if self.is_blank:
+            return [state for state in self.peers.values() if state.reached]
+        voters = {member.id for member in self.configurations.in_force.voters}
+        return [state for state in self.peers.values() if state.node in voters]
+
     def waiting_for(self) -> tuple[NodeId, ...]:
         """Return the members that must still connect before this node can bootstrap."""
-        if self.admitted or not self.is_blank or self.configurations.last_index > 0:
+        is_new = self.is_blank and self.configurations.last_index == 0
+        if self.admitted or not (is_new or self.is_just_restored):
             return ()
         return tuple(
-            node_id
-            for node_id, state in self.peers.items()
-            if state.reached and not (state.connected and self.fits_role(node_id, state))
+            state.node
+            for state in self._founders()
+            if not (state.connected and self.fits_role(state.node, state))
         )
 
     def try_bootstrap(self) -> None:
-        """Join the first election once every member is known to have an empty log."""
-        if not self.is_blank or self.own is None:
+        """Join the first election once every founder is known to hold no more than this node."""
+        if not (self.is_blank or self.is_just_restored) or self.own is None:
             return
         hellos: list[PeerHello] = []
-        for node_id, state in self.peers.items():
-            if state.reached:
-                if not state.connected or state.hello is None or not state.hello.founding:
-                    return
-                if not self.fits_role(node_id, state):
-                    return
-                hellos.append(state.hello)
+        for state in self._founders():
+            hello = state.hello
+            if not state.connected or hello is None or not self.fits_role(state.node, state):
+                return
+            if not hello.founding and (self.is_blank or hello.last_index > self._log.last_index):
+                return
+            hellos.append(hello)
         # This node may have voted and then lost its disk. The candidate that got such a vote knows
         # its term, so the vote is at most in the highest term among the peers. Treat this node's
         # vote in that term as used.

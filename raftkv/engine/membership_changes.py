@@ -206,6 +206,28 @@ class MembershipChanges:
         hello = self._members.peers[member.id].hello
         return member.disk_id if hello is None else hello.disk_id
 
+    def record_voter_disks(self) -> None:
+        """Name the disks of the connected voters that have none yet, as after a restore.
+
+        This does not wait for the no-op: the voters stay the same, and the entry must precede the
+        writes that these disks acknowledge.
+        """
+        history = self._members.configurations
+        if self._local.is_witness or history.last_index > self._raft.commit_index:
+            return
+        configuration = history.in_force
+        for member in history.in_force.voters:
+            if not member.disk_id and self._is_present(member.id):
+                configuration = with_disk(configuration, member.id, self._disk_of(member))
+        if configuration is not history.in_force:
+            self._append_configuration(configuration)
+
+    def _is_present(self, node_id: NodeId) -> bool:
+        if node_id == self._local.node_id:
+            return True
+        state = self._members.peers[node_id]
+        return state.connected and self._members.fits_role(node_id, state)
+
     def admit_new_disk(self) -> None:
         """Propose a configuration with the new disk id of a wiped member that has caught up.
 

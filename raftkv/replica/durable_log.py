@@ -56,7 +56,9 @@ class DurableLog:
             fail=context.repair_or_fail,
         )
         self.tracer = Tracer(core, waits_for_syncs=settings.sync == "always")
-        self.admission = Admission(context.disk, identity, wal, context.observer)
+        self.admission = Admission(
+            context.disk, identity, wal, context.observer, is_provisional=core.is_unnamed
+        )
 
     def persist(self, ready: Ready) -> None:
         """Write the records of a step, and any change of this node's admission."""

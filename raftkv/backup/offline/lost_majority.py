@@ -17,7 +17,13 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftkv.backup.offline.new_cluster import NewCluster, begin_cluster, new_token, write_node
+from raftkv.backup.offline.new_cluster import (
+    NewCluster,
+    begin_cluster,
+    new_token,
+    with_disk_ids,
+    write_node,
+)
 from raftkv.backup.offline.stored_log import StoredLog
 from raftkv.backup.offline.survey import DirectorySurvey, apply_log
 from raftkv.config.schema import Limits
@@ -147,9 +153,11 @@ def intact_voters(plan: Plan) -> tuple[str, ...]:
     """Return the voters whose directories are undamaged, if they are a majority; else nothing."""
     configuration = plan.best.configurations[-1]
     disks = {
-        (one.identity.node_id, one.identity.disk_id)
+        (one.identity.node_id, disk_id)
         for one in plan.surveys
         if not one.damage and not one.has_diverged
+        # A restored voter counts before the cluster has named its disk.
+        for disk_id in (one.identity.disk_id, *[""] * one.identity.admitted)
     }
     found = tuple(one.id for one in configuration.voters if (one.id, one.disk_id) in disks)
     return found if len(found) >= configuration.quorum else ()
@@ -203,7 +211,7 @@ def carry_out(
     assert old is not None
     members = [Member(id=old.id, client=old.client, peer=old.peer)]
     token = new_token(rebuilt.store, members, wall_ms=wall_ms, random=random)
-    cluster = begin_cluster(rebuilt.store, members, token)
+    cluster = with_disk_ids(begin_cluster(rebuilt.store, members, token))
     try:
         write_node(replacement.begin(disk), cluster, old.id, limits=limits)
     except DiskFullError:

@@ -9,9 +9,12 @@ A `Token` holds the time and the randomness, so every node computes the same sta
 
     token = new_token(store, members, wall_ms=..., random=...)    # other nodes: parse_token
     cluster = begin_cluster(store, members, token)
-    write_node(disk, cluster, node_id)
+    write_node(disk, cluster, node_id, random=...)
 
-All functions block. See docs/adr/0058-new-cluster-from-old-state.md.
+A printed token can be used twice for one node, so it does not determine the disk ids. Each
+directory gets a random one, and the first leader records them.
+
+All functions block. See ADR 58 and ADR 94.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ import struct
 from collections.abc import Sequence
 from dataclasses import replace
 from hashlib import blake2b
+from random import SystemRandom
 from typing import NamedTuple
 
 import msgspec
@@ -46,8 +50,7 @@ FIRST_REVISION_MAX = 2**53 - 2**50
 # A clock that is behind the store's revision is advanced in steps of 30 days, so that two restores
 # of one backup keep their order.
 _CLOCK_STEP = 30 * 24 * 3600 * 1000 * REVISIONS_PER_MS
-# A token also determines the disk ids. A directory that is made from it again, in place of a lost
-# disk, would count as the disk whose votes and acknowledgements it has forgotten.
+# Directories that are made from a token again can form a majority that has forgotten everything.
 TOKEN_LIFETIME_MS = 24 * 3600 * 1000
 
 # Time, random number, fingerprint; a checksum follows.
@@ -77,7 +80,7 @@ class Token(NamedTuple):
 
 
 class NewCluster(NamedTuple):
-    """The first state of a new cluster, and its members with their disk ids."""
+    """The first state of a new cluster, and its members."""
 
     store: KvStore
     configuration: Configuration
@@ -149,7 +152,10 @@ def _difference(token: Token, store: KvStore, members: Sequence[Member], options
         lines = "".join(f"\n  {' '.join(map(str, one))}" for one in _described(members))
         return f"other [[members]]. This node's config has:{lines}"
     if in_options:
-        return "other --keep-ttl or --new-password options, or --keep-ttl from another moment"
+        return (
+            "other --keep-ttl or --new-password options, --keep-ttl from another moment, or "
+            "--wait-for-all on only one of the two"
+        )
     return f"another backup or --at. This one gives revision {store.revision}"
 
 
@@ -196,11 +202,18 @@ def begin_cluster(store: KvStore, members: Sequence[Member], token: Token) -> Ne
         cluster_version.OBSERVERS_AND_WITNESSES if has_roles else cluster_version.SESSIONS,
     )
     cluster_id = new_cluster_id(store, members, token)
-    with_disks = tuple(
+    in_order = sorted(members, key=lambda member: member.id)
+    return NewCluster(store, Configuration(cluster_id, tuple(in_order)))
+
+
+def with_disk_ids(cluster: NewCluster) -> NewCluster:
+    """Name every disk in advance; only if one command writes all of them, and prints no token."""
+    cluster_id = cluster.configuration.cluster_id
+    members = tuple(
         replace(member, disk_id=_digest(16, cluster_id, member.id).hex())
-        for member in sorted(members, key=lambda member: member.id)
+        for member in cluster.configuration.members
     )
-    return NewCluster(store, Configuration(cluster_id, with_disks))
+    return cluster._replace(configuration=Configuration(cluster_id, members))
 
 
 def write_node(
@@ -208,12 +221,23 @@ def write_node(
     cluster: NewCluster,
     node_id: str,
     *,
+    waits_for_all: bool = False,
+    random: RandomSource = SystemRandom(),  # noqa: B008 has no state
     limits: Limits = Limits(),  # noqa: B008 frozen
 ) -> None:
     """Write one member's data directory, encrypted with `disk.keys`; durable on return.
 
     If this is interrupted, the directory holds no data, or the node refuses to start from it, or it
     is complete. Once a majority of the voters runs, the others may also start with empty ones.
+
+    Args:
+        disk: An empty directory.
+        cluster: The result of `begin_cluster` or `with_disk_ids`.
+        node_id: The member.
+        waits_for_all: The node votes only once every voter has reported that it holds nothing
+            newer, or a leader has admitted it.
+        random: Makes the disk id, unless the cluster names one.
+        limits: Sizes of the new files.
 
     Raises:
         RaftKvError: The node is not a member, or the directory already holds a node's data.
@@ -230,8 +254,8 @@ def write_node(
     identity = Identity(
         cluster_id=configuration.cluster_id,
         node_id=member.id,
-        disk_id=member.disk_id,
-        admitted=True,
+        disk_id=member.disk_id or f"{random.getrandbits(128):032x}",
+        admitted=bool(member.disk_id) or (member.voter and not waits_for_all),
         wal_created=True,
         witness=member.is_witness,
     )

@@ -43,7 +43,7 @@ _OPTIONS_OF: Final = {
         "--data-key-file",
         "--new-password",
     ),
-    "--config": ("--token", "--set", "--new-password"),
+    "--config": ("--token", "--wait-for-all", "--set", "--new-password"),
     "--keys": ("--replace", "--db", "--into", "--prefix", "--nodes", "--host", "--port"),
     "--in-place": ("--db", "--undo-dir", "--other-cluster", "--yes", "--nodes", "--host", "--port"),
 }
@@ -52,6 +52,11 @@ _FIRST_START_ONLY: Final = (
     "A token is only for a node's first start. If this node has already run in the restored "
     "cluster, empty this directory before you start it, or acknowledged writes may be lost."
 )
+_STARTS_WITH_A_MAJORITY: Final = (
+    "The cluster starts with a majority of the voters. If one is restored a second time before all "
+    "have run, acknowledged writes may be lost; --wait-for-all prevents that."
+)
+_WAITS_FOR_ALL: Final = "The first election waits until every voter has started."
 
 
 @click.command()
@@ -85,6 +90,8 @@ _FIRST_START_ONLY: Final = (
               help="Write the data directory of one node of a new cluster.")  # fmt: skip
 @OVERRIDES
 @click.option("--token", metavar="TOKEN", help="With --config: as printed for the first node.")
+@click.option("--wait-for-all", is_flag=True,
+              help="With --config: elect no leader until every voter has started.")  # fmt: skip
 @click.option("--new-password", "new_passwords", multiple=True, metavar="USER=FILE",
               help="Replace a user's passwords with the one in FILE; may be repeated.")  # fmt: skip
 @click.option("--keys", "patterns", multiple=True, metavar="PATTERN",
@@ -102,7 +109,8 @@ def restore(
     overrides: tuple[str, ...], token: str | None, new_passwords: tuple[str, ...],
     patterns: tuple[str, ...], database: int | None, replace: bool, observers: int | None,
     witnesses: int | None, history: int | None, dry_run: bool, into: int | None, prefix: str,
-    in_place: bool, undo_dir: Path | None, other_cluster: bool, yes: bool, target: Target,
+    in_place: bool, undo_dir: Path | None, other_cluster: bool, yes: bool, wait_for_all: bool,
+    target: Target,
 ) -> None:  # fmt: skip
     """Restore SOURCE: a backup, an archive, a stopped node's data directory, or - for a pipe.
 
@@ -135,7 +143,7 @@ def restore(
         selection = _selection(patterns, database, into, prefix)
         _copy_keys(load, selection, target, keeps_ttls=keep_ttl, replaces=replace, dry_run=dry_run)
         return
-    changes = Changes(keep_ttl, dict(map(_password_of, new_passwords)))
+    changes = Changes(keep_ttl, dict(map(_password_of, new_passwords)), wait_for_all)
     with _nothing_restored():
         if directory is not None:
             members = _local_members(size, observers, witnesses, base_port)
@@ -305,7 +313,8 @@ def _restore_node(
     if all(member.id != config.node.id for member in config.members):
         raise click.UsageError(f"{path} must list {config.node.id} among the [[members]].")
     keys = _keys_of("security.data_key_file", config.security.data_key_file)
-    with contextlib.nullcontext() if dry_run else writing_member(config, keys) as write:
+    writing = partial(writing_member, config, keys, waits_for_all=changes.waits_for_all)
+    with contextlib.nullcontext() if dry_run else writing() as write:
         state = load()
         has_password = state.store.users.is_decided
         cluster, token, facts = _begin(state, config.members, changes, given_token)
@@ -318,20 +327,23 @@ def _restore_node(
             "security.password_file has no effect: `default` has the passwords of the backup"
         )
     facts["token"] = str(token)
+    start = [_WAITS_FOR_ALL if changes.waits_for_all else _STARTS_WITH_A_MAJORITY]
+    start *= sum(member.voter for member in config.members) > 1
     if dry_run:
         step = f"To try the other nodes, and to restore each node, add:\n  --token {token}"
-        return _Restored(facts, config.node.data_dir, [step])
+        return _Restored(facts, config.node.data_dir, [*start, step])
     if config.node.cluster_id and not _update_pin(path, overrides, config, facts["cluster_id"]):
         overrides += (f"node.cluster_id={facts['cluster_id']}",)
     words = ["--config", path, *(word for one in overrides for word in ("--set", one))]
-    steps = [f"Start it with: raftkv start {shlex.join(words)}"]
+    steps = [*start, f"Start it with: raftkv start {shlex.join(words)}"]
     if given_token is None and len(config.members) > 1:
         steps += [
             "For each other node, run the same command with its own config and the same backup, "
             f"and add:\n  --token {token}",
-            "Once a majority runs, the others may instead start with empty directories.",
         ]
-    if given_token is not None:
+        if not changes.waits_for_all:
+            steps += ["Once a majority runs, the others may instead start with empty directories."]
+    if given_token is not None and not changes.waits_for_all:
         steps.insert(0, _FIRST_START_ONLY)
     return _Restored(facts, config.node.data_dir, steps)
 

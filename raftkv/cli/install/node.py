@@ -145,7 +145,7 @@ class NodeInstaller:
             ):
                 self._reached.add(one.id)
         absent = [str(one.id) for one in members if one.id not in self._reached]
-        if "founding:" in obstacle and not self._installation.cluster_id:
+        if "founding:" in obstacle:
             return absent
         voters = [one.id not in absent for one in members if one.voter]
         # A restored node has its data, and waits only for a majority.

@@ -3,7 +3,7 @@
 The cluster id is saved once the first configuration is committed. The admission of this disk is
 saved before any of its votes is sent, but after the log that it is based on is durable: an admitted
 disk must not forget its term. An identity that contradicts what the cluster has committed stops the
-node.
+node, unless the directory was restored and the cluster has never named it (ADR 94).
 """
 
 from __future__ import annotations
@@ -25,7 +25,17 @@ class Admission:
         admitted_with: The WAL write after which an admission is to be saved, if one is unsaved.
     """
 
-    def __init__(self, disk: Disk, identity: Identity, wal: Wal, observer: Observer) -> None:
+    def __init__(
+        self,
+        disk: Disk,
+        identity: Identity,
+        wal: Wal,
+        observer: Observer,
+        *,
+        is_provisional: bool = False,
+    ) -> None:
+        """`is_provisional`: no committed configuration has named a disk of this voter yet."""
+        self._is_provisional = is_provisional
         self._disk = disk
         self._wal = wal
         self._observer = observer
@@ -50,6 +60,9 @@ class Admission:
             return
         if admitted:
             self.admitted_with = sequence
+        elif self._is_provisional:
+            # The node ran on an earlier directory, whose votes this one has forgotten.
+            self._save(replace(self.identity, admitted=False))
         elif committed is not None and committed.disk_id != self.identity.disk_id:
             raise IdentityRefusedError(
                 f"the cluster knows {self.identity.node_id} by disk id {committed.disk_id}, but "
@@ -69,6 +82,8 @@ class Admission:
         Raises:
             IdentityRefusedError: It already belongs to a different cluster.
         """
+        if any(member.disk_id == self.identity.disk_id for member in configuration.members):
+            self._is_provisional = False
         cluster_id = configuration.cluster_id
         if self.identity.cluster_id == cluster_id:
             return

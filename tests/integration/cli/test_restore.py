@@ -404,6 +404,46 @@ def test_clients_from_before_a_restore_are_told_the_truth(tmp_path):
             assert old_token < float(metric[1]) < lock.token
 
 
+@pytest.mark.parametrize("options", [(), ("--wait-for-all",)])
+def test_a_directory_that_is_restored_again_counts_as_a_replaced_disk(tmp_path, options):
+    file = tmp_path / "backup"
+    file.write_bytes(sample().backup())
+    with Cluster(tmp_path) as cluster:
+        n1, n2, n3 = cluster.nodes
+        token = restore_node(n1, file, *options)["token"]
+        for node in (n2, n3):
+            restore_node(node, file, "--token", token, *options)
+        n1.start()
+        n2.start()
+        if options:
+            cluster.wait_until(
+                lambda: [one.status(WAIT_S)["waiting_for"] for one in (n1, n2)] == ["n3", "n3"],
+                "the first election waits",
+            )
+            assert "founding: waiting for n3" in n1.http("/readyz")[1]
+        else:
+            cluster.wait_for_leader()
+        n3.start()
+        cluster.wait_until_caught_up(n3)
+        n3.kill()
+        with client_of(cluster.addresses) as client:
+            client.rpush("acknowledged", *range(500))
+
+        n1.kill()
+        n2.kill()
+        restore_node(n2, file, "--token", token, *options)
+        n2.start()
+        n3.start()
+        with Client(cluster.addresses, deadline_s=3) as client, pytest.raises(RaftKvError):
+            client.llen("acknowledged")
+        n1.start()
+        cluster.wait_until(lambda: " admitted " in n2.log_since_start(), "n2 counts again")
+        cluster.wait_until_converged()
+        n1.kill()
+        with client_of(cluster.addresses) as client:
+            assert client.rpush("acknowledged", "more") == 501
+
+
 def test_edited_values_are_restored_from_a_backup_and_the_log_after_it(tmp_path):
     archive, file = tmp_path / "archive", tmp_path / "backup"
 

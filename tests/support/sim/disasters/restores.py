@@ -104,9 +104,12 @@ def restore_cluster(
     first = replace(expected, index=store.applied_index, revision=store.revision)
     first.time_ms = store.log_time_ms
     new = Life(run, mixture.roles, first=first, start_ms=start_ms)
+    waits_for_all = dice.random() < 0.5
     for name, cluster in zip(written, founded, strict=True):
         disk = new.cluster.nodes[name].disk
-        write_node(disk, cluster, name, limits=run.mix.limits)
+        write_node(
+            disk, cluster, name, waits_for_all=waits_for_all, random=dice, limits=run.mix.limits
+        )
         disk.cut_power()
     start_successor(new, first.revision, earlier)
     return new

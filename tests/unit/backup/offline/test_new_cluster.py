@@ -115,7 +115,6 @@ def test_the_printed_token_gives_the_same_state_and_another_token_another_id():
     first, second = begin_cluster(one, MEMBERS, token), begin_cluster(two, MEMBERS[::-1], parsed)
     assert first.configuration == second.configuration
     assert snapshot_bytes(one) == snapshot_bytes(two)
-    assert len({member.disk_id for member in first.configuration.members}) == 3
     other = begun(old_store(), NOW_MS + 5, seed=2)
     assert other.configuration.cluster_id != first.configuration.cluster_id
 
@@ -205,3 +204,14 @@ def test_a_witness_gets_no_keys_and_the_cluster_starts_at_the_version_that_has_r
     node = start(disk.crash(), "n3", members)
     assert (node.snapshots.newest().keys, store.key_count) == (0, 2)
     assert node.store.cluster_version == store.cluster_version == 4
+
+
+@pytest.mark.parametrize("waits_for_all", [False, True])
+def test_each_directory_from_a_token_is_another_disk(waits_for_all):
+    cluster, disks = begun(old_store()), [CrashingDisk(), CrashingDisk()]
+    for disk in disks:
+        write_node(disk, cluster, "n1", waits_for_all=waits_for_all, limits=LIMITS)
+    first, second = (start(disk.crash()) for disk in disks)
+    assert first.identity.disk_id != second.identity.disk_id
+    assert first.core.admitted != waits_for_all
+    assert first.core.waiting_for == ("n2", "n3") * waits_for_all

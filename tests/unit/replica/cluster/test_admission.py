@@ -54,6 +54,19 @@ def test_a_disk_that_the_cluster_replaced_is_refused_once_that_is_committed() ->
         one.note_admission(False, member("d2"), WriteSequence(6))
 
 
+@pytest.mark.parametrize("was_named", [False, True])
+def test_a_restored_disk_steps_back_for_an_earlier_one_unless_it_was_named(was_named: bool) -> None:
+    disk, identity = SimDisk(World(0), "n1"), replace(MINE, cluster_id="c1", admitted=True)
+    one = Admission(disk, identity, FakeWal(), FakeObserver(), is_provisional=True)  # type: ignore[arg-type]
+    one.note_committed(Configuration("c1", (member("d1" if was_named else ""),)))
+    if was_named:
+        with pytest.raises(IdentityRefusedError):
+            one.note_admission(False, member("d0"), WriteSequence(5))
+    else:
+        one.note_admission(False, member("d0"), WriteSequence(5))
+        assert saved(disk) == replace(identity, admitted=False)
+
+
 def test_another_cluster_is_refused() -> None:
     disk = SimDisk(World(0), "n1")
     one = admission(disk)
