@@ -1,24 +1,25 @@
 """Names the log entry that is being applied, in a file that outlives the process however it ends.
 
-The file is mapped, so marking an entry costs no system call. It is only advice for the operator
-and the supervisor: it is never synced, and no entry is ever skipped because of it.
+The file is mapped, so marking an entry costs no system call. Where it cannot be, or once it was
+truncated, a thread writes it every second. It is only advice for the operator and the supervisor:
+it is never synced, and no entry is ever skipped because of it.
 """
 
 from __future__ import annotations
 
 import contextlib
-import mmap
 import os
 import re
 import struct
 from pathlib import Path
 from typing import Final
 
+from raftkv.system.mapped_page import MappedPage
 from raftkv.types import EntryId
 
 MARKER_NAME: Final = "applying"
 _ENTRY: Final = struct.Struct("=QQ")
-# These overwrite a block in place. On others, writing to a mapping of a full disk raises SIGBUS.
+# These overwrite a block in place. On others, writing to a mapping of a full disk would fail.
 _MAPPED_ON: Final = "ext[234]|xfs|tmpfs|overlay"
 
 
@@ -36,11 +37,13 @@ class ApplyMarker:
         self._found = b""
         self._path = ""
         self._unmapped: bytes | None = None
+        self._page: MappedPage | None = None
 
     def open(self, path: str) -> EntryId:
         """Keep the marker in a file, if possible; return what the previous process left there."""
         index = term = 0
-        self._path, self._unmapped = path, None
+        self._unmap()
+        self._path = path
         with contextlib.suppress(OSError, ValueError), contextlib.ExitStack() as stack:
             descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
             stack.callback(os.close, descriptor)
@@ -51,9 +54,18 @@ class ApplyMarker:
             os.pwrite(descriptor, self._unmapped, 0)
             os.ftruncate(descriptor, _ENTRY.size)
             if _may_map(os.fstat(descriptor).st_dev):
-                self.entry = memoryview(mmap.mmap(descriptor, _ENTRY.size)).cast("Q")
-                self._unmapped = None
+                self._page = MappedPage(descriptor, _ENTRY.size, on_detached=self._note_detached)
+                self.entry, self._unmapped = memoryview(self._page.memory).cast("Q"), None
         return index, term
+
+    def _note_detached(self) -> None:
+        self._unmapped = b""
+
+    def _unmap(self) -> None:
+        self.entry, self._unmapped = memoryview(bytearray(_ENTRY.size)).cast("Q"), None
+        if self._page is not None:
+            self._page.close()
+            self._page = None
 
     def forget_previous(self) -> None:
         """Stop naming the previous process's entry, because this one has started."""
@@ -68,7 +80,7 @@ class ApplyMarker:
 
     def close(self) -> None:
         """Leave the directory as it was found: this process can report why it ends."""
-        self.entry, self._unmapped = memoryview(bytearray(_ENTRY.size)).cast("Q"), None
+        self._unmap()
         with contextlib.suppress(OSError):
             if self._found:
                 Path(self._path).write_bytes(self._found)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import shutil
 
 import pytest
@@ -63,6 +65,20 @@ def test_the_log_deleted_on_all_nodes_loses_no_write(tmp_path):
         for node in cluster.nodes:
             for path in (node.data_dir / "wal").iterdir():
                 path.unlink()
+        written |= filled(cluster, "after")
+        for node in cluster.nodes:
+            await_repair(node)
+        assert after_a_kill(cluster, written) == written
+
+
+def test_all_files_truncated_on_all_nodes_lose_no_write(tmp_path):
+    with Cluster(tmp_path, overrides=ON_DISK) as cluster:
+        cluster.start()
+        written = filled(cluster)
+        for node in cluster.nodes:
+            for path in filter(os.path.isfile, list(node.data_dir.rglob("*"))):
+                with contextlib.suppress(FileNotFoundError):
+                    os.truncate(path, 0)
         written |= filled(cluster, "after")
         for node in cluster.nodes:
             await_repair(node)
