@@ -437,6 +437,24 @@ class TestFirstPassword:
             Node(security=self.with_users(file, f"user bob\n{line}\n"))
         assert "hunter2" not in str(caught.value).partition("users.acl")[2]
 
+    @pytest.mark.parametrize(
+        ("rules", "words"),
+        [
+            ("on >pw ~* +@al +get", "rule 4, `+@al`: Unknown command or category"),
+            ("on (~a +get) (~b +gte)", "rule 3, `(~b +gte)`: Unknown command"),
+            ("on hunter2 +get", "rule 2: Syntax error"),
+            ("on >my +hunter2", "rule 3: Unknown command"),
+            ("on #hunter2", "rule 2: The password hash"),
+            ("on (~a >hunter2)", "rule 2, `(~a >(redacted)`: Syntax error"),
+            ("on (~a +get", "Unmatched parenthesis"),
+        ],
+    )
+    def test_a_bad_rule_is_named_unless_it_may_be_a_password(self, file, rules, words):
+        with pytest.raises(ConfigError) as caught:
+            Node(security=self.with_users(file, f"user ann {rules}\n"))
+        problem = str(caught.value).partition("users.acl")[2]
+        assert (f"line 1: {words}" in problem, "hunter2" in problem) == (True, False)
+
     def test_a_file_that_others_may_read_is_refused(self, file: Path) -> None:
         file.chmod(0o644)
         with pytest.raises(ConfigError, match=r"security.password_file: .* `chmod 600 "):
