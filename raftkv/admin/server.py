@@ -61,6 +61,7 @@ def unready_reasons(
     draining: bool,
     allow_witness: bool = False,
     awaited: tuple[str, ...] = (),
+    tls_outage: str = "",
     lag_entries_max: int = READY_LAG_ENTRIES_MAX,
 ) -> list[str]:
     """Return the reasons why a node is not ready for clients; empty if it is ready.
@@ -70,11 +71,14 @@ def unready_reasons(
         draining: The node is shutting down.
         allow_witness: The caller asks about health, and will send no clients to a witness.
         awaited: Members whose first link since the start the node still waits for.
+        tls_outage: Why clients refuse the certificate of its only client port.
         lag_entries_max: Maximum number of committed but unapplied entries.
     """
     reasons = []
     if draining:
         reasons.append("draining: this node is stopping")
+    if tls_outage:
+        reasons.append(f"certificate: {tls_outage}")
     if status.waits_to_be_added:
         node = status.node_id
         reasons.append(f"no member yet: add it with `raftkv member add {node} CLIENT PEER`")
@@ -136,6 +140,7 @@ class AdminServer:
         observer: Observer,
         details: Callable[[], Mapping[str, object]] = dict,
         awaited: Callable[[], tuple[str, ...]] = tuple,
+        tls_outage: Callable[[], str] = str,
         listener: SocketListener | None = None,
         pages: LivePages | None = None,
         channels: Channels | None = None,
@@ -153,6 +158,7 @@ class AdminServer:
             observer: Receives events for accept() failures and rejected requests.
             details: Returns extra JSON for the `details` key of `/api/status`.
             awaited: Returns the members whose first link readiness waits for.
+            tls_outage: Returns why clients refuse the certificate of the only client port.
             listener: A listener to use instead of a new one; it may already be bound.
             pages: The live page; without it, `/` always returns the list of paths.
             channels: Serves `/api/client`; without it, pages cannot send commands.
@@ -165,6 +171,7 @@ class AdminServer:
         self._failure = failure
         self._details = details
         self._awaited = awaited
+        self._tls_outage = tls_outage
         self._pages = pages
         self._channels = channels
         self._authenticator = authenticator
@@ -276,6 +283,7 @@ class AdminServer:
             draining=self._is_draining(),
             allow_witness="allow_witness" in request.query,
             awaited=self._awaited(),
+            tls_outage=self._tls_outage(),
         )
         document = {
             "ready": not reasons,

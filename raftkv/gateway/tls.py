@@ -13,7 +13,7 @@ from typing import Final
 from raftkv.config.schema import TlsConfig
 from raftkv.errors import ConfigError
 from raftkv.transport.tls_certificates import file_states, read_listener
-from raftkv.transport.tls_chain import CertificateExpiry, expiry_warning
+from raftkv.transport.tls_chain import CertificateExpiry, expiry_warning, why_out_of_date
 
 _OPTIONS: Final = {
     "tls.cert_file": "--listen-cert",
@@ -78,8 +78,8 @@ class ListenerTls:
         _log.info("reloaded the certificate %s", self._files.cert_file)
 
     def expired(self, now_s: int) -> str:
-        """Return which certificate of the chain has expired, or ""."""
-        return expiry_warning(self.chain, now_s) if min(self.chain).ends_s <= now_s else ""
+        """Return which certificate of the chain has expired or is not valid yet, or ""."""
+        return why_out_of_date(self.chain, now_s)
 
     def warn_of_expiry(self, now_s: int) -> None:
         """Log at most once a day that the certificate or its CA is about to expire."""

@@ -148,6 +148,7 @@ class AdminPort:
             observer=observer,
             details=self._details,
             awaited=lambda: self._mesh.awaited,
+            tls_outage=self._credentials.outage,
             listener=self.listener,
             pages=live.pages,
             channels=channels,

@@ -382,8 +382,13 @@ class Node:
         from raftkv.admin.server import unready_reasons
 
         status = self.replica.status()
-        awaited = self.mesh.awaited
-        if reasons := unready_reasons(status, draining=False, allow_witness=True, awaited=awaited):
+        if reasons := unready_reasons(
+            status,
+            draining=False,
+            allow_witness=True,
+            awaited=self.mesh.awaited,
+            tls_outage=self._credentials.outage(),
+        ):
             return f"not ready: {'; '.join(reasons)}"
         role = "leader" if self.replica.is_leader else f"follower of {status.leader_id}"
         return "; ".join((role, *status.warnings))

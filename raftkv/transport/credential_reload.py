@@ -30,7 +30,7 @@ from raftkv.transport.tls_certificates import (
     read_certificates,
     uses_tls,
 )
-from raftkv.transport.tls_chain import expiry_warning
+from raftkv.transport.tls_chain import expiry_warning, why_out_of_date
 
 RELOAD_POLL_S: Final = 5.0
 _WARNING_INTERVAL_S: Final = 86_400
@@ -67,7 +67,10 @@ class CredentialReloader:
         self._mesh: PeerMesh | None = None
         self.refusal = ""
         self.secrets = load_secrets(config.security.peer_secret_file)
-        self.certificates = read_certificates(config) if uses_tls(config) else None
+        # Whatever its dates: a node that exited would not notice the renewal, or the clock's step.
+        self.certificates = (
+            read_certificates(config, checks_dates=False) if uses_tls(config) else None
+        )
         self.peers = self._contexts(self.certificates)
         self._warn_of_secrets()
 
@@ -109,6 +112,12 @@ class CredentialReloader:
         if self.certificates is None:
             return ""
         return expiry_warning(self.certificates.chain, self._wall_ms() // 1000)
+
+    def outage(self) -> str:
+        """Return why clients refuse this node, if its only client port has TLS; otherwise ""."""
+        if self.certificates is None or self._config.listen.client:
+            return ""
+        return why_out_of_date(self.certificates.chain, self._wall_ms() // 1000)
 
     def counters(self) -> dict[str, int]:
         """Return the values of the `TLS_METRICS` that this object tracks."""

@@ -89,26 +89,30 @@ def client_address(config: Config) -> str:
     return f"{own.rpartition(':')[0]}:{config.listen.client_tls.rpartition(':')[2]}"
 
 
-def read_certificates(config: Config) -> Certificates:
+def read_certificates(config: Config, *, checks_dates: bool = True) -> Certificates:
     """Load and validate the TLS files of a config that `uses_tls`.
+
+    Without `checks_dates`, this node's own chain may be expired or not yet valid. The contexts
+    always check the dates of the other side.
 
     Raises:
         ConfigError: A file is invalid. The message has the setting, the path and the reason.
     """
     files = config.tls
     content = _read_files(files)
-    admin = _server_context(files)
-    certificate = _own_certificate(admin, files)
+    admin, flags = _server_context(files), 0 if checks_dates else _IGNORE_DATES
+    certificate = _own_certificate(admin, files, flags)
     clients = accepting = dialing = None
     if config.listen.client_tls:
         host, _ = split_address(client_address(config))
-        _check_host(admin, files, host)
+        _check_host(admin, files, host, flags)
         clients = _clients_context(files)
     clusters = frozenset(
         cluster for cluster, node in _node_names(certificate) if node == config.node.id
     )
     if files.peers != "off":
         _check_identity(certificate, clusters, config)
+        _check_peers_accept(files, flags)
         accepting, dialing = _peer_contexts(files)
     return Certificates(
         chain=_expiries(certificate, files, content),
@@ -279,12 +283,12 @@ def _reason(error: OSError) -> str:
 # ------------------------------------------------------------------ validation
 
 
-def _own_certificate(accepting: ssl.SSLContext, files: TlsConfig) -> dict[str, Any]:
-    """Return the fields of this node's certificate, checking that it is currently valid."""
+def _own_certificate(accepting: ssl.SSLContext, files: TlsConfig, flags: int = 0) -> dict[str, Any]:
+    """Return the fields of this node's certificate, verified with these flags of OpenSSL."""
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
     # Trust the certificate itself here, regardless of its issuer.
-    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | flags
     _trust_leaf(client, files.cert_file)
     try:
         return _handshake_in_memory(accepting, client, None)
@@ -297,10 +301,10 @@ def _own_certificate(accepting: ssl.SSLContext, files: TlsConfig) -> dict[str, A
         ) from error
 
 
-def _check_host(accepting: ssl.SSLContext, files: TlsConfig, host: str) -> None:
+def _check_host(accepting: ssl.SSLContext, files: TlsConfig, host: str, flags: int) -> None:
     """Reject a certificate that does not match the host advertised to clients."""
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | flags
     _trust_leaf(client, files.cert_file)
     try:
         _handshake_in_memory(accepting, client, host.rstrip("."))
@@ -326,7 +330,7 @@ def _check_identity(certificate: dict[str, Any], clusters: frozenset[str], confi
 
 
 def _peer_contexts(files: TlsConfig) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """Return the server and client contexts for peers, tested against each other."""
+    """Return the server and client contexts for peers."""
     accepting, dialing = _server_context(files), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # Peers are identified by their node URI, not by host name.
     dialing.check_hostname = False
@@ -334,12 +338,19 @@ def _peer_contexts(files: TlsConfig) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     _load_own(dialing, files)
     for context in (accepting, dialing):
         _trust(context, files.ca_file)
+    return accepting, dialing
+
+
+def _check_peers_accept(files: TlsConfig, flags: int) -> None:
+    """Test a pair of peer contexts against each other. With the flags, they serve no real peer."""
+    accepting, dialing = _peer_contexts(files)
+    for context in (accepting, dialing):
+        context.verify_flags |= flags
     try:
         _handshake_in_memory(accepting, dialing, None)
     except ssl.SSLError as error:
         why = f"is refused by nodes that trust {files.ca_file}: {_reason(error)}"
         raise _file_error("tls.cert_file", files.cert_file, why) from error
-    return accepting, dialing
 
 
 def _trust_leaf(context: ssl.SSLContext, path: str) -> None:

@@ -21,19 +21,20 @@ _PEM: Final = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE
 
 
 class CertificateExpiry(NamedTuple):
-    """The end of one certificate of a chain, and when to begin warning, in Unix seconds."""
+    """The dates of one certificate of a chain, and when to begin warning, in Unix seconds."""
 
     ends_s: int
     warn_from_s: int
     what: str
     remedy: str
+    begins_s: int = 0
 
 
 def own_expiry(path: str, begins_s: int, ends_s: int) -> CertificateExpiry:
     """Return the expiry of a node's certificate; a short-lived one warns in its last third."""
     notice_s = min(_WARNING_S, (ends_s - begins_s) // 3)
     return CertificateExpiry(
-        ends_s, ends_s - notice_s, f"the certificate {path}", "replace the file"
+        ends_s, ends_s - notice_s, f"the certificate {path}", "replace the file", begins_s
     )
 
 
@@ -55,15 +56,26 @@ def issuer_expiries(files: Sequence[tuple[str, bytes]]) -> list[CertificateExpir
     return found
 
 
+def why_out_of_date(chain: Sequence[CertificateExpiry], now_s: int) -> str:
+    """Return why others refuse a chain at this time; empty if its dates are valid."""
+    for one in sorted(chain):
+        if one.ends_s <= now_s:
+            return f"{one.what} has expired: {one.remedy}"
+    # Not the CAs: one that was renewed in advance may have an older version that is valid.
+    if chain and now_s < chain[0].begins_s:
+        return f"{chain[0].what} is not valid yet: check this machine's clock"
+    return ""
+
+
 def expiry_warning(chain: Sequence[CertificateExpiry], now_s: int) -> str:
     """Return a warning about the first certificate to expire, if one is due."""
+    if why := why_out_of_date(chain, now_s):
+        return why
     due = [one for one in chain if now_s > one.warn_from_s]
     if not due:
         return ""
     first = min(due)
     left_s = first.ends_s - now_s
-    if left_s <= 0:
-        return f"{first.what} has expired: {first.remedy}"
     left = f"{left_s // _DAY_S} days" if left_s >= 2 * _DAY_S else f"{left_s // 3600} hours"
     return f"{first.what} expires in {left}: {first.remedy}"
 

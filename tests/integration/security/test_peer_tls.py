@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import json
+import shutil
+import signal
 import ssl
 import urllib.request
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
 from raftkv.deploy.ca import write_certificates
 from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.stalls import wait_for_log
 from tests.support.cluster.tls import (
     address_of,
     certificate_settings,
@@ -22,6 +25,29 @@ from tests.support.cluster.tls import (
 from tests.support.cluster.wire import Wire
 
 pytestmark = pytest.mark.slow
+
+
+def test_nodes_that_start_on_expired_certificates_need_only_a_renewal(tmp_path: Path) -> None:
+    certificates, then = tmp_path / "certificates", datetime.now(UTC) - timedelta(days=2)
+    write_certificates(certificates, ["127.0.0.1"] * 3, cluster="test", days=1, now=then)
+    with Cluster(tmp_path, size=2) as cluster:
+        first, second = cluster.nodes
+        for node in cluster.nodes:
+            node.overrides = (*certificate_settings(node, certificates), "tls.peers=required")
+        # Its peer's certificate is valid.
+        valid = shutil.copytree(certificates, tmp_path / "valid")
+        first.overrides += certificate_settings(first, make_certificates(valid))
+        first.start()
+        second.spawn("listen.client=", f"listen.client_tls={second.client}")
+        wait_for_log(second, "INFO started")
+        wait_for_log(first, "certificate has expired")
+        status, body = second.http("/readyz")
+        assert status == 503
+        assert "node2.pem has expired" in json.loads(body)["reasons"][0]
+        assert first.status()["waiting_for"] == "n2"
+        make_certificates(certificates)
+        second.signal(signal.SIGHUP)
+        cluster.wait_until(lambda: second.http("/readyz")[0] == 200, "n2 is ready")
 
 
 def test_nodes_know_each_other_by_certificate(tmp_path: Path) -> None:

@@ -53,10 +53,10 @@ async def test_who_knows_the_old_secret_only_is_refused() -> None:
 class Files:
     """Files of one node, and what looks after them."""
 
-    def __init__(self, home: Path, *, days: int = 365) -> None:
+    def __init__(self, home: Path, *, days: int = 365, ago: int = 0, plain: bool = True) -> None:
         self.home = home
         self.now = NOW
-        self.renew(days)
+        self.renew(days, ago)
         self.secret = home / "peer.secret"
         self.secret.write_bytes(SECRET)
         self.secret.chmod(0o600)
@@ -64,7 +64,12 @@ class Files:
         member = Member(id=NodeId("n1"), client="127.0.0.1:7001", peer="127.0.0.1:7101")
         config = Config(
             node=NodeConfig(id=member.id, data_dir="data"),
-            listen=ListenConfig(client=member.client, peer=member.peer, admin="127.0.0.1:7201"),
+            listen=ListenConfig(
+                client=member.client if plain else "",
+                client_tls="127.0.0.1:7301",
+                peer=member.peer,
+                admin="127.0.0.1:7201",
+            ),
             members=(member,),
             security=SecurityConfig(peer_secret_file=str(self.secret)),
             tls=TlsConfig(
@@ -78,9 +83,9 @@ class Files:
             config, self.observer, lambda: int(self.now.timestamp() * 1000)
         )
 
-    def renew(self, days: int = 365) -> None:
+    def renew(self, days: int = 365, ago: int = 0) -> None:
         hosts = ["127.0.0.1", "127.0.0.1"]
-        write_certificates(self.home, hosts, cluster="x", days=days, now=NOW)
+        write_certificates(self.home, hosts, cluster="x", days=days, now=NOW - timedelta(ago))
 
 
 def test_a_certificate_that_ends_soon_is_an_alarm_once_a_day(tmp_path: Path) -> None:
@@ -107,6 +112,41 @@ def test_a_ca_that_ends_before_the_certificate_is_the_alarm(tmp_path: Path) -> N
     counters, now_s = files.renewal.counters(), int(NOW.timestamp())
     assert counters["chain_ends_seconds"] == now_s + 3 * 86_400
     assert counters["certificate_ends_seconds"] == now_s + 365 * 86_400
+
+
+@pytest.mark.parametrize("plain", [False, True])
+def test_an_expired_certificate_is_an_outage_unless_a_port_is_plain(tmp_path, plain):
+    files = Files(tmp_path, days=2, plain=plain)
+    assert files.renewal.outage() == ""
+    files.now += timedelta(days=2)
+    assert ("node1.pem has expired" in files.renewal.outage()) is not plain
+
+
+@pytest.mark.slow
+def test_a_node_starts_under_an_expired_ca_and_takes_a_new_one(tmp_path):
+    write_certificates(tmp_path, [], cluster="x", days=1, now=NOW - timedelta(days=3651))
+    files = Files(tmp_path, ago=10, plain=False)
+    assert "ca.pem has expired" in files.renewal.outage()
+    for name in ("ca.pem", "ca-key.pem"):
+        (tmp_path / name).unlink()
+    files.renew()
+    files.renewal.poll()
+    assert (files.renewal.outage(), files.renewal.warning) == ("", "")
+
+
+def test_a_node_that_starts_with_its_clock_behind_waits_for_the_clock(tmp_path):
+    files = Files(tmp_path, ago=-3, plain=False)
+    assert "is not valid yet: check this machine's clock" in files.renewal.outage()
+    assert "is not valid yet" in files.renewal.warning
+    files.now += timedelta(days=3)
+    assert (files.renewal.outage(), files.renewal.warning) == ("", "")
+
+
+def test_an_expired_certificate_replaces_no_valid_one(tmp_path):
+    files = Files(tmp_path, plain=False)
+    files.renew(days=1, ago=2)
+    files.renewal.poll(at_once=True)
+    assert ("has expired" in files.renewal.refusal, files.renewal.outage()) == (True, "")
 
 
 def test_a_renewal_for_another_cluster_is_refused(tmp_path: Path) -> None:
