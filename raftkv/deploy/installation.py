@@ -7,6 +7,7 @@ installed pin or encryption key is never dropped.
 from __future__ import annotations
 
 import enum
+import os
 import re
 import shlex
 from collections.abc import Iterable, Mapping
@@ -129,6 +130,7 @@ class Planner:
         self._program = program
         self._etc = root / names.HOST_DIRECTORY.lstrip("/")
         self._units = root / "etc/systemd/system"
+        self._mounts = root / "proc/self/mountinfo"
 
     def node(self) -> Installation:
         config = load_config(self._directory / machines.CONFIG_NAME).config
@@ -148,8 +150,16 @@ class Planner:
                     wanted = with_setting(wanted, key, value, table="backup")
         own, pin = self._pinnable(wanted, written)
         files = [*self._named(paths), *self._profile(names.PROFILE_NAME)[0], own]
-        units = unit_files.for_node(self._program, config.node.data_dir)
+        data = config.node.data_dir
+        units = unit_files.for_node(self._program, data, self._mount_point_of(data))
         return Installation(self._with_units(files, units), pin, config)
+
+    def _mount_point_of(self, directory: str) -> str:
+        """Unlike `os.path.ismount`, this finds a bind mount, and takes no subvolume for a mount."""
+        lines = self._mounts.read_bytes().splitlines() if self._mounts.exists() else []
+        points = {os.fsdecode(line.split()[4]) for line in lines}
+        path = Path(os.path.realpath(directory))
+        return next((str(one) for one in (path, *path.parents) if str(one) in points), "/")
 
     def gateway(self) -> Installation:
         files, pin = self._profile(names.GATEWAY_PROFILE_NAME)

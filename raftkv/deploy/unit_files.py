@@ -41,12 +41,26 @@ def check_path(what: str, path: str) -> None:
         raise ConfigError([f"{what}: the service cannot use {path}, because it is in {hidden}"])
 
 
-def for_node(program: str, data_directory: str) -> dict[str, str]:
+def for_node(program: str, data_directory: str, mount_point: str = "/") -> dict[str, str]:
+    """Return the units of a node whose data is on the file system at `mount_point`."""
     check_path("node.data_dir", data_directory)
-    units = _shipped(program, "raftkv.service", "raftkv-pin.service")
+    lines, mounts = [], [data_directory]
     if data_directory != HOST_DATA:
-        units |= _drop_in("raftkv", f"ReadWritePaths={data_directory}")
-    return units
+        lines.append(f"ReadWritePaths={data_directory}")
+    if mount_point != "/" and _PLAIN.fullmatch(mount_point):
+        # For a mount that systemd does not know. Process 1 sees it even if it is not propagated.
+        is_mounted = f"findmnt --task 1 --mountpoint {mount_point} >/dev/null"
+        script = f"{is_mounted} || echo waiting for the mount {mount_point}"
+        lines.append(f"ExecStartPre=+/bin/sh -c '{script}; until {is_mounted}; do sleep 1; done'")
+        mounts.append(mount_point)
+    lines += ["[Unit]", f"RequiresMountsFor={' '.join(dict.fromkeys(mounts))}"]
+    return _shipped(program, "raftkv.service", "raftkv-pin.service") | _drop_in("raftkv", *lines)
+
+
+def awaited_mount(drop_in: bytes) -> str:
+    """Return the mount point for which a node's drop-in waits; empty if there is none."""
+    found = re.search(r" --mountpoint (\S+) ", drop_in.decode("utf-8", "replace"))
+    return found[1] if found else ""
 
 
 def for_gateway(program: str) -> dict[str, str]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import stat
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -22,7 +23,7 @@ from raftkv import Client
 from raftkv.cli import terminal
 from raftkv.cli.commands.member_readdress import readdress_members
 from raftkv.cli.commands.node import refuse
-from raftkv.cli.diagnosis.causes import Cause
+from raftkv.cli.diagnosis.causes import Cause, ProbeFailure
 from raftkv.cli.diagnosis.probe import ANSWER_S_MAX, reach
 from raftkv.cli.options import Target, target_options
 from raftkv.cli.terminal import Cell
@@ -73,6 +74,20 @@ def list_members(target: Target) -> None:
     columns.sort(key=lambda name: name == "role")
     rows = [[_member_cell(name, one.get(name)) for name in columns] for one in members]
     terminal.echo_table([name.replace("_", " ") for name in columns], rows)
+    end_s = time.monotonic() + ANSWER_S_MAX
+    for one in members:
+        address = str(one.get("client") or "")
+        # As when a name was corrected in the files, the profile among them.
+        is_unlisted = address not in ("", *target.addresses) and _has_host_name(address)
+        if is_unlisted and reach(address, end_s=end_s) == ProbeFailure(Cause.UNKNOWN_HOST):
+            terminal.echo_warning(
+                f"{address} does not resolve here. If it is wrong, correct it with "
+                f"`raftkv member move {one['id']} CLIENT PEER`; no config file changes this list"
+            )
+
+
+def _has_host_name(address: str) -> bool:
+    return not re.fullmatch(r"(\[.*\]|[\d.]+):\d+", address)
 
 
 def _member_cell(name: str, value: Any) -> Cell:

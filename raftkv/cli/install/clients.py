@@ -6,8 +6,10 @@ They try the cluster and the store first, so that wrong files do not displace wo
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import re
+import socket
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import cache, partial
@@ -16,15 +18,11 @@ from typing import Final
 
 from raftkv.backup.s3.bucket import Prefix
 from raftkv.cli import terminal
-from raftkv.cli.commands.member_machine import cluster_id_of
-from raftkv.cli.diagnosis.advice import advice
-from raftkv.cli.diagnosis.survey import survey
 from raftkv.cli.install import machine
 from raftkv.cli.install.machine import Step
-from raftkv.cli.install.probes import target_of
-from raftkv.cli.target import Target
+from raftkv.cli.install.probes import log_in, target_of
 from raftkv.cli.waiting import wait_while
-from raftkv.client.protocol import credentials_in
+from raftkv.client.protocol import credentials_in, split_address
 from raftkv.deploy import unit_files
 from raftkv.deploy.cluster_files import GATEWAY_PROFILE_NAME, HOST_DATA, HOST_DIRECTORY
 from raftkv.deploy.installation import Installation, store_files
@@ -33,6 +31,7 @@ from raftkv.deploy.pins import write_pin
 from raftkv.errors import RaftKvError
 
 _GATEWAY: Final = "raftkv-gateway"
+_SOCKET: Final = f"{_GATEWAY}.socket"
 _ARCHIVE: Final = "raftkv-archive"
 _TIMERS: Final = ("raftkv-backup.timer", "raftkv-verify.timer")
 # The cluster has just answered, so only an election can delay the gateway.
@@ -42,7 +41,7 @@ _GATEWAY_S_MAX: Final = 30.0
 def _put_pinned(profile: Path, installation: Installation) -> Iterator[Step]:
     """Log in with the directory's profile, install the files, and pin the installed profile."""
     target = replace(target_of(profile), cluster_id=installation.cluster_id or None)
-    cluster_id = cache(partial(_log_in, target))
+    cluster_id = cache(partial(log_in, target))
     installed = f"{HOST_DIRECTORY}/{profile.name}"
     yield Step(f"log in to the cluster with {profile}", cluster_id)
     yield from machine.put_files(installation)
@@ -51,13 +50,35 @@ def _put_pinned(profile: Path, installation: Installation) -> Iterator[Step]:
 
 def gateway_steps(directory: Path, installation: Installation, timeout_s: float) -> Iterator[Step]:
     yield from _put_pinned(directory / GATEWAY_PROFILE_NAME, installation)
-    if installation.needs_restart and machine.is_active(_GATEWAY):
-        yield machine.command("systemctl", "restart", _GATEWAY, unit=_GATEWAY)
-    yield from machine.start(f"{_GATEWAY}.socket")
-    yield from machine.start(_GATEWAY)
+    (listen,) = machine.start(_SOCKET, keeps_running=False)
+    listen = machine.explained(listen, _why_port_is_taken)
+    if machine.is_active(_GATEWAY) and not machine.is_active(_SOCKET):
+        # It holds the port itself, as in 0.4.0. From now on it needs the socket, so that stays.
+        yield machine.while_stopped(_GATEWAY, listen._replace(undo=str))
+    else:
+        if installation.needs_restart and machine.is_active(_GATEWAY):
+            yield machine.command("systemctl", "restart", _GATEWAY, unit=_GATEWAY)
+        yield listen
+    yield from machine.start(_GATEWAY, keeps_running=False)
     yield Step("wait until the gateway is ready", partial(_await_gateway, timeout_s))
     if (url := directory / APP_ENVIRONMENT_NAME).exists():
         yield Step(f"try the login in {url}", partial(_try_login, url))
+
+
+def _why_port_is_taken() -> str:
+    """Find the cause of a socket unit's failure, which systemd may report as an I/O error."""
+    for address in re.findall(r"^(\S+:\d+) ", machine.property_of(_SOCKET, "Listen"), re.M):
+        host, port = split_address(address)
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        try:
+            socket.create_server((host, port), family=family).close()
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE:
+                return (
+                    f"{address} is in use, perhaps by Redis. Stop and disable that server, or give "
+                    f"the gateway another ListenStream= with `systemctl edit {_SOCKET}`"
+                )
+    return ""
 
 
 def _try_login(path: Path) -> None:
@@ -115,19 +136,3 @@ def _list(place: str, variables: Mapping[str, str]) -> None:
     os.environ.update(variables, HOME=HOST_DATA)
     with contextlib.closing(Prefix(place)) as bucket:
         next(bucket.objects(), None)
-
-
-def _log_in(target: Target) -> str:
-    """Return the id of the cluster, once it has accepted the login."""
-    try:
-        with target.open() as cluster:
-            cluster.members()
-            cluster_id = cluster_id_of(cluster)
-    except RaftKvError as error:
-        causes = (f"{note.text}. {note.remedy}" for note in advice(error, target))
-        raise RaftKvError("\n".join([str(error), *causes])) from error
-    if conflict := survey(target, longest_s=target.deadline_s).conflict:
-        raise RaftKvError(conflict)
-    if not cluster_id:
-        raise RaftKvError("the cluster has no id yet; install all of its nodes first")
-    return cluster_id

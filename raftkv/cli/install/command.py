@@ -1,6 +1,6 @@
 """The options of `raftkv install`, and the run of its steps.
 
-Every refusal comes before the first step.
+Every refusal comes before the first step, and only the last step enables units.
 """
 
 from __future__ import annotations
@@ -71,14 +71,25 @@ def install(
             RaftKvError(f"these files differ from what would be installed:{listed}"),
             "Nothing was changed. --force replaces them, and keeps a copy of each.",
         )
+    _run(machine.then_enable(plan.steps), dry_run=dry_run)
+    click.secho("Nothing was changed." if dry_run else plan.outcome(), bold=True)
+
+
+def _run(steps: list[Step], *, dry_run: bool) -> None:
+    begun: list[Step] = []
     try:
-        for step in plan.steps:
+        for step in steps:
             click.echo(terminal.printable_text(step.text))
             if not dry_run:
+                begun.append(step)
                 step.run()
-    except (OSError, RaftKvError) as error:
-        _fail(error, "The installation is not finished. Remove the cause, and run it again.")
-    click.secho("Nothing was changed." if dry_run else plan.outcome(), bold=True)
+    except (OSError, RaftKvError, KeyboardInterrupt) as error:
+        notes = [note for step in reversed(begun) if (note := step.undo())]
+        if isinstance(error, KeyboardInterrupt):
+            click.echo("\n".join(["The installation is not finished.", *notes]), err=True)
+            raise
+        advice = "The installation is not finished. Remove the cause, and run it again."
+        _fail(error, "\n".join([advice, *notes]))
 
 
 def _plan(

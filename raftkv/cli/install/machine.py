@@ -11,7 +11,7 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -29,10 +29,17 @@ _LOG_LINES: Final = 15
 
 
 class Step(NamedTuple):
-    """One thing to do, and how to announce it."""
+    """One thing to do, and how to announce it.
+
+    Attributes:
+        starts: Units that `then_enable` enables once all steps have succeeded.
+        undo: Called if this step or a later one fails; returns what to tell the operator, if any.
+    """
 
     text: str
     run: Callable[[], object]
+    starts: tuple[str, ...] = ()
+    undo: Callable[[], str] = str
 
 
 def has_systemd() -> bool:
@@ -80,17 +87,82 @@ def command(*words: str, unit: str = "", variables: Mapping[str, str] | None = N
     return Step(shlex.join(words), run)
 
 
+def explained(step: Step, cause: Callable[[], str]) -> Step:
+    """Return a step whose error ends with what `cause` then finds, if anything."""
+
+    def run() -> None:
+        try:
+            step.run()
+        except RaftKvError as error:
+            raise RaftKvError(f"{error}\n{cause()}".rstrip()) from error
+
+    return step._replace(run=run)
+
+
 def as_service(*arguments: str, variables: Mapping[str, str] | None = None) -> Step:
     """Return a step that runs raftkv as the user of the services."""
     words = ("runuser", "-u", USER, "--", *program().split(), *arguments)
-    return command(*words, variables=variables)
+    return explained(command(*words, variables=variables), _why_program_is_closed)
 
 
-def start(*units: str) -> Iterator[Step]:
-    """Start units, now and at every boot."""
-    yield command("systemctl", "enable", *units)
-    # `enable --now` exits with 0 even if the start fails.
-    yield command("systemctl", "start", *units, unit=units[0])
+def _why_program_is_closed() -> str:
+    packages = Path(__file__).resolve().parents[3]
+    python = Path(os.path.realpath(sys.executable))
+    for root, inner in ((sys.prefix, packages), (sys.base_prefix, python)):
+        home = root if inner.is_relative_to(root) and root != "/usr" else str(inner)
+        # A module that is not cached is compiled again.
+        finding = ("find", home, "-name", "__pycache__", "-prune", "-o", "!", "-type", "l")
+        unreadable = _execute("runuser", "-u", USER, "--", *finding, "!", "-readable", "-print")
+        if closed := _why_closed(os.path.dirname(home)):
+            return closed
+        if unreadable.stdout:
+            return (
+                f"The user {USER} cannot read all of {home}, as after an installation under "
+                f"umask 077. To allow it: chmod -R a+rX {shlex.quote(home)}"
+            )
+    return ""
+
+
+def _may_enter(directory: str | Path) -> tuple[str, ...]:
+    return ("runuser", "-u", USER, "--", "test", "-x", str(directory))
+
+
+def _why_closed(directory: str) -> str:
+    path = Path(os.path.realpath(directory))
+    for one in (*reversed(path.parents), path):
+        if one.exists() and _execute(*_may_enter(one)).returncode:
+            remedy = shlex.join(("chmod", "a+x", str(one)))
+            return f"The user {USER} cannot enter {one}. To allow it: {remedy}"
+    return ""
+
+
+def start(*units: str, keeps_running: bool = True) -> Iterator[Step]:
+    """Start units. If the installation then fails, stop those that are new, unless they may run.
+
+    A node or an archive that runs is of use, but one that keeps trying to start is not.
+    """
+    new = [one for one in units if not is_active(one) and not _is_enabled(one)]
+
+    def undo() -> str:
+        running = [one for one in new if keeps_running and is_active(one)]
+        if stopping := [one for one in new if one not in running]:
+            _execute("systemctl", "stop", *stopping)
+        unlisted = [one for one in units if is_active(one) and not _is_enabled(one)]
+        return (
+            f"Running, but not started at the next boot: {', '.join(unlisted)}" if unlisted else ""
+        )
+
+    yield command("systemctl", "start", *units, unit=units[0])._replace(starts=units, undo=undo)
+
+
+def then_enable(steps: Iterable[Step]) -> list[Step]:
+    """Return the steps, and a last one that makes their units start at every boot."""
+    listed = list(steps)
+    return [*listed, command("systemctl", "enable", *(one for it in listed for one in it.starts))]
+
+
+def _is_enabled(unit: str) -> bool:
+    return has_systemd() and not _execute("systemctl", "is-enabled", unit).returncode
 
 
 def while_stopped(unit: str, step: Step) -> Step:
@@ -103,7 +175,7 @@ def while_stopped(unit: str, step: Step) -> Step:
         finally:
             _execute("systemctl", "start", unit)
 
-    return Step(f"while {unit} is stopped: {step.text}", run)
+    return step._replace(text=f"while {unit} is stopped: {step.text}", run=run)
 
 
 def is_active(unit: str) -> bool:
@@ -136,6 +208,8 @@ def service_directory(path: str) -> Iterator[Step]:
     """Create a directory for the services. One that has other files keeps its owner."""
     if not os.path.isdir(path) or set(os.listdir(path)) <= {"lost+found"}:
         yield command("install", "-d", "-m", "0700", "-o", USER, "-g", USER, path)
+    parent = os.path.dirname(os.path.realpath(path))
+    yield explained(command(*_may_enter(parent)), partial(_why_closed, parent))
 
 
 def put_files(installation: Installation) -> Iterator[Step]:
@@ -145,6 +219,7 @@ def put_files(installation: Installation) -> Iterator[Step]:
             "useradd", "--system", "--user-group", "--home-dir", HOST_DATA,
             "--shell", "/usr/sbin/nologin", USER,
         )  # fmt: skip
+    yield as_service("--version")
     yield command("install", "-d", "-m", "0750", "-o", "root", "-g", USER, HOST_DIRECTORY)
     for file in installation.files:
         group = USER if file.mode == SERVICE_MODE else "root"

@@ -15,11 +15,14 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+import click
+
 from raftkv.cli import terminal
 from raftkv.cli.commands.member import finish_joining
 from raftkv.cli.commands.member_machine import check_replaceable
 from raftkv.cli.commands.pin import pin_from_data
 from raftkv.cli.diagnosis.probe import ANSWER_S_MAX, reach
+from raftkv.cli.diagnosis.survey import survey
 from raftkv.cli.install import machine
 from raftkv.cli.install.machine import Step
 from raftkv.cli.install.probes import readiness, target_of
@@ -27,8 +30,9 @@ from raftkv.cli.waiting import wait_while
 from raftkv.config.loader import load_config
 from raftkv.config.schema import split_address
 from raftkv.deploy.cluster_files import HOST_CONFIG, HOST_DIRECTORY, PROFILE_NAME
-from raftkv.deploy.installation import Installation
+from raftkv.deploy.installation import Action, Installation
 from raftkv.deploy.machine_directories import JOINING_NAME
+from raftkv.deploy.unit_files import awaited_mount
 from raftkv.errors import ConfigError, RaftKvError
 from raftkv.storage.disk import LOCK_NAME
 from raftkv.storage.identity import IDENTITY_NAME, read_identity
@@ -100,6 +104,8 @@ class NodeInstaller:
                     f"{self._data}. Correct node.data_dir, or stop the node and move the data"
                 )
         identity = read_identity(ReadOnlyDisk(str(self._data))) if self._data.is_dir() else None
+        if identity is None:
+            self._check_mounted()
         pin = self._installation.cluster_id
         if identity is not None and identity.node_id != self._id:
             owner = f"the node {identity.node_id}, not to {self._id}"
@@ -111,6 +117,17 @@ class NodeInstaller:
             f"{self._data} belongs to {owner}. If this is the right machine, stop the node and "
             f"move that directory away{', or add --rejoin' if pin else ''}"
         )
+
+    def _check_mounted(self) -> None:
+        """Refuse to start the node as a new one on the empty directory below its missing disk."""
+        for file in self._installation.files:
+            mount = awaited_mount(file.path.read_bytes()) if file.action is Action.REPLACE else ""
+            is_above = mount and self._data.resolve().is_relative_to(mount)
+            if is_above and not Path(awaited_mount(file.data) or "/").is_relative_to(mount):
+                raise RaftKvError(
+                    f"the installed node has its data on {mount}, which is not mounted. Mount it; "
+                    f"if that disk is gone for good, delete {file.path}"
+                )
 
     def _check_rejoining(self) -> None:
         if self._was_running:
@@ -171,11 +188,24 @@ class NodeInstaller:
         else:
             cluster_id = pin_from_data([_PROFILE, HOST_CONFIG])
             self._join()
+            self._warn_if_listed_elsewhere()
             self.outcome = f"{self._id} is ready in cluster {cluster_id}, as {self._role}."
             if self._role == MemberRole.LEARNER.value:
                 self.outcome += f" It votes only after `raftkv member promote {self._id}`."
         if self._was_running and self._installation.needs_restart:
             self.outcome += "\nIt was not restarted. For the new files: systemctl restart raftkv"
+
+    def _warn_if_listed_elsewhere(self) -> None:
+        """Compare host names too, which the node does not: two names may mean one machine."""
+        own = self._config.own_member
+        with contextlib.suppress(RaftKvError, click.UsageError):
+            for one in survey(target_of(_PROFILE), longest_s=ANSWER_S_MAX).members:
+                if one["id"] == own.id and (one["client"], one["peer"]) != (own.client, own.peer):
+                    terminal.echo_warning(
+                        f"the cluster lists {own.id} at {one['client']} and {one['peer']}, which "
+                        "no config file changes. If this config is right, run `raftkv member move "
+                        f"{own.id} {own.client} {own.peer}`"
+                    )
 
     def _join(self) -> None:
         if (marker := self._directory / JOINING_NAME).exists():

@@ -8,12 +8,19 @@ import ssl
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 
+from raftkv.cli.commands.member_machine import cluster_id_of
+from raftkv.cli.diagnosis.advice import advice
+from raftkv.cli.diagnosis.causes import Cause
 from raftkv.cli.diagnosis.probe import ANSWER_S_MAX
+from raftkv.cli.diagnosis.survey import survey
 from raftkv.cli.profile import read_profile
 from raftkv.cli.target import Access, Target
 from raftkv.client.protocol import decode_text, parse_addresses, split_address
 from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
+from raftkv.errors import RaftKvError
 from raftkv.system.secret_files import password_of, read_option_file
+
+_UNCHECKED_LOGIN = "as far as this node knows: it has no leader"
 
 
 def target_of(path: str | Path) -> Target:
@@ -52,3 +59,26 @@ def readiness(address: str, *, tls: bool) -> tuple[str, str]:
         return "; ".join(reasons), document.get("member_role", "")
     except (OSError, HTTPException, ValueError, KeyError) as error:
         return f"/readyz at {address} does not answer: {error}", ""
+
+
+def log_in(target: Target) -> str:
+    """Return the id of the cluster, once it has accepted the login."""
+    try:
+        with target.open() as cluster:
+            cluster.members()
+            cluster_id = cluster_id_of(cluster)
+    except RaftKvError as error:
+        problem, notes = str(error), advice(error, target)
+        if _UNCHECKED_LOGIN in problem:
+            problem = (
+                "the cluster has no leader, which must check this login. If it is new, install all "
+                "nodes first: its users are created after the first election"
+            )
+            notes = [note for note in notes if Cause.WRONG_PASSWORD.text not in note.text]
+        causes = (f"{note.text}. {note.remedy}" for note in notes)
+        raise RaftKvError("\n".join([problem, *causes])) from error
+    if conflict := survey(target, longest_s=target.deadline_s).conflict:
+        raise RaftKvError(conflict)
+    if not cluster_id:
+        raise RaftKvError("the cluster has no id yet; install all of its nodes first")
+    return cluster_id

@@ -151,3 +151,16 @@ def test_a_new_member_gets_its_own_certificate_and_not_the_operators_login():
     names = read_node_certificate(Path(own.cert))[1].hosts
     assert [name for name in names if "example" in name] == ["d.example", "all.example"]
     assert read_pin_file("new/n2/node.toml").pin == ID
+
+
+@pytest.mark.parametrize("mount", ["/srv/kv", "/srv", "/srv/k"])
+def test_a_node_waits_for_the_mount_that_has_its_data(mount):
+    SOURCE.write_text(SOURCE.read_text().replace("/var/lib/raftkv", "/srv/kv"))
+    Path("root/proc/self").mkdir(parents=True)
+    Path("root/proc/self/mountinfo").write_text(
+        f"20 1 8:1 / / rw - ext4 /dev/sda1 rw\n21 20 8:2 /a {mount} rw - xfs /dev/sda2 rw\n"
+    )
+    install(planner().node())
+    text = Path("root/etc/systemd/system/raftkv.service.d/install.conf").read_text()
+    assert "[Unit]\nRequiresMountsFor=/srv/kv" in text
+    assert (f"waiting for the mount {mount};" in text) == (mount != "/srv/k")
