@@ -4,8 +4,8 @@
 output with redirect routing. The template lives here because an installed package does not include
 that folder.
 
-Invariants: existing files are overwritten only on request; the secret is never readable by others,
-even briefly; a rendered file loads without errors or warnings.
+Invariants: existing files are overwritten only on request, and keep their pins; the secret is never
+readable by others, even briefly; a rendered file loads without errors or warnings.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from raftkv.config.schema import (
 from raftkv.config.validation import check_roles
 from raftkv.config.writer import FILE_HEADER, quoted, render_members
 from raftkv.deploy.git_ignore import ignore
+from raftkv.deploy.pins import first_pin, keeping_pin
 from raftkv.errors import ConfigError
 from raftkv.system.file_writing import create_file, full_sync, link_target, sync_directory
 from raftkv.types import Member, MemberRole, NodeId
@@ -418,18 +419,18 @@ def check_absent(paths: Iterable[Path]) -> None:
 
 
 def write_files(texts: Mapping[Path, str], *secrets: Path, overwrite: bool) -> None:
-    """Write a cluster's files, keeping existing secrets.
+    """Write a cluster's files, keeping existing secrets and pins.
 
     Raises:
         ConfigError: A config file exists (nothing is written), or a write failed.
     """
     if not overwrite:
         check_absent(texts)
-    directory = next(iter(texts)).parent
+    directory, pin = next(iter(texts)).parent, first_pin(texts)
     try:
         directory.mkdir(parents=True, exist_ok=True)
         for path, text in texts.items():
-            path.write_text(text, encoding="utf-8")
+            path.write_bytes(keeping_pin(path, text.encode(), pin))
             if path.name in (PROFILE_NAME, GATEWAY_PROFILE_NAME):
                 # Whatever the umask: commands refuse a profile that others may write.
                 path.chmod(0o644)

@@ -3,7 +3,7 @@
 They are made from the files in the operator's directory, and lie inside it.
 
 Invariants: a machine's directory has only the passwords that this machine uses, and never the CA's
-key. Existing passwords and backup keys are kept.
+key. Existing passwords, backup keys and pins are kept.
 """
 
 from __future__ import annotations
@@ -18,9 +18,11 @@ from urllib.parse import quote
 
 from raftkv.config.schema import Config, split_address
 from raftkv.config.writer import quoted, render_config
+from raftkv.deploy import CERTIFICATE_DAYS
 from raftkv.deploy import cluster_files as names
 from raftkv.deploy.cluster_files import ClusterFiles, render_profile
 from raftkv.deploy.git_ignore import ignore
+from raftkv.deploy.pins import first_pin, keeping_pin
 from raftkv.errors import ConfigError
 from raftkv.kv.acl.passwords import redis_hash
 from raftkv.storage.encryption_keys import add_data_key, parse_keys
@@ -31,20 +33,45 @@ CONFIG_NAME: Final = "node.toml"
 USERS_NAME: Final = "users.acl"
 BACKUP_PROFILE_NAME: Final = "backup.toml"
 BACKUP_KEYS_NAME: Final = "backup.keys"
+CA_NAME: Final = "ca.pem"
 APP_ENVIRONMENT_NAME: Final = "app.env"
 # An empty file: the node is new, and `install` lets it vote.
 JOINING_NAME: Final = "joining"
 GATEWAY_ADDRESS: Final = "127.0.0.1:6379"
 GATEWAY_DIRECTORY: Final = "gateway"
 BACKUP_DIRECTORY: Final = "backup"
+BACKUP_USER: Final = "backup"
 
 USER_RULES: Final = {
     "app": "~* &* +@all -@admin",
     names.GATEWAY_USER: names.GATEWAY_RULES,
-    "backup": "%R~* +raft|backup +acl|list +raft|members",
+    BACKUP_USER: "%R~* +raft|backup +acl|list +raft|members",
 }
-_CA: Final = "ca.pem"
-_CERTIFICATE_DAYS: Final = 365
+
+
+def secrets_to_be_made(directory: Path, *, tls: bool) -> list[Path]:
+    """Return the secrets that the directory of an earlier `init --hosts` lacks.
+
+    Raises:
+        ConfigError: Its files are pinned, so its cluster runs, and would not know new secrets.
+    """
+    from raftkv.deploy import ca
+
+    earlier = [directory / one for one in (names.PROFILE_NAME, "node1.toml", f"n1/{CONFIG_NAME}")]
+    if not any(path.exists() for path in earlier):
+        return []
+    paths = [directory / one for one in (names.PEER_SECRET_NAME, names.PASSWORD_NAME)]
+    paths += [directory / BACKUP_KEYS_NAME, *(password_file(directory, one) for one in USER_RULES)]
+    if tls and ca.issued_in(directory):
+        paths.append(directory / CA_NAME)
+    missing = [path for path in paths if not path.exists()]
+    if missing and (pin := first_pin(earlier)):
+        raise ConfigError([
+            *(f"{path}: is missing, and cluster {pin} knows no other" for path in missing),
+            "nothing was written. Copy these files back, or use another --dir for a new cluster. "
+            "If 0.4.0 or earlier wrote this directory, `raftkv init --adopt` completes it",
+        ])  # fmt: skip
+    return missing
 
 
 def write_for_new_cluster(directory: Path, cluster: ClusterFiles, *, tls: bool) -> None:
@@ -53,9 +80,8 @@ def write_for_new_cluster(directory: Path, cluster: ClusterFiles, *, tls: bool) 
     Raises:
         ConfigError: A file cannot be read or written.
     """
-    authority = [_CA] if tls else []
+    authority, passwords = [CA_NAME] if tls else [], user_passwords(directory)
     with _file_errors(directory):
-        passwords = {user: _password(directory / f"{user}-password") for user in USER_RULES}
         users = b"# Created when the cluster is founded. Later changes here have no effect.\n"
         for user, rules in USER_RULES.items():
             users += f"user {user} on #{redis_hash(passwords[user]).decode()} {rules}\n".encode()
@@ -63,18 +89,38 @@ def write_for_new_cluster(directory: Path, cluster: ClusterFiles, *, tls: bool) 
         for member, config in zip(cluster.members, cluster.configs, strict=True):
             own = {CONFIG_NAME: config.read_bytes(), USERS_NAME: users}
             _write(directory / member.id, shared | own)
-
-        files = _read(directory, names.GATEWAY_PROFILE_NAME, "gateway-password", *authority)
-        url = f"redis://app:{quote(passwords['app'], safe='')}@{GATEWAY_ADDRESS}"
-        files[APP_ENVIRONMENT_NAME] = f"REDIS_URL={url}\n".encode()
-        _write(directory / GATEWAY_DIRECTORY, files)
-
         ignore(directory, f"/{BACKUP_KEYS_NAME}")
         if not (directory / BACKUP_KEYS_NAME).exists():
             add_data_key(str(directory / BACKUP_KEYS_NAME))
-        files = _read(directory, BACKUP_KEYS_NAME, "backup-password", *authority)
-        profile = render_profile(cluster.members, user="backup", cacert="".join(authority))
-        _write(directory / BACKUP_DIRECTORY, files | {BACKUP_PROFILE_NAME: profile.encode()})
+        profile = render_profile(cluster.members, user=BACKUP_USER, cacert="".join(authority))
+        write_for_clients(
+            directory,
+            _read(directory, names.GATEWAY_PROFILE_NAME, *authority),
+            _read(directory, *authority) | {BACKUP_PROFILE_NAME: profile.encode()},
+        )
+
+
+def write_for_clients(
+    directory: Path, gateway: Mapping[str, bytes], backup: Mapping[str, bytes]
+) -> None:
+    """Write the directories of the gateways and the backup machine: these files, and the secrets.
+
+    Raises:
+        ConfigError: A file cannot be read or written.
+    """
+    with _file_errors(directory):
+        password = quote(read_password(password_file(directory, "app")), safe="")
+        files = _read(directory, password_file(directory, names.GATEWAY_USER).name)
+        files[APP_ENVIRONMENT_NAME] = (
+            f"REDIS_URL=redis://app:{password}@{GATEWAY_ADDRESS}\n".encode()
+        )
+        _write(directory / GATEWAY_DIRECTORY, {**gateway, **files})
+        # The guides edit this copy too.
+        if not (copy := directory / names.GATEWAY_PROFILE_NAME).exists():
+            replace_file(copy, gateway[copy.name], mode=0o644)
+        ignore(directory, f"/{BACKUP_KEYS_NAME}")
+        files = _read(directory, BACKUP_KEYS_NAME, password_file(directory, BACKUP_USER).name)
+        _write(directory / BACKUP_DIRECTORY, {**files, **backup})
 
 
 def write_for_member(directory: Path, config: Config, *, is_joining: bool) -> Path:
@@ -147,7 +193,7 @@ def _certificate(directory: Path, config: Config) -> dict[str, bytes]:
     node = ca.for_member(directory, config.node.id, [own, *sorted(extra - members)])
     cluster = tls.cluster_name or ca.cluster_of(directory) or ca.CLUSTER_DEFAULT
     now = datetime.now(UTC)
-    ca.write_certificates(directory, [node], cluster=cluster, days=_CERTIFICATE_DAYS, now=now)
+    ca.write_certificates(directory, [node], cluster=cluster, days=CERTIFICATE_DAYS, now=now)
     return {
         Path(tls.cert_file).name: node.files.certificate.read_bytes(),
         Path(tls.key_file).name: node.files.key.read_bytes(),
@@ -179,10 +225,22 @@ def check_keeps_keys(path: Path, new: bytes) -> None:
         ])  # fmt: skip
 
 
-def _password(path: Path) -> bytes:
-    ignore(path.parent, f"/{path.name}")
-    names.ensure_peer_secret(path)
+def password_file(directory: Path, user: str) -> Path:
+    return directory / f"{user}-{names.PASSWORD_NAME}"
+
+
+def read_password(path: Path) -> bytes:
     return password_of(read_option_file("password file", str(path)))
+
+
+def user_passwords(directory: Path) -> dict[str, bytes]:
+    """Return the password of each user in `USER_RULES`, and first make those that are missing."""
+    paths = {user: password_file(directory, user) for user in USER_RULES}
+    with _file_errors(directory):
+        for path in paths.values():
+            ignore(directory, f"/{path.name}")
+            names.ensure_peer_secret(path)
+    return {user: read_password(path) for user, path in paths.items()}
 
 
 def _read(directory: Path, *files: str) -> dict[str, bytes]:
@@ -193,9 +251,11 @@ def _write(home: Path, files: Mapping[str, bytes]) -> None:
     home.mkdir(mode=0o700, exist_ok=True)
     for name in {USERS_NAME, JOINING_NAME} - files.keys():
         (home / name).unlink(missing_ok=True)
-    for name, data in files.items():
-        check_keeps_keys(home / name, data)
-        is_public = name.endswith(".toml") or name in (_CA, "node.pem")
+    pin = first_pin([home.parent / names.PROFILE_NAME])
+    for name, wanted in files.items():
+        check_keeps_keys(home / name, wanted)
+        data = keeping_pin(home / name, wanted, pin) if name.endswith(".toml") else wanted
+        is_public = name.endswith(".toml") or name in (CA_NAME, "node.pem")
         if not is_public:
             ignore(home.parent, f"/{home.name}/{name}")
         replace_file(home / name, data, mode=0o644 if is_public else 0o600)

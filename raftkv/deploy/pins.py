@@ -13,7 +13,7 @@ import os
 import re
 import stat
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -97,6 +97,33 @@ def write_settings(path: str | Path, settings: Mapping[str, str]) -> None:
         replace_file(path, file.data, mode=stat.S_IMODE(os.stat(path).st_mode))
     except OSError as error:
         raise ConfigError([f"{path}: cannot be written: {error.strerror or error}"]) from None
+
+
+def first_pin(paths: Iterable[Path]) -> str:
+    """Return the first pin in those of these files that can be read; empty if there is none."""
+    for path in paths:
+        with contextlib.suppress(ConfigError):
+            if pin := read_pin_file(path).pin:
+                return pin
+    return ""
+
+
+def keeping_pin(path: Path, data: bytes, default: str) -> bytes:
+    """Return new UTF-8 content for a config or a profile, with the pin that the file has now.
+
+    A pin in the new content prevails, and `default` is for a file that has none. A config that
+    stays in its cluster also keeps its address token.
+    """
+    text = data.decode()
+    new = PinFile(path, text, "utf-8", _parse(text))
+    if not new.pin and (pin := first_pin([path]) or default):
+        new = with_setting(new, "cluster_id", pin)
+    with contextlib.suppress(ConfigError):
+        old = read_pin_file(path)
+        token = old.document.get("node", {}).get("address_token")
+        if token and old.pin == new.pin and "address_token" not in new.document.get("node", {}):
+            new = with_setting(new, "address_token", str(token))
+    return new.data
 
 
 def _parse(text: str) -> dict[str, Any]:

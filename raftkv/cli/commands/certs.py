@@ -86,19 +86,24 @@ def certs(
     else:
         nodes = ca.for_hosts(directory, _split(hosts))
     nodes = [node._replace(hosts=(*node.hosts, *extra_hosts)) for node in nodes]
-    now = datetime.now(UTC)
+    now, authority = datetime.now(UTC), ca.files_of(directory, ca.CA_NAME)
+    is_replaced = bool(issued) and not authority.certificate.exists()
     try:
         ca_ends = ca.write_certificates(
             directory, nodes, cluster=cluster, clients=clients, days=days, now=now
         )
     except ConfigError as error:
         refuse(error)
-    authority = ca.files_of(directory, ca.CA_NAME)
     click.echo(f"{authority.certificate} is the CA: nodes and clients trust it")
     click.echo(f"{authority.key} is the CA's private key: keep it away from the nodes")
     owners = [(node.files, (*node.hosts, node.id)[0]) for node in nodes]
     for files, owner in (*owners, *((ca.files_of(directory, name), name) for name in clients)):
         click.echo(f"{files.certificate} and {files.key} are for {owner}")
+    if is_replaced:
+        terminal.echo_warning(
+            f"{authority.certificate} is a new CA: nodes and clients that trust only the old one "
+            "refuse these certificates"
+        )
     # A certificate's dates have no fractions of a second.
     if ca_ends < now.replace(microsecond=0) + timedelta(days=days):
         terminal.echo_warning(f"the CA expires on {ca_ends:%Y-%m-%d}, and the certificates with it")

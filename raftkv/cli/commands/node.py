@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import click
 
 from raftkv.cli import terminal
-from raftkv.errors import ConfigError, StorageError
+from raftkv.deploy import CERTIFICATE_DAYS
+from raftkv.errors import ConfigError, RaftKvError, StorageError
 
 if TYPE_CHECKING:
     from raftkv.config.loader import LoadedConfig
@@ -42,8 +43,8 @@ CLUSTER = click.option(
          "[default: that of the existing certificates, or raftkv]",
 )  # fmt: skip
 DAYS = click.option(
-    "--days", type=click.IntRange(1, 3650), default=365, show_default=True, metavar="N",
-    help="How long the certificates are valid.",
+    "--days", type=click.IntRange(1, 3650), default=CERTIFICATE_DAYS, show_default=True,
+    metavar="N", help="How long the certificates are valid. Safari accepts at most 825.",
 )  # fmt: skip
 EXTRA_HOSTS = click.option(
     "--extra-host", "extra_hosts", multiple=True, metavar="HOST",
@@ -206,11 +207,13 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
 @click.option("--routing", type=ROUTINGS, default="proxy", show_default=True, help=ROUTING_HELP)
 @click.option("--standalone", is_flag=True, help=STANDALONE_HELP)
 @click.option("--durable-pubsub", is_flag=True, help=DURABLE_PUBSUB_HELP)
-@click.option("--force", is_flag=True, help="Replace existing config files, but never the secret.")
+@click.option("--force", is_flag=True, help="Replace existing config files; keep secrets and pins.")
+@click.option("--adopt", "adopts", is_flag=True,
+              help="Complete the DIR of a cluster that 0.4.0 or earlier deployed.")  # fmt: skip
 def init(
     nodes: int, observers: int | None, witnesses: int | None, hosts: str | None, directory: Path,
     base_port: int, routing: str, standalone: bool, force: bool, tls: bool, cluster: str | None,
-    extra_hosts: tuple[str, ...], days: int, durable_pubsub: bool,
+    extra_hosts: tuple[str, ...], days: int, durable_pubsub: bool, adopts: bool,
 ) -> None:  # fmt: skip
     """Write a config file for each node, and the secret that the nodes share.
 
@@ -219,8 +222,12 @@ def init(
     each node, gateway and backup machine, with the users app, gateway and backup.
     """
     from raftkv.deploy.cluster_files import RoleCounts, write_cluster, write_for_hosts
-    from raftkv.deploy.machine_directories import write_for_new_cluster
+    from raftkv.deploy.machine_directories import secrets_to_be_made, write_for_new_cluster
+    from raftkv.deploy.pins import first_pin
 
+    if adopts:
+        _adopt(directory)
+        return
     check_routing(routing, standalone=standalone)
     if tls and hosts is None:
         raise click.UsageError("--tls needs --hosts; for a local cluster, see `raftkv certs`.")
@@ -231,6 +238,7 @@ def init(
     names = [host.strip() for host in (hosts or "").split(",") if host.strip()]
     roles = RoleCounts(observers or 0, witnesses or 0)
     try:
+        new = secrets_to_be_made(directory, tls=tls) if force and hosts is not None else []
         if tls:
             from raftkv.deploy.tls_cluster import write_with_tls
 
@@ -265,6 +273,13 @@ def init(
             write_for_new_cluster(directory, files, tls=tls)
     except ConfigError as error:
         refuse(error)
+    for path in new:
+        terminal.echo_warning(f"{path} is new; a cluster that already runs does not know it")
+    if pin := first_pin(files.configs):
+        terminal.echo_warning(
+            f"the files stay pinned to cluster {pin}, and so found no other. For a new cluster, "
+            "use another --dir"
+        )
     notes = ["" if one.role == "voter" else f" ({one.role})" for one in files.members]
     if hosts is not None:
         _say_where_files_belong(files, names, notes, tls=tls)
@@ -279,6 +294,26 @@ def init(
         "\nStart each node from this directory, because the data and secret paths are relative:"
     )
     click.echo(f"  raftkv start --config {files.configs[0]}")
+
+
+def _adopt(directory: Path) -> None:
+    from raftkv.cli.commands.init_adopt import adopt
+    from raftkv.deploy import machine_directories as names
+
+    context = click.get_current_context()
+    sources = map(context.get_parameter_source, context.params.keys() - {"adopts", "directory"})
+    if any(source is not click.core.ParameterSource.DEFAULT for source in sources):
+        raise click.UsageError("--adopt takes only --dir; the profile there describes the cluster.")
+    try:
+        adopt(directory)
+    except ConfigError as error:
+        refuse(error)
+    except (OSError, RaftKvError) as error:
+        terminal.echo_error(error)
+        raise SystemExit(terminal.exit_code_of(error)) from None
+    click.echo("Copy each directory to its machine, and run `raftkv install DIR --force` as root:")
+    click.echo(f"  {directory / names.GATEWAY_DIRECTORY} on each application machine")
+    click.echo(f"  {directory / names.BACKUP_DIRECTORY} on the backup machine")
 
 
 def _say_where_files_belong(

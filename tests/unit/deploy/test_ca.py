@@ -284,6 +284,13 @@ def test_init_writes_one_directory_per_machine():
     }
 
 
+@pytest.mark.parametrize("words", [INIT, ["certs", "--dir", "new", "--member", "n1=a.example"]])
+def test_certificates_last_five_years(words):
+    assert run_command(words).exit_code == 0
+    (certificate,) = parse_certificates(Path("new/n1/node.pem").read_bytes())
+    assert (certificate.not_valid_after_utc - datetime.now(UTC)).days // 365 == 5
+
+
 def test_init_again_replaces_nothing_and_with_force_keeps_the_secrets():
     def files():
         return {str(path): path.read_bytes() for path in Path("new").rglob("*") if path.is_file()}
