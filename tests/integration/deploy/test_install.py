@@ -2,9 +2,11 @@
 
 import pytest
 
-from tests.support.deploy.deployment import Operator, voters
+from tests.support.deploy.deployment import Operator, prepare_by_hand, voters
 from tests.support.deploy.hosts import Hosts
-from tests.support.guides import blocks, printed
+from tests.support.guides import blocks, printed, released_blocks
+from tests.support.programs import require_tool
+from tests.support.releases import RELEASES, check_out
 
 pytestmark = pytest.mark.slow
 
@@ -13,6 +15,9 @@ find /etc/raftkv /etc/systemd/system /etc/passwd -type f -exec sha256sum {} + 2>
 systemctl show --property MainPID raftkv raftkv-gateway
 systemctl show --property ActiveState raftkv-archive
 """
+
+
+ENABLED = "find /etc/systemd/system -type l -name 'raftkv*' -printf '%f\\n'"
 
 
 def refused(host, command):
@@ -101,3 +106,87 @@ def test_machines_rejoin_only_beside_a_healthy_majority_or_after_a_recovery():
         assert voters(r2) == ["n1", "n2", "n3"]
         r3.type("systemctl stop raftkv")
         assert r2.type("raftkv append greeting !") == "6\n"
+
+
+def test_mistakes_are_named_and_enable_nothing_and_a_late_mount_is_awaited():
+    require_tool("redis-server")
+    (move,), (uninstall, delete) = blocks("Correct a host name"), blocks("Uninstall")
+    with Hosts(nodes=1) as hosts:
+        admin, (host,) = hosts.admin, hosts.nodes
+        # The administrator's machine is n2, under a name that nobody else resolves.
+        admin.type("raftkv init --hosts r1.example.net,r2.exmaple.net --dir new")
+        admin.type("scp -r new/n1 new/gateway r1.example.net:")
+        host.type("sed -i s,/var/lib/raftkv,/var/disks/kv, n1/node.toml")
+        host.type("umask 077; mkdir -p /var/disks/kv /var/device; chmod 700 /opt/raftkv")
+        mount = "mount --bind /var/device /var/disks/kv"
+        assert "chmod -R a+rX /opt/raftkv" in host.run(f"{mount}; raftkv install n1").stderr
+        host.type("chmod -R a+rX /opt/raftkv")
+        assert "chmod a+x /var/disks" in host.run("raftkv install n1").stderr
+        assert host.type(ENABLED) == ""
+        assert "cannot reach n2" in host.type("chmod a+x /var/disks; raftkv install n1")
+        early = refused(host, "raftkv install gateway")
+        assert ("install all nodes first" in early, "password is wrong" in early) == (True, False)
+
+        admin.type("raftkv install new/n2")
+        for one in (admin, host):
+            one.type(f"echo {hosts.admin_address} r2.example.net >> /etc/hosts")
+        admin.type("sed -i s/exmaple/example/ new/n2/*.toml")
+        host.type("sed -i s/exmaple/example/ /etc/raftkv/*.toml gateway/gateway.toml")
+        assert "raftkv member move n2" in host.type("raftkv member list 2>&1")
+        move = move.replace("n3", "n2").replace("r3", "r2")
+        assert move.strip() in admin.type("raftkv install new/n2 --force 2>&1")
+        assert "exmaple" not in host.type(f"{move}raftkv member list 2>&1")
+
+        host.type("systemd-run --unit redis redis-server --bind 127.0.0.1 --save ''")
+        hosts.wait_until(lambda: not host.run("redis-cli PING").returncode, "Redis")
+        assert "127.0.0.1:6379 is in use" in host.run("raftkv install gateway").stderr
+        assert sorted(host.type(ENABLED).split()) == ["raftkv-pin.service", "raftkv.service"]
+        host.type("systemctl stop redis; raftkv install gateway; raftkv set greeting hello")
+        assert "raftkv-gateway.socket" in host.type(ENABLED)
+
+        host.type("systemctl stop raftkv; umount /var/disks/kv")
+        assert "is not mounted" in refused(host, "raftkv install /etc/raftkv --force")
+        host.type("systemctl start --no-block raftkv")
+        hosts.wait_until(lambda: "waiting for the mount" in host.log(), "the wait")
+        assert host.type("ls -A /var/disks/kv") == ""
+        assert host.type(f"{mount}; systemctl start raftkv; raftkv get greeting") == "hello\n"
+
+        host.type(uninstall)
+        assert host.type(f"{ENABLED}; systemctl list-units --state=active -q 'raftkv*'") == ""
+        host.type(f"{delete}test -e /var/disks/kv/identity")
+
+
+@pytest.mark.long
+def test_a_cluster_that_0_4_0_deployed_is_adopted():
+    require_tool("redis-cli")
+    (start,) = released_blocks("3. Start", "deploy.md")
+    make_user, prepare, services = released_blocks("Back up")
+    (units,), (adopt,) = (
+        blocks(heading, page="upgrade.md")
+        for heading in ("The units", "Adopt a cluster from 0.4.0")
+    )
+    with Hosts(nodes=1) as hosts:
+        admin, (node,) = hosts.admin, hosts.nodes
+        for host in (admin, node):
+            prepare_by_hand(host)
+        check_out(RELEASES["0.4.0"].commit, admin.file("/usr/local/src/old"))
+        init = f"init --hosts {node.name} --tls --dir ~/new-cluster"
+        admin.type(f"cd /usr/local/src/old; /opt/raftkv/bin/python -m raftkv {init}")
+        admin.type(f"scp new-cluster/n1/* {node.name}:/etc/raftkv/")
+        node.type(f"{start}{make_user}raftkv exec ACL SETUSER app on '>pw' '~shop:*' +get")
+        # It is also the backup machine, and has a gateway without a socket unit.
+        admin.type(prepare + services)
+        admin.type("cp -p /etc/raftkv/{profile,gateway}.toml; systemctl start raftkv-gateway")
+        key, users = admin.type("cat /etc/raftkv/backup.keys"), node.type("raftkv exec ACL LIST")
+
+        admin.type("raftkv pin new-cluster")
+        assert "--adopt" in refused(admin, f"raftkv {init} --force")
+        adopt = adopt.replace("vault.", "admin.")
+        admin.type("echo pw > new-cluster/app-password")
+        assert "created the user gateway" in admin.type(adopt)
+        assert set(users.splitlines()) < set(node.type("raftkv exec ACL LIST").splitlines())
+
+        assert "n1 is ready" in node.type(f"systemctl stop raftkv\n{units}")
+        admin.type("for d in gateway backup; do raftkv install new-cluster/$d --force; done")
+        assert admin.type("cat /etc/raftkv/backup.keys") == key
+        assert "NOPERM" in admin.type('. /etc/raftkv/app.env; redis-cli -u "$REDIS_URL" GET other')
