@@ -18,8 +18,11 @@ from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, mapped_bytes,
 
 _V1_LIMIT: Final = "memory.limit_in_bytes"
 _V2_LIMIT: Final = "memory.max"
+# Above it, the kernel does not kill a process, but slows it down until it seems to hang.
+_V2_HIGH: Final = "memory.high"
 _MACHINE: Final = "the machine's memory"
 _CGROUP: Final = "the cgroup's memory limit"
+_CGROUP_HIGH: Final = "the cgroup's memory.high"
 
 
 class MemoryLimit(NamedTuple):
@@ -49,9 +52,11 @@ class MemoryLimits:
     def _all(self) -> Iterator[MemoryLimit]:
         resident = resident_bytes()
         yield MemoryLimit(_MACHINE, SYSTEM_BYTES, resident)
-        for limit in (*map(_read_limit, self._files), self._hidden_bytes):
-            if limit:
-                yield MemoryLimit(_CGROUP, limit, resident)
+        for file in self._files:
+            if limit := _read_limit(file):
+                yield MemoryLimit(_name_of(file), limit, resident)
+        if self._hidden_bytes:
+            yield MemoryLimit(_CGROUP, self._hidden_bytes, resident)
         yield from _ulimits()
 
     def usable(self, reread: bool) -> list[MemoryLimit]:
@@ -66,19 +71,22 @@ class MemoryLimits:
         meminfo = _read(self._meminfo)
         shares = {_MACHINE: SYSTEM_BYTES}
         if "MemAvailable:" in meminfo:
+            # Swap can take other processes' pages, but this process must fit into real memory.
             free = 1024 * _sum_of(meminfo, "MemAvailable:|SwapFree:")
             shares[_MACHINE] = min(SYSTEM_BYTES, resident + free)
         elif not meminfo and self._shares:
             # No file descriptor is free, or the system has none of these files.
             return self._shares
-        limits = [self._hidden_bytes] if self._hidden_bytes else []
+        if self._hidden_bytes:
+            shares[_CGROUP] = self._hidden_bytes
         for file in self._files:
             if 0 < (limit := _read_limit(file)) < SYSTEM_BYTES:
                 # The kernel drops cached files before it kills, so they do not count.
-                names = "anon|shmem" if file.name == _V2_LIMIT else "total_rss|total_shmem"
+                names = "total_rss|total_shmem" if file.name == _V1_LIMIT else "anon|shmem"
                 used = _sum_of(_read(file.with_name("memory.stat")), names)
-                limits.append(limit - max(0, used - resident))
-        return shares | {_CGROUP: min(limits)} if limits else shares
+                name, share = _name_of(file), limit - max(0, used - resident)
+                shares[name] = min(share, shares.get(name, share))
+        return shares
 
     def smallest_bytes(self) -> int:
         """Return the size of the smallest limit."""
@@ -108,13 +116,17 @@ def _ulimits() -> Iterator[MemoryLimit]:
             yield MemoryLimit(name, soft, mapped_bytes()[position])
 
 
+def _name_of(file: Path) -> str:
+    return _CGROUP_HIGH if file.name == _V2_HIGH else _CGROUP
+
+
 def _sum_of(statistics: str, names: str) -> int:
     """Add up the numbers in the lines that begin with the pattern `names`."""
     return sum(map(int, re.findall(rf"^(?:{names}) +(\d+)", statistics, re.MULTILINE)))
 
 
 def _limit_files(proc: Path) -> Iterator[Path]:
-    """Yield the limit file of the process's cgroup, then those of its visible ancestors."""
+    """Yield the limit files of the process's cgroup, then those of its visible ancestors."""
     own: dict[str, PurePosixPath] = {}
     for line in _read(proc / "cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
@@ -126,7 +138,10 @@ def _limit_files(proc: Path) -> Iterator[Path]:
         if group is not None and group.is_relative_to(root):
             below = group.relative_to(root)
             if ".." not in below.parts:
-                yield from (mount_point / level / name for level in (below, *below.parents))
+                for level in (below, *below.parents):
+                    yield mount_point / level / name
+                    if name == _V2_LIMIT:
+                        yield mount_point / level / _V2_HIGH
 
 
 def _mounts(proc: Path) -> Iterator[tuple[str, str, Path]]:

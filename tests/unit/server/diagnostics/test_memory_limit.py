@@ -84,6 +84,22 @@ def test_the_tightest_cgroup_counts(tmp_path, groups, root, source, files, expec
     assert limits_with(tmp_path, groups, root, source, files).smallest_bytes() == expected
 
 
+@pytest.mark.parametrize("group", ["a", "a/b"])
+def test_memory_high_counts_and_is_named(tmp_path, monkeypatch, group) -> None:
+    monkeypatch.setattr(process_memory, "sizes", lambda: (1000, 0, 0))
+    files = {"a/b/memory.max": 9000, "a/memory.high": "max", "a/b/memory.high": "max"}
+    files |= {f"{group}/memory.high": 5000, f"{group}/memory.stat": "anon 1500"}
+    limits = limits_with(tmp_path, "0::/a/b", "/", V2, files)
+    assert limits.nearest()[:2] == ("the cgroup's memory.high", 5000)
+    assert ("the cgroup's memory.high", 4500, 1000) in limits.usable(True)
+    assert limits.smallest_bytes() == limits.bounds()[0] == 5000
+
+
+def test_swap_never_counts_beyond_the_memory_of_the_machine(tmp_path) -> None:
+    (tmp_path / "meminfo").write_text(f"MemAvailable: 1 kB\nSwapFree: {SYSTEM_BYTES} kB\n")
+    assert MemoryLimits(tmp_path / "self").usable(True)[0].limit_bytes == SYSTEM_BYTES
+
+
 def test_a_changed_limit_is_seen(tmp_path) -> None:
     files = {"a/memory.limit_in_bytes": 5000, "a/memory.stat": "hierarchical_memory_limit 5000"}
     limits = limits_with(tmp_path, "4:memory:/a", "/", V1, files)
