@@ -21,7 +21,7 @@ COMPILED: Final = _names("""
     kv.acl: checker checker_cache legacy_checker requests
     kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map
     kv.apply: batch_codec exactly_once fast_path forward_markers gateway_sessions small_commands
-    kv.apply: state_hash tentative transactions
+    kv.apply: growth state_hash tentative transactions
     kv.catalog: arguments cluster_version databases key_specs request_keys
     kv.commands: counters expire generic hash_value hashes lists sets sorted_set_ranges sorted_sets
     kv.commands: messages sorted_set_value strings

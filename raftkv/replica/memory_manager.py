@@ -1,8 +1,9 @@
 """Keeps the dataset within the memory of the leader and of a quorum.
 
 Each data node measures its own capacity and tells its peers. The leader logs the cluster's, which
-then acts like `maxmemory`. So measurements decide only what is logged, and never a result of apply.
-While the dataset is far from every limit, nothing is sent or logged.
+then acts like `maxmemory`, and a ceiling above it, which no command may pass. So measurements
+decide only what is logged, and never a result of apply. While the dataset is far from every limit,
+nothing is sent or logged.
 """
 
 from __future__ import annotations
@@ -13,12 +14,18 @@ from typing import Final
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.entry_memory import OVERSHOOT_BYTES_MAX
-from raftkv.kv.state.memory_accounting import UNLIMITED
+from raftkv.kv.state.memory_accounting import UNLIMITED, headroom_above
 from raftkv.kv.store import KvStore
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.fitness import RECOVERED_MS
 from raftkv.replica.memory import frames
-from raftkv.replica.memory.estimate import CAPACITY_BYTES_MIN, CapacityEstimate, Gauge, margin_of
+from raftkv.replica.memory.estimate import (
+    CAPACITY_BYTES_MIN,
+    CapacityEstimate,
+    Gauge,
+    ceiling_above,
+    margin_of,
+)
 from raftkv.replica.write_path import WritePath
 from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration, Member, NodeId, size_text
@@ -213,19 +220,39 @@ class MemoryManager(LeaderProposal):
         elif now_ms - self._calm_ms < _SPIKE_MS:
             self._writes.headroom.proposed_capacity = wanted
             return None
+        measured = wanted
         if 0 < logged < wanted and store.caches.headroom_bytes:
             # A snapshot holds on to evicted values. Caches that had to shrink leave room for them.
             wanted = max(logged, wanted - max(0, wanted - self._kept_bytes) // 3)
         # Far above the limit, a consumer's script could not even note which job it has taken.
         wanted = max(wanted, min(logged or UNLIMITED, dataset - OVERSHOOT_BYTES_MAX // 2))
-        if not _differs(logged, wanted, dataset):
+        command: Command = (int(Opcode.LIMIT_MEMORY), wanted)
+        is_due = _differs(logged, wanted, dataset)
+        if store.cluster_version >= cluster_version.MEMORY_CEILING:
+            ceiling = max(ceiling_above(measured), wanted) + _headroom_at(store, wanted)
+            command += (ceiling,)
+            is_due = is_due or _is_new_ceiling(store, ceiling)
+        if not is_due:
             return None
         self._writes.headroom.proposed_capacity = wanted
-        return (int(Opcode.LIMIT_MEMORY), wanted)
+        return command
 
 
 def _held_bytes(store: KvStore) -> int:
     return store.dataset_bytes + store.history.byte_count
+
+
+def _headroom_at(store: KvStore, capacity: int) -> int:
+    return min(store.caches.headroom_bytes, headroom_above(capacity))
+
+
+def _is_new_ceiling(store: KvStore, ceiling: int) -> bool:
+    """Whether a ceiling is worth logging; always if the last one cuts into the caches' headroom."""
+    logged, capacity, dataset = store.ceiling_bytes, store.capacity_bytes, store.dataset_bytes
+    if logged < capacity + _headroom_at(store, capacity):
+        return True
+    # Apply does not lower it below the data.
+    return _differs(logged, max(ceiling, min(logged, dataset)), dataset)
 
 
 def _is_near(capacity: int, dataset: int) -> bool:

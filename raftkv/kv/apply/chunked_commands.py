@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from raftkv.encoding.byte_buffer import ByteAssembler
 from raftkv.errors import CommandError, ProtocolError
+from raftkv.kv.apply.growth import check_growth
 from raftkv.kv.catalog.opcodes import (
     GROWING_OPCODES,
     INTERNAL_ERROR,
@@ -189,9 +190,12 @@ def whole_handler(handlers: Mapping[int, Handler]) -> Handler:
             if type(opcode) is int and opcode in _KNOWN:
                 raise TypeError("this command cannot be chunked")
             raise ProtocolError(f"opcode {opcode!r} is not known to this version")
-        if keyspace.dataset.used > keyspace.dataset.bound and opcode in GROWING_OPCODES:
+        used = keyspace.dataset.used
+        if used > keyspace.dataset.bound and opcode in GROWING_OPCODES:
             raise CommandError(OUT_OF_MEMORY)
-        return handler(keyspace, whole)
+        result = handler(keyspace, whole)
+        check_growth(keyspace, whole, used)
+        return result
 
     return execute
 

@@ -132,14 +132,15 @@ def execute_wrapped(
 ) -> tuple[object, int]:
     """Execute the command inside ONCE; return its result, which may be an error, and its size."""
     result: object
-    revision = keyspace.revision
+    dataset = keyspace.dataset
+    revision, used = keyspace.revision, dataset.used
     try:
         try:
-            if keyspace.dataset.used > keyspace.dataset.bound and inner[0] in GROWING_OPCODES:
+            if used > dataset.bound and inner[0] in GROWING_OPCODES:
                 raise CommandError(OUT_OF_MEMORY)
             result = GUARD.run(handler, keyspace, inner)
-            if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
-                transactions.charge_result(keyspace, inner, result)
+            if dataset.used > dataset.ceiling or keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
+                transactions.check_memory(keyspace, inner, result, used)
         except AbortError as error:
             keyspace.roll_back(revision)
             result = ErrorReply(error.message)

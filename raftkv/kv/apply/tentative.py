@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from raftkv.errors import CommandError
 from raftkv.kv.apply import chunked_commands
 from raftkv.kv.apply.batch_codec import DecodedBatch
-from raftkv.kv.apply.transactions import charge_result
+from raftkv.kv.apply.transactions import check_memory
 from raftkv.kv.catalog.opcodes import (
     GROWING_OPCODES,
     INTERNAL_ERROR,
@@ -53,13 +53,14 @@ def execute(
     """
     if command[0] in NEEDS_HISTORY:
         return None
-    revision = keyspace.revision
+    dataset = keyspace.dataset
+    revision, used = keyspace.revision, dataset.used
     try:
-        if keyspace.dataset.used > keyspace.dataset.bound and command[0] in GROWING_OPCODES:
+        if used > dataset.bound and command[0] in GROWING_OPCODES:
             return ErrorReply(OUT_OF_MEMORY)
         result = GUARD.run(handlers[command[0]], keyspace, command)
-        if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
-            charge_result(keyspace, command, result)
+        if dataset.used > dataset.ceiling or keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
+            check_memory(keyspace, command, result, used)
     except AbortError as error:
         keyspace.roll_back(revision)
         return ErrorReply(error.message)

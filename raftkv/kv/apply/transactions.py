@@ -20,6 +20,7 @@ import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.apply.event_recording import recording
+from raftkv.kv.apply.growth import check_growth, exceeds_ceiling
 from raftkv.kv.apply.registry import HANDLERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
@@ -222,6 +223,17 @@ def _holds(keyspace: Keyspace, key: bytes, target: int, comparison: int, operand
     return compare(0 if entry is None else entry[position], operand)
 
 
+def check_memory(keyspace: Keyspace, command: Command, result: object, used_before: int) -> None:
+    """Check a command that has just run against the ceiling, and against its entry's limit.
+
+    Raises:
+        AbortError: The command must be undone.
+    """
+    check_growth(keyspace, command, used_before)
+    if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
+        charge_result(keyspace, command, result)
+
+
 def charge_result(keyspace: Keyspace, command: Command, result: object) -> None:
     """Count a command's result against the log entry's memory limit.
 
@@ -258,9 +270,13 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
     # Do this before computing the limit: a dry run holds more expired keys, and must not gain room
     # from them.
     _remove_expired(keyspace, commands)
-    bytes_max = _dataset_limit(keyspace, commands) if keyspace.dataset.limit else UNLIMITED
+    dataset = keyspace.dataset
+    used = dataset.used
+    bytes_max = _dataset_limit(keyspace, commands) if dataset.limit else UNLIMITED
     try:
         _run(keyspace, commands, results, bytes_max)
+        if dataset.used > dataset.ceiling:
+            _check_total_growth(keyspace, commands, used)
     except AbortError as error:
         keyspace.roll_back(revision)
         keyspace.system.scripts, keyspace.system.users, keyspace.batch.random_state = (
@@ -272,11 +288,22 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
     return results
 
 
+def _had_dry_run(commands: list[Command]) -> bool:
+    """Whether a transaction holds the effects of scripts, so its limits were already enforced."""
+    return any(command[0] == _SCRIPTED for command in commands)
+
+
+def _check_total_growth(keyspace: Keyspace, commands: list[Command], used_before: int) -> None:
+    """Raise `AbortError` if a client's transaction has added data above the ceiling."""
+    if not _had_dry_run(commands) and exceeds_ceiling(
+        keyspace, [*commands, *keyspace.batch.script_effects], used_before
+    ):
+        raise AbortError(OUT_OF_MEMORY)
+
+
 def _dataset_limit(keyspace: Keyspace, commands: list[Command]) -> int:
     """Return the dataset size above which a client's transaction is aborted."""
-    # For a transaction with scripts, the dry run has already enforced the limit.
-    had_dry_run = any(command[0] == _SCRIPTED for command in commands)
-    if keyspace.cluster_version < cluster_version.OVERSHOOT_LIMIT or had_dry_run:
+    if keyspace.cluster_version < cluster_version.OVERSHOOT_LIMIT or _had_dry_run(commands):
         return UNLIMITED
     return keyspace.dataset.overshoot_limit()
 

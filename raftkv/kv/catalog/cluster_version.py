@@ -99,6 +99,8 @@ SHARED_TIME_LIMITS: Final = VERSION_6
 MEMORY_CAPACITY: Final = VERSION_6  # nodes report their capacity, and the leader logs a limit
 UNDEFINED_PRODUCTS: Final = VERSION_6  # ZINTER treats infinity times zero as Redis does
 
+MEMORY_CEILING: Final = VERSION_7  # above a second limit, whatever adds data is undone
+
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1
 WITHOUT_KV_GET_TYPE: Final = VERSION_1

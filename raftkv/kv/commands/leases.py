@@ -14,10 +14,11 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import LEASE, AclRefusal, may_write_all
 from raftkv.kv.algorithms.prng import next_random
-from raftkv.kv.catalog.opcodes import Command, Opcode, ValueCondition
+from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, Opcode, ValueCondition
 from raftkv.kv.commands.operation import ALL_KEYS, NO_KEYS, ONE_KEY, Cost, Keys, Operation
 from raftkv.kv.commands.strings import set_events, set_if, set_with
 from raftkv.kv.state.collection import charge
+from raftkv.kv.state.entry_memory import AbortError
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.leases import LEASE_ID_MAX, Lease
 from raftkv.types import NullArray, Pairs
@@ -27,6 +28,9 @@ MAY_NOT_REVOKE: Final = "NOPERM this user has no permissions to write one of the
 LEASE_EXISTS: Final = "ERR lease exists already"
 TOO_MANY_LEASES: Final = "ERR there are too many leases (limits.leases_max)"
 TOO_MANY_KEYS: Final = "ERR a lease has too many keys (limits.lease_keys_max)"
+# The accounted size of a lease, and of a key's binding to one; part of the log format.
+_LEASE_BYTES: Final = 500
+_BINDING_BYTES: Final = 150
 
 
 def grant(keyspace: Keyspace, command: Command) -> object:
@@ -41,6 +45,7 @@ def grant(keyspace: Keyspace, command: Command) -> object:
         raise CommandError(LEASE_EXISTS)
     if len(held) >= leases_max:
         raise CommandError(TOO_MANY_LEASES)
+    _check_room(keyspace, _LEASE_BYTES)
     if lease_id is None:
         lease_id = _free_id(keyspace)
     keyspace.leases.set(lease_id, Lease(ttl_ms, keyspace.lease_time_ms + ttl_ms))
@@ -136,6 +141,7 @@ def attach(keyspace: Keyspace, command: Command) -> object:
     _require_lease(keyspace, lease_id)
     existing = [key for key in dict.fromkeys(keys) if keyspace.find_for_write(key) is not None]
     _check_key_limit(keyspace, lease_id, existing, keys_max)
+    _check_room(keyspace, _BINDING_BYTES * sum(not keyspace.lease_of(key) for key in existing))
     for key in existing:
         keyspace.bind(key, lease_id)
     keyspace.local.note_lease_changes(existing)
@@ -182,6 +188,13 @@ def _require_lease(keyspace: Keyspace, lease_id: int) -> Lease:
     if lease is None:
         raise CommandError(NO_LEASE)
     return lease
+
+
+def _check_room(keyspace: Keyspace, added: int) -> None:
+    """Raise `AbortError` if the ceiling leaves no room for more leases or bindings."""
+    held = _LEASE_BYTES * len(keyspace.leases.held) + _BINDING_BYTES * keyspace.leases.bound
+    if not keyspace.dataset.has_room_beside(held, added):
+        raise AbortError(OUT_OF_MEMORY)
 
 
 def _check_key_limit(keyspace: Keyspace, lease_id: int, keys: list[bytes], keys_max: int) -> None:

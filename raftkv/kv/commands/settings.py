@@ -14,6 +14,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.memory_accounting import UNLIMITED
 from raftkv.kv.state.settings import (
     COMMAND_TIMEOUT,
     DURABLE_PUBSUB,
@@ -100,13 +101,23 @@ def limit_dataset(keyspace: Keyspace, command: Command) -> object:
 
 
 def limit_memory(keyspace: Keyspace, command: Command) -> object:
-    """Set the dataset size that the nodes have memory for. Operands: bytes, 0 for no limit."""
+    """Set the dataset size that the nodes have memory for.
+
+    Operands: bytes, 0 for no limit; from cluster version 7, the ceiling unless there is none.
+    """
+    dataset, ceiling = keyspace.dataset, 0
+    if len(command) == 3 and keyspace.cluster_version >= cluster_version.MEMORY_CEILING:
+        if command[2].__class__ is not int or not 0 < command[2] < UNLIMITED:
+            raise TypeError("the logged ceiling is not a positive integer")
+        # It is not lowered below the data, which would take the consumers' allowance away.
+        ceiling = max(command[2], min(dataset.ceiling, dataset.used))
+        command = command[:2]
     _, capacity = command
     if keyspace.cluster_version < cluster_version.MEMORY_CAPACITY:
         raise TypeError("a capacity before cluster version 6")
     if capacity.__class__ is not int or capacity < 0:
         raise TypeError("the logged capacity is not a non-negative integer")
-    keyspace.dataset.set_capacity(capacity)
+    dataset.set_capacity(capacity, ceiling)
     return OK
 
 

@@ -250,12 +250,21 @@ class DryRun:
             is_undecided
             or self._keyspace.batch.usage.examined
             or command[0] in tentative.NEEDS_HISTORY
+            or (self._has_backlog and self._depends_on_expiry(command))
         ):
             # KEYS, SCAN and a read that was skipped here may return more in apply. A large result
             # counts against the entry's limits, and a session rolls back a transaction that has
             # one. So no script may follow.
             return msgspec.structs.replace(performed, size=_FILLS_ENTRY)
         return performed
+
+    def _depends_on_expiry(self, command: Command) -> bool:
+        """Whether the ceiling may act otherwise in apply, which has removed more expired keys.
+
+        A command that removes one here seems to add less, and a new ceiling follows the data.
+        """
+        dataset = self._keyspace.dataset
+        return dataset.used > dataset.ceiling or command[0] == Opcode.LIMIT_MEMORY
 
     def _try(self, command: Command, *, logs_reply: bool) -> DryRunResult:
         """Execute a command under the guard; if it exceeds a limit, log its error instead."""
@@ -300,6 +309,7 @@ class DryRun:
             result = tentative.execute(keyspace, self._handlers, command, report)
         finally:
             local.cache_reads = cache_reads
+            keyspace.batch.script_effects.clear()
         if not self._scripting.done:
             local.hits, local.misses = hits, misses
             del local.denied[denied:]

@@ -19,8 +19,9 @@ import msgspec
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.apply.exactly_once import RESULT_TOO_LARGE
+from raftkv.kv.apply.growth import exceeds_ceiling
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
+from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, ErrorReply, Opcode
 from raftkv.kv.guard import GUARD
 from raftkv.kv.lua.host import ScriptHost
 from raftkv.kv.scripts.eval import Budget, UndoneError
@@ -143,7 +144,7 @@ class Scripting:
         keep_effects = False
         result: object = None
         try:
-            result = runner.run(keyspace, command, budget, may_write=command[0] == _EVAL)
+            result = _run_below_ceiling(runner, keyspace, command, budget)
             if self._result_bytes_max and size_of(result) > self._result_bytes_max:
                 result = ErrorReply(RESULT_TOO_LARGE.message)
             else:
@@ -169,6 +170,8 @@ class Scripting:
             self._time_left_ms(keyspace)
         elif keep_effects:
             self.reply_bytes += runner.reply_bytes
+        if self._result_bytes_max:
+            batch.script_effects += output.effects
         self.done.append(ScriptOutcome(result, tuple(output.effects), size))
         return result
 
@@ -247,3 +250,21 @@ class Scripting:
             )
         self._lua.calls.cluster_version, self._lua.calls.host = self._version, self.host
         return self._lua
+
+
+def _run_below_ceiling(
+    runner: Runner, keyspace: Keyspace, command: Command, budget: Budget
+) -> object:
+    """Run a script; raise `UndoneError` if it adds data above the ceiling, even if it fails."""
+    used = keyspace.dataset.used
+    try:
+        result = runner.run(keyspace, command, budget, may_write=command[0] == _EVAL)
+    except CommandError as error:
+        if isinstance(error, UndoneError) or not exceeds_ceiling(
+            keyspace, runner.calls.output.effects, used
+        ):
+            raise
+    else:
+        if not exceeds_ceiling(keyspace, runner.calls.output.effects, used):
+            return result
+    raise UndoneError(OUT_OF_MEMORY)

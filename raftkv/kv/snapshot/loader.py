@@ -183,7 +183,7 @@ class SnapshotLoader:
         if DEFAULT not in keyspace.system.users.by_name:
             raise ProtocolError("snapshot has no default user")
         keyspace.dataset.set_limit(meta.dataset_bytes_max)
-        keyspace.dataset.set_capacity(meta.capacity)
+        keyspace.dataset.set_capacity(meta.capacity, meta.ceiling)
         return KvStore.restored(keyspace, meta)
 
     def _take(self, kind: int, body: memoryview) -> None:
@@ -264,6 +264,8 @@ class SnapshotLoader:
             raise unknown(f"unsupported cluster version {meta.level} in snapshot")
         if meta.capacity and (meta.capacity < 0 or meta.level < cluster_version.MEMORY_CAPACITY):
             raise ProtocolError("corrupt snapshot: its capacity is negative or unexpected")
+        if meta.ceiling and (meta.ceiling < 0 or meta.level < cluster_version.MEMORY_CEILING):
+            raise ProtocolError("corrupt snapshot: its ceiling is negative or unexpected")
         self.meta = meta
 
     def _take_keys(self, body: memoryview) -> None:

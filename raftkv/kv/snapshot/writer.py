@@ -145,6 +145,7 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         dataset_bytes_max: The replicated `maxmemory`, or 0 for none; absent in format 1.
         level: The cluster version; from format 3.
         capacity: The replicated capacity; from cluster version 6, and absent if 0.
+        ceiling: The replicated ceiling; from cluster version 7, and absent if 0.
     """
 
     format: int = FORMAT_VERSION
@@ -159,12 +160,12 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     dataset_bytes_max: int = 0
     level: int = 0
     capacity: int = 0
+    ceiling: int = 0
 
     def body(self) -> dict[str, Any]:
         """Return the header fields that this snapshot format includes, in order."""
         missing = _MISSING.get(self.format, frozenset())
-        if not self.capacity:
-            missing |= {"capacity"}
+        missing |= {name for name in ("capacity", "ceiling") if not getattr(self, name)}
         return {name: getattr(self, name) for name in self.__struct_fields__ if name not in missing}
 
 
@@ -216,6 +217,7 @@ class StateSnapshot:
             dataset_bytes=keyspace.dataset.used,
             dataset_bytes_max=keyspace.dataset.maxmemory,
             capacity=keyspace.dataset.capacity,
+            ceiling=keyspace.dataset.stored_ceiling,
             history=HistoryMeta(
                 compacted=history.compacted,
                 revisions_kept=history.revisions_kept,

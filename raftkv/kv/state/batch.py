@@ -18,6 +18,7 @@ class BatchState:
         expired: Keys removed by expiry.
         usage: Large values that the batch has written and returned.
         run_script: Takes the keyspace and a script command, and runs it. Set only in a dry run.
+        script_effects: In a dry run, the writes of the current command's scripts so far.
     """
 
     __slots__ = (
@@ -26,6 +27,7 @@ class BatchState:
         "random_state",
         "revision_before",
         "run_script",
+        "script_effects",
         "usage",
     )
 
@@ -36,3 +38,4 @@ class BatchState:
         self.expired: list[bytes] = []
         self.usage = EntryUsage()
         self.run_script: Callable[[Any, tuple[Any, ...]], object] | None = None
+        self.script_effects: list[tuple[Any, ...]] = []

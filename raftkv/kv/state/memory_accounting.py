@@ -20,6 +20,10 @@ ENTRY_BYTES: Final = 290
 DEADLINE_BYTES: Final = 112
 # Stands for "no limit": larger than any dataset.
 UNLIMITED: Final = 1 << 61  # Compiled code keeps this in a register, unlike 1 << 62.
+# Part of the log format: how far consumers may exceed the ceiling, besides a 256th of it; and the
+# size up to which scripts, and leases, need no room below it.
+_CONSUMER_BYTES: Final = 2 * 1024 * 1024
+_SIDE_BYTES_FREE: Final = 1024 * 1024
 
 
 def bytes_of(key: bytes, value: Any, deadline_ms: int) -> int:
@@ -45,13 +49,14 @@ class DatasetSize:
         capacity: The replicated size that the nodes have memory for, or 0 if they have plenty.
         limit: The lower of the two, or 0 for none.
         bound: The same plus the headroom of caches, or `UNLIMITED` for none.
+        ceiling: The size that no command may take the dataset past, or `UNLIMITED` for none.
     """
 
-    __slots__ = ("_headroom", "bound", "capacity", "limit", "maxmemory", "used")
+    __slots__ = ("_headroom", "bound", "capacity", "ceiling", "limit", "maxmemory", "used")
 
     def __init__(self) -> None:
         self.used = self.maxmemory = self.capacity = self.limit = self._headroom = 0
-        self.bound = UNLIMITED
+        self.bound = self.ceiling = UNLIMITED
 
     def set_limit(self, maxmemory: int) -> None:
         """Set the size above which commands that may add data are refused; 0 for none."""
@@ -62,9 +67,29 @@ class DatasetSize:
             self.limit = min(capacity, maxmemory or UNLIMITED)
             self.bound = min(self.bound, capacity + min(self._headroom, headroom_above(capacity)))
 
-    def set_capacity(self, capacity: int) -> None:
-        self.capacity = capacity
+    def set_capacity(self, capacity: int, ceiling: int = 0) -> None:
+        """Set the two limits that follow from the nodes' memory; 0 for none."""
+        self.capacity, self.ceiling = capacity, ceiling or UNLIMITED
         self.set_limit(self.maxmemory)
+
+    @property
+    def stored_ceiling(self) -> int:
+        """The ceiling, or 0 for none."""
+        return 0 if self.ceiling == UNLIMITED else self.ceiling
+
+    def consumer_ceiling(self) -> int:
+        """Return the size that a command which takes work may reach."""
+        return self.ceiling + _CONSUMER_BYTES + self.ceiling // 256
+
+    def has_room_beside(self, held: int, added: int) -> bool:
+        """Whether scripts or leases, which are not part of the dataset, may grow from `held` bytes.
+
+        The leader lowers the ceiling as they use up memory, but not below a minimum. So they must
+        also fit below it by themselves.
+        """
+        if added <= 0 or held + added <= _SIDE_BYTES_FREE:
+            return True
+        return max(self.used, held) + added <= self.ceiling
 
     def set_headroom(self, headroom: int) -> None:
         self._headroom = headroom

@@ -23,7 +23,7 @@ class Savepoint:
         self._times = keyspace.log_time_ms, keyspace.lease_time_ms
         self._cluster_version = keyspace.cluster_version
         self._dataset_bytes_max = keyspace.dataset.maxmemory
-        self._capacity = keyspace.dataset.capacity
+        self._capacity = keyspace.dataset.capacity, keyspace.dataset.stored_ceiling
         self._batch = batch.random_state, batch.usage, batch.expired
         self._local = local.at_checkpoint, local.ready
         self._system = system.chunks, system.scripts, system.settings, system.users
@@ -63,7 +63,7 @@ class Savepoint:
         batch, local, system = keyspace.batch, keyspace.local, keyspace.system
         keyspace.log_time_ms, keyspace.lease_time_ms = self._times
         keyspace.cluster_version = self._cluster_version
-        keyspace.dataset.capacity = self._capacity
+        keyspace.dataset.set_capacity(*self._capacity)
         keyspace.dataset.set_limit(self._dataset_bytes_max)
         batch.random_state, batch.usage, batch.expired = self._batch
         local.at_checkpoint, local.ready = self._local

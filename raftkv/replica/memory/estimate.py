@@ -28,6 +28,14 @@ def margin_of(size_bytes: int) -> int:
     return min(size_bytes // 4, _BUFFER_BYTES + size_bytes // 10)
 
 
+def ceiling_above(capacity: int) -> int:
+    """Return the dataset size at which a process has used up to half of its reserve.
+
+    Inside the reserve, the capacity falls behind the dataset by half of what the process takes.
+    """
+    return capacity + margin_of(capacity) // 4
+
+
 class _Mark:
     """The process is known to hold `held` accounted bytes within `used` real ones."""
 

@@ -50,7 +50,7 @@ class WitnessStore(KvStore):
         keyspace = witness._keyspace
         keyspace.begin_batch(source.log_time_ms, source.lease_time_ms, 0, source.cluster_version)
         keyspace.dataset.set_limit(source.dataset.maxmemory)
-        keyspace.dataset.set_capacity(source.dataset.capacity)
+        keyspace.dataset.set_capacity(source.dataset.capacity, source.dataset.stored_ceiling)
         keyspace.system.users = source.system.users
         keyspace.system.settings = source.system.settings
         keyspace.system.backup_times = source.system.backup_times

@@ -1,4 +1,4 @@
-"""With default settings and 400 MiB a node, writes get OOM, and the nodes keep running."""
+"""With default settings and little memory, writes get OOM, and the nodes keep running."""
 
 import contextlib
 import itertools
@@ -153,6 +153,89 @@ def test_a_full_node_says_so_and_answers_a_resent_write_with_its_result(tmp_path
         wait_until(lambda: "WARNING memory_full" in node.log_text())
         assert node.call("DEL", "ballast") == 1
         assert node.call("INCR", "n") == 2
+
+
+SMALL_NODE_BYTES = 140 * MIB
+CALL = "return redis.call(unpack(ARGV))"
+ENTRIES, GROUPS = 5000, 40
+
+
+def send_until_refused(wire, requests, depth, refusals_max):
+    """Send pipelines, in turn plain, in MULTI and in scripts; count those with a refusal."""
+    refused = 0
+    for turn, first in enumerate(range(0, len(requests), depth)):
+        part = requests[first : first + depth]
+        forms = part, [("MULTI",), *part, ("EXEC",)], [("EVAL", CALL, 0, *one) for one in part]
+        errors = [str(one) for one in wire.pipeline(forms[turn % 3]) if isinstance(one, Exception)]
+        assert all(OUT_OF_MEMORY in error for error in errors), {*errors}
+        refused += bool(errors)
+        if refused == refusals_max:
+            break
+    return refused
+
+
+def growth_of(kind, count):
+    """Return requests that add data, although `maxmemory` would not refuse them, and a depth."""
+    if kind == "EXPIRE":
+        return [("EXPIRE", n, 9000) for n in range(count)], 500
+    if kind == "HEXPIRE":
+        hundreds = [range(first, first + 100) for first in range(0, count, 100)]
+        return [("HEXPIRE", "hash", 9000, "FIELDS", 100, *fields) for fields in hundreds], 5
+    if kind == "RENAME":
+        return [("RENAME", n, b"%60000d" % n) for n in range(850)], 10
+    reads = [
+        ("XREADGROUP", "GROUP", group, "lazy", "COUNT", 100, "STREAMS", "jobs", ">")
+        for group in range(GROUPS)
+    ]
+    return [read for read in reads for _ in range(ENTRIES // 100)], 10
+
+
+@pytest.mark.parametrize(
+    ("via", "count", "refusals_max", "kinds"),
+    [
+        ("resume", 2000, 3, "EXPIRE HEXPIRE XREADGROUP RENAME"),
+        pytest.param(
+            "resume", 10_000, None, "EXPIRE HEXPIRE XREADGROUP RENAME", marks=pytest.mark.long
+        ),
+        pytest.param(
+            "leader", 10_000, None, "RENAME XREADGROUP HEXPIRE EXPIRE", marks=pytest.mark.long
+        ),
+        pytest.param("follower", 10_000, None, "XREADGROUP RENAME", marks=pytest.mark.long),
+        pytest.param("leader", 20_000, None, "HEXPIRE EXPIRE XREADGROUP", marks=pytest.mark.long),
+    ],
+)
+def test_nothing_that_is_accepted_after_oom_fills_a_node(tmp_path, via, count, refusals_max, kinds):
+    with ProductionCluster(tmp_path, overrides=(*PATIENT, "writes.on_follower=proxy")) as cluster:
+        for node in cluster.nodes:
+            node.module = "tests.support.cluster.node_with_limits"
+            node.environment = {"CGROUP_BYTES": str(SMALL_NODE_BYTES)}
+        cluster.start()
+        cluster.wait_until_upgraded()
+        with Wire(cluster.entry(via), timeout_s=60) as wire:
+            wire.call("SELECT", 3)
+            for first in range(0, ENTRIES, 500):
+                wire.pipeline([("XADD", "jobs", f"1-{first + n}", "f", "v") for n in range(500)])
+            for group in (*range(GROUPS), "workers"):
+                assert wire.call("XGROUP", "CREATE", "jobs", group, 0) == b"OK"
+            for first in range(0, count, 500):
+                pairs = [word for n in range(first, first + 500) for word in (n, "v")]
+                wire.pipeline([("MSET", *pairs), ("HSET", "hash", *pairs)])
+            while str(wire.pipeline([("RPUSH", "q", JOB)] * 10)[0]) != OUT_OF_MEMORY:
+                pass
+            refused = [
+                send_until_refused(wire, *growth_of(kind, count), refusals_max)
+                for kind in kinds.split()
+            ]
+            assert max(node.memory_peak_bytes() for node in cluster.nodes) < SMALL_NODE_BYTES
+            assert refused[-1]
+            read = ("XREADGROUP", "GROUP", "workers", "w", "COUNT", 500, "STREAMS", "jobs", ">")
+            for _ in range(ENTRIES // 500):
+                ((_, entries),) = wire.call(*read)
+                assert wire.call("XACK", "jobs", "workers", *(one[0] for one in entries)) == 500
+            assert wire.call(*read) is None
+            check_all_agree(cluster)
+            assert wire.call("DEL", "q", "jobs", "hash") == 3
+            wait_until(lambda: wire.call("SET", "k", "v") == b"OK", "writes resume")
 
 
 @pytest.mark.long

@@ -8,11 +8,12 @@ from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OK, OUT_OF_MEMORY, ErrorRe
 from raftkv.kv.state.savepoints import Savepoint
 from raftkv.replica.memory import frames
 from raftkv.replica.writes.witness_store import WitnessStore
-from tests.support.kv.commands import multi
+from tests.support.kv.commands import multi, parsed
 from tests.support.kv.driver import apply, load_snapshot, snapshot_bytes, store_at
 from tests.support.repo import GOLDEN
 
 LIMIT, SET = int(Opcode.LIMIT_MEMORY), (int(Opcode.SET), b"k", b"v")
+EXPIRE = parsed("EXPIRE k 9")
 COMMANDS = [SET, (LIMIT, 100)]
 FULL = ErrorReply(OUT_OF_MEMORY)
 
@@ -42,9 +43,30 @@ def test_the_entry_and_the_snapshot_are_those_of_the_golden_files():
     assert apply(load_snapshot(image), [SET]) == [FULL]
 
 
+def test_the_ceiling_is_that_of_the_golden_files():
+    commands, store = [SET, (LIMIT, 100, 300)], store_at(7)
+    assert encode_batch(0, 0, 0, commands) == (GOLDEN / "kv/batch-2-ceiling.bin").read_bytes()
+    assert apply(store, commands) == [OK, OK]
+    image = (GOLDEN / "kv/image-5-ceiling.bin").read_bytes()
+    assert snapshot_bytes(store) == image
+    assert apply(load_snapshot(image), [EXPIRE]) == [FULL]
+    store.begin_again(1000, 7)
+    assert apply(store, [EXPIRE]) == [1]
+
+
+def test_a_full_store_of_version_6_has_no_ceiling_until_one_is_logged():
+    store = load_snapshot((GOLDEN / "kv/image-5-capacity.bin").read_bytes())
+    persist = parsed("PERSIST k")
+    assert apply(store, [EXPIRE, persist, (int(Opcode.SET_LEVEL), 7), EXPIRE, persist])[3] == 1
+    assert apply(store, [(LIMIT, 100, 300), EXPIRE, (LIMIT, 0), EXPIRE]) == [OK, FULL, OK, 1]
+
+
 @pytest.mark.parametrize(
     ("version", "command"),
-    [(5, (LIMIT, 1)), (6, (LIMIT, -1)), (6, (LIMIT, b"1")), (6, multi((LIMIT, 1)))],
+    [
+        *((5, (LIMIT, 1)), (6, (LIMIT, -1)), (6, (LIMIT, b"1")), (6, multi((LIMIT, 1)))),
+        *((6, (LIMIT, 1, 2)), (7, (LIMIT, 1, 0)), (7, (LIMIT, 1, b"2")), (7, (LIMIT, 1, 2, 3))),
+    ],
 )
 def test_an_invalid_entry_changes_nothing(version, command):
     store = store_at(version)

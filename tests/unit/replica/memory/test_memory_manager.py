@@ -167,6 +167,38 @@ def test_nothing_is_sent_or_logged_before_the_cluster_version_has_it(monkeypatch
     assert not any(nodes[0].replica.memory._peers.values())
 
 
+def renames_accepted(cluster):
+    """Rename the keys of `fill` to long names."""
+    names = [(b"k%d" % n, b"%5000d" % n) for n in range(15)]
+    return [execute(cluster, int(Opcode.RENAME), *pair) for pair in names].count("OK")
+
+
+def test_the_ceiling_holds_under_the_next_leader_and_goes_with_the_shortage():
+    cluster, nodes, memories = started(0, 1, 2)
+    fill(cluster)
+    assert renames_accepted(cluster)
+    assert nodes[0].replica.store.dataset_bytes < memories[0].limit - 10_000
+    nodes[0].crash(power_cut=False)
+    cluster.run(2000)
+    assert renames_accepted(cluster) == 0
+    for memory in memories:
+        memory.limit = 1 << 40
+    cluster.run(300)
+    assert leader_of(cluster).replica.store.ceiling_bytes == 0
+
+
+def test_the_ceiling_is_logged_only_once_the_cluster_version_has_it(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster_version, "MEMORY_CEILING", cluster_version.NEWEST + 1)
+        cluster, nodes, _ = started(0, 1, 2)
+        assert (fill(cluster), renames_accepted(cluster)) == (15, 15)
+    cluster.run(300)
+    assert nodes[0].replica.store.ceiling_bytes == nodes[0].replica.store.dataset_bytes
+    last_index = nodes[0].replica.store.applied_index
+    cluster.run(1000)
+    assert nodes[0].replica.store.applied_index < last_index + 3
+
+
 def test_caches_shrink_first_and_a_full_one_is_no_illness():
     cluster, nodes, _ = started(0, 1, 2)
     execute(cluster, int(Opcode.CACHE_ADD), 0, b"c", 1 << 30)

@@ -1,0 +1,79 @@
+"""Undoes a command that has added data above the ceiling; from cluster version 7.
+
+`maxmemory` and the capacity refuse commands by their opcode, before they run. The ceiling lies
+above the capacity, and goes by the bytes that a command, transaction or script has added in total.
+So it holds for every command, and never refuses one that only reads or removes.
+
+Consumers must add a little in order to free more, so they alone may exceed it by a fixed allowance.
+These rules are part of the log format. Design: docs/adr/0085-memory-capacity.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from raftkv.kv.algorithms import persistent_list
+from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, Opcode
+from raftkv.kv.commands.streams.value import Stream
+from raftkv.kv.state.entries import VALUE
+from raftkv.kv.state.entry_memory import AbortError
+from raftkv.kv.state.keyspace import Keyspace
+
+# A consumer of a stream keeps up while it holds one batch of at most this size, and a few others.
+_BATCH_ENTRIES_MAX: Final = 1000
+_OTHER_ENTRIES_MAX: Final = 100
+_DELIVERIES: Final = frozenset(map(int, (Opcode.XREADGROUP, Opcode.XREADGROUP_CLAIM)))
+# With these, a worker takes a job or finishes it.
+_TAKING: Final = frozenset(
+    (
+        *(Opcode.LIST_POP, Opcode.LIST_POP_FIRST, Opcode.LMPOP, Opcode.LMOVE, Opcode.LREM),
+        *(Opcode.ZPOP, Opcode.ZPOP_FIRST, Opcode.ZMPOP, Opcode.ZREM, Opcode.ZREMRANGE),
+        *(Opcode.SPOP, Opcode.SREM, Opcode.XCLAIM, Opcode.XAUTOCLAIM),
+        *(Opcode.XACK, Opcode.XACKDEL, Opcode.XDEL, Opcode.XDELEX),
+    )
+)
+# These check the commands inside them; SCRIPTED was checked when its script ran.
+_WRAPPERS: Final = frozenset(
+    (Opcode.EXEC, Opcode.TXN, Opcode.ONCE, Opcode.WHOLE, Opcode.EVAL, Opcode.SCRIPTED)
+)
+
+
+def exceeds_ceiling(keyspace: Keyspace, commands: Sequence[Command], used_before: int) -> bool:
+    """Whether commands that have just run, starting at `used_before`, must be undone together."""
+    dataset = keyspace.dataset
+    if dataset.used <= dataset.ceiling or dataset.used <= used_before:
+        return False
+    if dataset.used > dataset.consumer_ceiling():
+        return True
+    return not any(_is_consumer(keyspace, command) for command in commands)
+
+
+def check_growth(keyspace: Keyspace, command: Command, used_before: int) -> None:
+    """Check a command that has just run, starting at `used_before`.
+
+    Raises:
+        AbortError: The command must be undone.
+    """
+    if command[0] not in _WRAPPERS and exceeds_ceiling(keyspace, (command,), used_before):
+        raise AbortError(OUT_OF_MEMORY)
+
+
+def _is_consumer(keyspace: Keyspace, command: Command) -> bool:
+    """Whether a command takes work, other than for a consumer that does not acknowledge."""
+    if command[0] not in _DELIVERIES:
+        return command[0] in _TAKING
+    _, count, _, group, consumer, key_count = command[:6]
+    held_max = min(count or _BATCH_ENTRIES_MAX, _BATCH_ENTRIES_MAX) + _OTHER_ENTRIES_MAX
+    return all(
+        _pending_count(keyspace, key, group, consumer) <= held_max
+        for key in command[6 : 6 + key_count]
+    )
+
+
+def _pending_count(keyspace: Keyspace, key: bytes, group_name: bytes, name: bytes) -> int:
+    entry = keyspace.peek(key)
+    stream = None if entry is None else entry[VALUE]
+    group = stream.groups.get(group_name) if isinstance(stream, Stream) else None
+    consumer = None if group is None else group.consumers.get(name)
+    return 0 if consumer is None else persistent_list.size_of(consumer.pending)

@@ -1,0 +1,38 @@
+"""Whole runs under faults, in which the ceiling stays near the data and undoes many commands."""
+
+import random
+
+import pytest
+
+from raftkv.kv.apply import growth
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.replica.memory_manager import MemoryManager
+from tests.support.sim.run import run_seed
+
+pytestmark = [pytest.mark.slow, pytest.mark.pure]
+
+FIRST_SEED = 7_102_000
+MORE_SEEDS = [pytest.param(FIRST_SEED + n, marks=pytest.mark.long) for n in range(1, 30)]
+
+
+@pytest.mark.parametrize("seed", [FIRST_SEED, *MORE_SEEDS])
+def test_a_command_that_the_ceiling_undoes_has_no_effect(monkeypatch, seed):
+    dice, undone = random.Random(seed), []
+
+    def wanted(_manager, store, _configuration, _now_ms):
+        if store.cluster_version < cluster_version.MEMORY_CEILING:
+            return None
+        # With so high a capacity, no command is refused for its opcode.
+        return (int(Opcode.LIMIT_MEMORY), 1 << 30, store.dataset_bytes + dice.choice([1, 1, 600]))
+
+    def counted(message):
+        undone.append(message)
+        return abort(message)
+
+    abort = growth.AbortError
+    monkeypatch.setattr(growth, "AbortError", counted)
+    monkeypatch.setattr(MemoryManager, "_wanted", wanted)
+    monkeypatch.setattr(MemoryManager, "gap_ms", 500)
+    run_seed(seed, duration_ms=15_000)
+    assert undone or seed != FIRST_SEED
