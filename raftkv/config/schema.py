@@ -269,7 +269,7 @@ class TimingConfig:
             "How long a Lua script may run before it fails with no effect. The scripts of one "
             "transaction may take three times as long in total. Other clients wait meanwhile.",
         ),
-    ] = 3000
+    ] = 15_000
     command_timeout_ms: Annotated[
         int,
         Number(

@@ -124,6 +124,7 @@ def losses(then: Surface, now: Surface) -> Iterator[str]:
 def _is_raised(name: str, before: object, after: object) -> bool:
     """Whether a limit was raised, so that it still allows everything it did before."""
     is_limit = name.startswith("limits.") and name.endswith("_max")
+    is_limit = is_limit or name == "timing.script_timeout_ms"
     return is_limit and str(before).isdigit() and str(after).isdigit() and int(after) > int(before)
 
 

@@ -20,7 +20,7 @@ return redis.call('GET', KEYS[1])
 """
 COUNT_IF_THERE = "return redis.call('GET', KEYS[1]) and redis.call('INCR', KEYS[1])"
 
-running = shared_cluster(*PATIENT, started=True)
+running = shared_cluster(*PATIENT, "timing.script_timeout_ms=3000", started=True)
 
 
 def copies_of(cluster, key):

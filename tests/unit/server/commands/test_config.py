@@ -104,4 +104,4 @@ def test_the_list_needs_the_admin_permission():
 def test_the_time_limit_of_scripts_is_shown_but_not_lowered(name):
     client = Node().client()
     assert client.ask(f"CONFIG SET {name} 1") == b"OK"
-    assert client.ask(f"CONFIG GET {name}") == [name.encode(), b"3000"]
+    assert client.ask(f"CONFIG GET {name}") == [name.encode(), b"15000"]

@@ -51,10 +51,10 @@ def test_a_leader_of_0_2_0_is_sent_no_request_that_it_would_drop():
     assert reply.startswith("NOTAPPLIED more than 65536 arguments")
 
 
-def slow_leader(level):
+def slow_leader(level, limit_ms=None):
     """Return a leader on whose clock each command of a script takes about a millisecond."""
     ticks = iter(range(10**9))
-    clockwork = ScriptClock(lambda: next(ticks), TimingConfig().script_timeout_ms, 150)
+    clockwork = ScriptClock(lambda: next(ticks), limit_ms or TimingConfig().script_timeout_ms, 150)
     leader = Leader(Scripting(Limits(), clockwork))
     leader.take((int(Opcode.SET_LEVEL), level))
     return leader
@@ -63,15 +63,16 @@ def slow_leader(level):
 LOOP = "for i=1,ARGV[1] do redis.call('incr','n') end return 1"
 
 
+@pytest.mark.slow
 def test_a_script_gets_seconds_once_all_members_wait_for_a_busy_leader():
-    assert slow_leader(cluster_version.NEWEST).run(LOOP, 2500) == 1
+    assert slow_leader(cluster_version.NEWEST).run(LOOP, 12_000) == 1
     assert "longer than 150 ms" in slow_leader(cluster_version.VERSION_3).run(LOOP, 2500).message
-    error = slow_leader(cluster_version.NEWEST).run(LOOP, 3500)
-    assert "longer than 3000 ms (timing.script_timeout_ms)" in error.message
+    error = slow_leader(cluster_version.NEWEST).run(LOOP, 15_500)
+    assert "longer than 15000 ms (timing.script_timeout_ms)" in error.message
 
 
 def test_the_scripts_of_a_transaction_share_a_time_limit():
-    leader = slow_leader(cluster_version.NEWEST)
+    leader = slow_leader(cluster_version.NEWEST, 3000)
     (error,) = leader.take(multi(*[command("EVAL", LOOP, 0, 2500)] * 6))
     assert error.message.startswith("EXECABORT")
     assert "timing.script_timeout_ms" in error.message
