@@ -67,6 +67,7 @@ BATCH_DERIVED = {
     "random_state",
     "revision_before",
     "run_script",
+    "script_effects",
     "usage",
 }
 LOCAL_DERIVED = {
