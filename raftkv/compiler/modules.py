@@ -40,7 +40,7 @@ COMPILED: Final = _names("""
     replica.caches: seed
     replica.clock: batch_clock log_time time_keeper
     replica.cluster: admission catch_up membership version_upgrade
-    replica.log: disk_space durability group_commit inbox outbox
+    replica.log: disk_space durability group_commit inbox outbox sync_times
     replica.reads: follower_reads linearizable
     replica.runtime: guarded_worker stalls
     replica.snapshots: checkpoints corruption_check schedule snapshotter

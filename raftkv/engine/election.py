@@ -7,8 +7,11 @@ place.
 
 * PySyncObj counts vote messages. Here the votes of a term are a set of distinct members,
   whose disks the configuration must name.
-* A leader whose event loop or disk stalled for an election timeout steps down when it resumes,
-  before it serves anything.
+* A leader whose event loop stalled for an election timeout steps down when it resumes, before it
+  serves anything. So does one whose disk hangs.
+* While its term and vote are not synced, a node neither asks for a pre-vote nor grants one. If that
+  sync was slow, it also waits for the other voters' syncs. Otherwise each election on slow disks
+  would be ended by the next.
 
 PySyncObj's vote handlers and its transition to leader run unchanged behind these guards. Its timers
 are replaced. See the Raft thesis, sections 4.2.3 and 9.6.
@@ -25,9 +28,11 @@ from raftkv.engine.local_node import LocalNode
 from raftkv.engine.membership import Membership
 from raftkv.engine.messages import VoteReply, VoteRequest
 from raftkv.engine.proposals import Proposals
+from raftkv.engine.ready import Synced
 from raftkv.engine.rounds import Rounds
 from raftkv.engine.voter_clocks import VoterClocks
 from raftkv.types import Index, NodeId
+from raftkv.types.disk_speed import HANGING_MS
 
 # Both the minimum time that a node refuses votes after it starts, and the maximum that it promises
 # to a leader. A node that restarts with shorter timeouts has forgotten its earlier promise, so a
@@ -65,6 +70,8 @@ class Election:
         self.prevotes: set[NodeId] | None = None
         # Last time that a candidate with an older log requested a vote that this node may not cast.
         self._needed_ms = detector.leader_contact_ms
+        # Until when the votes of this term may still be waiting for slow disks.
+        self._votes_due_ms = local.now_ms
 
     # -------------------------------------------------------------------- voter
 
@@ -109,11 +116,27 @@ class Election:
         if self.is_sticky() and not message.transfer:
             return
         if message.pre:
-            if self._is_up_to_date(message):
+            if self._is_up_to_date(message) and not self._awaits_votes:
                 self._reply(node_id, message.term, granted=True, pre=True)
             return
         if self._raft.request_vote(node_id, message.term, message.last_index, message.last_term):
+            self.prevotes = None
             self._reply(node_id, message.term, granted=True, pre=False)
+
+    @property
+    def _awaits_votes(self) -> bool:
+        """Whether the election of this term may still be waiting for a disk."""
+        log = self._log
+        return log.hard_state_sequence > log.synced or self._local.now_ms < self._votes_due_ms
+
+    def on_synced(self, item: Synced) -> None:
+        """After a slow sync of a vote, allow the other voters their running sync and the next."""
+        if (
+            self._settings.heartbeat_ms <= item.took_ms <= HANGING_MS
+            and self._log.synced < self._log.hard_state_sequence <= item.sequence
+            and self._raft.leader_id is None
+        ):
+            self._votes_due_ms = self._local.now_ms + min(2 * item.took_ms, HANGING_MS)
 
     def _reply(self, node_id: NodeId, term: int, *, granted: bool, pre: bool) -> None:
         reply = messages.VoteReply(
@@ -248,6 +271,8 @@ class Election:
 
     def _reset_progress(self) -> None:
         """Discard the peers' progress from earlier terms: it could commit what no quorum holds."""
+        # A pre-vote that began while the votes were on their way must not start another term.
+        self.prevotes, self._votes_due_ms = None, self._local.now_ms
         for state in self._members.peers.values():
             self._raft.next_indexes[state.node] = self._raft.noop_index
             self._raft.match_indexes[state.node] = 0
@@ -282,11 +307,14 @@ class Election:
         elif self._local.now_ms >= self._raft.election_deadline_s * 1000:
             # The library's deadline is the earliest possible; other rules only postpone it.
             if self._local.now_ms >= self.due_ms() and self.may_campaign:
-                self._ask_for_prevotes()
+                if self._awaits_votes:
+                    self._raft.postpone_election(self._local.now_ms)
+                else:
+                    self._ask_for_prevotes()
 
     def note_leader_contact(self) -> None:
         """Record a message from the leader, which ends a pre-vote."""
-        self._detector.leader_contact_ms = self._local.now_ms
+        self._detector.leader_contact_ms = self._votes_due_ms = self._local.now_ms
         self.prevotes = None
 
     def step_down_if_stalled(self) -> None:

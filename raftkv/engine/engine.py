@@ -119,6 +119,7 @@ class Engine:
                 self.local.ready.violators.append((item.node, str(error)))
             return
         if type(item) is Synced:
+            self.election.on_synced(item)
             self.log.note_synced(item.sequence)
             self.detector.sync_progress_ms = self.local.now_ms
             return

@@ -15,6 +15,7 @@ from raftkv.engine.local_node import LocalNode
 from raftkv.engine.membership import Membership, PeerState
 from raftkv.engine.ready import PeerBusy
 from raftkv.types import NodeId
+from raftkv.types.disk_speed import HANGING_MS
 
 # Limit: stalls subtracted from one silence. Without it, a node that is always busy would never
 # notice a dead peer.
@@ -142,8 +143,12 @@ class FailureDetector:
         return own + len(spacious) >= quorum
 
     def disk_stalled(self) -> bool:
-        """Whether a write has waited for its sync for an election timeout."""
+        """Whether a write has waited for its sync for so long that the disk counts as hanging."""
         if self._log.synced >= self._log.last_sequence:
             self.sync_progress_ms = self._local.now_ms
             return False
-        return self.is_overdue(self.sync_progress_ms)
+        since_ms = self.sync_progress_ms
+        return (
+            self.is_overdue(since_ms)
+            and self._own_stalls.silence_ms(since_ms, self._local.now_ms) > HANGING_MS
+        )

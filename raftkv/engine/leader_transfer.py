@@ -2,13 +2,15 @@
 
 The leader stops taking proposals, brings one follower up to its last index, and tells it to start
 an election immediately. That election skips the pre-vote and bypasses leader stickiness. If it does
-not succeed within an election timeout, the leader continues.
+not succeed within an election timeout, plus the time for the target's syncs, the leader continues.
 
 PySyncObj's own transfer (`timeout_now`) is not used: stickiness would reject its election, and it
 neither holds proposals back nor gives up.
 """
 
 from __future__ import annotations
+
+from typing import Final
 
 from raftkv.engine.election import Election
 from raftkv.engine.failure_detector import FailureDetector
@@ -18,6 +20,10 @@ from raftkv.engine.membership import Membership
 from raftkv.engine.messages import TimeoutNow
 from raftkv.engine.ready import PeerApplied, PeerFitness
 from raftkv.types import NodeId
+from raftkv.types.disk_speed import HANGING_MS
+
+# The target may have to finish a sync, sync the last entries, and sync its new term.
+_TARGET_SYNCS: Final = 3
 
 
 class LeaderTransfer:
@@ -73,7 +79,7 @@ class LeaderTransfer:
         """Record how unfit a peer is to lead."""
         state = self._members.peers.get(item.node)
         if state is not None:
-            state.unfitness = item.unfitness
+            state.unfitness, state.sync_ms = item.unfitness, item.sync_ms
 
     def could_take_over(self, node_id: NodeId) -> bool:
         """Whether a peer may be given the lead now, answers, and keeps up."""
@@ -107,7 +113,8 @@ class LeaderTransfer:
         if target is None:
             target = max(self.candidates(), key=self.successor_rank)
         self.target = target
-        self._deadline_ms = self._local.now_ms + self._settings.election_timeout_max_ms
+        syncs_ms = min(HANGING_MS, _TARGET_SYNCS * self._members.peers[target].sync_ms)
+        self._deadline_ms = self._local.now_ms + self._settings.election_timeout_max_ms + syncs_ms
         self._raft.broadcast_requested = True
         return target
 

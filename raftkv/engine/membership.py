@@ -52,6 +52,7 @@ class PeerState:
         applied_index: What it last reported as applied over the current link, or 0.
         keeps_up: That index was close to the commit index.
         unfitness: Its last `PeerFitness` over the current link, or 0.
+        sync_ms: The sync time that it last reported, or 0.
     """
 
     node: NodeId
@@ -71,6 +72,7 @@ class PeerState:
     applied_index: Index = Index(0)
     keeps_up: bool = False
     unfitness: int = 0
+    sync_ms: int = 0
 
     @property
     def supports_reads(self) -> bool:

@@ -208,16 +208,22 @@ class PeerApplied(NamedTuple):
 
 
 class PeerFitness(NamedTuple):
-    """Engine input: how unfit a member is to lead. 0 is fit, and more is worse."""
+    """Engine input: how unfit a member is to lead. 0 is fit, and more is worse.
+
+    Attributes:
+        sync_ms: How long its syncs typically take; 0 if that is unknown.
+    """
 
     node: NodeId
     unfitness: int
+    sync_ms: int = 0
 
 
 class Synced(Struct, frozen=True):
-    """Engine input: every WAL write up to `sequence` is durable."""
+    """Engine input: every WAL write up to `sequence` is durable, after a sync of `took_ms`."""
 
     sequence: WriteSequence
+    took_ms: int = 0
 
 
 class DiskSpace(NamedTuple):

@@ -37,6 +37,7 @@ _EVENTS: Final = {
     "backup": ("backup_overdue", "backup_current"),
     "archive": ("archive_behind", "archive_current"),
     "settings": ("settings_ignored", "settings_agree"),
+    "slow_disk": ("disk_slow", "disk_recovered"),
     "lag": ("node_behind", "node_caught_up"),
 }
 # These wait, because a node that has just started or joined may not have applied the whole log.

@@ -80,6 +80,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "disk_failed": logging.CRITICAL,
     "disk_full": logging.ERROR,
     "disk_nearly_full": logging.WARNING,
+    "disk_slow": logging.WARNING,
     "disk_stalled": logging.ERROR,
     "entry_failed": logging.CRITICAL,
     "entry_skipped": logging.WARNING,

@@ -214,7 +214,7 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     "raftkv_warning": (
         "1 while the node's status has a warning of this kind: majority, disk, maxmemory, memory, "
         "peer, clock, backup, archive, settings, pin, voters, lag, fitness, lua, damage, "
-        "certificate or password",
+        "slow_disk, certificate or password",
         ("kind",),
     ),
 }

@@ -86,7 +86,7 @@ class DurableLog:
         if self.tracer.followed:
             self.tracer.synced(sequence)
         self.outbox.release(sequence)
-        self.inbox.items.append(Synced(sequence))
+        self.inbox.items.append(Synced(sequence, self.durability.awaited_ms))
         self._context.network.flush()
         # Otherwise the engine can learn of it in the next turn: the waiting messages are sent.
         if self._core.sync_may_commit():

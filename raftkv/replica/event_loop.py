@@ -37,6 +37,9 @@ _SYNC_SAMPLES: Final = 16
 # ... and none of the recent ones took longer than this, the most that clients should wait.
 SYNC_SLOW_S: Final = 0.004
 _SYNC_PENALTY: Final = 32
+# A sync this long could cost an election on the loop, so all stay on the thread for `_WARY_S`.
+SYNC_STALL_S: Final = 0.25
+_WARY_S: Final = 60.0
 
 
 class SystemClock:
@@ -216,6 +219,7 @@ class SyncWorker(ThreadWorker):
         self._average_s = 0.0
         self._slow_left = 0
         self._fastest_s = math.inf
+        self._wary_until_s = 0.0
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Run `job` immediately or on the thread, then `done` on the loop."""
@@ -235,13 +239,21 @@ class SyncWorker(ThreadWorker):
         if self._slow_left > 0:
             self._fastest_s = min(self._fastest_s, seconds)
             self._slow_left -= 1
-            if self._slow_left == 0 and self._fastest_s > self._fast_s:
+            is_wary = time.monotonic() < self._wary_until_s
+            if self._slow_left == 0 and (is_wary or self._fastest_s > self._fast_s):
                 self._leave_loop()
+        self._note_stall(seconds)
         done(outcome)
 
     def _learn(self, seconds: float) -> None:
         self._average_s += (seconds - self._average_s) / _SYNC_SAMPLES
         if seconds > self._slow_s or self._average_s > self._fast_s:
+            self._leave_loop()
+        self._note_stall(seconds)
+
+    def _note_stall(self, seconds: float) -> None:
+        if seconds >= SYNC_STALL_S:
+            self._wary_until_s = time.monotonic() + _WARY_S
             self._leave_loop()
 
     def _leave_loop(self) -> None:

@@ -17,10 +17,12 @@ from raftkv.replica.context import ReplicaContext
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FITNESS
 
-Cause = Literal["disk", "memory", "damage", "lua"]
+Cause = Literal["disk", "memory", "damage", "lua", "slow"]
 
 # After this long, a node counts as if it had never been ill.
 RECOVERED_MS: Final = 3_600_000
+# A sync time is reported again once it has changed by a quarter and by this much.
+_SYNC_STEP_MS: Final = 10
 
 
 class Report(msgspec.Struct, array_like=True, frozen=True):
@@ -28,11 +30,13 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
 
     Attributes:
         well_ms: Time since it was last ill, at most `RECOVERED_MS`.
+        sync_ms: How long its syncs typically take; None below cluster version 7.
     """
 
     causes: Annotated[tuple[str, ...], msgspec.Meta(max_length=16)]
     well_ms: Annotated[int, msgspec.Meta(ge=0)]
     is_stopping: bool
+    sync_ms: Annotated[int, msgspec.Meta(ge=0)] | None = None
 
     @property
     def is_ill(self) -> bool:
@@ -40,8 +44,13 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
         return any(cause != "lua" for cause in self.causes)
 
 
-encode: Final = msgspec.msgpack.Encoder().encode
 _DECODER: Final = msgspec.msgpack.Decoder(Report)
+
+
+def encode(report: Report) -> bytes:
+    """Return the body of a frame; without a sync time, in the form of cluster version 6."""
+    fields = msgspec.structs.astuple(report)
+    return msgspec.msgpack.encode(fields[:-1] if report.sync_ms is None else fields)
 
 
 def decode(body: bytes) -> Report:
@@ -69,6 +78,7 @@ class Fitness:
         self._reasons: dict[Cause, str] = {}
         self._well_since_ms = context.clock.now_ms() - RECOVERED_MS
         self._is_stopping = False
+        self._sync_ms: int | None = None
         self._linked: set[NodeId] = set()
         self._untold: set[NodeId] = set()
         # Each report with the time of its arrival.
@@ -86,6 +96,19 @@ class Fitness:
         elif self._reasons.pop(cause, "") and cause != "lua":
             self._well_since_ms = self._context.clock.now_ms()
 
+    def report_sync_time(self, sync_ms: int) -> None:
+        """Set the typical time of this node's syncs. Repeating is cheap."""
+        told_ms = self._sync_ms
+        if self._context.store.cluster_version >= cluster_version.SYNC_TIMES and (
+            told_ms is None or abs(sync_ms - told_ms) > max(_SYNC_STEP_MS, told_ms // 4)
+        ):
+            self._sync_ms = sync_ms
+            self._untold |= self._linked
+
+    def peer_sync_times(self) -> dict[NodeId, int | None]:
+        """Return the sync time of each peer that has sent a report; None if that has none."""
+        return {node: report.sync_ms for node, (report, _) in self._peers.items()}
+
     def causes_of(self, node: NodeId) -> tuple[str, ...]:
         """Return the current causes of this node or a peer; none for a peer without a report."""
         if node == self._context.config.node.id:
@@ -95,7 +118,7 @@ class Fitness:
     def own(self) -> Report:
         """Return this node's current report."""
         well_ms = min(RECOVERED_MS, self._context.clock.now_ms() - self._well_since_ms)
-        return Report(tuple(sorted(self._reasons)), well_ms, self._is_stopping)
+        return Report(tuple(sorted(self._reasons)), well_ms, self._is_stopping, self._sync_ms)
 
     def fit_peers(self, now_ms: int) -> dict[NodeId, int]:
         """Return the peers that are fit to replace this node, and for how long each was well."""
@@ -156,7 +179,7 @@ class Fitness:
             is_fit(report, needs_lua=False),
             is_fit(report, needs_lua=True),
         )
-        return PeerFitness(node, ranked.count(False))
+        return PeerFitness(node, ranked.count(False), report.sync_ms or 0)
 
     def turn(self) -> None:
         """Send this node's report to the peers that lack it, and log a change."""

@@ -13,6 +13,7 @@ from raftkv.replica.durable_log import DurableLog
 from raftkv.replica.files.repair import FileRepair
 from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.memory_manager import MemoryManager
+from raftkv.replica.slow_disk import SlowDisk
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.write_path import WritePath
 from raftkv.replica.writes.history_compaction import HistoryCompaction
@@ -58,6 +59,7 @@ class Housekeeping:
         self.is_freeing = False
         self.caches = CacheManager(context, writes)
         self.memory = MemoryManager(context, writes)
+        self.slow_disk = SlowDisk(context, log.durability, cluster.fitness)
         self._leader_proposals = (
             self._snapshots.checkpoints,
             self._cluster.version_upgrade,
@@ -114,6 +116,7 @@ class Housekeeping:
         snapshots.snapshotter.turn(store, now_ms)
         snapshots.backups.turn(now_ms, needs_space=self._log.space.missing_bytes > 0)
         self._log.durability.mark_if_quiet(now_ms)
+        self.slow_disk.turn(now_ms)
         context.time_keeper.turn(now_ms)
         cluster.leader_transfer.turn(now_ms)
         self._check_fitness(now_ms)

@@ -548,4 +548,5 @@ class Replica:
             self.warnings,
             self._housekeeping.caches,
             self.memory,
+            self._housekeeping.slow_disk,
         )

@@ -11,6 +11,7 @@ from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.memory_manager import MemoryManager
 from raftkv.replica.node_warnings import Warnings
+from raftkv.replica.slow_disk import SlowDisk
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.writes.settings import settings_warning
 from raftkv.types import FileStats, Index, Status
@@ -30,6 +31,7 @@ def build_status(
     warnings: Warnings,
     caches: CacheManager,
     memory: MemoryManager,
+    slow_disk: SlowDisk,
 ) -> Status:
     """Return what this node currently knows about itself and its peers."""
     config, core, store, clock = context.config, context.core, context.store, context.clock
@@ -72,6 +74,8 @@ def build_status(
         headroom_bytes=store.caches.headroom_bytes,
         disk_full=space.full,
         disk_missing_bytes=space.missing_bytes,
+        sync_ms=slow_disk.sync_ms,
+        slow_disk_warning=slow_disk.warning,
         data_dir=space.path,
         files=files,
         saving=snapshots.snapshotter.saving(store.revision),

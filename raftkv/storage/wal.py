@@ -263,7 +263,11 @@ class Wal:
         self.last_sequence = sequence
         self._unsynced[segment.number] = self._writer.file
 
-    def mark(self, sequence: WriteSequence) -> bool:
+    def may_mark(self, *, again: bool = False) -> bool:
+        """Whether `mark` would write a sync mark."""
+        return self.synced_sequence == self.last_sequence and self._writer.may_mark(again=again)
+
+    def mark(self, sequence: WriteSequence, *, again: bool = False) -> bool:
         """Write a sync mark, which proves to recovery that everything before it was durable.
 
         Call this when everything is synced and no writes are pending, then sync again. Recovery
@@ -271,12 +275,13 @@ class Wal:
 
         Args:
             sequence: Must exceed all earlier ones; used only if a mark is written.
+            again: Write one even after a mark, unless it would use the segment's reserve.
 
         Returns:
             Whether a mark was written. False if the last frame is already a mark, if a write is
             unsynced, or if the segment has no room left for one.
         """
-        if self.synced_sequence != self.last_sequence or not self._writer.may_mark():
+        if not self.may_mark(again=again):
             return False
         self._begin(sequence, MARK_SIZE, reserve=True)
         self._failed = True

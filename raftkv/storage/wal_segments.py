@@ -120,10 +120,12 @@ class SegmentWriter:
         segment.tail, segment.tail_position = header, segment.end
         segment.end += len(frame)
 
-    def may_mark(self) -> bool:
-        """Whether the last frame is no sync mark, and there is room for one."""
+    def may_mark(self, *, again: bool = False) -> bool:
+        """Whether there is room for a sync mark. Only with `again` may it follow another."""
         end = self.segment.end
-        return end != self.marked_end and end + MARK_SIZE <= self.reserve_limit
+        if end == self.marked_end:
+            return again and end + MARK_SIZE <= self.entry_limit
+        return end + MARK_SIZE <= self.reserve_limit
 
     def mark(self, sequence: WriteSequence, synced: SyncedEnd, commit_hint: int) -> None:
         """Write a sync mark."""

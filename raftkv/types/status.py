@@ -158,6 +158,9 @@ class Status:
             older than this node.
         disk_missing_bytes: Space to free before the next WAL segment can be allocated; 0 unless an
             allocation failed.
+        sync_ms: How long a sync of the log may take now: the longest of the typical, the last and
+            the running one. 0 if writes do not wait for syncs.
+        slow_disk_warning: Set if syncs hang, or are lastingly slow; see `replica.slow_disk`.
         backup_time_ms: Log time of the newest reported backup; 0 if there is none.
         backup_age_ms: Time since then; -1 if there is none.
         archive_time_ms: Log time up to which the archive was reported complete; 0 if never.
@@ -216,6 +219,8 @@ class Status:
     waits_to_be_added: bool = False
     upgrade_waits_for: tuple[NodeId, ...] = ()
     disk_missing_bytes: int = 0
+    sync_ms: int = 0
+    slow_disk_warning: str = ""
     data_dir: str = ""
     saving: SnapshotStats = field(default_factory=SnapshotStats)
     files: FileStats = field(default_factory=FileStats)
@@ -356,6 +361,7 @@ class Status:
         return {
             "majority": self.majority_warning,
             "disk": self.disk_warning,
+            "slow_disk": self.slow_disk_warning,
             "damage": self.damage_warning,
             "maxmemory": self.maxmemory_warning,
             "memory": self.memory_warning,

@@ -100,6 +100,7 @@ MEMORY_CAPACITY: Final = VERSION_6  # nodes report their capacity, and the leade
 UNDEFINED_PRODUCTS: Final = VERSION_6  # ZINTER treats infinity times zero as Redis does
 
 MEMORY_CEILING: Final = VERSION_7  # above a second limit, whatever adds data is undone
+SYNC_TIMES: Final = VERSION_7  # members tell each other how long their syncs take
 
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1

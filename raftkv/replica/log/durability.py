@@ -16,12 +16,13 @@ from typing import Final
 from raftkv.config.schema import DurabilityConfig
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import Ready
+from raftkv.replica.log.sync_times import SyncTimes
 from raftkv.seams import Clock, Worker
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_segments import SyncJob
 from raftkv.types import WriteSequence
 
-# Time without writes after which a sync mark is written.
+# Time without writes and syncs after which a sync mark is written.
 QUIET_MS: Final = 200
 
 
@@ -55,7 +56,8 @@ class Durability:
         self._fail = fail
         self._failed = False
         self._sync_due_ms = 0
-        self._written_ms = 0
+        self._active_ms = 0
+        self.times = SyncTimes(clock)
         self._mark_due = False
         self.draining = self.is_held = False
 
@@ -64,11 +66,16 @@ class Durability:
         """Whether everything written is synced."""
         return self._wal.synced_sequence == self._wal.last_sequence
 
+    @property
+    def awaited_ms(self) -> int:
+        """How long the last sync took, if writes wait for syncs; otherwise 0."""
+        return self.times.latest_ms if self._always else 0
+
     def append(self, ready: Ready, *, reserve: bool) -> None:
         """Write the records of one Raft step to the WAL."""
         self._wal.append(ready.sequence, ready.records, ready.commit_hint, reserve=reserve)
         self._mark_due = True
-        self._written_ms = self._clock.now_ms()
+        self._active_ms = self._clock.now_ms()
         if not self._always and not self.is_held:
             self._report(ready.sequence)
 
@@ -94,7 +101,8 @@ class Durability:
         if not (self._always or self.draining or self.is_held or self._interval_over()):
             return
         if self._wal.last_sequence != self._wal.synced_sequence and (job := self._wal.sync_job()):
-            self._syncer.submit(job.run, partial(self._synced, job))
+            self.times.begin()
+            self._syncer.submit(partial(self.times.run, job.run), partial(self._synced, job))
 
     def _interval_over(self) -> bool:
         if self._never:
@@ -115,6 +123,10 @@ class Durability:
             self._fail(outcome)
             return
         self._wal.finished(job)
+        ended_ms = self.times.finish()
+        if self._always:
+            # Or a mark would follow each slow sync, and the next write would wait for both.
+            self._active_ms = ended_ms
         if self._always and not self.is_held:
             self._report(job.sequence)
         self.start_sync()
@@ -125,14 +137,23 @@ class Durability:
         The sync at the end of the turn covers the mark. If a sync failed here, the
         rest of the turn would still send its messages.
         """
-        if self._mark_due and now_ms - self._written_ms >= QUIET_MS and self.is_idle:
+        if self._mark_due and now_ms - self._active_ms >= QUIET_MS and self.is_idle:
             self._write_mark()
+
+    def probe_if_quiet(self, now_ms: int, quiet_ms: int) -> None:
+        """Write another sync mark if the WAL has been idle, so that a sync is measured."""
+        if now_ms - self._active_ms >= quiet_ms and self.is_idle and not self.is_held:
+            self._active_ms = now_ms
+            self._write_mark(again=True)
 
     def mark(self) -> None:
         """Write a sync mark if everything is durable, and start to sync it."""
         if self._write_mark():
             self.start_sync()
 
-    def _write_mark(self) -> bool:
+    def _write_mark(self, *, again: bool = False) -> bool:
         self._mark_due = False
-        return self._wal.mark(self._core.allocate_sequence())
+        if not self._wal.may_mark(again=again):
+            # The engine would wait for the sync of a write that never happened.
+            return False
+        return self._wal.mark(self._core.allocate_sequence(), again=again)

@@ -135,6 +135,7 @@ class SimNode:
     Attributes:
         debts: Completions that this process still owes a reply. Never iterated, because set order
             is not deterministic.
+        sync_delay_ms: Added to the time of each job on its disk.
         slow_until_ms: End time of the last job on its slow disk.
         is_witness: The operator set it up as a witness.
         is_destroyed: Its machine is gone, and it never starts again.
@@ -158,6 +159,7 @@ class SimNode:
         self.alive = False
         self.life = 0
         self.slow_disk = 1.0
+        self.sync_delay_ms = 0.0
         self.slow_until_ms = 0.0
         self.crash_probability = 0.0
         self.power_cut_on_crash = False

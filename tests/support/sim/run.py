@@ -29,6 +29,7 @@ from tests.support.sim.faults import (
     guard,
     hardware,
     slow_appliers,
+    slow_disks,
     slow_links,
     stalls,
 )
@@ -90,6 +91,7 @@ def fault_kinds() -> list[str]:
         "memory_limit",
     ]
     kinds += [*stalls.KINDS, *slow_links.KINDS, *slow_appliers.KINDS, *guard.KINDS]
+    kinds += slow_disks.KINDS
     return kinds + [f"crash_before_{kind}" for kind in EFFECTS]
 
 
@@ -117,7 +119,7 @@ def run_seed(
         verbose: Print every event of every node.
         core_class: The nodes' core class, possibly with a planted bug.
         history: Where to save the client history if the run completes.
-        slow: Make slow appliers and slow links frequent, whatever the seed.
+        slow: Make slow appliers, disks and links frequent, whatever the seed.
 
     Raises:
         Violation: An invariant failed; the message names the seed.
@@ -167,6 +169,7 @@ def _run(
     long_commands = StallNemesis(cluster)
     links = slow_links.SlowLinkNemesis(cluster, forced=slow)
     appliers = slow_appliers.SlowApplierNemesis(cluster, forced=slow)
+    disks = slow_disks.SlowDiskNemesis(cluster, forced=slow)
     readers = Readers(cluster)
     expiry = ExpiryReaders(cluster)
     watchers = Watchers(cluster)
@@ -181,6 +184,7 @@ def _run(
     long_commands.stop()
     links.stop()
     appliers.stop()
+    disks.stop()
     limits.stop()
     for _ in range(2):
         machines.stop()
@@ -210,7 +214,7 @@ def _run(
         workload.history().save(history)
     result = workload.judge()
     faults = nemesis.fired + changes.fired + machines.fired + cluster.noted + readers.counts
-    faults += long_commands.fired + links.fired + appliers.fired + limits.fired
+    faults += long_commands.fired + links.fired + appliers.fired + disks.fired + limits.fired
     faults += expiry.counts
     faults += watchers.counts
     faults += past_readers.counts
@@ -269,7 +273,7 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=100, help="how many seeds")
     parser.add_argument("--first", type=int, default=0, help="first seed")
     parser.add_argument("--duration-ms", type=float, default=DURATION_MS)
-    parser.add_argument("--slow", action="store_true", help="force slow appliers and slow links")
+    parser.add_argument("--slow", action="store_true", help="force slow appliers, disks and links")
     parser.add_argument("--verbose", action="store_true")
     parser.add_argument(
         "--history", type=Path, metavar="FILE.jsonl",

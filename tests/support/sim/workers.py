@@ -52,8 +52,8 @@ class SimWorker:
         self._running = True
         node = self._node
         life = node.life
-        delay = node.world.random.uniform(*self._delay_ms) * node.slow_disk
-        if node.slow_disk > 1.0:
+        delay = node.world.random.uniform(*self._delay_ms) * node.slow_disk + node.sync_delay_ms
+        if node.slow_disk > 1.0 or node.sync_delay_ms:
             node.slow_until_ms = max(node.slow_until_ms, node.world.now_ms + delay)
         node.world.after(delay, lambda: self._run(life))
 
@@ -114,9 +114,9 @@ class SimSyncer(SimWorker):
         """Run `job` now or later, then call `done` with its result or exception."""
         node = self._node
         if self._on_thread_left:
-            self._on_thread_left -= 1
+            self._on_thread_left -= not node.sync_delay_ms
         elif not self.busy and not self._others_busy() and node.world.chance(self.share_on_loop):
-            took_ms = node.world.random.uniform(*ON_LOOP_MS) * node.slow_disk
+            took_ms = node.world.random.uniform(*ON_LOOP_MS) * node.slow_disk + node.sync_delay_ms
             if took_ms > _SLOW_MS:
                 self._on_thread_left = _ON_THREAD_AFTER_SLOW
             # This process is blocked meanwhile; the others keep running.

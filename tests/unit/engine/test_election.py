@@ -9,6 +9,7 @@ from raftkv.engine.local_node import SafetyViolationError
 from raftkv.engine.messages import Append, Heartbeat, VoteReply, VoteRequest
 from raftkv.engine.ready import PeerMessage, Proposal
 from raftkv.types import MemberRole, NodeId, Role
+from raftkv.types.disk_speed import HANGING_MS
 from tests.support.engine.harness import SETTINGS, Cluster, core, named, recovered
 
 MAX_MS = SETTINGS.election_timeout_max_ms
@@ -227,18 +228,19 @@ def test_a_leader_that_slept_serves_nothing_before_it_steps_down() -> None:
     assert [(outcome.token, outcome.definite) for outcome in ready.outcomes] == [("token", True)]
 
 
-def test_a_leader_whose_disk_stalls_steps_down() -> None:
+def test_a_leader_steps_down_once_its_disk_counts_as_hanging() -> None:
     cluster = Cluster.led_by_first("ABC")
     cluster["A"].auto_sync = False
     cluster.propose("A", b"x", "token")
-    for _ in range(MAX_MS // 50 + 2):
-        cluster.beat()
+    cluster.beat(n=HANGING_MS // 50 - 2)
+    assert cluster["A"].core.is_leader
+    cluster.beat(n=4)
     assert not cluster["A"].core.is_leader
 
 
 def test_an_idle_disk_is_not_a_stalled_one() -> None:
     cluster = Cluster.led_by_first("ABC")
-    cluster.beat(n=3 * MAX_MS // 50)
+    cluster.beat(n=HANGING_MS // 50 + 2)
     assert cluster.leaders() == ["A"]
 
 

@@ -11,7 +11,14 @@ from typing import Any
 
 import pytest
 
-from raftkv.replica.event_loop import SyncWorker, SystemClock, ThreadWorker, TurnScheduler, run_jobs
+from raftkv.replica.event_loop import (
+    SYNC_STALL_S,
+    SyncWorker,
+    SystemClock,
+    ThreadWorker,
+    TurnScheduler,
+    run_jobs,
+)
 from tests.support.waiting import until
 
 
@@ -295,6 +302,17 @@ async def test_after_a_slow_sync_the_next_ones_go_to_the_thread_for_a_while() ->
     for _ in range(34):
         await syncs.run()
     assert syncs.on_the_loop == [True] + [False] * 32 + [True]
+    worker.stop()
+
+
+@pytest.mark.asyncio
+async def test_after_a_sync_that_could_cost_an_election_fast_ones_stay_on_the_thread() -> None:
+    worker = sync_worker()
+    syncs = Syncs(worker)
+    await syncs.run(lambda: threading.Event().wait(SYNC_STALL_S + 0.01))
+    for _ in range(100):
+        await syncs.run()
+    assert syncs.on_the_loop == [True] + [False] * 100
     worker.stop()
 
 

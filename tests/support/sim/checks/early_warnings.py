@@ -321,9 +321,9 @@ class Foresight:
 
     def _look_at_nodes(self, now_ms: float) -> None:
         for name, node in self._cluster.network.nodes.items():
-            if node.slow_disk > 1.0:
+            if node.slow_disk > 1.0 or node.sync_delay_ms:
                 # A sync that started on a slow disk stays slow.
-                self._slow_until[name] = now_ms + SYNC_MS * node.slow_disk
+                self._slow_until[name] = now_ms + SYNC_MS * node.slow_disk + node.sync_delay_ms
             if node.frozen_for_ms > ON_LOOP_MS[1]:
                 # The node wakes at the scheduled time even if the freeze is lifted early.
                 self._frozen_until[name] = max(
