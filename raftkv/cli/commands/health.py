@@ -103,6 +103,10 @@ def _check_until_whole(target: Target, timeout_s: float, *, strict: bool) -> Hea
             goal_index = found.leader.status.commit_index
         notes = findings.notes(found, target) if strict else []
         why = verdicts[0].problem or why_not_whole(found, goal_index)
+        if not why and verdicts[0].is_tested:
+            # Only the test write shows how fast the disks of an idle cluster are now.
+            after = survey(target, longest_s=target.deadline_s * 0.4)
+            why = why_not_whole(after, goal_index, synced_index=goal_index + 1)
         return why or next((note.text for note in notes), "")
 
     awaited = wait_while(obstacle, timeout_s)
@@ -111,7 +115,7 @@ def _check_until_whole(target: Target, timeout_s: float, *, strict: bool) -> Hea
 
 @click.command()
 @click.option("--strict", is_flag=True, help="Also exit with 1 if there is a warning.")
-@click.option("--wait", is_flag=True, help="Wait until every member runs and has caught up.")
+@click.option("--wait", is_flag=True, help="Wait until any one node could be stopped.")
 @click.option("--timeout", type=click.FloatRange(min=0.001), default=600.0, metavar="SECONDS",
               show_default=True, help="With --wait: exit with 1 after this time.")  # fmt: skip
 @target_options

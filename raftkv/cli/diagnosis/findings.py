@@ -14,6 +14,7 @@ from raftkv.cli.terminal import Note
 from raftkv.client.protocol import split_address
 from raftkv.client.status import NodeStatus
 from raftkv.encoding.text import count_of
+from raftkv.types.disk_speed import SLOW_MS
 
 _NOT_CONNECTED = (Cause.UNKNOWN_HOST, Cause.REFUSED, Cause.UNREACHABLE)
 _NOT_VOTING = ("down", "foreign", "waiting")
@@ -214,6 +215,9 @@ def leaderless(survey: Survey) -> list[Note]:
         ]
     if _lost_disks(up) or any(map(_awaits_pinned, up)):
         return []
+    if slow := [one.node_id for one in up if int(one.fields.get("sync_ms", 0)) >= SLOW_MS]:
+        text = f"enough voters run, but votes wait for a slow disk on {', '.join(slow)}"
+        return [Note(text, "If this lasts, check that disk, or bring back another voter.")]
     return [
         Note(
             "enough voters run, but they have elected no leader",

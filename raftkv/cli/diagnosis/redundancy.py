@@ -1,6 +1,6 @@
 """Judges from a survey whether a cluster can spare a node. No I/O.
 
-It uses only fields that older nodes report too, because an upgrade is a rolling restart.
+It needs no field that older nodes lack, because an upgrade is a rolling restart.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 from raftkv.cli.diagnosis import findings
 from raftkv.cli.diagnosis.probe import Report
 from raftkv.cli.diagnosis.survey import Survey
+from raftkv.types.disk_speed import UNREPORTED_MS, is_much_slower
 
 
 def _why_not_counted(node: Report, leader: Report) -> str:
@@ -25,25 +26,53 @@ def _why_not_counted(node: Report, leader: Report) -> str:
     return ""
 
 
-def _why_behind(node: Report, goal_index: int) -> str:
+def _why_behind(node: Report, goal_index: int, synced_index: int) -> str:
     if (missing := goal_index - node.status.applied_index) > 0:
         return f"{missing} committed entries are not applied yet"
+    if (missing := synced_index - int(node.status.fields.get("durable_index", synced_index))) > 0:
+        return f"{missing} committed entries are not synced to its disk yet"
     voters = {str(one["id"]): one.get("connected", 1) for one in node.members if one.get("voter")}
     if node.status.node_id in voters and not all(voters.values()):
         return f"not linked to {', '.join(name for name in voters if not voters[name])}"
     return str(node.status.fields.get("lag_warning") or "")
 
 
-def why_not_whole(survey: Survey, goal_index: int) -> str:
-    """Return why not every member counts and has applied the log up to `goal_index`, or ""."""
+def _why_slower_without_one(survey: Survey) -> str:
+    """Name the disk that would hold up the writes if a faster voter stopped, or return ""."""
+    voters = {str(member["id"]) for member in survey.members if member.get("voter")}
+    reported = {one.node_id: one.fields.get("sync_ms") for one in survey.statuses}
+    times = sorted(
+        (UNREPORTED_MS if (sync_ms := reported.get(voter)) is None else int(sync_ms), voter)
+        for voter in voters
+    )
+    quorum = len(voters) // 2 + 1
+    if len(times) <= quorum:
+        return ""
+    (present_ms, _), (next_ms, node_id) = times[quorum - 1 : quorum + 1]
+    if reported.get(node_id) is None or not is_much_slower(next_ms, present_ms):
+        return ""
+    return f"{node_id}: its disk is slow, and writes would wait {next_ms} ms for each of its syncs"
+
+
+def why_not_whole(survey: Survey, goal_index: int, synced_index: int = 0) -> str:
+    """Return why a node could not be stopped now, or an empty string.
+
+    Every member must count, have applied the log up to `goal_index`, and have synced it up to
+    `synced_index`.
+    """
     leader = survey.leader
     if leader is None or survey.conflict:
         return findings.headline(survey)[0]
     if len(survey.nodes) < leader.status.fields.get("members", 0):
         return "some members are unknown; name all in --nodes, or allow +raft|members"
     for node in survey.nodes:
-        if why := _why_not_counted(node, leader) or _why_behind(node, goal_index):
+        if why := _why_not_counted(node, leader):
             return f"{node.status.node_id or node.status.address}: {why}"
+    if why := _why_slower_without_one(survey):
+        return why
+    for node in survey.nodes:
+        if why := _why_behind(node, goal_index, synced_index):
+            return f"{node.status.node_id}: {why}"
     return ""
 
 

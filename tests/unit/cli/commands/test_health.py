@@ -101,6 +101,7 @@ def test_no_node_is_unhealthy(run: Run, cluster: FakeCluster) -> None:
         ({b"raft_leader_id": b""}, "not following the leader n1"),
         ({b"raft_admitted": 0}, "the new disk does not count yet"),
         ({b"raft_applied_index": 3}, "6 committed entries are not applied yet"),
+        ({b"raft_durable_index": 9}, "1 committed entries are not synced to its disk yet"),
         ({b"raft_damage_warning": b"repairing: wal"}, "repairing its files"),
     ],
 )
@@ -113,3 +114,29 @@ def test_waiting_ends_only_once_every_member_could_take_over(run, cluster, field
     result = run("health", "--wait", "--timeout", "0.001")
     assert result.exit_code == 1
     assert f"gave up after 0.001 s: n3: {why}" in result.stdout
+
+
+@pytest.mark.parametrize(
+    ("times_ms", "slow_node"),
+    [
+        ((1, 2, 800), "n3"),
+        ((150, 2, 1), "n1"),
+        ((800, 3000, 800), "n2"),
+        ((None, None, 800), "n3"),
+        ((1, 2, 40), None),
+        ((800, 700, 900), None),
+        ((1, 800, 800), None),
+        ((1, 1, None), None),
+        ((150, None, None), None),
+    ],
+)
+def test_waiting_fails_if_a_stopped_node_would_leave_a_much_slower_disk_in_the_majority(
+    run, cluster, times_ms, slow_node
+):
+    for node, sync_ms in zip(cluster.nodes, times_ms, strict=True):
+        node.status = {b"raft_commit_index": 9, b"raft_applied_index": 9}
+        if sync_ms is not None:
+            node.status[b"raft_sync_ms"] = sync_ms
+    result = run("health", "--wait", "--timeout", "0.001")
+    assert result.exit_code == bool(slow_node)
+    assert (f"{slow_node}: its disk is slow" in result.stdout) == bool(slow_node)
