@@ -4,9 +4,10 @@
     python tests/chaos/sick_machines.py --faults 30 --seed 1
 
 One machine at a time gets a full disk, a low memory limit, a flipped bit or a deletion in any file,
-or a hanging disk. As soon as `raftkv health --strict` passes, which may be before damage is found,
-another node is replaced or restarted. Nobody intervenes, except to free the resource, to delete
-files that were set aside, and to restart a follower that ran out of memory.
+or a slow or hanging disk. Beside a slow disk, another node is also down for a while. As soon as
+`raftkv health --strict` passes, which may be before damage is found, another node is replaced or
+restarted. Nobody intervenes, except to free the resource, to delete files that were set aside, and
+to restart a follower that ran out of memory.
 
 The clients are those of resumed_clients.py, and a producer of large jobs. They may see no error but
 OOM, nothing may be lost or repeated, and the history must be linearizable. In the end all nodes are

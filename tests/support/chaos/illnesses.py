@@ -1,4 +1,4 @@
-"""Makes one machine ill: a full or hanging disk, little memory, a flipped bit or a deleted file.
+"""Makes one machine ill: a full, slow or hanging disk, little memory, or a damaged or deleted file.
 
 Each illness frees its resource before it returns, and says what happened.
 """
@@ -92,7 +92,7 @@ def _job(number: int) -> bytes:
 class Illness:
     """One illness of one node; close it after the node has recovered, to check its backlog."""
 
-    KINDS = ("full", "memory", "flip", "delete", "hang")
+    KINDS = ("full", "memory", "flip", "delete", "hang", "slow")
 
     def __init__(
         self,
@@ -157,6 +157,23 @@ class Illness:
         self._wait_for_clients()
         self._cluster.gates[self._node].release()
         return f"{' and '.join(gates)} for {duration_s:.1f} s"
+
+    def slow(self) -> str:
+        """Slow down every sync until it is reported, and then stop another node for a while."""
+        cluster, node = self._cluster, self._node
+        delay_s, other = self._dice.choice([0.3, 0.8]), self._dice.choice(cluster.others(node))
+        cluster.gates[node].delay("sync", delay_s)
+
+        def is_reported() -> bool:
+            leader = cluster.wait_for_leader()
+            return leader is not node and bool((node.status() or {}).get("slow_disk_warning"))
+
+        cluster.wait_until(is_reported, f"{node.id} reports its disk, and does not lead")
+        other.kill()
+        self._wait_for_clients()
+        other.start()
+        cluster.gates[node].release()
+        return f"syncs of {delay_s} s, also without {other.id}"
 
     def flip(self) -> str:
         while True:

@@ -271,7 +271,7 @@ def main() -> int:
         action="store_true",
         help="the last seed first, which a run that was cut off had not reached",
     )
-    parser.add_argument("--slow", action="store_true", help="force slow appliers and slow links")
+    parser.add_argument("--slow", action="store_true", help="force slow appliers, disks and links")
     parser.add_argument("--jobs", type=int, default=2, help="processes (%(default)s)")
     parser.add_argument("--report", type=Path, metavar="FILE.md", help="write the table there too")
     options = parser.parse_args()
