@@ -321,6 +321,7 @@ function dataAlarms(cluster: Cluster): Alarm[] {
 const OWN_KINDS = ["majority", "peer", "disk", "maxmemory"];
 const WARNING_TITLES: Record<string, string> = {
   memory: "Memory is running out on",
+  slow_disk: "The disk is slow on",
   clock: "The clock is wrong on",
   certificate: "A certificate needs attention on",
   backup: "A backup is overdue, according to",
