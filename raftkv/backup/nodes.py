@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
@@ -36,6 +37,7 @@ _IMPATIENT_WAITS_MAX: Final = 6
 _SLICE_S: Final = 0.25
 _CONFIGURATION: Final = bytes((KIND_CONFIGURATION,))
 _DENIALS: Final = ("NOAUTH", "NOPERM", "WRONGPASS")
+_BLOCKED: Final = re.compile(rb"\nrun_id:(\w+).*\nblocked_clients:(\d+)", re.DOTALL)
 
 T = TypeVar("T")
 
@@ -196,6 +198,21 @@ class Nodes:
         self._strangers = set()
         self.addresses.sort(key=lambda address: address not in found)
         return conflict
+
+    def count_blocked_clients(self) -> int:
+        """Return the number of clients in a blocking command, on the nodes that tell this user."""
+        # By process, because a node may have two addresses.
+        counts: dict[bytes, int] = {}
+        with contextlib.closing(self.twin()) as twin:
+            twin._reply_s, twin._refused_login = CONNECT_S_MAX, set()
+            for _ in twin.each():
+                with contextlib.suppress(BackupError):
+                    twin._connection = twin._connect()
+                    twin._greet()
+                    info = twin._call("INFO", "server", "clients")
+                    if isinstance(info, bytes) and (found := _BLOCKED.search(info)):
+                        counts[found[1]] = int(found[2])
+        return sum(counts.values())
 
     def begin(self, *, keeps_log: bool = False) -> Offer:
         """Have the node take a snapshot."""

@@ -31,6 +31,7 @@ from raftkv.migrate.redis_chunks import parts_of
 from raftkv.migrate.redis_records import UNREADABLE, ImportSource, Record, kind_of
 from raftkv.migrate.staging import (
     LOST,
+    Guard,
     KeyWrite,
     Outcome,
     Staging,
@@ -149,8 +150,7 @@ class RedisImporter:
         if not records:
             return
         small = [record for record in records if self._is_small(record)]
-        commands = [self._command(record) for record in small]
-        replies = repeated(lambda: self._execute([(b"TIME",), *commands]))
+        replies = repeated(partial(self._send_whole, small))
         now_ms = int(replies[0][0]) * 1000 + int(replies[0][1]) // 1000
         large = [record for record in records if not self._is_small(record)]
         for record, reply in zip(small, replies[1:], strict=True):
@@ -161,6 +161,14 @@ class RedisImporter:
         for record in large:
             reply = repeated(partial(self._send_large, record))
             self._on_key(record, self._count(record, reply, now_ms))
+
+    def _send_whole(self, records: Sequence[Record]) -> list[Any]:
+        """Write each key with one command; return the reply to TIME, and then theirs."""
+        return self._execute([(b"TIME",), *map(self._command, records)])
+
+    def _guard(self, record: Record, /) -> Guard | None:
+        """Return the guard for the write of a key in parts. A plain import has none."""
+        return None
 
     @staticmethod
     def _is_small(record: Record) -> bool:
@@ -193,7 +201,7 @@ class RedisImporter:
             outcomes.append(outcome := self._in_parts(record, beside=beside))
             if not (outcome == "lost" or is_denied(outcome)):
                 return outcome
-        (whole,) = self._execute([self._command(record)])
+        _, whole = self._send_whole([record])
         is_too_large = str(whole).startswith((*_IN_PARTS, "ERR Protocol error"))
         if "lost" in outcomes and (is_too_large or is_denied(whole)):
             return "lost"
@@ -201,7 +209,7 @@ class RedisImporter:
 
     def _in_parts(self, record: Record, *, beside: bool) -> Outcome:
         """Write a large key through a staging key."""
-        write = KeyWrite(self._staging, record.key, beside=beside)
+        write = KeyWrite(self._staging, record.key, beside=beside, guard=self._guard(record))
         try:
             for part in parts_of(record):
                 (outcome,) = run_steps(self._client, [write.add(part)])

@@ -14,8 +14,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Generator, Iterator, Sequence
+from itertools import chain
 from math import inf
-from typing import Any, Final, Literal, TypeAlias, TypeVar
+from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypeVar
 
 from raftkv import Client
 from raftkv.client.sessions import FENCED
@@ -52,6 +53,17 @@ class _LostError(Exception):
     """Parts of the value are no longer in the staging key."""
 
 
+class _KeptError(Exception):
+    """A condition of the guard does not hold."""
+
+
+class Guard(NamedTuple):
+    """What the transaction that changes a key must check, and what it must do first."""
+
+    conditions: list[Command]
+    commands: list[Command]
+
+
 class Staging:
     """What the writes of one import share.
 
@@ -68,8 +80,11 @@ class Staging:
 class KeyWrite:
     """The write of one key or function library, part by part."""
 
-    def __init__(self, staging: Staging, key: bytes, *, beside: bool) -> None:
-        """Prepare the write; see `staging_key` for `beside`."""
+    def __init__(
+        self, staging: Staging, key: bytes, *, beside: bool, guard: Guard | None = None
+    ) -> None:
+        """Prepare the write; see `staging_key` for `beside`. `guard` applies to staged values."""
+        self._guard = guard
         self._staging = staging
         self._key = key
         self._stage = staging_key(key, beside=beside)
@@ -100,6 +115,8 @@ class KeyWrite:
                 return (yield from self._add(part))
             except _LostError:
                 self._failure = "lost"
+            except _KeptError:
+                self._failure = "kept"
             except RaftKvError as error:
                 self._failure = error
             yield from self.discard()
@@ -114,7 +131,7 @@ class KeyWrite:
         # A transaction goes on after an error, so it may include the rename only if none can occur.
         is_simple = not (part.number or part.more or part.field_deadlines or part.kind == "stream")
         replies = None
-        if is_simple and groups and self._is_guarded:
+        if is_simple and groups and self._is_guarded and self._guard is None:
             replies = yield from self._begin_guarded([*groups[0], *self._ending(part)])
         if replies is not None:
             self._lasts_until_ms = inf
@@ -142,7 +159,7 @@ class KeyWrite:
         """Run commands on a new staging key; if that is refused, go on without transactions."""
         # This always holds, but needs the same permissions as the later conditions.
         condition = (self._stage, b"EXISTS", b"<", b"2")
-        (reply,) = yield [_transaction(condition, [(b"DEL", self._stage), *commands])]
+        (reply,) = yield [transaction([condition], [(b"DEL", self._stage), *commands])]
         if isinstance(reply, CommandError) and reply.code not in ("OOM", "EXECABORT"):
             self._is_guarded = False
             if any(text in str(reply) for text in ("run the 'kv|", "ERR unknown")):
@@ -154,13 +171,29 @@ class KeyWrite:
 
     def _guarded(self, commands: list[Command]) -> Steps[list[Any] | None]:
         """Run commands if the staging key is still the one that `_begin` created."""
-        condition = (self._stage, b"CREATE", b"=", b"%d" % self._create_revision)
-        (reply,) = yield [_transaction(condition, commands)]
+        (reply,) = yield [transaction([self._is_intact()], commands)]
         if isinstance(reply, CommandError) and "transaction_commands_max" in str(reply):
             self._staging.has_transactions = False
             raise _LostError
         _check([reply])
         return list(reply[1]) if reply[0] else None
+
+    def _is_intact(self) -> Command:
+        return self._stage, b"CREATE", b"=", b"%d" % self._create_revision
+
+    def _change_key(self, commands: list[Command], *, if_intact: bool) -> Steps[list[Any] | None]:
+        """Run the commands that change the key itself; with `if_intact`, as `_guarded` does."""
+        guard = self._guard
+        if guard is None:
+            return (yield from self._guarded(commands)) if if_intact else (yield commands)
+        conditions = [self._is_intact()] * if_intact + guard.conditions
+        (reply,) = yield [transaction(conditions, guard.commands + commands)]
+        _check([reply])
+        if reply[0]:
+            return list(reply[1][len(guard.commands) :])
+        if if_intact and (yield from self._guarded([])) is None:
+            return None
+        raise _KeptError
 
     def _extend(self, commands: list[Command]) -> Steps[bool]:
         """Add to the staging key; return False if it has gone because all its fields expired."""
@@ -186,13 +219,13 @@ class KeyWrite:
         """Run `_ending`; return None if the staging key has gone."""
         ending = self._ending(part)
         if self._is_guarded:
-            return (yield from self._guarded(ending))
+            return (yield from self._change_key(ending, if_intact=True))
         if before := [(b"PERSIST", self._stage)] * self._is_marked + ending[:-2]:
             replies = yield before
             _check(replies)
             if not replies[0]:
                 return None
-        return (yield ending[-2:])
+        return (yield from self._change_key(ending[-2:], if_intact=False))
 
     def _conclude(self, part: Part, replies: list[Any] | None) -> Steps[Outcome]:
         """Return the outcome for replies that end with those of `_ending`."""
@@ -202,7 +235,8 @@ class KeyWrite:
         _check(replies[:-2] if replies else [])
         if self._lasts_until_ms and not (replies and self._is_guarded):
             yield from _check_expired(min(self._lasts_until_ms, part.expires_at_ms or inf))
-        _check((yield [(b"DEL", self._stage, *[self._key] * (not self._staging.keep_existing))]))
+        deletion = (b"DEL", self._stage, *[self._key] * (not self._staging.keep_existing))
+        _check((yield from self._change_key([deletion], if_intact=False)) or [])
         return "expired" if self._lasts_until_ms else "empty"
 
 
@@ -292,5 +326,7 @@ def _groups(commands: list[Command]) -> Iterator[list[Command]]:
         yield group
 
 
-def _transaction(condition: Command, commands: list[Command]) -> Command:
-    return (b"KV", b"TXN", b"1", *condition, b"%d" % len(commands), *flat_commands(commands), b"0")
+def transaction(conditions: list[Command], commands: list[Command]) -> Command:
+    """Return a KV TXN that runs the commands if all conditions hold."""
+    compares = (b"%d" % len(conditions), *chain.from_iterable(conditions))
+    return (b"KV", b"TXN", *compares, b"%d" % len(commands), *flat_commands(commands), b"0")

@@ -13,6 +13,7 @@ from raftkv.replica.memory_manager import MemoryManager
 from raftkv.replica.node_warnings import Warnings
 from raftkv.replica.slow_disk import SlowDisk
 from raftkv.replica.snapshot_manager import SnapshotManager
+from raftkv.replica.unfinished_restore import restore_warning
 from raftkv.replica.writes.settings import settings_warning
 from raftkv.types import FileStats, Index, Status
 
@@ -98,6 +99,7 @@ def build_status(
         backup_warning=backup_warning(backup_age_ms, config.backup, version),
         archive_warning=archive_warning(archive_lag_ms, config.backup, version),
         settings_warning="; ".join(filter(None, ignored)),
+        restore_warning=restore_warning(store),
         level=version,
         upgrade_waits_for=cluster.version_upgrade.held_back_by(version, core.configuration),
         clock_error_ms=context.time_keeper.error_ms(clock.now_ms()),

@@ -168,6 +168,7 @@ class Status:
         backup_warning: Set if `backup.age_seconds_max` is exceeded.
         archive_warning: Set if `backup.archive_lag_seconds_max` is exceeded.
         settings_warning: Set if the cluster ignores a changed value or the cache rules of the file.
+        restore_warning: Set while a restore in place is unfinished.
         saving: Snapshot statistics.
         ttl_ms_average: Estimated average TTL of the keys that have one.
         keyspace_hits: Reads on this node that found their key.
@@ -235,6 +236,7 @@ class Status:
     backup_warning: str = ""
     archive_warning: str = ""
     settings_warning: str = ""
+    restore_warning: str = ""
     is_behind: bool = False
     apply_lag_ms: int = 0
     caches: tuple[CacheStatus, ...] = ()
@@ -372,6 +374,7 @@ class Status:
             "backup": self.backup_warning,
             "archive": self.archive_warning,
             "settings": self.settings_warning,
+            "restore": self.restore_warning,
             "pin": self.pin_warning,
             "voters": self.voters_warning,
             "lag": self.lag_warning,

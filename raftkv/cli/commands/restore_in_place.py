@@ -1,7 +1,8 @@
 """`raftkv restore --in-place`: the order of its steps. `raftkv.migrate.in_place` does the work.
 
 Invariants: no key changes before a backup is verified and the undo is printed; the writes are
-planned from that very backup; success means that a snapshot from after the last write matched.
+planned from that very backup, and change only what it holds; success means that a snapshot from
+after the last write matched.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from raftkv.migrate.export_formats import temporary_keys
 from raftkv.migrate.in_place.differences import Differences, PastKeys
 from raftkv.migrate.in_place.markers import Marker
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
-from raftkv.migrate.in_place.writer import PlanWriter, delete_keys
+from raftkv.migrate.in_place.writer import PlanWriter, remove_markers
 from raftkv.seams import DataKeys
 
 _UNCHANGED: Final = "this run has changed nothing"
@@ -110,7 +111,9 @@ class _Run:
         if self._options.database is None and (names := self._past.changed_libraries(cluster)):
             shown = ", ".join(map(quoted, names))
             self._report.warn(f"function libraries have changed, and are not restored: {shown}")
-        self._report.plan(plan, self._past.expired)
+        with self._nodes() as nodes:
+            blocked = nodes.count_blocked_clients() if plan.count else 0
+        self._report.plan(plan, self._past.expired, blocked_clients=blocked)
         return cluster, plan
 
     def finish_unchanged(self, cluster: ClusterSnapshot, found: Differences) -> None:
@@ -118,7 +121,7 @@ class _Run:
         self._report.result(found, has_written=False)
         if self._first_run:
             self._report.undo(self._first_run, self._target)
-        self._remove_markers(cluster)
+        remove_markers(self._clients, cluster, self._options.database)
 
     def restore(self, announced: int) -> None:
         """Take the backup, write, and compare."""
@@ -127,9 +130,9 @@ class _Run:
             if plan.count > announced:
                 self._report.warn(f"now {plan.count:,} keys differ; is a writer still running?")
             self._report.undo(marker, self._target)
-            writer = PlanWriter(self._clients, self._past, plan)
+            writer = PlanWriter(self._clients, self._past, plan, before)
             key = marker.stored_key(before.caches.rules)
-            if marker not in before.markers.values() and not writer.mark(key, marker.value):
+            if not writer.mark(key, marker.value) and marker not in before.markers.values():
                 self._report.warn(
                     "the cluster is too full to record the undo command: keep it, because a second "
                     "run may name a backup of the partly restored state instead"
@@ -156,7 +159,12 @@ class _Run:
 
     def _plan(self, cluster: ClusterSnapshot) -> Differences:
         self._past.advance(_time_ms(self._clients))
+        is_continued = any(map(self._is_own, cluster.markers.values()))
+        self._past.progress.resume(cluster.progress if is_continued else {})
         return self._past.compare(cluster)
+
+    def _is_own(self, marker: Marker) -> bool:
+        return (marker.database, marker.revision) == (self._options.database, self._state.revision)
 
     def _note_unfinished(self, cluster: ClusterSnapshot) -> None:
         database = self._options.database
@@ -164,7 +172,7 @@ class _Run:
             if not marker.overlaps(database):
                 continue
             self._is_partly_restored = True
-            if (marker.database, marker.revision) == (database, self._state.revision):
+            if self._is_own(marker):
                 self._first_run = marker
                 advice = f"this run continues it, and the undo is still {marker.file}"
             else:
@@ -197,19 +205,16 @@ class _Run:
         with self._snapshot() as after:
             found = self._past.compare(after)
         found.excuse_evictions(before.caches, after.caches, writer.refused)
-        self._report.result(found, has_written=True)
+        self._report.result(found, has_written=True, left=writer.left)
         if found.count:
             causes = [f"the cluster refused {line}" for line in writer.left_out.lines()]
             if (others := found.count - len(writer.refused)) > 0:
-                causes.append(f"{counted(others, 'key')} changed meanwhile; stop all writers")
+                causes.append(
+                    f"{counted(others, 'key')} changed meanwhile; stop all writers. The next run "
+                    "saves their writes in a further backup"
+                )
             raise RaftKvError("\n".join(causes))
-        self._remove_markers(after)
-
-    def _remove_markers(self, cluster: ClusterSnapshot) -> None:
-        """End all restores whose databases now equal the source."""
-        database = self._options.database
-        ended = (key for key, one in cluster.markers.items() if database in (None, one.database))
-        delete_keys(self._clients, ended)
+        remove_markers(self._clients, after, self._options.database)
 
     @contextlib.contextmanager
     def _snapshot(self) -> Iterator[ClusterSnapshot]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Set
 from typing import Any, Final
 
 import click
@@ -18,12 +18,16 @@ from raftkv.migrate.in_place.differences import Differences, located
 from raftkv.migrate.in_place.markers import Marker
 
 _NAMES_SHOWN: Final = 5
+# No later command can list these.
+_ALWAYS_NAMED: Final = ("gone", "left")
 _TITLES: Final = {
     "delete": "Delete",
     "overwrite": "Overwrite",
     "create": "Create",
     "expired": "Expired since then, so absent afterwards (see --keep-ttl)",
     "leased": "Left alone because of a lease, then or now",
+    "gone": "Left absent, because an earlier run restored them and a client may have taken them",
+    "left": "Left as they are, because they were written after the backup",
     "evicted": "Evicted by cache rules",
     "extra": "Only in the cluster",
     "changed": "Different",
@@ -51,14 +55,22 @@ class Report:
         self._facts["warnings"].append(text)
         terminal.echo_warning(text)
 
-    def plan(self, plan: Differences, expired: Collection[bytes]) -> None:
+    def plan(self, plan: Differences, expired: Collection[bytes], *, blocked_clients: int) -> None:
         keys: _Keys = {
             "delete": plan.extra, "overwrite": plan.changed, "create": plan.missing,
-            "expired": expired, "leased": plan.leased,
+            "expired": expired, "leased": plan.leased, "gone": plan.gone,
         }  # fmt: skip
         is_dry = self._facts["dry_run"]
+        if blocked_clients:
+            who = "1 client is" if blocked_clients == 1 else f"{blocked_clients:,} clients are"
+            self.warn(
+                f"{who} blocked in a command such as BLPOP, and would take restored jobs at once; "
+                "stop the workers first"
+            )
         if self._as_json:
-            self._echo_json("plan", keys, names=is_dry, equal=plan.equal)
+            self._echo_json(
+                "plan", keys, names=is_dry, equal=plan.equal, blocked_clients=blocked_clients
+            )
         else:
             click.echo(f"To take {self._scope} back to {self._moment}:")
             _list(keys, is_whole=is_dry)
@@ -74,6 +86,8 @@ class Report:
         else:
             state = "partly restored" if is_partly_restored else "present"
             terminal.echo_value(f"Saved and verified the {state} state: {file} ({summary})")
+            if is_partly_restored:
+                click.echo("Keep it: the undo lacks what clients have written since the first run.")
 
     def undo(self, marker: Marker, target: Target) -> None:
         command = undo_command(marker, target)
@@ -82,10 +96,19 @@ class Report:
         else:
             terminal.echo_value(f"To undo the restore, back to {marker.time}:\n  {command}")
 
-    def result(self, found: Differences, *, has_written: bool) -> None:
+    def result(
+        self, found: Differences, *, has_written: bool, left: Set[bytes] = frozenset()
+    ) -> None:
+        """Report the comparison; `left` has the keys that the run did not dare to change."""
+        differing: _Keys = {
+            "extra": found.extra,
+            "changed": found.changed,
+            "missing": found.missing,
+        }
+        still_left = [key for some in differing.values() for key in some if key in left]
         keys: _Keys = {
-            "extra": found.extra, "changed": found.changed, "missing": found.missing,
-            "leased": found.leased, "evicted": found.evicted,
+            **differing, "left": still_left,
+            "leased": found.leased, "evicted": found.evicted, "gone": found.gone,
         }  # fmt: skip
         if self._as_json:
             self._echo_json("result", keys, names=True, equal=found.equal, matches=not found.count)
@@ -98,7 +121,10 @@ class Report:
                 f"equals {self._moment} in {counted(found.equal, 'key')}"
                 f"{'. The exceptions:' if any(keys.values()) else '.'}"
             )
-        _list(keys, is_whole=False)
+        others = {kind: set(some) - left for kind, some in differing.items()}
+        _list({**keys, **others}, is_whole=False)
+        if found.gone and not found.count:
+            click.echo("To bring those back after all, use --keys instead of --in-place.")
 
     def _echo_json(self, step: str, keys: _Keys, *, names: bool = False, **fields: Any) -> None:
         fields |= {kind: len(some) for kind, some in keys.items()}
@@ -118,7 +144,7 @@ def _list(keys: _Keys, *, is_whole: bool) -> None:
         databases = sorted(Counter(located(key).db for key in some).items())
         places = ", ".join(f"{count:,} in db {number}" for number, count in databases)
         click.echo(f"  {_TITLES[kind]}: {counted(len(some), 'key')} ({places})")
-        most = len(some) if is_whole else _NAMES_SHOWN
+        most = len(some) if is_whole or kind in _ALWAYS_NAMED else _NAMES_SHOWN
         for database, name in heapq.nsmallest(most, map(located, some)):
             terminal.echo_value(f"    db {database}  {quoted(name)}")
         if len(some) > most:

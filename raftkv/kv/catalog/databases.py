@@ -24,6 +24,8 @@ RESERVED_NAME: Final = (
     "ERR in database 0, key names must not begin with the bytes fe 00 64 62 00 fe 9d 8e, which "
     "are reserved for other databases; use SELECT"
 )
+# While this key exists in any database, nodes warn of an unfinished restore in place.
+UNFINISHED_RESTORE: Final = b"raftkv:restore:unfinished"
 
 _PREFIXES: Final = frozenset(
     MARK + bytes((_FIRST_NUMBER + database,)) for database in range(1, DATABASES)

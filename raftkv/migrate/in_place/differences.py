@@ -18,6 +18,7 @@ from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline, value_
 from raftkv.migrate.backup_keys import TargetKey
 from raftkv.migrate.compare.values import EQUAL, Timing, compare, decoded
 from raftkv.migrate.in_place.markers import is_marker, read_marker
+from raftkv.migrate.in_place.progress import Progress
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
 from raftkv.migrate.redis_records import Record
 
@@ -31,6 +32,7 @@ class Differences:
         changed: Keys that differ, each with the bytes by which restoring it grows the cluster.
         missing: Keys that only the past state has.
         leased: Keys that were not compared, because they have a lease on either side.
+        gone: Like `missing`, but an earlier run has restored them; a worker may have drained them.
         evicted: See `excuse_evictions`.
         equal: The number of equal keys.
     """
@@ -39,6 +41,7 @@ class Differences:
     changed: dict[bytes, int] = field(default_factory=dict)
     missing: list[bytes] = field(default_factory=list)
     leased: set[bytes] = field(default_factory=set)
+    gone: list[bytes] = field(default_factory=list)
     evicted: list[bytes] = field(default_factory=list)
     equal: int = 0
 
@@ -70,6 +73,7 @@ class PastKeys:
     Attributes:
         expired: The keys that have expired since the moment.
         is_partly_restored: The moment is in the middle of another restore in place.
+        progress: Which of the keys have been written.
     """
 
     def __init__(self, state: PastState, database: int | None, *, keeps_ttls: bool) -> None:
@@ -81,6 +85,9 @@ class PastKeys:
         self._now_ms = 0
         self.expired: list[bytes] = []
         self.is_partly_restored = False
+        # Also expired and leased keys, so that every run numbers them alike.
+        names = (key for key, _, _ in state.store.entries())
+        self.progress = Progress(filter(self._covers, names), state.revision)
         for key, entry, lease_id in state.store.entries():
             if not self._covers(key):
                 marker = read_marker(key, entry[VALUE])
@@ -123,7 +130,8 @@ class PastKeys:
                 found.equal += 1
             else:
                 found.changed[key] = value_bytes(past[VALUE]) - value_bytes(entry[VALUE])
-        found.missing += unseen
+        for key in unseen:
+            (found.gone if self.progress.was_restored(key) else found.missing).append(key)
         return found
 
     def changed_libraries(self, cluster: ClusterSnapshot) -> list[bytes]:
@@ -139,9 +147,12 @@ class PastKeys:
             entry, (database, name) = self._entries[key], located(key)
             yield Record(name, write_value(entry[VALUE]), own_deadline(entry), database)
 
+    def is_inside(self, key: bytes) -> bool:
+        """Whether a key is in a database that is restored."""
+        return self._database is None or self._database == database_of(prefix_in(key))
+
     def _covers(self, key: bytes) -> bool:
-        is_inside = self._database is None or self._database == database_of(prefix_in(key))
-        return is_inside and not is_marker(key)
+        return self.is_inside(key) and not is_marker(key)
 
 
 def located(stored_key: bytes) -> TargetKey:

@@ -2,6 +2,9 @@
 
 It is in the cluster, so that a second run finds it from any directory or machine. A restore never
 copies or compares a marker. Any client may have written one, so it holds paths and no command.
+
+Beside it is `UNFINISHED_RESTORE`, whose fixed name nodes can look up. That key and those of
+`progress.py` count as markers too.
 """
 
 from __future__ import annotations
@@ -11,10 +14,12 @@ import os
 import re
 from typing import Final, NamedTuple
 
-from raftkv.kv.catalog.databases import DATABASES, client_name, prefix_of
+from raftkv.kv.catalog.databases import DATABASES, UNFINISHED_RESTORE, client_name, prefix_of
 from raftkv.kv.state.caches import CacheRules
 
 _NAME: Final = re.compile(rb"raftkv:restore:(all|[0-9]|1[0-5]):([0-9]{1,20})")
+PROGRESS_PREFIX: Final = b"raftkv:restore:written:"
+_PROGRESS: Final = re.compile(PROGRESS_PREFIX + rb"[0-9a-f]{16}:[0-9]{1,20}")
 
 
 class Marker(NamedTuple):
@@ -51,7 +56,14 @@ class Marker(NamedTuple):
 
 
 def is_marker(stored_key: bytes) -> bool:
-    return _NAME.fullmatch(client_name(stored_key)) is not None
+    name = client_name(stored_key)
+    return name.startswith(b"raftkv:restore:") and (
+        name == UNFINISHED_RESTORE or is_progress(name) or _NAME.fullmatch(name) is not None
+    )
+
+
+def is_progress(stored_key: bytes) -> bool:
+    return _PROGRESS.fullmatch(client_name(stored_key)) is not None
 
 
 def read_marker(stored_key: bytes, value: object) -> Marker | None:

@@ -10,9 +10,10 @@ from typing import BinaryIO
 
 from raftkv.backup.backup_file import BackupReader
 from raftkv.backup.records import BackupError
+from raftkv.kv.catalog.databases import UNFINISHED_RESTORE, client_name
 from raftkv.kv.snapshot.key_reader import KeyReader
-from raftkv.kv.state.entries import VALUE, Entry
-from raftkv.migrate.in_place.markers import is_marker, read_marker
+from raftkv.kv.state.entries import VALUE, Entry, is_string
+from raftkv.migrate.in_place.markers import is_marker, is_progress, read_marker
 from raftkv.seams import DataKeys
 
 
@@ -21,6 +22,8 @@ class ClusterSnapshot:
 
     Attributes:
         markers: The unfinished restores, by key.
+        flags: The keys that make the nodes warn of them.
+        progress: The keys that record what they have written, with their values.
         leased: The keys of all leases.
     """
 
@@ -36,10 +39,13 @@ class ClusterSnapshot:
         if self.header.origin.is_later:
             advice = self.header.origin.upgrade_advice
             raise BackupError(f"a backup of the cluster might not undo the restore; {advice}")
-        self.markers = {
-            key: marker
-            for key, entry in survey.entries(backup.pieces())
-            if (marker := read_marker(key, entry[VALUE]))
+        found = {key: entry[VALUE] for key, entry in survey.entries(backup.pieces())}
+        self.markers = {key: one for key in found if (one := read_marker(key, found[key]))}
+        self.flags = [key for key in found if client_name(key) == UNFINISHED_RESTORE]
+        self.progress = {
+            key: bytes(value) if is_string(value) else b""
+            for key, value in found.items()
+            if is_progress(key)
         }
         self.leased = survey.leased
         self.caches = survey.caches

@@ -1,6 +1,7 @@
 """Sends the writes of a restore in place: the marker, the deletions, then the values.
 
-Invariant: only `extra` keys are deleted. Any other is replaced atomically, or stays as it is.
+Invariants: only `extra` keys are deleted. Any other is replaced atomically, or stays as it is. No
+key changes unless the backup holds its present revision.
 """
 
 from __future__ import annotations
@@ -11,39 +12,50 @@ from itertools import chain, groupby
 from operator import attrgetter
 
 from raftkv.errors import CommandError, RaftKvError
-from raftkv.kv.catalog.databases import prefix_in, prefix_of
+from raftkv.kv.catalog.databases import UNFINISHED_RESTORE, prefix_in, prefix_of
 from raftkv.migrate.backup_keys import batches_of
 from raftkv.migrate.compare.values import quoted
 from raftkv.migrate.databases import Clients
 from raftkv.migrate.in_place.differences import Differences, PastKeys, located
-from raftkv.migrate.redis_importer import RedisImporter, repeated
+from raftkv.migrate.in_place.guarded_importer import GuardedImporter, in_groups, is_saved
+from raftkv.migrate.in_place.snapshots import ClusterSnapshot
+from raftkv.migrate.jsonl import Command
+from raftkv.migrate.redis_importer import repeated
 from raftkv.migrate.redis_records import BATCH_KEYS, LeftOut, Record
-from raftkv.migrate.staging import execute
+from raftkv.migrate.staging import execute, transaction
 
 
 class PlanWriter:
-    """Carries out a plan; it is the `ImportSource` of its own importer.
+    """Carries out a plan that was made from `backup`; it is the `ImportSource` of its own importer.
 
     Attributes:
         left_out: Why the cluster refused keys.
         refused: Their stored names.
+        left: The keys that were not touched, because they have changed since the backup.
     """
 
-    def __init__(self, clients: Clients, past: PastKeys, plan: Differences) -> None:
+    def __init__(
+        self, clients: Clients, past: PastKeys, plan: Differences, backup: ClusterSnapshot
+    ) -> None:
         self.left_out = LeftOut()
         self.libraries: list[bytes] = []
         self.refused: set[bytes] = set()
+        self.left: set[bytes] = set()
         self._clients = clients
         self._past = past
         self._plan = plan
+        self._backup = backup
         self._unwritten_marker: tuple[bytes, bytes] | None = None
 
     def mark(self, stored_key: bytes, value: bytes) -> bool:
         """Write the marker; if the cluster is full, return False and leave that to `run`."""
         database, name = located(stored_key)
-        (reply,) = repeated(partial(execute, self._clients(database), [(b"SET", name, value)]))
-        is_full = isinstance(reply, CommandError) and reply.code == "OOM"
-        if isinstance(reply, RaftKvError) and not is_full:
+        command = transaction([], [(b"SET", name, value), (b"SET", UNFINISHED_RESTORE, b"1")])
+        (reply,) = repeated(partial(execute, self._clients(database), [command]))
+        if not isinstance(reply, RaftKvError):
+            reply = next((one for one in reply[1] if isinstance(one, RaftKvError)), None)
+        is_full = isinstance(reply, CommandError) and "OOM" in str(reply).split()
+        if reply is not None and not is_full:
             raise RaftKvError(f"cannot write {quoted(name)} in database {database}: {reply}")
         self._unwritten_marker = (stored_key, value) if is_full else None
         return not is_full
@@ -54,20 +66,25 @@ class PlanWriter:
         Raises:
             RaftKvError: The cluster failed, is full, or denied a write.
         """
+        past, backup = self._past, self._backup
+        # Another restore must not take what this one deletes for drained.
+        inside = filter(past.is_inside, backup.progress)
+        _delete(self._clients, [key for key in inside if not past.progress.is_resumed(key)])
         extra = sorted(self._plan.extra, key=prefix_in)
         for start in range(0, len(extra), BATCH_KEYS):
-            delete_keys(self._clients, extra[start : start + BATCH_KEYS])
+            self._delete_saved(extra[start : start + BATCH_KEYS])
             self._retry_marker()
             progress(min(start + BATCH_KEYS, len(extra)))
-        RedisImporter(
-            self._clients,
-            self,
-            progress=lambda _offset, done: progress(len(extra) + done),
-            on_key=self._note,
-        ).run()
+        importer = GuardedImporter(
+            self._clients, self, past, backup, lambda _offset, done: progress(len(extra) + done)
+        )
+        importer.run()
+        self.refused = importer.refused
+        self.left |= importer.left
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
-        keys = chain.from_iterable(sorted(some, key=prefix_in) for some in self._plan.to_write())
+        # Neighbours have their bits in the same progress key.
+        keys = chain.from_iterable(sorted(some, key=located) for some in self._plan.to_write())
         for records in batches_of(self._past.records(keys)):
             self._retry_marker()
             yield 0, records
@@ -76,18 +93,42 @@ class PlanWriter:
         if self._unwritten_marker:
             self.mark(*self._unwritten_marker)
 
-    def _note(self, record: Record, outcome: str) -> None:
-        if outcome == "refused":
-            self.refused.add(prefix_of(record.database) + record.key)
+    def _delete_saved(self, keys: Sequence[bytes]) -> None:
+        for database, names in _by_database(keys):
+            send = partial(execute, self._clients(database))
+            replies = repeated(partial(in_groups, send, names, self._deletion, len))
+            for name, (reply, _) in zip(names, replies, strict=True):
+                _check_deleted(database, name, reply)
+                if not reply[0]:
+                    self.left.add(prefix_of(database) + name)
+
+    def _deletion(self, names: Sequence[bytes]) -> Command:
+        return transaction([is_saved(one, self._backup) for one in names], [(b"DEL", *names)])
 
 
-def delete_keys(clients: Clients, stored_keys: Iterable[bytes]) -> None:
-    """Delete a batch of keys, or raise `RaftKvError`."""
+def remove_markers(clients: Clients, cluster: ClusterSnapshot, database: int | None) -> None:
+    """End the restores of a database that now equals the source, or with None, all restores."""
+    ended = [key for key, one in cluster.markers.items() if database in (None, one.database)]
+    still_marked = {prefix_in(key) for key in cluster.markers if key not in ended}
+    flags = [key for key in cluster.flags if prefix_in(key) not in still_marked]
+    progress = [key for key in cluster.progress if database in (None, located(key).db)]
+    # If this is interrupted, the warning stays until a run has removed the rest.
+    _delete(clients, [*ended, *progress, *flags])
+
+
+def _delete(clients: Clients, stored_keys: Iterable[bytes]) -> None:
+    """Delete markers in order, or raise `RaftKvError`."""
+    for database, names in _by_database(stored_keys):
+        replies = repeated(partial(execute, clients(database), [(b"DEL", one) for one in names]))
+        for name, reply in zip(names, replies, strict=True):
+            _check_deleted(database, name, reply)
+
+
+def _by_database(stored_keys: Iterable[bytes]) -> Iterator[tuple[int, list[bytes]]]:
     for database, some in groupby(map(located, stored_keys), attrgetter("db")):
-        commands: Sequence[tuple[bytes, bytes]] = [(b"DEL", one.key) for one in some]
-        replies = repeated(partial(execute, clients(database), commands))
-        for (_, name), reply in zip(commands, replies, strict=True):
-            if isinstance(reply, RaftKvError):
-                raise RaftKvError(
-                    f"cannot delete {quoted(name):.200} in database {database}: {reply}"
-                )
+        yield database, [one.key for one in some]
+
+
+def _check_deleted(database: int, name: bytes, reply: object) -> None:
+    if isinstance(reply, RaftKvError):
+        raise RaftKvError(f"cannot delete {quoted(name):.200} in database {database}: {reply}")

@@ -154,6 +154,8 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
         "raft_archive_lag_ms": status.archive_lag_ms,
         "raft_archive_warning": status.archive_warning,
         "raft_settings_warning": status.settings_warning,
+        "raft_restore_warning": status.restore_warning,
+        "raft_address_token": context.node.replica.cluster.address_token,
         "raft_apply_lag_ms": status.apply_lag_ms,
         "raft_lag_warning": status.lag_warning,
         "raft_damage_warning": status.damage_warning,

@@ -7,11 +7,16 @@ import signal
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from raftkv import Client
+from raftkv.cli.commands.restore_in_place_report import Report
+from raftkv.errors import IndefiniteError
+from raftkv.migrate import redis_importer
+from raftkv.migrate.staging import execute
 from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster, node_environment
 from tests.support.cluster.wire import ReplyError, Wire
@@ -349,6 +354,118 @@ def test_a_writer_that_was_not_stopped_fails_the_comparison(cluster):
     assert "Nothing to change" in again
     assert undo_in(again)[1] == undo_in(output)[1]
     assert contents(cluster) == past
+
+
+def warns_of_a_restore(cluster):
+    outputs = [
+        run_command([*one.split(), nodes_of(cluster)]) for one in ("health --strict", "status")
+    ]
+    texts = [one.stdout + one.stderr for one in outputs] + [cluster.nodes[0].http("/api/status")[1]]
+    (found,) = {"a restore in place is unfinished" in one for one in texts}
+    assert outputs[0].exit_code == found, texts[0]
+    return found
+
+
+@pytest.mark.parametrize(
+    ("options", "undoes"), [pytest.param((), False, marks=pytest.mark.long), (("--db", "0"), True)]
+)
+def test_a_killed_restore_is_a_warning_until_it_is_finished_or_undone(cluster, options, undoes):
+    lose_keys(cluster)
+    with paused_halfway(cluster, *options) as process:
+        process.kill()
+        undo = undo_in(process.stdout.read())
+    assert warns_of_a_restore(cluster)
+    restore(cluster, "--db", 1)
+    assert warns_of_a_restore(cluster)
+    run(*undo, "--yes") if undoes else restore(cluster)
+    assert not warns_of_a_restore(cluster)
+    assert send(cluster, "KEYS raftkv:*") == [[]]
+
+
+@contextlib.contextmanager
+def writing_after_the_backup(cluster, monkeypatch, requests, database=0):
+    report_backup = Report.backup
+
+    def then_write(*arguments, **options):
+        report_backup(*arguments, **options)
+        send(cluster, requests, database)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Report, "backup", then_write)
+        yield
+
+
+def test_what_is_written_after_the_undo_backup_is_left_until_a_further_one(cluster, monkeypatch):
+    large = [("RPUSH", "large", bytes(100_000)) for _ in range(15)]
+    send(cluster, [*requests_of("RPUSH list old; RPUSH missing old; SET evicted old"), *large], 3)
+    back_up(cluster)
+    send(cluster, "RPUSH list a; RPUSH large a; RPUSH extra a; DEL missing; SET evicted a", 3)
+    names = ("extra", "large", "list", "missing")
+    late = [*(("RPUSH", name, "late") for name in names), ("DEL", "evicted")]
+
+    with writing_after_the_backup(cluster, monkeypatch, late, 3):
+        output = restore(cluster, code=1)
+
+    last_elements = [("LINDEX", name, -1) for name in names]
+    assert send(cluster, [*last_elements, ("GET", "evicted")], 3) == [b"late"] * 4 + [b"old"]
+    left = output.partition("written after the backup")[2]
+    assert [name for name in names if f'db 3  "{name}"' in left] == [*names]
+    restore(cluster)
+    assert send(cluster, "LRANGE list 0 -1; LLEN large; DBSIZE", 3) == [[b"old"], 15, 4]
+    restore(cluster, source=next(Path().glob("raftkv-partly-restored-*")))
+    assert send(cluster, last_elements, 3) == [b"late"] * 4
+
+
+def test_jobs_that_a_waiting_worker_took_are_not_given_out_again(cluster):
+    send(cluster, "RPUSH jobs only; SET other 1", 2)
+    back_up(cluster)
+    send(cluster, "FLUSHALL")
+    node = cluster.nodes[0]
+    with Wire(node.client) as worker, ThreadPoolExecutor(1) as thread:
+        worker.call("SELECT", 2)
+        job = thread.submit(worker.call, "BLPOP", "jobs", 60)
+        cluster.wait_until(lambda: node.info("clients")["blocked_clients"] == "1", "it waits")
+        first = restore(cluster, code=1)
+        assert job.result() == [b"jobs", b"only"]
+    send(cluster, "SET other 2", 2)
+
+    second = restore(cluster)
+
+    assert send(cluster, "KEYS *; GET other", 2) == [[b"other"], b"1"]
+    assert "1 client is blocked" in first
+    assert 'db 2  "jobs"' in second.rpartition("an earlier run restored them")[2]
+    restore(cluster)
+    assert send(cluster, "LLEN jobs", 2) == [1]
+
+
+def test_a_retry_does_not_give_out_jobs_again(cluster, monkeypatch):
+    send(cluster, "RPUSH jobs only")
+    back_up(cluster)
+    send(cluster, "FLUSHALL")
+    taken = []
+
+    def without_the_reply(client, commands):
+        replies = execute(client, commands)
+        if any(b"jobs" in one for one in commands) and not taken:
+            taken.extend(send(cluster, "LPOP jobs"))
+            raise IndefiniteError("the reply was lost")
+        return replies
+
+    monkeypatch.setattr(redis_importer, "execute", without_the_reply)
+    restore(cluster, code=1)
+    assert (taken, send(cluster, "LLEN jobs")) == ([b"only"], [0])
+
+
+def test_an_unfinished_undo_is_not_taken_for_a_worker(cluster, monkeypatch):
+    send(cluster, "RPUSH jobs only")
+    back_up(cluster)
+    send(cluster, "FLUSHALL")
+    with writing_after_the_backup(cluster, monkeypatch, "SET intruder 1"):
+        undo = undo_in(restore(cluster, code=1))
+        run(*undo, "--yes", code=1)
+    assert send(cluster, "LLEN jobs") == [0]
+    restore(cluster)
+    assert send(cluster, "KEYS *") == [[b"jobs"]]
 
 
 def test_locks_stay_held_and_their_tokens_grow_while_dicts_and_queues_go_back(cluster):

@@ -1,0 +1,159 @@
+"""Writes the values of a restore in place, in transactions that check and record each key.
+
+Invariants: a key that has changed since the backup is not touched. A key that this restore has
+written is not created again, by a retry or by a later run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from raftkv.errors import RaftKvError
+from raftkv.kv.catalog.databases import prefix_of
+from raftkv.migrate.databases import Clients
+from raftkv.migrate.in_place.differences import PastKeys
+from raftkv.migrate.in_place.snapshots import ClusterSnapshot
+from raftkv.migrate.jsonl import Command
+from raftkv.migrate.redis_importer import RedisImporter, repeated
+from raftkv.migrate.redis_records import ImportSource, Record
+from raftkv.migrate.staging import Guard, transaction
+
+_T = TypeVar("_T")
+# A transaction for each key would take eight times as long. One may exceed `maxmemory` by its size.
+_GROUP_KEYS: Final = 100
+_GROUP_BYTES: Final = 32 * 1024
+
+
+def is_saved(name: bytes, backup: ClusterSnapshot) -> Command:
+    """Return the condition that a key is missing, or that the backup holds its present revision."""
+    return name, b"MODIFY", b"<", b"%d" % (backup.header.meta.revision + 1)
+
+
+def in_groups(
+    execute: Callable[[Sequence[Command]], list[Any]], items: Sequence[_T],
+    transaction_of: Callable[[Sequence[_T]], Command], size_of: Callable[[_T], int],
+) -> list[tuple[Any, int]]:  # fmt: skip
+    """Send the items in few transactions, and those of a refused transaction again one by one.
+
+    Returns:
+        For each item, the reply to its transaction, and its negative position among the items.
+    """
+    groups: list[list[_T]] = []
+    size = 0
+    for item in items:
+        size += size_of(item)
+        if not groups or len(groups[-1]) == _GROUP_KEYS or size > _GROUP_BYTES:
+            groups.append([])
+            size = size_of(item)
+        groups[-1].append(item)
+    found: list[tuple[Any, int]] = []
+    for group, reply in zip(groups, execute(list(map(transaction_of, groups))), strict=True):
+        if len(group) > 1 and (isinstance(reply, RaftKvError) or not reply[0]):
+            found += ((one, -1) for one in execute([transaction_of([item]) for item in group]))
+        else:
+            found += ((reply, position) for position in range(-len(group), 0))
+    return found
+
+
+class GuardedImporter(RedisImporter):
+    """An import that keeps the keys which `backup` could not bring back.
+
+    Attributes:
+        left: Their stored names. A retry may add keys that it had written itself.
+        refused: Those of the keys that the cluster refused.
+    """
+
+    def __init__(
+        self, clients: Clients, source: ImportSource, past: PastKeys, backup: ClusterSnapshot,
+        progress: Callable[[int, int], None],
+    ) -> None:  # fmt: skip
+        super().__init__(clients, source, progress=progress, on_key=self._note)
+        self.left: set[bytes] = set()
+        self.refused: set[bytes] = set()
+        self._bits = past.progress
+        self._backup = backup
+        # The last write raised, so it may have taken effect.
+        self._is_in_doubt = False
+
+    def _guard(self, *records: Record) -> Guard:
+        conditions = [is_saved(one.key, self._backup) for one in records]
+        conditions += [
+            (one.key, b"EXISTS", b"=", b"1")
+            for one in records
+            if self._bits.was_restored(_stored_key(one))
+        ]
+        return Guard(conditions, self._set_bits(records, b"1"))
+
+    def _set_bits(self, records: Sequence[Record], value: bytes) -> list[Command]:
+        fields: dict[bytes, list[bytes]] = {}
+        for name, offset in filter(None, map(self._new_bit, records)):
+            fields.setdefault(name, []).extend((b"SET", b"u1", offset, value))
+        return [(b"BITFIELD", name, *words) for name, words in fields.items()]
+
+    def _new_bit(self, record: Record) -> Command | None:
+        """Return the bit to set, unless it is set, or the key may vanish from a cache anyway."""
+        key = _stored_key(record)
+        if self._bits.was_restored(key) or self._backup.caches.rules.cache_of(key) is not None:
+            return None
+        name, offset = self._bits.bit_of(key)
+        return name, b"%d" % offset
+
+    def _written_before(self, records: Sequence[Record]) -> set[bytes]:
+        """Return the keys that an attempt with an unknown outcome has written."""
+        if not self._is_in_doubt:
+            return set()
+        bits = {one.key: bit for one in records if (bit := self._new_bit(one))}
+        replies = self._execute([(b"GETBIT", *bit) for bit in bits.values()])
+        return {key for key, reply in zip(bits, replies, strict=True) if reply == 1}
+
+    def _send_whole(self, records: Sequence[Record]) -> list[Any]:
+        outcomes: dict[bytes, Any] = dict.fromkeys(self._written_before(records), b"OK")
+        unsent = [one for one in records if one.key not in outcomes]
+        self._is_in_doubt = True
+        replies = in_groups(self._execute, unsent, self._transaction, _size)
+        (time,) = self._execute([(b"TIME",)])
+        self._is_in_doubt = False
+        failed = []
+        for record, (reply, position) in zip(unsent, replies, strict=True):
+            if isinstance(reply, RaftKvError):
+                outcomes[record.key] = reply
+            else:
+                outcomes[record.key] = reply[1][position] if reply[0] else "kept"
+                failed += [record] * isinstance(outcomes[record.key], RaftKvError)
+        self._clear_bits(failed)
+        return [time, *(outcomes[one.key] for one in records)]
+
+    def _clear_bits(self, failed: Sequence[Record]) -> None:
+        """A transaction goes on after an error, so a failed write may have set its bit."""
+        if commands := self._set_bits(failed, b"0"):
+            repeated(partial(self._execute, commands))
+
+    def _transaction(self, records: Sequence[Record]) -> Command:
+        conditions, commands = self._guard(*records)
+        return transaction(conditions, [*commands, *map(self._command, records)])
+
+    def _send_large(self, record: Record) -> object:
+        if self._written_before([record]):
+            outcome: object = "copied"
+        else:
+            self._is_in_doubt = True
+            outcome = super()._send_large(record)
+        self._is_in_doubt = False
+        self._clear_bits([record] * (outcome == "lost"))
+        return outcome
+
+    def _note(self, record: Record, outcome: str) -> None:
+        if outcome == "kept":
+            self.left.add(_stored_key(record))
+        elif outcome == "refused":
+            self.refused.add(_stored_key(record))
+
+
+def _stored_key(record: Record) -> bytes:
+    return prefix_of(record.database) + record.key
+
+
+def _size(record: Record) -> int:
+    return len(record.key) + len(record.value)
