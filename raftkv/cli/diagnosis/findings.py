@@ -213,7 +213,7 @@ def leaderless(survey: Survey) -> list[Note]:
                 "`raftkv recover --help`.",
             )
         ]
-    if _lost_disks(up) or any(map(_awaits_pinned, up)):
+    if _lost_disks(up) or _mixed_tokens(survey) or any(map(_awaits_pinned, up)):
         return []
     if slow := [one.node_id for one in up if int(one.fields.get("sync_ms", 0)) >= SLOW_MS]:
         text = f"enough voters run, but votes wait for a slow disk on {', '.join(slow)}"
@@ -222,6 +222,34 @@ def leaderless(survey: Survey) -> list[Note]:
         Note(
             "enough voters run, but they have elected no leader",
             "If this lasts, check the network between their peer ports, and their logs.",
+        )
+    ]
+
+
+def _address_tokens(survey: Survey) -> dict[str, list[str]]:
+    """Group the nodes that report their address token by it; an empty one is a token too."""
+    nodes: dict[str, list[str]] = {}
+    for status in survey.statuses:
+        if not status.error and "address_token" in status.fields:
+            nodes.setdefault(str(status.fields["address_token"]), []).append(status.node_id)
+    return nodes
+
+
+def _mixed_tokens(survey: Survey) -> list[Note]:
+    """Return a note if nodes refuse each other because `member readdress` was not run alike."""
+    nodes = _address_tokens(survey)
+    if len(nodes) < 2 or survey.conflict:
+        return []
+    leader = survey.leader and survey.leader.status.node_id
+    best = max(filter(None, nodes), key=lambda one: (leader in nodes[one], len(nodes[one])))
+    others = [name for token, names in nodes.items() if token != best for name in names]
+    groups = "; ".join(f"{one or 'none'} on {', '.join(names)}" for one, names in nodes.items())
+    return [
+        Note(
+            f"the nodes have different address tokens, and refuse each other: {groups}",
+            f"Unless they belong to different copies of the cluster, stop {', '.join(others)}, and "
+            f"run `raftkv member readdress --config FILE --token {best}` there. A node with an "
+            "empty directory needs a config from `raftkv member config`.",
         )
     ]
 
@@ -255,9 +283,13 @@ def _not_counted(survey: Survey) -> list[Note]:
     if survey.leader is None:
         return []
     leader = survey.leader.status.node_id
+    # `_mixed_tokens` explains these.
+    refused = [
+        n for names in _address_tokens(survey).values() if leader not in names for n in names
+    ]
     found = []
     for status in survey.statuses:
-        if status.error:
+        if status.error or (status.node_id in refused and _mixed_tokens(survey)):
             continue
         if status.leader_id != leader:
             advice = "If this lasts, check the network between their peer ports, and its log."
@@ -337,6 +369,7 @@ def notes(survey: Survey, target: Target) -> list[Note]:
     found = [
         *conflicts(survey),
         *failures(survey, target),
+        *_mixed_tokens(survey),
         *leaderless(survey),
         *_not_counted(survey),
     ]

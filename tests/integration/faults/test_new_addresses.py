@@ -193,6 +193,28 @@ def test_an_encrypted_cluster_with_a_witness_moves_twice_and_grows(new_cluster, 
 
 
 @pytest.mark.long
+def test_health_names_mixed_tokens_and_its_remedy_works(new_cluster):
+    old = new_cluster()
+    old.start()
+    execute(old, "SET", "a", "1")
+    old.wait_until_converged()
+    new = new_cluster(old)
+    for node in new.nodes:
+        readdress(node)
+        node.start()
+
+    said = run_command(["health", "--nodes", ",".join(new.addresses)])
+
+    text = said.stdout + said.stderr
+    assert "the nodes have different address tokens" in text
+    assert "network" not in text
+    for node in new.nodes[1:]:
+        node.stop()
+        readdress(node, token=printed("--token", text))
+        node.start()
+    assert execute(new, "INCR", "a") == 2
+
+
 def test_a_copy_refuses_a_fresh_disk_of_the_original_and_can_be_recovered(new_cluster):
     old = new_cluster(size=1)
     old.start()

@@ -262,13 +262,15 @@ function linkAlarms(cluster: Cluster): Alarm[] {
       const back = other.peers.find((peer) => peer.id === one.id);
       if (there === undefined || back === undefined) continue;
       if (there.link === "up" || back.link === "up") continue;
+      const refusal = [there.link, back.link].find((link) => link?.includes("address tokens"));
       alarms.push({
         key: `link ${one.id} ${other.id}`,
         level: "warning",
         title: `${one.id} and ${other.id} cannot reach each other`,
-        remedy:
-          "Both are running. Check the network and the firewall between their peer ports" +
-          (there.link ? `; ${one.id} reports: ${there.link}.` : "."),
+        remedy: refusal
+          ? `Both are running, but ${refusal}.`
+          : "Both are running. Check the network and the firewall between their peer ports" +
+            (there.link ? `; ${one.id} reports: ${there.link}.` : "."),
       });
     }
   }
@@ -327,6 +329,7 @@ const WARNING_TITLES: Record<string, string> = {
   backup: "A backup is overdue, according to",
   archive: "The archive is behind, according to",
   settings: "A configured setting is ignored on",
+  restore: "A restore in place is unfinished, according to",
   pin: "Check node.cluster_id of",
   password: "No password protects",
   address: "The configured address is not the cluster's on",
