@@ -33,7 +33,7 @@ def create_file(
         name: Path of the file, or URL of the object.
         keys: The newest key, if any, encrypts it.
         replace: Whether the file may exist.
-        deadline_s: How long to keep trying after a node has failed.
+        deadline_s: How long to keep trying after a node, or a request to the store, has failed.
 
     Raises:
         BackupError: No backup was written, and an existing file is unchanged.
@@ -41,7 +41,8 @@ def create_file(
     """
     exists = BackupError(f"{name} exists; choose another name, or give --force to replace it")
     if name.startswith(SCHEME):
-        with contextlib.closing(Prefix(name)) as target, contextlib.suppress(FileExistsError):
+        target = Prefix(name, deadline_s)
+        with contextlib.closing(target), contextlib.suppress(FileExistsError):
             if not target.names_object or any(target.objects()):
                 raise BackupError(f"{name} is a prefix; add a name such as monday.backup")
             if not target.own_object() or replace:

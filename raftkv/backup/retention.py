@@ -1,23 +1,29 @@
 """Decides which files of an archive, and which single backups, are no longer needed.
 
 Invariants: a file is given up only for a newer backup of the same cluster that has just been
-verified; a file of another cluster, or whose key is missing, is never given up.
+verified; a file of another cluster, in cold storage, or whose key is missing, is never given up.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftkv.backup import archive
 from raftkv.backup.archive import AnyLocation, Location, LogHeader, Manifest
 from raftkv.backup.records import UNREADABLE, BackupError, FileKind, RecordReader
+from raftkv.backup.s3.bucket import ColdObjectError, ObjectStoreError, OutageError
+from raftkv.backup.s3.cache import Receipt
 from raftkv.backup.source import BackupFile, open_base
 from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.seams import DataKeys
+
+# For this long, a receipt counts as "just verified".
+FRESH_S: Final = 3600.0
 
 
 def oldest_needed_base(
@@ -31,13 +37,13 @@ def oldest_needed_base(
     earlier = []
     for index in archive.indexes_of(directory, archive.BACKUP_PREFIX):
         if index > manifest.kept_from and manifest.span_of(index):
-            with contextlib.suppress(*UNREADABLE):
+            with contextlib.suppress(*UNREADABLE, ColdObjectError):
                 base = open_base(directory, keys, manifest.cluster_id, index)
                 if base.header.time_ms > since_ms:
                     break
                 earlier.append(base)
     for base in reversed(earlier):
-        with contextlib.suppress(*UNREADABLE):
+        with contextlib.suppress(*UNREADABLE, ColdObjectError):
             base.verify(meanwhile)
             return base.header.meta.index
     return manifest.kept_from
@@ -68,7 +74,7 @@ def _belongs(path: Location, keys: DataKeys, cluster_id: str) -> bool:
             return reader.read_as(LogHeader).cluster_id == cluster_id
     except DamagedDataError:
         return True
-    except BackupError:
+    except (BackupError, ColdObjectError):
         return False
 
 
@@ -86,21 +92,46 @@ class Surplus(NamedTuple):
     problems: list[RaftKvError]
 
 
-def surplus_backups(paths: Iterable[Location], keys: DataKeys, count: int) -> Surplus:
+def surplus_backups(paths: Iterable[Location], keys: DataKeys, count: int, now_s: float) -> Surplus:
     """Find the backups of which `count` newer intact ones of the same cluster exist."""
     surplus, backups = Surplus([], Counter(), []), []
     for path in paths:
-        try:
+        with noting_failure(surplus.problems):
             backups.append(BackupFile(path, keys))
-        except UNREADABLE as error:
-            surplus.problems.append(error)
+    totals = Counter(one.header.cluster_id for one in backups)
     for backup in sorted(backups, key=lambda one: (one.header.time_ms, one.name), reverse=True):
-        if surplus.kept[backup.header.cluster_id] >= count:
+        cluster_id = backup.header.cluster_id
+        if surplus.kept[cluster_id] >= count:
             surplus.files.append(backup.path)
             continue
-        try:
-            backup.verify()
-            surplus.kept[backup.header.cluster_id] += 1
-        except UNREADABLE as error:
-            surplus.problems.append(error)
+        must_be_fresh = not surplus.kept[cluster_id] and totals[cluster_id] > count
+        with noting_failure(surplus.problems):
+            if Receipt(backup.path).age_s(now_s) >= (FRESH_S if must_be_fresh else math.inf):
+                verify_with_receipt(backup)
+            surplus.kept[cluster_id] += 1
     return surplus
+
+
+def verify_with_receipt(backup: BackupFile) -> None:
+    """Verify a backup, and spare `surplus_backups` the download. Raises like `Backup.verify`."""
+    receipt = Receipt(backup.path)
+    receipt.delete()
+    backup.verify()
+    receipt.write()
+
+
+def delete_backup(path: Location) -> None:
+    receipt = Receipt(path)
+    path.unlink()
+    receipt.delete()
+
+
+@contextlib.contextmanager
+def noting_failure(problems: list[RaftKvError]) -> Iterator[None]:
+    """Catch a failure that may concern only one file; an outage concerns all."""
+    try:
+        yield
+    except OutageError:
+        raise
+    except (*UNREADABLE, ObjectStoreError) as error:
+        problems.append(error)

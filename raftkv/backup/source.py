@@ -25,9 +25,11 @@ from raftkv.seams import DataKeys
 STANDARD_STREAM = "-"
 
 
-def locate(source: str, *, lists: bool = False) -> Location:
+def locate(source: str, *, lists: bool = False, deadline_s: float = 0) -> Location:
     """Return what a path or a URL names; `lists` asks for plain objects, and not for an archive."""
-    return open_url(source, lists=lists) if source.startswith(SCHEME) else Path(source)
+    if source.startswith(SCHEME):
+        return open_url(source, lists=lists, deadline_s=deadline_s)
+    return Path(source)
 
 
 class Backup(Protocol):
@@ -137,18 +139,21 @@ class BackupHistory(list[Backup]):
         self.has_expired: Callable[[int], bool] = lambda _index: False
 
 
-def open_backups(path: str, keys: DataKeys, history: int | None = None) -> BackupHistory:
+def open_backups(
+    path: str, keys: DataKeys, history: int | None = None, *, deadline_s: float = 0
+) -> BackupHistory:
     """Return the backups at `path`, reading only their headers. It or its `others` has one.
 
     Args:
         path: A backup file, a log archive, the URL of either, a data directory, or `-` for a pipe.
         keys: Encryption keys of the files.
         history: The number of one of the archive's histories; by default the newest.
+        deadline_s: How long each request to an object store is repeated.
 
     Raises:
         BackupError, DamagedDataError: No backup can be opened.
     """
-    directory = locate(path)
+    directory = locate(path, deadline_s=deadline_s)
     if path == STANDARD_STREAM or not directory.is_dir() or is_node_directory(path):
         if history is not None:
             raise BackupError(f"{path} is not a log archive, so it has no histories")

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import os
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
+from email.message import Message
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -113,23 +116,56 @@ class Request(NamedTuple):
     method: str
     path: str
     size: int
+    headers: Message
+
+
+class Refusal(NamedTuple):
+    """An answer in place of the store's; without a code, it has no body."""
+
+    status: int
+    code: str = ""
+
+
+def like_ceph(request: Request) -> Refusal | None:
+    """As reported of Ceph and Spaces: an ETag in quotes matches nothing."""
+    is_quoted = request.headers.get("If-Match", "").startswith('"')
+    return Refusal(412, "PreconditionFailed") if is_quoted else None
+
+
+def like_b2(request: Request) -> Refusal | None:
+    """As reported of Backblaze B2: no conditional writes."""
+    return Refusal(501, "NotImplemented") if _is_conditional_write(request) else None
+
+
+def like_google(request: Request) -> Refusal | str | None:
+    """As reported of Google: no newer checksums, and conditions are only for reads."""
+    if any("checksum" in name.lower() for name in request.headers):
+        return Refusal(403, "SignatureDoesNotMatch")
+    return "ignore" if _is_conditional_write(request) else None
+
+
+def _is_conditional_write(request: Request) -> bool:
+    has_condition = "If-Match" in request.headers or "If-None-Match" in request.headers
+    return has_condition and request.method in ("PUT", "POST")
 
 
 class FaultyProxy(ThreadingHTTPServer):
     """Forwards requests to a store.
 
     Attributes:
-        fault: Called for each request, which it may delay. It returns None, or a fault: `drop`
-            closes the connection in the middle of the request, `fail` answers 503, `lose` forwards
-            it but does not answer, `cut` sends half of the answer, and `ignore` hides a failed
-            condition.
+        fault: Called for each request, which it may delay. It returns None, a `Refusal`, or a
+            fault: `drop` closes the connection in the middle of the request, `fail` answers 503,
+            `lose` forwards it but does not answer, `cut` sends half of the answer, and `ignore`
+            hides a failed condition.
+        bytes_per_s: How fast it receives the body of a request.
     """
 
     def __init__(self, target: ObjectStore) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
         self.target = target
         self.store = target._replace(address=f"127.0.0.1:{self.server_port}")
-        self.fault: Callable[[Request], str | None] = lambda _request: None
+        self.fault: Callable[[Request], Refusal | str | None] = lambda _request: None
+        self.bytes_per_s = math.inf
         self.requests: list[Request] = []
         threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
 
@@ -147,13 +183,18 @@ class _Handler(BaseHTTPRequestHandler):
             self.handle_one_request()
 
     def forward(self) -> None:
-        request = Request(self.command, self.path, int(self.headers.get("Content-Length", 0)))
+        size = int(self.headers.get("Content-Length", 0))
+        request = Request(self.command, self.path, size, self.headers)
         self.server.requests.append(request)
-        body = self.rfile.read(request.size // 2)
+        body = self.receive(size // 2)
         if (fault := self.server.fault(request)) == "drop":
             return
-        body += self.rfile.read(request.size - len(body))
-        if fault == "fail" or len(body) < request.size:
+        body += self.receive(size - len(body))
+        if isinstance(fault, Refusal):
+            data = (fault.code and f"<Error><Code>{fault.code}</Code></Error>").encode()
+            self.answer(fault.status, {"Content-Length": str(len(data))}, data)
+            return
+        if fault == "fail" or len(body) < size:
             self.answer(503, {"Content-Length": "0"}, b"")
             return
         with contextlib.closing(HTTPConnection(self.server.target.address, timeout=WAIT_S)) as link:
@@ -167,6 +208,13 @@ class _Handler(BaseHTTPRequestHandler):
             self.answer(200, {"Content-Length": "0", "ETag": '"1"'}, b"")
         elif fault != "lose":
             self.answer(reply.status, headers, data[: len(data) // 2] if fault == "cut" else data)
+
+    def receive(self, size: int) -> bytes:
+        data, start_s = bytearray(), time.monotonic()
+        while block := self.rfile.read(min(65_536, size - len(data))):
+            data += block
+            time.sleep(max(0, start_s + len(data) / self.server.bytes_per_s - time.monotonic()))
+        return bytes(data)
 
     def answer(self, status: int, headers: dict[str, str], data: bytes) -> None:
         self.send_response_only(status)

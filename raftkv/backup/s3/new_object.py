@@ -7,12 +7,11 @@ import os
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final, cast
 
-from raftkv.backup.s3.bucket import ObjectStoreError, PreconditionError, Prefix
+from raftkv.backup.s3.bucket import ObjectStoreError, PreconditionError, Prefix, UnsupportedError
 
 PART_BYTES: Final = 8 * 1024 * 1024
 # S3 allows 10,000, and the size is an estimate.
 _PARTS_MAX: Final = 9000
-_CHECKSUM: Final = "ChecksumCRC32"
 
 
 @contextlib.contextmanager
@@ -20,13 +19,14 @@ def new_object(target: Prefix, size: int, *, replace: bool) -> Iterator[BinaryIO
     """Yield a stream for about `size` bytes, which become the object if the block succeeds.
 
     Raises:
-        FileExistsError: It exists at the end of the block, and `replace` is false.
+        FileExistsError: It exists at the end of the block, and `replace` is false. A store that
+            ignores conditions does not notice that.
         ObjectStoreError: The store has not confirmed it.
     """
     upload = _Upload(target, max(PART_BYTES, size // _PARTS_MAX))
     try:
         yield cast(BinaryIO, upload)
-        upload.finish({} if replace else {"IfNoneMatch": "*"})
+        upload.finish(replace=replace)
     except BaseException:
         upload.abort()
         raise
@@ -51,28 +51,23 @@ class _Upload:
 
     def _send_part(self) -> None:
         call, number = self._target.call, len(self._parts) + 1
-        checksum = {"ChecksumAlgorithm": "CRC32"} if self._target.sends_checksums else {}
         if not self._id:
-            reply = call("create_multipart_upload", "", Metadata=self._metadata, **checksum)
-            self._id = reply["UploadId"]
+            self._id = call("create_multipart_upload", "", Metadata=self._metadata)["UploadId"]
         data = bytes(memoryview(self._buffer)[: self._part_bytes])
         del self._buffer[: self._part_bytes]
-        reply = call("upload_part", "", UploadId=self._id, PartNumber=number, Body=data, **checksum)
-        receipt = {name: reply[name] for name in ("ETag", _CHECKSUM) if name in reply}
-        self._parts.append({"PartNumber": number, **receipt})
+        reply = call("upload_part", "", UploadId=self._id, PartNumber=number, Body=data)
+        self._parts.append({"PartNumber": number, "ETag": reply["ETag"]})
 
-    def finish(self, conditions: dict[str, str]) -> None:
-        arguments: dict[str, Any]
+    def finish(self, *, replace: bool) -> None:
         if self._id:
             self._send_part()
-            operation = "complete_multipart_upload"
-            arguments = {"UploadId": self._id, "MultipartUpload": {"Parts": self._parts}}
-        else:
-            operation, arguments = "put_object", {"Body": self._buffer, "Metadata": self._metadata}
         try:
-            self._target.call(operation, "", **arguments, **conditions)
+            if replace:
+                self._complete()
+            else:
+                self._complete_if_absent()
         except ObjectStoreError as error:
-            # If only the reply was lost, the library's next attempt has met our own object.
+            # If only the reply was lost, the next attempt has met our own object.
             with contextlib.suppress(ObjectStoreError):
                 if self._token in self._target.call("head_object", "")["Metadata"].values():
                     return
@@ -80,7 +75,27 @@ class _Upload:
                 raise FileExistsError from error
             raise
 
+    def _complete_if_absent(self) -> None:
+        try:
+            self._complete(IfNoneMatch="*")
+        except UnsupportedError:
+            if self._target.own_object():
+                raise FileExistsError from None
+            self._complete()
+
+    def _complete(self, **conditions: str) -> None:
+        arguments: dict[str, Any]
+        if self._id:
+            operation = "complete_multipart_upload"
+            arguments = {"UploadId": self._id, "MultipartUpload": {"Parts": self._parts}}
+        else:
+            operation, arguments = "put_object", {"Body": self._buffer, "Metadata": self._metadata}
+        self._target.call(operation, "", **arguments, **conditions)
+
     def abort(self) -> None:
         if self._id:
+            # The deadline has passed, or somebody waits for the command to end.
+            deadline_s, self._target.deadline_s = self._target.deadline_s, 0
             with contextlib.suppress(ObjectStoreError):
                 self._target.call("abort_multipart_upload", "", UploadId=self._id)
+            self._target.deadline_s = deadline_s

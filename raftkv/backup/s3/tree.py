@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import BinaryIO, Final, cast
 
 from raftkv.backup.records import BackupError
-from raftkv.backup.s3.bucket import NoSuchObjectError, ObjectStoreError, PreconditionError, Prefix
+from raftkv.backup.s3.bucket import NoSuchObjectError, ObjectStoreError, Prefix, unquoted
 from raftkv.backup.s3.index import (
     CATALOG_NAME,
     INDEX_NAME,
@@ -34,6 +34,7 @@ class Tree:
     Attributes:
         index: As it was last read; empty if there is none.
         etag: That of the index, or empty.
+        etags: Those of the files that are one object, which must not change while they are read.
     """
 
     def __init__(self, prefix: Prefix) -> None:
@@ -41,7 +42,7 @@ class Tree:
         self.files: dict[str, StoredFile] = {}
         self.index = ArchiveIndex()
         self.etag = ""
-        self._etags: dict[str, str] = {}
+        self.etags: dict[str, str] = {}
         weakref.finalize(self, prefix.close)
 
     @property
@@ -75,14 +76,16 @@ class Tree:
             self.files = {name: file for name, file in files.items() if file is not None}
             return bool(etag)
 
-    def load_listing(self) -> None:
-        self.files = files_of_listing({name: one.size for name, one in self.prefix.objects()})
+    def load_listing(self, *, pins: bool) -> None:
+        listed = dict(self.prefix.objects())
+        self.files = files_of_listing({name: one.size for name, one in listed.items()})
+        self.etags = {name: one.etag for name, one in listed.items()} if pins else {}
 
     def load_object(self) -> bool:
         """Make the root a file, if the URL names an object."""
         found = self.prefix.own_object() if self.prefix.names_object else None
         if found:
-            self.files, self._etags = {"": StoredFile((Piece("", found.size),))}, {"": found.etag}
+            self.files, self.etags = {"": StoredFile((Piece("", found.size),))}, {"": found.etag}
         return found is not None
 
     def refresh(self) -> None:
@@ -112,12 +115,12 @@ class Tree:
         raise FileNotFoundError(errno.ENOENT, f"{self.prefix.url_of(name)} is missing or truncated")
 
     def _get(self, name: str, start: int, end: int) -> bytes:
-        conditions = {"IfMatch": self._etags[name]} if name in self._etags else {}
-        try:
-            return self.prefix.get(name, Range=f"bytes={start}-{end - 1}", **conditions)[0]
-        except PreconditionError:
+        # Not with If-Match, on whose form the stores disagree.
+        data, etag = self.prefix.get(name, Range=f"bytes={start}-{end - 1}")
+        if unquoted(etag) != unquoted(self.etags.get(name, etag)):
             url = self.prefix.url_of(name)
-            raise ObjectStoreError(f"{url} was replaced while it was being read") from None
+            raise ObjectStoreError(f"{url} was replaced while it was being read")
+        return data
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,16 +195,16 @@ class _Download(io.BufferedIOBase):
         return self._buffer.read(size)
 
 
-def open_url(url: str, *, lists: bool = False) -> StoredPath:
+def open_url(url: str, *, lists: bool = False, deadline_s: float = 0) -> StoredPath:
     """Return the object, else the archive, else the objects at a URL; with `lists`, the latter."""
-    tree = Tree(Prefix(url))
+    tree = Tree(Prefix(url, deadline_s))
     try:
         is_loaded = not lists and (tree.load_object() or tree.load_index())
     except DamagedDataError:
         # The manifest is lost with the index, and readers report that.
         is_loaded = False
     if not is_loaded:
-        tree.load_listing()
+        tree.load_listing(pins=lists)
     if not tree.files:
         raise BackupError(f"{url} {'has no backup yet' if is_loaded else 'does not exist'}")
     return tree.root

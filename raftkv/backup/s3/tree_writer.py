@@ -7,19 +7,24 @@ index does not name it, and no later one can. So a writer that has lost the pref
 
 from __future__ import annotations
 
-import contextlib
 import os
 import zlib
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 from raftkv.backup.records import BackupError
-from raftkv.backup.s3.bucket import NoSuchObjectError, OutageError, PreconditionError, Prefix
+from raftkv.backup.s3.bucket import (
+    NoSuchObjectError,
+    ObjectStoreError,
+    OutageError,
+    PreconditionError,
+    Prefix,
+)
+from raftkv.backup.s3.conditions import EtagForm, probe_conditions, quoted
 from raftkv.backup.s3.index import (
     CATALOG_NAME,
     DISPOSABLE,
     INDEX_NAME,
-    PROBE_NAME,
     ArchiveIndex,
     Piece,
     StoredFile,
@@ -52,6 +57,7 @@ class TreeWriter(Tree):
         self._changes: dict[str, StoredFile | None] = {}
         self._catalog = ""
         self._sequence = 0
+        self._etag_form: EtagForm = quoted
 
     def load_index(self) -> bool:
         exists = super().load_index()
@@ -63,19 +69,8 @@ class TreeWriter(Tree):
         """Do nothing: nobody knows the files better."""
 
     def check_conditional_writes(self) -> None:
-        """Raise `BackupError` if the store accepts a write whose condition is false."""
-        name = PROBE_NAME + self.put_piece(PROBE_NAME, 0, b"probe").suffix
-        ignored = []
-        for header, value in (("If-None-Match", "*"), ("If-Match", f'"{"0" * 32}"')):
-            with contextlib.suppress(PreconditionError):
-                self.prefix.put(name, b"probe", **{header.replace("-", ""): value})
-                ignored.append(header)
-        self.prefix.delete(name)
-        if ignored:
-            raise BackupError(
-                f"{self.prefix.url}: the object store ignores {' and '.join(ignored)}, so two "
-                "writers could damage the archive; follow into a directory, and copy that"
-            )
+        """Prepare for the first commit. Raises like `probe_conditions`."""
+        self._etag_form = probe_conditions(self.prefix)
 
     def put_piece(self, name: str, offset: int, data: bytes) -> Piece:
         self._sequence += 1
@@ -102,13 +97,18 @@ class TreeWriter(Tree):
             writer=self.id, sequence=self._sequence, is_released=releases, catalog=self._catalog,
             files=dict(self._changes),
         )  # fmt: skip
-        condition = {"IfMatch": self.etag} if self.etag else {"IfNoneMatch": "*"}
+        condition = {"IfMatch": self._etag_form(self.etag)} if self.etag else {"IfNoneMatch": "*"}
         try:
             self.etag = self.prefix.put(INDEX_NAME, encode_index(index), **condition)
         except (PreconditionError, NoSuchObjectError) as error:
             found, etag = self.fetch_index()
             if not etag:
                 raise BackupError(f"{self.prefix.url_of(INDEX_NAME)} was deleted") from None
+            if etag == self.etag:
+                raise ObjectStoreError(
+                    f"{self.prefix.url_of(INDEX_NAME)}: the object store refuses to replace it, "
+                    "although it has not changed; start `follow` again to test its conditions"
+                ) from error
             if found.writer != self.id:
                 raise other_writer(self.prefix) from None
             # A write of ours has arrived, whose reply was lost.

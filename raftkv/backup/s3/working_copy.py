@@ -13,7 +13,6 @@ import shutil
 import time
 import zlib
 from hashlib import blake2b
-from pathlib import Path
 from typing import Final
 
 from raftkv.backup import archive
@@ -21,6 +20,7 @@ from raftkv.backup.follow import NO_SPACE
 from raftkv.backup.new_file import new_file, sync_file
 from raftkv.backup.records import BackupError
 from raftkv.backup.s3.bucket import Prefix
+from raftkv.backup.s3.cache import cache_directory
 from raftkv.backup.s3.index import ARCHIVE_FILE, INDEX_NAME, StoredFile
 from raftkv.backup.s3.tree import StoredPath, Tree
 from raftkv.backup.s3.tree_writer import other_writer
@@ -37,12 +37,6 @@ _ORIGINS_BYTES: Final = 256
 
 class StaleCopyError(BackupError):
     """The working copy does not continue the stored archive."""
-
-
-def cache_directory() -> Path:
-    if given := os.environ.get("CACHE_DIRECTORY"):
-        return Path(given.partition(":")[0])
-    return Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "raftkv")
 
 
 class WorkingCopy:

@@ -134,7 +134,8 @@ def create(file: str, keys: DataKeys, target: Target, *, force: bool, no_record:
     """Write a backup to FILE, or to standard output if FILE is -.
 
     It has every write that was acknowledged before the command started. The first node that can
-    serve it takes a snapshot; --deadline limits only how long failing nodes are tried again.
+    serve it takes a snapshot; --deadline limits only how long a failing node or object store is
+    tried again.
     """
     from raftkv.backup.create import create_file, create_stream
 
@@ -177,10 +178,11 @@ def record(file: str, keys: DataKeys, target: Target) -> None:
     taken. Exits with 1 if it is incomplete, damaged or of another cluster.
     """
     from raftkv.backup.create import record_stored
-    from raftkv.backup.source import BackupFile
+    from raftkv.backup.retention import verify_with_receipt
+    from raftkv.backup.source import BackupFile, locate
 
-    stored = BackupFile(file, keys)
-    stored.verify()
+    stored = BackupFile(file if file == "-" else locate(file, deadline_s=target.deadline_s), keys)
+    verify_with_receipt(stored)
     header = stored.header
     if target.cluster_id not in (None, header.cluster_id):
         raise RaftKvError(

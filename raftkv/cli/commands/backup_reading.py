@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from itertools import pairwise
 from pathlib import Path
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftkv.cli import terminal
+from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
 from raftkv.encoding.text import count_of, printable
 from raftkv.errors import ConfigError, DamagedDataError, RaftKvError
 
@@ -107,6 +109,18 @@ def _wants_json(json_output: bool) -> bool:
     return json_output or "json" in (click.get_current_context().find_root().obj or {})
 
 
+def deadline_s() -> float:
+    """Return the `--deadline` of the running command, or else that before its name."""
+    context = click.get_current_context()
+    given = context.params.get("deadline", DEADLINE_S_DEFAULT)
+    if context.get_parameter_source("deadline") is not click.core.ParameterSource.COMMANDLINE:
+        given = (context.find_root().obj or {}).get("deadline", given)
+    try:
+        return float(click.FloatRange(min=0.001).convert(given, None, context))
+    except click.BadParameter as error:
+        raise click.BadParameter(error.message, param_hint="--deadline") from None
+
+
 @contextlib.contextmanager
 def _reporting(source: str, *, as_json: bool) -> Iterator[None]:
     try:
@@ -146,12 +160,13 @@ def verify(
     Exits with 1 and names the file if anything is damaged, truncated or missing. For a directory,
     it lists the revisions that can be restored all the same.
     """
-    from raftkv.backup.source import open_backups
+    from raftkv.backup.s3.cache import Receipt
+    from raftkv.backup.source import BackupFile, open_backups
     from raftkv.backup.verification import verify_history
 
     as_json = _wants_json(json_output)
     with _reporting(source, as_json=as_json):
-        newest, problems = open_backups(source, keys, history), []
+        newest, problems = open_backups(source, keys, history, deadline_s=deadline_s()), []
         for one in (*newest.others, newest):
             verdict = verify_history(one, replays=replay)
             for segment in verdict.segments:
@@ -159,6 +174,8 @@ def verify(
             if newest.is_directory:
                 _show_ranges([run.range for run in verdict.runs], one, newest, as_json=as_json)
             problems += verdict.problems
+        if problems and not newest.is_directory and isinstance(newest[0], BackupFile):
+            Receipt(newest[0].path).delete()
         if strict:
             problems += _gaps_of(newest, verdict)
         _fail_with(problems, as_json=as_json)
@@ -210,30 +227,36 @@ def prune(
     Only intact backups of the same cluster displace an older one, so those of a cluster that came
     back empty never displace the real ones. A file that cannot be read stays, with a warning.
     """
-    from raftkv.backup.retention import surplus_backups
+    from raftkv.backup.retention import delete_backup, noting_failure, surplus_backups
     from raftkv.backup.source import locate
 
     as_json = _wants_json(json_output)
     with _reporting(str(directory), as_json=as_json):
-        listed = sorted(locate(str(directory), lists=True).iterdir(), key=str)
+        place = locate(str(directory), lists=True, deadline_s=deadline_s())
+        listed = sorted(place.iterdir(), key=str)
         found = [path for path in listed if fnmatchcase(path.name, "raftkv-*Z.backup")]
         paths = [path for path in found if path.is_file() and not path.is_symlink()]
-        files, kept, problems = surplus_backups(paths, keys, keep)
+        files, kept, problems = surplus_backups(paths, keys, keep, datetime.now(UTC).timestamp())
         if not kept:
             _fail_with(problems, as_json=as_json)
         for problem in problems:
             terminal.echo_warning(f"not counted and not deleted: {problem}")
         if len(kept) > 1:
             terminal.echo_warning(f"{directory} has backups of the clusters {' and '.join(kept)}")
+        deleted: list[str] = []
+        refusals: list[RaftKvError] = []
         for path in files:
-            if not dry_run:
-                path.unlink()
-            if not as_json:
-                terminal.echo_value(f"{path}: {'would be deleted' if dry_run else 'deleted'}")
+            with noting_failure(refusals):
+                if not dry_run:
+                    delete_backup(path)
+                deleted.append(str(path))
+                if not as_json:
+                    terminal.echo_value(f"{path}: {'would be deleted' if dry_run else 'deleted'}")
         if as_json:
-            terminal.echo_json({"deleted": list(map(str, files)), "kept": dict(kept)})
+            terminal.echo_json({"deleted": deleted, "kept": dict(kept)})
         else:
             terminal.echo_value(f"Kept {count_of(kept.total(), 'backup')}.")
+        _fail_with(refusals, as_json=as_json)
 
 
 @click.command()
@@ -264,11 +287,11 @@ def inspect(
     from raftkv.kv.catalog.databases import prefix_of
 
     as_json = _wants_json(json_output)
-    if key is not None and (header or not locate(source).is_dir()):
+    if key is not None and (header or not locate(source, deadline_s=deadline_s()).is_dir()):
         raise click.UsageError("--changes needs a directory of `backup follow`, and no --header.")
     stored_key = None if key is None else prefix_of(db) + os.fsencode(key)
     with _reporting(source, as_json=as_json):
-        newest, problems = open_backups(source, keys, history), []
+        newest, problems = open_backups(source, keys, history, deadline_s=deadline_s()), []
         if not newest.is_directory:
             contents = None if header else contents_of(newest[0].load())
             _show_backup(newest[0], contents, as_json=as_json)

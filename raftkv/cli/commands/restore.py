@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.commands.backup_reading import KEY_FILE, PathOrUrl, key_file_option
+from raftkv.cli.commands.backup_reading import KEY_FILE, PathOrUrl, deadline_s, key_file_option
 from raftkv.cli.commands.node import OBSERVERS, OVERRIDES, WITNESSES, load_file
 from raftkv.cli.options import Target, offline_if
 from raftkv.cli.target import open_clients
@@ -220,7 +220,8 @@ def state_loader(
         raise click.BadParameter(str(error), param_hint="--at") from None
 
     def load() -> PastState:
-        backups, hint = open_backups(source, keys, history=history), other_meaning(moment)
+        backups = open_backups(source, keys, history, deadline_s=deadline_s())
+        hint = other_meaning(moment)
         try:
             state = state_at(backups, moment)
         except BackupError as error:

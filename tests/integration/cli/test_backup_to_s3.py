@@ -6,11 +6,14 @@ import contextlib
 import json
 import os
 import random
+import re
 import shutil
 import signal
 import subprocess
 import sys
 import threading
+from collections import Counter
+from functools import partial
 
 import pytest
 
@@ -20,7 +23,7 @@ from raftkv.backup.offline.replay import Moment
 from raftkv.backup.records import BackupError
 from raftkv.backup.restore import state_at
 from raftkv.backup.s3 import bucket, publisher, tree_writer, working_copy
-from raftkv.backup.s3.bucket import OutageError, Prefix
+from raftkv.backup.s3.bucket import ObjectStoreError, OutageError, Prefix
 from raftkv.backup.s3.index import INDEX_NAME
 from raftkv.backup.s3.new_object import PART_BYTES, new_object
 from raftkv.backup.s3.working_copy import StaleCopyError, WorkingCopy
@@ -32,7 +35,15 @@ from tests.support.backups import LoggedStore, StoreNodes, flip_bit, sample, sam
 from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import WAIT_S, node_environment
 from tests.support.cluster.tmpfs import mount
-from tests.support.object_store import BUCKET, FaultyProxy, object_store
+from tests.support.object_store import (
+    BUCKET,
+    FaultyProxy,
+    Refusal,
+    like_b2,
+    like_ceph,
+    like_google,
+    object_store,
+)
 from tests.support.repo import GOLDEN
 from tests.support.waiting import wait_until
 
@@ -53,6 +64,7 @@ def proxy(store, monkeypatch, tmp_path):
         monkeypatch.delenv(name)
     monkeypatch.setenv("CACHE_DIRECTORY", str(tmp_path / "cache"))
     monkeypatch.setattr(bucket, "ATTEMPTS", 1)
+    monkeypatch.setattr(bucket, "PAUSE_S_MIN", 0.01)
     monkeypatch.setattr(working_copy, "TAKEOVER_S", 0)
     with FaultyProxy(store) as running:
         for name, value in running.store.environment.items():
@@ -75,6 +87,20 @@ def raftkv(*words, code=0, **environment):
 
 def nothing(*_arguments):
     return None
+
+
+def cold(name):
+    refusal = Refusal(403, "InvalidObjectState")
+    return lambda request: refusal if request.method == "GET" and name in request.path else None
+
+
+def two_of_three_fail(proxy):
+    def fault(request):
+        if len(proxy.requests) % 3 == 1 and "Range" in request.headers:
+            return "cut"
+        return Refusal(503, "SlowDown") if len(proxy.requests) % 3 else None
+
+    return fault
 
 
 def restored(prefix):
@@ -258,11 +284,43 @@ class TestArchive:
         with pytest.raises(StaleCopyError):
             machine("old")
 
-    def test_a_store_that_ignores_conditions_is_refused(self, machine, prefix, proxy):
-        proxy.fault = lambda _: "ignore"
-        with pytest.raises(BackupError, match="ignores If-None-Match and If-Match"):
+    @pytest.mark.parametrize(("fault", "words"), [
+        (like_google, "ignores If-None-Match and If-Match"),
+        (like_b2, "does not implement"),
+        (lambda one: "If-Match" in one.headers and Refusal(412), "refuses If-Match with the right"),
+    ])  # fmt: skip
+    def test_a_store_without_working_conditions_is_refused(
+        self, machine, prefix, proxy, fault, words
+    ):
+        proxy.fault = fault
+        with pytest.raises(BackupError, match=f"{words}.*follow into a directory"):
             machine()
         assert not list(prefix.objects())
+
+    def test_a_store_that_wants_no_quotes_has_one_writer_too(self, machine, prefix, proxy, nodes):
+        proxy.fault = like_ceph
+        frozen = machine()
+        frozen.write(3)
+        machine("b").write(3)
+        with pytest.raises(BackupError, match="another process is writing"):
+            frozen.tidy()
+        assert restored(prefix).state_hash == nodes.logged.store.state_hash
+
+    def test_a_true_condition_that_fails_is_not_taken_for_a_late_write(self, machine, proxy):
+        one = machine()
+        proxy.fault = like_ceph
+        with pytest.raises(ObjectStoreError, match="although it has not changed"):
+            one.write()
+
+    def test_retention_passes_over_a_base_in_cold_storage(self, machine, prefix, proxy):
+        one = machine()
+        for _ in range(3):
+            one.write(6)
+            one.tidy()
+        oldest, second, *_ = sorted(name for name in one.tree.files if name.startswith("backup-"))
+        proxy.fault = cold(oldest)
+        one.tidy(keep_ms=0)
+        assert (oldest in one.tree.files, second in one.tree.files) == (True, False)
 
     def test_lost_objects_are_reported_and_uploaded_again(self, machine, prefix, nodes):
         one = machine()
@@ -344,6 +402,97 @@ class TestSingleBackups:
         assert not prefix._client.list_multipart_uploads(Bucket=BUCKET).get("Uploads")
         assert prefix.get("")[0] == b"old"
 
+    @pytest.mark.parametrize("size", [10, PART_BYTES + 10])
+    @pytest.mark.parametrize("fault", [like_ceph, like_b2, like_google])
+    def test_an_upload_works_on_other_stores(self, prefix, proxy, fault, size):
+        proxy.fault, data = fault, os.urandom(size)
+        self.upload(prefix, data)
+        assert locate(prefix.url).open("rb").read() == data
+        assert all("Content-MD5" in one.headers for one in proxy.requests if one.method == "PUT")
+        if fault is not like_google:
+            with pytest.raises(FileExistsError):
+                self.upload(prefix, b"other")
+
+    def test_each_part_is_repeated_on_its_own(self, prefix, proxy):
+        data, prefix.deadline_s = os.urandom(PART_BYTES + 10), WAIT_S
+        proxy.fault = two_of_three_fail(proxy)
+        self.upload(prefix, data)
+        assert len(proxy.requests) == 3 * 4
+        assert locate(prefix.url, deadline_s=WAIT_S).open("rb").read() == data
+
+    def test_a_long_listing_is_continued(self, prefix, monkeypatch):
+        for name in "abc":
+            prefix.put(name, b"x")
+        short = partial(prefix._client.list_objects_v2, MaxKeys=2)
+        monkeypatch.setattr(prefix._client, "list_objects_v2", short)
+        assert [name for name, _ in prefix.objects()] == [*"abc"]
+
+    def test_an_object_that_is_replaced_is_not_read_on(self, prefix):
+        self.upload(prefix, b"old")
+        found = locate(prefix.url)
+        self.upload(prefix, b"new", replace=True)
+        with pytest.raises(ObjectStoreError, match="was replaced"):
+            found.open("rb").read()
+
+    @pytest.mark.parametrize(("size", "step"), [
+        (10, "PUT"), (PART_BYTES + 10, "POST.*uploads"), (PART_BYTES + 10, "PUT"),
+        (PART_BYTES + 10, "POST.*uploadId"),
+    ])  # fmt: skip
+    def test_an_empty_answer_confirms_nothing(self, prefix, proxy, size, step):
+        proxy.fault = lambda one: re.match(step, one.method + one.path) and Refusal(200)
+        with pytest.raises(OutageError):
+            self.upload(prefix, bytes(size))
+
+    def test_an_empty_answer_is_no_empty_listing(self, prefix, proxy):
+        proxy.fault = lambda _: Refusal(200)
+        with pytest.raises(OutageError):
+            list(prefix.objects())
+
+    def test_an_upload_may_take_longer_than_any_timeout(self, prefix, proxy, monkeypatch):
+        # One part, and much more than the sockets buffer.
+        data, proxy.bytes_per_s = bytes(30_000_000), 10_000_000
+        monkeypatch.setattr("raftkv.backup.s3.new_object.PART_BYTES", len(data))
+        monkeypatch.setattr(bucket, "CONNECT_S_MAX", 2)
+        prefix.connect()
+        self.upload(prefix, data)
+        assert prefix.own_object().size == len(data)
+
+    def put_nightly(self, prefix, numbers):
+        logged = sample()
+        for number in range(max(numbers) + 1):
+            logged.write()
+            if number in numbers:
+                prefix.put(f"raftkv-{number}Z.backup", logged.backup())
+
+    def test_prune_goes_on_after_an_object_that_it_cannot_read_or_delete(self, prefix, proxy):
+        self.put_nightly(prefix, range(5))
+        proxy.fault = cold("raftkv-0Z")
+        assert "cold storage" in raftkv("backup", "prune", prefix.url, "--keep", 3)
+        locked = Refusal(403, "AccessDenied")
+        proxy.fault = lambda one: one.method == "DELETE" and "raftkv-3Z" in one.path and locked
+        assert "AccessDenied" in raftkv("backup", "prune", prefix.url, "--keep", 1, code=1)
+        assert dict(prefix.objects()).keys() == {"raftkv-3Z.backup", "raftkv-4Z.backup"}
+
+    def test_prune_downloads_an_unchanged_backup_once(self, prefix, proxy, monkeypatch):
+        def downloaded():
+            proxy.requests.clear()
+            raftkv("backup", "prune", prefix.url, "--keep", 3)
+            paths = [one.path for one in proxy.requests if "Range" in one.headers]
+            # The first request is for the header.
+            return sorted(path[-9] for path, count in Counter(paths).items() if count > 1)
+
+        self.put_nightly(prefix, range(3))
+        assert downloaded() == ["0", "1", "2"]
+        self.put_nightly(prefix, [3])
+        assert downloaded() == ["3"]
+        self.put_nightly(prefix, [0])
+        monkeypatch.setattr("raftkv.backup.retention.FRESH_S", 0)
+        assert downloaded() == ["3"], "the newest is read again before it displaces another"
+        self.put_nightly(prefix, [0])
+        prefix.put("raftkv-2Z.backup", prefix.get("raftkv-2Z.backup")[0][:-1])
+        assert downloaded() == ["0", "2", "3"]
+        assert len(list(prefix.objects())) == 4
+
     def test_prune_deletes_only_displaced_backups(self, prefix):
         data, other = sample().backup(), LoggedStore("f" * 32).backup()
         for number, content in enumerate((other, data, data, data[:-1])):
@@ -416,7 +565,7 @@ class TestCommands:
         url, before = prefix.url_of("a.backup"), self.recorded()
         self.write("saved")
         proxy.fault = lambda request: "fail" if request.method == "PUT" else None
-        assert "503" in raftkv("backup", "create", url, *self.user, code=1)
+        assert "503" in raftkv("backup", "create", url, "--deadline", 0.3, *self.user, code=1)
         assert self.recorded() == before
         proxy.fault = nothing
         raftkv("backup", "create", url, *self.user)
@@ -430,6 +579,21 @@ class TestCommands:
         assert f"{url}: intact and recorded" in raftkv("backup", "record", url, *self.user)
         raftkv("restore", url, "--dir", tmp_path / "new", *self.key)
         self.check_restores(url, b"saved")
+
+    def test_each_request_is_repeated_until_the_deadline(self, prefix, proxy, tmp_path):
+        url, proxy.fault = prefix.url_of("raftkv-1Z.backup"), two_of_three_fail(proxy)
+        raftkv("backup", "create", url, *self.user)
+        raftkv("backup", "verify", url, *self.key)
+        raftkv("backup", "record", url, *self.user)
+        raftkv("restore", url, "--dir", tmp_path / "new", "--size", 1, *self.key)
+        proxy.requests.clear()
+        raftkv("backup", "prune", prefix.url, "--keep", 1, *self.key)
+        assert len(proxy.requests) == 6, "a listing and the header; `record` has read the rest"
+        proxy.fault = lambda _: Refusal(503, "SlowDown")
+        for words in (["backup", "verify", url], ["restore", url, "--dir", tmp_path / "other"]):
+            proxy.requests.clear()
+            assert "SlowDown" in raftkv("--deadline", 0.001, *words, *self.key, code=1)
+            assert len(proxy.requests) <= 2
 
     def test_follow_catches_up_after_an_outage_and_a_kill(self, prefix, proxy):
         with self.following(prefix.url):
