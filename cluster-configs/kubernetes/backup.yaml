@@ -38,7 +38,8 @@ spec:
             - name: backup
               image: raftkv
               workingDir: /var/backups/raftkv
-              # Stops at the first failure, so only a good backup displaces an old one.
+              # Stops at the first failure, so only a good backup counts as fresh, and displaces an
+              # old one. Only a failure to record it does not keep old ones from being deleted.
               command:
                 - sh
                 - -ec
@@ -46,11 +47,15 @@ spec:
                   test "$KEEP" -ge 1
                   rm -f .raftkv-*.partial
                   keys=/etc/raftkv/secrets/backup.keys
-                  raftkv backup create unverified --force --deadline 60 --key-file $keys
+                  raftkv backup create unverified --force --no-record --deadline 60 --key-file $keys
                   raftkv backup verify unverified --replay --key-file $keys
-                  mv unverified "raftkv-`date -u +%Y%m%dT%H%M%SZ`.backup"
+                  new="raftkv-`date -u +%Y%m%dT%H%M%SZ`.backup"
+                  mv unverified "$new"
                   sync .
+                  status=0
+                  raftkv backup record "$new" --deadline 60 --key-file $keys || status=1
                   raftkv backup prune . --keep "$KEEP" --key-file $keys
+                  exit $status
               env:
                 # How many backups to keep of each cluster.
                 - {name: KEEP, value: "14"}

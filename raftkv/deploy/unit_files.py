@@ -81,6 +81,9 @@ def for_backups(program: str, place: str) -> dict[str, str]:
     def command(words: str) -> str:
         return f"{program} backup {words} --key-file {BACKUP_KEYS}"
 
+    def patient(words: str) -> str:
+        return f"{program} --deadline 60 backup {words} --key-file {BACKUP_KEYS}"
+
     shared = [f"Environment=RAFTKV_PROFILE={BACKUP_PROFILE}", "ReadWritePaths="]
     follow = _instead(command(f"follow {place}/archive --keep 14d"))
     if is_object_store(place):
@@ -93,12 +96,15 @@ def for_backups(program: str, place: str) -> dict[str, str]:
         ]
         script = (
             f"new={place}/raftkv-$$(date -u +%%Y%%m%%dT%%H%%M%%SZ).backup",
-            command('create "$$new" --deadline 60'),
-            command('verify "$$new" --replay'),
-            command(f'prune {place} --keep "$$KEEP"'),
+            patient('create "$$new" --no-record'),
+            patient('verify "$$new" --replay'),
+            "status=0",
+            patient('record "$$new"') + " || status=1",
+            patient(f'prune {place} --keep "$$KEEP"'),
+            "exit $$status",
         )
         nightly = _instead(f"/bin/sh -ec '{'; '.join(script)}'")
-        verify = _instead(command(f"verify {place}/archive --strict --replay"))
+        verify = _instead(patient(f"verify {place}/archive --strict --replay"))
     else:
         shared.append(f"WorkingDirectory={place}")
         nightly, verify = [f"ReadWritePaths={place}"], []

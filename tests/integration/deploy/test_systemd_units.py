@@ -13,6 +13,7 @@ from raftkv.backup.new_file import PARTIAL_SUFFIX
 from raftkv.config.loader import SETTINGS
 from raftkv.replica.runtime.stalls import APPLY_MS_MAX
 from tests.support.cluster.processes import WAIT_S, Cluster, node_environment, run_raftkv
+from tests.support.cluster.wire import Wire
 from tests.support.deploy.deployment import prepare_by_hand
 from tests.support.deploy.hosts import Hosts
 from tests.support.deploy.systemd import UNITS, NotifySocket, commands, values
@@ -118,10 +119,16 @@ def test_the_backup_service_keeps_the_newest_good_backups_of_each_cluster(tmp_pa
     left_by_a_kill = backups / f".raftkv-0123{PARTIAL_SUFFIX}"
     left_by_a_kill.touch()
 
-    def local(text):
-        return text.replace("/etc/raftkv", str(etc)).replace(PROGRAM, INSTALLED)
+    killed_in_replay = tmp_path / "killed-in-replay"
+    killed_in_replay.write_text(
+        f'#!/bin/sh\ncase "$*" in *--replay*) exit 137; esac\nexec {INSTALLED} "$@"\n'
+    )
+    killed_in_replay.chmod(0o700)
 
-    def run_service(**changes):
+    def run_service(program=INSTALLED, **changes):
+        def local(text):
+            return text.replace("/etc/raftkv", str(etc)).replace(PROGRAM, program)
+
         variables = dict(local(one).split("=", 1) for one in values(unit, "Environment"))
         # Whatever becomes of the profile, the commands must not fall back to the default ports.
         variables["RAFTKV_NODES"] = ",".join(cluster.addresses)
@@ -132,6 +139,12 @@ def test_the_backup_service_keeps_the_newest_good_backups_of_each_cluster(tmp_pa
             ).returncode == 0
             for command in commands(unit)
         )  # fmt: skip
+
+    def recorded_ms():
+        with Wire(cluster.addresses[0]) as wire:
+            wire.call("AUTH", "a-password")
+            status = wire.call("RAFT", "STATUS")
+        return status[status.index(b"raft_backup_time_ms") + 1]
 
     def names():
         return sorted(path.name for path in backups.glob("*.backup"))
@@ -151,7 +164,12 @@ def test_the_backup_service_keeps_the_newest_good_backups_of_each_cluster(tmp_pa
         assert not run_service(), "the key file is missing"
         assert names() == ["before-upgrade.backup", *old]
         run_raftkv("data-key", "add", str(etc / "backup.keys"), directory=tmp_path)
+        before_ms = recorded_ms()
+        assert not run_service(program=str(killed_in_replay))
+        assert names() == ["before-upgrade.backup", *old]
+        assert recorded_ms() == before_ms
         assert run_service()
+        assert recorded_ms() > before_ms
         assert not left_by_a_kill.exists()
         *kept, new = names()
         assert kept == ["before-upgrade.backup", *old[2:]]
