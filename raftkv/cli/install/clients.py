@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.backup.s3.bucket import Prefix
+from raftkv.backup.s3.conditions import NoConditionalWritesError, probe_conditions
 from raftkv.cli import terminal
 from raftkv.cli.install import machine
 from raftkv.cli.install.machine import Step
@@ -103,8 +104,9 @@ def _await_gateway(timeout_s: float) -> None:
 
 
 def backup_steps(
-    directory: Path, installation: Installation, place: str, variables: Mapping[str, str]
-) -> Iterator[Step]:
+    directory: Path, installation: Installation, place: str, variables: Mapping[str, str],
+    *, archives: bool,
+) -> Iterator[Step]:  # fmt: skip
     was_installed = any(map(machine.is_active, (_ARCHIVE, *_TIMERS)))
     is_remote = unit_files.is_object_store(place)
     if is_remote:
@@ -123,16 +125,35 @@ def backup_steps(
         "--profile", unit_files.BACKUP_PROFILE,
         variables={**variables, "CACHE_DIRECTORY": unit_files.CACHE_DIRECTORY},
     )  # fmt: skip
-    yield machine.while_stopped(_ARCHIVE, catch_up) if was_installed else catch_up
+    nightly, verify = _TIMERS
+    if archives:
+        yield machine.while_stopped(_ARCHIVE, catch_up) if was_installed else catch_up
+    else:
+        yield machine.command("systemctl", "disable", "--now", _ARCHIVE, verify)
     # First, because systemd remembers the run of a service only while its timer is loaded.
-    yield from machine.start(_ARCHIVE, *_TIMERS)
+    yield from machine.start(_ARCHIVE, *_TIMERS) if archives else machine.start(nightly)
     has_worked = was_installed and machine.has_succeeded("raftkv-backup")
     if installation.needs_restart or not has_worked:
         yield machine.command("systemctl", "start", "raftkv-backup", unit="raftkv-backup")
 
 
-def _list(place: str, variables: Mapping[str, str]) -> None:
+def why_no_archive(place: str, variables: Mapping[str, str]) -> str:
+    """Say why a place can hold only single backups, if so. Raises `ObjectStoreError`."""
+    if unit_files.is_object_store(place):
+        try:
+            with _open_store(place, variables) as bucket:
+                probe_conditions(bucket)
+        except NoConditionalWritesError as error:
+            return f"the object store {error.reason}"
+    return ""
+
+
+def _open_store(place: str, variables: Mapping[str, str]) -> contextlib.closing[Prefix]:
     # The services cannot see root's ~/.aws.
     os.environ.update(variables, HOME=HOST_DATA)
-    with contextlib.closing(Prefix(place)) as bucket:
+    return contextlib.closing(Prefix(place))
+
+
+def _list(place: str, variables: Mapping[str, str]) -> None:
+    with _open_store(place, variables) as bucket:
         next(bucket.objects(), None)

@@ -60,7 +60,7 @@ def install(
             raise RaftKvError("this machine does not run systemd; --dry-run lists the steps")
         if not dry_run and os.geteuid() != 0:
             raise RaftKvError("this command must run as root")
-        plan = _plan(kind, directory, place, rejoins=rejoins, timeout_s=timeout)
+        plan = _plan(kind, directory, place, rejoins=rejoins, dry_run=dry_run, timeout_s=timeout)
     except ConfigError as error:
         refuse(error)
     except (OSError, RaftKvError) as error:
@@ -93,7 +93,13 @@ def _run(steps: list[Step], *, dry_run: bool) -> None:
 
 
 def _plan(
-    kind: Kind, directory: Path, place: str | None, *, rejoins: bool, timeout_s: float
+    kind: Kind,
+    directory: Path,
+    place: str | None,
+    *,
+    rejoins: bool,
+    dry_run: bool,
+    timeout_s: float,
 ) -> _Plan:
     planner = Planner(directory, machine.program())
     if kind is Kind.NODE:
@@ -110,8 +116,14 @@ def _plan(
         place = planner.installed_place() if place is None else place.rstrip("/")
         variables = planner.store_variables(os.environ) if is_object_store(place) else {}
         files = planner.backups(place, variables)
-        steps = clients.backup_steps(directory, files, place, variables)
+        obstacle = "" if dry_run else clients.why_no_archive(place, variables)
+        steps = clients.backup_steps(directory, files, place, variables, archives=not obstacle)
         outcome = f"The services run, and keep their backups in {place}."
+        if obstacle:
+            outcome = (
+                f"Only the nightly backup runs, into {place}. The log is not archived, because "
+                f"{obstacle}. To restore to any moment, give --to a directory, and copy that."
+            )
     return _Plan(files.replaced, list(steps), lambda: outcome)
 
 

@@ -1,12 +1,17 @@
 """`raftkv install` under systemd: repeated, refused, and on machines that are used again."""
 
+import subprocess
+import sys
+
 import pytest
 
 from tests.support.deploy.deployment import Operator, prepare_by_hand, voters
 from tests.support.deploy.hosts import Hosts
 from tests.support.guides import blocks, printed, released_blocks
+from tests.support.object_store import object_store
 from tests.support.programs import require_tool
 from tests.support.releases import RELEASES, check_out
+from tests.support.repo import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -14,6 +19,15 @@ STATE = """
 find /etc/raftkv /etc/systemd/system /etc/passwd -type f -exec sha256sum {} + 2>&1 | sort
 systemctl show --property MainPID raftkv raftkv-gateway
 systemctl show --property ActiveState raftkv-archive
+"""
+# Prints its address, and serves until its input ends.
+LIKE_B2 = """
+import sys
+from tests.support.object_store import FaultyProxy, ObjectStore, like_b2
+with FaultyProxy(ObjectStore(sys.argv[1])) as proxy:
+    proxy.fault = like_b2
+    print(proxy.store.address, flush=True)
+    sys.stdin.read()
 """
 
 
@@ -45,6 +59,8 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
         assert host.type("umask 077; raftkv install new/n1").splitlines()[:-1] == planned[:-1]
         others = "raftkv install new/gateway; raftkv install new/backup"
         host.type(f"{others} --to /var/disk/backups; systemctl start raftkv-verify")
+        for unit in ("raftkv-archive", "raftkv-backup", "raftkv-verify"):
+            assert "/var/disk/backups" in host.type(f"systemctl show -p RequiresMountsFor {unit}")
         host.type("raftkv exec ACL DELUSER app")
         assert host.run("runuser -u raftkv -- cat /etc/raftkv/app.env").returncode
         assert host.run("runuser -u nobody -- cat /etc/raftkv/password").returncode
@@ -190,3 +206,30 @@ def test_a_cluster_that_0_4_0_deployed_is_adopted():
         admin.type("for d in gateway backup; do raftkv install new-cluster/$d --force; done")
         assert admin.type("cat /etc/raftkv/backup.keys") == key
         assert "NOPERM" in admin.type('. /etc/raftkv/app.env; redis-cli -u "$REDIS_URL" GET other')
+
+
+@pytest.mark.long
+def test_a_store_without_conditional_writes_gets_the_nightly_backups(tmp_path):
+    with Hosts(nodes=1) as hosts:
+        (host,) = hosts.nodes
+        host.type("raftkv init --hosts r1.example.net --tls --dir new; raftkv install new/n1")
+        host.type("raftkv install new/backup")
+        with (
+            object_store(tmp_path, inside=host.network) as store,
+            subprocess.Popen(
+                [*host.network, sys.executable, "-c", LIKE_B2, store.address],
+                cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+            ) as proxy,
+        ):  # fmt: skip
+            variables = store._replace(address=proxy.stdout.readline().strip()).environment
+            given = (f"{name}={one}" for name, one in variables.items() if "_FILE" not in name)
+            host.type(f"export {' '.join(given)}")
+            output = host.type("raftkv install new/backup --to s3://backups/a --force")
+            assert "The log is not archived" in output
+            assert "Kept 1 backup" in host.type("raftkv backup prune s3://backups/a --keep 1 "
+                                                "--key-file new/backup/backup.keys")  # fmt: skip
+            units = "raftkv-archive raftkv-verify.timer raftkv-backup.timer"
+            for question, no, yes in (
+                ("is-active", "inactive", "active"), ("is-enabled", "disabled", "enabled"),
+            ):  # fmt: skip
+                assert host.run(f"systemctl {question} {units}").stdout.split() == [no, no, yes]
