@@ -56,6 +56,7 @@ QUICK = {
     "received plain": 4,
     "tick raises": 0,
     "busy confirms": 1,
+    "busy acknowledges": 0,
     "busy frees vote": 0,
 }
 MORE_SEEDS = 15

@@ -52,6 +52,16 @@ class _BusyConfirms(FailureDetector):
             self.engine.rounds.note_reply(self._members.peers[item.node], self.engine.rounds.latest)
 
 
+class _BusyAcknowledges(FailureDetector):
+    """A follower that says that it is syncing counts as holding what it was sent."""
+
+    def on_busy(self, item: PeerBusy) -> None:
+        super().on_busy(item)
+        raft, state = self._raft, self._members.peers.get(item.node)
+        if raft.is_leader and item.term == raft.term and state and state.inflight:
+            raft.acknowledge(item.node, state.inflight[-1][0])
+
+
 class _EndOfHoldFreesTheVote(FailureDetector):
     def hold(self, node_id: NodeId, hold_ms: int) -> None:
         super().hold(node_id, hold_ms)
@@ -100,6 +110,9 @@ def plant_all(
     engine("tick steps", "a tick changes nothing in the engine")(_NoticeBroadcasts)
     engine("busy any term", "a busy frame counts only in the receiver's term")(_BusyInAnyTerm)
     engine("busy confirms", "a busy frame confirms no round")(_BusyConfirms)
+    engine("busy acknowledges", "an entry counts only after its sync, however slow")(
+        _BusyAcknowledges
+    )
     engine("busy frees vote", "the end of a hold does not shorten stickiness")(
         _EndOfHoldFreesTheVote
     )
