@@ -156,6 +156,10 @@ def test_mistakes_are_named_and_enable_nothing_and_a_late_mount_is_awaited():
         host.type("systemd-run --unit redis redis-server --bind 127.0.0.1 --save ''")
         hosts.wait_until(lambda: not host.run("redis-cli PING").returncode, "Redis")
         assert "127.0.0.1:6379 is in use" in host.run("raftkv install gateway").stderr
+        # Now the socket starts, but the gateway cannot open the port of its metrics.
+        host.type("redis-cli CONFIG SET port 7279")
+        assert "is not finished" in refused(host, "raftkv install gateway")
+        assert host.type("redis-cli -p 7279 CONFIG SET port 6379") == "OK\n"
         assert sorted(host.type(ENABLED).split()) == ["raftkv-pin.service", "raftkv.service"]
         host.type("systemctl stop redis; raftkv install gateway; raftkv set greeting hello")
         assert "raftkv-gateway.socket" in host.type(ENABLED)
@@ -166,6 +170,8 @@ def test_mistakes_are_named_and_enable_nothing_and_a_late_mount_is_awaited():
         hosts.wait_until(lambda: "waiting for the mount" in host.log(), "the wait")
         assert host.type("ls -A /var/disks/kv") == ""
         assert host.type(f"{mount}; systemctl start raftkv; raftkv get greeting") == "hello\n"
+        # The sandbox allows the handler without which the marker is not mapped.
+        host.type("grep /applying /proc/$(systemctl show --value -p MainPID raftkv)/maps")
 
         host.type(uninstall)
         assert host.type(f"{ENABLED}; systemctl list-units --state=active -q 'raftkv*'") == ""
