@@ -213,7 +213,7 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     "raftkv_role": ("1 for this node's current role, 0 for the others", ("role",)),
     "raftkv_warning": (
         "1 while the node's status has a warning of this kind: majority, disk, maxmemory, memory, "
-        "peer, clock, backup, archive, settings, pin, voters, lag, fitness, lua, damage, "
+        "peer, clock, backup, archive, settings, restore, pin, voters, lag, fitness, lua, damage, "
         "slow_disk, certificate or password",
         ("kind",),
     ),
