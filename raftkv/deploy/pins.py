@@ -25,6 +25,7 @@ from raftkv.types.cluster_ids import parse_cluster_id
 _WIDE = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
 _LINE_END = re.compile(r"\r\n|\r|\n")
 _VALUE = r"""["']?[ \t]*=[ \t]*(["']+[^"'\r\n]*["']+|\w+)"""
+_PIN = re.compile(rb"^[^#\r\n]*cluster_id\W+([0-9a-fA-F]{32})\b", re.MULTILINE)
 _BOM = "\ufeff"
 
 
@@ -100,11 +101,17 @@ def write_settings(path: str | Path, settings: Mapping[str, str]) -> None:
 
 
 def first_pin(paths: Iterable[Path]) -> str:
-    """Return the first pin in those of these files that can be read; empty if there is none."""
-    for path in paths:
-        with contextlib.suppress(ConfigError):
-            if pin := read_pin_file(path).pin:
-                return pin
+    """Return the first pin in these files, even if they are invalid; empty if there is none."""
+    return next(filter(None, map(_pin_in, paths)), "")
+
+
+def _pin_in(path: Path) -> str:
+    with contextlib.suppress(ConfigError):
+        return read_pin_file(path).pin
+    with contextlib.suppress(OSError):
+        # Without the zeros, UTF-16 matches too.
+        if path.is_file() and (found := _PIN.search(path.read_bytes().replace(b"\0", b""))):
+            return found[1].decode()
     return ""
 
 

@@ -79,3 +79,10 @@ def test_adopting_takes_no_option_of_a_new_cluster_and_needs_a_pin():
     init(*HOSTS)
     assert "--adopt takes only --dir" in init("--adopt", *HOSTS).stderr
     assert "`raftkv pin new`" in init("--adopt").stderr
+
+
+def test_the_pin_of_a_file_that_is_not_valid_any_more_stays():
+    init("--nodes", "1")
+    Path("new/node1.toml").write_text(f'[node\ncluster_id\u00a0= "{ID}"\n', "utf-16")
+    assert init("--nodes", "1", "--force").exit_code == 0
+    assert read_pin_file("new/node1.toml").pin == ID
