@@ -5,10 +5,15 @@ It needs no field that older nodes lack, because an upgrade is a rolling restart
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.cli.diagnosis import findings
 from raftkv.cli.diagnosis.probe import Report
 from raftkv.cli.diagnosis.survey import Survey
 from raftkv.types.disk_speed import UNREPORTED_MS, is_much_slower
+
+# A write may wait for two syncs, and by default times out after 4 s.
+_TIMING_OUT_MS: Final = 2000
 
 
 def _why_not_counted(node: Report, leader: Report) -> str:
@@ -49,7 +54,8 @@ def _why_slower_without_one(survey: Survey) -> str:
     if len(times) <= quorum:
         return ""
     (present_ms, _), (next_ms, node_id) = times[quorum - 1 : quorum + 1]
-    if reported.get(node_id) is None or not is_much_slower(next_ms, present_ms):
+    is_worse = is_much_slower(next_ms, present_ms) or present_ms < _TIMING_OUT_MS <= next_ms
+    if reported.get(node_id) is None or not is_worse:
         return ""
     return f"{node_id}: its disk is slow, and writes would wait {next_ms} ms for each of its syncs"
 

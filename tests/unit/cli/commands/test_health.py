@@ -122,6 +122,7 @@ def test_waiting_ends_only_once_every_member_could_take_over(run, cluster, field
         ((1, 2, 800), "n3"),
         ((150, 2, 1), "n1"),
         ((800, 3000, 800), "n2"),
+        ((1500, 1500, 3000), "n3"),
         ((None, None, 800), "n3"),
         ((1, 2, 40), None),
         ((800, 700, 900), None),
