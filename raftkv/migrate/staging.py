@@ -58,10 +58,15 @@ class _KeptError(Exception):
 
 
 class Guard(NamedTuple):
-    """What the transaction that changes a key must check, and what it must do first."""
+    """What the transaction that changes a key must check, and what it must do first.
+
+    Attributes:
+        probes: Reads that must return null just before it, for what no condition can express.
+    """
 
     conditions: list[Command]
     commands: list[Command]
+    probes: list[Command]
 
 
 class Staging:
@@ -186,6 +191,11 @@ class KeyWrite:
         guard = self._guard
         if guard is None:
             return (yield from self._guarded(commands)) if if_intact else (yield commands)
+        if guard.probes:
+            found = yield guard.probes
+            _check(found)
+            if any(found):
+                raise _KeptError
         conditions = [self._is_intact()] * if_intact + guard.conditions
         (reply,) = yield [transaction(conditions, guard.commands + commands)]
         _check([reply])

@@ -27,7 +27,7 @@ _TITLES: Final = {
     "expired": "Expired since then, so absent afterwards (see --keep-ttl)",
     "leased": "Left alone because of a lease, then or now",
     "gone": "Left absent, because an earlier run restored them and a client may have taken them",
-    "left": "Left as they are, because they were written after the backup",
+    "left": "Left as they are, because they were written or removed after the backup",
     "evicted": "Evicted by cache rules",
     "extra": "Only in the cluster",
     "changed": "Different",

@@ -17,7 +17,12 @@ from raftkv.migrate.backup_keys import batches_of
 from raftkv.migrate.compare.values import quoted
 from raftkv.migrate.databases import Clients
 from raftkv.migrate.in_place.differences import Differences, PastKeys, located
-from raftkv.migrate.in_place.guarded_importer import GuardedImporter, in_groups, is_saved
+from raftkv.migrate.in_place.guarded_importer import (
+    GuardedImporter,
+    in_groups,
+    is_saved,
+    lease_probe,
+)
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
 from raftkv.migrate.jsonl import Command
 from raftkv.migrate.redis_importer import repeated
@@ -31,7 +36,8 @@ class PlanWriter:
     Attributes:
         left_out: Why the cluster refused keys.
         refused: Their stored names.
-        left: The keys that were not touched, because they have changed since the backup.
+        left: The keys that were not touched, because they have changed, gone or got a lease since
+            the backup.
     """
 
     def __init__(
@@ -76,8 +82,9 @@ class PlanWriter:
             self._retry_marker()
             progress(min(start + BATCH_KEYS, len(extra)))
         importer = GuardedImporter(
-            self._clients, self, past, backup, lambda _offset, done: progress(len(extra) + done)
-        )
+            self._clients, self, past, backup, self._plan.changed,
+            lambda _offset, done: progress(len(extra) + done),
+        )  # fmt: skip
         importer.run()
         self.refused = importer.refused
         self.left |= importer.left
@@ -96,13 +103,16 @@ class PlanWriter:
     def _delete_saved(self, keys: Sequence[bytes]) -> None:
         for database, names in _by_database(keys):
             send = partial(execute, self._clients(database))
-            replies = repeated(partial(in_groups, send, names, self._deletion, len))
+            replies = repeated(
+                partial(in_groups, send, names, self._deletion, len, lambda one: [lease_probe(one)])
+            )
             for name, (reply, _) in zip(names, replies, strict=True):
                 _check_deleted(database, name, reply)
                 if not reply[0]:
                     self.left.add(prefix_of(database) + name)
 
     def _deletion(self, names: Sequence[bytes]) -> Command:
+        """A key that has gone may pass: deleting it changes nothing."""
         return transaction([is_saved(one, self._backup) for one in names], [(b"DEL", *names)])
 
 

@@ -15,7 +15,7 @@ import pytest
 from raftkv import Client
 from raftkv.cli.commands.restore_in_place_report import Report
 from raftkv.errors import IndefiniteError
-from raftkv.migrate import redis_importer
+from raftkv.migrate import redis_importer, staging
 from raftkv.migrate.staging import execute
 from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster, node_environment
@@ -397,23 +397,94 @@ def writing_after_the_backup(cluster, monkeypatch, requests, database=0):
 
 def test_what_is_written_after_the_undo_backup_is_left_until_a_further_one(cluster, monkeypatch):
     large = [("RPUSH", "large", bytes(100_000)) for _ in range(15)]
-    send(cluster, [*requests_of("RPUSH list old; RPUSH missing old; SET evicted old"), *large], 3)
+    send(cluster, [*requests_of("RPUSH list old; RPUSH missing old; SET other old"), *large], 3)
     back_up(cluster)
-    send(cluster, "RPUSH list a; RPUSH large a; RPUSH extra a; DEL missing; SET evicted a", 3)
+    send(cluster, "RPUSH list a; RPUSH large a; RPUSH extra a; DEL missing; SET other a", 3)
     names = ("extra", "large", "list", "missing")
-    late = [*(("RPUSH", name, "late") for name in names), ("DEL", "evicted")]
+    late = [("RPUSH", name, "late") for name in names]
 
     with writing_after_the_backup(cluster, monkeypatch, late, 3):
         output = restore(cluster, code=1)
 
     last_elements = [("LINDEX", name, -1) for name in names]
-    assert send(cluster, [*last_elements, ("GET", "evicted")], 3) == [b"late"] * 4 + [b"old"]
-    left = output.partition("written after the backup")[2]
+    assert send(cluster, [*last_elements, ("GET", "other")], 3) == [b"late"] * 4 + [b"old"]
+    left = output.partition("after the backup")[2]
     assert [name for name in names if f'db 3  "{name}"' in left] == [*names]
     restore(cluster)
     assert send(cluster, "LRANGE list 0 -1; LLEN large; DBSIZE", 3) == [[b"old"], 15, 4]
     restore(cluster, source=next(Path().glob("raftkv-partly-restored-*")))
     assert send(cluster, last_elements, 3) == [b"late"] * 4
+
+
+def change_keys_of_each_size(cluster):
+    """Leave `plain`, `jobs`, `large` and `other` to be overwritten, and `extra` to be deleted."""
+    large = [("RPUSH", "large", bytes(100_000)) for _ in range(15)]
+    send(cluster, [*requests_of("MSET plain old other old; RPUSH jobs 1 2"), *large], 3)
+    past = contents(cluster)
+    back_up(cluster)
+    send(cluster, "MSET plain new other new extra new spare new; LPOP jobs; RPUSH large new", 3)
+    return past
+
+
+def test_what_is_removed_after_the_undo_backup_is_left_until_a_further_one(cluster, monkeypatch):
+    past = change_keys_of_each_size(cluster)
+
+    with writing_after_the_backup(cluster, monkeypatch, "DEL plain large extra; LPOP jobs", 3):
+        output = restore(cluster, code=1)
+
+    assert send(cluster, "EXISTS plain jobs large extra spare; GET other", 3) == [0, b"old"]
+    left = output.partition("after the backup")[2]
+    assert all(f'db 3  "{name}"' in left for name in ("plain", "jobs", "large"))
+    assert "extra" not in left
+    restore(cluster)
+    assert contents(cluster) == past
+
+
+def test_keys_that_get_a_lease_after_the_undo_backup_are_left_alone(cluster, monkeypatch):
+    change_keys_of_each_size(cluster)
+    (lease,) = send(cluster, "KV LEASE GRANT 600000")
+    attach = f"KV LEASE ATTACH {lease} plain large extra"
+
+    with writing_after_the_backup(cluster, monkeypatch, attach, 3):
+        output = restore(cluster)
+
+    found = send(cluster, "MGET plain extra other spare; LLEN large; DBSIZE", 3)
+    assert found == [[b"new", b"new", b"old", None], 16, 5]
+    assert "because of a lease, then or now: 3 keys" in output
+    assert send(cluster, f"KV LEASE REVOKE {lease}") == [3]
+
+
+@pytest.mark.parametrize("late", ["DEL large", "KV LEASE ATTACH {} large"])
+def test_a_large_key_is_checked_after_its_value_is_staged(cluster, monkeypatch, late):
+    change_keys_of_each_size(cluster)
+    (lease,) = send(cluster, "KV LEASE GRANT 600000")
+    lengths = []
+
+    def then_interfere(client, commands):
+        replies = execute(client, commands)
+        if any(b"RPUSH" in one for one in commands) and not lengths:
+            lengths.append(send(cluster, f"{late.format(lease)}; LLEN large", 3)[1])
+        return replies
+
+    monkeypatch.setattr(staging, "execute", then_interfere)
+    assert 'db 3  "large"' in restore(cluster, code=int("DEL" in late)).rpartition("Left")[2]
+    assert send(cluster, "LLEN large; KEYS *import*", 3) == [*lengths, []]
+
+
+def test_a_retry_sees_removals_and_leases_since_the_first_attempt(cluster, monkeypatch):
+    change_keys_of_each_size(cluster)
+    (lease,) = send(cluster, "KV LEASE GRANT 600000")
+    late = []
+
+    def without_sending(client, commands):
+        if any(b"RESTORE" in one for one in commands) and not late:
+            late.extend(send(cluster, f"LPOP jobs; KV LEASE ATTACH {lease} plain", 3))
+            raise IndefiniteError("the request was lost")
+        return execute(client, commands)
+
+    monkeypatch.setattr(redis_importer, "execute", without_sending)
+    restore(cluster, code=1)
+    assert send(cluster, "LLEN jobs; MGET plain other", 3) == [0, [b"new", b"old"]]
 
 
 def test_jobs_that_a_waiting_worker_took_are_not_given_out_again(cluster):
@@ -557,6 +628,7 @@ def test_evictions_are_reported_and_rules_users_and_functions_stay(cluster):
         ("%R~* ~app:* ~raftkv:* +@all", "is unfinished"),
         ("~* +@all -del", "is unfinished"),
         ("~* +@all -restore", "is unfinished"),
+        ("~* +@all -kv|leased", "is unfinished"),
     ],
 )
 def test_a_user_who_lacks_a_permission_fails_and_loses_no_key(cluster, rules, consequence):
