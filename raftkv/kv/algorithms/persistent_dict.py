@@ -56,6 +56,11 @@ def without(mapping: Mapping[bytes, Value], key: bytes) -> Mapping[bytes, Value]
     return _wrap(persistent_map.without_key(_root_of(mapping), key))
 
 
+def own_key(mapping: Mapping[bytes, Value], key: bytes) -> bytes:
+    """Return the map's own object for a key, or `key` if it is missing."""
+    return persistent_map.own_key(_root_of(mapping), key)
+
+
 def values(mapping: Mapping[bytes, Value]) -> Iterator[Value]:
     """Like `mapping.values()`, but without a lookup per key."""
     return chain.from_iterable(map(dict.values, persistent_map.leaves(_root_of(mapping))))

@@ -24,6 +24,8 @@ from sys import getsizeof
 from typing import Any, Final, TypeAlias, final
 from zlib import crc32
 
+from raftkv.kv.algorithms.stored_keys import stored_key
+
 LEAF_MAX: Final = 256
 _LONG_KEY_BYTES: Final = 8192
 _FAN_BITS: Final = 4
@@ -94,6 +96,11 @@ def leaf_of(node: Node, key: bytes) -> Leaf:
             node = node.children[position >> shift & _FAN_MASK]
             shift -= _FAN_BITS
     return node
+
+
+def own_key(node: Node, key: bytes) -> bytes:
+    """Return the map's own object for a key, or `key` if it is missing; see `stored_keys`."""
+    return stored_key(leaf_of(node, key), key)
 
 
 def values_of(node: Node, keys: Iterable[bytes]) -> Leaf:

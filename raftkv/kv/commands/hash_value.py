@@ -477,9 +477,10 @@ def with_times(value: Hash, deadlines: Mapping[bytes, Shared]) -> Changed:
         leaf = persistent_map.leaf_of(times, field)
         if field in leaf:
             before[field] = leaf[field]
-    after = {field: ms for field, ms in deadlines.items() if ms}
-    if not before and not after:
+    if not before and not any(deadlines.values()):
         return value, UNCHANGED
+    root = value.as_map()
+    after = {persistent_map.own_key(root, field): ms for field, ms in deadlines.items() if ms}
     count = persistent_list.size_of(order)
     times = persistent_map.updated(
         persistent_map.without(times, [field for field in before if field not in after]), after
@@ -494,8 +495,8 @@ def with_times(value: Hash, deadlines: Mapping[bytes, Shared]) -> Changed:
     previous.update(before)
     edit = (_DEADLINES, previous) if is_worth_an_edit(len(previous), value.size) else None
     if not order:
-        return Hash.of(value.as_map(), content_bytes), edit
-    return ExpiringHash(value.as_map(), content_bytes, times, order, key_deadline_ms, now_ms), edit
+        return Hash.of(root, content_bytes), edit
+    return ExpiringHash(root, content_bytes, times, order, key_deadline_ms, now_ms), edit
 
 
 def joined(first: Edit | None, second: Edit | None) -> Edit | None:

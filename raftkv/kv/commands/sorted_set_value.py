@@ -213,7 +213,10 @@ class SortedSet(Collection):
                 packed = self._updated_packed(scores, gone, content_bytes)
                 if packed is not None:
                     return packed
-            root, order = self.as_map(), self.as_sequence()
+            order = self.part(0, self.size)
+            root = {member: score for score, member in order}
+        if gone:
+            scores = {persistent_map.own_key(root, one): score for one, score in scores.items()}
         if len(scores) == 1:
             ((member, score),) = scores.items()
             root, added = persistent_map.with_entry(root, member, score)[0], [(score, member)]

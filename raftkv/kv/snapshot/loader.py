@@ -304,7 +304,7 @@ class SnapshotLoader:
                     raise ProtocolError(
                         f"lease {lease_id} in snapshot has a missing or already leased key"
                     )
-                leases.bind(number, key, lease_id)
+                self._keyspace.bind(key, lease_id)
         leases.undo.clear()
 
     def _expect_whole(self) -> None:

@@ -99,10 +99,10 @@ class DeadlineIndex:
             self._bounds.insert(number, (times[half - 1], keys[half - 1]))
         return deadline_ms
 
-    def discard(self, deadline_ms: int, key: bytes) -> None:
-        """Remove an item if it is there."""
+    def discard(self, deadline_ms: int, key: bytes) -> bytes:
+        """Remove an item if it is there; return the object that it had as its key, or `key`."""
         if not self.count:
-            return
+            return key
         number = len(self._bounds)
         if number and deadline_ms <= self._bounds[-1][0]:
             number = bisect_left(self._bounds, (deadline_ms, key))
@@ -110,13 +110,15 @@ class DeadlineIndex:
         end = bisect_right(times, deadline_ms)
         position = bisect_left(keys, key, bisect_left(times, deadline_ms, 0, end), end)
         if position == end or keys[position] != key:
-            return
+            return key
+        key = keys[position]
         del times[position], keys[position]
         self.count -= 1
         if not times:
             self.drop_chunk(number)
         elif not position:
             self.first_ms = self._times[0][0]
+        return key
 
     def pop_first(self) -> bytes:
         """Remove the first item and return its key; faster than `discard`."""

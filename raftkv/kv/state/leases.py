@@ -20,7 +20,9 @@ from typing import Final, NamedTuple, TypeAlias
 
 from sortedcontainers import SortedList
 
+from raftkv.kv.algorithms.stored_keys import stored_key
 from raftkv.kv.guard import uninterruptible
+from raftkv.kv.state.entries import Bucket
 
 # The largest integer that clients with only floating-point numbers represent exactly.
 LEASE_ID_MAX: Final = 2**53 - 1
@@ -282,12 +284,12 @@ class Leases:
         self.counted = None
         return before.bindings, before.keys
 
-    def roll_back(self) -> None:
-        """Undo the current command's changes to leases and their keys."""
+    def roll_back(self, buckets: list[Bucket]) -> None:
+        """Undo the current command's changes to leases and their keys, after those to `buckets`."""
         undo, self.undo = self.undo, []
         for one in reversed(undo):
             if isinstance(one, _Rebound):
-                self._rebind(*one)
+                self._rebind(one.number, stored_key(buckets[one.number], one.key), one.lease_id)
             elif isinstance(one, _Changed):
                 self._change(*one)
             else:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Final
 
+from raftkv.kv.algorithms.stored_keys import stored_key
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.entries import Bucket
 from raftkv.kv.state.history import History
@@ -27,10 +28,12 @@ def set_presence(lists: list[list[bytes]], key: bytes, *, exists: bool) -> None:
     """Insert `key` into its bucket's list or remove it. Idempotent."""
     keys = lists[bucket_of(key)]
     position = bisect_left(keys, key)
-    if (position < len(keys) and keys[position] == key) == exists:
-        return
-    if exists:
-        keys.insert(position, key)
+    if position == len(keys) or keys[position] != key:
+        if exists:
+            keys.insert(position, key)
+    elif exists:
+        # The key was created again, so its bucket no longer holds the listed object.
+        keys[position] = key
     else:
         del keys[position]
 
@@ -38,7 +41,8 @@ def set_presence(lists: list[list[bytes]], key: bytes, *, exists: bool) -> None:
 def look_up(lists: list[list[bytes]], keys: list[bytes], buckets: list[Bucket]) -> None:
     """Make the lists agree with the buckets on these keys."""
     for key in keys:
-        set_presence(lists, key, exists=key in buckets[bucket_of(key)])
+        bucket = buckets[bucket_of(key)]
+        set_presence(lists, stored_key(bucket, key), exists=key in bucket)
 
 
 class SortedKeys:

@@ -121,7 +121,7 @@ def xclaim(keyspace: Keyspace, command: Command) -> object:
     _, key, name, consumer, *fields = command
     claim = _Claim(*fields[:8])
     stream, group = group_of(keyspace, key, name)
-    now_ms = keyspace.log_time_ms
+    consumer, now_ms = group.own_name(consumer), keyspace.log_time_ms
     since_ms = now_ms if claim.since_ms is None else claim.since_ms
     if claim.ago_ms is not None:
         since_ms = now_ms - claim.ago_ms
@@ -201,7 +201,7 @@ def xautoclaim(keyspace: Keyspace, command: Command) -> object:
     """
     _, key, name, consumer, idle_ms, ms, number, max_count, only_ids = command
     stream, group = group_of(keyspace, key, name)
-    now_ms = keyspace.log_time_ms
+    consumer, now_ms = group.own_name(consumer), keyspace.log_time_ms
     index = persistent_list.rank_of(group.pending, (ms, number))
     gone: list[Delivery] = []
     taken: list[Delivery] = []

@@ -92,6 +92,7 @@ def _read(keyspace: Keyspace, command: Command, min_idle_ms: int | None) -> obje
     revision = keyspace.revision + 1
     for key, after in zip(keys, ids, strict=True):
         entry, stream = _stream_to_read(keyspace, key, name)
+        consumer = stream.groups[name].own_name(consumer)
         if after[0] is None and min_idle_ms is not None:
             edited, result = _claim_idle(keyspace, stream, name, consumer, max_count, min_idle_ms)
             if not max_count or len(result) < max_count:

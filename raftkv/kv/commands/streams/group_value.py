@@ -133,6 +133,10 @@ class Group(Struct, frozen=True):
         """Return the pending entries among `ids`, keyed by id."""
         return persistent_list.starting_with(self.pending, ids)
 
+    def own_name(self, name: bytes) -> bytes:
+        """Return the object for a consumer's name that all its pending entries share."""
+        return persistent_dict.own_key(self.consumers, name)
+
     def deliveries_of(self, name: bytes) -> list[Delivery]:
         """Return the pending entries of a consumer."""
         owned = persistent_list.leaves(self.consumers[name].pending)
