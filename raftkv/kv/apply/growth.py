@@ -16,13 +16,12 @@ from typing import Final
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, Opcode
 from raftkv.kv.commands.streams.value import Stream
-from raftkv.kv.state.entries import VALUE
+from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.entry_memory import AbortError
 from raftkv.kv.state.keyspace import Keyspace
 
-# A consumer of a stream keeps up while it holds one batch of at most this size, and a few others.
-_BATCH_ENTRIES_MAX: Final = 1000
-_OTHER_ENTRIES_MAX: Final = 100
+# A consumer of a stream keeps up if it has at most this many pending entries before it reads.
+_PENDING_ENTRIES_MAX: Final = 100
 _DELIVERIES: Final = frozenset(map(int, (Opcode.XREADGROUP, Opcode.XREADGROUP_CLAIM)))
 # With these, a worker takes a job or finishes it.
 _TAKING: Final = frozenset(
@@ -46,7 +45,7 @@ def exceeds_ceiling(keyspace: Keyspace, commands: Sequence[Command], used_before
         return False
     if dataset.used > dataset.consumer_ceiling():
         return True
-    return not any(_is_consumer(keyspace, command) for command in commands)
+    return not _has_consumer(keyspace, commands)
 
 
 def check_growth(keyspace: Keyspace, command: Command, used_before: int) -> None:
@@ -59,20 +58,31 @@ def check_growth(keyspace: Keyspace, command: Command, used_before: int) -> None
         raise AbortError(OUT_OF_MEMORY)
 
 
-def _is_consumer(keyspace: Keyspace, command: Command) -> bool:
+def _has_consumer(keyspace: Keyspace, commands: Sequence[Command]) -> bool:
     """Whether a command takes work, other than for a consumer that does not acknowledge."""
-    if command[0] not in _DELIVERIES:
-        return command[0] in _TAKING
-    _, count, _, group, consumer, key_count = command[:6]
-    held_max = min(count or _BATCH_ENTRIES_MAX, _BATCH_ENTRIES_MAX) + _OTHER_ENTRIES_MAX
-    return all(
-        _pending_count(keyspace, key, group, consumer) <= held_max
-        for key in command[6 : 6 + key_count]
-    )
+    if any(command[0] in _TAKING for command in commands):
+        return True
+    reads = [command for command in commands if command[0] in _DELIVERIES]
+    if not reads:
+        return False
+    before = keyspace.undo.entries_before()
+    return any(_keeps_up(keyspace, read, before) for read in reads)
 
 
-def _pending_count(keyspace: Keyspace, key: bytes, group_name: bytes, name: bytes) -> int:
-    entry = keyspace.peek(key)
+def _keeps_up(keyspace: Keyspace, read: Command, before: dict[bytes, Entry | None]) -> bool:
+    """Whether the consumer of a read had few pending entries; `before` has the changed keys."""
+    _, count, _, group, consumer, key_count = read[:6]
+    for key in read[6 : 6 + key_count]:
+        entry = keyspace.peek(key)
+        if _pending_count(before.get(key, entry), group, consumer) > _PENDING_ENTRIES_MAX:
+            return False
+        # A transaction or script may have read several batches.
+        if count and _pending_count(entry, group, consumer) > count + _PENDING_ENTRIES_MAX:
+            return False
+    return True
+
+
+def _pending_count(entry: Entry | None, group_name: bytes, name: bytes) -> int:
     stream = None if entry is None else entry[VALUE]
     group = stream.groups.get(group_name) if isinstance(stream, Stream) else None
     consumer = None if group is None else group.consumers.get(name)

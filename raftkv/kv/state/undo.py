@@ -100,6 +100,14 @@ class UndoLog:
             self.room_bytes -= len(packed)
         return packed
 
+    def entries_before(self) -> dict[bytes, Entry | None]:
+        """Return the live entry that each key had before the running command first wrote it."""
+        entries: dict[bytes, Entry | None] = {}
+        for key, before, expiry, _ in self.records:
+            if key is not None and not expiry:
+                entries.setdefault(key, before)
+        return entries
+
     def shorten(self) -> None:
         """Compact the records, and renew `room_bytes`."""
         self.room_bytes = _UNDO_INTERVAL_BYTES

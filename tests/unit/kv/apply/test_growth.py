@@ -5,7 +5,7 @@ import pytest
 from raftkv.kv.apply.gateway_sessions import GATEWAY_OWNER, session_field
 from raftkv.kv.catalog.opcodes import OK, OUT_OF_MEMORY, ErrorReply, Opcode
 from tests.support.kv.commands import command, counted, grant, multi, parsed
-from tests.support.kv.driver import apply, reload, scripting
+from tests.support.kv.driver import apply, apply_scripts, reload, scripting
 from tests.support.kv.leader import MIB, leader_at
 
 FULL = ErrorReply(OUT_OF_MEMORY)
@@ -136,6 +136,44 @@ def test_only_a_consumer_that_acknowledges_goes_on():
     for _ in range(6):
         ((_, read),) = apply(store, [eager])
         assert apply(store, [command("XACK", "jobs", "b", *(one[0] for one in read))]) == [50]
+
+
+def with_backlog(count):
+    store = at_ceiling(parsed("XGROUP CREATE jobs g 0 MKSTREAM")).store
+    apply(store, [(LIMIT, 0), *[command("XADD", "jobs", "1-*", "f", "v")] * count, (LIMIT, 1, 1)])
+    return store
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("form", ["plain", "multi", "script", "script in multi"])
+@pytest.mark.parametrize("options", ["COUNT 1200", "COUNT 1200 CLAIM 99999", ""])
+def test_a_consumer_gets_any_batch_that_fits_but_no_second_one(form, options):
+    store = with_backlog(1300)
+    read = FORMS[form](None, f"XREADGROUP GROUP g c {options} STREAMS jobs >")
+    ack = command("XACK", "jobs", "g", *(f"1-{n}" for n in range(1200)))
+
+    def is_served():
+        return "OOM" not in str(apply_scripts(store, scripting(), (1000, 1000, 0), [read]))
+
+    assert is_served()
+    assert not options or not is_served()
+    assert apply(store, [ack]) == [1200]
+    assert is_served()
+
+
+@pytest.mark.slow
+def test_a_batch_beyond_the_allowance_needs_a_lower_count():
+    store = with_backlog(10_000)
+    whole, part = (parsed(f"XREADGROUP GROUP g c COUNT {n} STREAMS jobs >") for n in (0, 9000))
+    refused, (_, read) = apply(store, [whole, part])
+    assert (refused, len(read)) == (FULL, 9000)
+
+
+def test_a_transaction_does_not_hide_reads_without_acknowledgements():
+    store = with_backlog(300)
+    read = parsed("XREADGROUP GROUP g c COUNT 100 STREAMS jobs >")
+    results = apply(store, [multi(read, read, read), multi(read, read)])
+    assert ["OOM" in str(one) for one in results] == [True, False]
 
 
 def test_a_falling_ceiling_stops_at_the_data_and_never_follows_it_up():
