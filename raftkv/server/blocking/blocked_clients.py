@@ -43,6 +43,7 @@ class BlockedRun(Run):
         size: Total size of the request's arguments.
         wrapper: The fields that precede each attempt in the log, for a gateway's client.
         is_replay: An earlier attempt has taken an element, which the next one returns.
+        saw_empty: False while it has queued behind others without ever finding its keys empty.
     """
 
     wrapper: Command = ()
@@ -61,6 +62,7 @@ class BlockedRun(Run):
         self.number = 0
         self.tried: bytes | None = None
         self.ends_with: object = None
+        self.saw_empty = True
         self._clients = clients
         self.deadline_ms = 0
         if pop.timeout_ms:
@@ -194,6 +196,7 @@ class BlockedClients:
         takes_element = run.type_name != "stream" and not run.is_replay
         if takes_element and self._waits.await_any(run.keys, run.type_name) and self._fits(run):
             # An immediate attempt could take an element meant for an earlier waiter.
+            run.saw_empty = self._filled_key(run) is None
             self.wait(run)
             self.serve()
         else:
@@ -205,6 +208,13 @@ class BlockedClients:
     def _fits(self, run: BlockedRun) -> bool:
         """Whether every key is missing or has the expected type."""
         return all(self.type_at(key) in ("none", run.type_name) for key in run.keys)
+
+    def _filled_key(self, run: BlockedRun) -> bytes | None:
+        """Return the first of a client's keys that has elements in the local store."""
+        for key in run.keys:
+            if self.type_at(key) == run.type_name:
+                return key
+        return None
 
     def wait(self, run: BlockedRun) -> None:
         """Block a client whose pop attempt found nothing."""
@@ -331,7 +341,10 @@ class BlockedClients:
     def tick(self, now_ms: int) -> None:
         """Time out waits, serve due claims and retry rejected attempts; called every 50 ms."""
         for run in self._waits.due(now_ms):
-            self.end(run, NullArray())
+            if not run.saw_empty and run.tried is None and not run.is_absent:
+                self._try_at_last(run)
+            if run.number:
+                self.end(run, NullArray())
         for key, due_ms in list(self._claims_due.items()):
             if due_ms <= now_ms or key not in self._waits.keys:
                 del self._claims_due[key]
@@ -340,6 +353,16 @@ class BlockedClients:
             self._again.update(self._later)
             self._later = {}
             self.serve()
+
+    def _try_at_last(self, run: BlockedRun) -> None:
+        """Attempt a pop, since null would be wrong for keys that had elements all the time.
+
+        Those are meant for earlier waiters, whose pops may take longer than this wait to commit.
+        """
+        run.saw_empty = True
+        run.tried = self._filled_key(run)
+        if run.tried is not None:
+            self._attempt(run, run.pop.command)
 
     def end_all(self, failure: Failure) -> None:
         """Fail all waits, because this node has lost leadership or is shutting down."""

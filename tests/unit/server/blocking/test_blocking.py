@@ -231,6 +231,22 @@ class TestEnd:
         assert ask(node, "RPUSH l 1") == [1]
         assert len(node.service.blocked) == 0
 
+    @pytest.mark.parametrize(("more", "reply"), [("RPUSH l 2", [b"l", b"2"]), ("LLEN l", None)])
+    def test_a_client_that_never_saw_the_key_empty_tries_before_it_times_out(self, more, reply):
+        node = Node()
+        first, late = wait(node, "BLPOP l 0"), node.client()
+        node.client().send(pipeline("RPUSH l 1"))
+        node.replica.answer_proposed()
+        node.client().send(more)
+        # The first client's pop waits for a slow disk.
+        late.send("BLPOP l 0.1")
+        node.clock.advance(200)
+        node.service.blocked.tick(node.clock.now_ms())
+        node.service.blocked.tick(node.clock.now_ms())
+        settle(node)
+        assert (first.replies(), late.replies()) == ([[b"l", b"1"]], [reply])
+        assert ask(node, "LLEN l") == [0]
+
     def test_the_deadline_of_requests_does_not_end_a_wait(self) -> None:
         node = Node()
         client = wait(node, "BLPOP l 0")
