@@ -82,7 +82,8 @@ def list_members(target: Target) -> None:
         if is_unlisted and reach(address, end_s=end_s) == ProbeFailure(Cause.UNKNOWN_HOST):
             terminal.echo_warning(
                 f"{address} does not resolve here. If it is wrong, correct it with "
-                f"`raftkv member move {one['id']} CLIENT PEER`; no config file changes this list"
+                f"`raftkv member move {one['id']} CLIENT PEER --nodes CLIENT`; no config file "
+                "changes this list"
             )
 
 

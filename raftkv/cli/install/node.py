@@ -204,7 +204,8 @@ class NodeInstaller:
                     terminal.echo_warning(
                         f"the cluster lists {own.id} at {one['client']} and {one['peer']}, which "
                         "no config file changes. If this config is right, run `raftkv member move "
-                        f"{own.id} {own.client} {own.peer}`"
+                        f"{own.id} {own.client} {own.peer} --nodes {own.client} "
+                        f"--profile {_PROFILE}`"
                     )
 
     def _join(self) -> None:

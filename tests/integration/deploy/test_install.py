@@ -151,7 +151,11 @@ def test_mistakes_are_named_and_enable_nothing_and_a_late_mount_is_awaited():
         assert "raftkv member move n2" in host.type("raftkv member list 2>&1")
         move = move.replace("n3", "n2").replace("r3", "r2")
         assert move.strip() in admin.type("raftkv install new/n2 --force 2>&1")
-        assert "exmaple" not in host.type(f"{move}raftkv member list 2>&1")
+        # The harder case: n1 redirects to the wrong name.
+        lead = "raftkv transfer n2; raftkv status"
+        hosts.wait_until(lambda: "n2 leads" in admin.run(lead).stdout, "n2 leads")
+        admin.type(move)
+        hosts.wait_until(lambda: "exmaple" not in host.type("raftkv member list 2>&1"), "the name")
 
         host.type("systemd-run --unit redis redis-server --bind 127.0.0.1 --save ''")
         hosts.wait_until(lambda: not host.run("redis-cli PING").returncode, "Redis")
