@@ -84,7 +84,7 @@ def test_a_slow_follower_lets_the_other_win_the_election(seed: int) -> None:
 
 @pytest.mark.slow
 def test_a_slow_follower_with_the_only_complete_log_is_elected_before_it_has_applied_it() -> None:
-    cluster, slow = with_backlog()
+    cluster, slow = with_backlog(2)
     leader = leader_of(cluster)
     (third,) = (node for node in cluster.nodes.values() if node not in (leader, slow))
     third.crash(power_cut=False)
