@@ -168,6 +168,9 @@ class ClusterNode(ManagedNode):
 
     def log_since_start(self) -> str:
         """Return the log of the most recent process."""
+        if not self.log.exists():
+            # A process that was just spawned opens it itself.
+            return ""
         with self.log.open("rb") as log:
             log.seek(self.log_start)
             return log.read().decode("utf-8", "replace")
