@@ -69,7 +69,9 @@ def test_waiting_for_all_does_not_wait_for_an_observer() -> None:
     restore(cluster, "ABC", waits_for_all=True)
     cluster.connect("A", "B")
     cluster.settle()
+    assert cluster["A"].core.waiting_for == ()
     cluster.elect("A")
+    assert cluster.leaders() == ["A"]
 
 
 def test_waiting_for_all_a_voter_that_has_no_entry_does_not_help_a_second_directory() -> None:
