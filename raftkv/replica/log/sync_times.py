@@ -36,7 +36,7 @@ class SyncTimes:
 
     def finish(self) -> int:
         """Count the sync that has run, and return when it ended."""
-        ended_ms = self._ended_ms or self._begun_ms
+        self._ended_ms = ended_ms = self._ended_ms or self._begun_ms
         self._latest.append(ended_ms - self._begun_ms)
         return ended_ms
 

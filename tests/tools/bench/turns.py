@@ -96,6 +96,13 @@ class Wires:
         for node, kind, body in queued:
             self._group.replicas[node].peers.receive(self._node, kind, body)
 
+    def announce(self, kind: int, body: bytes) -> None:
+        for node in self._group.replicas.keys() - {self._node}:
+            self.send(node, kind, body)
+
+    def drop(self, node: NodeId, reason: str) -> None:
+        raise AssertionError(f"the link to {node} was dropped: {reason}")
+
 
 class Group:
     """Three replicas, each of which takes a turn when it is woken."""

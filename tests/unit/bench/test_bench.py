@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from raftkv.seams import Network
 from tests.support.programs import require_tool
 from tests.support.repo import ROOT
 from tests.tools.bench import costs, large_cases, large_commands, turns
@@ -55,6 +56,12 @@ def test_the_turns_of_a_batch_are_measured(tmp_path: Path) -> None:
     leader = group.leader()
     assert turns.load(group, leader, 2, reads=False) > 0
     assert turns.load(group, leader, 2, reads=True) > 0
+
+
+def test_the_links_of_the_turns_benchmark_are_a_whole_network() -> None:
+    # A replica calls some of these only after a stall, which a short run seldom has.
+    methods = {name for name in vars(Network) if not name.startswith("_")}
+    assert methods - set(vars(turns.Wires)) == set()
 
 
 def test_a_cost_is_compared_within_a_round() -> None:
