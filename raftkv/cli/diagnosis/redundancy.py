@@ -74,6 +74,10 @@ def why_not_whole(survey: Survey, goal_index: int, synced_index: int = 0) -> str
     for node in survey.nodes:
         if why := _why_not_counted(node, leader):
             return f"{node.status.node_id or node.status.address}: {why}"
+    for status in survey.statuses:
+        # The links that are open stay, but a restarted node could open none.
+        if " has expired: " in (why := str(status.fields.get("certificate_warning"))):
+            return f"{status.node_id}: {why}"
     if why := _why_slower_without_one(survey):
         return why
     for node in survey.nodes:

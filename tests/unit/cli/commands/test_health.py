@@ -103,6 +103,7 @@ def test_no_node_is_unhealthy(run: Run, cluster: FakeCluster) -> None:
         ({b"raft_applied_index": 3}, "6 committed entries are not applied yet"),
         ({b"raft_durable_index": 9}, "1 committed entries are not synced to its disk yet"),
         ({b"raft_damage_warning": b"repairing: wal"}, "repairing its files"),
+        ({b"raft_certificate_warning": b"the CA x has expired: renew it"}, "the CA x has expired"),
     ],
 )
 def test_waiting_ends_only_once_every_member_could_take_over(run, cluster, fields, why):
