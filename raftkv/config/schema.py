@@ -453,7 +453,10 @@ class BackupConfig:
     ] = 0
     warn_if_none: Annotated[
         bool,
-        Switch("If false, each of these warnings begins with the first report to the cluster."),
+        Switch(
+            "If false, each of these warnings begins with the first report to the cluster, or to "
+            "the one that it was restored or recovered from."
+        ),
     ] = True
 
 

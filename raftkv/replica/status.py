@@ -40,7 +40,8 @@ def build_status(
     present_ms = context.time_keeper.present_ms() or clock.wall_ms()
     leader_commit_index = cluster.corruption_check.commit_index_of(core.leader_id)
     waits_to_be_added = cluster.membership.waits_to_be_added
-    log, times, version = core.log, store.backup_times, store.cluster_version
+    log, times, version = core.log, store.backup_times.reported(), store.cluster_version
+    expects_backup, expects_archive = map(bool, store.backup_times)
     backup_age_ms, archive_lag_ms = (age_ms(time_ms, present_ms) for time_ms in times)
     ignored = settings_warning(store.settings, config), rules_warning(store, config.caches)
     return Status(
@@ -96,8 +97,12 @@ def build_status(
         backup_age_ms=backup_age_ms,
         archive_time_ms=times.archive_ms,
         archive_lag_ms=archive_lag_ms,
-        backup_warning=backup_warning(backup_age_ms, config.backup, version),
-        archive_warning=archive_warning(archive_lag_ms, config.backup, version),
+        backup_warning=backup_warning(
+            backup_age_ms, config.backup, version, is_expected=expects_backup
+        ),
+        archive_warning=archive_warning(
+            archive_lag_ms, config.backup, version, is_expected=expects_archive
+        ),
         settings_warning="; ".join(filter(None, ignored)),
         restore_warning=restore_warning(store),
         level=version,

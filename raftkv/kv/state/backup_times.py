@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import enum
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+# Stands for a time: only the cluster from whose data this one was made had such a report.
+EXPECTED: Final = 1
 
 
 class BackupKind(enum.IntEnum):
@@ -18,3 +21,11 @@ class BackupTimes(NamedTuple):
 
     backup_ms: int = 0
     archive_ms: int = 0
+
+    def for_new_cluster(self) -> BackupTimes:
+        """Forget the times, but not which tools have reported."""
+        return BackupTimes(min(self.backup_ms, EXPECTED), min(self.archive_ms, EXPECTED))
+
+    def reported(self) -> BackupTimes:
+        """Return the times with 0 in place of `EXPECTED`."""
+        return BackupTimes(*[0 if time_ms == EXPECTED else time_ms for time_ms in self])

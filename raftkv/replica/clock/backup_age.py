@@ -1,6 +1,7 @@
 """The warnings about a backup or an archive that is older than `[backup]` allows.
 
-Their texts name the limit and not the age, so that those of all nodes are equal and shown once.
+Their texts name the limit and not the age, so that those of all nodes are equal and shown once. A
+report `is_expected` once this cluster, or the one from whose data it was made, has had one.
 """
 
 from __future__ import annotations
@@ -19,17 +20,21 @@ def age_ms(time_ms: int, present_ms: int) -> int:
     return max(0, present_ms - time_ms) if time_ms else NEVER
 
 
-def backup_warning(passed_ms: int, config: BackupConfig, version: int) -> str:
+def backup_warning(
+    passed_ms: int, config: BackupConfig, version: int, *, is_expected: bool = False
+) -> str:
     """Return the warning about the newest backup at this cluster version, or an empty string."""
-    if passed_ms == NEVER and not config.warn_if_none:
+    if passed_ms == NEVER and not (config.warn_if_none or is_expected):
         return ""
     late = "the last backup is older than {} (backup.age_seconds_max)"
     return _warning(passed_ms, config.age_seconds_max, version, "backup", late, "create")
 
 
-def archive_warning(passed_ms: int, config: BackupConfig, version: int) -> str:
+def archive_warning(
+    passed_ms: int, config: BackupConfig, version: int, *, is_expected: bool = False
+) -> str:
     """Return the warning about the archive at this cluster version, or an empty string."""
-    if passed_ms == NEVER and not config.warn_if_none:
+    if passed_ms == NEVER and not (config.warn_if_none or is_expected):
         return ""
     late = "the archive is more than {} behind (backup.archive_lag_seconds_max)"
     return _warning(passed_ms, config.archive_lag_seconds_max, version, "archive", late, "follow")

@@ -148,6 +148,7 @@ def test_the_guides_work_in_order_and_stay_short(tmp_path):
         operator.type(admin, send, {"CLUSTER_ID": printed("new cluster", tried)})
         operator.on_founders(restore, {"TOKEN": printed("--token", tried)})
         assert operator.take_count() == 15
+        assert "no backup of this cluster is recorded" in r1.run("raftkv health --strict").stdout
         operator.add_gateway(web, "--force")
         admin.type(send_backup)
         vault.type(install_backup, {"/raftkv": "/second --force"})

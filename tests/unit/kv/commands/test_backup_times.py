@@ -67,6 +67,17 @@ def test_a_new_cluster_starts_with_none(store):
     assert reload(store).backup_times == (0, 0)
 
 
+def test_from_version_7_a_new_cluster_remembers_which_reports_to_expect():
+    store = KvStore()
+    apply(store, [(SET_LEVEL, 7), (DONE, 0, 70)], at_ms=100)
+    store.begin_again(1 << 40, 2)
+    store = reload(store)
+    assert store.backup_times == (1, 0)
+    assert store.backup_times.reported() == (0, 0)
+    apply(store, [(DONE, 0, 150)], at_ms=200)
+    assert store.backup_times.reported() == (150, 0)
+
+
 def test_a_store_of_version_4_keeps_its_format_until_the_switch():
     store = load_snapshot(golden("image-4-limits.bin"))
     settings = store.settings

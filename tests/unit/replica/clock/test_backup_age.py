@@ -31,3 +31,4 @@ def test_the_warnings_can_begin_with_the_first_report(warning):
     config = BackupConfig(age_seconds_max=1, archive_lag_seconds_max=1, warn_if_none=False)
     assert warning(NEVER, config, 6) == ""
     assert "check the job" in warning(1001, config, 6)
+    assert "of this cluster is recorded" in warning(NEVER, config, 7, is_expected=True)
