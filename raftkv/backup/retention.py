@@ -104,7 +104,8 @@ def surplus_backups(paths: Iterable[Location], keys: DataKeys, count: int, now_s
         if surplus.kept[cluster_id] >= count:
             surplus.files.append(backup.path)
             continue
-        must_be_fresh = not surplus.kept[cluster_id] and totals[cluster_id] > count
+        # The newest and the oldest that stay, so that a deletion shortens neither end unseen.
+        must_be_fresh = surplus.kept[cluster_id] in (0, count - 1) and totals[cluster_id] > count
         with noting_failure(surplus.problems):
             if Receipt(backup.path).age_s(now_s) >= (FRESH_S if must_be_fresh else math.inf):
                 verify_with_receipt(backup)

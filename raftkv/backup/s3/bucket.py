@@ -229,7 +229,8 @@ def unquoted(etag: str) -> str:
 
 
 def _objects_of(page: Any) -> Iterator[tuple[str, Listed]]:
-    return ((one["Key"], Listed(one["Size"], one["ETag"])) for one in page.get("Contents", ()))
+    listed = page.get("Contents", ())
+    return ((one["Key"], Listed(one["Size"], one.get("ETag", ""))) for one in listed)
 
 
 def _error_of(url: str, reply: Any) -> ObjectStoreError:

@@ -117,7 +117,8 @@ class Tree:
     def _get(self, name: str, start: int, end: int) -> bytes:
         # Not with If-Match, on whose form the stores disagree.
         data, etag = self.prefix.get(name, Range=f"bytes={start}-{end - 1}")
-        if unquoted(etag) != unquoted(self.etags.get(name, etag)):
+        # A listing may lack the ETag; the file's checksums then find a replacement.
+        if unquoted(self.etags.get(name, "")) not in ("", unquoted(etag)):
             url = self.prefix.url_of(name)
             raise ObjectStoreError(f"{url} was replaced while it was being read")
         return data

@@ -24,6 +24,7 @@ from raftkv.backup.records import BackupError
 from raftkv.backup.restore import state_at
 from raftkv.backup.s3 import bucket, publisher, tree_writer, working_copy
 from raftkv.backup.s3.bucket import ObjectStoreError, OutageError, Prefix
+from raftkv.backup.s3.cache import Receipt
 from raftkv.backup.s3.index import INDEX_NAME
 from raftkv.backup.s3.new_object import PART_BYTES, new_object
 from raftkv.backup.s3.working_copy import StaleCopyError, WorkingCopy
@@ -487,11 +488,36 @@ class TestSingleBackups:
         assert downloaded() == ["3"]
         self.put_nightly(prefix, [0])
         monkeypatch.setattr("raftkv.backup.retention.FRESH_S", 0)
-        assert downloaded() == ["3"], "the newest is read again before it displaces another"
+        assert downloaded() == ["1", "3"], "the first and last that stay are read before a deletion"
         self.put_nightly(prefix, [0])
         prefix.put("raftkv-2Z.backup", prefix.get("raftkv-2Z.backup")[0][:-1])
         assert downloaded() == ["0", "2", "3"]
         assert len(list(prefix.objects())) == 4
+
+    def test_prune_reads_the_oldest_backup_again_before_it_deletes_an_older_one(
+        self, prefix, proxy, monkeypatch
+    ):
+        self.put_nightly(prefix, range(4))
+        raftkv("backup", "prune", prefix.url, "--keep", 4)
+        # Damage in the store changes neither the size nor the ETag, so the receipt stays.
+        damaged = bytearray(prefix.get("raftkv-1Z.backup")[0])
+        damaged[-20] ^= 1
+        prefix.put("raftkv-1Z.backup", damaged)
+        Receipt(locate(prefix.url, lists=True) / "raftkv-1Z.backup").write()
+        monkeypatch.setattr("raftkv.backup.retention.FRESH_S", 0)
+        assert "raftkv-1Z" in raftkv("backup", "prune", prefix.url, "--keep", 3)
+        assert "raftkv-0Z.backup" in dict(prefix.objects())
+
+    @pytest.mark.parametrize("etag", [{}, {"ETag": ""}])
+    def test_a_listing_may_lack_etags(self, prefix, monkeypatch, etag):
+        def without_etags(page):
+            listed = [{"Key": one["Key"], "Size": one["Size"], **etag} for one in page["Contents"]]
+            return objects_of({"Contents": listed})
+
+        self.put_nightly(prefix, range(2))
+        objects_of = bucket._objects_of
+        monkeypatch.setattr(bucket, "_objects_of", without_etags)
+        assert "Kept 1 backup" in raftkv("backup", "prune", prefix.url, "--keep", 1)
 
     def test_prune_deletes_only_displaced_backups(self, prefix):
         data, other = sample().backup(), LoggedStore("f" * 32).backup()
