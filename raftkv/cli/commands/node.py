@@ -222,7 +222,7 @@ def init(
     each node, gateway and backup machine, with the users app, gateway and backup.
     """
     from raftkv.deploy.cluster_files import RoleCounts, write_cluster, write_for_hosts
-    from raftkv.deploy.machine_directories import secrets_to_be_made, write_for_new_cluster
+    from raftkv.deploy.machine_directories import CA_NAME, secrets_to_be_made, write_for_new_cluster
     from raftkv.deploy.pins import first_pin
 
     if adopts:
@@ -238,7 +238,7 @@ def init(
     names = [host.strip() for host in (hosts or "").split(",") if host.strip()]
     roles = RoleCounts(observers or 0, witnesses or 0)
     try:
-        new = secrets_to_be_made(directory, tls=tls) if force and hosts is not None else []
+        new = secrets_to_be_made(directory, tls=tls) if hosts is not None else []
         if tls:
             from raftkv.deploy.tls_cluster import write_with_tls
 
@@ -275,10 +275,12 @@ def init(
         refuse(error)
     for path in new:
         terminal.echo_warning(f"{path} is new; a cluster that already runs does not know it")
+    if hosts is not None and not tls and (directory / CA_NAME).exists():
+        terminal.echo_warning(f"{directory} has a CA, but without --tls the new files use no TLS")
     if pin := first_pin(files.configs):
         terminal.echo_warning(
-            f"the files stay pinned to cluster {pin}, and so found no other. For a new cluster, "
-            "use another --dir"
+            f"the files stay pinned to cluster {pin}, and so found no other. For a restored "
+            "cluster, use `raftkv pin --replace`; for an empty one, another --dir"
         )
     notes = ["" if one.role == "voter" else f" ({one.role})" for one in files.members]
     if hosts is not None:

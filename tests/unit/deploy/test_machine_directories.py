@@ -67,6 +67,23 @@ def test_no_secret_is_made_anew_for_a_running_cluster_or_without_a_word(lost):
     assert files() == before
 
 
+def test_the_machines_secrets_stay_if_only_their_directories_are_left():
+    init(*HOSTS)
+    pin_all()
+    for path in [*Path("new").glob("*.toml"), Path("new/peer.secret")]:
+        path.unlink()
+    before = files()
+    refused = init(*HOSTS)
+    assert (refused.exit_code, "new/peer.secret: " in refused.stderr) == (2, True)
+    assert files() == before
+
+
+def test_dropping_tls_is_named():
+    init(*TLS)
+    assert "without --tls" in init(*HOSTS, "--force").stderr
+    assert "without --tls" not in init(*TLS, "--force").stderr
+
+
 def test_certs_says_that_a_ca_is_new():
     init(*TLS)
     assert run_command(["certs", "--dir", "new"]).stderr == ""
