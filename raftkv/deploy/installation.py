@@ -1,14 +1,13 @@
 """Works out which files `raftkv install` writes for a machine's directory. It only reads.
 
 Invariants: only files that the config or the profile names are taken from the directory. An
-installed pin or encryption key is never dropped.
+installed pin or encryption key is never dropped, and the retention of backups never changed.
 """
 
 from __future__ import annotations
 
 import enum
 import os
-import re
 import shlex
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -169,10 +168,12 @@ class Planner:
 
     def installed_place(self) -> str:
         """Return where the installed services keep their backups, or else the default."""
-        for path in self._units.glob("raftkv-archive.service.d/install.conf"):
-            if found := re.search(r" follow (\S+)/archive ", path.read_text("utf-8", "replace")):
-                return found[1]
-        return unit_files.BACKUPS_DEFAULT
+        return unit_files.place_in(self._installed("raftkv-archive")) or unit_files.BACKUPS_DEFAULT
+
+    def _installed(self, service: str) -> str:
+        """Return the text of those files of a service that an installation replaces."""
+        paths = (self._units / f"{service}.service{end}" for end in ("", ".d/install.conf"))
+        return "\n".join(path.read_text("utf-8", "replace") for path in paths if path.exists())
 
     def store_variables(self, environment: Mapping[str, str]) -> dict[str, str]:
         """Return the installed variables for the object store, updated from `environment`."""
@@ -193,7 +194,12 @@ class Planner:
             text = "".join(f"{name}={shlex.quote(variables[name])}\n" for name in sorted(variables))
             path = self._etc / Path(unit_files.BACKUP_ENVIRONMENT).name
             files.append(_compared(path, text.encode(), _ROOT_MODE))
-        units = unit_files.for_backups(self._program, place)
+        retention = {
+            service: keep
+            for service in ("raftkv-archive", "raftkv-backup")
+            if (keep := unit_files.retention_in(self._installed(service)))
+        }
+        units = unit_files.for_backups(self._program, place, retention)
         return Installation(self._with_units(files, units), pin)
 
     def _with_units(self, files: list[File], units: Mapping[str, str]) -> list[File]:

@@ -1,12 +1,14 @@
 """The systemd units of each kind of machine, by their paths below the directory of units.
 
-The units in `units/` are installed as they are, apart from the path of the program. What depends on
-the machine goes into a drop-in, which sorts before that of `systemctl edit`.
+The units in `units/` are installed as they are, apart from the path of the program and the
+retention. What depends on the machine goes into a drop-in, which sorts before that of
+`systemctl edit`.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from importlib import resources
 from typing import Final
 
@@ -21,6 +23,7 @@ BACKUP_ENVIRONMENT: Final = f"{HOST_DIRECTORY}/backup.env"
 CACHE_DIRECTORY: Final = "/var/cache/raftkv"
 
 _PROGRAM: Final = "/opt/raftkv/bin/raftkv"
+_FOR_EVER: Final = "36500d"
 # What neither systemd nor a shell interprets.
 _PLAIN: Final = re.compile(r"[\w/.:+=,@-]+")
 # The sandbox of the units hides these.
@@ -67,8 +70,33 @@ def for_gateway(program: str) -> dict[str, str]:
     return _shipped(program, "raftkv-gateway.service", "raftkv-gateway.socket")
 
 
-def for_backups(program: str, place: str) -> dict[str, str]:
-    """Return the units that keep backups in a directory or an object store."""
+def place_in(archive_unit: str) -> str:
+    """Return where the text of an archive's service keeps the backups; empty if unknown."""
+    found = re.search(r" follow (\S+)/archive(?!\S)", _last_value(archive_unit, "ExecStart"))
+    return found[1] if found else ""
+
+
+def retention_in(unit: str) -> str:
+    """Return the `KEEP` or `PERIOD` that a service's text amounts to; empty if unknown."""
+    command = _last_value(unit, "ExecStart")
+    if " follow " in command and "PERIOD" not in command:
+        # Up to 0.5.0, the period was in the command.
+        found = re.search(r" --keep[ =]+[\"']?([\w.]+)", command)
+        return found[1] if found else _FOR_EVER
+    values = re.findall(r"^\s*Environment=.*\b(?:KEEP|PERIOD)=([\w.]+)", unit, re.M)
+    return str(values[-1]) if values else ""
+
+
+def _last_value(unit: str, key: str) -> str:
+    values = re.findall(rf"^\s*{key}=(.*)", unit.replace("\\\n", " "), re.M)
+    return str(values[-1]) if values else ""
+
+
+def for_backups(program: str, place: str, retention: Mapping[str, str] = {}) -> dict[str, str]:
+    """Return the units that keep backups in a directory or an object store.
+
+    `retention` has, by service, the value that replaces the default `KEEP` or `PERIOD`.
+    """
     check_path("--to", place)
     services = ("raftkv-archive", "raftkv-backup", "raftkv-verify")
     units = _shipped(
@@ -78,6 +106,10 @@ def for_backups(program: str, place: str) -> dict[str, str]:
         "raftkv-verify.timer",
     )
 
+    for service, keep in retention.items():
+        name = f"{service}.service"
+        units[name] = re.sub(r"(?m)^(Environment=(?:KEEP|PERIOD)=).*", rf"\g<1>{keep}", units[name])
+
     def command(words: str) -> str:
         return f"{program} backup {words} --key-file {BACKUP_KEYS}"
 
@@ -85,7 +117,7 @@ def for_backups(program: str, place: str) -> dict[str, str]:
         return f"{program} --deadline 60 backup {words} --key-file {BACKUP_KEYS}"
 
     shared = [f"Environment=RAFTKV_PROFILE={BACKUP_PROFILE}", "ReadWritePaths="]
-    follow = _instead(command(f"follow {place}/archive --keep 14d"))
+    follow = _instead(command(f"follow {place}/archive --keep ${{PERIOD}}"))
     if is_object_store(place):
         shared += [
             f"EnvironmentFile=-{BACKUP_ENVIRONMENT}",

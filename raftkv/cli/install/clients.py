@@ -24,6 +24,7 @@ from raftkv.cli.install.machine import Step
 from raftkv.cli.install.probes import log_in, target_of
 from raftkv.cli.waiting import wait_while
 from raftkv.client.protocol import credentials_in, split_address
+from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
 from raftkv.deploy import unit_files
 from raftkv.deploy.cluster_files import GATEWAY_PROFILE_NAME, HOST_DATA, HOST_DIRECTORY
 from raftkv.deploy.installation import Installation, store_files
@@ -34,6 +35,7 @@ from raftkv.errors import RaftKvError
 _GATEWAY: Final = "raftkv-gateway"
 _SOCKET: Final = f"{_GATEWAY}.socket"
 _ARCHIVE: Final = "raftkv-archive"
+_NIGHTLY: Final = "raftkv-backup"
 _TIMERS: Final = ("raftkv-backup.timer", "raftkv-verify.timer")
 # The cluster has just answered, so only an election can delay the gateway.
 _GATEWAY_S_MAX: Final = 30.0
@@ -118,6 +120,9 @@ def backup_steps(
     putting = list(_put_pinned(directory / BACKUP_PROFILE_NAME, installation))
     # On a new machine, the user does not exist before its files do.
     yield from reading + putting if was_installed else putting + reading
+    yield Step(
+        f"check that the services use {place}", partial(_check_place, place, archives=archives)
+    )
     yield from machine.service_directory(unit_files.CACHE_DIRECTORY if is_remote else place)
     # In the foreground, because a running service shows nothing about the store.
     catch_up = machine.as_service(
@@ -132,9 +137,29 @@ def backup_steps(
         yield machine.command("systemctl", "disable", "--now", _ARCHIVE, verify)
     # First, because systemd remembers the run of a service only while its timer is loaded.
     yield from machine.start(_ARCHIVE, *_TIMERS) if archives else machine.start(nightly)
-    has_worked = was_installed and machine.has_succeeded("raftkv-backup")
+    # A run that failed may have replaced the files already.
+    paths = [Path(unit_files.BACKUP_ENVIRONMENT), *(file.path for file in installation.files)]
+    has_worked = was_installed and machine.has_succeeded(_NIGHTLY, paths)
     if installation.needs_restart or not has_worked:
-        yield machine.command("systemctl", "start", "raftkv-backup", unit="raftkv-backup")
+        yield machine.command("systemctl", "start", _NIGHTLY, unit=_NIGHTLY)
+    if archives:
+        yield Step(f"check that {_ARCHIVE} runs", partial(machine.check_active, _ARCHIVE))
+
+
+def _check_place(place: str, *, archives: bool) -> None:
+    """Raise `RaftKvError` if the operator's drop-in sends a service's backups elsewhere."""
+    if unit_files.is_object_store(place):
+        is_used = {_NIGHTLY: f"{place}/" in machine.property_of(_NIGHTLY, "ExecStart")}
+    else:
+        is_used = {_NIGHTLY: Path(machine.property_of(_NIGHTLY, "WorkingDirectory")) == Path(place)}
+    if archives:
+        is_used[_ARCHIVE] = f"{place}/archive" in machine.property_of(_ARCHIVE, "ExecStart")
+    for unit in is_used:
+        if not is_used[unit]:
+            raise RaftKvError(
+                f"a drop-in makes {unit} use another place than {place}; see `systemctl cat "
+                f"{unit}`. Remove that setting, or give that place to --to"
+            )
 
 
 def why_no_archive(place: str, variables: Mapping[str, str]) -> str:
@@ -149,9 +174,12 @@ def why_no_archive(place: str, variables: Mapping[str, str]) -> str:
 
 
 def _open_store(place: str, variables: Mapping[str, str]) -> contextlib.closing[Prefix]:
-    # The services cannot see root's ~/.aws.
+    # The services see neither root's ~/.aws, nor a variable that is empty.
+    for name in [one for one in os.environ if one.startswith("AWS_")]:
+        del os.environ[name]
     os.environ.update(variables, HOME=HOST_DATA)
-    return contextlib.closing(Prefix(place))
+    # Some stores allow one write of a key a second, and the probe makes several.
+    return contextlib.closing(Prefix(place, DEADLINE_S_DEFAULT))
 
 
 def _list(place: str, variables: Mapping[str, str]) -> None:

@@ -122,7 +122,8 @@ def _plan(
         if obstacle:
             outcome = (
                 f"Only the nightly backup runs, into {place}. The log is not archived, because "
-                f"{obstacle}. To restore to any moment, give --to a directory, and copy that."
+                f"{obstacle}. To restore to any moment, give --to a directory, and copy that. "
+                "If the cluster had an archive, give its nodes backup.archive_lag_seconds_max = 0."
             )
     return _Plan(files.replaced, list(steps), lambda: outcome)
 

@@ -11,7 +11,9 @@ import shlex
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -66,8 +68,10 @@ def program() -> str:
 def _execute(
     *words: str, variables: Mapping[str, str] | None = None
 ) -> subprocess.CompletedProcess[str]:
-    # As for a service, the caller's RAFTKV_ variables must not count.
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
+    # As for a service, the caller's variables must not configure raftkv or the object store.
+    kept = {
+        name: one for name, one in os.environ.items() if not name.startswith(("RAFTKV_", "AWS_"))
+    }
     environment = kept | {"PATH": f"{os.environ.get('PATH') or _PATH}:{_PATH}", **(variables or {})}
     return subprocess.run(
         words, cwd="/", env=environment, text=True, errors="replace", check=False,
@@ -187,8 +191,13 @@ def property_of(unit: str, name: str) -> str:
     return _execute(*words).stdout.strip()
 
 
-def has_succeeded(unit: str) -> bool:
-    """Whether its last run is known to have succeeded; `Result` alone says so after any reboot."""
+def has_succeeded(unit: str, files: Iterable[Path]) -> bool:
+    """Whether its last run is known to have succeeded, and began after these files last changed."""
+    since_boot_us = int(property_of(unit, "ExecMainStartTimestampMonotonic") or 0)
+    begun_s = datetime.now(UTC).timestamp() - time.monotonic() + since_boot_us / 1e6
+    if any(path.exists() and path.stat().st_mtime >= begun_s for path in files):
+        return False
+    # `Result` alone says so after any reboot.
     wanted = {"Result": "success", "ExecMainCode": str(os.CLD_EXITED), "ExecMainStatus": "0"}
     return all(property_of(unit, name) == value for name, value in wanted.items())
 

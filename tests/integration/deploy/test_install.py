@@ -75,6 +75,18 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
         host.type("systemctl reset-failed")
         assert "is not finished" in refused(host, "raftkv install new/backup")
 
+        host.type("rmdir /var/disk/backups/unverified; raftkv install new/backup")
+        # A move fails after it has replaced the units, and is repeated.
+        move = "raftkv install new/backup --to /var/disk/moved --force"
+        host.type("install -d -o raftkv /var/disk/moved; touch /var/disk/moved/archive")
+        assert host.run(move).returncode
+        host.type(f"rm /var/disk/moved/archive; {move}")
+        assert len([*host.file("/var/disk/moved").glob("*.backup")]) == 1
+        archive = "/etc/systemd/system/raftkv-archive.service.d"
+        host.type(f"sed s,disk/moved/,disk/backups/, {archive}/install.conf > {archive}/own.conf")
+        assert "systemctl cat raftkv-archive" in host.run(move).stderr
+        host.type(f"rm {archive}/own.conf")
+
         host.type("sed -i 's/heartbeat_ms = 50/heartbeat_ms = 60/' /etc/raftkv/node.toml")
         assert "/etc/raftkv/node.toml" in refused(host, "raftkv install new/n1")
         assert "was not restarted" in host.type("raftkv install new/n1 --force")
@@ -203,6 +215,8 @@ def test_a_cluster_that_0_4_0_deployed_is_adopted():
         # It is also the backup machine, and has a gateway without a socket unit.
         admin.type(prepare + services)
         admin.type("cp -p /etc/raftkv/{profile,gateway}.toml; systemctl start raftkv-gateway")
+        admin.type("sed -i s/KEEP=14/KEEP=60/ /etc/systemd/system/raftkv-backup.service")
+        admin.type("sed -i s/14d/90d/ /etc/systemd/system/raftkv-archive.service")
         key, users = admin.type("cat /etc/raftkv/backup.keys"), node.type("raftkv exec ACL LIST")
 
         admin.type("raftkv pin new-cluster")
@@ -215,6 +229,9 @@ def test_a_cluster_that_0_4_0_deployed_is_adopted():
         assert "n1 is ready" in node.type(f"systemctl stop raftkv\n{units}")
         admin.type("for d in gateway backup; do raftkv install new-cluster/$d --force; done")
         assert admin.type("cat /etc/raftkv/backup.keys") == key
+        assert "KEEP=60" in admin.type("systemctl show -p Environment raftkv-backup")
+        command = "cat /proc/$(systemctl show --value -p MainPID raftkv-archive)/cmdline"
+        assert "--keep\x0090d" in admin.type(command)
         assert "NOPERM" in admin.type('. /etc/raftkv/app.env; redis-cli -u "$REDIS_URL" GET other')
 
 
@@ -234,7 +251,7 @@ def test_a_store_without_conditional_writes_gets_the_nightly_backups(tmp_path):
             variables = store._replace(address=proxy.stdout.readline().strip()).environment
             given = (f"{name}={one}" for name, one in variables.items() if "_FILE" not in name)
             host.type(f"export {' '.join(given)}")
-            output = host.type("raftkv install new/backup --to s3://backups/a --force")
+            output = host.type("AWS_PROFILE= raftkv install new/backup --to s3://backups/a --force")
             assert "The log is not archived" in output
             assert "Kept 1 backup" in host.type("raftkv backup prune s3://backups/a --keep 1 "
                                                 "--key-file new/backup/backup.keys")  # fmt: skip

@@ -90,6 +90,27 @@ def test_the_store_and_its_variables_stay_unless_others_are_given():
     assert changes(backup.backups("s3://a/b", moved)) == {"backup.env": Action.REPLACE}
 
 
+@pytest.mark.parametrize(("unit", "drop_in", "kept"), [
+    ("ExecStart=raftkv backup follow /srv/b/archive --keep 90d --key-file k", "", "90d"),
+    ("ExecStart=raftkv backup follow /srv/b/archive --keep=8w", "", "8w"),
+    ("ExecStart=raftkv backup follow /srv/b/archive --key-file k", "", "36500d"),
+    ("ExecStart=raftkv backup follow /var/archive --keep 14d",
+     "ExecStart=\nExecStart=raftkv backup follow /srv/b/archive --keep 30d", "30d"),
+])  # fmt: skip
+def test_units_that_were_edited_keep_their_place_and_retention(unit, drop_in, kept):
+    units, backup = Path("root/etc/systemd/system"), planner("backup")
+    (units / "raftkv-archive.service.d").mkdir(parents=True)
+    (units / "raftkv-archive.service").write_text(f"[Service]\n{unit}\n")
+    (units / "raftkv-backup.service").write_text("# Environment=KEEP=3\nEnvironment=KEEP=60\n")
+    if drop_in:
+        (units / "raftkv-archive.service.d/install.conf").write_text(f"[Service]\n{drop_in}\n")
+    assert backup.installed_place() == "/srv/b"
+    install(backup.backups("/srv/b", {}))
+    assert "\nEnvironment=KEEP=60\n" in (units / "raftkv-backup.service").read_text()
+    assert f"\nEnvironment=PERIOD={kept}\n" in (units / "raftkv-archive.service").read_text()
+    assert changes(backup.backups("/srv/b", {})) == {}
+
+
 KEYS = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret"}
 SESSION = KEYS | {"AWS_SESSION_TOKEN": "old", "AWS_CREDENTIAL_EXPIRATION": "2031-05-17"}
 
