@@ -25,6 +25,7 @@ from tests.chaos import (
     wrong_clocks,
     year,
 )
+from tests.support.cases import long
 from tests.support.programs import (
     require_application,
     require_commit,
@@ -132,7 +133,7 @@ def test_locks_finds_a_holder_that_believes_too_long(
     assert "two holders overlap" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize("earlier", upgrade.EARLIER)
+@pytest.mark.parametrize("earlier", [upgrade.EARLIER[0], *long(upgrade.EARLIER[1:])])
 def test_upgrade(earlier: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     require_commit(earlier)
     code = upgrade.main(f"--dir {tmp_path} --from {earlier} --seed 1".split())

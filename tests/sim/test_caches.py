@@ -17,7 +17,7 @@ from tests.tools.sim.mutants import seed_that_finds
 MORE_SEEDS = 30
 
 
-@pytest.mark.parametrize("seed", slow(range(4)))
+@pytest.mark.parametrize("seed", [*slow(range(2)), *long(range(2, 4))])
 def test_only_keys_that_may_be_evicted_go(seed: int) -> None:
     run = Run(seed)
     changing_caches(run)
@@ -25,7 +25,7 @@ def test_only_keys_that_may_be_evicted_go(seed: int) -> None:
     assert run.counts["victims_changed"]
 
 
-@pytest.mark.parametrize("seed", [2, *slow([1, 3]), *long(range(4, 8))])
+@pytest.mark.parametrize("seed", [2, *slow([1]), *long(range(3, 8))])
 def test_a_restore_across_evictions_matches_the_model(seed: int) -> None:
     run = Run(seed)
     restore_caches(run)

@@ -9,7 +9,7 @@ import pytest
 from raftkv.kv.catalog.opcodes import Opcode, SetFlag
 from raftkv.replica.clock import log_time
 from raftkv.replica.clock.time_keeper import TimeKeeper
-from tests.support.cases import first_short
+from tests.support.cases import first_short, long
 from tests.support.sim.cluster import Cluster
 from tests.support.sim.healthy_cluster import leader_of
 from tests.support.sim.node import SimSlot
@@ -138,7 +138,7 @@ def test_a_node_that_was_refilled_does_not_take_old_stamps_for_the_present() -> 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("wrong", [WRONG, [-HOUR_MS, 0, 0, 0, HOUR_MS]])
+@pytest.mark.parametrize("wrong", [WRONG, *long([[-HOUR_MS, 0, 0, 0, HOUR_MS]])])
 def test_two_wrong_clocks_of_five_and_ten_leaders_change_no_time_to_live(wrong: list[int]) -> None:
     assert_accurate(started(wrong), 600_000, 10)
 

@@ -14,6 +14,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.request_keys import qualify
 from raftkv.server.commands.registry import standard_commands
+from tests.support.cases import long
 from tests.support.sim.cluster import Cluster, SimSlot
 from tests.support.sim.faults.nemesis import Nemesis
 from tests.support.sim.mix import draw
@@ -57,7 +58,7 @@ def answer(cluster, words):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", [*range(3), *long(range(3, 10))])
 def test_a_wandering_counter_loses_nothing(seed):
     cluster = Cluster(seed, size=3, limits=draw(seed).limits)
     cluster.start()

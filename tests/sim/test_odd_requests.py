@@ -4,6 +4,7 @@ import pytest
 
 from raftkv.kv import store
 from raftkv.kv.catalog.opcodes import Opcode
+from tests.support.cases import long
 from tests.support.sim.clients.odd_requests import takes_part
 from tests.support.sim.cluster import Violation
 from tests.support.sim.faults.versions import EVERY_SEEDS
@@ -15,7 +16,7 @@ pytestmark = pytest.mark.slow
 SEEDS = [seed for seed in range(40) if takes_part(seed) and seed % EVERY_SEEDS != 1][:2]
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [SEEDS[0], *long(SEEDS[1:])])
 def test_odd_requests_break_no_promise(seed):
     assert run_seed(seed).faults["odd_requests"] > 0
 

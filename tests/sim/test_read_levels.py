@@ -11,6 +11,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv.engine.core import RaftCore
+from tests.support.cases import long
 from tests.support.sim.clients.read_levels import Readers
 from tests.support.sim.cluster import Cluster, Violation
 from tests.support.sim.faults import scenarios
@@ -49,7 +50,7 @@ def play(seed: int, scheme: Scheme, core_class: type[RaftCore] = RaftCore) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *long([1, 2])])
 @pytest.mark.parametrize("scheme", sorted(set(AIMED_AT.values()), key=lambda one: one.__name__))
 def test_proofs_hold_under_the_schemes_that_aim_at_them(scheme: Scheme, seed: int) -> None:
     play(seed, scheme)

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cases import long
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.cluster.wire import Wire
 
@@ -125,7 +126,9 @@ def test_the_nodes_replay_a_pipeline_of_setbits(cluster):
     assert cluster.wait_for_leader().call("BITCOUNT", "b") == 1001
 
 
-@pytest.mark.parametrize("removal", [("FLUSHALL",), ("FLUSHDB",), ("DEL", "far0")], ids=" ".join)
+@pytest.mark.parametrize(
+    "removal", [("FLUSHALL",), *long([("FLUSHDB",)]), ("DEL", "far0")], ids=" ".join
+)
 def test_a_follower_catches_up_with_removals_in_separate_entries(cluster, removal):
     cluster.heal()
     leader = cluster.wait_for_leader()
