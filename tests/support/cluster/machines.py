@@ -161,6 +161,7 @@ class Machine:
         text = self._local((UNITS / f"{unit}.service").read_text())
         (command,) = re.findall(r"^ExecStart=/opt/raftkv/bin/raftkv (.*)", text, re.M)
         variables = dict(re.findall(r"^Environment=(\w+)=(.*)", text, re.M))
+        command = re.sub(r"\$\{(\w+)\}", lambda found: variables[found[1]], command)
         self.services[unit] = fork_server_of(1).start(
             shlex.split(command), directory=self.root, log=self.root / f"{unit}.log",
             environment=node_environment() | self.settings | variables,
