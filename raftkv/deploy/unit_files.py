@@ -23,7 +23,7 @@ BACKUP_ENVIRONMENT: Final = f"{HOST_DIRECTORY}/backup.env"
 CACHE_DIRECTORY: Final = "/var/cache/raftkv"
 
 _PROGRAM: Final = "/opt/raftkv/bin/raftkv"
-_FOR_EVER: Final = "36500d"
+_CENTURY_DAYS: Final = 36_500
 # What neither systemd nor a shell interprets.
 _PLAIN: Final = re.compile(r"[\w/.:+=,@-]+")
 # The sandbox of the units hides these.
@@ -72,24 +72,29 @@ def for_gateway(program: str) -> dict[str, str]:
 
 def place_in(archive_unit: str) -> str:
     """Return where the text of an archive's service keeps the backups; empty if unknown."""
-    found = re.search(r" follow (\S+)/archive(?!\S)", _last_value(archive_unit, "ExecStart"))
+    found = re.search(r" follow (\S+)/archive(?!\S)", _commands(archive_unit))
     return found[1] if found else ""
 
 
 def retention_in(unit: str) -> str:
     """Return the `KEEP` or `PERIOD` that a service's text amounts to; empty if unknown."""
-    command = _last_value(unit, "ExecStart")
-    if " follow " in command and "PERIOD" not in command:
-        # Up to 0.5.0, the period was in the command.
-        found = re.search(r" --keep[ =]+[\"']?([\w.]+)", command)
-        return found[1] if found else _FOR_EVER
+    if commands := _commands(unit):
+        found = re.search(r" --keep[ =]+[\"']?(\$|[\w.]+)", commands)
+        if not found:
+            # Nothing was ever deleted.
+            return f"{_CENTURY_DAYS}d" if " follow " in commands else str(_CENTURY_DAYS)
+        if found[1] != "$":
+            return found[1]
     values = re.findall(r"^\s*Environment=.*\b(?:KEEP|PERIOD)=([\w.]+)", unit, re.M)
     return str(values[-1]) if values else ""
 
 
-def _last_value(unit: str, key: str) -> str:
-    values = re.findall(rf"^\s*{key}=(.*)", unit.replace("\\\n", " "), re.M)
-    return str(values[-1]) if values else ""
+def _commands(unit: str) -> str:
+    """Return each `ExecStart` that no later empty one has removed, one on a line."""
+    values = re.findall(r"^\s*ExecStart=(.*)", unit.replace("\\\n", " "), re.M)
+    while "" in values:
+        del values[: values.index("") + 1]
+    return "\n".join(values)
 
 
 def for_backups(program: str, place: str, retention: Mapping[str, str] = {}) -> dict[str, str]:

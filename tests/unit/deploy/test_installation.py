@@ -111,6 +111,21 @@ def test_units_that_were_edited_keep_their_place_and_retention(unit, drop_in, ke
     assert changes(backup.backups("/srv/b", {})) == {}
 
 
+@pytest.mark.parametrize("place", ["/srv/b", "s3://a/b"])
+@pytest.mark.parametrize(("command", "kept"), [
+    ("sh -c 'exec raftkv backup prune . --keep \"$$KEEP\" --key-file k'", "20"),
+    ("sh -c 'exec raftkv backup prune . --keep 60 --key-file k'", "60"),
+    ("sync", "36500"),
+])  # fmt: skip
+def test_a_nightly_command_that_was_edited_keeps_its_retention(place, command, kept):
+    unit, backup = Path("root/etc/systemd/system/raftkv-backup.service"), planner("backup")
+    unit.parent.mkdir(parents=True)
+    unit.write_text(f"Environment=KEEP=20\nExecStart={command}\nExecStart=sync\n")
+    install(backup.backups(place, {}))
+    assert f"\nEnvironment=KEEP={kept}\n" in unit.read_text()
+    assert changes(backup.backups(place, {})) == {}
+
+
 KEYS = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret"}
 SESSION = KEYS | {"AWS_SESSION_TOKEN": "old", "AWS_CREDENTIAL_EXPIRATION": "2031-05-17"}
 
