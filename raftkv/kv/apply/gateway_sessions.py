@@ -1,8 +1,8 @@
 """Exactly-once execution for the clients of a resuming gateway, from cluster version 5.
 
 These clients know nothing of sessions, so a session must not change what they see. Unlike KV ONCE,
-it also keeps reads, and refuses no command for the size of its result: only a repetition gets
-`RESULT_LOST` instead.
+it also keeps reads, and refuses no command for the size of its result: if there is no room for it,
+only a repetition gets `RESULT_LOST` instead.
 
 The opcode is ONCE, with a longer session field, so that all code that looks inside ONCE covers
 both. The owner is a number that no user has, so no KV command can reach such a session.
@@ -25,6 +25,7 @@ from raftkv.kv.apply.exactly_once import (
     execute_wrapped,
     opcode_error,
 )
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
     OK,
     ONCE_OPCODES,
@@ -55,11 +56,14 @@ _FIELD: Final = struct.Struct("<q?")
 # All gateways share it, so that sessions outlive a change of a gateway's user.
 GATEWAY_OWNER: Final = 1 << 62
 _ONCE: Final = int(Opcode.ONCE)
+_EXEC: Final = int(Opcode.EXEC)
 _SET: Final = int(Opcode.SET)
 # A result of up to this size takes no more room than the error that would replace it.
 _ALWAYS_KEPT_BYTES: Final = 64
 # The other half is left to KV ONCE, which refuses writes when there is no room.
 _TOTAL_BYTES_MAX: Final = TOTAL_BYTES_MAX // 2
+# A result beyond the limits of KV ONCE may fill the sessions up to here, so that others find room.
+LARGE_RESULTS_BYTES_MAX: Final = _TOTAL_BYTES_MAX * 3 // 4
 _INSIDE: Final[dict[int, Handler]] = {
     int(opcode): handler
     for opcode, handler in transactions.WRAPPABLE.items()
@@ -76,10 +80,18 @@ def is_from_gateway(command: Command) -> bool:
     return command[0] == _ONCE and type(command[1]) is bytes and len(command[1]) == _FIELD.size
 
 
+def only_reads(command: Command) -> bool:
+    """Whether a command, or each command of a transaction, can be repeated without effect."""
+    if command[0] == _EXEC:
+        return all(one[0] not in WRITE_OPCODES for one in transactions.commands_inside(command))
+    return command[0] not in WRITE_OPCODES
+
+
 def execute_numbered(keyspace: Keyspace, command: Command) -> object:
     """Execute the wrapped command at most once per session and number.
 
-    An attempt of a blocking command that finds nothing leaves its number unused.
+    An attempt of a blocking command that finds nothing leaves its number unused. From cluster
+    version 7, so does a read whose result finds no room.
 
     Operands: session id, write number, lowest unfinished write number, opcode, argument, ...
     """
@@ -102,16 +114,24 @@ def execute_numbered(keyspace: Keyspace, command: Command) -> object:
         return result
     sessions = keyspace.system.sessions
     stored = result
-    if size_bytes > _ALWAYS_KEPT_BYTES and (
-        size_bytes > RESULT_BYTES_MAX
-        or session.size_bytes > SESSION_BYTES_MAX
-        or sessions.size_bytes > _TOTAL_BYTES_MAX
-    ):
+    if size_bytes > _ALWAYS_KEPT_BYTES and not _has_room(keyspace, session, size_bytes):
+        if keyspace.cluster_version >= cluster_version.LARGE_RESULTS and only_reads(inner):
+            return result
         stored = RESULT_LOST
     elif size_bytes and result is not OK:
         stored = utf8_result(result)  # As a snapshot will hold it.
     sessions.keep(session, number, stored, size_bytes if stored is result else size_of(stored))
     return result
+
+
+def _has_room(keyspace: Keyspace, session: OnceSession, size_bytes: int) -> bool:
+    total_bytes = keyspace.system.sessions.size_bytes
+    if size_bytes <= RESULT_BYTES_MAX and session.size_bytes <= SESSION_BYTES_MAX:
+        return total_bytes <= _TOTAL_BYTES_MAX
+    return (
+        keyspace.cluster_version >= cluster_version.LARGE_RESULTS
+        and total_bytes + size_bytes <= LARGE_RESULTS_BYTES_MAX
+    )
 
 
 def numbered_set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:

@@ -102,6 +102,7 @@ UNDEFINED_PRODUCTS: Final = VERSION_6  # ZINTER treats infinity times zero as Re
 MEMORY_CEILING: Final = VERSION_7  # above a second limit, whatever adds data is undone
 SYNC_TIMES: Final = VERSION_7  # members tell each other how long their syncs take
 EXPECTED_BACKUPS: Final = VERSION_7  # a restored cluster remembers that backups were reported
+LARGE_RESULTS: Final = VERSION_7  # the sessions of gateways keep results of any size that fits
 
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1

@@ -356,9 +356,24 @@ class DryRun:
         if not holds_scripts:
             return DryRunResult(command)
         if is_standalone and scripting.done:
-            return _for_gateway(command, scripting.done[0])
+            return self._for_gateway(command, scripting.done[0])
         size = beside + sum(one.size for one in scripting.done)
         return DryRunResult(_without_scripts(command, iter(scripting.done)), size=size)
+
+    def _for_gateway(self, command: Command, done: ScriptOutcome) -> DryRunResult:
+        """Return a numbered script's effects, with its reply if the entry has room for that."""
+        kept, size = done.result, size_of(done.result)
+        if size > RESULT_BYTES_MAX:
+            if self._version < cluster_version.LARGE_RESULTS:
+                kept = RESULT_LOST
+            elif not done.effects:
+                # Its number stays unused, so it runs again, like a read.
+                return DryRunResult((_SCRIPTED, NO_REPLY, 0), True, done.result, done.size)
+            elif done.size + size > self._scripting.entry_bytes_max:
+                kept = RESULT_LOST
+        answer = _PACK.encode(pack_result(kept))
+        logged = (*command[:ONCE_HEAD], _SCRIPTED, answer, *_counted(done.effects))
+        return DryRunResult(logged, True, done.result, done.size + len(answer))
 
     def _perform_script(self, command: Command, *, logs_reply: bool) -> DryRunResult:
         """Run a standalone script."""
@@ -466,14 +481,6 @@ def _with_reply(done: ScriptOutcome, result: object) -> DryRunResult:
     answer = _PACK.encode(pack_result(kept))
     command = (_SCRIPTED, answer, *_counted(done.effects))
     return DryRunResult(command, True, result, done.size + len(answer))
-
-
-def _for_gateway(command: Command, done: ScriptOutcome) -> DryRunResult:
-    """Return a numbered script's effects, with its reply unless no session could keep that."""
-    kept = done.result if size_of(done.result) <= RESULT_BYTES_MAX else RESULT_LOST
-    answer = _PACK.encode(pack_result(kept))
-    logged = (*command[:ONCE_HEAD], _SCRIPTED, answer, *_counted(done.effects))
-    return DryRunResult(logged, True, done.result, done.size + len(answer))
 
 
 def _counted(commands: tuple[Command, ...]) -> list[Any]:

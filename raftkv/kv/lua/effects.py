@@ -110,6 +110,11 @@ class Scripting:
         self._version = version
         self.messages = []
 
+    @property
+    def entry_bytes_max(self) -> int:
+        """What the effects and logged replies of one command may take."""
+        return self._limits.request_bytes_max
+
     def expect(self, result_bytes_max: int, command_bytes: int = 0) -> None:
         """Reset the recorded outcomes and the limits before a command that contains scripts.
 
@@ -120,7 +125,7 @@ class Scripting:
         self.done = []
         self._begun_ms = None
         self._result_bytes_max = result_bytes_max
-        self._entry_room = self._limits.request_bytes_max - command_bytes
+        self._entry_room = self.entry_bytes_max - command_bytes
 
     def run(self, keyspace: Keyspace, command: Command) -> object:
         """Run a script in a dry run, and append its outcome to `done`.

@@ -13,7 +13,7 @@ from itertools import count
 from typing import Final, Protocol, cast
 
 from raftkv.kv.apply.exactly_once import EXPIRED
-from raftkv.kv.apply.gateway_sessions import session_field
+from raftkv.kv.apply.gateway_sessions import only_reads, session_field
 from raftkv.kv.catalog.opcodes import WRITE_OPCODES, Command, ErrorReply, Opcode
 from raftkv.resp.parser import Request
 from raftkv.seams import DISK_FULL, OVERLOADED, STATES_DIFFER, Completion
@@ -104,7 +104,7 @@ class Numbering:
             field, last = session_field(self._session_id), first + self._last_write
             commands = [
                 (_ONCE, field, number, first) + command  # noqa: RUF005 (faster)
-                if number <= last or command[0] in WRITE_OPCODES
+                if number <= last or not only_reads(command)
                 else command
                 for number, command in enumerate(commands, first + position)
             ]

@@ -53,7 +53,7 @@ class Handling(enum.Enum):
 _LOCAL: Final = {
     **dict.fromkeys(_JOINING.split(), Handling.JOINS),
     **dict.fromkeys(_ALONE.split(), Handling.ALONE),
-    "exec": Handling.WRITES,
+    "exec": Handling.WRITES,  # unless its transaction only reads
 }
 
 
@@ -98,10 +98,11 @@ def cut_batch(
 
     Returns:
         Their number, which is 0 if the connection must be relayed; the position of their last
-        write, or -1; and whether they may change the connection's state outside MULTI.
+        write, or -1; and whether they may change the connection's state outside MULTI. An EXEC
+        counts as a write only after one of its transaction's in the same batch.
     """
     plain = table.plain
-    last_write, changes_state, may_write = -1, False, True
+    last_write, last_multi, changes_state, may_write, has_exec = -1, -1, False, True, False
     for position, request in enumerate(requests):
         spec = plain.get(request[0])
         if spec is not None:
@@ -120,9 +121,14 @@ def cut_batch(
             if handling is Handling.RELAYED and carries_pushes:
                 handling = _handling_with_pushes(table, spec, request)
         changes_state = changes_state or spec is None or spec.kind in (Kind.LOCAL, Kind.WATCH)
-        if handling is Handling.WRITES and may_write:
-            last_write = position
-        elif handling is Handling.UNLOGGED and last_write < 0:
+        name = "" if spec is None else spec.name
+        if name == "multi":
+            last_multi = position
+        elif handling is Handling.WRITES and may_write:
+            has_exec = has_exec or name == "exec"
+            if name != "exec" or last_write > last_multi:
+                last_write = position
+        elif handling is Handling.UNLOGGED and last_write < 0 and not has_exec:
             may_write = False
         elif handling is not Handling.JOINS:
             runs = handling is Handling.ALONE or is_denied(request)

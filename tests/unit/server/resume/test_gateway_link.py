@@ -7,6 +7,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.gateway.resume.session_pool import SessionPool
+from raftkv.kv.apply import gateway_sessions
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import RESULT_LOST, Opcode
 from raftkv.resp import gateway_frames as frames
@@ -99,21 +100,6 @@ class TestLostAnswers:
         client.lose_answer("KEYS *", "DEL a")
         assert client.replies() == [[b"a"], 1]
 
-    @pytest.mark.parametrize("take", ["GETDEL v", ["EVAL", "return redis.call('GETDEL','v')", "0"]])
-    def test_a_large_result_is_returned_and_only_its_replay_fails(self, client, direct, take):
-        value = b"x" * 1_500_000
-        assert client.ask(["SET", "v", value], take, ["SET", "v", value]) == [OK, value, OK]
-        client.lose_answer(take, "INCR n")
-        assert client.replies() == [RESULT_LOST.message, 1]
-        assert direct("EXISTS v") == [0]
-
-    def test_a_full_session_refuses_nothing(self, client):
-        value = b"x" * 1_000_000
-        client.ask(["SET", "v", value])
-        assert client.ask(*["GET v"] * 6, "INCR n") == [value] * 6 + [1]
-        client.lose_answer(*["GET v"] * 6, "INCR n")
-        assert client.replies() == [value] * 5 + [RESULT_LOST.message, 2]
-
     def test_an_expired_session_closes_the_client(self, client, direct):
         client.lose_answer("INCR n")
         assert direct(f"RAFT GATEWAY CLOSE {client.conversation.batch.session.id}") == [[1]]
@@ -142,6 +128,78 @@ class TestLostAnswers:
         direct(["SET", "v", b"x" * 20_000])
         assert client.replies() == replies
         assert client.ask("SET w 1")[0].startswith("OOM")
+
+
+JOB = b"x" * 1_200_000
+TAKE = ["EVAL", "return redis.call('LPOP', 'q')", "0"]
+
+
+class TestLargeResults:
+    @pytest.fixture
+    def no_room(self, monkeypatch):
+        monkeypatch.setattr(gateway_sessions, "LARGE_RESULTS_BYTES_MAX", 0)
+
+    @pytest.mark.parametrize(
+        ("requests", "replies"),
+        [
+            (["LPOP q"], [JOB]),
+            (["BRPOP q 0"], [[b"q", JOB]]),
+            ([TAKE], [JOB]),
+            (["MULTI", "LPOP q", "EXEC"], [OK, QUEUED, [JOB]]),
+            (["MULTI", "LINDEX q 0", "EXEC", "DEL q"], [OK, QUEUED, [JOB], 1]),
+            ([*["LINDEX q 0"] * 5, "DEL q"], [*[JOB] * 5, 1]),
+        ],
+        ids=["pop", "blocking", "script", "transaction", "read", "pipeline"],
+    )
+    def test_the_next_leader_returns_a_large_result(self, cluster, client, requests, replies):
+        client.ask("SELECT 2", ["RPUSH", "q", JOB])
+        client.lose_answer(*requests)
+        cluster.kill_leader()
+        assert client.ask("EXISTS q") == [*replies, 0]
+
+    @pytest.mark.pure
+    @pytest.mark.parametrize("before", [[], ["INCR n"]])
+    def test_a_transaction_that_only_reads_runs_again(self, cluster, client, no_room, before):
+        client.ask(["SET", "v", b"x" * 12_000])
+        client.lose_answer(*before, *["MULTI", *["GET v"] * 100, "PING", "EXEC"] * 2)
+        assert cluster.server("leader").replica.store.session_bytes < 1000
+        assert client.replies()[-1] == [*[b"x" * 12_000] * 100, b"PONG"]
+        assert client.ask("INCR n") == [1 + len(before)]
+
+    @pytest.mark.parametrize("queued", [["MULTI", "INCR n"], ["MULTI", "INCR n", "MULTI"]])
+    def test_a_transaction_whose_write_came_in_an_earlier_batch_runs_once(self, client, queued):
+        client.ask(*queued)
+        client.lose_answer("GET n", "EXEC")
+        assert (client.replies()[-1], client.ask("GET n")) == ([1, b"1"], [b"1"])
+
+    def test_a_script_that_only_reads_runs_again_and_its_reply_is_not_logged(self, cluster, client):
+        script = ["EVAL", "return redis.call('GET', 'v')", "0"]
+        client.ask(script, ["SET", "v", JOB])
+        client.lose_answer(script)
+        assert cluster.server("leader").replica.store.session_bytes < 1000
+        assert client.replies() == [JOB]
+
+    @pytest.mark.pure
+    @pytest.mark.parametrize("take", ["LPOP q", TAKE])
+    def test_without_room_a_result_is_returned_and_only_its_replay_fails(
+        self, client, no_room, take
+    ):
+        assert client.ask(["RPUSH", "q", JOB, JOB], take) == [2, JOB]
+        client.lose_answer(take, "INCR n")
+        assert client.ask("EXISTS q") == [RESULT_LOST.message, 1, 0]
+
+    @pytest.mark.pure
+    @pytest.mark.parametrize(
+        ("last", "first"),
+        [("INCR n", "NOTAPPLIED fenced"), ("INCR", JOB)],
+        ids=["executed", "refused"],
+    )
+    def test_without_room_a_read_runs_again_unless_a_later_write_was_executed(
+        self, client, no_room, last, first
+    ):
+        client.ask(["SET", "v", JOB])
+        client.lose_answer("GET v", last)
+        assert client.replies()[0] == first
 
 
 class TestBlocking:
