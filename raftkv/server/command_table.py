@@ -353,6 +353,11 @@ class CommandTable:
                 spec.make_internal_form(parser)
                 self.plain[name] = spec
 
+    def may_write(self, arguments: list[bytes]) -> bool:
+        """Whether a request is a write or a blocking command."""
+        spec = self.find(arguments)
+        return spec is not None and spec.kind in (Kind.WRITE, Kind.BLOCKING)
+
     def find(self, args: list[bytes]) -> CommandSpec | None:
         """Return the spec of a command or subcommand, without checking the arity."""
         spec = self.by_command.get(args[0].lower())

@@ -40,6 +40,10 @@ class SkippedReply(ReplyQueue):
         super().__init__(pipeline_max, bytes_max, report)
         self._left = 2
 
+    @property
+    def needs_whole_replies(self) -> bool:
+        return self._left > 0
+
     def add(self, reply: bytes, *, slow: bool = False) -> None:
         """Queue an encoded reply, unless it is to be skipped."""
         if self._left and not self.queue:

@@ -262,7 +262,7 @@ class ReplyQueue:
                             room = 0
                         break
                 elif head.replies is not None:
-                    piece = None if head.slices is None else next(head.slices, None)
+                    piece = self._next_slice(head)
                     if piece is not None:
                         # Yield to other clients before encoding more of this reply.
                         ready += piece
@@ -298,6 +298,22 @@ class ReplyQueue:
         own.results, own.replies = None, []
         own.slices = _in_pieces(encode_bulky(result, run.protocol), piece_bytes)
         own.sizes = [(copied + shared, copied + count * _ELEMENT_BYTES)]
+
+    def _next_slice(self, run: Run) -> list[bytes] | None:
+        """Return more of a long reply. Another node's is cut up to fit the output limit."""
+        if run.slices is None:
+            replies, share = run.replies or [], self._bytes_max // 4
+            size = sum(map(len, replies))
+            if size <= share or not run.end or self.needs_whole_replies:
+                return None
+            run.slices = _cut(replies, min(_PIECE_BYTES_MAX, share))
+            run.replies, run.sizes = [], [(size, size)]
+        return next(run.slices, None)
+
+    @property
+    def needs_whole_replies(self) -> bool:
+        """Whether the caller of `take` has to tell another node's replies apart."""
+        return False
 
     def _too_large(self, run: Run) -> ErrorReply:
         start = "UNKNOWN the command was executed, but its" if run.logged else "ERR the"
@@ -439,6 +455,21 @@ def _in_pieces(slices: Iterator[list[bytes]], piece_bytes: int) -> Iterator[list
                     first, size = position, 0
                 size += len(part)
         yield parts[first:]
+
+
+def _cut(replies: list[bytes], piece_bytes: int) -> Iterator[list[bytes]]:
+    parts = (
+        one[at : at + piece_bytes] for one in replies for at in range(0, len(one), piece_bytes)
+    )
+    piece: list[bytes] = []
+    size = 0
+    for part in parts:
+        piece.append(part)
+        size += len(part)
+        if size >= piece_bytes:
+            yield piece
+            piece, size = [], 0
+    yield piece
 
 
 def is_large(result: list[object]) -> bool:

@@ -170,7 +170,8 @@ def decode_forward(body: bytes, limits: Limits) -> Forward:
 def encode_reply(reply: Reply, limits: Limits) -> Iterator[bytes]:
     """Yield the bodies of the frames for one reply."""
     number, outcome, data = reply
-    piece_bytes = min(REPLY_PIECE_BYTES, limits.peer_frame_bytes_max - _REPLY.size)
+    frame_bytes = min(limits.peer_frame_bytes_max, limits.peer_queue_bytes_max // 2)
+    piece_bytes = min(REPLY_PIECE_BYTES, frame_bytes - _REPLY.size)
     for start in range(0, len(data) or 1, piece_bytes):
         end = start + piece_bytes
         yield _REPLY.pack(_VERSION, outcome, end < len(data), number) + data[start:end]

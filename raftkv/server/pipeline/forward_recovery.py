@@ -3,7 +3,8 @@
 The leader logs a marker before the commands that it executes for another node
 (`kv.apply.forward_markers`). If the leader then fails, the forwarding node learns the outcome from
 the log. Either it applies the marked commands and replies with their results, or it first applies
-an entry of a later term, in which case they will never commit and are rerouted.
+an entry of a later term, in which case they will never commit and are rerouted. Replies that
+are too large for the leader to send are found in the same way.
 
 The outcome stays unknown if the deadline passes first, or if a snapshot replaced that part of the
 log.
@@ -35,6 +36,7 @@ class Sent(msgspec.Struct, eq=False):
         paused_ms: Time spent in long commands since then.
         pieces: The frames of a large reply that have arrived so far.
         results: The results found in the log; None until the marker is applied.
+        reason: Why its replies will not arrive.
     """
 
     run: Run
@@ -45,6 +47,7 @@ class Sent(msgspec.Struct, eq=False):
     paused_ms: int = 0
     pieces: tuple[bytes, ...] = ()
     results: Sequence[object] | None = None
+    reason: str = ""
 
     def is_seen_by(self, replica: Replica) -> bool:
         """Whether this node has applied every entry since forwarding.
@@ -58,7 +61,7 @@ class LostForwards:
     """Forwarded requests whose outcome may have to be recovered from the log."""
 
     def __init__(
-        self, replica: Replica, in_flight: Mapping[int, Sent], give_up: Callable[[Run], None]
+        self, replica: Replica, in_flight: Mapping[int, Sent], give_up: Callable[[Run, str], None]
     ) -> None:
         """Create the tracker.
 
@@ -94,11 +97,11 @@ class LostForwards:
                 first = next(position for position, one in rest if one is name)
                 sent.results = results[first : first + sent.run.end - sent.run.first]
 
-    def lose(self, number: int, sent: Sent) -> bool:
+    def lose(self, number: int, sent: Sent, reason: str) -> bool:
         """Start recovering lost replies from the log; return False if it cannot show them."""
         if sent.store is None:
             return False
-        self._lost[number] = sent
+        self._lost[number], sent.reason = sent, reason
         return True
 
     def settle(self, now_ms: int, timeout_ms: int) -> None:
@@ -114,13 +117,13 @@ class LostForwards:
                 if self._are_whole(sent):
                     run.resolve(sent.results)
                 else:
-                    self._give_up(run)
+                    self._give_up(run, sent.reason)
             elif is_over and sent.is_seen_by(self._replica):
                 # The new leader is known, so reroute at once instead of holding the run.
                 run.forwarded = False
                 run.fail(NOT_LEADER)
             else:
-                self._give_up(run)
+                self._give_up(run, sent.reason)
 
     def _are_whole(self, sent: Sent) -> bool:
         """Whether the results in the log are complete enough to send to the client."""

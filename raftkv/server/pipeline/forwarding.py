@@ -11,8 +11,8 @@ The first replies of a long forward may come early. The rest ends in exactly one
 * It is answered.
 * It is rejected by a node that is not the leader, or never leaves. Nothing was executed, so it is
   rerouted.
-* It is lost with the link or times out. Unless the log shows the outcome (`forward_recovery`),
-  writes get `UNKNOWN`, and reads `NOTAPPLIED`.
+* It is lost with the link, is too large, or times out. Unless the log shows the outcome
+  (`forward_recovery`), writes get `UNKNOWN`, and reads `NOTAPPLIED`.
 
 A forward is never resent once its outcome is uncertain. WATCH has no effect on the leader, so it is
 rerouted if its link is lost.
@@ -34,7 +34,6 @@ from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.leader_refusals import LINK_LOST, refusal_among
 from raftkv.server.clients.multi import WatchRun
 from raftkv.server.clients.runs import Run
-from raftkv.server.command_table import Kind
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.forward_frames import (
     ANONYMOUS,
@@ -56,7 +55,6 @@ from raftkv.server.pipeline.forward_recovery import LostForwards, Sent
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FORWARD, PEER_FORWARD_REPLIES, PEER_FORWARDS
 
-_WRITES: Final = (int(Kind.WRITE), int(Kind.BLOCKING))
 _RECOVERABLE: Final = (Run, JoinedRun)
 _TOO_LARGE_REASON: Final = "reply too large to be proxied"
 _TOO_MANY_ARGUMENTS: Final = Failure(
@@ -90,9 +88,7 @@ class Forwarder:
         self._busy_ms = 0
         self._down: set[NodeId] = set()
         self.pending_bytes: dict[NodeId, int] = {}
-        self.lost = LostForwards(
-            context.replica, self._forwards, lambda run: self._give_up(run, LINK_LOST)
-        )
+        self.lost = LostForwards(context.replica, self._forwards, self._give_up)
 
     # ----------------------------------------------------------- sending
 
@@ -227,15 +223,14 @@ class Forwarder:
             run.asker.quit()
         elif reason == LINK_LOST and isinstance(run, WatchRun):
             run.fail(NOT_LEADER)
-        elif reason != LINK_LOST or not self.lost.lose(number, sent):
+        elif reason != LINK_LOST or not self.lost.lose(number, sent, reason):
             self._give_up(run, reason)
 
     def _give_up(self, run: Run, reason: str) -> None:
         """Reply UNKNOWN to the forwarded writes and NOTAPPLIED to the reads."""
         replies: list[bytes] = []
         for request in run.requests[run.first : run.end]:
-            spec = self._context.table.find(request)
-            if spec is not None and spec.kind in _WRITES:
+            if self._context.table.may_write(request):
                 run.asker.mark_unknown()
                 replies.append(encode_error(f"UNKNOWN {reason}"))
             else:
@@ -261,6 +256,7 @@ class Forwarder:
             self._take_replies(node, [reply])
         elif sent is not None and sent.node == node:
             sent.pieces += (piece,)
+            sent.run.arrived_ms, sent.paused_ms = self._context.clock.now_ms(), 0
 
     def _take_replies(self, node: NodeId, replies: list[Reply]) -> None:
         """Complete forwards with their replies, or the last piece of them."""
@@ -276,11 +272,15 @@ class Forwarder:
             if outcome == ANSWERED:
                 _relay(run, pieces)
             elif outcome == TOO_LARGE:
-                self._give_up(run, _TOO_LARGE_REASON)
+                writes = any(map(self._context.table.may_write, run.requests[run.first : run.end]))
+                if not (writes and self.lost.lose(number, sent, _TOO_LARGE_REASON)):
+                    self._give_up(run, _TOO_LARGE_REASON)
             elif outcome == REFUSED:
                 run.fail(NOT_LEADER)
             # A deposed leader does not know the outcome, but the log will show it.
-            elif not (any(_DEPOSED in one for one in pieces) and self.lost.lose(number, sent)):
+            elif not (
+                any(_DEPOSED in one for one in pieces) and self.lost.lose(number, sent, LINK_LOST)
+            ):
                 if outcome == ANSWERED_UNKNOWN:
                     run.asker.mark_unknown()
                 run.relay(pieces)

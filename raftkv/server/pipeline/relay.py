@@ -40,12 +40,13 @@ from raftkv.server.pipeline.forward_frames import (
     decode_forwards,
     encode_reply,
 )
+from raftkv.server.pipeline.long_replies import LongReplies
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.ports import PeerLinks
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FORWARD_REPLIES, PEER_FORWARD_REPLY, PEER_FORWARDS
 
-# Limit: encoded replies that are sent together.
+# Limit: encoded replies that are sent together. With a write, an output buffer may come on top.
 REPLIES_BYTES_MAX: Final = 16 * 1024 * 1024
 # Replies are sent before their forward ends if they reach this size, or after this part of the
 # request timeout. Until then, they wait while this part of the peer queue is in use.
@@ -70,6 +71,7 @@ class Relay:
         waiting: Stand-ins that may be blocked, by the node and number of their forward.
         stalled: Stand-ins whose early replies wait for room on the link, with their size.
         replies: Replies that leave at the end of the replica turn.
+        long_replies: Replies to writes that leave as their link drains.
     """
 
     def __init__(
@@ -82,6 +84,7 @@ class Relay:
         self.replies: Bundles[Reply] = Bundles(network, PEER_FORWARD_REPLIES)
         self._network = network
         self._limits = limits = context.config.limits
+        self.long_replies = LongReplies(network, limits)
         # A shorter bundle cannot exceed the limits on a request.
         self._unchecked_bytes_max = min(limits.request_bytes_max, limits.request_arguments_max)
         self._open_pipeline = open_pipeline
@@ -138,26 +141,33 @@ class Relay:
         for client in [*self.stalled]:
             if client.origin == node:
                 client.drop()
+        self.long_replies.forget(node)
 
     def tick(self) -> None:
         """Continue the forwards that wait for room on their link."""
+        self.long_replies.send()
         for client in [*self.stalled]:
             client.resume()
 
     def send_early(
-        self, client: RelayedClient, number: int, parts: list[bytes], *, is_urgent: bool
+        self, client: RelayedClient, forward: Forward, parts: list[bytes], *, is_urgent: bool
     ) -> bool:
         """Send the first replies of a forward; return False if the link has no room for them.
 
-        The client is then `stalled`, unless too many replies already wait.
+        The client is then `stalled`, unless it only reads and too many replies already wait.
         """
         size, limit = sum(map(len, parts)), self._limits.peer_queue_bytes_max
-        is_busy = self._network.queued_bytes(client.origin) >= limit // _EARLY_SHARE
-        if (is_urgent or not is_busy) and self._has_room(client.origin, size):
+        node, writes = client.origin, self.writes(forward)
+        is_busy = self._network.queued_bytes(node) >= limit // _EARLY_SHARE
+        if (is_urgent or not is_busy) and (
+            self._fits_link(node, forward, size)
+            or (writes and self.long_replies.has_room(size - client.reserved_bytes))
+        ):
             self.stalled.pop(client, None)
-            self.reply(client.origin, (number, CONTINUED, b"".join(parts)), is_bundle=False)
+            client.reserve(0)
+            self.reply(node, forward, CONTINUED, b"".join(parts), is_bundle=False)
             return True
-        if client in self.stalled or sum(self.stalled.values()) + size < limit:
+        if writes or client in self.stalled or sum(self.stalled.values()) + size < limit:
             self.stalled[client] = size
         return False
 
@@ -177,18 +187,35 @@ class Relay:
                     client.execute(node, forward, is_bundle)
                     continue
                 idle.append(client)
-            self.reply(node, (forward.number, REFUSED, b""), is_bundle)
+            self.reply(node, forward, REFUSED, b"", is_bundle)
 
-    def _has_room(self, node: NodeId, size: int) -> bool:
+    def writes(self, forward: Forward) -> bool:
+        """Whether a forward may have an effect, so that it cannot be repeated for its replies."""
+        return any(map(self.context.table.may_write, forward.requests))
+
+    def _fits_link(self, node: NodeId, forward: Forward, size: int) -> bool:
+        """Whether replies can be sent at once."""
+        if size > REPLIES_BYTES_MAX or self.long_replies.holds(node, forward.number):
+            return False
         limit = self._limits.peer_queue_bytes_max
         queued = self._network.queued_bytes(node)
         return queued + size < (limit - limit // _LOG_SHARE if queued else limit)
 
-    def reply(self, node: NodeId, reply: Reply, is_bundle: bool) -> None:
+    def reply(
+        self, node: NodeId, forward: Forward, outcome: int, data: bytes, is_bundle: bool
+    ) -> None:
         """Send a reply back; it joins a bundle if it is small and its forward came in one."""
-        size = len(reply[2])
-        if size > _SHORT_REPLY_BYTES and not self._has_room(node, size):
-            reply, size = (reply[0], TOO_LARGE, b""), 0
+        number, size, long_replies = forward.number, len(data), self.long_replies
+        reply = (number, outcome, data)
+        waits = long_replies.size_bytes > 0 and long_replies.holds(node, number)
+        if size > _SHORT_REPLY_BYTES and not self._fits_link(node, forward, size):
+            if self.writes(forward) and long_replies.has_room(size):
+                waits = True
+            else:
+                reply, size = (number, TOO_LARGE, b""), 0
+        if waits:
+            long_replies.add(node, reply)
+            return
         if is_bundle and size <= BUNDLE_BYTES:
             self.replies.add(node, reply, size)
             return
@@ -203,6 +230,7 @@ class RelayedClient:
     Attributes:
         writable: False while early replies wait for room on the link.
         origin: Name of the forwarding node.
+        reserved_bytes: What its collected replies count in `Relay.long_replies`.
         user: The user for whom the session has its permissions.
         users: The state of all users from which those permissions were taken.
     """
@@ -211,6 +239,7 @@ class RelayedClient:
         "_answered_ms",
         "_forward",
         "_is_bundle",
+        "_is_too_large",
         "_parts",
         "_pipeline",
         "_relay",
@@ -219,6 +248,7 @@ class RelayedClient:
         "_sliced",
         "_whole",
         "origin",
+        "reserved_bytes",
         "user",
         "users",
         "writable",
@@ -232,9 +262,9 @@ class RelayedClient:
         self._relay = relay
         self._replica = relay.context.replica
         self._forward: Forward | None = None  # None while idle
-        self._is_bundle = False
+        self._is_bundle = self._is_too_large = False
         self._parts: list[bytes] = []
-        self._size = self._answered_ms = 0
+        self._size = self._answered_ms = self.reserved_bytes = 0
         # The run whose reply is arriving in slices, and the number of parts before that reply.
         self._sliced: object = None
         self._whole = 0
@@ -318,10 +348,11 @@ class RelayedClient:
         return self.origin.encode()
 
     def send(self, parts: Sequence[bytes]) -> None:
-        """Collect replies, or discard them if they exceed `REPLIES_BYTES_MAX`."""
+        """Collect replies, or discard them if they exceed their limit."""
         self._size += sum(map(len, parts))
-        if self._size > REPLIES_BYTES_MAX:
-            self._parts, self._whole = [], 0
+        if self._size > REPLIES_BYTES_MAX and (self._is_too_large or not self._reserves_more()):
+            self._parts, self._whole, self._is_too_large = [], 0, True
+            self.reserve(0)
             return
         self._parts += parts
         if self._answered_ms:
@@ -331,6 +362,25 @@ class RelayedClient:
             elif replies.queue[0] is not self._sliced:
                 self._sliced, self._whole = replies.queue[0], len(self._parts) - len(parts)
             self._send_early()
+
+    def _reserves_more(self) -> bool:
+        """Reserve room for long replies; return False if they get none."""
+        relay, forward = self._relay, self._forward
+        buffer_bytes = relay.context.config.limits.output_buffer_bytes_max
+        if (
+            forward is None
+            or self._size > REPLIES_BYTES_MAX + buffer_bytes
+            or not (self.reserved_bytes or relay.writes(forward))
+            or not relay.long_replies.has_room(self._size - self.reserved_bytes)
+        ):
+            return False
+        self.reserve(self._size)
+        return True
+
+    def reserve(self, size: int) -> None:
+        """Let the collected replies count with this size among the long ones."""
+        self._relay.long_replies.size_bytes += size - self.reserved_bytes
+        self.reserved_bytes = size
 
     def _send_early(self) -> None:
         """Send the collected replies of an unfinished forward, if they are large or late."""
@@ -347,7 +397,7 @@ class RelayedClient:
             or self._replica.store.cluster_version < cluster_version.EARLY_REPLIES
         ):
             relay.stalled.pop(self, None)
-        elif relay.send_early(self, forward.number, self._parts[:whole], is_urgent=is_late):
+        elif relay.send_early(self, forward, self._parts[:whole], is_urgent=is_late):
             del self._parts[:whole]
             self._size, self._whole, self._answered_ms = sum(map(len, self._parts)), 0, now_ms
         self.writable = self not in relay.stalled
@@ -370,7 +420,7 @@ class RelayedClient:
         return not parts or (
             not self._pipeline.replies.has_unknown
             and self._replica.store.cluster_version >= cluster_version.EARLY_REPLIES
-            and self._relay.send_early(self, forward.number, parts, is_urgent=True)
+            and self._relay.send_early(self, forward, parts, is_urgent=True)
         )
 
     def all_answered(self) -> None:
@@ -380,7 +430,9 @@ class RelayedClient:
             return
         relay, pipeline = self._relay, self._pipeline
         data = b"".join(self._parts)
-        if self._size > REPLIES_BYTES_MAX:
+        if self.reserved_bytes:
+            self.reserve(0)
+        if self._is_too_large:
             outcome = TOO_LARGE
         elif data and self._parts[-1] is NOT_LEADER_REPLY and self._refuse_rest(forward):
             # The sender may reroute the rest. Only identity tells: a script can return any error.
@@ -402,12 +454,13 @@ class RelayedClient:
             relay.idle.append(self)
         else:
             self._close()
-        relay.reply(node, (forward.number, outcome, data), is_bundle)
+        relay.reply(node, forward, outcome, data, is_bundle)
 
     def fail(self) -> None:
         """Send no reply, so that the sender times out: the outcome is unknown."""
         forward, self._forward = self._forward, None
         self._relay.stalled.pop(self, None)
+        self.reserve(0)
         if forward is not None:
             self._relay.waiting.pop((self.origin, forward.number), None)
         elif self in self._relay.idle:

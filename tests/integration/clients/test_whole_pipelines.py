@@ -51,18 +51,26 @@ def test_redis_py_sends_many_small_reads(entry):
         assert pipeline.execute() == [1, *[value] * 100_000]
 
 
-def test_redis_py_runs_a_transaction_once_whose_reply_exceeds_the_output_limit(entry, request):
+def test_redis_py_runs_a_transaction_once_whose_reply_exceeds_the_output_limit(entry):
     with plain_redis_py(entry) as client:
         client.set("large", VALUE)
         pipeline = client.pipeline().incr("n")
         for _ in range(700):
             pipeline.get("large")
-        if request.node.callspec.params["entry"] == "follower":
-            with pytest.raises(redis.ResponseError, match="UNKNOWN reply too large to be proxied"):
-                pipeline.execute()
-        else:
-            assert pipeline.execute() == [1, *[VALUE] * 700]
+        assert pipeline.execute() == [1, *[VALUE] * 700]
         assert client.get("n") == b"1"
+
+
+@pytest.mark.parametrize("entry", ["follower"], indirect=True)
+def test_redis_py_pops_18_megabytes_at_once(entry):
+    job, script = b"j" * 1_000_000, "return redis.call('LPOP', KEYS[1], 18)"
+    with plain_redis_py(entry) as client:
+        for _ in range(18):
+            client.rpush("a", job)
+        client.copy("a", "b")
+        client.copy("a", "c")
+        popped = client.lpop("a", 18), client.blmpop(0, 1, "b", direction="LEFT", count=18)[1]
+        assert (*popped, client.eval(script, 1, "c")) == ([job] * 18,) * 3
 
 
 def filler(mebibytes):

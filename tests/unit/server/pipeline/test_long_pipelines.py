@@ -7,7 +7,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.replica.writes import proposals
 from raftkv.resp.encoder import BULKY_ELEMENTS
-from raftkv.server.pipeline import relay
+from raftkv.server.pipeline import forward_frames, relay
 from tests.support.server.simulated import ServedCluster
 
 VIAS = ("leader", "follower")
@@ -70,6 +70,84 @@ def test_replies_with_many_elements_do_not_share_a_limit(queue):
     elements = [b"x" * 30] * (BULKY_ELEMENTS + 1)
     cluster.ask(client, (b"RPUSH", b"long", *elements))
     assert cluster.ask(client, "INCR n", *["LRANGE long 0 -1"] * 10) == [1, *[elements] * 10]
+
+
+JOB = b"x" * 300_000
+TAKE = ["EVAL", "return redis.call('LPOP', 'q', 2)", "0"]
+
+
+@pytest.mark.slow
+class TestWritesWithLongReplies:
+    """The limits are scaled down: a read's reply has 200 kB at most, and a write's 1.2 MB."""
+
+    @pytest.fixture
+    def jobs(self, monkeypatch):
+        monkeypatch.setattr(relay, "REPLIES_BYTES_MAX", 200_000)
+        cluster, client = connect("follower", output_buffer_bytes_max=1_000_000)
+        cluster.ask(client, *[(b"RPUSH", b"q", JOB)] * 6)
+        return cluster, client
+
+    @pytest.mark.parametrize(
+        ("requests", "replies"),
+        [
+            (["LPOP q 2"], [[JOB] * 2]),
+            (["BLMPOP 0 1 q LEFT COUNT 2"], [[b"q", [JOB] * 2]]),
+            ([TAKE], [[JOB] * 2]),
+            (["MULTI", "LPOP q", "LPOP q", "EXEC"], [b"OK", b"QUEUED", b"QUEUED", [JOB] * 2]),
+            (["LPOP q 2", "PING", TAKE, "INCR n"], [[JOB] * 2, b"PONG", [JOB] * 2, 1]),
+            (["LMPOP 1 q LEFT COUNT 6"], [[b"q", [JOB] * 6]]),
+            (["MULTI", "LPOP q 6", "EXEC"], [b"OK", b"QUEUED", [[JOB] * 6]]),
+        ],
+        ids=[
+            "pop",
+            "blocking",
+            "script",
+            "MULTI",
+            "pipeline",
+            "from the log",
+            "MULTI from the log",
+        ],
+    )
+    def test_the_reply_reaches_the_client(self, jobs, requests, replies):
+        cluster, client = jobs
+        assert cluster.ask(client, *requests) == replies
+
+    def test_only_the_skipped_reply_is_dropped(self, jobs):
+        cluster, client = jobs
+        assert cluster.ask(client, "CLIENT REPLY SKIP", "LPOP q", "LPOP q") == [JOB]
+
+    def test_the_reply_waits_for_a_full_link_and_overtakes_none(self, jobs):
+        cluster, client = jobs
+        leader = cluster.server("leader").service.peers.relay
+        leader._network.queued_bytes = lambda _: Limits().peer_queue_bytes_max
+        cluster.send(client, TAKE, "INCR n")
+        cluster.sim.run(1000)
+        assert client.replies() == []
+        del leader._network.queued_bytes
+        assert (cluster.replies(client), leader.long_replies.size_bytes) == ([[JOB] * 2, 1], 0)
+
+    def test_a_reply_that_keeps_arriving_does_not_time_out(self, jobs, monkeypatch):
+        cluster, client = jobs
+        monkeypatch.setattr(forward_frames, "REPLY_PIECE_BYTES", 4000)
+        links, sent_ms = cluster.server("leader").service.peers.relay._network, []
+        send, world = links.send, cluster.sim.world
+        links.send = lambda *frame: (sent_ms.append(world.now_ms), send(*frame))
+        links.queued_bytes = lambda _: (1 << 30) * (world.now_ms in sent_ms[-1:])
+        assert cluster.ask(client, TAKE) == [[JOB] * 2]
+        assert sent_ms[-1] - sent_ms[0] > 5000
+
+    def test_the_leader_holds_bounded_replies_and_drops_them_with_the_link(self, jobs):
+        cluster, client = jobs
+        leader = cluster.server("leader").service.peers.relay
+        leader._network.queued_bytes = lambda _: Limits().peer_queue_bytes_max
+        for _ in range(30):
+            other = cluster.client("follower", "app")
+            cluster.send(other, "SELECT 3", "LMOVE q q LEFT RIGHT")
+        cluster.sim.run(300)
+        assert 3_000_000 < leader.long_replies.size_bytes <= 4_000_000
+        assert other.replies() == [b"OK", JOB]
+        leader.peer_down(client.node.node.name)
+        assert leader.long_replies.size_bytes == 0
 
 
 def test_a_follower_keeps_the_replies_of_one_forward_until_its_client_reads(queue):

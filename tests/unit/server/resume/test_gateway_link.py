@@ -134,6 +134,7 @@ JOB = b"x" * 1_200_000
 TAKE = ["EVAL", "return redis.call('LPOP', 'q')", "0"]
 
 
+@pytest.mark.slow
 class TestLargeResults:
     @pytest.fixture
     def no_room(self, monkeypatch):
