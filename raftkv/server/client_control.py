@@ -8,6 +8,7 @@ Called only on the event loop thread.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from typing import Any, Final, Protocol
@@ -15,6 +16,7 @@ from typing import Any, Final, Protocol
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AUTH, AclRefusal
 from raftkv.kv.acl.users import DEFAULT
+from raftkv.kv.state.sessions import SESSIONS_MAX
 from raftkv.resp.encoder import encode_error
 from raftkv.server.auth.confirmation import LoginConfirmation
 from raftkv.server.auth.logins import (
@@ -98,6 +100,8 @@ class ClientServices:
         self.tracking = push.tracking
         self.accounts = context.accounts
         table, clock = context.table, context.clock
+        # The session and first number of the latest batches that gateways have resent.
+        self.resent_batches: deque[tuple[int, int]] = deque(maxlen=SESSIONS_MAX)
         self.monitors = Monitors(table, clock)
         self.pauses = ClientPause(table)
         self.activity = Activity(clock, clients.all)

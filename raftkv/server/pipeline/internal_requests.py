@@ -8,9 +8,11 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from raftkv.config.schema import Config
+from raftkv.kv.catalog.opcodes import Command
+from raftkv.seams import Completion
 from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.pipeline.relay import OpenPipeline
@@ -34,6 +36,7 @@ class InternalRequests:
         user: bytes,
         origin: str,
         on_reply: Callable[[list[bytes]], None],
+        propose: Callable[[Sequence[Command], Completion], None] | None = None,
     ) -> None:
         """Execute a request.
 
@@ -42,6 +45,7 @@ class InternalRequests:
             user: The user name for the audit log.
             origin: The client's address, for the audit log.
             on_reply: Receives the encoded reply.
+            propose: Proposes its command in place of the replica.
         """
 
         def reply(data: bytes) -> None:
@@ -52,6 +56,6 @@ class InternalRequests:
         session.proxied = session.is_logged_in = True
         session.user, session.user_number = user, OPERATOR
         pipeline = self._open_pipeline(RemoteCaller(session, origin, reply), session)
-        pipeline.ending = True
+        pipeline.ending, pipeline.propose = True, propose or pipeline.propose
         pipeline.take([request])
         pipeline.flush()

@@ -14,13 +14,14 @@ from typing import Final, Protocol, cast
 
 from raftkv.kv.apply.exactly_once import EXPIRED
 from raftkv.kv.apply.gateway_sessions import only_reads, session_field
-from raftkv.kv.catalog.opcodes import WRITE_OPCODES, Command, ErrorReply, Opcode
+from raftkv.kv.catalog.opcodes import WRITE_OPCODES, AnswerKind, Command, ErrorReply, Opcode
 from raftkv.resp.parser import Request
-from raftkv.seams import DISK_FULL, OVERLOADED, STATES_DIFFER, Completion
+from raftkv.seams import DISK_FULL, OVERLOADED, SHUTTING_DOWN, STATES_DIFFER, Completion, Failure
 from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.runs import Run
 
 _ONCE: Final = int(Opcode.ONCE)
+_RECEIPT: Final = (int(Opcode.ANSWER), int(AnswerKind.TEXT), b"OK")
 _EXPIRED: Final = ErrorReply(EXPIRED)
 # Failures that the client is told of. Any other may be over when the gateway has reconnected.
 _REFUSALS: Final = frozenset(one.reason for one in (DISK_FULL, OVERLOADED, STATES_DIFFER))
@@ -112,6 +113,24 @@ class Numbering:
                 self.owed.difference_update(range(position, position + len(commands)))
         self._propose(commands, completion)
 
+    def propose_setting(self, commands: Sequence[Command], completion: Completion) -> None:
+        """Propose the change of settings that is the only request of the batch.
+
+        Witnesses apply it too, and have no sessions. So a receipt behind it takes the number, and a
+        replay fetches only that.
+        """
+        completion = _FirstResult(self, completion)
+        if self._session_id:
+            receipt = (_ONCE, session_field(self._session_id), self._first, self._first, *_RECEIPT)
+            commands = [receipt] if self.owed else [*commands, receipt]
+            if self.owed:
+                self.owed.clear()
+        self._propose(commands, completion)
+
+    def may_report(self, failure: Failure) -> bool:
+        """Whether the client may learn of a failure."""
+        return self.owed is None and failure.definite and failure.reason in _REFUSALS
+
     def last_id(self, look_up: Callable[[bytes], bytes], key: bytes) -> bytes:
         """Return a stream's last id as of the time when the request first blocked."""
         return self.last_ids.setdefault(key, look_up(key))
@@ -134,5 +153,24 @@ class Numbering:
         if failure is None:
             if run.results and type(first := run.results[0]) is ErrorReply and first == _EXPIRED:
                 self.source.hand_back()
-        elif self.owed is not None or not failure.definite or failure.reason not in _REFUSALS:
+        elif not self.may_report(failure):
             self.source.hand_back()
+
+
+class _FirstResult:
+    """Completes a change of settings without its receipt, and keeps it from being forwarded."""
+
+    def __init__(self, numbering: Numbering, completion: Completion) -> None:
+        self._numbering = numbering
+        self._completion = completion
+
+    def resolve(self, results: Sequence[object]) -> None:
+        if results[0] == _EXPIRED:
+            self._numbering.source.hand_back()
+        self._completion.resolve(results[:1])
+
+    def fail(self, failure: Failure) -> None:
+        if not self._numbering.may_report(failure):
+            self._numbering.source.hand_back()
+            failure = SHUTTING_DOWN if failure.definite else failure
+        self._completion.fail(failure)

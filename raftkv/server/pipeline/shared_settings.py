@@ -10,12 +10,14 @@ Runs only on the event loop thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from typing import cast
 
 from raftkv.kv.catalog import cluster_version
 from raftkv.resp.encoder import OK_BYTES
 from raftkv.seams import Failure
 from raftkv.server.clients.runs import Run
 from raftkv.server.pipeline.internal_requests import InternalRequests
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.ports import Replica
 
 
@@ -61,7 +63,9 @@ class SharedSettings:
 
         pairs = (text.encode() for pair in values.items() for text in pair)
         request = [b"RAFT", b"CONFIG", b"SET", *pairs]
-        self._requests.submit(request, run.asker.session.user, origin, on_reply)
+        numbering = cast(RequestPipeline, run.asker).numbering
+        propose = None if numbering is None else numbering.propose_setting
+        self._requests.submit(request, run.asker.session.user, origin, on_reply, propose)
 
 
 class _Applied:

@@ -1,7 +1,7 @@
 """Decides which requests of a gateway's batch can be executed, and replayed, together.
 
 A local command that is not listed here ends the resumption of its connection. Watchers and
-monitors must notice a gap, and an administrative command must not be repeated on another node.
+monitors must notice a gap, and a command that acts on others must not be repeated.
 """
 
 from __future__ import annotations
@@ -34,6 +34,10 @@ _ALONE: Final = """
     raft|status raft|members raft|routing raft|reads raft|staleness raft|token raft|after
     raft|settings raft|caches raft|busy
 """
+# They affect only their node, and twice no more than once. CONFIG SET numbers the rest itself.
+_REPEATABLE: Final = """
+    config|set config|resetstat slowlog|reset latency|reset acl|log memory|purge save bgsave
+"""
 # These are safe only on a link that saves `push_state`.
 _WITH_PUSHES: Final = frozenset(("client|id", "client|caching"))
 # Their messages are never logged.
@@ -52,7 +56,7 @@ class Handling(enum.Enum):
 
 _LOCAL: Final = {
     **dict.fromkeys(_JOINING.split(), Handling.JOINS),
-    **dict.fromkeys(_ALONE.split(), Handling.ALONE),
+    **dict.fromkeys((_ALONE + _REPEATABLE).split(), Handling.ALONE),
     "exec": Handling.WRITES,  # unless its transaction only reads
 }
 

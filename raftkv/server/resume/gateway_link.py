@@ -176,7 +176,13 @@ class GatewayLink:
             # A replay ends with a kept result, so all its requests are numbered.
             numbering.begin(session_id, first, waited_ms, count)
             self._resent = requests[:taken]
+            self._services.resent_batches.append((session_id, first))
             numbering.fence(count, self)
+            return []
+        is_setting = changes_state and requests[0][0].lower() == b"config"
+        if is_setting and (session_id, first) in self._services.resent_batches:
+            # A late copy. Its fence stops only the receipt of a setting.
+            self.hand_back()
             return []
         numbering.begin(session_id, first, waited_ms, last_write)
         self._taken = taken

@@ -19,8 +19,7 @@ RELAYED = """
     kv|watch kv|unwatch kv|progress kv|once kv|outcome kv|session
     client|id client|reply client|tracking client|caching client|kill client|unblock
     client|pause client|unpause script|kill script|debug function|kill
-    save bgsave memory|purge slowlog|reset latency|reset config|set config|resetstat
-    acl|setuser acl|deluser acl|log acl|save acl|load raft|trace raft|snapshot raft|backup
+    acl|setuser acl|deluser acl|save acl|load raft|trace raft|snapshot raft|backup
     raft|config raft|resetuser raft|member raft|transfer raft|top raft|on raft|gateway raft|cache
     raft|kill
 """

@@ -203,6 +203,56 @@ class TestLargeResults:
         assert client.replies()[0] == first
 
 
+EVENTS = "notify-keyspace-events"
+
+
+class TestAdministration:
+    def test_a_connection_stays_resumable_after_settings_and_resets(self, cluster, client):
+        requests = [f"CONFIG SET {EVENTS} Ex", "CONFIG SET hz 5 timeout 0", "CONFIG RESETSTAT"]
+        requests += ["SLOWLOG RESET", "LATENCY RESET", "MEMORY PURGE", "ACL LOG RESET", "SAVE"]
+        assert client.ask(*requests) == [OK, OK, OK, OK, 0, OK, OK, OK]
+        client.lose_answer("INCR n")
+        cluster.kill_leader()
+        assert client.ask(f"CONFIG GET {EVENTS}") == [1, [EVENTS.encode(), b"xE"]]
+
+    def test_a_resent_setting_does_not_undo_a_later_one(self, cluster, client, direct):
+        client.lose_answer(f"CONFIG SET {EVENTS} Ex timeout 77")
+        direct(f"CONFIG SET {EVENTS} Kg")
+        cluster.kill_leader()
+        reply, events, timeout = client.ask(f"CONFIG GET {EVENTS}", "CONFIG GET timeout")
+        assert (reply, events[1], timeout[1]) == (OK, b"gK", b"77")
+
+    def test_a_late_copy_of_a_setting_is_not_executed(self, cluster, client, direct):
+        client.ask("INCR n")
+        link, late = client.link, []
+        link.send = late.append
+        client.start(f"CONFIG SET {EVENTS} Ex")
+        client.lose(node_notices=False)
+        assert client.ask(f"CONFIG SET {EVENTS} Kg") == [OK, OK]
+        link.connection.data_received(*late)
+        cluster.sim.run(100)
+        assert direct(f"CONFIG GET {EVENTS}")[0][1] == b"gK"
+
+    def test_an_unknown_outcome_of_a_setting_is_not_passed_on(self, cluster, client):
+        client.start(f"CONFIG SET {EVENTS} Ex")
+        batches = cluster.server("leader").replica.writes.batches
+        assert client.link.connection.pipeline.backlog.is_stopped
+        while not batches.pending:
+            cluster.sim.run(0.01)
+        batches.expire(1 << 60)
+        assert client.replies() == [OK]
+
+    def test_a_setting_that_a_deposed_leader_holds_is_not_forwarded(self, cluster, client):
+        client.ask("PING")
+        old = cluster.server("leader")
+        cluster.send(
+            cluster.client("leader"), f"RAFT TRANSFER {cluster.server('follower').node.name}"
+        )
+        client.start(f"CONFIG SET {EVENTS} Ex")
+        cluster.sim.run(300)
+        assert (client.replies(), old.service.statistics.forwards_sent) == ([OK], 0)
+
+
 class TestBlocking:
     def test_a_replayed_pop_does_not_wait_behind_other_clients(self, cluster, client, direct):
         client.start("BRPOP jobs 5")
