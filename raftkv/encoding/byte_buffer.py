@@ -60,7 +60,7 @@ class ByteAssembler:
             self._buffer.write(pieces.popleft())
 
     def finish(self) -> bytes:
-        """Return the assembled bytes once `missing` is 0. May be called repeatedly."""
+        """Return the bytes that have arrived; none may follow. May be called repeatedly."""
         if self._buffer is None:
             whole = b"".join(self._pieces)
             self._pieces = deque((whole,))

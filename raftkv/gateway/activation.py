@@ -1,30 +1,55 @@
-"""The listening sockets that systemd passes to the gateway (sd_listen_fds).
+"""The sockets that the gateway gets from systemd or from its previous process (sd_listen_fds).
 
-They outlive the process, so connections wait in their backlog during a restart.
+Those that listen outlive the process, so connections wait in their backlog during a restart.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
-_FIRST_DESCRIPTOR: Final = 3
+FIRST_DESCRIPTOR: Final = 3
+# Names in LISTEN_FDNAMES: a parcel of `handover`, and a socket that the gateway has bound itself.
+PARCEL_NAME: Final = "raftkv-clients"
+OWN_NAME: Final = "raftkv-listen"
 
 
-def passed_sockets(environment: Mapping[str, str]) -> list[socket.socket]:
+class PassedSockets(NamedTuple):
+    """The sockets of a process.
+
+    Attributes:
+        are_own: Nobody else holds those that listen.
+    """
+
+    listening: list[socket.socket]
+    parcels: list[socket.socket]
+    are_own: bool = False
+
+
+def passed_sockets(environment: Mapping[str, str]) -> PassedSockets:
     """Return the sockets that are meant for this process, if any.
 
     Raises:
-        ValueError: One is not a listening TCP or Unix stream socket.
+        ValueError: One is neither a parcel nor a listening TCP or Unix stream socket.
     """
     if environment.get("LISTEN_PID") != str(os.getpid()):
-        return []
+        return PassedSockets([], [])
     count = environment.get("LISTEN_FDS", "0")
     if not count.isdecimal():
         raise ValueError(f"LISTEN_FDS must be a number, got {count!r}")
-    return [_listening(_FIRST_DESCRIPTOR + offset) for offset in range(int(count))]
+    names = environment.get("LISTEN_FDNAMES", "").split(":")
+    passed = PassedSockets([], [], OWN_NAME in names)
+    for offset in range(int(count)):
+        descriptor = FIRST_DESCRIPTOR + offset
+        if names[offset : offset + 1] != [PARCEL_NAME]:
+            passed.listening.append(_listening(descriptor))
+        else:
+            with contextlib.suppress(OSError):
+                passed.parcels.append(socket.socket(fileno=descriptor))
+    return passed
 
 
 def _listening(descriptor: int) -> socket.socket:
@@ -43,6 +68,7 @@ def _listening(descriptor: int) -> socket.socket:
     ):
         passed.detach()
         raise ValueError(problem)
+    passed.set_inheritable(False)
     return passed
 
 

@@ -14,6 +14,7 @@ import logging
 import os
 import socket
 import ssl
+import stat
 from collections.abc import Callable, Sequence
 from typing import Final, Self
 
@@ -23,6 +24,7 @@ from raftkv.config.limits import READ_AHEAD_BYTES_MAX
 from raftkv.config.value_types import is_loopback
 from raftkv.gateway.activation import address_of
 from raftkv.gateway.discovery import Discovery
+from raftkv.gateway.handover import Handover
 from raftkv.gateway.probe import CONNECT_S
 from raftkv.gateway.relay import ClientEnd, NodeEnd
 from raftkv.gateway.resume.client import ResumedClient
@@ -67,9 +69,11 @@ class Gateway:
         listen_tls: With `resume`, returns the TLS context for the next client.
         read_ahead_bytes_max: With `resume`, the requests kept for a client that reads no replies.
         sockets: Listening sockets to use in place of `listen`. Their owner keeps them open.
+        owns_sockets: They have no other owner, so their paths are removed in the end.
 
     Attributes:
         address: Where the gateway listens; after `start`, with the actual port.
+        owns_sockets: Nobody else holds its listening sockets.
         is_exposed: Other machines can connect to it.
         listener_problem: Returns why clients would reject its certificate, or "".
 
@@ -91,12 +95,14 @@ class Gateway:
         listen_tls: Callable[[], ssl.SSLContext] | None = None,
         read_ahead_bytes_max: int = READ_AHEAD_BYTES_MAX,
         sockets: Sequence[socket.socket] = (),
+        owns_sockets: bool = False,
     ) -> None:
         addresses = parse_addresses(nodes)
         own = [*map(address_of, sockets)] or [listen]
         if taken := set(own).intersection(addresses):
             raise ValueError(f"the gateway cannot listen on {min(taken)}, the address of a node")
         self.address, self._sockets = own[0], sockets
+        self.owns_sockets = owns_sockets or not sockets
         self._host_port = _parse_listen(self.address)
         ports = [*filter(_parse_listen, own)]
         self.is_exposed = not all(is_loopback(_with_port(one, 1)) for one in ports)
@@ -182,8 +188,11 @@ class Gateway:
             closed_total=dict(counters.closed),
         )
 
-    async def start(self) -> None:
+    async def start(self, inherited: Callable[[], Handover] = Handover) -> None:
         """Listen and begin discovery. The nodes need not be running yet.
+
+        Args:
+            inherited: Returns the clients of the previous process, once the gateway listens.
 
         Raises:
             OSError: The address is in use or cannot be bound.
@@ -195,6 +204,9 @@ class Gateway:
                 return ResumedClient(self._resumer)
             return ClientEnd(self._opened, self._closed)
 
+        if self._host_port is None and not self._sockets:
+            # asyncio would remove the path with its server, although the socket may live on.
+            self._sockets = [_bind_path(self.address)]
         if self._sockets or self._listen_tls is not None:
             listener = SocketListener(
                 self.address, accept, EventLog(), port=Port.CLIENT, tls=self._listen_tls
@@ -204,48 +216,97 @@ class Gateway:
             self._server = listener
             if not self._sockets:
                 self.address = _with_port(self.address, listener.addresses[0][1])
-        elif self._host_port is None:
-            _require_unused(self.address)
-            self._server = await loop.create_unix_server(accept, self.address, backlog=_BACKLOG)
         else:
+            assert self._host_port is not None
             self._server = await loop.create_server(accept, *self._host_port, backlog=_BACKLOG)
             port = self._server.sockets[0].getsockname()[1]
             self.address = _with_port(self.address, port)
         self._discovery.start()
         if self._resumer is not None:
             self._resumer.start()
+        await self._take_over(inherited())
+
+    async def _take_over(self, handover: Handover) -> None:
+        if not handover.clients:
+            return
+        # They must not get around what would now keep them out.
+        is_moved = not set(handover.addresses) <= set(self._bound_addresses())
+        if self._resumer is None or self._listen_tls is not None or is_moved:
+            _log.warning("closing the clients of the previous process: it listened differently")
+            handover.close()
+        else:
+            _log.info("taking over %d clients", len(handover.clients))
+            await self._resumer.take_over(handover.clients)
+
+    def copy_sockets(self) -> list[socket.socket]:
+        """Return copies of the listening sockets, which keep them open after `close`."""
+        server = self._server
+        if isinstance(server, SocketListener):
+            descriptors = server.descriptors
+        else:
+            descriptors = [one.fileno() for one in server.sockets] if server else []
+        return [socket.socket(fileno=os.dup(one)) for one in descriptors]
+
+    def _bound_addresses(self) -> list[str]:
+        with contextlib.ExitStack() as copies:
+            return [address_of(copies.enter_context(one)) for one in self.copy_sockets()]
 
     async def close(self) -> None:
         """Stop listening and close every connection."""
-        if self._sockets and isinstance(self._server, SocketListener):
-            await self._hand_over(self._server)
-        server, self._server = self._server, None
-        if server is None:
-            return
-        if isinstance(server, SocketListener):
-            server.stop()
-        else:
-            server.close()
-        if self._host_port is None and not self._sockets:
+        was_open = self._server is not None
+        await self.hand_over(keeps_clients=False, keeps_listening=not self.owns_sockets)
+        if was_open:
+            self.remove_path()
+
+    def remove_path(self) -> None:
+        """Remove its Unix socket from the file system, unless that has another owner."""
+        if self._host_port is None and self.owns_sockets:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self.address)
+
+    async def hand_over(self, *, keeps_clients: bool, keeps_listening: bool) -> Handover:
+        """Stop serving, and close the connections that no other process is to continue.
+
+        Args:
+            keeps_clients: Return those that another can continue.
+            keeps_listening: Somebody holds the listening sockets, so no connection need fail.
+        """
+        server = self._server
+        if server is None:
+            return Handover()
+        handover = Handover(self._bound_addresses() if keeps_clients else [])
+        listener = server if isinstance(server, SocketListener) else None
+        (server.stop_accepting if isinstance(server, SocketListener) else server.close)()
+        if keeps_listening or keeps_clients:
+            await self._serve_latest(listener, keeps_clients=keeps_clients)
+        self._server = None
+        if listener is not None:
+            listener.stop()
         for client in tuple(self._clients):
             client.abort()
         for task in self._waiting.values():
             task.cancel()
         await asyncio.gather(*self._waiting.values(), return_exceptions=True)
         if self._resumer is not None:
-            await self._resumer.close()
+            handover.clients = await self._resumer.close(hands_over=keeps_clients)
         await self._discovery.close()
         await asyncio.sleep(0)  # Aborted transports close their sockets in the next iteration.
+        return handover
 
-    async def _hand_over(self, listener: SocketListener) -> None:
-        """Leave new connections to the next process, and serve those that have just arrived."""
-        listener.stop_accepting()
-        clients = self._clients if self._resumer is None else self._resumer.clients
+    async def _serve_latest(self, listener: SocketListener | None, *, keeps_clients: bool) -> None:
+        """Give the connections that must close a moment, because they may have just arrived."""
+
+        def has_some() -> bool:
+            if self._resumer is None:
+                return bool(self._clients)
+            return not all(
+                keeps_clients and one.can_be_handed_over for one in self._resumer.clients
+            )
+
+        await asyncio.sleep(0)  # An accepted socket reaches its protocol in the next iteration.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_HANDOVER_S):
-                while clients or listener.has_pending:
+                while has_some() or (listener is not None and listener.has_pending):
                     await asyncio.sleep(_RETRY_S)
 
     async def __aenter__(self) -> Self:
@@ -321,9 +382,13 @@ def _parse_listen(listen: str) -> tuple[str, int] | None:
     raise ValueError(f"the listen address must be host:port or a path with a slash, got {listen!r}")
 
 
-def _require_unused(path: str) -> None:
-    """Raise if a process listens on a Unix socket, which asyncio would silently replace."""
+def _bind_path(path: str) -> socket.socket:
+    """Listen on a Unix socket, in place of one on which no process listens any more."""
     with socket.socket(socket.AF_UNIX) as attempt:
         attempt.setblocking(False)
         if attempt.connect_ex(path) in (0, errno.EAGAIN):
             raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
+    with contextlib.suppress(FileNotFoundError):
+        if stat.S_ISSOCK(os.stat(path).st_mode):
+            os.unlink(path)
+    return socket.create_server(path, family=socket.AF_UNIX, backlog=_BACKLOG)

@@ -133,6 +133,23 @@ class RequestParser:
         # Never sent: the connection is already ending.
         self.error, self.carried = "input was discarded", True
 
+    def take_partial(self) -> list[bytes]:
+        """Like `forget`, but return input that gives another parser the same partial request."""
+        parts: list[bytes] = []
+        if self._missing:
+            # An argument that awaits its CRLF is both listed and missing.
+            parts.append(b"*%d\r\n" % (len(self._arguments) + self._missing - min(self._skip, 1)))
+            for argument in self._arguments:
+                parts += (b"$%d\r\n" % len(argument), argument, b"\r\n")
+            if self._skip:
+                parts[-1] = b"\r\n"[: 2 - self._skip]
+            elif self._value is not None:
+                received = self._value.finish()
+                parts += (b"$%d\r\n" % (len(received) + self._value.missing), received)
+        parts.append(self._tail)
+        self.forget()
+        return parts
+
     def parse(self, data: bytes) -> list[Request]:
         """Consume input and return the requests that it completes.
 

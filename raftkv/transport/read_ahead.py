@@ -55,6 +55,10 @@ class ReadAhead:
             self._buffer += block
             self.size -= len(block)
 
+    def blocks(self) -> list[bytes]:
+        """Return all input, also that in the buffer."""
+        return [bytes(block) for block in (self._buffer, *self._blocks) if block]
+
     def clear(self) -> None:
         """Drop all input, also that in the buffer."""
         self._buffer.clear()

@@ -20,8 +20,10 @@ from raftkv.cli.options import Target, target_options
 from raftkv.config.limits import READ_AHEAD_BYTES_MAX
 from raftkv.config.units import parse_quantity
 from raftkv.config.value_types import split_address
+from raftkv.gateway import handover, restart
 from raftkv.gateway.activation import address_of, passed_sockets
 from raftkv.gateway.password import PasswordFile
+from raftkv.gateway.resume.saved_state import READABLE_VERSIONS
 from raftkv.gateway.server import CLIENTS_MAX_DEFAULT, EventLog, Gateway
 from raftkv.gateway.tls import ListenerTls
 from raftkv.observe.systemd import Notifier
@@ -77,10 +79,16 @@ class _Formatter(logging.Formatter):
     "choice.",
 )  # fmt: skip
 @click.option("--metrics", metavar="HOST:PORT", help="Serve /metrics, /livez and /readyz here.")
+@click.option(
+    restart.CHECK_OPTION, "state_version", type=int, metavar="VERSION",
+    help="Used by SIGUSR2: only check the options, and that this release can read clients' state "
+    "of this version.",
+)  # fmt: skip
 @target_options
 def gateway(
     target: Target, listen: str, resume: bool, listen_cert: str | None, listen_key: str | None,
     listen_ca: str | None, read_ahead: str | None, tls_curve: str | None, metrics: str | None,
+    state_version: int | None,
 ) -> None:  # fmt: skip
     """Give Redis clients one address that survives the loss of any node.
 
@@ -93,6 +101,9 @@ def gateway(
     Without it, each connection is relayed to one node, preferably the leader, and closes with that
     node. A new connection waits up to --deadline for a node. TLS passes through. The nodes need
     writes.on_follower = "proxy".
+
+    SIGUSR2 restarts it in place, as the release that is installed by then. With --resume on Linux,
+    connections without TLS stay open.
     """
     try:
         tls = target.tls()
@@ -101,7 +112,7 @@ def gateway(
                 raise click.UsageError("--tls-curve needs --resume, and TLS to the nodes.")
             tls = tls.with_curve(tls_curve)
         certificate = _certificate(listen_cert, listen_key, listen_ca, resume=resume)
-        sockets = passed_sockets(os.environ)
+        sockets, parcels, are_own = passed_sockets(os.environ)
         server = Gateway(
             target.addresses,
             listen,
@@ -115,6 +126,7 @@ def gateway(
             listen_tls=(lambda: certificate.context) if certificate else None,
             read_ahead_bytes_max=_read_ahead_bytes(read_ahead, resume=resume),
             sockets=sockets,
+            owns_sockets=are_own,
         )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
@@ -134,10 +146,29 @@ def gateway(
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     import uvloop  # Not installed on Windows, where the help must still load.
 
+    if state_version is not None:
+        _check_restart(state_version, metrics)
+        return
     password = PasswordFile(target.password_file, server) if target.password_file else None
     service = _Service(server, certificate, password, resume=resume, as_json=target.json)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(service.run(metrics))
+        runner.run(service.run(metrics, parcels))
+
+
+def _check_restart(state_version: int, metrics: str | None) -> None:
+    """Raise unless this program could take over from a gateway with the same options."""
+    if state_version not in READABLE_VERSIONS:
+        raise click.UsageError(f"this release cannot read a state of version {state_version}.")
+    if metrics is not None:
+        import raftkv.admin.gateway_port  # noqa: F401
+
+
+def _inherited(parcels: list[socket.socket]) -> handover.Handover:
+    """Return the clients of the previous process. Only one parcel can still hold any."""
+    found = [one for one in map(handover.unpack, parcels) if one.clients]
+    for one in found[1:]:
+        one.close()
+    return found[0] if found else handover.Handover()
 
 
 def _has_deadline() -> bool:
@@ -199,19 +230,23 @@ class _Service:
         self._certificate = certificate
         self._password = password
         self._reload_is_wanted = asyncio.Event()
+        self._exec_is_wanted = asyncio.Event()
         if certificate is not None:
             server.listener_problem = lambda: certificate.expired(_now_s())
         self._resume = resume
+        self._can_keep_clients = resume and certificate is None and handover.IS_SUPPORTED
         self._as_json = as_json
 
-    async def run(self, metrics: str | None) -> None:
+    async def run(self, metrics: str | None, parcels: list[socket.socket]) -> None:
         server, loop, stop = self._server, asyncio.get_running_loop(), asyncio.Event()
         for stopping in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(stopping, stop.set)
+        loop.add_signal_handler(signal.SIGUSR2, self._exec_is_wanted.set)
         # Elsewhere SIGHUP means that the terminal has closed, and ends the process.
         reloads_password = self._resume and self._password and not _has_terminal()
         if self._certificate or reloads_password or os.environ.get("NOTIFY_SOCKET"):
             loop.add_signal_handler(signal.SIGHUP, lambda: self._reload(at_once=True))
+        restart.accept_signals()
         async with contextlib.AsyncExitStack() as stack:
             if metrics is not None:
                 from raftkv.admin.gateway_port import GatewayPort  # Slow to import.
@@ -221,7 +256,8 @@ class _Service:
                     await port.start()
                 stack.callback(port.close)
             with self._listening_on(server.address):
-                await stack.enter_async_context(server)
+                await server.start(lambda: _inherited(parcels))
+            stack.push_async_callback(server.close)
             if self._as_json:
                 terminal.echo_json({"url": server.url})
             else:
@@ -234,8 +270,57 @@ class _Service:
                 stack.callback(asyncio.create_task(self._follow_password(self._password)).cancel)
             notifier = Notifier(os.environ, EventLog())
             notifier.serving(self._state)
-            await stop.wait()
-            notifier.stopping()
+            endings = [asyncio.create_task(one) for one in (stop.wait(), self._await_exec())]
+            await asyncio.wait(endings, return_when=asyncio.FIRST_COMPLETED)
+            for task in endings:
+                task.cancel()
+            if stop.is_set():
+                notifier.stopping()
+                if self._can_keep_clients and restart.has_store(os.environ):
+                    self._store(await self._pack(keeps_listening=not server.owns_sockets))
+                return
+            _log.info("restarting")
+            listening = server.copy_sockets()
+            parcel = await self._pack(keeps_listening=True)
+            if stop.is_set():
+                self._store(parcel)
+                return
+            try:
+                restart.exec_again(listening, parcel, owns_sockets=server.owns_sockets)
+            except OSError as error:
+                _log.error("the restart has failed: %s", error)
+                os._exit(terminal.EXIT_FAILED)
+
+    async def _await_exec(self) -> None:
+        """Return after a SIGUSR2 at which the installed program works."""
+        while True:
+            await self._exec_is_wanted.wait()
+            self._exec_is_wanted.clear()
+            if not (obstacle := await restart.obstacle_to_exec()):
+                return
+            _log.error("not restarting, because the installed program fails: %s", obstacle)
+
+    async def _pack(self, *, keeps_listening: bool) -> socket.socket | None:
+        """Stop serving, and return a parcel with the clients that can continue, if any."""
+        kept = await self._server.hand_over(
+            keeps_clients=self._can_keep_clients, keeps_listening=keeps_listening
+        )
+        try:
+            return handover.pack(kept) if kept.clients else None
+        except OSError as error:
+            _log.error("closing the clients, which cannot be handed over: %s", error)
+            return None
+
+    def _store(self, parcel: socket.socket | None) -> None:
+        """Before an exit, leave the clients with systemd if it takes them."""
+        self._server.remove_path()
+        if parcel is not None:
+            with parcel:
+                try:
+                    if restart.has_store(os.environ):
+                        restart.store(parcel, os.environ)
+                except OSError as error:
+                    _log.error("closing the clients, which systemd has not taken: %s", error)
 
     @contextlib.contextmanager
     def _listening_on(self, address: str) -> Iterator[None]:

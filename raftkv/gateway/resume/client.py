@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import socket
 import time
 from typing import Final, Protocol, cast
 
@@ -19,7 +21,9 @@ from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
 from raftkv.gateway.resume.linker import Linker, addresses_of
 from raftkv.gateway.resume.node_link import NodeLink
 from raftkv.gateway.resume.notices import Notices
+from raftkv.gateway.resume.saved_state import SavedClient
 from raftkv.gateway.resume.session_pool import NO_SESSION
+from raftkv.gateway.resume.unsent_output import UnsentOutput
 from raftkv.gateway.statistics import Counters
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.kv.catalog.table import ROWS
@@ -47,6 +51,7 @@ class ClientHost(Protocol):
     counters: Counters
     read_ahead_bytes_max: int
     hold_s: float
+    link_turns: asyncio.Semaphore
 
     @property
     def has_room(self) -> bool: ...
@@ -81,7 +86,12 @@ class ResumedClient(asyncio.Protocol):
     _transport: asyncio.Transport
     issuer: object
 
-    def __init__(self, host: ClientHost) -> None:
+    def __init__(self, host: ClientHost, saved: SavedClient | None = None) -> None:
+        """Prepare for a new client, or for one of the previous process.
+
+        Raises:
+            ProtocolError: `saved` is damaged.
+        """
         self._host = host
         self._pool = host.watch.pool
         self._conversation = Conversation(self._pool)
@@ -101,6 +111,14 @@ class ResumedClient(asyncio.Protocol):
         self._is_reading = self._is_writable = True
         self._stall: OutputStall | None = None  # while it is not writable
         self._has_read_ahead = False  # since the last `check_output`
+        self._inherited_cluster_id: str | None = None
+        self._unsent: UnsentOutput | None = None
+        self._is_leaving = self._is_unblocking = False  # see `leave`
+        self._inherited_output: list[bytes] | None = None
+        if saved is not None:
+            self._conversation.take_over(saved.conversation)
+            self._inherited_cluster_id, self._notices = saved.cluster_id, Notices(saved.notices)
+            self._inherited_output = saved.unsent
 
     @property
     def is_stalled(self) -> bool:
@@ -133,8 +151,12 @@ class ResumedClient(asyncio.Protocol):
         self.issuer = (transport.get_extra_info("peercert") or {}).get("issuer")
         self._verified_by = transport.get_extra_info("sslcontext")
         self._addresses = addresses_of(transport)
+        inherited, self._inherited_output = self._inherited_output, None
+        for data in inherited or ():
+            self._push(data)
         self._host.opened(self)
-        self.start_link()
+        if inherited is None or self._needs_link:
+            self.start_link()
 
     def data_received(self, data: bytes) -> None:
         self._conversation.queue.ahead.add(data)
@@ -172,6 +194,8 @@ class ResumedClient(asyncio.Protocol):
 
     def check_output(self, elapsed_ms: int) -> None:
         """Read ahead if the client reads nothing; close it if that cannot end its wait."""
+        if self._unsent is not None and not self._is_gone:
+            self._unsent.trim(self._transport.get_write_buffer_size())
         stall = self._stall
         if stall is None or self._is_closed:
             return
@@ -201,8 +225,9 @@ class ResumedClient(asyncio.Protocol):
     def _update_reading(self) -> None:
         # A client reads no notice either, until it has sent all.
         is_stuck = self._notices.is_open or (self._stall is not None and self._stall.is_stuck)
-        is_wanted = self._conversation.queue.unparsed_bytes < _BUFFER_BYTES or (
-            is_stuck and not self._read_ahead_obstacle()
+        is_wanted = not self._is_leaving and (
+            self._conversation.queue.unparsed_bytes < _BUFFER_BYTES
+            or (is_stuck and not self._read_ahead_obstacle())
         )
         if is_wanted != self._is_reading and not (self._is_gone or self._transport.is_closing()):
             self._is_reading = is_wanted
@@ -215,10 +240,19 @@ class ResumedClient(asyncio.Protocol):
                 self._push(self._notices.failed_over())
             self._is_cache_empty = False
             self._transport.write(data)
+            if buffered := self._transport.get_write_buffer_size():
+                self._note_unsent(data, buffered)
 
     def _push(self, data: bytes) -> None:
         if data and not (self._is_gone or self._transport.is_closing()):
             self._transport.write(data)
+            if buffered := self._transport.get_write_buffer_size():
+                self._note_unsent(data, buffered)
+
+    def _note_unsent(self, data: bytes, buffered: int) -> None:
+        if self._verified_by is None:
+            self._unsent = self._unsent or UnsentOutput()
+            self._unsent.add(data, buffered)
 
     def report_outage(self, now_s: float, *, is_leader_silent: bool) -> None:
         """Keep a waiting client from timing out, and a cache from serving stale values."""
@@ -295,7 +329,9 @@ class ResumedClient(asyncio.Protocol):
 
     def frame_received(self, kind: int, count: int, body: bytes) -> None:
         conversation = self._conversation
-        if kind == frames.CLOSE:
+        if kind == frames.CLOSE and self._is_unblocking:
+            self._unblocked(body, has_ended=count > 0)
+        elif kind == frames.CLOSE:
             self.write(conversation.last_replies(body, has_ended=count > 0))
             self.close("" if self._input_has_ended else "by_node")
         elif kind == frames.RELAY:
@@ -346,14 +382,14 @@ class ResumedClient(asyncio.Protocol):
 
     def start_link(self) -> bool:
         """Begin to open a link; return False if none is needed."""
-        if self._link is not None or self._linking is not None or self._is_closed:
+        if self._link or self._linking or self._is_closed or self._is_leaving:
             return False
         self._linking = asyncio.create_task(self._open_link())
         return True
 
     async def _open_link(self) -> None:
         host, failures = self._host, max(self._conversation.losses, self._restores)
-        is_resumed = self._leader is not None
+        is_resumed = self._cluster_id is not None
         while True:
             if failures > 2:
                 await asyncio.sleep(min(_RETRY_S * (failures - 2) ** 2, _RETRY_S_MAX))
@@ -361,7 +397,8 @@ class ResumedClient(asyncio.Protocol):
             if not self._may_use(leader):
                 return
             try:
-                link = await host.linker.open(leader, self._addresses, is_resumed=is_resumed)
+                async with host.link_turns:
+                    link = await host.linker.open(leader, self._addresses, is_resumed=is_resumed)
                 break
             except OSError as error:
                 self.failure = f"{leader.node.address}: {str(error) or 'no answer in time'}"
@@ -386,16 +423,21 @@ class ResumedClient(asyncio.Protocol):
         link.serve(self)
         self.advance()
 
+    @property
+    def _cluster_id(self) -> str | None:
+        """That of its latest leader, also in an earlier process; None if it has had none."""
+        return self._leader.cluster_id if self._leader else self._inherited_cluster_id
+
     def _may_use(self, leader: Leader) -> bool:
         """Whether the client may be served by this leader; if not, it is closed."""
-        previous = self._leader
+        previous = self._cluster_id
         refusal = self._host.refusal(leader)
         if previous is None and not refusal:
             # The files may have changed since its handshake.
             refusal = self._host.linker.refusal(leader, self._verified_by)
         if refusal:
             self.close("refused", f"ERR the gateway cannot serve clients: {refusal}")
-        elif previous is not None and not previous.shares_cluster_with(leader):
+        elif previous is not None and not leader.may_be_of(previous):
             self.close("cluster_changed")
         elif previous is not None and leader.limits is None and not self.is_relayed:
             self.close("unprotected")
@@ -416,7 +458,6 @@ class ResumedClient(asyncio.Protocol):
         assert self._leader is not None
         self._drop_link()
         self._lost_s = time.monotonic()
-        queue = self._conversation.queue
         if self._input_has_ended:
             self.close()
         elif self.is_relayed:
@@ -425,9 +466,14 @@ class ResumedClient(asyncio.Protocol):
             self.close(reason)
         else:
             self._empty_cache()
-            # Idle clients follow later, so that they do not delay the others.
-            if queue.requests or queue.unparsed or self._conversation.awaits_pushes:
+            if self._needs_link:
                 self.start_link()
+
+    @property
+    def _needs_link(self) -> bool:
+        """False for an idle client, which follows later so that it does not delay the others."""
+        queue = self._conversation.queue
+        return bool(queue.requests or queue.unparsed or self._conversation.awaits_pushes)
 
     def _drop_link(self) -> None:
         if self._link is not None:
@@ -435,6 +481,71 @@ class ResumedClient(asyncio.Protocol):
         if self._linking is not None:
             self._linking.cancel()
         self._link = self._linking = None
+        self._is_unblocking = False
+
+    # ------------------------------------------------------------ restarts
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether it would close soon, even without a restart."""
+        return self._is_closed or self._input_has_ended or bool(self._conversation.queue.error)
+
+    @property
+    def can_be_handed_over(self) -> bool:
+        """Whether it could continue in another process. The state of TLS cannot leave this one."""
+        return not (self.is_ending or self.is_relayed or self._verified_by is not None)
+
+    def leave(self) -> None:
+        """Take no more requests, and get the answer in flight: no process may follow this one."""
+        if not self.can_be_handed_over:
+            self.finish()
+            return
+        self._is_finishing = self._is_leaving = True
+        self._update_reading()
+        link, conversation = self._link, self._conversation
+        if link and conversation.batch and name_of(conversation.queue.requests[0]) in _BLOCKING:
+            self._is_unblocking = True
+            link.send(encode_frame(frames.END_OF_INPUT))
+
+    def _unblocked(self, rest: bytes, *, has_ended: bool) -> None:
+        """The node has ended a wait. If it had just popped something, `rest` is that reply."""
+        conversation, batch = self._conversation, self._conversation.batch
+        is_alone = batch is not None and batch.count == 1 and not batch.is_in_doubt
+        if rest and has_ended and is_alone and not conversation.awaits_pushes:
+            self.write(conversation.receive(frames.ANSWER, 1, rest))
+        self.link_lost()
+
+    @property
+    def has_left(self) -> bool:
+        """Whether waiting after `leave` would deliver nothing more."""
+        if not self.can_be_handed_over:
+            return False
+        is_due = self._link and self._conversation.batch and self._host.watch.leader
+        return not (self._is_writable and (is_due or self._transport.get_write_buffer_size()))
+
+    def hand_over(self) -> tuple[socket.socket, SavedClient] | None:
+        """Stop serving it, and return its socket and state; None if it cannot continue."""
+        if self._link is not None and self.can_be_handed_over:
+            self.link_lost()
+        if not self.can_be_handed_over or self._transport.is_closing():
+            return None
+        self.report_outage(time.monotonic(), is_leader_silent=True)
+        try:
+            connection = socket.socket(
+                fileno=os.dup(self._transport.get_extra_info("socket").fileno())
+            )
+        except OSError:
+            return None
+        buffered = self._transport.get_write_buffer_size()
+        unsent = self._unsent.last(buffered) if self._unsent else []
+        conversation = self._conversation.hand_over()
+        self.abort()
+        return connection, SavedClient(self._cluster_id, conversation, unsent, self._notices.count)
+
+    def discard(self) -> None:
+        """Give up an inherited client whose socket could not be used."""
+        self._is_gone = True
+        self._release()
 
     # ------------------------------------------------------------ closing
 

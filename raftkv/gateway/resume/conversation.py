@@ -14,9 +14,10 @@ from typing import Final
 
 from raftkv.errors import ProtocolError
 from raftkv.gateway.resume.request_queue import RequestQueue
+from raftkv.gateway.resume.saved_state import SavedBatch, SavedConversation
 from raftkv.gateway.resume.session_pool import NO_SESSION, Session, SessionPool
 from raftkv.resp import gateway_frames as frames
-from raftkv.resp.gateway_frames import BATCH_HEAD, Frame, encode_frame
+from raftkv.resp.gateway_frames import BATCH_HEAD, Frame, FrameReader, encode_frame
 
 # A larger answer is passed on as it arrives, and the connection closes if it breaks off.
 ANSWER_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -220,6 +221,37 @@ class Conversation:
         batch.is_in_doubt = True
         self.losses += 1
         return "resends" if self.losses > LOSSES_MAX or len(self._terms) >= LEADERS_MAX else ""
+
+    def hand_over(self) -> SavedConversation:
+        """Return all that the next process needs. Call it without a link, and use this no more."""
+        batch, saved = self.batch, None
+        if batch is not None:
+            session = batch.session
+            self._pool.hand_over(session)
+            saved = SavedBatch(session.id, session.renewed_s, session.first, batch.count)
+        return SavedConversation(
+            self.saved_state(), self.has_logged_in, self.queue.requests, self.queue.take_unparsed(),
+            saved, self.sent_s, self._blocked,
+        )  # fmt: skip
+
+    def take_over(self, saved: SavedConversation) -> None:
+        """Continue where the previous process has stopped.
+
+        Raises:
+            ProtocolError: The state is damaged.
+        """
+        self._changes = FrameReader().read(saved.state)
+        self._save_changes()
+        self.has_logged_in = saved.has_logged_in
+        self.sent_s, self._blocked = saved.sent_s, saved.blocked
+        self.queue.requests = saved.requests
+        for block in saved.unparsed:
+            self.queue.ahead.add(block)
+        if (batch := saved.batch) is not None:
+            session = Session(batch.session, batch.renewed_s, batch.first)
+            self._pool.take_over(session)
+            body = self.queue.encode_first(batch.count)
+            self.batch = RequestBatch(session, batch.count, body, is_in_doubt=True)
 
     def abandon(self) -> None:
         if self.batch is not None:

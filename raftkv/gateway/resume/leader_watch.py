@@ -53,9 +53,9 @@ class Leader:
     protocol: int = FIRST_PROTOCOL
     gateway_id: int = 0
 
-    def shares_cluster_with(self, other: Leader) -> bool:
-        """Whether no ids tell the two clusters apart. Release 0.3.0 names none."""
-        return len({self.cluster_id, other.cluster_id} - {""}) < 2
+    def may_be_of(self, cluster_id: str) -> bool:
+        """Whether no ids tell its cluster from that one. Release 0.3.0 names none."""
+        return len({self.cluster_id, cluster_id} - {""}) < 2
 
 
 class LeaderWatch:

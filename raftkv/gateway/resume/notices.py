@@ -21,13 +21,14 @@ class Notices:
 
     Attributes:
         is_open: The client has been told of a failover, but not of its end.
+        count: The notices so far; the two kinds alternate.
     """
 
-    __slots__ = ("_due_s", "_sequence", "is_open")
+    __slots__ = ("_due_s", "count", "is_open")
 
-    def __init__(self) -> None:
-        self.is_open = False
-        self._sequence = 0
+    def __init__(self, count: int = 0) -> None:
+        self.is_open = count % 2 == 1
+        self.count = count
         self._due_s = 0.0
 
     def failing_over(self, now_s: float) -> bytes:
@@ -43,5 +44,5 @@ class Notices:
         return self._notice(b"FAILED_OVER") if was_open else b""
 
     def _notice(self, name: bytes, *fields: int) -> bytes:
-        self._sequence += 1
-        return encode(Push((name, self._sequence, *fields, _SHARDS)), 3)
+        self.count += 1
+        return encode(Push((name, self.count, *fields, _SHARDS)), 3)

@@ -87,8 +87,16 @@ class RequestQueue:
         """Return the number and the encoding of the first requests, which stay in the queue."""
         if self._encoded and len(self.requests) <= self._window:
             return len(self.requests), self._encoded
-        batch = self.requests[: self._window]
-        return len(batch), _encode(batch)
+        count = min(len(self.requests), self._window)
+        return count, self.encode_first(count)
+
+    def encode_first(self, count: int) -> bytes:
+        return _encode(self.requests[:count])
+
+    def take_unparsed(self) -> list[bytes]:
+        """Return all input after the requests. The queue cannot be used afterwards."""
+        partial = b"".join(self._parser.take_partial()) if self._parser else b""
+        return [*filter(None, [partial]), *self.ahead.blocks()]
 
     def remove(self, answered: int, sent: int) -> None:
         """Drop the answered requests of a batch."""

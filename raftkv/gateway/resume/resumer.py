@@ -5,17 +5,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import socket
 import ssl
 import time
 from collections.abc import Callable
 from typing import Final
 
 from raftkv.config.limits import READ_AHEAD_BYTES_MAX
+from raftkv.errors import ProtocolError
 from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.resume.client import ResumedClient
 from raftkv.gateway.resume.leader_watch import UPGRADE_FIRST, Leader, LeaderWatch
 from raftkv.gateway.resume.link_check import LinkCheck
 from raftkv.gateway.resume.linker import Linker
+from raftkv.gateway.resume.saved_state import SavedClient
 from raftkv.gateway.statistics import CLOSE_REASONS, Counters
 from raftkv.transport.read_ahead import leaves_room
 from raftkv.transport.tls_recheck import CertificateRecheck
@@ -24,8 +27,12 @@ from raftkv.transport.tls_recheck import CertificateRecheck
 BUFFER_BYTES_MAX: Final = 512 * 1024 * 1024
 _SWEEP_S: Final = 0.25
 _IDLE_LINKS_PER_SWEEP: Final = 32
+# Many more TLS handshakes at once can all time out, again and again.
+_LINKS_OPENING_MAX: Final = 256
 # How long a gateway that stops waits for answers in flight, and then for its sessions to close.
 _DRAIN_S: Final = 1.0
+# The latter while clients wait for the next process. Sessions also expire.
+_HURRIED_S: Final = 0.2
 # Nodes are probed twice a second.
 _SILENT_S: Final = 1.0
 # Only so soon after an election does such a short silence mean that a node has failed.
@@ -53,6 +60,7 @@ class Resumer:
     ) -> None:
         self.watch = LeaderWatch(discovery, self._leader_changed)
         self.linker = linker
+        self.link_turns = asyncio.Semaphore(_LINKS_OPENING_MAX)
         self.link_check = LinkCheck(linker)
         self.counters = counters
         self.read_ahead_bytes_max = read_ahead_bytes_max
@@ -65,6 +73,7 @@ class Resumer:
         self._elected_s = 0.0
         self._warned_s: dict[str, float] = {}
         self._tasks: list[asyncio.Task[None]] = []
+        self._inherited_from: set[str | None] = set()  # clusters; until a leader is confirmed
 
     @property
     def unready_reason(self) -> str:
@@ -89,24 +98,55 @@ class Resumer:
     def start(self) -> None:
         self._tasks = [asyncio.create_task(self.watch.run()), asyncio.create_task(self._sweep())]
 
-    async def close(self) -> None:
-        """Deliver the answers in flight, and close the clients and the sessions."""
+    async def take_over(self, clients: list[tuple[socket.socket, SavedClient]]) -> None:
+        """Serve the clients of the previous process. Call it at once after `start`."""
+        loop = asyncio.get_running_loop()
+
+        async def connect(connection: socket.socket, client: ResumedClient) -> None:
+            try:
+                await loop.connect_accepted_socket(lambda: client, connection)
+            except OSError:
+                connection.close()
+                client.discard()
+
+        connecting = []
+        for connection, saved in clients:
+            try:
+                connecting.append(connect(connection, ResumedClient(self, saved)))
+            except ProtocolError:
+                connection.close()
+            if saved.conversation.batch is not None:
+                self._inherited_from.add(saved.cluster_id)
+        await asyncio.gather(*connecting)
+        self.measure()
+
+    async def close(self, *, hands_over: bool = False) -> list[tuple[socket.socket, SavedClient]]:
+        """Deliver the answers in flight, and close the clients and the sessions.
+
+        With `hands_over`, return the clients that can continue in another process instead.
+        """
         tasks, self._tasks = self._tasks, []
+        count = sum(not client.is_ending for client in self.clients)
         for client in tuple(self.clients):
-            client.finish()
+            (client.leave if hands_over else client.finish)()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_DRAIN_S):
-                while self.clients:
+                while not all(hands_over and client.has_left for client in self.clients):
                     await asyncio.sleep(0.01)
+        kept = [one for client in tuple(self.clients) if hands_over and (one := client.hand_over())]
+        if hands_over:
+            _log.info("handing over %d of %d clients", len(kept), count)
         for client in tuple(self.clients):
             client.abort()
         self.watch.finish()
         if self.watch.leader is not None:
-            await asyncio.wait(tasks, timeout=_DRAIN_S, return_when=asyncio.FIRST_COMPLETED)
+            limit_s = _HURRIED_S if kept else _DRAIN_S
+            await asyncio.wait(tasks, timeout=limit_s, return_when=asyncio.FIRST_COMPLETED)
         self.link_check.stop()
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+        return kept
 
     def opened(self, client: ResumedClient) -> None:
         if not self._tasks:
@@ -172,6 +212,11 @@ class Resumer:
             _log.warning("%s", text)
 
     def _leader_changed(self, leader: Leader) -> None:
+        if self._inherited_from - {leader.cluster_id}:
+            # In this cluster, the same ids may belong to other sessions.
+            self.watch.pool.clear()
+            self.watch.pool.to_close.clear()
+        self._inherited_from.clear()
         self.link_check.follow(leader)
         if refusal := self.refusal(leader):
             _log.error("the gateway cannot serve clients: %s", refusal)

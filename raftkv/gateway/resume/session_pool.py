@@ -94,6 +94,14 @@ class SessionPool:
             self.to_close.append(session.id)
             self._wake()
 
+    def hand_over(self, session: Session) -> None:
+        """Leave a lent session open for the gateway's next process."""
+        self._all.discard(session)
+
+    def take_over(self, session: Session) -> None:
+        """Keep up a session that the previous process has lent."""
+        self._all.add(session)
+
     def clear(self) -> None:
         """Have all sessions closed."""
         self.to_close += [session.id for session in self._all]

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import http.client
 import json
+import re
+import signal
 import sys
 
 from raftkv.deploy.gateway_process import GatewayProcess
@@ -55,6 +57,26 @@ class ClusterGateway(GatewayProcess):
 
     def wait_until_ready(self):
         self.wait_until(lambda: not self.unready_reason())
+
+    def has_logged(self, pattern):
+        """Whether a message since the latest start, or request to restart, begins like this."""
+        return re.search(rf"^\S+ \w+ {pattern}", self._output(), re.MULTILINE) is not None
+
+    @contextlib.contextmanager
+    def restarting(self):
+        """Send SIGUSR2, and after the block wait until the next program listens."""
+        self.log_start = self.log.stat().st_size
+        self.signal(signal.SIGUSR2)
+        yield
+        self.wait_until(lambda: "listening on" in self._output() or not self.is_running)
+        assert self.is_running, self._output()
+
+    def restart(self):
+        with self.restarting():
+            pass
+
+    def metric(self, name):
+        return float(re.search(rf"\nraftkv_gateway_{name} (.*)", self.get("/metrics"))[1])
 
     def get(self, path):
         with contextlib.closing(http.client.HTTPConnection(self._metrics, timeout=WAIT_S)) as port:

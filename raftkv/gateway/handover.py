@@ -1,0 +1,110 @@
+"""Passes the sockets of a gateway's clients, with their state, to its next process.
+
+They travel in a *parcel*: one end of a Unix socket pair, in whose queue they wait as descriptors
+(SCM_RIGHTS). So any number of clients takes a single descriptor, and the kernel ensures the rest:
+
+* Nobody can read a client's socket while it is in the parcel.
+* Receiving empties the parcel, so the state is used once, whoever else holds the parcel.
+* Once nobody holds it, the connections in it close.
+
+The state is a file in memory (memfd), which only Linux has.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import socket
+from dataclasses import dataclass, field
+from typing import Final
+
+from raftkv.errors import ProtocolError
+from raftkv.gateway.resume.saved_state import SavedClient, decode_state, encode_state
+
+IS_SUPPORTED: Final = hasattr(os, "memfd_create")
+# Linux passes no more in one message.
+_DESCRIPTORS_MAX: Final = 253
+# The one byte of a message. The first has the state, and the others have the sockets in its order.
+_STATE: Final = b"S"
+_CLIENTS: Final = b"C"
+
+_log = logging.getLogger("raftkv.gateway")
+
+
+@dataclass(slots=True)
+class Handover:
+    """Clients between two processes.
+
+    Attributes:
+        addresses: Where the gateway that accepted them listened.
+    """
+
+    addresses: list[str] = field(default_factory=list)
+    clients: list[tuple[socket.socket, SavedClient]] = field(default_factory=list)
+
+    def close(self) -> None:
+        for connection, _ in self.clients:
+            connection.close()
+        self.clients.clear()
+
+
+def pack(handover: Handover) -> socket.socket:
+    """Move the clients into a parcel.
+
+    Raises:
+        OSError: Memory or descriptors ran out. The clients are closed.
+    """
+    with contextlib.closing(handover), contextlib.ExitStack() as on_failure:
+        sender, parcel = socket.socketpair()
+        on_failure.enter_context(parcel)
+        with sender, open(os.memfd_create("raftkv-gateway"), "wb") as state:
+            sender.setblocking(False)
+            saved = (one for _, one in handover.clients)
+            state.writelines(encode_state(handover.addresses, saved))
+            state.flush()
+            # systemd drops a socket whose other end has closed. This way, it does so once the
+            # parcel is opened, and no sooner.
+            socket.send_fds(sender, [_STATE], [state.fileno(), sender.fileno()])
+            descriptors = [connection.fileno() for connection, _ in handover.clients]
+            for first in range(0, len(descriptors), _DESCRIPTORS_MAX):
+                socket.send_fds(sender, [_CLIENTS], descriptors[first : first + _DESCRIPTORS_MAX])
+        on_failure.pop_all()
+    return parcel
+
+
+def unpack(parcel: socket.socket) -> Handover:
+    """Empty and close a parcel, and return the clients that can be served; the others close."""
+    messages: list[tuple[bytes, list[int]]] = []
+    with parcel, contextlib.suppress(OSError):
+        parcel.setblocking(False)
+        while (message := socket.recv_fds(parcel, 1, _DESCRIPTORS_MAX))[0]:
+            messages.append(message[:2])
+    handover = Handover()
+    unused = {one for _, descriptors in messages for one in descriptors}
+    try:
+        if messages:
+            handover.addresses, saved = _read_state(*messages[0])
+            for number, (_, descriptors) in enumerate(messages[1:]):
+                # At its limit on descriptors, this process gets only the first of a message.
+                group = saved[number * _DESCRIPTORS_MAX : (number + 1) * _DESCRIPTORS_MAX]
+                for descriptor, client in zip(descriptors, group, strict=False):
+                    os.set_inheritable(descriptor, False)
+                    handover.clients.append((socket.socket(fileno=descriptor), client))
+                    unused.remove(descriptor)
+            if missing := len(saved) - len(handover.clients):
+                _log.warning("closing %d clients of the previous process: too many files", missing)
+    except (OSError, ProtocolError) as error:
+        _log.warning("closing the clients of the previous process: %s", error)
+        handover.close()
+    finally:
+        for descriptor in unused:
+            os.close(descriptor)
+    return handover
+
+
+def _read_state(kind: bytes, descriptors: list[int]) -> tuple[list[str], list[SavedClient]]:
+    if kind != _STATE or not descriptors:
+        raise ProtocolError("another process has taken their state")
+    with open(descriptors[0], "rb", closefd=False) as state:
+        return decode_state(state)

@@ -1,0 +1,105 @@
+"""The two ways in which a parcel (see `handover`) reaches the gateway's next process.
+
+systemd keeps it in its store of file descriptors, or this process replaces itself. Either way, the
+next finds it as `activation` describes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Final, NoReturn
+
+from raftkv.gateway.activation import FIRST_DESCRIPTOR, OWN_NAME, PARCEL_NAME
+from raftkv.gateway.resume.saved_state import VERSION
+
+CHECK_OPTION: Final = "--check-restart"
+_CHECK_S: Final = 60.0
+_POLL_S: Final = 0.02
+_STORE_S: Final = 5.0
+
+
+def has_store(environment: Mapping[str, str]) -> bool:
+    """Whether systemd would keep a parcel. Before version 254, only the unit can say so."""
+    return bool(environment.get("NOTIFY_SOCKET")) and environment.get("FDSTORE", "0") != "0"
+
+
+def store(parcel: socket.socket, environment: Mapping[str, str]) -> None:
+    """Leave a parcel with systemd, which closes it unless it starts the service again.
+
+    Raises:
+        OSError: systemd has not got it.
+    """
+    name = environment["NOTIFY_SOCKET"]
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.settimeout(_STORE_S)
+        manager.connect("\0" + name[1:] if name.startswith("@") else name)
+        socket.send_fds(manager, [f"FDSTORE=1\nFDNAME={PARCEL_NAME}".encode()], [parcel.fileno()])
+
+
+def _own_command() -> list[str]:
+    """Return the command that started this process. A script may name another Python by now."""
+    is_script = sys.orig_argv[1:] == sys.argv and os.access(sys.argv[0], os.X_OK)
+    return sys.argv if is_script else [sys.executable, *sys.orig_argv[1:]]
+
+
+async def obstacle_to_exec() -> str:
+    """Try the installed program with this one's options and files; return why it fails, or ""."""
+    try:
+        # Unlike uvloop, this passes on no descriptors.
+        trial = subprocess.Popen(  # noqa: ASYNC220
+            [*_own_command(), CHECK_OPTION, str(VERSION)], text=True, errors="replace",
+            stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE,
+        )  # fmt: skip
+    except OSError as error:
+        return str(error)
+    with trial:
+        try:
+            async with asyncio.timeout(_CHECK_S):
+                while trial.poll() is None:
+                    await asyncio.sleep(_POLL_S)
+        except TimeoutError:
+            return f"it has not loaded within {_CHECK_S:g} s"
+        finally:
+            trial.kill()
+        if not trial.returncode:
+            return ""
+        said = trial.communicate()[1].strip()
+        return said.splitlines()[-1] if said else f"it exits with {trial.returncode}"
+
+
+def exec_again(
+    listening: Sequence[socket.socket], parcel: socket.socket | None, *, owns_sockets: bool
+) -> NoReturn:
+    """Replace this process by the installed program.
+
+    Raises:
+        OSError: That cannot be executed. The process must exit: its descriptors are overwritten.
+    """
+    import fcntl  # Not on Windows, where the help must still load.
+
+    sockets = [*listening, *([parcel] if parcel else [])]
+    names = [OWN_NAME if owns_sockets else "unknown"] * len(listening) + [PARCEL_NAME]
+    environment = os.environ | {
+        "LISTEN_PID": str(os.getpid()),
+        "LISTEN_FDS": str(len(sockets)),
+        "LISTEN_FDNAMES": ":".join(names[: len(sockets)]),
+    }
+    command = _own_command()
+    # They would end the next program before it has its handlers; see `accept_signals`.
+    signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGHUP, signal.SIGUSR2))
+    above = FIRST_DESCRIPTOR + len(sockets)
+    copies = [fcntl.fcntl(one, fcntl.F_DUPFD_CLOEXEC, above) for one in sockets]
+    for number, copy in enumerate(copies, FIRST_DESCRIPTOR):
+        os.dup2(copy, number)
+    os.execve(command[0], command, environment)
+
+
+def accept_signals() -> None:
+    """Deliver the signals that `exec_again` has held back."""
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, (signal.SIGHUP, signal.SIGUSR2))

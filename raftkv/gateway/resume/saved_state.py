@@ -1,0 +1,126 @@
+"""What a gateway tells its next process about its clients. Does no I/O.
+
+This is a released format: a mark and a version, and then records, each a length and a MessagePack
+map. The first lists the gateway's addresses, and each further one is a client. It holds passwords.
+
+Times are those of the monotonic clock, which all processes of a machine share.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable, Iterator
+from typing import Annotated, BinaryIO, Final
+
+import msgspec
+
+from raftkv.errors import ProtocolError
+from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX
+
+VERSION: Final = 7
+READABLE_VERSIONS: Final = (7,)
+_MARK: Final = b"raftkv gateway\n"
+_HEAD: Final = struct.Struct(f"<{len(_MARK)}sI")
+_LENGTH: Final = struct.Struct("<Q")
+_Number = Annotated[int, msgspec.Meta(gt=0, lt=1 << 62)]
+
+
+class SavedBatch(msgspec.Struct):
+    """The first `count` requests, which may have been executed under these numbers."""
+
+    session: _Number
+    renewed_s: float
+    first: _Number
+    count: Annotated[int, msgspec.Meta(gt=0, le=BATCH_REQUESTS_MAX)]
+
+
+class SavedConversation(msgspec.Struct):
+    """A `conversation.Conversation` between two links.
+
+    Attributes:
+        state: The frames that restore the connection on a node.
+        requests: Those without a reply.
+        unparsed: The input after them.
+        sent_s: When the first request was first sent.
+        blocked: Its BLOCKED frame.
+    """
+
+    state: bytes
+    has_logged_in: bool
+    requests: list[Annotated[list[bytes], msgspec.Meta(min_length=1)]]
+    unparsed: list[bytes]
+    batch: SavedBatch | None
+    sent_s: float | None
+    blocked: bytes
+
+    def __post_init__(self) -> None:
+        if self.batch is not None and self.batch.count > len(self.requests):
+            raise ValueError("a batch lacks its requests")
+
+    def __repr__(self) -> str:
+        return "SavedConversation(...)"
+
+
+class SavedClient(msgspec.Struct):
+    """One connection.
+
+    Attributes:
+        cluster_id: That of its leaders; None if it has had none.
+        unsent: Output that its socket has not taken yet.
+        notices: The number of maintenance notices so far.
+    """
+
+    cluster_id: str | None
+    conversation: SavedConversation
+    unsent: list[bytes]
+    notices: Annotated[int, msgspec.Meta(ge=0)]
+
+    def __repr__(self) -> str:
+        return "SavedClient(...)"
+
+
+class _Gateway(msgspec.Struct):
+    addresses: list[str]
+
+
+def encode_state(addresses: list[str], clients: Iterable[SavedClient]) -> Iterator[bytes]:
+    """Yield the state in parts, so that no more than one client is copied at a time."""
+    yield _HEAD.pack(_MARK, VERSION)
+    yield from _record(_Gateway(addresses))
+    for client in clients:
+        yield from _record(client)
+
+
+def _record(value: msgspec.Struct) -> tuple[bytes, bytes]:
+    body = msgspec.msgpack.encode(value)
+    return _LENGTH.pack(len(body)), body
+
+
+def decode_state(file: BinaryIO) -> tuple[list[str], list[SavedClient]]:
+    """Return the addresses and the clients.
+
+    Raises:
+        ProtocolError: The state is damaged, or of a version that this release cannot read.
+    """
+    size = file.seek(0, 2)
+    file.seek(0)
+
+    def body() -> bytes:
+        (length,) = _LENGTH.unpack(file.read(_LENGTH.size))
+        if length > size - file.tell():
+            raise ProtocolError("the state is incomplete")
+        return file.read(length)
+
+    try:
+        mark, version = _HEAD.unpack(file.read(_HEAD.size))
+        if mark != _MARK:
+            raise ProtocolError("the state is not a gateway's")
+        if version not in READABLE_VERSIONS:
+            raise ProtocolError(f"the state has version {version}, which this release cannot read")
+        gateway, clients = msgspec.msgpack.decode(body(), type=_Gateway), []
+        while file.tell() < size:
+            clients.append(msgspec.msgpack.decode(body(), type=SavedClient))
+    except (struct.error, msgspec.DecodeError, UnicodeError, RecursionError):
+        # Their messages may quote the state.
+        raise ProtocolError("the state is damaged") from None
+    return gateway.addresses, clients

@@ -1,0 +1,211 @@
+"""A gateway's clients stay connected while it restarts. tests/chaos has runs under systemd."""
+
+import contextlib
+import os
+import shutil
+import signal
+import time
+
+import pytest
+
+from raftkv.gateway import handover
+from tests.support.cluster.gateways import ClusterGateway
+from tests.support.cluster.production import ProductionCluster
+from tests.support.cluster.wire import Wire, encode
+from tests.support.repo import ROOT
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not handover.IS_SUPPORTED, reason="systemd is for Linux"),
+]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with ProductionCluster(tmp_path_factory.mktemp("r"), size=1, durable_pubsub=True) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        yield cluster
+
+
+@pytest.fixture
+def node(cluster):
+    cluster.heal()
+    node = cluster.wait_for_leader()
+    node.call("FLUSHALL")
+    return node
+
+
+@pytest.fixture
+def stack():
+    with contextlib.ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
+def connect(stack):
+    def connect(gateway, *requests):
+        wire = stack.enter_context(Wire(gateway.address, timeout_s=60))
+        for request in ("AUTH app APP_PASSWORD", *requests):
+            assert not isinstance(wire.call(*request.split()), Exception)
+        return wire
+
+    return connect
+
+
+@pytest.fixture
+def start(cluster, stack):
+    def start(*options, **more):
+        gateway = stack.enter_context(ClusterGateway(cluster, *options, **more))
+        gateway.wait_until_ready()
+        return gateway
+
+    return start
+
+
+def wait_until_blocked(gateway, node, count):
+    gateway.wait_until(lambda: int(node.info("clients")["blocked_clients"]) == count)
+
+
+def is_closed(wire):
+    with contextlib.suppress(ConnectionError):
+        return wire.read_to_end() == b""
+    return True
+
+
+def test_sigusr2_keeps_every_kind_of_client(node, start, connect):
+    gateway, value = start(), os.urandom(100_000)
+    node.call("SET", "large", value)
+    named = connect(gateway, "SELECT 3", "CLIENT SETNAME kept", "SET a 1")
+    client_id = named.call("CLIENT", "ID")
+    intact = connect(gateway, "WATCH same", "MULTI", "INCR t")
+    conflicting = connect(gateway, "WATCH changed", "MULTI", "INCR t")
+    subscriber = connect(gateway, "SUBSCRIBE news")
+    caching = connect(gateway, "HELLO 3", "CLIENT TRACKING ON", "GET cached")
+    worker, reader, halfway, slow, busy = (connect(gateway) for _ in range(5))
+    relayed = connect(gateway, "CLIENT REPLY ON")
+    anonymous = connect(gateway, "RESET")
+    worker.send(encode("BRPOP", "jobs", 0))
+    reader.send(encode("XREAD", "BLOCK", 0, "STREAMS", "s", "$"))
+    halfway.send(encode("INCR", "h") + encode("ECHO", "whole")[:-4])
+    assert halfway.read() == 1
+    slow.send(encode("GET", "large") * 100 + encode("INCR", "after"))
+    wait_until_blocked(gateway, node, 2)
+    gateway.wait_until(lambda: gateway.metric("buffer_bytes") > 1_000_000)
+
+    with gateway.restarting():
+        while not gateway.has_logged("restarting"):
+            busy.send(encode("INCR", "n") * 20)
+            time.sleep(0.005)
+        wait_until_blocked(gateway, node, 0)
+        for request in ("SET changed 1", "PUBLISH news gap", "LPUSH jobs a b", "XADD s 1-1 k v"):
+            node.call(*request.split())
+
+    assert [named.call("CLIENT", "GETNAME"), named.call("GET", "a")] == [b"kept", b"1"]
+    assert named.call("CLIENT", "ID") == client_id
+    assert [intact.call("EXEC"), conflicting.call("EXEC")] == [[1], None]
+    assert subscriber.read() == [b"message", b"news", b"gap"]
+    assert caching.read() == [b"invalidate", None]
+    assert (worker.read(), node.call("LLEN", "jobs")) == ([b"jobs", b"a"], 1)
+    assert reader.read() == [[b"s", [[b"1-1", [b"k", b"v"]]]]]
+    halfway.send(b"le\r\n")
+    assert halfway.read() == b"whole"
+    assert [slow.read() for _ in range(101)] == [value] * 100 + [1]
+    busy.send(encode("ECHO", "end"))
+    counts = list(iter(busy.read, b"end"))
+    assert counts == list(range(1, int(node.call("GET", "n")) + 1))
+    assert str(anonymous.call("GET", "a")).startswith("NOAUTH")
+    assert is_closed(relayed)
+    assert gateway.has_logged("handing over 11 of 12 clients")
+    assert "Traceback" not in gateway.log.read_text()
+
+
+def test_a_broken_installation_is_refused_and_a_new_one_is_loaded(node, start, connect, tmp_path):
+    shutil.copytree(ROOT / "raftkv", tmp_path / "raftkv", ignore=shutil.ignore_patterns("node_m*"))
+    module = tmp_path / "raftkv/gateway/server.py"
+    gateway, text = start(source=tmp_path), module.read_text()
+    wire = connect(gateway, "INCR n")
+    module.write_text("import missing_dependency\n")
+    gateway.signal(signal.SIGUSR2)
+    gateway.wait_until(lambda: gateway.has_logged("not restarting.*missing_dependency"))
+    assert wire.call("INCR", "n") == 2
+    module.write_text(text.replace("taking over", "the new release takes over"))
+    gateway.restart()
+    assert wire.call("INCR", "n") == 3
+    assert gateway.has_logged("the new release takes over 1 clients")
+
+
+@pytest.mark.long
+def test_a_write_in_flight_is_executed_once_through_restarts_in_an_outage(node, start, connect):
+    gateway = start()
+    wire = connect(gateway, "INCR n")
+    node.pause()
+    wire.send(encode("INCR", "n"))
+    gateway.restart()
+    gateway.restart()
+    node.resume()
+    assert [wire.read(), wire.call("INCR", "n")] == [2, 3]
+
+
+@pytest.mark.long
+def test_a_blocked_command_waits_only_for_the_rest_of_its_timeout(node, start, connect):
+    gateway = start()
+    wire = connect(gateway)
+    wire.send(encode("BRPOP", "jobs", 8))
+    wait_until_blocked(gateway, node, 1)
+    # It would never end if each restart began its timeout again.
+    for _ in range(30):
+        gateway.restart()
+        with contextlib.suppress(TimeoutError):
+            wire.socket.settimeout(0.5)
+            assert wire.read() is None
+            return
+    pytest.fail("it still waits")
+
+
+@pytest.mark.long
+def test_thousands_of_clients_are_kept(node, start, connect):
+    gateway = start()
+    wires = [connect(gateway) for _ in range(3000)]
+    for wire in wires[:1000]:
+        wire.send(encode("BRPOP", "jobs", 0))
+    wait_until_blocked(gateway, node, 1000)
+    gateway.restart()
+    node.call("LPUSH", "jobs", *range(1000))
+    assert sorted(int(wire.read()[1]) for wire in wires[:1000]) == list(range(1000))
+    assert [wire.call("INCR", "n") for wire in wires] == list(range(1, 3001))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("loss", ["session", "password"])
+def test_a_client_is_closed_if_it_has_lost_its_session_or_login(node, start, connect, loss):
+    gateway = start()
+    node.call("ACL", "SETUSER", "other", "on", ">pw", "~*", "+@all")
+    wire = connect(gateway, "AUTH other pw")
+    wire.send(encode("BRPOP", "jobs", 0))
+    wait_until_blocked(gateway, node, 1)
+    with gateway.restarting():
+        gateway.wait_until(lambda: gateway.has_logged("restarting"))
+        wait_until_blocked(gateway, node, 0)
+        gateway.pause()
+        if loss == "password":
+            node.call("ACL", "SETUSER", "other", "resetpass", ">new")
+        else:
+            (newest,) = node.call("RAFT", "GATEWAY", "OPEN", 1)
+            node.call("RAFT", "GATEWAY", "CLOSE", *range(max(newest - 500, 1), newest))
+        node.call("LPUSH", "jobs", "a")
+        gateway.resume()
+    assert is_closed(wire)
+    assert node.call("LLEN", "jobs") == 1
+
+
+@pytest.mark.long
+def test_a_unix_socket_stays_through_a_restart_and_is_removed_in_the_end(cluster, start, connect):
+    path = cluster.directory / "s"
+    gateway = start("--listen", path)
+    gateway.address = str(path)
+    wire = connect(gateway)
+    gateway.restart()
+    assert wire.call("PING") == connect(gateway).call("PING") == b"PONG"
+    gateway.signal(signal.SIGTERM)
+    assert (gateway.process.wait(60), path.exists(), is_closed(wire)) == (0, False, True)

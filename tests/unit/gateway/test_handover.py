@@ -1,0 +1,164 @@
+"""The state of a gateway's clients, and the parcel in which it travels with their sockets."""
+
+import ast
+import contextlib
+import io
+import os
+import socket
+import struct
+
+import pytest
+
+from raftkv.errors import ProtocolError
+from raftkv.gateway import handover
+from raftkv.gateway.handover import Handover, pack, unpack
+from raftkv.gateway.resume import saved_state
+from raftkv.gateway.resume.conversation import Conversation
+from raftkv.gateway.resume.notices import Notices
+from raftkv.gateway.resume.saved_state import SavedClient, decode_state, encode_state
+from raftkv.gateway.resume.session_pool import SessionPool
+from raftkv.gateway.resume.unsent_output import UnsentOutput
+from raftkv.resp import gateway_frames as frames
+from tests.support.cluster.wire import encode
+from tests.support.repo import GOLDEN
+
+on_linux = pytest.mark.skipif(not handover.IS_SUPPORTED, reason="systemd is for Linux")
+
+
+def golden(name):
+    return ast.literal_eval((GOLDEN / name).read_text())
+
+
+def conversation_of(saved=None, pool=None):
+    conversation = Conversation(SessionPool(lambda: None) if pool is None else pool)
+    if saved is not None:
+        conversation.take_over(saved)
+    conversation.queue.set_limits(1 << 26, 1 << 20)
+    return conversation
+
+
+def requests_after_handover(data, cut):
+    before = conversation_of()
+    before.queue.ahead.add(data[:cut])
+    before.queue.fill()
+    after, requests = conversation_of(before.hand_over()), []
+    after.queue.ahead.add(data[cut:])
+    while after.queue.fill():
+        requests += after.queue.requests
+        after.queue.remove(len(after.queue.requests), 0)
+    return requests
+
+
+def test_input_may_be_handed_over_at_any_byte():
+    data = encode("SET", "", "*1\r\n") + b'ECHO "a b"\r\n*0\r\n' + encode("PING")
+    for cut in range(len(data) + 1):
+        expected = [[b"SET", b"", b"*1\r\n"], [b"ECHO", b"a b"], [b"PING"]]
+        assert requests_after_handover(data, cut) == expected
+
+
+@pytest.mark.parametrize("cut", [1000, 600_000, 1_000_010, 1_900_000])
+def test_large_values_and_input_that_was_read_ahead_are_handed_over(cut):
+    value = os.urandom(1_000_000)
+    assert requests_after_handover(encode("ECHO", value) * 2, cut) == [[b"ECHO", value]] * 2
+
+
+def test_unsent_output_is_the_end_of_what_was_written():
+    output = UnsentOutput()
+    output.add(b"sent", 1)
+    output.add(b"abc", 2)
+    output.add(b"de", 4)
+    assert output.last(4) == [b"bc", b"de"]
+    assert output.last(2) == [b"de"]
+    assert output.last(0) == []
+
+
+def test_an_open_notice_is_ended_by_the_next_process():
+    notices = Notices()
+    notices.failing_over(0)
+    assert Notices(notices.count).failed_over() == notices.failed_over() != b""
+    assert Notices(notices.count).failed_over() == b""
+
+
+def test_the_state_of_version_7_keeps_its_format():
+    data, pool = golden("gateway-handover-v7.txt"), SessionPool(lambda: None)
+    addresses, (busy, new) = decode_state(io.BytesIO(data))
+    assert (addresses, new.cluster_id, busy.cluster_id) == (["127.0.0.1:6379"], None, "c1")
+    assert (busy.unsent, busy.notices) == ([b"K\r\n"], 3)
+    conversation = conversation_of(busy.conversation, pool)
+    assert conversation.saved_state() == golden("gateway-state-v6.txt")
+    batch = frames.BATCH_HEAD.pack(17, 1000, 2500) + encode("XREAD", "BLOCK", 9000)
+    resent = [(frames.BLOCKED, 0, b"ids"), (frames.RESENT, 1, batch)]
+    assert frames.FrameReader().read(conversation.frames_of(conversation.batch, 12.5)) == resent
+    assert [session.id for session in pool.due(100)] == [17]
+
+    busy.conversation = conversation.hand_over()
+    assert b"".join(encode_state(addresses, [busy, new])) == data
+    conversation.abandon()
+    assert (len(pool), pool.to_close) == (0, [])
+
+
+def test_an_incomplete_state_is_refused_or_lacks_whole_clients():
+    data, counts = golden("gateway-handover-v7.txt"), []
+    for end in range(len(data)):
+        with contextlib.suppress(ProtocolError):
+            counts.append(len(decode_state(io.BytesIO(data[:end]))[1]))
+    assert counts == [0, 1]
+
+
+@pytest.fixture
+def parcel_of():
+    """Return a function that packs some clients, and returns the parcel and their other ends."""
+    with contextlib.ExitStack() as stack:
+
+        def make(count):
+            pairs = [socket.socketpair() for _ in range(count)]
+            clients = [
+                (near, SavedClient("c1", conversation_of().hand_over(), [], number))
+                for number, (near, _) in enumerate(pairs)
+            ]
+            ends = [stack.enter_context(far) for _, far in pairs]
+            for end in ends:
+                end.settimeout(20)
+            return stack.enter_context(pack(Handover(["a:1"], clients))), ends
+
+        yield make
+
+
+@on_linux
+def test_each_socket_arrives_with_its_state_and_only_once(parcel_of):
+    parcel, ends = parcel_of(300)
+    in_the_store = parcel.dup()
+    with contextlib.closing(unpack(parcel)) as taken:
+        for connection, saved in taken.clients:
+            connection.sendall(b"%d" % saved.notices)
+        assert [int(end.recv(9)) for end in ends] == list(range(300))
+        assert unpack(in_the_store).clients == []
+
+
+@on_linux
+def test_clients_close_with_a_parcel_that_nobody_opens(parcel_of):
+    parcel, (end,) = parcel_of(1)
+    parcel.close()
+    assert end.recv(1) == b""
+
+
+@on_linux
+def test_clients_close_if_a_process_has_died_while_it_opened_their_parcel(parcel_of, caplog):
+    parcel, (end,) = parcel_of(1)
+    parcel.recv(1)
+    assert (unpack(parcel).clients, end.recv(1)) == ([], b"")
+    assert "another process has taken their state" in caplog.text
+
+
+@on_linux
+def test_the_clients_of_a_later_release_close(parcel_of, monkeypatch, caplog):
+    monkeypatch.setattr(saved_state, "VERSION", 8)
+    parcel, (end,) = parcel_of(1)
+    assert (unpack(parcel).clients, end.recv(1)) == ([], b"")
+    assert "has version 8" in caplog.text
+
+
+def test_an_announced_length_allocates_nothing():
+    head = next(encode_state([], []))
+    with pytest.raises(ProtocolError, match="incomplete"):
+        decode_state(io.BytesIO(head + struct.pack("<Q", 1 << 60)))
