@@ -17,6 +17,7 @@ COMPILED: Final = _names("""
     encoding: framing
     engine: core election engine failure_detector follower leader_transfer local_node log
     engine: log_on_disk membership messages proposals read_index ready replication rounds staleness
+    engine: succession
     kv: guard store
     kv.acl: checker checker_cache legacy_checker requests
     kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map

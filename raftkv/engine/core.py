@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from itertools import islice
 
 from raftkv.engine.configuration import ConfigurationHistory
+from raftkv.engine.election import REFUSAL_MS
 from raftkv.engine.engine import Engine
 from raftkv.engine.library import CANDIDATE, LEADER, STEP_ENV, Raft, RandomSource
 from raftkv.engine.local_node import (
@@ -363,6 +364,11 @@ class RaftCore:
         """
         return self.has_own_noop and now_ms < self._engine.reads.lease_end_ms()
 
+    def lease_has_just_ended(self, now_ms: int) -> bool:
+        """Whether the lease has run out, but so recently that a round will probably renew it."""
+        end_ms = self._engine.reads.lease_end_ms() if self.has_own_noop else 0
+        return 0 < end_ms <= now_ms < end_ms + REFUSAL_MS
+
     @property
     def can_ask(self) -> bool:
         """Whether this node is linked to a leader that supports read index requests."""
@@ -433,13 +439,15 @@ class RaftCore:
         """Whether a reply from a follower would let the leader make progress immediately.
 
         False if the leader has sent its whole log to every linked peer, all of it is committed, and
-        no read, transfer or membership change is waiting.
+        no read, transfer or membership change is waiting, and the last heartbeat has renewed the
+        lease.
         """
         engine = self._engine
         last = engine.log.last_index
         if (
             engine.raft.commit_index < last
             or engine.reads.pending
+            or engine.rounds.awaits_heartbeat_replies
             or engine.transfer.target is not None
             or not engine.members.quorum_view.settled
         ):

@@ -12,6 +12,8 @@ place.
 * While its term and vote are not synced, a node neither asks for a pre-vote nor grants one. If that
   sync was slow, it also waits for the other voters' syncs. Otherwise each election on slow disks
   would be ended by the next.
+* A node that finds its leader gone stops being sticky, but only once its promise has ended: lease
+  reads rest on that promise, and the leader may be alive. `succession` says who tries first.
 
 PySyncObj's vote handlers and its transition to leader run unchanged behind these guards. Its timers
 are replaced. See the Raft thesis, sections 4.2.3 and 9.6.
@@ -30,6 +32,7 @@ from raftkv.engine.messages import VoteReply, VoteRequest
 from raftkv.engine.proposals import Proposals
 from raftkv.engine.ready import Synced
 from raftkv.engine.rounds import Rounds
+from raftkv.engine.succession import Succession
 from raftkv.engine.voter_clocks import VoterClocks
 from raftkv.types import Index, NodeId
 from raftkv.types.disk_speed import HANGING_MS
@@ -38,6 +41,10 @@ from raftkv.types.disk_speed import HANGING_MS
 # to a leader. A node that restarts with shorter timeouts has forgotten its earlier promise, so a
 # leader must not rely on more than every restart guarantees.
 REFUSAL_MS: Final = 300
+# The promise is the least that a failover takes, so it is this part of the shortest timeout. A lease
+# must last from one heartbeat to the replies to the next.
+_PROMISES_PER_TIMEOUT: Final = 3
+_PROMISED_HEARTBEATS_MIN: Final = 2
 
 
 class Election:
@@ -72,13 +79,16 @@ class Election:
         self._needed_ms = detector.leader_contact_ms
         # Until when the votes of this term may still be waiting for slow disks.
         self._votes_due_ms = local.now_ms
+        self._succession = Succession(local, raft, members)
 
     # -------------------------------------------------------------------- voter
 
     @property
     def refusal_ms(self) -> int:
         """How long this node promises its leader not to vote for another, even if restarted."""
-        return min(REFUSAL_MS, self._settings.election_timeout_min_ms)
+        timeout_ms = self._settings.election_timeout_min_ms
+        least_ms = _PROMISED_HEARTBEATS_MIN * self._settings.heartbeat_ms
+        return min(REFUSAL_MS, timeout_ms, max(timeout_ms // _PROMISES_PER_TIMEOUT, least_ms))
 
     @property
     def start_refusal_ms(self) -> int:
@@ -87,14 +97,27 @@ class Election:
 
     def is_sticky(self) -> bool:
         """Whether this node refuses votes because it recently heard from a leader or started."""
-        if self._raft.is_leader:
-            return True
-        timeout = self._settings.election_timeout_min_ms
-        return (
-            self._local.now_ms - self._detector.leader_contact_ms
-            < timeout + self._detector.leader_hold_ms
-            or self._local.now_ms - self._local.started_ms < self.start_refusal_ms
+        return self._raft.is_leader or self._local.now_ms < self._free_ms()
+
+    def _free_ms(self) -> int:
+        """Return the time from which this node may vote, for itself or for another."""
+        if self._succession.is_leader_gone:
+            wait_ms = self.refusal_ms
+        else:
+            wait_ms = self._settings.election_timeout_min_ms + self._detector.leader_hold_ms
+        return max(
+            self._detector.leader_contact_ms + wait_ms,
+            self._local.started_ms + self.start_refusal_ms,
         )
+
+    def on_peer_gone(self, node_id: NodeId) -> None:
+        """Shorten the wait to the promise if a new connection to the leader ended unanswered."""
+        state, succession = self._members.peers.get(node_id), self._succession
+        if node_id != self._raft.leader_id or state is None or state.connected:
+            return
+        if not succession.is_leader_gone:
+            succession.is_leader_gone = True
+            succession.begin(node_id, self._free_ms())
 
     def on_vote_request(self, node_id: NodeId, message: VoteRequest) -> None:
         """Handle a vote or pre-vote request."""
@@ -116,12 +139,24 @@ class Election:
         if self.is_sticky() and not message.transfer:
             return
         if message.pre:
-            if self._is_up_to_date(message) and not self._awaits_votes:
+            is_eligible = self._is_up_to_date(message) and not self._awaits_votes
+            if is_eligible and self._gives_way(node_id, message):
                 self._reply(node_id, message.term, granted=True, pre=True)
             return
         if self._raft.request_vote(node_id, message.term, message.last_index, message.last_term):
             self.prevotes = None
             self._reply(node_id, message.term, granted=True, pre=False)
+
+    def _gives_way(self, node_id: NodeId, message: VoteRequest) -> bool:
+        """Let only one of two nodes that take a turn at once go on: by their logs, then by id."""
+        if self._turn_due_ms() is None:
+            return True
+        is_first = self._local.node_id < node_id and not self._is_ahead(message)
+        if self.prevotes is not None and is_first and not self._goes_last:
+            return False
+        self.prevotes = None
+        self._succession.give_way()
+        return True
 
     @property
     def _awaits_votes(self) -> bool:
@@ -273,6 +308,7 @@ class Election:
         """Discard the peers' progress from earlier terms: it could commit what no quorum holds."""
         # A pre-vote that began while the votes were on their way must not start another term.
         self.prevotes, self._votes_due_ms = None, self._local.now_ms
+        self._succession.is_leader_gone = False
         for state in self._members.peers.values():
             self._raft.next_indexes[state.node] = self._raft.noop_index
             self._raft.match_indexes[state.node] = 0
@@ -286,6 +322,27 @@ class Election:
     # ------------------------------------------------------------------- timers
 
     def due_ms(self) -> int:
+        """Return when to ask for pre-votes next."""
+        turn_ms, timeout_ms = self._turn_due_ms(), self._timeout_ms()
+        return timeout_ms if turn_ms is None else min(turn_ms, timeout_ms)
+
+    @property
+    def _goes_last(self) -> bool:
+        return self._local.is_witness or self._proposals.apply_backlog
+
+    def _turn_due_ms(self) -> int | None:
+        """Return this node's next turn to succeed a leader that is gone, or None.
+
+        A witness has none until it has had to refuse a data voter.
+        """
+        if not self._succession.is_leader_gone or not self._members.quorum_view.own:
+            return None
+        if self._local.is_witness and self._needed_ms <= self._detector.leader_contact_ms:
+            return None
+        due_ms = self._succession.due_ms(goes_last=self._goes_last)
+        return None if due_ms is None else max(due_ms, self._free_ms())
+
+    def _timeout_ms(self) -> int:
         """Return when to start an election, but not before a newly started node may vote.
 
         A witness lets the data voters go first, unless it has had to refuse one of them. A node
@@ -304,18 +361,33 @@ class Election:
         if self._raft.is_leader:
             if not self._detector.hears_quorum() or self._detector.disk_stalled():
                 self.step_down()
-        elif self._local.now_ms >= self._raft.election_deadline_s * 1000:
-            # The library's deadline is the earliest possible; other rules only postpone it.
-            if self._local.now_ms >= self.due_ms() and self.may_campaign:
+            return
+        # The library's deadline is the earliest possible; other rules only postpone it.
+        if self._local.now_ms >= self._raft.election_deadline_s * 1000:
+            if self._local.now_ms >= self._timeout_ms() and self.may_campaign:
                 if self._awaits_votes:
                     self._raft.postpone_election(self._local.now_ms)
                 else:
                     self._ask_for_prevotes()
+        if self._succession.is_leader_gone:
+            self._take_turn()
+
+    def _take_turn(self) -> None:
+        due_ms = self._turn_due_ms()
+        if due_ms is None or self._local.now_ms < due_ms:
+            return
+        self._succession.take_turn()
+        if self.prevotes is not None:
+            # The pre-votes so far still count.
+            self._request_votes(pre=True)
+        elif not self._awaits_votes:
+            self._ask_for_prevotes()
 
     def note_leader_contact(self) -> None:
         """Record a message from the leader, which ends a pre-vote."""
         self._detector.leader_contact_ms = self._votes_due_ms = self._local.now_ms
         self.prevotes = None
+        self._succession.is_leader_gone = False
 
     def step_down_if_stalled(self) -> None:
         """Step down if blocked for an election timeout, since another node may now be leader."""

@@ -24,6 +24,7 @@ from raftkv.engine.ready import (
     PeerBusy,
     PeerDown,
     PeerFitness,
+    PeerGone,
     PeerMessage,
     PeerSending,
     PeerUp,
@@ -138,6 +139,8 @@ class Engine:
             self.replication.resume(state, item.hello.last_index)
         elif type(item) is PeerDown:
             self._on_peer_down(item.node)
+        elif type(item) is PeerGone:
+            self.election.on_peer_gone(item.node)
         elif type(item) is PeerFitness:
             self.transfer.on_peer_fitness(item)
         elif type(item) is DiskSpace:

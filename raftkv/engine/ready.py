@@ -171,6 +171,12 @@ class PeerDown(NamedTuple):
     node: NodeId
 
 
+class PeerGone(NamedTuple):
+    """Engine input: a new connection to a peer ended unanswered. The peer may still be alive."""
+
+    node: NodeId
+
+
 class PeerMessage(Struct, frozen=True):
     """One message from an authenticated member, still encoded."""
 
@@ -273,6 +279,7 @@ class EntriesRead(NamedTuple):
 Inbound = (
     PeerUp
     | PeerDown
+    | PeerGone
     | PeerMessage
     | PeerBusy
     | PeerSending

@@ -60,6 +60,11 @@ class Rounds:
         self._heartbeat_round = self.latest
         self._members_version = self._members.version
 
+    @property
+    def awaits_heartbeat_replies(self) -> bool:
+        """Whether no quorum has replied to the last heartbeat yet."""
+        return self._quickest_missing > 0
+
     def knows_quickest(self) -> bool:
         """Whether `quickest` completes a quorum, and no link or member has changed since."""
         return self._quickest_missing == 0 and self._members_version == self._members.version

@@ -58,6 +58,8 @@ class PeerRouter:
             random_source=random.Random(source.getrandbits(64)),
             may_be_new_member=self._is_news,
             tls=credentials.peers,
+            is_leader=self._is_leader,
+            on_gone=self._peer_gone,
         )
 
     def attach(self, replica: Replica, clients: ClientListener, admin: AdminPort) -> None:
@@ -120,6 +122,12 @@ class PeerRouter:
     def _peer_down(self, node: NodeId) -> None:
         self._replica.peers.peer_down(node)
         self._clients.peer_down(node)
+
+    def _is_leader(self, node: NodeId) -> bool:
+        return self._replica.peers.follows(node)
+
+    def _peer_gone(self, node: NodeId) -> None:
+        self._replica.peers.peer_gone(node)
 
     def _on_frames(self, node: NodeId, frames: list[Frame]) -> None:
         size = 0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftkv.engine import messages
-from raftkv.engine.ready import PeerDown, PeerHello, PeerMessage, PeerSending, PeerUp, Ready
+from raftkv.engine.ready import PeerDown, PeerGone, PeerHello, PeerMessage, PeerSending, PeerUp, Ready
 from raftkv.errors import IdentityRefusedError, ProtocolError, StorageError
 from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster_manager import ClusterManager
@@ -99,6 +99,12 @@ class PeerInput:
         self._housekeeping.memory.lost(node)
         self._inbox.add(PeerDown(node))
         self._context.wake()
+
+    def peer_gone(self, node: NodeId) -> None:
+        """Called when a new connection to a member ends unanswered."""
+        if self.follows(node):
+            self._inbox.add(PeerGone(node))
+            self._context.wake()
 
     def peer_refused(self, node: NodeId, reason: RefusalReason) -> None:
         """Called when an authenticated node refuses to link with this one."""

@@ -178,6 +178,15 @@ class ReadPath:
             return None
         return ErrorReply(f"NOTAPPLIED stale {staleness_ms}")
 
+    def needs_round(self, bound_ms: int, floor_index: Index) -> bool:
+        """Whether this leader's lease has just ended, and only that would refuse a bounded read."""
+        context = self._context
+        return (
+            self._core.lease_has_just_ended(context.clock.now_ms())
+            and context.store.applied_index >= floor_index
+            and self.local_refusal(bound_ms, floor_index) is not None
+        )
+
     def staleness_ms(self) -> int | None:
         """Return an upper bound on the staleness of this node's store, or None if unknown."""
         return self._core.staleness_ms(

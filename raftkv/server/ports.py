@@ -188,6 +188,10 @@ class Reads(Protocol):
         """Return the error to reply if this node's store is too stale for a read, or None."""
         ...
 
+    def needs_round(self, bound_ms: int, floor_index: Index) -> bool:
+        """Whether this leader should confirm a bounded read by a round, rather than refuse it."""
+        ...
+
     def read_sliced(self, command: Command, slot: Completion, *, linearizable: bool) -> None:
         """Read the whole store incrementally, and resolve with the combined result."""
         ...

@@ -10,6 +10,7 @@ jittered, so that nodes that disconnected together do not reconnect in lockstep.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import random
 import ssl
@@ -101,6 +102,7 @@ class Dialer:
         self._up_since_s = 0.0
         self._link_ended = asyncio.Event()
         self._stopped = False
+        self._hurried = asyncio.Event()
         self._wanted = asyncio.Event()
         self._wanted.set()
         task = asyncio.get_running_loop().create_task(self._run())
@@ -126,6 +128,11 @@ class Dialer:
 
     def resume(self) -> None:
         """Dial again after `pause`."""
+        self._wanted.set()
+
+    def hurry(self) -> None:
+        """Make the next attempt without a delay, even after `pause`."""
+        self._hurried.set()
         self._wanted.set()
 
     def link_up(self, link: PeerLink) -> None:
@@ -172,6 +179,7 @@ class Dialer:
             while not self._wanted.is_set():
                 await self._wanted.wait()
             self._link_ended.clear()
+            self._hurried.clear()
             self._link = link = self._make_link()
             try:
                 await self._connect(link)
@@ -189,7 +197,9 @@ class Dialer:
             # address.
             HOST_CACHE.refresh(self._host)
             refused = link.handshake.state is HandshakeState.REFUSED
-            await asyncio.sleep(self._backoff.next_delay_s(refused=refused))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._backoff.next_delay_s(refused=refused)):
+                    await self._hurried.wait()
 
     async def _connect(self, link: PeerLink) -> None:
         """Try each resolved address in turn; raise the last error if all fail."""

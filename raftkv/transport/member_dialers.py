@@ -35,6 +35,7 @@ class MemberDialers:
         self._tls = tls
         self._dialers: dict[NodeId, Dialer] = {}
         self._missing_ticks: dict[NodeId, int] = {}
+        self._hurried: set[NodeId] = set()  # in this tick
 
     def get(self, node: NodeId) -> Dialer | None:
         return self._dialers.get(node)
@@ -91,7 +92,15 @@ class MemberDialers:
     def tick(self, missing: Iterable[NodeId]) -> None:
         """Count one more tick for the members without a link."""
         self._missing_ticks = {node: self._missing_ticks.get(node, 0) + 1 for node in missing}
+        self._hurried.clear()
         self.resume()
+
+    def hurry(self, node: NodeId) -> None:
+        """Dial a member at once, whatever its id; once a tick, since it may close every link."""
+        dialer = self._dialers.get(node)
+        if dialer is not None and node not in self._linked and node not in self._hurried:
+            self._hurried.add(node)
+            dialer.hurry()
 
     def resume(self) -> None:
         """Dial the members without a link, except those that still have time to dial first."""

@@ -421,8 +421,14 @@ class RequestDispatcher:
     def _read_local(self, pipeline: RequestPipeline, single: Single) -> int:
         """Read the local store, unless it is staler than the client allows."""
         requests, position, spec, command = single
-        spec.calls += 1
         session, replica = pipeline.session, self._replica
+        if (
+            session.bound_ms is not None
+            and self._leader_tracker.leads
+            and replica.reads.needs_round(session.bound_ms, session.floor_index)
+        ):
+            return self._read(pipeline, single)
+        spec.calls += 1
         is_bound = session.bound_ms is not None or session.floor_index > 0
         if spec.kind == _SLICED or GUARD.must_yield:
             value = None

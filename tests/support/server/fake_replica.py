@@ -280,6 +280,9 @@ class FakeReplica:
             return ErrorReply(f"NOTAPPLIED stale {self.stale_ms or 'unknown'}")
         return None
 
+    def needs_round(self, _bound_ms: int, _floor_index: Index) -> bool:
+        return False
+
     def staleness_ms(self) -> int | None:
         return self.stale_ms
 

@@ -87,6 +87,8 @@ class Node:
         self.port = port
         self.ups: list[tuple[str, PeerHello]] = []
         self.downs: list[str] = []
+        self.leader = ""
+        self.gone: list[str] = []
         self.receiving: list[str] = []
         self.batches: list[tuple[str, list[Frame]]] = []
         self.refusals: list[tuple[str, Refusal]] = []
@@ -108,6 +110,8 @@ class Node:
             random_source=random.Random(node_id),
             tls=tls,
             timing=timing,
+            is_leader=lambda peer: peer == self.leader,
+            on_gone=self.gone.append,
         )
 
     def _on_up(self, peer: NodeId, hello: PeerHello) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftkv.engine.core import EngineSettings
 from raftkv.engine.election import REFUSAL_MS
 from raftkv.engine.messages import Freshness, ReadIndexReply, ReadIndexRequest, decode
@@ -9,7 +11,7 @@ from raftkv.engine.ready import PeerHello, PeerUp, ReadsReady, Ready
 from raftkv.types import Index, LeaderTime, NodeId
 from tests.support.engine.harness import SETTINGS, Cluster
 
-LEASE_MS = REFUSAL_MS * 9 // 10
+LEASE_MS = 90
 
 
 def led() -> Cluster:
@@ -68,7 +70,7 @@ def test_no_promise_is_taken_to_be_longer_than_a_restart_keeps() -> None:
         boastful = cluster[name].core.hello()._replace(refusal_ms=60_000)
         cluster.step("A", [PeerUp(NodeId(name), boastful)])
     cluster.beat()
-    assert cluster["A"].engine.reads.lease_end_ms() <= cluster.now_ms + LEASE_MS
+    assert cluster["A"].engine.reads.lease_end_ms() <= cluster.now_ms + REFUSAL_MS * 9 // 10
 
 
 def test_a_lease_ends_when_a_transfer_begins() -> None:
@@ -142,10 +144,26 @@ def test_a_node_that_starts_does_not_stand_before_it_would_vote() -> None:
     assert cluster["B"].engine.election.prevotes == {NodeId("B")}
 
 
-def test_a_node_says_how_long_it_refuses() -> None:
-    assert Cluster("ABC")["A"].core.hello().refusal_ms == REFUSAL_MS
-    brisk = EngineSettings(heartbeat_ms=10, election_timeout_min_ms=60, election_timeout_max_ms=120)
-    assert Cluster("ABC", settings=brisk)["A"].core.hello().refusal_ms == 60
+@pytest.mark.parametrize(
+    ("heartbeat_ms", "timeout_ms", "promise_ms"),
+    [(50, 300, 100), (10, 90, 30), (50, 150, 100), (100, 750, 250), (500, 5000, REFUSAL_MS)],
+)
+def test_a_promise_is_a_third_of_the_timeout_or_two_heartbeats(heartbeat_ms, timeout_ms, promise_ms):
+    settings = EngineSettings(
+        heartbeat_ms=heartbeat_ms,
+        election_timeout_min_ms=timeout_ms,
+        election_timeout_max_ms=2 * timeout_ms,
+    )
+    assert Cluster("ABC", settings=settings)["A"].core.hello().refusal_ms == promise_ms
+
+
+def test_an_idle_leader_takes_the_replies_that_renew_its_lease_at_once() -> None:
+    cluster = led()
+    cluster.advance(SETTINGS.heartbeat_ms)
+    cluster.step("A")
+    assert cluster["A"].core.expects_replies()
+    cluster.settle(only="AB")
+    assert not cluster["A"].core.expects_replies()
 
 
 # --------------------------------------------------- read index of followers

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.transport.dialer import Backoff
 from raftkv.transport.handshake import Handshake, HandshakeState, RefusalReason
 from raftkv.transport.link import KIND_PING, KIND_PONG
 from tests.support.free_ports import free_port
@@ -60,6 +61,52 @@ async def test_dials_that_cross_leave_one_link_and_log_nothing_else(lead: int) -
         for node in nodes:
             assert [name for name, _ in node.observer.events] == ["peer_link_up"]
             assert node.mesh.counters()["links_refused_total"] == 0
+
+
+@pytest.fixture
+def no_retries(monkeypatch):
+    """Timing with which only a dial at once happens within a test."""
+    monkeypatch.setattr(Backoff, "next_delay_s", lambda *_, **__: 3600.0)
+    return replace(TIMING, tick_s=3600.0)
+
+
+@contextlib.asynccontextmanager
+async def led_by(position: int, timing):
+    """Yield a leader and its follower, which are linked."""
+    nodes = make_nodes(2, timing=timing)
+    async with Cluster(*nodes) as cluster:
+        await cluster.linked()
+        leader, follower = nodes[position], nodes[1 - position]
+        follower.leader = leader.id
+        yield leader, follower
+
+
+@pytest.mark.parametrize("position", [0, 1], ids=["lower id", "greater id"])
+async def test_a_leader_that_refuses_the_next_dial_is_reported_gone(position, no_retries):
+    async with led_by(position, no_retries) as (leader, follower):
+        await leader.mesh.stop()
+        await until(lambda: follower.gone)
+        assert follower.gone == follower.downs == [leader.id]
+
+
+async def test_a_leader_that_closes_the_next_dial_unanswered_is_reported_gone(no_retries):
+    async with led_by(1, no_retries) as (leader, follower):
+        leader.mesh.listener.stop()
+        proxy = await asyncio.start_server(lambda _, out: out.close(), "127.0.0.1", leader.port)
+        async with proxy:
+            leader.mesh.drop(follower.id, "a test")
+            await until(lambda: follower.gone)
+
+
+@pytest.mark.parametrize("position", [0, 1], ids=["lower id", "greater id"])
+async def test_a_living_leader_is_linked_again_at_once_but_not_in_a_loop(position, no_retries):
+    async with led_by(position, no_retries) as (leader, follower):
+        leader.mesh.drop(follower.id, "a test")
+        await until(lambda: len(follower.ups) == len(leader.ups) == 2)
+        leader.mesh.drop(follower.id, "a test")
+        await until(lambda: len(follower.downs) == 2)
+        await asyncio.sleep(0.05)
+        assert (len(follower.ups), follower.gone) == (2, [])
 
 
 @contextlib.asynccontextmanager

@@ -7,6 +7,7 @@ import pytest
 from raftkv.seams import NOT_LEADER, Completion, Failure
 from tests.support.cluster.wire import encode
 from tests.support.server.harness import Cluster, Node, pipeline
+from tests.support.server.simulated import ServedCluster
 
 
 class TestLevels:
@@ -286,3 +287,25 @@ class TestReadsByIndex:
         node.client().send("GET a")
         assert node.replica.indexed == []
         assert len(node.network.frames) == 1
+
+
+@pytest.mark.parametrize("level", ["lease", "bounded 20"])
+def test_a_leader_whose_lease_is_too_short_for_its_links_serves_reads_by_a_round(level):
+    cluster = ServedCluster()
+    client = cluster.client("leader")
+    cluster.ask(client, "SELECT 3", "SET k v", f"RAFT READS {level}")
+    cluster.sim.network.delay_ms = (50, 50)
+    cluster.sim.run(500)
+    for _ in range(5):
+        replies = cluster.ask(client, "GET k", "GET k", "KEYS *", "DBSIZE")
+        assert replies == [b"v", b"v", [b"k"], 1]
+
+
+def test_a_leader_that_has_long_heard_nobody_refuses_a_bounded_read_at_once():
+    cluster = ServedCluster()
+    client = cluster.client("leader")
+    cluster.ask(client, "RAFT READS bounded 20")
+    cluster.sim.network.delay_ms = (5000, 5000)
+    cluster.sim.run(450)
+    cluster.send(client, "GET k")
+    assert client.replies()[0].startswith("NOTAPPLIED stale")
