@@ -31,6 +31,7 @@ QUICK = {
     "E check-quorum": 0,
     "read without no-op": 0,
     "read rounds": 0,
+    "lease refused": 0,
     "fresh on arrival": 9,
     "expiry by the log": 0,
     "session image": 0,

@@ -10,6 +10,9 @@ arrive, but never on a newer link.
 
 In a throttled direction, frames arrive piece by piece, and the receiver is told of each piece.
 
+A node dials once as soon as a link breaks. The machine of a dead process usually refuses that, and
+so does a firewall between two live ones.
+
 Busy frames bypass the link: they can overtake any frame, and may be lost.
 """
 
@@ -36,12 +39,16 @@ if TYPE_CHECKING:
 RECENT = 6
 # Time between two reads in a throttled direction.
 PIECE_MS = 20
+# The other dials of a dead node go unanswered, as when its machine is gone too.
+REFUSED_SHARE = 0.8
 
 # Counter names for the frames of a broken link.
 FRAME_LATE = "frame_late"
 FRAME_COPIED = "frame_copied"
 FRAME_OF_DEAD = "frame_of_dead"
-KINDS = (FRAME_LATE, FRAME_COPIED, FRAME_OF_DEAD)
+DIAL_OF_DEAD = "dead_leader_refuses"
+DIAL_OF_LIVING = "living_leader_refuses"
+KINDS = (FRAME_LATE, FRAME_COPIED, FRAME_OF_DEAD, DIAL_OF_DEAD, DIAL_OF_LIVING)
 
 Direction = tuple[str, str]
 Frame = tuple[int, bytes]
@@ -72,6 +79,7 @@ class SimNetwork:
         slowness: Delay factor per direction.
         bandwidth: Bytes per millisecond of each throttled direction.
         stalled: Number of faults that stall each direction.
+        firewalls: Number of faults that refuse new links between each pair.
         happened: Frame counts, by `KINDS`.
         held_ms: End of the hold requested by busy frames, per direction.
     """
@@ -87,12 +95,14 @@ class SimNetwork:
         self.bandwidth: dict[Direction, int] = {}
         self._trickling: set[Direction] = set()
         self.stalled: Counter[Direction] = Counter()
+        self.firewalls: Counter[frozenset[str]] = Counter()
         self.happened: Counter[str] = Counter()
         self._links: dict[frozenset[str], _Link] = {}
         self._generation = 0
         self.delivered_ms: dict[Direction, float] = {}
         self.held_ms: dict[Direction, float] = {}
         self._side_dice = random.Random(f"side links of seed {world.seed}")
+        self._dial_dice = random.Random(f"dials of seed {world.seed}")
         self.sent = 0
         self.lost = 0
 
@@ -108,7 +118,7 @@ class SimNetwork:
         first, second = self.nodes[one], self.nodes[other]
         if pair in self._links or not first.alive or not second.alive:
             return
-        if (one, other) in self.stalled or (other, one) in self.stalled:
+        if self._is_cut(one, other) or self.firewalls[pair] > 0:
             self.connect_soon(one, other)
             return
         if not first.accepts(second) or not second.accepts(first):
@@ -126,6 +136,9 @@ class SimNetwork:
         first_hello, second_hello = first.replica.cluster.hello(), second.replica.cluster.hello()
         self._announce(link, one, other, second_hello)
         self._announce(link, other, one, first_hello)
+
+    def _is_cut(self, one: str, other: str) -> bool:
+        return (one, other) in self.stalled or (other, one) in self.stalled
 
     def _know_each_other(self, first: SimNode, second: SimNode) -> bool:
         known = first.knows(second), second.knows(first)
@@ -160,7 +173,32 @@ class SimNetwork:
             for here, there in ((one, other), (other, one)):
                 if self.nodes[here].alive:
                     self.nodes[here].replica.peers.peer_down(NodeId(there))
+                    self._dial_at_once(here, there)
         self.connect_soon(one, other)
+
+    def _dial_at_once(self, here: str, there: str) -> None:
+        node, pair = self.nodes[here], self._pair(here, there)
+        life, is_answered = node.life, self._dial_dice.random() < REFUSED_SHARE
+
+        def end() -> None:
+            is_dead = not self.nodes[there].alive and is_answered and not self._is_cut(here, there)
+            is_refused = pair not in self._links and (is_dead or self.firewalls[pair] > 0)
+            if is_refused and node.alive and node.life == life:
+                if node.replica.peers.follows(NodeId(there)):
+                    self.happened[DIAL_OF_LIVING if self.nodes[there].alive else DIAL_OF_DEAD] += 1
+                node.guarded(lambda: node.replica.peers.peer_gone(NodeId(there)))
+
+        self.world.after(2 * self._dial_dice.uniform(*self.delay_ms), end)
+
+    def refuse(self, one: str, other: str) -> None:
+        """Reset a link, and refuse new ones until `allow`."""
+        self.firewalls[self._pair(one, other)] += 1
+        self.disconnect(one, other)
+
+    def allow(self, one: str, other: str) -> None:
+        """Undo one `refuse`."""
+        pair = self._pair(one, other)
+        self.firewalls[pair] = max(0, self.firewalls[pair] - 1)
 
     def _settle(self, link: _Link, one: str, other: str) -> None:
         """Drop, delay or duplicate the frames of a broken link."""
@@ -348,7 +386,8 @@ class SimNetwork:
         return way in self.stalled or way in self.slowness or way in self.bandwidth
 
     def heal(self) -> None:
-        """Remove all stalls and slowdowns."""
+        """Remove all stalls, slowdowns and firewalls."""
+        self.firewalls.clear()
         held = sorted(self.stalled)
         self.stalled.clear()
         self.slowness.clear()

@@ -32,7 +32,7 @@ from tests.support.sim.checks.invariants import Violation
 from tests.support.sim.disk import SimDisk
 from tests.support.sim.faults.encryption_keys import KeyKeeper
 from tests.support.sim.faults.guard import watch_reads
-from tests.support.sim.faults.timeouts import with_other_timeouts
+from tests.support.sim.faults.timeouts import mix_promises, with_other_timeouts
 from tests.support.sim.network import NodeNetwork
 from tests.support.sim.workers import Crash, SimChecker, SimSyncer, SimWorker
 from tests.support.sim.world import SimClock
@@ -274,6 +274,8 @@ class SimNode:
             newest_cluster_version=self.cluster.versions.level_of(self.name),
         )
         self.cluster.versions.seen(self, self.replica.store)
+        if mix_promises(self.replica._core._engine.election, self.world.seed, self.life):
+            self.cluster.note("old_promise")
         self._watch()
         self.alive = True
         for other in sorted(self.cluster.network.nodes):

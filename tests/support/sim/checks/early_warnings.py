@@ -6,6 +6,7 @@ right nodes then fail in the right order. These checks report that:
 * a node without a committed entry could win an election;
 * a leader wrongly believes that a follower holds an entry or has answered a round;
 * a node votes twice in a term, even with a new disk, or a leader lacks votes;
+* a node is elected while another holds a read lease;
 * a node uses a configuration other than the last one in its log;
 * two membership changes are in progress at once;
 * a healthy, connected leader is deposed, even during an announced long command, or a leader without
@@ -115,6 +116,7 @@ class Foresight:
         if core.term not in self._elected:
             self._elected.add(core.term)
             self.a_leader_has_votes_of_a_quorum(node)
+            self.no_lease_outlasts_an_election(node)
         self.one_membership_change_at_a_time(node)
         self.acknowledged_means_held(node)
         self.a_confirmed_round_was_answered(node)
@@ -211,6 +213,17 @@ class Foresight:
                 "a_leader_has_votes_of_a_quorum",
                 f"{node.name} leads term {core.term} by votes of {given} among {voters}",
             )
+
+    def no_lease_outlasts_an_election(self, node: SimNode) -> None:
+        self._checks["no_lease_outlasts_an_election"] += 1
+        term = node.replica._core.term
+        for other in self._cluster.network.nodes.values():
+            if other.alive and other.replica._core.term < term:
+                if other.replica._core.lease_holds(other.clock.now_ms()):
+                    raise self._broken(
+                        "no_lease_outlasts_an_election",
+                        f"{node.name} leads term {term} while the lease of {other.name} holds",
+                    )
 
     # ------------------------------------------------------------------ copies
 

@@ -654,6 +654,44 @@ def answers_after_the_end(nemesis: Nemesis) -> Scheme:
             hold.release(breaks=world.chance(0.5))
 
 
+def refused_leader(nemesis: Nemesis) -> Scheme:
+    """A firewall resets and refuses the links of a leader, which goes on serving reads.
+
+    The followers take it for dead. Their last replies may have reached it late.
+    """
+    world, cluster = nemesis.world, nemesis.cluster
+    leader = cluster.leader()
+    if leader is None:
+        return
+    others = others_of(nemesis, leader)
+    has_come = successor(nemesis, leader, leader.replica.status().term)
+    refused: list[str] = []
+    holds = []
+    try:
+        if world.chance(0.3):
+            holds.append(nemesis.hold(between(set(others), {leader.name})))
+            yield world.random.uniform(20, 60)
+            holds.append(nemesis.hold(between({leader.name}, set(others))))
+            yield world.random.uniform(30, 90)
+            cluster.network.let_through(sorted(holds[0].ways))
+        for name in others[world.chance(0.2) :]:
+            cluster.network.refuse(leader.name, name)
+            refused.append(name)
+            if world.chance(0.2):
+                yield world.random.uniform(0, 40)
+        for moment in range(world.random.choice([10, 100, 130])):
+            now = cluster.leader()
+            if has_come() and now is not None and moment % 4 == 0:
+                nemesis.burst(now, 2, 1)
+            nemesis.probe_levels(leader)
+            yield 3.0
+    finally:
+        for name in refused:
+            cluster.network.allow(leader.name, name)
+        for hold in holds:
+            hold.release()
+
+
 def reads_in_a_minority(nemesis: Nemesis) -> Scheme:
     """A leader and a minority keep serving reads while the majority elects a new leader."""
     world, cluster = nemesis.world, nemesis.cluster
@@ -693,4 +731,5 @@ SCHEMES: tuple[Callable[[Nemesis], Scheme], ...] = (
     unheard_successor,
     answers_after_the_end,
     reads_in_a_minority,
+    refused_leader,
 )

@@ -1,7 +1,7 @@
 """Gives nodes different election timeouts, which change at restarts.
 
 A read lease relies on the other nodes' timeouts, so it could be wrong about a node with a shorter
-one, or one that restarted with a shorter one.
+one, or one that restarted with a shorter one. Some nodes also keep the longer promise of 0.5.0.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import random
 from dataclasses import replace
 
 from raftkv.config.schema import Config
+from raftkv.engine.election import REFUSAL_MS, Election
 
 # The maximum is fixed, because a check relies on when an isolated leader steps down.
 _MAX_MS = 600
@@ -23,3 +24,21 @@ def with_other_timeouts(config: Config, seed: int, life: int) -> Config:
     least_ms = 3 * config.timing.heartbeat_ms + 10
     timeouts_ms = (dice.choice([least_ms, 300, 330, 400]), _MAX_MS)
     return replace(config, timing=replace(config.timing, election_timeout_ms=timeouts_ms))
+
+
+def mix_promises(election: Election, seed: int, life: int) -> bool:
+    """In half of the seeds, let half of the starts vote as 0.5.0 does; return whether this does."""
+    dice = random.Random(f"promise of {election._local.node_id} in life {life} of seed {seed}")
+    if seed % 4 not in (1, 2) or dice.random() < 0.5:
+        return False
+
+    class Old(type(election)):
+        @property
+        def refusal_ms(self) -> int:
+            return min(REFUSAL_MS, self._settings.election_timeout_min_ms)
+
+        def on_peer_gone(self, node_id: str) -> None:
+            pass
+
+    election.__class__ = Old
+    return True

@@ -31,6 +31,15 @@ class _VotesAfterStart(Election):
         return 0
 
 
+class _VotesBeforePromiseEnds(Election):
+    """A refused connection is taken as proof that the leader is dead."""
+
+    def _free_ms(self) -> int:
+        if self._succession.is_leader_gone:
+            return self._local.started_ms + self.start_refusal_ms
+        return super()._free_ms()
+
+
 class _LeaseFromArrival(Rounds):
     """The lease counts from the arrival of a reply, not from the start of its round."""
 
@@ -128,6 +137,9 @@ def plant_all(
         _LeaseOutlivesTransfer
     )
     engine("lease restart", "a restarted node grants no vote for a while")(_VotesAfterStart)
+    engine("lease refused", "a node votes for nobody until its promise has ended")(
+        _VotesBeforePromiseEnds
+    )
     engine("lease arrival", "a read lease counts from the start of its round")(_LeaseFromArrival)
     engine("lease unproven", "a read lease ends when a quorum may vote again")(_LeaseWithoutVotes)
     core("lease without no-op", "a read lease requires a committed entry of the current term")(
