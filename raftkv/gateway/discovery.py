@@ -12,8 +12,9 @@ import contextlib
 import logging
 import time
 import weakref
-from collections.abc import Callable, Sequence
-from typing import Final, Protocol
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
+from typing import Any, Final, Protocol
 
 from raftkv.client.cluster_check import several_clusters
 from raftkv.client.protocol import Login, unreachable
@@ -60,6 +61,12 @@ class WatchedNode:
         self.stranded_since_s: float | None = None
         self.wake = asyncio.Event()
 
+    @property
+    def may_lead_next(self) -> bool:
+        """Whether it last answered as a voter with data that is not the leader."""
+        status = None if self.report is None or self.problem else self.report.status
+        return bool(status and status.role in ("follower", "candidate") and not status.is_witness)
+
 
 class Discovery:
     """The nodes of one cluster, as seen from the gateway.
@@ -75,6 +82,7 @@ class Discovery:
     Attributes:
         leader: Address of the leader; None if no node that answers is the leader.
         on_leader: Called with the address of each new leader.
+        companions: Each runs for every node, for as long as that is probed. Add them before `start`.
     """
 
     def __init__(
@@ -89,6 +97,7 @@ class Discovery:
     ) -> None:
         self.leader: str | None = None
         self.on_leader: Callable[[str], None] = lambda _address: None
+        self.companions: list[Callable[[WatchedNode], Coroutine[Any, Any, None]]] = []
         self._configured = tuple(addresses)
         self.login = login
         self._probes: weakref.WeakSet[Probe] = weakref.WeakSet()
@@ -194,9 +203,15 @@ class Discovery:
         for address in (*self._configured, *self._members):
             if address not in self._nodes:
                 node = self._nodes[address] = WatchedNode(address)
-                task = asyncio.create_task(self._watch(node))
-                self._tasks.add(task)
-                task.add_done_callback(self._tasks.discard)
+                watch = self._start(self._watch(node))
+                for companion in self.companions:
+                    watch.add_done_callback(partial(_cancel, self._start(companion(node))))
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
 
     async def _watch(self, node: WatchedNode) -> None:
         address = node.address
@@ -310,3 +325,7 @@ class Discovery:
                 'not the leader: set writes.on_follower = "proxy" on every node',
                 node.address,
             )
+
+
+def _cancel(task: asyncio.Task[None], _ended: object) -> None:
+    task.cancel()

@@ -3,7 +3,15 @@
 from __future__ import annotations
 
 from raftkv.engine import messages
-from raftkv.engine.ready import PeerDown, PeerGone, PeerHello, PeerMessage, PeerSending, PeerUp, Ready
+from raftkv.engine.ready import (
+    PeerDown,
+    PeerGone,
+    PeerHello,
+    PeerMessage,
+    PeerSending,
+    PeerUp,
+    Ready,
+)
 from raftkv.errors import IdentityRefusedError, ProtocolError, StorageError
 from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster_manager import ClusterManager

@@ -58,6 +58,7 @@ from raftkv.server.pipeline.run_builder import RunBuilder
 from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.push.delivery import PushDelivery
+from raftkv.server.resume.lead_polls import LeadPolls
 from raftkv.server.resume.liveness import GatewayLiveness
 from raftkv.server.resume.push_state import PositionTimer
 from raftkv.server.resume.session_requests import GatewaySessions
@@ -147,6 +148,7 @@ class Service(Generic[C]):
         self.client_services.logins.leader_busy_ms = self.peers.long_commands.leader_busy_ms
         self.gateway_sessions = GatewaySessions(replica)
         self._gateway_liveness = GatewayLiveness(self.client_services)
+        self._lead_polls = LeadPolls(self.leader_tracker, clock)
         self._position_timer = PositionTimer(self.clients)
         self._gather = RunBuilder(context).gather
         self._dispatcher = RequestDispatcher(
@@ -204,6 +206,7 @@ class Service(Generic[C]):
             internal_requests=requests,
             gateway_sessions=self.gateway_sessions,
             gateway_liveness=self._gateway_liveness,
+            lead_polls=self._lead_polls,
         )
 
     def _command_context(self, client: ReplySink) -> CommandContext:
@@ -283,6 +286,7 @@ class Service(Generic[C]):
         if self.leader_tracker.is_catching_up and self.leader_tracker.catch_up():
             self.peers.relay.take_early()
             self.context.holding.retry()
+            self._lead_polls.answer()
         if (
             self.leader_tracker.awaits_cluster_version
             and not self.replica.cluster.is_raising_cluster_version
@@ -336,6 +340,7 @@ class Service(Generic[C]):
         self.push.follow_setting()
         self.push.sentinel_events.leader_changed()
         self.peers.remote_subscriptions.leader_changed()
+        self._lead_polls.answer()
         self.context.holding.retry()
 
     def accepting_changed(self) -> None:
@@ -348,6 +353,7 @@ class Service(Generic[C]):
     def drain(self) -> None:
         """Accept no new requests, and close each connection after its last reply."""
         self.leader_tracker.draining = True
+        self._lead_polls.answer()
         self.client_services.hand_back_to_gateways()
         self.client_services.pauses.end()
         self.context.holding.retry()
@@ -366,6 +372,7 @@ class Service(Generic[C]):
         self.context.holding.retry()
         self.context.holding.refuse_late(now_ms)
         self._gateway_liveness.tick(now_ms)
+        self._lead_polls.answer()
         self.client_services.tick(now_ms)
         self.peers.forwarder.expire(now_ms)
         self.peers.relay.tick()

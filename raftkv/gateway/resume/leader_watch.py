@@ -19,6 +19,7 @@ from raftkv.client.protocol import unreachable
 from raftkv.errors import ProtocolError
 from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.probe import Probe
+from raftkv.gateway.resume.lead_poll import LeadPoll
 from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.gateway.routing import ProbeAnswer
 from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX, FIRST_PROTOCOL
@@ -74,6 +75,7 @@ class LeaderWatch:
         self.pool = SessionPool(self._wake.set)
         self._id = secrets.randbits(63)
         self._discovery = discovery
+        self._poll = LeadPoll(discovery)
         self._on_leader = on_leader
         self._previous: Leader | None = None
         self._confirmed_s = 0.0
@@ -103,8 +105,10 @@ class LeaderWatch:
                 _log.error("the connection to the leader failed", exc_info=outcome)
             address = self._address or ""
             self.problem = unreachable(address, outcome) if isinstance(outcome, Exception) else ""
+            # Only an attempt that confirmed no leader is not repeated at once.
+            pause_s = _RETRY_S if self.leader is None else 0
             self.leader = self._address = None
-            await asyncio.sleep(_RETRY_S)
+            await asyncio.sleep(pause_s)
 
     def _leader_found(self, address: str) -> None:
         """Leave a node as soon as another leads: fences make it unnecessary to wait for it."""
@@ -114,7 +118,7 @@ class LeaderWatch:
     async def _follow(self) -> None:
         node, _ = await self._discovery.next_node(leader_only=True)
         self._address = node.address
-        with contextlib.closing(self._discovery.probe_of(node.address)) as probe:
+        with contextlib.closing(self._poll.take(node)) as probe:
             report = await probe.ask()
             own_id: tuple[int, ...] = ()
             while report.status is None or report.status.is_leader:

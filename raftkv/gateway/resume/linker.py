@@ -14,6 +14,7 @@ from raftkv.client.tls import Tls, server_name
 from raftkv.gateway.probe import REPLY_S
 from raftkv.gateway.resume.leader_watch import Leader
 from raftkv.gateway.resume.node_link import NodeLink
+from raftkv.gateway.resume.spare_links import SpareLinks
 from raftkv.resp.gateway_frames import FIRST_PROTOCOL, PROTOCOL
 
 # For a client without an IP address; see `addresses_of`.
@@ -27,12 +28,14 @@ class Linker:
 
     Attributes:
         on_outcome: Called after each attempt, with whether it gave a link.
+        spares: Connections that are ready for a failover; None without TLS.
     """
 
     def __init__(self, login: Login | None, tls: Tls | None) -> None:
         self.login = login
         self._tls = tls
         self.on_outcome: Callable[[bool], None] = lambda _is_served: None
+        self.spares = None if tls is None else SpareLinks(self._open_spare, tls.context)
 
     def refusal(self, leader: Leader, verified_by: ssl.SSLContext | None) -> str:
         """Return why a client that was accepted with this context must not be served, or ""."""
@@ -66,24 +69,49 @@ class Linker:
     async def _open(
         self, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool
     ) -> NodeLink | str:
-        tls = self._tls
+        spare = self.spares.take(leader.node) if self.spares and is_resumed else None
         async with asyncio.timeout(REPLY_S):
-            _, link = await asyncio.get_running_loop().create_connection(
-                NodeLink,
-                *leader.endpoint,
-                ssl=None if tls is None else tls.context(),
-                server_hostname=None if tls is None else server_name(leader.node.address),
-            )
+            link = spare or await self._connect(leader.node.address, leader.endpoint)
             if leader.limits is None:
                 return link
             try:
                 refusal = await self._handshake(link, leader, addresses, is_resumed=is_resumed)
             except BaseException:
+                if self.spares and spare and spare.is_lost:
+                    self.spares.drop(leader.node)  # The others have probably broken with it.
                 link.abort()
                 raise
         if refusal:
             link.abort()
         return refusal or link
+
+    async def _connect(self, address: str, endpoint: tuple[str, int]) -> NodeLink:
+        tls = self._tls
+        _, link = await asyncio.get_running_loop().create_connection(
+            NodeLink,
+            *endpoint,
+            ssl=None if tls is None else tls.context(),
+            server_hostname=None if tls is None else server_name(address),
+        )
+        return link
+
+    async def _open_spare(self, address: str, endpoint: tuple[str, int]) -> NodeLink | None:
+        requests = self._after_login((b"RAFT", b"GATEWAY", b"SPARE"))
+        async with asyncio.timeout(REPLY_S):
+            link = await self._connect(address, endpoint)
+            try:
+                replies = await link.exchange(requests)
+            except BaseException:
+                link.abort()
+                raise
+        if replies[len(requests) - 1 :] == [b"+OK"]:
+            return link
+        link.abort()
+        return None
+
+    def _after_login(self, request: tuple[bytes, ...]) -> list[bytes]:
+        logins = [] if self.login is None else [encode_request((b"AUTH", *self.login))]
+        return [*logins, encode_request(request)]
 
     async def _handshake(
         self, link: NodeLink, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool
@@ -91,9 +119,7 @@ class Linker:
         operands = [leader.cluster_id.encode(), *addresses, b"%d" % is_resumed]
         if leader.protocol > FIRST_PROTOCOL:
             operands += (b"%d" % PROTOCOL, b"%d" % leader.gateway_id)
-        requests = [encode_request((b"RAFT", b"GATEWAY", b"CONNECT", *operands))]
-        if self.login is not None:
-            requests.insert(0, encode_request((b"AUTH", *self.login)))
+        requests = self._after_login((b"RAFT", b"GATEWAY", b"CONNECT", *operands))
         replies = await link.exchange(requests)
         error = next((reply for reply in replies if reply != b"+OK"), b"")
         if error.startswith(_FULL) and not is_resumed:

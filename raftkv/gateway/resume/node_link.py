@@ -55,6 +55,10 @@ class NodeLink(asyncio.Protocol):
         *replies, self._early = self._early.split(b"\r\n", len(requests))
         return replies
 
+    @property
+    def is_lost(self) -> bool:
+        return self._is_lost or self.transport.is_closing()
+
     def serve(self, owner: LinkOwner) -> None:
         self._owner = owner
         if self._early:

@@ -65,6 +65,9 @@ class Resumer:
         self.counters = counters
         self.read_ahead_bytes_max = read_ahead_bytes_max
         self.clients: set[ResumedClient] = set()
+        if linker.spares is not None:
+            linker.spares.wanted = lambda: None if self.watch.leader is None else len(self.clients)
+            discovery.companions.append(linker.spares.keep_at)
         self._discovery = discovery
         self._listen_tls = listen_tls
         self.hold_s = hold_s
@@ -218,6 +221,8 @@ class Resumer:
             self.watch.pool.to_close.clear()
         self._inherited_from.clear()
         self.link_check.follow(leader)
+        if self.linker.spares is not None:
+            self.linker.spares.leader_changed()
         if refusal := self.refusal(leader):
             _log.error("the gateway cannot serve clients: %s", refusal)
         elif leader.limits is None:

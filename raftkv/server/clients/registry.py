@@ -68,6 +68,8 @@ class ClientRegistry(Generic[C]):
 
     Attributes:
         by_number: Open connections by CLIENT ID.
+        spares: Idle connections that gateways keep for a failover. They are closed long before a
+            client could be refused for them.
         stalled: Clients that are not reading their replies.
         memory: Accounts for incomplete requests and unread replies.
         throttle: Delays input while too much is in flight.
@@ -89,6 +91,7 @@ class ClientRegistry(Generic[C]):
         observer: Observer,
     ) -> None:
         self.by_number: dict[int, C] = {}
+        self.spares: dict[C, None] = {}
         self.stalled: dict[C, OutputStall] = {}
         self.memory = ClientMemory(limits.maxmemory_clients, self._evicted)
         self.throttle = Throttle(flush_queue)
@@ -112,8 +115,8 @@ class ClientRegistry(Generic[C]):
     # ------------------------------------------------- connecting and closing
 
     def __len__(self) -> int:
-        """Return the number of clients, excluding those that have disconnected."""
-        return len(self.by_number) - len(self._left)
+        """Return the number of clients, excluding spares and those that have disconnected."""
+        return len(self.by_number) - len(self._left) - len(self.spares)
 
     def all(self) -> list[C]:
         """Return a copy of the open connections, so the set may change during iteration."""
@@ -129,7 +132,11 @@ class ClientRegistry(Generic[C]):
         """Whether the connection limit is reached, not counting disconnected clients."""
         count = len(self.by_number)
         left = min(len(self._left), LEFT_MAX)
-        return count - left >= self.clients_max or count >= self.clients_possible
+        return count - left - len(self.spares) >= self.clients_max or count >= self.clients_possible
+
+    @property
+    def has_room_for_spares(self) -> bool:
+        return 2 * len(self.by_number) <= self.places
 
     def add(self, client: C) -> None:
         """Register a client under a new, never reused CLIENT ID."""
@@ -137,6 +144,8 @@ class ClientRegistry(Generic[C]):
         self._last_number += 1
         client.number = self._last_number
         self.by_number[client.number] = client
+        if self.spares and not self.has_room_for_spares:
+            self.close_soon(self.spares.popitem()[0])
 
     def renumber(self, client: C, number: int) -> C | None:
         """Give a client another CLIENT ID. Return the one that had it, which gets the old id."""
@@ -161,6 +170,7 @@ class ClientRegistry(Generic[C]):
     def forget(self, client: C) -> None:
         """Unregister a closed connection."""
         self.let_go(client)
+        self.spares.pop(client, None)
         self.by_number.pop(client.number, None)
         self._left.discard(client.number)
         if self.emptied is not None and not self.by_number:
@@ -175,6 +185,7 @@ class ClientRegistry(Generic[C]):
     def close_soon(self, client: C) -> None:
         """Queue a disconnected client for closing; a few are closed per loop iteration."""
         self._left.add(client.number)
+        self.spares.pop(client, None)
         self._leaving.append(client)
         if not self._close_scheduled:
             self._close_scheduled = self._flush_queue.call_soon(self._close_some) is not None
@@ -225,6 +236,7 @@ class ClientRegistry(Generic[C]):
         if self.idle_seconds_max:
             for client in self.all():
                 idle_seconds = self.seconds - client.usage.active_second
-                if idle_seconds > self.idle_seconds_max and client.is_unused:
+                is_idle = idle_seconds > self.idle_seconds_max and client not in self.spares
+                if is_idle and client.is_unused:
                     self._statistics.connections_closed_idle += 1
                     client.close()

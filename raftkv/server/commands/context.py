@@ -33,6 +33,7 @@ from raftkv.server.ports import ReplicaControl
 from raftkv.server.push.event_delivery import EventDelivery
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.server.push.pubsub_relay import PubSubRelay
+from raftkv.server.resume.lead_polls import LeadPolls
 from raftkv.server.resume.liveness import GatewayLiveness
 from raftkv.server.resume.session_requests import GatewaySessions
 from raftkv.types import Member
@@ -63,6 +64,7 @@ class NodeContext:
         internal_requests: For RAFT BACKUP DONE.
         gateway_sessions: For RAFT GATEWAY.
         gateway_liveness: For its heartbeats.
+        lead_polls: For its long polls.
     """
 
     config: Config
@@ -88,6 +90,7 @@ class NodeContext:
     internal_requests: InternalRequests
     gateway_sessions: GatewaySessions
     gateway_liveness: GatewayLiveness
+    lead_polls: LeadPolls
 
 
 @dataclass(slots=True)

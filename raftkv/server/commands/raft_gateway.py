@@ -17,11 +17,17 @@ _ID_BYTES_MAX: Final = 64
 
 
 def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
-    """RAFT GATEWAY INFO [id] | CONNECT ... | OPEN count | RENEW ... | CLOSE ..."""
+    """RAFT GATEWAY INFO [id] | CONNECT ... | OPEN count | RENEW ... | CLOSE ... | AWAIT | SPARE"""
     node, session = context.node, context.client.session
     action, operands = arguments[2].upper(), arguments[3:]
     if session.gateway or session.is_page:
         raise CommandError("ERR RAFT GATEWAY needs a direct connection to a client port")
+    if action == b"AWAIT" and not operands:
+        context.client.exempt_from_quotas()
+        return DeferredResult(node.lead_polls.add)
+    if action == b"SPARE" and not operands:
+        context.client.keep_as_spare()
+        return "OK"
     if not node.leader_tracker.leads or node.leader_tracker.draining:
         raise CommandError("NOTAPPLIED not leader")
     if action == b"INFO" and len(operands) <= 1:

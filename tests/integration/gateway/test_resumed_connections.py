@@ -2,10 +2,13 @@
 
 import asyncio
 import contextlib
+import re
 import shutil
 import socket
 import struct
 import threading
+import time
+from unittest.mock import Mock
 
 import pytest
 import uvloop
@@ -19,6 +22,7 @@ from raftkv.gateway.tls import ListenerTls
 from raftkv.resp import gateway_frames as frames
 from raftkv.transport import output_stall
 from tests.support.cluster.processes import Cluster
+from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.tls import CLIENT, address_of, client_context, encrypt, make_certificates
 from tests.support.cluster.wire import Wire, encode
 from tests.support.waiting import wait_until
@@ -410,3 +414,32 @@ def test_a_full_gateway_is_not_ready(node):
         with Wire(gateway.address):
             wait_until(lambda: "max number of clients (1)" in gateway.unready_reason)
         wait_until(lambda: not gateway.unready_reason)
+
+
+def test_a_killed_leader_is_replaced_without_a_timeout_a_probe_or_a_handshake(
+    tmp_path, monkeypatch
+):
+    """With passwords and TLS everywhere. Nodes are probed only when a poll has been answered."""
+    timeout_ms, login = 2000, (b"gateway", b"GATEWAY_PASSWORD")
+    overrides = (f"timing.election_timeout_ms=[{timeout_ms}, 2200]",)
+    with (
+        ProductionCluster(tmp_path, overrides=overrides) as cluster,
+        contextlib.ExitStack() as stack,
+    ):
+        cluster.start()
+        leader, tls = cluster.wait_until_settled(), Tls(str(cluster.app.cacert))
+        gateway, _ = stack.enter_context(serving(cluster.addresses, login=login, tls=tls))
+        wires = [stack.enter_context(Wire(gateway.address)) for _ in range(5)]
+        for wire in wires:
+            assert wire.call("AUTH", "app", "APP_PASSWORD") == b"OK"
+        linker = gateway._resumer.linker
+        wait_until(lambda: sorted(map(len, linker.spares._links.values())) == [0, 5, 5])
+        monkeypatch.setattr(discovery, "_IDLE_S", 3600)
+        monkeypatch.setattr(discovery.Discovery, "_hurry", lambda *_: None)
+        since_s = time.monotonic()
+        wait_until(lambda: all(one.asked_s > since_s for one in gateway._discovery._reports()))
+        monkeypatch.setattr(linker, "_connect", Mock(side_effect=ConnectionError("a handshake")))
+        leader.kill()
+        assert [wire.call("INCR", "n") for wire in wires] == [1, 2, 3, 4, 5]
+        log = cluster.wait_for_leader().log_text()
+        assert int(re.findall(r"role=candidate .*silent_ms=(\d+)", log)[-1]) < timeout_ms

@@ -148,7 +148,9 @@ def test_a_node_that_starts_does_not_stand_before_it_would_vote() -> None:
     ("heartbeat_ms", "timeout_ms", "promise_ms"),
     [(50, 300, 100), (10, 90, 30), (50, 150, 100), (100, 750, 250), (500, 5000, REFUSAL_MS)],
 )
-def test_a_promise_is_a_third_of_the_timeout_or_two_heartbeats(heartbeat_ms, timeout_ms, promise_ms):
+def test_a_promise_is_a_third_of_the_timeout_or_two_heartbeats(
+    heartbeat_ms, timeout_ms, promise_ms
+):
     settings = EngineSettings(
         heartbeat_ms=heartbeat_ms,
         election_timeout_min_ms=timeout_ms,
