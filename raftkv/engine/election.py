@@ -41,7 +41,7 @@ from raftkv.types.disk_speed import HANGING_MS
 # to a leader. A node that restarts with shorter timeouts has forgotten its earlier promise, so a
 # leader must not rely on more than every restart guarantees.
 REFUSAL_MS: Final = 300
-# The promise is the least that a failover takes, so it is this part of the shortest timeout. A lease
+# No failover is shorter than the promise, so that is only a part of the shortest timeout. A lease
 # must last from one heartbeat to the replies to the next.
 _PROMISES_PER_TIMEOUT: Final = 3
 _PROMISED_HEARTBEATS_MIN: Final = 2

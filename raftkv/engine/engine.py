@@ -133,6 +133,10 @@ class Engine:
         if type(item) is PeerApplied:
             self.transfer.on_peer_applied(item)
             return
+        self._take_change(item)
+
+    def _take_change(self, item: Inbound) -> None:
+        """Handle a rare input, after which the members may count differently."""
         self.members.invalidate()
         if type(item) is PeerUp:
             state = self.members.on_peer_up(item.node, item.hello)

@@ -82,7 +82,7 @@ class Discovery:
     Attributes:
         leader: Address of the leader; None if no node that answers is the leader.
         on_leader: Called with the address of each new leader.
-        companions: Each runs for every node, for as long as that is probed. Add them before `start`.
+        companions: Each runs for every node while that is probed. Add them before `start`.
     """
 
     def __init__(

@@ -8,7 +8,6 @@ import socket
 import struct
 import threading
 import time
-from unittest.mock import Mock
 
 import pytest
 import uvloop
@@ -421,6 +420,10 @@ def test_a_killed_leader_is_replaced_without_a_timeout_a_probe_or_a_handshake(
 ):
     """With passwords and TLS everywhere. Nodes are probed only when a poll has been answered."""
     timeout_ms, login = 2000, (b"gateway", b"GATEWAY_PASSWORD")
+
+    async def refuse(*_):
+        raise ConnectionError("no handshakes")
+
     overrides = (f"timing.election_timeout_ms=[{timeout_ms}, 2200]",)
     with (
         ProductionCluster(tmp_path, overrides=overrides) as cluster,
@@ -438,7 +441,7 @@ def test_a_killed_leader_is_replaced_without_a_timeout_a_probe_or_a_handshake(
         monkeypatch.setattr(discovery.Discovery, "_hurry", lambda *_: None)
         since_s = time.monotonic()
         wait_until(lambda: all(one.asked_s > since_s for one in gateway._discovery._reports()))
-        monkeypatch.setattr(linker, "_connect", Mock(side_effect=ConnectionError("a handshake")))
+        monkeypatch.setattr(linker, "_connect", refuse)
         leader.kill()
         assert [wire.call("INCR", "n") for wire in wires] == [1, 2, 3, 4, 5]
         log = cluster.wait_for_leader().log_text()

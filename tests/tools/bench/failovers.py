@@ -104,7 +104,8 @@ class Counter:
                 self._writer.write(request)
                 for _ in range(depth):
                     reply = await self._reader.readline()
-                    assert reply[:1] == b":" and value in (None, int(reply[1:]) - 1), (reply, value)
+                    assert reply[:1] == b":", reply
+                    assert value in (None, int(reply[1:]) - 1), (reply, value)
                     value = int(reply[1:])
                 self.count += depth
                 self.sent_s = sent_s
