@@ -131,6 +131,10 @@ class Discovery:
         problems = (self._conflict, *(node.problem for node in self._nodes.values()))
         return "; ".join(filter(None, problems))
 
+    def answers_since(self, since_s: float) -> list[ProbeAnswer]:
+        """Return the answers to the probes that were sent after this time."""
+        return [one for one in self._all_reports() if one.asked_s > since_s]
+
     def release(self, client: RelayedClient) -> None:
         """Forget a connection that has closed."""
         for node in self._nodes.values():

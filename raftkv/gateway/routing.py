@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftkv.client.status import NodeStatus
-from raftkv.kv.catalog.cluster_version import GATEWAY_SESSIONS
+from raftkv.kv.catalog.cluster_version import GATEWAY_SESSIONS, PROVISIONAL_SETUP
 from raftkv.types.cluster_ids import RESTORED_REVISION_MIN
 
 # How long new connections wait for a leader before they are sent to another node.
@@ -113,3 +113,16 @@ def choose_node(reports: Sequence[ProbeAnswer], *, leaderless_s: float) -> Probe
         key=lambda one: (one.is_leaderless, -one.status.term if one.status else 0),
         default=None,
     )
+
+
+def nodes_for_setup(reports: Sequence[ProbeAnswer], cluster_id: str) -> list[ProbeAnswer]:
+    """Return the nodes that may answer the setup of clients, those with the newest data first."""
+    able = [
+        one
+        for one in reports
+        if one.status
+        and one.cluster_id == cluster_id
+        and not one.status.is_witness
+        and int(one.status.fields.get("level", 0)) >= PROVISIONAL_SETUP
+    ]
+    return sorted(able, key=lambda one: -one.revision)

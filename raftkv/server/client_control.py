@@ -502,6 +502,11 @@ class ClientControl:
         return user is not None and user.is_on
 
     @property
+    def knows_users(self) -> bool:
+        """False while a node that began empty replays users that may be long gone."""
+        return not self._services.context.replica.is_new
+
+    @property
     def default_needs_password(self) -> bool:
         """Whether the `default` user needs a password, according to this node's applied state."""
         return not self._services.accounts.users.by_name[DEFAULT].needs_no_password

@@ -21,6 +21,7 @@ from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
 from raftkv.gateway.resume.linker import Linker, addresses_of
 from raftkv.gateway.resume.node_link import NodeLink
 from raftkv.gateway.resume.notices import Notices
+from raftkv.gateway.resume.outage_setup import PendingSetup, pending_in, take_answer
 from raftkv.gateway.resume.saved_state import SavedClient
 from raftkv.gateway.resume.session_pool import NO_SESSION
 from raftkv.gateway.resume.unsent_output import UnsentOutput
@@ -377,6 +378,24 @@ class ResumedClient(asyncio.Protocol):
         self._leader.node.clients.add(self)
         self._link.send(preface)
         self.advance()
+
+    def pending_setup(self, leader: Leader) -> PendingSetup | None:
+        """Return a request that any node may answer, if this latest leader would admit it."""
+        is_ending = self._is_closed or self._is_finishing or self._input_has_ended
+        if is_ending or self.is_relayed or not self._is_writable:
+            return None
+        if self._host.linker.refusal(leader, self._verified_by):
+            return None
+        return pending_in(self._conversation, leader, self._addresses)
+
+    def setup_answered(self, leader: Leader, answer: list[frames.Frame]) -> bytes:
+        """Take the answer to `pending_setup`; return the saved state after it."""
+        if self._link is not None:
+            self._drop_link()
+        self._leader, self.stalled_since_s = leader, None
+        self.write(take_answer(self._conversation, answer))
+        self.advance()
+        return self._conversation.saved_state()
 
     # ------------------------------------------------------------ links
 

@@ -15,6 +15,7 @@ from raftkv.gateway.probe import REPLY_S
 from raftkv.gateway.resume.leader_watch import Leader
 from raftkv.gateway.resume.node_link import NodeLink
 from raftkv.gateway.resume.spare_links import SpareLinks
+from raftkv.gateway.routing import ProbeAnswer
 from raftkv.resp.gateway_frames import FIRST_PROTOCOL, PROTOCOL
 
 # For a client without an IP address; see `addresses_of`.
@@ -96,7 +97,21 @@ class Linker:
         return link
 
     async def _open_spare(self, address: str, endpoint: tuple[str, int]) -> NodeLink | None:
-        requests = self._after_login((b"RAFT", b"GATEWAY", b"SPARE"))
+        return await self._open_with(address, endpoint, b"SPARE")
+
+    async def open_for_setup(self, node: ProbeAnswer, addresses: tuple[bytes, ...]) -> NodeLink:
+        """Return a link on which a node answers only a client's setup; raise `OSError` if not."""
+        operands = (node.cluster_id.encode(), *addresses)
+        link = await self._open_with(node.address, node.endpoint, b"SETUP", *operands)
+        if link is None:
+            raise ConnectionError(f"{node.address} does not answer setup")
+        return link
+
+    async def _open_with(
+        self, address: str, endpoint: tuple[str, int], *words: bytes
+    ) -> NodeLink | None:
+        """Return a connection on which a node has accepted this RAFT GATEWAY request."""
+        requests = self._after_login((b"RAFT", b"GATEWAY", *words))
         async with asyncio.timeout(REPLY_S):
             link = await self._connect(address, endpoint)
             try:

@@ -18,6 +18,7 @@ from raftkv.gateway.resume.client import ResumedClient
 from raftkv.gateway.resume.leader_watch import UPGRADE_FIRST, Leader, LeaderWatch
 from raftkv.gateway.resume.link_check import LinkCheck
 from raftkv.gateway.resume.linker import Linker
+from raftkv.gateway.resume.outage_setup import OutageSetup
 from raftkv.gateway.resume.saved_state import SavedClient
 from raftkv.gateway.statistics import CLOSE_REASONS, Counters
 from raftkv.transport.read_ahead import leaves_room
@@ -77,6 +78,9 @@ class Resumer:
         self._warned_s: dict[str, float] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._inherited_from: set[str | None] = set()  # clusters; until a leader is confirmed
+        self._setup = OutageSetup(
+            linker, lambda: discovery.answers_since(time.monotonic() - _SILENT_S)
+        )
 
     @property
     def unready_reason(self) -> str:
@@ -130,6 +134,7 @@ class Resumer:
         """
         tasks, self._tasks = self._tasks, []
         count = sum(not client.is_ending for client in self.clients)
+        self._setup.stop()
         for client in tuple(self.clients):
             (client.leave if hands_over else client.finish)()
         with contextlib.suppress(TimeoutError):
@@ -159,9 +164,11 @@ class Resumer:
         else:
             self.counters.accepted += 1
             self.clients.add(client)
+            self._setup.opened(client)
 
     def closed(self, client: ResumedClient) -> None:
         self.clients.discard(client)
+        self._setup.forget(client)
 
     def note_closing(self, reason: str, error: str) -> None:
         self.counters.closed[reason] += 1
@@ -223,6 +230,7 @@ class Resumer:
         self.link_check.follow(leader)
         if self.linker.spares is not None:
             self.linker.spares.leader_changed()
+        self._setup.leader_changed(leader)
         if refusal := self.refusal(leader):
             _log.error("the gateway cannot serve clients: %s", refusal)
         elif leader.limits is None:
@@ -253,6 +261,7 @@ class Resumer:
                 self.measure()
             leader = self.watch.leader
             is_leader_silent = leader is None or _is_silent(leader.node, now_s)
+            self._setup.look(now_s, is_leader_silent=is_leader_silent)
             for client in tuple(self.clients):
                 client.check_output(int(_SWEEP_S * 1000))
                 client.report_outage(now_s, is_leader_silent=is_leader_silent)

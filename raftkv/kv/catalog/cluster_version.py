@@ -100,6 +100,7 @@ MEMORY_CAPACITY: Final = VERSION_6  # nodes report their capacity, and the leade
 UNDEFINED_PRODUCTS: Final = VERSION_6  # ZINTER treats infinity times zero as Redis does
 
 MEMORY_CEILING: Final = VERSION_7  # above a second limit, whatever adds data is undone
+PROVISIONAL_SETUP: Final = VERSION_7  # every leader checks a setup that another node answered
 SYNC_TIMES: Final = VERSION_7  # members tell each other how long their syncs take
 EXPECTED_BACKUPS: Final = VERSION_7  # a restored cluster remembers that backups were reported
 LARGE_RESULTS: Final = VERSION_7  # the sessions of gateways keep results of any size that fits

@@ -49,7 +49,7 @@ UNCONFIRMED: Final = _Unconfirmed("unconfirmed", b"")
 
 
 class ProvisionalChecker(AclChecker):
-    """Allows the commands in `ALLOWED` that the user's own checker allows, and no key."""
+    """Allows `ALLOWED` and RAFT GATEWAY SETUP as far as the user's own checker does; no key."""
 
     __slots__ = ("own",)
 
@@ -58,4 +58,6 @@ class ProvisionalChecker(AclChecker):
         self.own = own
 
     def refusal(self, args: Sequence[bytes]) -> AclRefusal | None:
-        return self.own.refusal(args) if name_of(args) in ALLOWED else UNCONFIRMED
+        name = name_of(args)
+        is_setup = name == b"RAFT|GATEWAY" and len(args) > 2 and args[2].upper() == b"SETUP"
+        return self.own.refusal(args) if is_setup or name in ALLOWED else UNCONFIRMED

@@ -63,6 +63,7 @@ class ClientSession:
         gateway: Address of the resuming gateway that the client comes through, or empty.
         gateway_protocol: The protocol version of that gateway; 0 without one.
         gateway_id: Names that gateway in its heartbeats; empty if it sends none.
+        is_setting_up: That gateway sends only the client's setup, which any node may answer.
         is_absent: That gateway is silent, so blocking commands pass the client over.
     """
 
@@ -82,6 +83,7 @@ class ClientSession:
         "is_redirect_target",
         "is_relayed",
         "is_remote",
+        "is_setting_up",
         "is_standalone",
         "is_subscribed",
         "is_tls",
@@ -112,7 +114,7 @@ class ClientSession:
         self.gateway = ""
         self.gateway_protocol = 0
         self.gateway_id = b""
-        self.is_absent = False
+        self.is_absent = self.is_setting_up = False
         self.selected: SelectedDatabase | None = None
         self.acl_checker: AclChecker | None = None
         self.reset()

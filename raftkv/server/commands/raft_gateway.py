@@ -8,6 +8,7 @@ from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import NOT_AN_INTEGER, SYNTAX_ERROR
 from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX, FIRST_PROTOCOL, PROTOCOL
 from raftkv.server.clients.runs import DeferredResult
@@ -17,7 +18,7 @@ _ID_BYTES_MAX: Final = 64
 
 
 def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
-    """RAFT GATEWAY INFO [id] | CONNECT ... | OPEN count | RENEW ... | CLOSE ... | AWAIT | SPARE"""
+    """RAFT GATEWAY INFO | CONNECT | OPEN | RENEW | CLOSE | AWAIT | SPARE | SETUP [argument ...]"""
     node, session = context.node, context.client.session
     action, operands = arguments[2].upper(), arguments[3:]
     if session.gateway or session.is_page:
@@ -28,6 +29,8 @@ def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
     if action == b"SPARE" and not operands:
         context.client.keep_as_spare()
         return "OK"
+    if action == b"SETUP" and len(operands) == 4:
+        return _set_up(context, operands)
     if not node.leader_tracker.leads or node.leader_tracker.draining:
         raise CommandError("NOTAPPLIED not leader")
     if action == b"INFO" and len(operands) <= 1:
@@ -66,8 +69,32 @@ def _describe(context: CommandContext) -> list[object]:
 
 
 def _connect(context: CommandContext, operands: list[bytes]) -> str:
-    """Hand the connection to a client. An empty `ip` and port 0 stand for the gateway's own."""
-    cluster_id, listen_port, ip, port, resumed, *announced = operands
+    """Hand the connection to a client."""
+    gateway, address = _addresses(context, operands[:4])
+    resumed, *announced = operands[4:]
+    is_resumed, session = _number(resumed) > 0, context.client.session
+    session.gateway_protocol = _number(announced[0]) if announced else FIRST_PROTOCOL
+    _watch(context, announced[1] if announced[1:] else b"")
+    context.client.serve_gateway(gateway, address, is_resumed=is_resumed)
+    return "OK"
+
+
+def _set_up(context: CommandContext, operands: list[bytes]) -> str:
+    """Hand the connection to a client for its setup alone; see `resume.setup_link`."""
+    gateway, address = _addresses(context, operands)
+    node, session = context.node, context.client.session
+    if context.is_witness or not node.clients.knows_users or node.leader_tracker.draining:
+        raise CommandError("NOTAPPLIED this node cannot answer the setup of clients")
+    if node.replica.status().level < cluster_version.PROVISIONAL_SETUP:
+        raise CommandError("NOTAPPLIED setup without a leader needs cluster version 7")
+    session.gateway_protocol, session.is_setting_up = PROTOCOL, True
+    context.client.serve_gateway(gateway, address, is_resumed=False)
+    return "OK"
+
+
+def _addresses(context: CommandContext, operands: list[bytes]) -> tuple[str, str]:
+    """Return those of the gateway and its client, for whom "" and port 0 mean the link's own."""
+    cluster_id, listen_port, ip, port = operands
     if cluster_id != context.node.replica.configuration.cluster_id.encode():
         raise CommandError("NOTAPPLIED this node belongs to another cluster")
     host, _, own_port = context.client.address.rpartition(":")
@@ -78,12 +105,7 @@ def _connect(context: CommandContext, operands: list[bytes]) -> str:
         except ValueError:
             raise CommandError("ERR the client's address must be an IP address") from None
         host = f"[{parsed}]" if parsed.version == 6 else str(parsed)
-    address = f"{host}:{_number(port) or own_port}"
-    is_resumed, session = _number(resumed) > 0, context.client.session
-    session.gateway_protocol = _number(announced[0]) if announced else FIRST_PROTOCOL
-    _watch(context, announced[1] if announced[1:] else b"")
-    context.client.serve_gateway(gateway, address, is_resumed=is_resumed)
-    return "OK"
+    return gateway, f"{host}:{_number(port) or own_port}"
 
 
 def _watch(context: CommandContext, gateway_id: bytes) -> None:

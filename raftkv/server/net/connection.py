@@ -43,6 +43,7 @@ from raftkv.server.diagnostics.traces import Trace
 from raftkv.server.pipeline.dispatch import SHUTTING_DOWN_REPLY
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.resume.gateway_link import GatewayLink
+from raftkv.server.resume.setup_link import SetupLink
 from raftkv.server.service import Service
 from raftkv.transport.fd_limit import Port, is_reserved
 from raftkv.transport.keepalive import keep_alive
@@ -639,7 +640,8 @@ class ClientConnection(asyncio.Protocol):
         """Read the frames of a resuming gateway from now on, and stand for its client."""
         self.client_address = client_address
         self.restore_database(0)
-        self._link = GatewayLink(self, self.service.client_services, gateway)
+        link_type = SetupLink if self.session.is_setting_up else GatewayLink
+        self._link = link_type(self, self.service.client_services, gateway)
         cast(HookedParser, self._parser).inner = self._link
 
     def recheck_gateway(self) -> None:

@@ -175,7 +175,9 @@ class RequestDispatcher:
 
     def execute(self, pipeline: RequestPipeline, requests: list[list[bytes]], position: int) -> int:
         """Execute the request at `position`; return how many requests it consumed, 0 to stop."""
-        if pipeline.numbering is not None and not self._leader_tracker.leads:
+        if pipeline.numbering is not None and not (
+            self._leader_tracker.leads or pipeline.session.is_setting_up
+        ):
             # A forward would not carry the request's number.
             pipeline.numbering.source.hand_back()
         if pipeline.quitting and pipeline.session.gateway:

@@ -47,10 +47,12 @@ class Settings(msgspec.Struct, array_like=True):
     lease_reads: bool
     bound_ms: int | None
     floor_index: Index
+    # No leader has admitted the client yet. Only written if true.
+    is_provisional: bool = False
 
 
 # The fields that are plain attributes of `ClientSession`.
-COPIED: Final = Settings.__struct_fields__[5:]
+COPIED: Final = Settings.__struct_fields__[5:-1]
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _SETTINGS: Final = msgspec.msgpack.Decoder(Settings)
 _TRANSACTION: Final = msgspec.msgpack.Decoder(tuple[dict[bytes, int], list[list[bytes]]])
@@ -66,6 +68,12 @@ class ConnectionState:
         # Each transaction has a dict of its own.
         self._watched = transaction.watched
         self._counts = (0, 0)
+
+    @property
+    def needs_admission(self) -> bool:
+        """Whether the gateway's state is provisional, and this link is one to the leader."""
+        is_provisional = self._settings is not None and self._settings.is_provisional
+        return is_provisional and not self._session.is_setting_up
 
     def changes(self) -> list[bytes]:
         """Return the frames for what has changed since the last call."""
@@ -88,9 +96,12 @@ class ConnectionState:
             transaction.has_failed,
             *[getattr(session, name) for name in COPIED],
         )
+        settings.is_provisional = session.is_setting_up
         if settings != self._settings:
             self._settings = settings
-            changes.append(encode_frame(frames.SETTINGS, 0, _ENCODER.encode(settings)))
+            fields = msgspec.structs.astuple(settings)
+            body = _ENCODER.encode(fields if settings.is_provisional else fields[:-1])
+            changes.append(encode_frame(frames.SETTINGS, 0, body))
         return changes
 
     def restore_transaction(self, body: bytes, table: CommandTable) -> None:

@@ -22,6 +22,7 @@ from typing import Final, Protocol
 import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
+from raftkv.kv.acl.checker import AUTH, AclRefusal
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.resp import gateway_frames as frames
@@ -250,7 +251,7 @@ class GatewayLink:
                     login.password,
                     checked,
                     is_abandoned=lambda: self._pipeline.quitting,
-                    needs_leader=True,
+                    needs_leader=not connection.session.is_setting_up,
                 )
             )
         elif self._pushes is not None:
@@ -271,9 +272,32 @@ class GatewayLink:
         elif isinstance(outcome, CommandError) and outcome.message == NO_LEADER:
             self.hand_back()
         else:
+            if self._state.needs_admission:
+                self._note_denial(AclRefusal(AUTH, login.user), login.user)
             self._refuse("its login is no longer valid")
 
+    def _admit(self) -> str:
+        """Check a setup that another node has answered, as for a new client; return what fails."""
+        connection, session = self._connection, self._connection.session
+        if session.database and session.acl_checker is not None:
+            refusal = session.acl_checker.refusal([b"SELECT", b"%d" % session.database])
+            if refusal is not None:
+                self._note_denial(refusal, session.user)
+                return "it may not select its database"
+        self._services.quotas.exempt(connection)
+        return "its quota has no room" if self._services.quotas.place(connection) else ""
+
+    def _note_denial(self, refusal: AclRefusal, user: bytes) -> None:
+        line = self._services.describe(self._connection).rstrip()
+        self._context.denials.add(refusal, user=user, context="toplevel", describe=lambda: line)
+
     def _restored(self) -> None:
+        if self._state.needs_admission:
+            if reason := self._admit():
+                self._refuse(reason)
+                return
+            admitted = [*self._state.changes(), encode_frame(frames.PUSHES)]
+            self._connection.send(admitted, is_framed=True)
         obstacle = None if self._pushes is None else self._pushes.restore()
         if obstacle is None:
             self._is_busy = False

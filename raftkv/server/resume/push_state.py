@@ -9,6 +9,7 @@ Runs only on the event loop thread.
 from __future__ import annotations
 
 import enum
+import secrets
 import struct
 from collections.abc import Sequence
 from typing import Any, Final
@@ -32,6 +33,8 @@ _NOWHERE: Final = _POSITION.pack(0, 0, 0, 0)
 _POSITION_INTERVAL_MS: Final = 1000
 _TICKS_PER_INTERVAL: Final = 16
 _IDS_PER_TERM: Final = 1 << 32
+# Other nodes draw ids of this many bits, above those of leaders and exact as floats.
+_RANDOM_ID_BITS: Final = 52
 _NAME_BYTES: Final = 64
 
 
@@ -73,6 +76,8 @@ class PushState:
         self._term = context.replica.term
         # No other leader issues this id, so the client can keep it.
         client_id = self._term * _IDS_PER_TERM + connection.number % _IDS_PER_TERM
+        if connection.session.is_setting_up:
+            client_id = 1 << _RANDOM_ID_BITS | secrets.randbits(_RANDOM_ID_BITS)
         services.clients.renumber(connection, client_id)
         self._changed: dict[tuple[str, bytes], None] = {}
         connection.mailbox.changed = self._changed
@@ -150,6 +155,11 @@ class PushState:
                 raise ProtocolError("subscriptions exceed limits.uncommitted_bytes_max")
         else:
             raise ProtocolError(f"unknown gateway frame {kind}")
+
+    @property
+    def will_track(self) -> bool:
+        """Whether `restore` would turn CLIENT TRACKING on."""
+        return self._options is not None and self._options.tracking is not None
 
     def restore(self) -> Obstacle | None:
         """Restore a client that has its login again, and queue the messages that it has missed."""

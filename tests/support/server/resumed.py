@@ -13,6 +13,7 @@ class ResumedClient:
 
     Attributes:
         ended: CLOSE or RELAY, once the node has sent that.
+        is_resumed: What it claims when it opens a link.
     """
 
     def __init__(
@@ -27,6 +28,7 @@ class ResumedClient:
         self.conversation = Conversation(pool)
         self.conversation.queue.set_limits(1 << 26, 1 << 20)
         self.link = self.ended = None
+        self.is_resumed = False
         self._awaits_node = False
         self._output = bytearray()
 
@@ -35,9 +37,8 @@ class ResumedClient:
         server = self.cluster.server("leader")
         self.cluster.sim.run_until(lambda: server.service.leader_tracker.leads)
         self.link = self.cluster.client("leader", self._gateway_user)
-        connect = (
-            f"RAFT GATEWAY CONNECT {server.replica.configuration.cluster_id} 6379 10.0.0.9 7 0"
-        )
+        cluster_id = server.replica.configuration.cluster_id
+        connect = f"RAFT GATEWAY CONNECT {cluster_id} 6379 10.0.0.9 7 {self.is_resumed:d}"
         assert self.cluster.ask(self.link, connect + self._announced) == [b"OK"]
         self._reader = frames.FrameReader()
         if state := self.conversation.saved_state():

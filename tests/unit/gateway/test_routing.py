@@ -1,9 +1,9 @@
-"""Which of two clusters an unpinned gateway uses."""
+"""Which of two clusters an unpinned gateway uses, and which nodes answer setup."""
 
 import pytest
 
 from raftkv.client.status import NodeStatus
-from raftkv.gateway.routing import ProbeAnswer, of_one_cluster
+from raftkv.gateway.routing import ProbeAnswer, nodes_for_setup, of_one_cluster
 
 
 def report(cluster, *, is_led):
@@ -24,3 +24,15 @@ def test_it_stays_with_its_cluster_unless_only_a_restored_one_has_a_leader(led, 
 def test_an_election_does_not_move_it_to_a_stranger(served):
     reports = [report(served, is_led=False), report("c", is_led=True)]
     assert of_one_cluster(reports, served) == reports[:1]
+
+
+def test_setup_goes_to_the_newest_node_of_the_cluster_that_has_users_and_version_7():
+    def node(name, **fields):
+        fields = {"cluster_id": "a", "level": 7, "revision": 1} | fields
+        status = NodeStatus(address=name, fields=fields)
+        return ProbeAnswer(address=name, endpoint=(name, 1), asked_s=0, status=status)
+
+    refusing = ProbeAnswer(address="refusing", endpoint=("", 1), asked_s=0, named_cluster="a")
+    reports = [node("behind"), node("newest", revision=2), node("old", level=6), refusing]
+    reports += [node("stranger", cluster_id="b"), node("witness", member_role="witness")]
+    assert [one.address for one in nodes_for_setup(reports, "a")] == ["newest", "behind"]
