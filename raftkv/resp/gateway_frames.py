@@ -11,9 +11,11 @@ from typing import Final
 from raftkv.errors import ProtocolError
 
 # What gateway and node announce to each other. It does not depend on the cluster's version.
-PROTOCOL: Final = 6
+PROTOCOL: Final = 7
 # That of release 0.4.0, which announces none.
 FIRST_PROTOCOL: Final = 5
+# The first with RAFT GATEWAY RESTORED, and with AWAY.
+COUNTS_PROTOCOL: Final = 7
 
 # A mark, the kind, a count whose meaning depends on the kind, and the size of the body.
 HEADER: Final = struct.Struct("<cBHQ")
@@ -28,6 +30,7 @@ SESSION_TTL_S: Final = 120
 BATCH: Final = 1  # `count` requests under new numbers
 RESENT: Final = 2  # a batch whose answer was lost
 END_OF_INPUT: Final = 3  # the client sends no more, and may be gone
+AWAY: Final = 4  # from protocol 7: this link will close, and another restore its subscriber
 
 # From the node.
 REPLIES: Final = 10  # a part of the answer

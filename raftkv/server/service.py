@@ -205,6 +205,7 @@ class Service(Generic[C]):
             shared_settings=SharedSettings(self.replica, requests),
             internal_requests=requests,
             gateway_sessions=self.gateway_sessions,
+            count_delay=self.push.count_delay,
             gateway_liveness=self._gateway_liveness,
             lead_polls=self._lead_polls,
         )
@@ -333,6 +334,7 @@ class Service(Generic[C]):
         """Retry waiting requests; after stepping down, close clients that must be redirected."""
         if self.leader_tracker.leader_changed():
             self.client_services.hand_back_to_gateways()
+            self.push.absent.expire(self.context.clock.now_ms(), leads=False)
             self.peers.relay.take_early()
             self.blocked.end_all(NOT_LEADER)
             for client in self.clients.all():

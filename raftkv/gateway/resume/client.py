@@ -134,6 +134,10 @@ class ResumedClient(asyncio.Protocol):
         """The node of a subscriber that cannot be resumed."""
         return self._leader.node if self._leader and self._is_relayed_subscriber else None
 
+    @property
+    def is_resumable_subscriber(self) -> bool:
+        return bool(self._conversation.subscriptions) and not self.is_relayed
+
     def held_bytes(self) -> int:
         held = self._conversation.held_bytes()
         if not self._is_gone:
@@ -345,6 +349,7 @@ class ResumedClient(asyncio.Protocol):
             self._host.counters.resumed += 1
             self._host.counters.subscribers_resumed += bool(conversation.subscriptions)
             self._awaits_node, self._restores = False, 0
+            self._host.watch.restore_report.settle(self)
             # With BCAST, other connections may have filled its cache since the link was lost.
             self.write(conversation.invalidation())
             self.advance()
@@ -602,6 +607,7 @@ class ResumedClient(asyncio.Protocol):
         self._is_closed = True
         self._drop_link()
         self._pool.waiting.pop(self.advance, None)
+        self._host.watch.restore_report.settle(self)
         self._conversation.abandon()
         self._conversation = Conversation(self._pool)
         if self._leader is not None:

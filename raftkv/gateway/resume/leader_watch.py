@@ -20,9 +20,10 @@ from raftkv.errors import ProtocolError
 from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.probe import Probe
 from raftkv.gateway.resume.lead_poll import LeadPoll
+from raftkv.gateway.resume.restore_report import RestoreReport
 from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.gateway.routing import ProbeAnswer
-from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX, FIRST_PROTOCOL
+from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX, COUNTS_PROTOCOL, FIRST_PROTOCOL
 
 UPGRADE_FIRST: Final = "the cluster's version is below 5: upgrade every node to 0.4.0 or later"
 _HEARTBEAT_S: Final = 1.0
@@ -73,6 +74,7 @@ class LeaderWatch:
         self.problem = ""
         self._wake = asyncio.Event()
         self.pool = SessionPool(self._wake.set)
+        self.restore_report = RestoreReport(self._wake.set)
         self._id = secrets.randbits(63)
         self._discovery = discovery
         self._poll = LeadPoll(discovery)
@@ -135,6 +137,8 @@ class LeaderWatch:
                     self.pool.clear()
                     await self._close_sessions(probe)
                     return
+                if leader.protocol >= COUNTS_PROTOCOL:
+                    await self._report_restored(probe)
                 if leader.limits is not None:
                     await self._close_sessions(probe)
                     await self._renew_sessions(probe)
@@ -156,6 +160,11 @@ class LeaderWatch:
             self._on_leader(leader)
         confirmation, self._confirmation = self._confirmation, asyncio.Event()
         confirmation.set()
+
+    async def _report_restored(self, probe: Probe) -> None:
+        while due := self.restore_report.due:
+            _results(await _ask(probe, b"RESTORED", *due[:BATCH_REQUESTS_MAX]))
+            del due[:BATCH_REQUESTS_MAX]
 
     async def _open_sessions(self, probe: Probe) -> None:
         if count := self.pool.wanted:

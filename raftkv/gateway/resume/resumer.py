@@ -238,6 +238,8 @@ class Resumer:
         self._elected_s = time.monotonic()
         for client in tuple(self.clients):
             client.leader_changed(leader)
+        subscribers = (client for client in self.clients if client.is_resumable_subscriber)
+        self.watch.restore_report.begin(self.watch.pool.ids(), subscribers)
 
     def _has_failed(self, node: WatchedNode, now_s: float) -> bool:
         """Whether another node has just been elected, and this one is silent or cut off."""

@@ -66,6 +66,10 @@ class SessionPool:
     def __len__(self) -> int:
         return len(self._all)
 
+    def ids(self) -> list[int]:
+        """Return the ids of all sessions that have not been closed."""
+        return [*(session.id for session in self._all), *self.to_close]
+
     def lend(self, now_s: float, retry: Callable[[], None]) -> Session | None:
         """Return a session or `NO_SESSION`; or return None, and call `retry` later."""
         while self._free:

@@ -44,6 +44,7 @@ from raftkv.kv.state.sessions import (
     FENCED,
     RESULT_BYTES_MAX,
     SESSION_BYTES_MAX,
+    SESSIONS_MAX,
     TOTAL_BYTES_MAX,
     WINDOW_NUMBERS_MAX,
     OnceSession,
@@ -55,6 +56,8 @@ from raftkv.types import NullArray
 _FIELD: Final = struct.Struct("<q?")
 # All gateways share it, so that sessions outlive a change of a gateway's user.
 GATEWAY_OWNER: Final = 1 << 62
+# Gateways get no session beyond so many. The rest is left to KV SESSION, which cannot do without.
+SHARED_SESSIONS_MAX: Final = SESSIONS_MAX * 4 // 5
 _ONCE: Final = int(Opcode.ONCE)
 _EXEC: Final = int(Opcode.EXEC)
 _SET: Final = int(Opcode.SET)

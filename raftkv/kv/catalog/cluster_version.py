@@ -104,6 +104,7 @@ PROVISIONAL_SETUP: Final = VERSION_7  # every leader checks a setup that another
 SYNC_TIMES: Final = VERSION_7  # members tell each other how long their syncs take
 EXPECTED_BACKUPS: Final = VERSION_7  # a restored cluster remembers that backups were reported
 LARGE_RESULTS: Final = VERSION_7  # the sessions of gateways keep results of any size that fits
+SETTLED_COUNTS: Final = VERSION_7  # the leader announces that it has restored all subscribers
 
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1

@@ -30,6 +30,7 @@ from raftkv.server.pipeline.internal_requests import InternalRequests
 from raftkv.server.pipeline.remote_calls import RemoteCalls
 from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import ReplicaControl
+from raftkv.server.push.count_delay import CountDelay
 from raftkv.server.push.event_delivery import EventDelivery
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.server.push.pubsub_relay import PubSubRelay
@@ -63,6 +64,7 @@ class NodeContext:
         shared_settings: For CONFIG SET of a cluster-wide parameter.
         internal_requests: For RAFT BACKUP DONE.
         gateway_sessions: For RAFT GATEWAY.
+        count_delay: For its reports of restored subscribers.
         gateway_liveness: For its heartbeats.
         lead_polls: For its long polls.
     """
@@ -89,6 +91,7 @@ class NodeContext:
     shared_settings: SharedSettings
     internal_requests: InternalRequests
     gateway_sessions: GatewaySessions
+    count_delay: CountDelay
     gateway_liveness: GatewayLiveness
     lead_polls: LeadPolls
 

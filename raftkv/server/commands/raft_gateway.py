@@ -18,7 +18,7 @@ _ID_BYTES_MAX: Final = 64
 
 
 def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
-    """RAFT GATEWAY INFO | CONNECT | OPEN | RENEW | CLOSE | AWAIT | SPARE | SETUP [argument ...]"""
+    """RAFT GATEWAY INFO | CONNECT | OPEN | RENEW | CLOSE | RESTORED | AWAIT | SPARE | SETUP ..."""
     node, session = context.node, context.client.session
     action, operands = arguments[2].upper(), arguments[3:]
     if session.gateway or session.is_page:
@@ -33,6 +33,8 @@ def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
         return _set_up(context, operands)
     if not node.leader_tracker.leads or node.leader_tracker.draining:
         raise CommandError("NOTAPPLIED not leader")
+    # It must see the sessions of earlier terms before any is opened or closed.
+    node.count_delay.follow_leader()
     if action == b"INFO" and len(operands) <= 1:
         if operands:
             _watch(context, operands[0])
@@ -49,6 +51,9 @@ def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
     if action == b"RENEW" and len(numbers) % 2 == 0:
         lowest_numbers = dict(zip(numbers[::2], numbers[1::2], strict=True))
         return DeferredResult(partial(sessions.renew, lowest_numbers))
+    if action == b"RESTORED":
+        node.count_delay.note_reported(numbers)
+        return "OK"
     if action == b"CLOSE":
         return DeferredResult(partial(sessions.close, numbers))
     raise CommandError(SYNTAX_ERROR)

@@ -192,7 +192,8 @@ class ClientConnection(asyncio.Protocol):
         self._release()
         if self.quotas:
             self.service.client_services.quotas.forget(self)
-        self.mailbox.clear()
+        if self._link is None or not self._link.keeps_subscriptions():
+            self.mailbox.clear()
         self.transaction.discard()
         if isinstance(self._parser, HookedParser):
             self.service.client_services.disconnected(self)

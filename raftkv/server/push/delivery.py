@@ -14,6 +14,7 @@ from raftkv.kv.commands.messages import message_command
 from raftkv.kv.state.settings import DURABLE_PUBSUB
 from raftkv.server.clients.memory_budget import MemoryBudget
 from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.push.absent_subscribers import AbsentSubscribers
 from raftkv.server.push.client_tracking import Tracking
 from raftkv.server.push.count_delay import CountDelay
 from raftkv.server.push.event_delivery import EventDelivery
@@ -52,6 +53,7 @@ class PushDelivery:
         self.events = EventDelivery(context, self.subscriptions)
         self._queue, self._table = self.events.queue, context.table
         self.count_delay = CountDelay(context)
+        self.absent = AbsentSubscribers()
         self._expects_setting = context.config.notifications.durable_pubsub
         self.follow_setting()
         addresses = context.leader_tracker.addresses
@@ -97,6 +99,7 @@ class PushDelivery:
         """Count dropped messages, and send the watches' progress."""
         self.events.tick()
         self.count_delay.follow_leader()
+        self.absent.expire(now_ms, leads=self._context.leader_tracker.leads)
         self._context.statistics.messages_dropped += self.subscriptions.matcher.renew()
         self.watches.tick(now_ms - self._ticked_ms)
         self._ticked_ms = now_ms

@@ -14,7 +14,7 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final
 
 import msgspec
 
@@ -33,10 +33,12 @@ from raftkv.types.peer_frames import PEER_SUBSCRIPTIONS
 # The position of its kind in `KINDS`, and the channel or pattern.
 _Name = tuple[int, bytes]
 # Body of a frame: whether it replaces all earlier counts, then rows of kind, name and count.
-# While `durable-pubsub` is on, it may also be `_RESEND`, or what PUBSUB has counted, by term.
+# While `durable-pubsub` is on, it may also be `_RESEND`, what PUBSUB has counted, by term, or from
+# cluster version 7 the term of a leader whose counts are settled.
 _RESEND: Final = 0
+# Do not constrain that int: with such a union, msgspec crashes the garbage collector.
 _BODY: Final = msgspec.msgpack.Decoder(
-    Literal[0]
+    int
     | dict[int, list[int]]
     | tuple[
         bool,
@@ -65,7 +67,8 @@ class _Peer:
         self.size_bytes = 0
         # None until all counts have been queued.
         self.unsent: dict[_Name, None] | None = None
-        self.must_reset = False
+        self.must_reset = self.is_repeating = False
+        self.announced_term = 0
 
 
 class RemoteSubscriptions:
@@ -107,6 +110,7 @@ class RemoteSubscriptions:
         self.flush()
 
     def peer_down(self, node: NodeId) -> None:
+        self._delay.missing.pop(node, None)
         if (peer := self._peers.pop(node, None)) is not None:
             self._forget(peer)
 
@@ -117,7 +121,9 @@ class RemoteSubscriptions:
             return
         self._leader = leader.id
         if previous is not None and previous in self._peers and self._is_durable:
-            self._forget(self._peers[previous])
+            peer = self._peers[previous]
+            self._delay.missing[previous], peer.is_repeating = peer.counts.copy(), False
+            self._forget(peer)
             self._network.send(previous, PEER_SUBSCRIPTIONS, msgspec.msgpack.encode(_RESEND))
             self._network.flush()
 
@@ -151,6 +157,12 @@ class RemoteSubscriptions:
         room = context.link_share_bytes
         has_sent = False
         counted, self._counted = self._counted, {}
+        term = context.replica.term
+        announces = (
+            context.table.logs_messages
+            and context.replica.store.cluster_version >= cluster_version.SETTLED_COUNTS
+            and self._delay.is_settled
+        )
         for node, peer in [*self._peers.items()]:
             if counted and network.queued_bytes(node) < room:
                 network.send(node, PEER_SUBSCRIPTIONS, msgspec.msgpack.encode(counted))
@@ -158,6 +170,9 @@ class RemoteSubscriptions:
             while network.queued_bytes(node) < room and (body := self._next_frame(peer)):
                 network.send(node, PEER_SUBSCRIPTIONS, body)
                 has_sent = True
+            if announces and peer.announced_term != term and network.queued_bytes(node) < room:
+                network.send(node, PEER_SUBSCRIPTIONS, msgspec.msgpack.encode(term))
+                peer.announced_term, has_sent = term, True
         if has_sent:
             network.flush()
 
@@ -187,6 +202,9 @@ class RemoteSubscriptions:
             if content == _RESEND:
                 peer.unsent, peer.must_reset = None, True
                 return
+            if isinstance(content, int):
+                self._delay.note_announced(content)
+                return
             if isinstance(content, dict):
                 for term, hashes in content.items():
                     self._delay.note_counted(term, hashes)
@@ -196,6 +214,10 @@ class RemoteSubscriptions:
                 self._forget(peer)
             for kind, name, count in rows:
                 self._set(peer, kind, name, count)
+            is_full = sum(len(name) + _COUNT_BYTES for _, name, _ in rows) >= _FRAME_BYTES
+            if (resets or peer.is_repeating) and not is_full:
+                self._delay.missing.pop(node, None)
+            peer.is_repeating = (resets or peer.is_repeating) and is_full
         except (msgspec.DecodeError, CommandError) as error:
             self._context.observer.event("publication_malformed", peer=node, error=str(error))
 

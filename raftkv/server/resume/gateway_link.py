@@ -98,6 +98,7 @@ class GatewayLink:
         self._is_relayed = self._input_has_ended = self._has_sent_part = False
         self._is_busy = False  # the gateway awaits an answer
         self._taken = 0  # requests that are being executed
+        self._away_id = 0  # the client's id, once the gateway has announced its return
         self._resent: list[Request] = []  # requests that wait for their fence
         self._changes_state = self.is_resuming = self._has_reported_block = False
         self._replies: list[bytes] = []
@@ -135,6 +136,8 @@ class GatewayLink:
                 elif kind == frames.END_OF_INPUT:
                     self._input_has_ended = True
                     self._pipeline.flush_soon()
+                elif kind == frames.AWAY:
+                    self._away_id = self._connection.number
                 elif self._is_busy:
                     raise ProtocolError("the previous gateway frame is not answered yet")
                 elif kind in (frames.BATCH, frames.RESENT):
@@ -436,6 +439,9 @@ class GatewayLink:
                 self._send_pushes(is_last=True)
             self._pipeline.quit()
             self.detach()
+            # Its subscriber may be restored before the socket has closed.
+            self._away_id = 0
+            self._connection.mailbox.clear()
             self._connection.abort()
 
     def farewell(self) -> bytes:
@@ -447,6 +453,17 @@ class GatewayLink:
         replies = self._pipeline.replies
         has_ended = self._taken > 0 and not (replies.writes_pending or replies.reads_pending)
         return b"".join(self._frame_of_replies(frames.CLOSE, has_ended))
+
+    def keeps_subscriptions(self) -> bool:
+        """Have those of a closed link counted until it is restored; False if none is expected."""
+        connection, context = self._connection, self._context
+        # A restored client has taken its id with it.
+        is_expected = self._away_id == connection.number and context.leader_tracker.leads
+        if is_expected:
+            self._services.push.absent.keep(
+                self._away_id, connection.mailbox, context.clock.now_ms()
+            )
+        return is_expected
 
     def detach(self) -> None:
         """Stop numbering requests, because the connection closes or is relayed from now on."""

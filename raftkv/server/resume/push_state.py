@@ -167,6 +167,7 @@ class PushState:
         if self._options is not None:
             self._restore_options(self._options)
         names, self._names, self.held_bytes = self._names, [[] for _ in KINDS], 0
+        was_counted = self._push.absent.release(connection.number)
         if any(names):
             self._push.events.catch_up()
         try:
@@ -178,7 +179,7 @@ class PushState:
         self._changed.clear()
         if first_refusal(connection, monitors=False, tracked=tracking.of(connection)) is not None:
             return Obstacle.DENIED
-        return self._replay() if any(names) else None
+        return self._replay(names, was_counted=was_counted) if any(names) else None
 
     def _restore_options(self, options: Options) -> None:
         connection, services = self._connection, self._services
@@ -196,7 +197,7 @@ class PushState:
             if connection.transaction.queue is not None:
                 tracked.see([[b"MULTI"], *connection.transaction.queue])
 
-    def _replay(self) -> Obstacle | None:
+    def _replay(self, names: list[list[bytes]], *, was_counted: bool) -> Obstacle | None:
         events, delay = self._push.events, self._push.count_delay
         pipeline = self._connection.pipeline
         index, number, term, time_ms = _POSITION.unpack(self._position)
@@ -206,10 +207,11 @@ class PushState:
         if not events.can_replay(position):
             return Obstacle.MISSED
         mailbox = self._connection.mailbox
-        if delay.has_overlooked(term, time_ms, [*mailbox.channels, *mailbox.shard_channels]):
+        channels = [*mailbox.channels, *mailbox.shard_channels]
+        if not was_counted and delay.has_overlooked(term, time_ms, channels):
             return Obstacle.OVERLOOKED
         events.replay(position, mailbox)
-        delay.note_restored()
+        delay.note_restored(names)
         pipeline.flush_soon()
         return Obstacle.NO_ROOM if pipeline.ending else None
 

@@ -6,19 +6,14 @@ Runs only on the event loop thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
 
 from raftkv.kv.apply.exactly_once import session_of_user
-from raftkv.kv.apply.gateway_sessions import GATEWAY_OWNER, session_field
+from raftkv.kv.apply.gateway_sessions import GATEWAY_OWNER, SHARED_SESSIONS_MAX, session_field
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.state.sessions import SESSIONS_MAX
 from raftkv.resp.gateway_frames import SESSION_TTL_S
 from raftkv.seams import DISK_FULL, STATES_DIFFER, Completion, Failure
 from raftkv.server.ports import Replica
-
-# The rest is left to KV SESSION, whose clients cannot do without.
-_SESSIONS_MAX: Final = SESSIONS_MAX * 4 // 5
 
 
 class _Collected:
@@ -49,7 +44,7 @@ class GatewaySessions:
         self.trusted_cas: Callable[[], list[bytes]] = list
 
     def open(self, count: int, slot: Completion) -> None:
-        count = min(count, _SESSIONS_MAX - self._replica.store.session_count)
+        count = min(count, SHARED_SESSIONS_MAX - self._replica.store.session_count)
         command = (int(Opcode.SESSION_OPEN), SESSION_TTL_S * 1000, GATEWAY_OWNER)
         self._propose([command] * count, slot)
 

@@ -1,4 +1,4 @@
-"""Resuming gateways and nodes of release 0.4.0 and of this tree, in every pairing."""
+"""Resuming gateways and nodes of earlier releases and of this tree, in every pairing."""
 
 import contextlib
 import re
@@ -17,7 +17,7 @@ from tests.support.programs import require_release
 pytestmark = pytest.mark.slow
 
 STEADY = ("timing.election_timeout_ms=[1000, 1500]",)
-# Which nodes run 0.4.0. The first leads until it is killed.
+# Which nodes run the earlier release. The first leads until it is killed.
 OLD_NODES = {"old": "n1 n2 n3", "new": "", "old to new": "n1", "new to old": "n2 n3"}
 
 

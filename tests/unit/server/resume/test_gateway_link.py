@@ -502,7 +502,7 @@ class TestLimits:
         assert (client.replies()[0][:18], client.ended) == ("ERR Protocol error", frames.CLOSE)
 
 
-@pytest.mark.parametrize("protocol", [5, 6])
+@pytest.mark.parametrize("protocol", [5, 6, 7])
 def test_gateway_and_node_learn_each_others_protocol(cluster, protocol):
     assert cluster.ask(cluster.client("leader"), "RAFT GATEWAY INFO")[0][5] == frames.PROTOCOL
     client = ResumedClient(cluster, protocol=protocol)

@@ -10,6 +10,7 @@ from raftkv.config.schema import NotificationsConfig
 from raftkv.kv.state import event_queue, recent_messages
 from raftkv.resp import gateway_frames as frames
 from raftkv.server.push import replay_index
+from raftkv.server.push.absent_subscribers import ABSENCE_MS_MAX
 from raftkv.server.push.count_delay import DELAY_MS_MAX, DELAY_MS_MIN
 from tests.support.repo import GOLDEN
 from tests.support.server.harness import Client
@@ -377,6 +378,106 @@ class TestGaps:
         client.ask(f"SUBSCRIBE {channel}")
         assert client.ended == frames.RELAY
         assert b" resumable=0" in direct(cluster, "CLIENT LIST")[0]
+
+
+def report(cluster, client):
+    ids = " ".join(map(str, client.pool.ids()))
+    assert direct(cluster, f"RAFT GATEWAY RESTORED {ids}") == [OK]
+
+
+def count_within(cluster, asker, duration_ms):
+    cluster.sim.run(duration_ms)
+    return [reply[1] for reply in asker.replies()]
+
+
+class TestEndOfTheWait:
+    @pytest.mark.parametrize("via", ["leader", "follower"])
+    @pytest.mark.parametrize("change", ["kill", "transfer", "silence"])
+    def test_pubsub_waits_until_every_gateway_has_reported(self, cluster, via, change):
+        clients, old = [subscribed(cluster), subscribed(cluster)], cluster.sim.leader()
+        cluster.sim.run(100)
+        if change == "transfer":
+            direct(cluster, f"RAFT TRANSFER {cluster.server('follower').node.name}")
+        elif change == "kill":
+            cluster.kill_leader()
+        else:
+            cut_off(cluster, old.name)
+        cluster.sim.run_until(lambda: cluster.sim.leader() not in (None, old))
+        cluster.sim.run(100)
+        others = set(cluster.servers) - {old.name, cluster.sim.leader().name}
+        asker = cluster.client(via) if via == "leader" else Client(cluster.servers[others.pop()])
+        cluster.send(asker, "PUBSUB NUMSUB c")
+        for client in clients:
+            assert count_within(cluster, asker, 200) == []
+            client.lose(node_notices=False)
+            client.listen(0)
+            report(cluster, client)
+        assert count_within(cluster, asker, 700 if change == "silence" else 200) == [2]
+
+    def test_a_gateway_that_does_not_report_is_awaited_as_long_as_before(self, cluster):
+        new, old = subscribed(cluster), ResumedClient(cluster, protocol=6)
+        old.ask("SUBSCRIBE c")
+        fail_over(cluster, new, old)
+        new.listen()
+        report(cluster, new)
+        # A gateway also closes sessions that it has not renewed during a long outage.
+        direct(cluster, f"RAFT GATEWAY CLOSE {old.pool.ids()[0]}")
+        asker = cluster.client("leader")
+        cluster.send(asker, "PUBSUB NUMSUB c")
+        assert count_within(cluster, asker, DELAY_MS_MIN - 400) == []
+        old.listen()
+        assert count_within(cluster, asker, 1000) == [2]
+
+    def test_pubsub_waits_for_a_silent_leader_that_had_subscribers_of_its_own(self, cluster):
+        client, old = subscribed(cluster), cluster.sim.leader()
+        direct(cluster, "SUBSCRIBE c")
+        cluster.sim.run(100)
+        cut_off(cluster, old.name)
+        client.lose(node_notices=False)
+        cluster.sim.run_until(lambda: cluster.sim.leader() not in (None, old))
+        client.listen()
+        report(cluster, client)
+        asker = cluster.client("leader")
+        cluster.send(asker, "PUBSUB NUMSUB c")
+        assert count_within(cluster, asker, 300) == []
+        cluster.sim.network.heal()
+        assert count_within(cluster, asker, 700) == [2]
+
+
+class TestAbsentSubscribers:
+    def leave(self, cluster):
+        client = subscribed(cluster, "SUBSCRIBE c", "PSUBSCRIBE c*")
+        client.link.send(frames.encode_frame(frames.AWAY))
+        client.lose()
+        cluster.sim.run(200)
+        return client
+
+    @pytest.mark.parametrize("via", ["leader", "follower"])
+    def test_a_subscriber_counts_once_while_its_gateway_restarts(self, cluster, via):
+        client, requests = self.leave(cluster), ["PUBSUB NUMSUB c", "PUBSUB NUMPAT", "PUBLISH c m"]
+        cluster.sim.run(DELAY_MS_MAX)
+        for _ in range(2):
+            assert cluster.ask(cluster.client(via), *requests) == [[b"c", 1], 1, 2]
+            assert (texts(client.listen(200)), client.ended) == (["m", "m"], None)
+
+    @pytest.mark.parametrize("end", ["time", "transfer"])
+    def test_a_subscriber_that_does_not_return_is_forgotten(self, cluster, end):
+        self.leave(cluster)
+        service = cluster.server("leader").service
+        if end == "time":
+            cluster.sim.run(ABSENCE_MS_MAX)
+        else:
+            direct(cluster, f"RAFT TRANSFER {cluster.server('follower').node.name}")
+        assert (service.push.subscriptions.channels, service.memory_budget.used_bytes) == ({}, 0)
+
+    def test_a_link_that_closes_after_its_successor_was_restored_does_not_count(self, cluster):
+        client = subscribed(cluster)
+        old = client.link
+        old.send(frames.encode_frame(frames.AWAY))
+        client.lose(node_notices=False)
+        client.listen()
+        old.lose()
+        assert direct(cluster, "PUBLISH c m") == [1]
 
 
 class TestCounts:
