@@ -123,6 +123,10 @@ class Store(Protocol):
         """Number of exactly-once sessions."""
         ...
 
+    def gateway_session_ids(self) -> set[int]:
+        """Return the ids of the sessions that resuming gateways hold."""
+        ...
+
     def take_denied(self) -> Sequence[tuple[bytes, AclRefusal]]:
         """Return the store's ACL denials since the last call, each with its username."""
         ...

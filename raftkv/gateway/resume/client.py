@@ -527,6 +527,9 @@ class ResumedClient(asyncio.Protocol):
         self._is_finishing = self._is_leaving = True
         self._update_reading()
         link, conversation = self._link, self._conversation
+        is_known = self._leader is not None and self._leader.protocol >= frames.COUNTS_PROTOCOL
+        if link and is_known and (conversation.subscriptions or conversation.batch):
+            link.send(encode_frame(frames.AWAY))
         if link and conversation.batch and name_of(conversation.queue.requests[0]) in _BLOCKING:
             self._is_unblocking = True
             link.send(encode_frame(frames.END_OF_INPUT))

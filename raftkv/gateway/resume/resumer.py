@@ -19,7 +19,8 @@ from raftkv.gateway.resume.leader_watch import UPGRADE_FIRST, Leader, LeaderWatc
 from raftkv.gateway.resume.link_check import LinkCheck
 from raftkv.gateway.resume.linker import Linker
 from raftkv.gateway.resume.outage_setup import OutageSetup
-from raftkv.gateway.resume.saved_state import SavedClient
+from raftkv.gateway.resume.saved_state import SavedClient, SavedSession
+from raftkv.gateway.resume.session_pool import Session
 from raftkv.gateway.statistics import CLOSE_REASONS, Counters
 from raftkv.transport.read_ahead import leaves_room
 from raftkv.transport.tls_recheck import CertificateRecheck
@@ -122,7 +123,10 @@ class Resumer:
                 connecting.append(connect(connection, ResumedClient(self, saved)))
             except ProtocolError:
                 connection.close()
-            if saved.conversation.batch is not None:
+            if (free := saved.session) is not None:
+                session = Session(free.id, free.renewed_s, free.first)
+                self.watch.pool.take_over(session, is_free=True)
+            if saved.conversation.batch is not None or free is not None:
                 self._inherited_from.add(saved.cluster_id)
         await asyncio.gather(*connecting)
         self.measure()
@@ -139,9 +143,15 @@ class Resumer:
             (client.leave if hands_over else client.finish)()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_DRAIN_S):
+                # The event loop sends what the links were given only after this iteration.
+                await asyncio.sleep(0.001)
                 while not all(hands_over and client.has_left for client in self.clients):
                     await asyncio.sleep(0.01)
+        has_subscribers = any(client.is_resumable_subscriber for client in self.clients)
         kept = [one for client in tuple(self.clients) if hands_over and (one := client.hand_over())]
+        carrier = next((saved for _, saved in kept if saved.cluster_id is not None), None)
+        if carrier and has_subscribers and (free := self.watch.pool.hand_over_free()):
+            carrier.session = SavedSession(free.id, free.renewed_s, free.first)
         if hands_over:
             _log.info("handing over %d of %d clients", len(kept), count)
         for client in tuple(self.clients):

@@ -61,19 +61,29 @@ class SavedConversation(msgspec.Struct):
         return "SavedConversation(...)"
 
 
-class SavedClient(msgspec.Struct):
+class SavedSession(msgspec.Struct):
+    """A session without a batch, and its next number."""
+
+    id: _Number
+    renewed_s: float
+    first: _Number
+
+
+class SavedClient(msgspec.Struct, omit_defaults=True):
     """One connection.
 
     Attributes:
         cluster_id: That of its leaders; None if it has had none.
         unsent: Output that its socket has not taken yet.
         notices: The number of maintenance notices so far.
+        session: One client has it if any subscribes, so that a new leader knows of the gateway.
     """
 
     cluster_id: str | None
     conversation: SavedConversation
     unsent: list[bytes]
     notices: Annotated[int, msgspec.Meta(ge=0)]
+    session: SavedSession | None = None
 
     def __repr__(self) -> str:
         return "SavedClient(...)"

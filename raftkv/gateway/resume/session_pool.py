@@ -102,9 +102,18 @@ class SessionPool:
         """Leave a lent session open for the gateway's next process."""
         self._all.discard(session)
 
-    def take_over(self, session: Session) -> None:
-        """Keep up a session that the previous process has lent."""
+    def hand_over_free(self) -> Session | None:
+        """Leave a free session open for the next process, if there is one."""
+        if not self._free:
+            return None
+        self.hand_over(self._free[-1])
+        return self._free.pop()
+
+    def take_over(self, session: Session, *, is_free: bool = False) -> None:
+        """Keep up a session that the previous process has left open."""
         self._all.add(session)
+        if is_free:
+            self._free.append(session)
 
     def clear(self) -> None:
         """Have all sessions closed."""

@@ -458,7 +458,8 @@ class GatewayLink:
         """Have those of a closed link counted until it is restored; False if none is expected."""
         connection, context = self._connection, self._context
         # A restored client has taken its id with it.
-        is_expected = self._away_id == connection.number and context.leader_tracker.leads
+        is_away = self._away_id == connection.number and connection.session.is_subscribed
+        is_expected = is_away and context.leader_tracker.leads
         if is_expected:
             self._services.push.absent.keep(
                 self._away_id, connection.mailbox, context.clock.now_ms()

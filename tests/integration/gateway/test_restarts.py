@@ -98,13 +98,16 @@ def test_sigusr2_keeps_every_kind_of_client(node, start, connect):
             busy.send(encode("INCR", "n") * 20)
             time.sleep(0.005)
         wait_until_blocked(gateway, node, 0)
-        for request in ("SET changed 1", "PUBLISH news gap", "LPUSH jobs a b", "XADD s 1-1 k v"):
+        gateway.wait_until(lambda: node.call("CLIENT", "LIST", "TYPE", "pubsub") == b"")
+        counts = node.call("PUBSUB", "NUMSUB", "news")[1], node.call("PUBLISH", "news", "gap")
+        for request in ("SET changed 1", "LPUSH jobs a b", "XADD s 1-1 k v"):
             node.call(*request.split())
 
     assert [named.call("CLIENT", "GETNAME"), named.call("GET", "a")] == [b"kept", b"1"]
     assert named.call("CLIENT", "ID") == client_id
     assert [intact.call("EXEC"), conflicting.call("EXEC")] == [[1], None]
     assert subscriber.read() == [b"message", b"news", b"gap"]
+    assert (*counts, node.call("PUBSUB", "NUMSUB", "news")[1]) == (1, 1, 1)
     assert caching.read() == [b"invalidate", None]
     assert (worker.read(), node.call("LLEN", "jobs")) == ([b"jobs", b"a"], 1)
     assert reader.read() == [[b"s", [[b"1-1", [b"k", b"v"]]]]]
@@ -118,6 +121,17 @@ def test_sigusr2_keeps_every_kind_of_client(node, start, connect):
     assert is_closed(relayed)
     assert gateway.has_logged("handing over 11 of 12 clients")
     assert "Traceback" not in gateway.log.read_text()
+
+
+def test_one_session_tells_a_new_leader_of_the_subscribers_during_a_restart(node, start, connect):
+    gateway = start()
+    connect(gateway, "SUBSCRIBE news")
+    newest = max(node.call("KV", "SESSION", "LIST"))
+    # Only this gateway's sessions may tell of it.
+    node.call("RAFT", "GATEWAY", "CLOSE", *range(newest - 7))
+    with gateway.restarting():
+        gateway.wait_until(lambda: len(node.call("KV", "SESSION", "LIST")) <= 1)
+        assert len(node.call("KV", "SESSION", "LIST")) == 1
 
 
 def test_a_broken_installation_is_refused_and_a_new_one_is_loaded(node, start, connect, tmp_path):

@@ -14,7 +14,7 @@ import uvloop
 
 from raftkv.client.tls import Tls
 from raftkv.gateway import discovery
-from raftkv.gateway.resume import conversation, resumer, session_pool
+from raftkv.gateway.resume import conversation, leader_watch, resumer, session_pool
 from raftkv.gateway.resume.client import ResumedClient
 from raftkv.gateway.server import Gateway
 from raftkv.gateway.tls import ListenerTls
@@ -151,6 +151,30 @@ def test_subscribers_are_counted_as_resumed_or_closed(durable, node, served):
     node.start()
     assert wire.read_to_end() == b""
     assert (statistics().subscribers_resumed_total, statistics().subscribers_closed_total) == (1, 1)
+
+
+def test_the_gateway_reports_its_sessions_once_its_subscribers_are_back(
+    durable, node, served, monkeypatch
+):
+    wire, statistics = served
+    wire.call("SUBSCRIBE", "a")
+    order, ask, receive = [], leader_watch._ask, ResumedClient.frame_received
+
+    def note_report(probe, action, *ids):
+        order.extend([set(ids)] * (action == b"RESTORED"))
+        return ask(probe, action, *ids)
+
+    def note_restored(client, kind, count, body):
+        order.extend(["restored"] * (kind == frames.RESTORED))
+        receive(client, kind, count, body)
+
+    monkeypatch.setattr(leader_watch, "_ask", note_report)
+    monkeypatch.setattr(ResumedClient, "frame_received", note_restored)
+    newest = max(node.call("KV", "SESSION", "LIST"))
+    node.kill()
+    node.start()
+    wait_until(lambda: len(order) == 2)
+    assert (order[0], newest in order[1], statistics().resumable) == ("restored", True, 1)
 
 
 def test_a_relayed_subscriber_is_closed_once_its_silent_node_has_a_successor(

@@ -97,6 +97,11 @@ def test_the_state_of_version_7_keeps_its_format():
     assert (len(pool), pool.to_close) == (0, [])
 
 
+def test_a_free_session_in_the_state_keeps_its_format():
+    (client,) = decode_state(io.BytesIO(golden("gateway-counts-v7.txt")["handover"]))[1]
+    assert client.session == saved_state.SavedSession(17, 5.0, 1000)
+
+
 def test_an_incomplete_state_is_refused_or_lacks_whole_clients():
     data, counts = golden("gateway-handover-v7.txt"), []
     for end in range(len(data)):

@@ -19,6 +19,7 @@ from tests.support.server.simulated import ServedCluster
 
 OK, QUEUED = b"OK", b"QUEUED"
 FLUSH = [b"invalidate", None]
+COUNTS_V7 = ast.literal_eval((GOLDEN / "gateway-counts-v7.txt").read_text())
 SCRIPT = ["EVAL", "return redis.call('PUBLISH', 'c', ARGV[1])", "0"]
 
 
@@ -414,6 +415,11 @@ class TestEndOfTheWait:
             report(cluster, client)
         assert count_within(cluster, asker, 700 if change == "silence" else 200) == [2]
 
+    def test_the_announcement_of_version_7_keeps_its_format(self, cluster):
+        peers, leader = cluster.server("follower").service.peers, cluster.sim.leader().name
+        peers.remote_subscriptions.received(leader, COUNTS_V7["settled in term 9"])
+        assert cluster.server("follower").service.push.count_delay._announced[0] == 9
+
     def test_a_gateway_that_does_not_report_is_awaited_as_long_as_before(self, cluster):
         new, old = subscribed(cluster), ResumedClient(cluster, protocol=6)
         old.ask("SUBSCRIBE c")
@@ -447,7 +453,7 @@ class TestEndOfTheWait:
 class TestAbsentSubscribers:
     def leave(self, cluster):
         client = subscribed(cluster, "SUBSCRIBE c", "PSUBSCRIBE c*")
-        client.link.send(frames.encode_frame(frames.AWAY))
+        client.link.send(COUNTS_V7["away"])
         client.lose()
         cluster.sim.run(200)
         return client
