@@ -24,6 +24,7 @@ ROUNDS = 6
 AIMED_AT = {
     "lease transfer": scenarios.unheard_successor,
     "lease restart": scenarios.restart_in_lease,
+    "lease refused": scenarios.refused_leader,
     "lease arrival": scenarios.answers_after_the_end,
     "lease unproven": scenarios.answers_after_the_end,
     "index without round": scenarios.reads_in_a_minority,
@@ -31,11 +32,18 @@ AIMED_AT = {
 }
 
 
-def play(seed: int, scheme: Scheme, core_class: type[RaftCore] = RaftCore) -> None:
-    """Let a scheme happen several times to an otherwise healthy cluster."""
-    size = 5 if scheme is scenarios.reads_in_a_minority else 3
-    cluster = Cluster(seed, size=size, core_class=core_class)
-    mix = replace(draw(seed), pause_ms=(1e9, 1e9), delay_ms=(0.1, 1.0))
+def play(
+    seed: int, scheme: Scheme, core_class: type[RaftCore] = RaftCore, *, is_varied: bool = False
+) -> Cluster:
+    """Let a scheme happen several times to an otherwise healthy cluster.
+
+    With `is_varied`, the seed chooses the size of the cluster and the delays of its links.
+    """
+    mix = replace(draw(seed), pause_ms=(1e9, 1e9))
+    if not is_varied:
+        size = 5 if scheme is scenarios.reads_in_a_minority else 3
+        mix = replace(mix, size=size, delay_ms=(0.1, 1.0))
+    cluster = Cluster(seed, size=mix.size, core_class=core_class)
     cluster.start()
     cluster.run_until(lambda: cluster.leader() is not None, 10_000)
     nemesis = Nemesis(cluster, mix)
@@ -47,6 +55,7 @@ def play(seed: int, scheme: Scheme, core_class: type[RaftCore] = RaftCore) -> No
         cluster.run(2500)
     assert readers.counts["read_lease_served"]
     assert nemesis.fired[scheme.__name__]
+    return cluster
 
 
 @pytest.mark.slow
@@ -67,3 +76,14 @@ def test_planted_bugs_of_reads_are_found_by_their_scheme(name: str) -> None:
                 assert name.split(" ")[0] in error.invariant.replace("staleness", "fresh lease")
                 return
     pytest.fail(f"{name} was not found")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("first", range(7_210_000, 7_210_500, 50))
+def test_leases_hold_while_firewalls_refuse_living_leaders(first: int) -> None:
+    old_promises = 0
+    for seed in range(first, first + 50):
+        cluster = play(seed, scenarios.refused_leader, is_varied=True)
+        assert cluster.network.happened["living_leader_refuses"], seed
+        old_promises += cluster.noted["old_promise"]
+    assert old_promises
