@@ -15,6 +15,7 @@ Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from pathlib import Path
 from typing import NamedTuple
@@ -57,38 +58,64 @@ LIBRARIES = {
 }
 
 
+class Jobs:
+    """Starts the workers of one library, gives them jobs, and judges what they have done."""
+
+    def __init__(self, application: Application, library: Library) -> None:
+        self._application, self._library = application, library
+        self._workers = [application.start(*command) for command in library.workers]
+        self._producers: list[subprocess.Popen[bytes]] = []
+        self._count = 0
+
+    @property
+    def waiting(self) -> int:
+        return self._count - len(self._application.runs())
+
+    def add(self, count: int, share: float) -> None:
+        """Return once this share of the new jobs has run."""
+        application, first = self._application, self._count
+        self._count += count
+        self._producers.append(application.start(*self._library.producer, first, self._count))
+        goal = first + count * share
+        ran = application.wait_for(lambda: len(application.runs()), goal)
+        assert ran >= goal, f"only {ran} of {self._count} jobs have run"
+
+    def judge(self, cluster: Cluster, patience_s: float) -> str:
+        """Return the figures, or raise unless every job ran exactly once."""
+        finished = self._application.wait_for(
+            lambda: int(ask_leader(cluster, [self._library.finished], at_once=1)[0] or 0),
+            self._count,
+        )
+        exited = sum(one.poll() is not None for one in self._workers)
+        failed = sum(one.wait(patience_s) != 0 for one in self._producers)
+        runs = self._application.runs()
+        lost, repeated = self._count - len(runs), runs.total() - len(runs)
+        figures = (
+            f"{self._count} jobs, {lost} never ran, {repeated} ran again, {finished} counted as "
+            f"finished, {exited} workers exited, {failed} producers failed"
+        )
+        assert not any((lost, repeated, exited, failed, finished != self._count)), figures
+        return figures
+
+
 def work_through_kills(script: Script, cluster: Cluster, library: Library) -> tuple[bool, str]:
     """Return whether every job ran exactly once, and the figures."""
-    jobs = kills = 0
+    kills = 0
     with Application(cluster, script.arguments.patience) as application:
-        workers = [application.start(*command) for command in library.workers]
-        producers = []
-        while kills < script.arguments.kills:
-            leader = cluster.wait_for_leader()
-            goal = jobs + library.backlog * script.random.uniform(0.1, 0.5)
-            producers.append(application.start(*library.producer, jobs, jobs + library.backlog))
-            jobs += library.backlog
-            if application.wait_for(lambda: len(application.runs()), goal) < goal:
-                break
-            leader.kill()
-            waiting = jobs - len(application.runs())
-            kills += waiting > 0
-            script.say(f"{cluster.directory.name}: kill {kills}, with {waiting} jobs waiting")
-            cluster.wait_for_leader(other_than=leader)
-            leader.start()
-            cluster.wait_until_caught_up(leader)
-        finished = application.wait_for(
-            lambda: int(ask_leader(cluster, [library.finished], at_once=1)[0] or 0), jobs
-        )
-        exited = sum(one.poll() is not None for one in workers)
-        failed = sum(one.wait(script.arguments.patience) != 0 for one in producers)
-    runs = application.runs()
-    lost, repeated = jobs - len(runs), runs.total() - len(runs)
-    is_complete = (kills, finished) == (script.arguments.kills, jobs)
-    return is_complete and not (lost or repeated or exited or failed), (
-        f"{kills} kills, {jobs} jobs, {lost} never ran, {repeated} ran again, "
-        f"{finished} counted as finished, {exited} workers exited, {failed} producers failed"
-    )
+        jobs = Jobs(application, library)
+        try:
+            while kills < script.arguments.kills:
+                leader = cluster.wait_for_leader()
+                jobs.add(library.backlog, script.random.uniform(0.1, 0.5))
+                leader.kill()
+                kills += (waiting := jobs.waiting) > 0
+                script.say(f"{cluster.directory.name}: kill {kills}, with {waiting} jobs waiting")
+                cluster.wait_for_leader(other_than=leader)
+                leader.start()
+                cluster.wait_until_caught_up(leader)
+            return True, f"{kills} kills, {jobs.judge(cluster, script.arguments.patience)}"
+        except AssertionError as error:
+            return False, f"{kills} kills, {error}"
 
 
 def run(script: Script) -> str:

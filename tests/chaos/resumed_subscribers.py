@@ -21,6 +21,7 @@ Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 
 from __future__ import annotations
 
+import re
 import sys
 from collections import Counter
 from collections.abc import Iterator
@@ -45,6 +46,7 @@ PUBLISHERS = ["channel", "pattern", "shard", "multi", "multi-alone", "script", "
               "keyspace", "expired", "ioredis"]  # fmt: skip
 # The subscriber of each framework, and its publisher.
 FRAMEWORKS = {"socket.io": "broadcast", "channels": "group"}
+_NUMBERED = re.compile(r"[\w-]+:\d+")
 
 
 def subscribe(cluster: ProductionCluster, clients: DefaultClients, patience_s: float) -> None:
@@ -63,13 +65,18 @@ def subscribe(cluster: ProductionCluster, clients: DefaultClients, patience_s: f
     cluster.wait_until(have_subscribed, "all have subscribed", patience_s)
 
 
+def numbered(clients: DefaultClients, subscriber: str) -> list[str]:
+    """Return a subscriber's messages, without the keyspace events of other applications."""
+    return [line for line in clients.lines(subscriber) if _NUMBERED.fullmatch(line)]
+
+
 def compare(
     clients: DefaultClients, sources: dict[str, list[str]]
 ) -> Iterator[tuple[str, str, list[int]]]:
     """Yield each flaw: who had it, its kind, and the numbers of the messages."""
     resent = by_publisher(clients.lines("resent"))
     for subscriber, publishers in sources.items():
-        received = by_publisher(clients.lines(subscriber))
+        received = by_publisher(numbered(clients, subscriber))
         # Keys that expire together have no order.
         received["expired"].sort()
         for name in sorted({*publishers, *received}):
@@ -80,7 +87,7 @@ def compare(
 
 def judge(script: Script, clients: DefaultClients, sources: dict[str, list[str]]) -> str:
     due = sum(len(clients.lines(name)) for names in sources.values() for name in names)
-    clients.wait_for(lambda: sum(len(set(clients.lines(name))) for name in sources), due)
+    clients.wait_for(lambda: sum(len(set(numbered(clients, name))) for name in sources), due)
     totals, errors = Counter(lost=0, repeated=0, reordered=0), clients.lines("errors")
     for who, kind, numbers in compare(clients, sources):
         script.say(f"{who}: {len(numbers)} {kind}, first {numbers[:5]}")
@@ -93,29 +100,48 @@ def judge(script: Script, clients: DefaultClients, sources: dict[str, list[str]]
     return summary
 
 
+class Messages:
+    """Starts the subscribers and the publishers, and judges what has arrived."""
+
+    def __init__(self, cluster: ProductionCluster, clients: DefaultClients) -> None:
+        self._cluster, self._clients = cluster, clients
+        direct = [node.id for node in cluster.nodes]
+        self._resumed = [*PUBLISHERS, *FRAMEWORKS.values()]
+        self.publishers = self._resumed + direct
+        self._sources = dict.fromkeys(SUBSCRIBERS, PUBLISHERS + direct)
+        self._sources |= {subscriber: [publisher] for subscriber, publisher in FRAMEWORKS.items()}
+
+    def start(self, patience_s: float) -> None:
+        subscribe(self._cluster, self._clients, patience_s)
+        self._clients.launch("publishers.py")
+        self._clients.launch("pubsub.js", "publish")
+        self._clients.wait_for_progress(self.publishers)
+
+    def wait_for_progress(self) -> None:
+        """Wait for the clients of the gateway."""
+        self._clients.wait_for_progress([*self._resumed, *self._sources])
+
+    def judge(self, script: Script) -> str:
+        self._clients.finish(self.publishers)
+        return judge(script, self._clients, self._sources)
+
+
 def run(script: Script) -> str:
     options, faults = script.arguments, 0
     with ClusterWithLinks(script.directory, script.profile, size=options.nodes, overrides=SETTINGS,
                           durable_pubsub=options.durable_pubsub) as cluster:  # fmt: skip
         cluster.start()
         cluster.wait_until_upgraded()
-        direct, resumed = [node.id for node in cluster.nodes], [*PUBLISHERS, *FRAMEWORKS.values()]
-        sources = dict.fromkeys(SUBSCRIBERS, PUBLISHERS + direct)
-        sources |= {subscriber: [publisher] for subscriber, publisher in FRAMEWORKS.items()}
         with DefaultClients(cluster, options.patience) as clients:
-            subscribe(cluster, clients, options.patience)
-            clients.launch("publishers.py")
-            clients.launch("pubsub.js", "publish")
+            messages = Messages(cluster, clients)
+            messages.start(options.patience)
             for fault in schedule(script, options.only):
-                clients.wait_for_progress(resumed + direct)
-                done = strike(
-                    script, cluster, fault, lambda: clients.wait_for_progress([*resumed, *sources])
-                )
+                clients.wait_for_progress(messages.publishers)
+                done = strike(script, cluster, fault, messages.wait_for_progress)
                 faults += 1
                 script.say(f"{done}: {len(clients.lines('errors'))} errors")
-            clients.finish(resumed + direct)
             script.say(f"gateway: {(counts := cluster.gateway_counts())}")
-            summary = judge(script, clients, sources)
+            summary = messages.judge(script)
         cluster.wait_until_converged()
     return f"{counts.get('resumed', 0)} resumptions in {faults} faults, {summary}"
 

@@ -18,7 +18,8 @@ import pytest
 from tests.chaos import failover
 from tests.support.chaos import network
 from tests.support.chaos.load import PLANTS
-from tests.support.programs import require_application, require_node_package
+from tests.support.deploy.hosts import Hosts
+from tests.support.programs import require_application, require_node_package, require_tool
 
 pytestmark = pytest.mark.slow
 DIRECTORY = Path(__file__).resolve().parent
@@ -159,6 +160,20 @@ def test_subscribers_are_closed_without_durable_pubsub(tmp_path: Path) -> None:
     code, last = run_subscribers(tmp_path, options)
     assert code == 1
     assert re.search(r" [1-9]\d* errors or closed connections", last), last
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("manager", [[], ["--systemd"]], ids=["SIGUSR2", "systemd"])
+def test_clients_notice_no_restart_of_the_gateway(tmp_path: Path, manager: list[str]) -> None:
+    require_tool("sidekiq")
+    for name in ("celery", "rq", "channels_redis"):
+        require_application(name)
+    for name in ("bullmq", "ioredis", "redis", "socket.io", "@socket.io/redis-adapter"):
+        require_node_package(name)
+    if manager:
+        Hosts(nodes=0)  # Skips the test where no machine could start.
+    code, last = run("gateway_restarts", tmp_path, *manager, limit_s=8 * LIMIT_S)
+    assert code == 0, last
 
 
 @pytest.mark.long

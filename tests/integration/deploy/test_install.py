@@ -9,7 +9,7 @@ from tests.support.deploy.deployment import Operator, prepare_by_hand, voters
 from tests.support.deploy.hosts import Hosts
 from tests.support.guides import blocks, printed, released_blocks
 from tests.support.object_store import object_store
-from tests.support.programs import require_tool
+from tests.support.programs import require_release, require_tool
 from tests.support.releases import RELEASES, check_out
 from tests.support.repo import ROOT
 
@@ -44,6 +44,18 @@ def refused(host, command):
     return done.stderr
 
 
+def across(commands):
+    """Return a script that tells whether a client of the gateway outlasts these commands."""
+    return rf"""
+        exec 9<>/dev/tcp/127.0.0.1/6379
+        printf 'AUTH app %s\r\n' "$(cat new/app-password)" >&9; read -t 60 -u 9
+        {{ {commands}; }} >&2 9>&-
+        printf 'PING\r\n' >&9
+        read -t 60 -u 9 reply || test $? = 1
+        if test "$reply" = $'+PONG\r'; then echo kept; else echo "closed$reply"; fi
+    """
+
+
 def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
     with Hosts(nodes=1) as hosts:
         (host,) = hosts.nodes
@@ -61,6 +73,7 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
         host.type(f"{others} --to /var/disk/backups; systemctl start raftkv-verify")
         for unit in ("raftkv-archive", "raftkv-backup", "raftkv-verify"):
             assert "/var/disk/backups" in host.type(f"systemctl show -p RequiresMountsFor {unit}")
+        assert host.type(across("systemctl restart raftkv-gateway")) == "kept\n"
         host.type("raftkv exec ACL DELUSER app")
         assert host.run("runuser -u raftkv -- cat /etc/raftkv/app.env").returncode
         assert host.run("runuser -u nobody -- cat /etc/raftkv/password").returncode
@@ -102,6 +115,38 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
         assert host.type("raftkv exec ACL USERS").split() == ["backup", "default", "gateway"]
         host.type("echo wrong > new/gateway/gateway-password")
         assert "WRONGPASS" in refused(host, "raftkv install new/gateway --force")
+
+
+@pytest.mark.long
+def test_clients_of_the_gateway_close_unless_its_next_process_starts(tmp_path):
+    unit, restart = "/etc/systemd/system/raftkv-gateway.service", "systemctl restart raftkv-gateway"
+    old_unit = require_release("0.5.0", tmp_path) / "raftkv/deploy/units/raftkv-gateway.service"
+    with Hosts(nodes=1) as hosts:
+        (host,) = hosts.nodes
+        host.type("raftkv init --hosts r1.example.net --dir new")
+        host.type("raftkv install new/n1; raftkv install new/gateway")
+
+        def outcome(commands):
+            return host.type(across(commands)).strip()
+
+        assert outcome("systemctl stop raftkv-gateway") == "closed"
+        assert outcome("systemctl stop raftkv-gateway.socket raftkv-gateway") == "closed"
+        host.type("systemctl start raftkv-gateway.socket raftkv-gateway")
+        # It ends without a failure, and `Restart=always` starts another.
+        assert outcome("systemctl kill raftkv-gateway; systemctl daemon-reload") == "kept"
+        assert outcome(f"{restart} --no-block; {restart}; {restart}") == "kept"
+
+        # systemd keeps trying to start it, and so keeps its store.
+        package = "/opt/raftkv/lib/python3.*/site-packages/raftkv"
+        assert outcome(f"mv {package}/gateway/relay.py .; ! {restart}") == "closed"
+        host.type(f"mv relay.py {package}/gateway/; {restart}")
+
+        host.file(unit).write_text(old_unit.read_text())
+        host.type(f"systemctl daemon-reload; {restart}")
+        assert outcome(restart) == "closed"
+        host.type("raftkv install new/gateway --force")
+        assert outcome(restart) == "kept"
+        assert "Traceback" not in host.log("raftkv-gateway").rpartition("ModuleNotFound")[2]
 
 
 def test_machines_rejoin_only_beside_a_healthy_majority_or_after_a_recovery():

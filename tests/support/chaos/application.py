@@ -22,14 +22,19 @@ _CLIENTS = Path(__file__).with_name("clients")
 
 
 class Application(contextlib.ExitStack):
-    """The processes of one library, which end with the `with` block."""
+    """The processes of one library, which end with the `with` block.
 
-    def __init__(self, cluster: Cluster, patience_s: float) -> None:
+    They use the cluster's directory and URL, unless they are given others.
+    """
+
+    def __init__(
+        self, cluster: Cluster, patience_s: float, directory: Path | None = None, url: str = ""
+    ) -> None:
         super().__init__()
-        self._directory = cluster.directory
-        self.environment = os.environ | node_path() | {"REDIS_URL": cluster.urls[0]}
+        self._directory = directory or cluster.directory
+        self.environment = os.environ | node_path() | {"REDIS_URL": url or cluster.urls[0]}
         self._patience_s = patience_s
-        self._runs = cluster.directory / "runs"
+        self._runs = self._directory / "runs"
         self._runs.touch()
 
     def start(self, *command: object) -> subprocess.Popen[bytes]:
@@ -62,13 +67,16 @@ class DefaultClients(Application):
     stop once the file `finish` exists, and add their name to `finished`.
     """
 
-    def __init__(self, cluster: ProductionCluster, patience_s: float) -> None:
-        super().__init__(cluster, patience_s)
+    def __init__(
+        self, cluster: ProductionCluster, patience_s: float, directory: Path | None = None,
+        url: str = "",
+    ) -> None:  # fmt: skip
+        super().__init__(cluster, patience_s, directory, url)
         self.environment |= {
             "NODE_URLS": " ".join(url_of(cluster.entry(node)) for node in cluster.nodes),
             "NODE_EXTRA_CA_CERTS": str(cluster.app.cacert),
         }
-        self._records = cluster.directory / "records"
+        self._records = self._directory / "records"
         self._records.mkdir()
         self._processes: list[subprocess.Popen[bytes]] = []
 

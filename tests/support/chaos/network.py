@@ -59,6 +59,10 @@ def why_impossible() -> str:
     return "" if done.returncode == 0 else f"no private network here: {done.stderr.strip()}"
 
 
+def is_inside() -> bool:
+    return bool(os.environ.get(_INSIDE))
+
+
 def enter() -> None:
     """Re-execute this script in private namespaces; returns only inside them.
 

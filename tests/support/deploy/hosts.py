@@ -26,7 +26,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.support.chaos.network import node_address, why_impossible
+from tests.support.chaos.network import is_inside, node_address, why_impossible
 from tests.support.cluster.fork_server import die_with_parent
 from tests.support.guides import blocks
 from tests.support.programs import report_absence, require_tool
@@ -109,8 +109,8 @@ class Host:
         variables = " ".join(f"{name}={value}" for name, value in _FOR_SERVICES.items())
         self._process = subprocess.Popen(
             ["sh", "-ec", 'echo $$ > "$0/cgroup.procs"; exec "$@"', self._cgroup,
-             "unshare", "--net", "--mount", "--propagation", "private", "--pid", "--ipc", "--uts",
-             "--cgroup", "--kill-child",
+             "unshare", *([] if self._hosts.shares_network else ["--net"]), "--mount",
+             "--propagation", "private", "--pid", "--ipc", "--uts", "--cgroup", "--kill-child",
              "bash", "-c", Path(__file__).with_name("boot.sh").read_text(), "boot", *shared],
             cwd="/", env={"PATH": _FOR_ROOT["PATH"], "SERVICE_VARIABLES": variables}, text=True,
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
@@ -209,10 +209,13 @@ class Host:
 class Hosts:
     """The administrator's machine, r1, r2, ... and `others`, each with the package installed.
 
-    Use it in a `with` block.
+    Use it in a `with` block. With `shares_network`, a single machine uses the caller's private
+    network (`network.enter`).
     """
 
-    def __init__(self, nodes, others=()):
+    def __init__(self, nodes, others=(), *, shares_network=False):
+        assert not shares_network or (is_inside() and not nodes and not others)
+        self.shares_network = shares_network
         if os.geteuid() != 0 or _own_cgroup() is None:
             report_absence("root, which machines with their own users need,")
         for program in ("useradd", "runuser", "systemctl"):

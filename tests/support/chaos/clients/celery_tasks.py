@@ -11,7 +11,7 @@ import time
 from celery import Celery, signals
 from recording import PAUSE_S, RECORDS, URL, complain, record
 
-url = f"{URL}&ssl_cert_reqs=required"
+url = f"{URL}&ssl_cert_reqs=required" if URL.startswith("rediss:") else URL
 app = Celery("celery_tasks", broker=url, backend=url)
 app.conf.task_acks_late = True
 

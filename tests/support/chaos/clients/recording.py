@@ -36,8 +36,8 @@ def errors_recorded(name):
 def connect(kind=Redis, **options):
     """Return a client that resends after errors by default, unlike those of `from_url`."""
     address = parse_url(URL)
-    del address["connection_class"]
-    return kind(**address, ssl=True, **options)
+    has_tls = address.pop("connection_class", None) is not None
+    return kind(**address, ssl=has_tls, **options)
 
 
 def _numbers(name):

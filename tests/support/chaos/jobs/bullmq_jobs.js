@@ -7,12 +7,13 @@ const { appendFileSync, readFileSync } = require('node:fs');
 const { Queue, Worker } = require('bullmq');
 
 const url = new URL(process.env.REDIS_URL);
+const ca = url.searchParams.get('ssl_ca_certs');
 const connection = {
   host: url.hostname,
   port: Number(url.port),
   username: url.username,
   password: decodeURIComponent(url.password),
-  tls: { ca: readFileSync(url.searchParams.get('ssl_ca_certs')) },
+  tls: ca ? { ca: readFileSync(ca) } : undefined,
   connectTimeout: 60_000,
   commandTimeout: 60_000,
 };
