@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+import sys
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
@@ -44,11 +45,11 @@ def passed_sockets(environment: Mapping[str, str]) -> PassedSockets:
     passed = PassedSockets([], [], OWN_NAME in names)
     for offset in range(int(count)):
         descriptor = FIRST_DESCRIPTOR + offset
-        if names[offset : offset + 1] != [PARCEL_NAME]:
-            passed.listening.append(_listening(descriptor))
-        else:
+        if names[offset : offset + 1] == [PARCEL_NAME]:
             with contextlib.suppress(OSError):
                 passed.parcels.append(socket.socket(fileno=descriptor))
+        else:
+            passed.listening.append(_listening(descriptor))
     return passed
 
 
@@ -64,7 +65,8 @@ def _listening(descriptor: int) -> socket.socket:
     if not (
         passed.family in (socket.AF_INET, socket.AF_INET6, socket.AF_UNIX)
         and passed.type == socket.SOCK_STREAM
-        and passed.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
+        # macOS does not tell.
+        and (sys.platform == "darwin" or passed.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN))
     ):
         passed.detach()
         raise ValueError(problem)

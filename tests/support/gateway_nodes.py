@@ -7,6 +7,7 @@ from functools import partial
 import hiredis
 
 from raftkv.client.protocol import split_address
+from raftkv.resp.gateway_frames import MARK
 from tests.support import waiting
 from tests.support.cluster.wire import AsyncWire
 
@@ -30,6 +31,7 @@ class FakeNode:
         self.id = node_id
         self.address = self.cluster_id = ""
         self.requests = []
+        self.session_requests = []
         self.logins = []
         self.is_cut_off = self.is_new = False
         self.running = asyncio.Event()
@@ -53,7 +55,8 @@ class FakeNode:
         with contextlib.suppress(OSError), contextlib.closing(writer):
             while self._server.is_serving() and (data := await reader.read(65536)):
                 await self.running.wait()
-                parser.feed(data)
+                if not data.startswith(MARK):  # Batches get no answer.
+                    parser.feed(data)
                 while not writer.is_closing() and (request := parser.gets()):
                     writer.write(self._reply(request, session))
                     await writer.drain()
@@ -94,6 +97,7 @@ class FakeNode:
             case [b"RAFT", b"GATEWAY", b"CONNECT", *_]:
                 return b"+OK\r\n"
             case [b"RAFT", b"GATEWAY", *_]:
+                self.session_requests.append(request)
                 return b"*1\r\n:1\r\n"
         self.requests.append(request)
         return b"" if request == [b"HANG"] else _encode(request[1] if request[1:] else self.id)

@@ -280,6 +280,8 @@ class _Service:
                     self._store(await self._pack(keeps_listening=not server.owns_sockets))
                 return
             _log.info("restarting")
+            if self._resume and not handover.IS_SUPPORTED:
+                _log.warning("closing the clients: this Python has no os.memfd_create")
             listening = server.copy_sockets()
             parcel = await self._pack(keeps_listening=True)
             if stop.is_set():

@@ -2,11 +2,13 @@
 
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from tests.support.deploy.deployment import Operator, prepare_by_hand, voters
 from tests.support.deploy.hosts import Hosts
+from tests.support.deploy.systemd import UNITS
 from tests.support.guides import blocks, printed, released_blocks
 from tests.support.object_store import object_store
 from tests.support.programs import require_release, require_tool
@@ -120,7 +122,9 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
 @pytest.mark.long
 def test_clients_of_the_gateway_close_unless_its_next_process_starts(tmp_path):
     unit, restart = "/etc/systemd/system/raftkv-gateway.service", "systemctl restart raftkv-gateway"
-    old_unit = require_release("0.5.0", tmp_path) / "raftkv/deploy/units/raftkv-gateway.service"
+    old_unit = (
+        require_release("0.5.0", tmp_path / "old") / UNITS.relative_to(ROOT) / Path(unit).name
+    )
     with Hosts(nodes=1) as hosts:
         (host,) = hosts.nodes
         host.type("raftkv init --hosts r1.example.net --dir new")
@@ -141,7 +145,7 @@ def test_clients_of_the_gateway_close_unless_its_next_process_starts(tmp_path):
         assert outcome(f"mv {package}/gateway/relay.py .; ! {restart}") == "closed"
         host.type(f"mv relay.py {package}/gateway/; {restart}")
 
-        host.file(unit).write_text(old_unit.read_text())
+        host.file(unit).write_text((old_units / Path(unit).name).read_text())
         host.type(f"systemctl daemon-reload; {restart}")
         assert outcome(restart) == "closed"
         host.type("raftkv install new/gateway --force")

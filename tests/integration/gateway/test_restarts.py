@@ -11,7 +11,7 @@ import pytest
 from raftkv.gateway import handover
 from tests.support.cluster.gateways import ClusterGateway
 from tests.support.cluster.production import ProductionCluster
-from tests.support.cluster.wire import Wire, encode
+from tests.support.cluster.wire import Endpoint, Wire, call, encode
 from tests.support.repo import ROOT
 
 pytestmark = [
@@ -223,3 +223,15 @@ def test_a_unix_socket_stays_through_a_restart_and_is_removed_in_the_end(cluster
     assert wire.call("PING") == connect(gateway).call("PING") == b"PONG"
     gateway.signal(signal.SIGTERM)
     assert (gateway.process.wait(60), path.exists(), is_closed(wire)) == (0, False, True)
+
+
+@pytest.mark.long
+def test_a_plain_gateway_keeps_only_its_port(cluster, node, stack):
+    gateway = ClusterGateway(cluster)
+    gateway.options = tuple(one for one in gateway.options if one != "--resume")
+    stack.enter_context(gateway).wait_until(lambda: "listening on" in gateway._output())
+    address = Endpoint(gateway.address, cluster.app)
+    with Wire(address) as wire:
+        gateway.restart()
+        assert is_closed(wire)
+    assert call(address, "INCR", "n") == 1

@@ -3,13 +3,17 @@
 import asyncio
 import functools
 import socket
+import ssl
 
 import pytest
 import uvloop
 
 from raftkv.client.protocol import Login
 from raftkv.gateway import discovery, probe, routing
+from raftkv.gateway.handover import Handover
+from raftkv.gateway.resume.saved_state import SavedBatch, SavedClient, SavedConversation
 from raftkv.gateway.server import Gateway
+from raftkv.resp import gateway_frames as frames
 from tests.support.cluster.wire import encode
 from tests.support.gateway_nodes import FakeCluster, until
 
@@ -314,3 +318,52 @@ async def test_resuming_falls_back_to_a_relay_under_an_older_leader(runner, clus
         cluster.leader, cluster.nodes[2].cluster_id = "n3", "c" * 32
         await until(lambda: not gateway.unready_reason)
         assert await client.call(b"WHO") == b"n2"
+
+
+def inherited(cluster_id, addresses=()):
+    """Return a handover with a client whose BLPOP is in doubt in session 17, and that client."""
+    near, far = socket.socketpair()
+    batch = SavedBatch(17, 0.0, 1, 1)
+    conversation = SavedConversation(b"", True, [[b"BLPOP", b"q", b"0"]], [], batch, 0.0, b"")
+    far.setblocking(False)
+    return Handover([*addresses], [(near, SavedClient(cluster_id, conversation, [], 0))]), far
+
+
+@pytest.mark.parametrize("change", ["cluster", "address", "no --resume", "TLS"])
+@on_the_loop
+async def test_a_restart_closes_the_clients_that_are_out_of_place(runner, cluster, change):
+    for node in cluster.nodes:
+        node.cluster_id = "c" * 32
+    handover, far = inherited(
+        ("d" if change == "cluster" else "c") * 32, ["0.0.0.0:1"] * (change == "address")
+    )
+    tls = (lambda: ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)) if change == "TLS" else None
+    gateway = Gateway(cluster.addresses, resume=change != "no --resume", listen_tls=tls)
+    with far:
+        await gateway.start(lambda: handover)
+        assert await asyncio.get_running_loop().sock_recv(far, 1) == b""
+        await until(lambda: not gateway.unready_reason)
+        await gateway.close()
+    assert not [one for one in cluster.nodes[1].session_requests if b"17" in one]
+
+
+@pytest.mark.parametrize("reply", [b"", b"*2\r\n$1\r\nq\r\n$1\r\na\r\n"], ids=["none", "job"])
+@on_the_loop
+async def test_a_wait_that_a_restart_ends_is_answered_or_handed_over(runner, cluster, reply):
+    for node in cluster.nodes:
+        node.cluster_id = "c" * 32
+    async with Gateway(cluster.addresses, resume=True) as gateway:
+        wire = await cluster.connect(gateway.address)
+        await until(lambda: gateway.statistics().sessions and gateway.statistics().resumable)
+        (client,) = gateway._resumer.clients
+        await until(lambda: client._link)
+        wire.send(encode("BLPOP", "q", 0))
+        await until(lambda: client._conversation.batch)
+        client.leave()
+        client.frame_received(frames.CLOSE, 1, reply)
+        connection, saved = client.hand_over()
+        with connection:
+            state = saved.conversation
+            assert (bool(state.batch), bool(state.requests)) == (not reply, not reply)
+            if reply:
+                assert await wire.read() == [b"q", b"a"]
