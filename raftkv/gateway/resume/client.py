@@ -556,7 +556,10 @@ class ResumedClient(asyncio.Protocol):
             self.link_lost()
         if not self.can_be_handed_over or self._transport.is_closing():
             return None
-        self.report_outage(time.monotonic(), is_leader_silent=True)
+        self._empty_cache()
+        if self._conversation.flags & frames.WANTS_NOTICES and not self._conversation.subscriptions:
+            # Even if it is idle: until the next process runs, nobody would see its request.
+            self._push(self._notices.failing_over(time.monotonic()))
         try:
             connection = socket.socket(
                 fileno=os.dup(self._transport.get_extra_info("socket").fileno())

@@ -230,8 +230,8 @@ class Conversation:
             self._pool.hand_over(session)
             saved = SavedBatch(session.id, session.renewed_s, session.first, batch.count)
         return SavedConversation(
-            self.saved_state(), self.has_logged_in, self.queue.requests, self.queue.take_unparsed(),
-            saved, self.sent_s, self._blocked,
+            self.saved_state(), self.flags, self.has_logged_in, self.queue.requests,
+            self.queue.take_unparsed(), saved, self.sent_s, self._blocked,
         )  # fmt: skip
 
     def take_over(self, saved: SavedConversation) -> None:
@@ -242,7 +242,7 @@ class Conversation:
         """
         self._changes = FrameReader().read(saved.state)
         self._save_changes()
-        self.has_logged_in = saved.has_logged_in
+        self.flags, self.has_logged_in = saved.flags, saved.has_logged_in
         self.sent_s, self._blocked = saved.sent_s, saved.blocked
         self.queue.requests = saved.requests
         for block in saved.unparsed:

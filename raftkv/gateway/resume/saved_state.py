@@ -39,6 +39,7 @@ class SavedConversation(msgspec.Struct):
 
     Attributes:
         state: The frames that restore the connection on a node.
+        flags: Those of the last OPTIONS frame, which `state` lacks.
         requests: Those without a reply.
         unparsed: The input after them.
         sent_s: When the first request was first sent.
@@ -46,6 +47,7 @@ class SavedConversation(msgspec.Struct):
     """
 
     state: bytes
+    flags: int
     has_logged_in: bool
     requests: list[Annotated[list[bytes], msgspec.Meta(min_length=1)]]
     unparsed: list[bytes]

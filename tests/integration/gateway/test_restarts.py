@@ -82,6 +82,7 @@ def test_sigusr2_keeps_every_kind_of_client(node, start, connect):
     conflicting = connect(gateway, "WATCH changed", "MULTI", "INCR t")
     subscriber = connect(gateway, "SUBSCRIBE news")
     caching = connect(gateway, "HELLO 3", "CLIENT TRACKING ON", "GET cached")
+    noticed = connect(gateway, "HELLO 3", "CLIENT MAINT_NOTIFICATIONS ON")
     worker, reader, halfway, slow, busy = (connect(gateway) for _ in range(5))
     relayed = connect(gateway, "CLIENT REPLY ON")
     anonymous = connect(gateway, "RESET")
@@ -108,7 +109,10 @@ def test_sigusr2_keeps_every_kind_of_client(node, start, connect):
     assert [intact.call("EXEC"), conflicting.call("EXEC")] == [[1], None]
     assert subscriber.read() == [b"message", b"news", b"gap"]
     assert (*counts, node.call("PUBSUB", "NUMSUB", "news")[1]) == (1, 1, 1)
-    assert caching.read() == [b"invalidate", None]
+    # It might have sent a request that no process could see.
+    assert [noticed.read()[:2] for _ in range(2)] == [[b"FAILING_OVER", 1], [b"FAILED_OVER", 2]]
+    # One from each process.
+    assert [caching.read(), caching.read()] == [[b"invalidate", None]] * 2
     assert (worker.read(), node.call("LLEN", "jobs")) == ([b"jobs", b"a"], 1)
     assert reader.read() == [[b"s", [[b"1-1", [b"k", b"v"]]]]]
     halfway.send(b"le\r\n")
@@ -119,7 +123,7 @@ def test_sigusr2_keeps_every_kind_of_client(node, start, connect):
     assert counts == list(range(1, int(node.call("GET", "n")) + 1))
     assert str(anonymous.call("GET", "a")).startswith("NOAUTH")
     assert is_closed(relayed)
-    assert gateway.has_logged("handing over 11 of 12 clients")
+    assert gateway.has_logged("handing over 12 of 13 clients")
     assert "Traceback" not in gateway.log.read_text()
 
 

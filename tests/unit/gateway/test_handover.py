@@ -16,7 +16,7 @@ from raftkv.gateway.resume import saved_state
 from raftkv.gateway.resume.conversation import Conversation
 from raftkv.gateway.resume.notices import Notices
 from raftkv.gateway.resume.saved_state import SavedClient, decode_state, encode_state
-from raftkv.gateway.resume.session_pool import SessionPool
+from raftkv.gateway.resume.session_pool import Session, SessionPool
 from raftkv.gateway.resume.unsent_output import UnsentOutput
 from raftkv.resp import gateway_frames as frames
 from tests.support.cluster.wire import encode
@@ -86,6 +86,7 @@ def test_the_state_of_version_7_keeps_its_format():
     assert (busy.unsent, busy.notices) == ([b"K\r\n"], 3)
     conversation = conversation_of(busy.conversation, pool)
     assert conversation.saved_state() == golden("gateway-state-v6.txt")
+    assert conversation.flags == frames.WANTS_NOTICES | frames.HAS_CACHE
     batch = frames.BATCH_HEAD.pack(17, 1000, 2500) + encode("XREAD", "BLOCK", 9000)
     resent = [(frames.BLOCKED, 0, b"ids"), (frames.RESENT, 1, batch)]
     assert frames.FrameReader().read(conversation.frames_of(conversation.batch, 12.5)) == resent
@@ -167,3 +168,21 @@ def test_an_announced_length_allocates_nothing():
     head = next(encode_state([], []))
     with pytest.raises(ProtocolError, match="incomplete"):
         decode_state(io.BytesIO(head + struct.pack("<Q", 1 << 60)))
+
+
+def test_a_conversation_has_no_field_that_a_handover_forgets():
+    """A new attribute must be saved, or be listed here as one that ends with its link."""
+    before = conversation_of()
+    before.queue.ahead.add(encode("BLPOP", "q", 0))
+    before.queue.fill()
+    for frame in frames.FrameReader().read(golden("gateway-state-v6.txt")):
+        before.receive(frame[0], 3 if frame[0] == frames.OPTIONS else frame[1], frame[2])
+    before.receive(frames.PUSHES, 0, b"")
+    before.frames_of(before.begin(Session(17, 5.0)), 10.0)
+    before.receive(frames.BLOCKED, 0, b"ids")
+    before.has_logged_in = True
+    assert before.link_lost(1) == ""
+    apart = {"queue", "batch", "_pool", "losses", "_terms"}
+    after = conversation_of(before.hand_over())
+    fields = [{k: v for k, v in vars(one).items() if k not in apart} for one in (before, after)]
+    assert fields[0] == fields[1]

@@ -324,7 +324,7 @@ def inherited(cluster_id, addresses=()):
     """Return a handover with a client whose BLPOP is in doubt in session 17, and that client."""
     near, far = socket.socketpair()
     batch = SavedBatch(17, 0.0, 1, 1)
-    conversation = SavedConversation(b"", True, [[b"BLPOP", b"q", b"0"]], [], batch, 0.0, b"")
+    conversation = SavedConversation(b"", 0, True, [[b"BLPOP", b"q", b"0"]], [], batch, 0.0, b"")
     far.setblocking(False)
     return Handover([*addresses], [(near, SavedClient(cluster_id, conversation, [], 0))]), far
 
