@@ -47,6 +47,8 @@ from tests.support.cluster.production import ProductionCluster
 from tests.support.waiting import wait_until
 
 KINDS = ["celery", "subscribers", *job_queues.LIBRARIES]
+# So that all of them fit on two cores, and the workers always have a backlog.
+PACE = {"PAUSE_MS": "400", "JOB_MS": "2000"}
 
 
 class Work(NamedTuple):
@@ -64,15 +66,22 @@ def begin(
     patience_s = script.arguments.patience
     if library := job_queues.LIBRARIES.get(kind):
         application = Application(cluster, patience_s, directory, url)
+        application.environment |= PACE
         jobs = job_queues.Jobs(stack.enter_context(application), library)
-        count = library.backlog // 10
-        return Work(lambda: jobs.add(count, 0.01), str, lambda: jobs.judge(cluster, patience_s))
+
+        def keep_busy() -> None:
+            if jobs.waiting < 10 * library.at_once:
+                jobs.add(15 * library.at_once, 0.0)
+
+        jobs.add(15 * library.at_once, 0.01)
+        return Work(keep_busy, str, lambda: jobs.judge(cluster, patience_s))
     clients = stack.enter_context(DefaultClients(cluster, patience_s, directory, url))
+    clients.environment |= PACE
     if kind == "celery":
         load = default_clients.Load(cluster, clients)
         load.start()
         return Work(
-            lambda: load.add_tasks(40), load.change_the_cached_key, lambda: load.judge(script)
+            lambda: load.add_tasks(20), load.change_the_cached_key, lambda: load.judge(script)
         )
     messages = resumed_subscribers.Messages(cluster, clients)
     messages.start(patience_s)
@@ -149,7 +158,7 @@ def run(script: Script) -> str:
             with StrictClients(cluster, gateway.address) as strict:
                 strict.wait_for_progress()
                 for number in range(options.restarts):
-                    for work in works.values():
+                    for work in reversed(works.values()):
                         work.before()
                     way = gateway.ways[number % len(gateway.ways)]
                     if number in in_failovers:

@@ -36,12 +36,14 @@ class Library(NamedTuple):
         producer: The command that adds a range of jobs.
         workers: The command of each worker process.
         backlog: Jobs for each round: a few seconds of work.
+        at_once: How many jobs the workers run together.
         finished: The request for the library's own count of finished jobs.
     """
 
     producer: list[str | Path]
     workers: list[list[str | Path]]
     backlog: int
+    at_once: int
     finished: tuple[str, str]
 
 
@@ -51,10 +53,14 @@ _RQ = [PYTHON, _PROGRAMS / "rq_jobs.py"]
 _BULLMQ = ["node", _PROGRAMS / "bullmq_jobs.js"]
 LIBRARIES = {
     "sidekiq": Library(
-        ["ruby", _SIDEKIQ], [["sidekiq", "--require", _SIDEKIQ]], 4000, ("GET", "stat:processed")
+        ["ruby", _SIDEKIQ],
+        [["sidekiq", "--require", _SIDEKIQ]],
+        4000,
+        10,
+        ("GET", "stat:processed"),
     ),
-    "rq": Library(_RQ, [_RQ] * 4, 100, ("ZCARD", "rq:finished:default")),
-    "bullmq": Library(_BULLMQ, [_BULLMQ] * 2, 1000, ("ZCARD", "bull:jobs:completed")),
+    "rq": Library(_RQ, [_RQ] * 4, 100, 4, ("ZCARD", "rq:finished:default")),
+    "bullmq": Library(_BULLMQ, [_BULLMQ] * 2, 1000, 20, ("ZCARD", "bull:jobs:completed")),
 }
 
 
@@ -72,11 +78,11 @@ class Jobs:
         return self._count - len(self._application.runs())
 
     def add(self, count: int, share: float) -> None:
-        """Return once this share of the new jobs has run."""
+        """Return once this share of the new jobs has run; with 0, at once."""
         application, first = self._application, self._count
         self._count += count
         self._producers.append(application.start(*self._library.producer, first, self._count))
-        goal = first + count * share
+        goal = first + count * share if share else 0
         ran = application.wait_for(lambda: len(application.runs()), goal)
         assert ran >= goal, f"only {ran} of {self._count} jobs have run"
 

@@ -122,9 +122,7 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
 @pytest.mark.long
 def test_clients_of_the_gateway_close_unless_its_next_process_starts(tmp_path):
     unit, restart = "/etc/systemd/system/raftkv-gateway.service", "systemctl restart raftkv-gateway"
-    old_unit = (
-        require_release("0.5.0", tmp_path / "old") / UNITS.relative_to(ROOT) / Path(unit).name
-    )
+    old_units = require_release("0.5.0", tmp_path / "old") / UNITS.relative_to(ROOT)
     with Hosts(nodes=1) as hosts:
         (host,) = hosts.nodes
         host.type("raftkv init --hosts r1.example.net --dir new")

@@ -13,7 +13,7 @@ from tests.support.chaos.retries import ask_leader
 from tests.support.cluster.processes import WAIT_S, Cluster
 from tests.support.cluster.wire import Wire, encode
 
-_PAUSE_S = 0.02
+_PAUSE_S = 0.05
 
 
 class StrictClients:

@@ -3,7 +3,7 @@
 const { appendFileSync, existsSync } = require('node:fs');
 const { setTimeout: sleep } = require('node:timers/promises');
 
-const PAUSE_MS = 30;
+const PAUSE_MS = Number(process.env.PAUSE_MS ?? 30);
 const url = process.env.REDIS_URL.split('?')[0];
 const record = (name, line) => appendFileSync(`records/${name}`, `${line}\n`);
 const complain = (name, trouble) =>

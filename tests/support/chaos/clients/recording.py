@@ -13,7 +13,7 @@ from redis.connection import parse_url
 
 URL = os.environ["REDIS_URL"]
 RECORDS = Path("records")
-PAUSE_S = 0.03
+PAUSE_S = int(os.environ.get("PAUSE_MS", "30")) / 1000
 
 
 def record(name, line):

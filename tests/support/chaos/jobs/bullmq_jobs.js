@@ -4,6 +4,7 @@
 //     node bullmq_jobs.js              works
 
 const { appendFileSync, readFileSync } = require('node:fs');
+const { setTimeout: sleep } = require('node:timers/promises');
 const { Queue, Worker } = require('bullmq');
 
 const url = new URL(process.env.REDIS_URL);
@@ -24,7 +25,10 @@ if (end) {
   const job = (_, index) => ({ name: 'record', data: { number: first + index } });
   queue.addBulk(Array.from({ length: end - first }, job)).then(() => queue.close());
 } else {
-  const record = async (job) => appendFileSync('runs', `${job.data.number}\n`);
+  const record = async (job) => {
+    appendFileSync('runs', `${job.data.number}\n`);
+    if (process.env.JOB_MS) await sleep(Number(process.env.JOB_MS));
+  };
   const worker = new Worker('jobs', record, { connection, concurrency: 10, lockDuration: 60_000 });
   worker.on('error', (error) => console.error(`worker error: ${error}`));
 }

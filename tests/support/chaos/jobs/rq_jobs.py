@@ -5,6 +5,7 @@ With the arguments FIRST and END it adds jobs; without any it works.
 
 import os
 import sys
+import time
 from pathlib import Path
 
 from redis import Redis
@@ -14,6 +15,7 @@ from rq import Queue, Worker
 def record(number: int) -> None:
     with Path("runs").open("a") as runs:
         runs.write(f"{number}\n")
+    time.sleep(int(os.environ.get("JOB_MS", "0")) / 1000)
 
 
 if __name__ == "__main__":

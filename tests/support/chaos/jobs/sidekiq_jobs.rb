@@ -17,6 +17,7 @@ class Record
 
   def perform(number)
     File.write("runs", "#{number}\n", mode: "a")
+    sleep(Integer(ENV["JOB_MS"]) / 1000.0) if ENV["JOB_MS"]
   end
 end
 
