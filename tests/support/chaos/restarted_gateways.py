@@ -13,6 +13,7 @@ from tests.support.cluster.production import ProductionCluster
 from tests.support.deploy.hosts import Host, Hosts
 
 UNIT = "raftkv-gateway"
+_FILES = "/var/gateway"
 
 
 class Restartable(Protocol):
@@ -57,15 +58,15 @@ class UnderSystemd:
 
     def __init__(self, host: Host, cluster: ProductionCluster) -> None:
         self.host = host
-        files = shutil.copytree(cluster.files / "gateway", host.file("/root/gateway"))
+        files = shutil.copytree(cluster.files / "gateway", host.file(_FILES))
         (files / "gateway-password").write_text("GATEWAY_PASSWORD\n")
         (files / "app.env").unlink()
-        host.type("raftkv install gateway")
+        host.type(f"raftkv install {_FILES}")
 
     def begin_restart(self, way: str) -> None:
         commands = {
             "systemctl restart": f"systemctl restart --no-block {UNIT}",
-            "raftkv install": "echo '#' >> gateway/gateway.toml; raftkv install gateway --force",
+            "raftkv install": f"echo >> {_FILES}/gateway.toml; raftkv install {_FILES} --force",
             "SIGUSR2": f"systemctl kill --kill-who main --signal USR2 {UNIT}",
         }
         self.host.type(commands[way])
