@@ -9,6 +9,7 @@ It needs the application's libraries, but no dependency of raftkv.
 With `contrib`, it also loses replies, and has the jobs recovered; otherwise none may need that.
 """
 
+import asyncio
 import itertools
 import operator
 import os
@@ -16,10 +17,13 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 WAIT_S = 60.0
 # Jobs are skipped while this many wait, because a busy machine may take seconds for each.
 BACKLOG_MAX = 5
+# More calls at once than redis-py's default pool has connections.
+BURST = 110
 LOSES_REPLIES = sys.argv[-1] == "contrib"
 
 
@@ -62,7 +66,11 @@ def use_fastapi():
     from fastapi.testclient import TestClient
     from web import app
 
+    async def burst(store):
+        return await asyncio.gather(*(store.exists("nothing") for _ in range(BURST)))
+
     with TestClient(app) as client:
+        assert client.portal.call(burst, client.app_state["store"]) == [0] * BURST
         for number in numbers():
             assert client.put(f"/notes/{number}?text=t{number}").json() == f"t{number}"
 
@@ -107,6 +115,9 @@ def use_rq():
     from jobs import enqueue, queue
 
     store = queue.connection
+    if not LOSES_REPLIES:
+        with ThreadPoolExecutor(BURST) as threads:
+            assert not any(threads.map(store.blpop, ["nothing"] * BURST, [1] * BURST))
     jobs = {-1: enqueue(operator.add, -1, 1)}
     if LOSES_REPLIES:
         # A pop whose reply is lost, as for Celery.
