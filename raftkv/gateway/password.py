@@ -26,7 +26,8 @@ class PasswordFile:
         self._is_regular = os.path.isfile(path)
         self._refusal = ""
 
-    async def reload(self) -> None:
+    async def reload(self) -> str:
+        """Return why the file's password is not in use, or ""."""
         try:
             refusal = await self._use_file()
         except ConfigError as error:
@@ -34,6 +35,7 @@ class PasswordFile:
         if refusal and refusal != self._refusal:
             _log.warning("the changed password file is not in use: %s", refusal)
         self._refusal = refusal
+        return refusal
 
     async def _use_file(self) -> str:
         login = self._gateway.login

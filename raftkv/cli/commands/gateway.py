@@ -294,13 +294,16 @@ class _Service:
                 os._exit(terminal.EXIT_FAILED)
 
     async def _await_exec(self) -> None:
-        """Return after a SIGUSR2 at which the installed program works."""
+        """Return after a SIGUSR2 at which the installed program and the password file work."""
         while True:
             await self._exec_is_wanted.wait()
             self._exec_is_wanted.clear()
-            if not (obstacle := await restart.obstacle_to_exec()):
+            if obstacle := await restart.obstacle_to_exec():
+                _log.error("not restarting, because the installed program fails: %s", obstacle)
+            elif self._password and (refusal := await self._password.reload()):
+                _log.error("not restarting, because of the changed password file: %s", refusal)
+            else:
                 return
-            _log.error("not restarting, because the installed program fails: %s", obstacle)
 
     async def _pack(self, *, keeps_listening: bool) -> socket.socket | None:
         """Stop serving, and return a parcel with the clients that can continue, if any."""

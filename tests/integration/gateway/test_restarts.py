@@ -148,8 +148,13 @@ def test_a_broken_installation_is_refused_and_a_new_one_is_loaded(node, start, c
     gateway.wait_until(lambda: gateway.has_logged("not restarting.*missing_dependency"))
     assert wire.call("INCR", "n") == 2
     module.write_text(text.replace("taking over", "the new release takes over"))
-    gateway.restart()
+    gateway.password_file.write_text("mistyped\n")
+    gateway.signal(signal.SIGUSR2)
+    gateway.wait_until(lambda: gateway.has_logged("(not restarting.*WRONGPASS|restarting)"))
     assert wire.call("INCR", "n") == 3
+    gateway.password_file.write_text("GATEWAY_PASSWORD\n")
+    gateway.restart()
+    assert wire.call("INCR", "n") == 4
     assert gateway.has_logged("the new release takes over 1 clients")
 
 

@@ -56,9 +56,10 @@ class StrictClients:
                     while not self._done.is_set():
                         step(wire)
                         self._steps[index] += 1
-            except ConnectionError:
-                with self._lock:
-                    self.closed[step.__name__.strip("_")] += 1
+            except ConnectionError as error:
+                if not isinstance(error, ConnectionRefusedError):
+                    with self._lock:
+                        self.closed[step.__name__.strip("_")] += 1
                 time.sleep(10 * _PAUSE_S)
             except Exception as error:
                 self._flaws.append(f"{step.__name__}: {error!r}")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import ast
 import contextlib
+import io
 import struct
 from typing import Any
 
@@ -16,6 +18,9 @@ from raftkv.client.watching import WatchState
 from raftkv.encoding.framing import HEADER_SIZE, encode_frame
 from raftkv.engine import messages
 from raftkv.errors import ProtocolError, RequestError
+from raftkv.gateway.resume.conversation import Conversation
+from raftkv.gateway.resume.saved_state import decode_state
+from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.replica import fitness
 from raftkv.replica.memory import frames as memory_frames
 from raftkv.replica.snapshots import corruption_check, transfer
@@ -45,6 +50,7 @@ from raftkv.types.peer_frames import (
 from tests.support.cluster.wire import encode
 from tests.support.fuzz.target import Script, Target, chunks, signed, some
 from tests.support.observe.exchanges import Network
+from tests.support.repo import GOLDEN
 from tests.support.server.harness import Cluster
 
 # ------------------------------------------------------------------------ RESP
@@ -470,7 +476,21 @@ def sample_seeds() -> list[bytes]:
     return [some(new) + some(question) + some(answer), some(answer[:-3])]
 
 
+def run_handover(data: bytes) -> None:
+    """A gateway refuses its predecessor's state, or can hand on the same requests."""
+    with contextlib.suppress(ProtocolError):
+        for client in decode_state(io.BytesIO(data))[1]:
+            conversation = Conversation(SessionPool(lambda: None))
+            conversation.take_over(client.conversation)
+            assert conversation.hand_over().requests == client.conversation.requests
+
+
+def handover_seeds() -> list[bytes]:
+    return [ast.literal_eval((GOLDEN / "gateway-handover-v7.txt").read_text())]
+
+
 TARGETS = {
+    "gateway-handover": Target(run_handover, handover_seeds),
     "requests": Target(run_requests, request_seeds),
     "frames": Target(run_frames, frame_seeds),
     "raft-message": Target(run_raft_message, raft_message_seeds),
