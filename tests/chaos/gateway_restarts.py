@@ -42,11 +42,11 @@ from tests.support.chaos.restarted_gateways import Restartable, restartable
 from tests.support.chaos.retries import ask_leader
 from tests.support.chaos.script import Script
 from tests.support.chaos.strict_clients import StrictClients
-from tests.support.cluster.processes import WAIT_S
+from tests.support.cluster.processes import PATIENT, WAIT_S
 from tests.support.cluster.production import ProductionCluster
 from tests.support.waiting import wait_until
 
-KINDS = ["celery", "subscribers", *job_queues.LIBRARIES]
+KINDS = [*job_queues.LIBRARIES, "subscribers", "celery"]
 # So that all of them fit on two cores, and the workers always have a backlog.
 PACE = {"PAUSE_MS": "400", "JOB_MS": "2000"}
 
@@ -88,8 +88,8 @@ def begin(
     return Work(str, messages.wait_for_progress, lambda: messages.judge(script))
 
 
-def await_line(gateway: Restartable, seen: int, words: str) -> None:
-    wait_until(lambda: words in gateway.log()[seen:], words, WAIT_S, pause_s=0.002)
+def await_line(gateway: Restartable, seen: int, words: str, pause_s: float = 0.3) -> None:
+    wait_until(lambda: words in gateway.log()[seen:], words, WAIT_S, pause_s=pause_s)
 
 
 def kept(gateway: Restartable, seen: int) -> str:
@@ -134,7 +134,7 @@ def kill_in_a_restart(gateway: Restartable, number: int) -> str:
     ]
     seen = len(gateway.log())
     gateway.begin_restart(way)
-    await_line(gateway, seen, step)
+    await_line(gateway, seen, step, pause_s=0.002)
     gateway.kill()
     return f"{way}, killed after {step!r}"
 
@@ -144,8 +144,8 @@ def run(script: Script) -> str:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     with contextlib.ExitStack() as stack:
         cluster = ProductionCluster(
-            script.directory, size=options.nodes, overrides=resumed_subscribers.SETTINGS,
-            durable_pubsub=True,
+            script.directory, size=options.nodes, durable_pubsub=True,
+            overrides=(*resumed_subscribers.SETTINGS, *PATIENT),
         )  # fmt: skip
         stack.enter_context(cluster).start()
         cluster.wait_until_upgraded()
@@ -158,7 +158,7 @@ def run(script: Script) -> str:
             with StrictClients(cluster, gateway.address) as strict:
                 strict.wait_for_progress()
                 for number in range(options.restarts):
-                    for work in reversed(works.values()):
+                    for work in works.values():
                         work.before()
                     way = gateway.ways[number % len(gateway.ways)]
                     if number in in_failovers:

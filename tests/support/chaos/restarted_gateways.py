@@ -13,6 +13,7 @@ from tests.support.cluster.production import ProductionCluster
 from tests.support.deploy.hosts import Host, Hosts
 
 UNIT = "raftkv-gateway"
+_UNIT_FILE = f"/etc/systemd/system/{UNIT}.service"
 _FILES = "/var/gateway"
 
 
@@ -66,7 +67,7 @@ class UnderSystemd:
     def begin_restart(self, way: str) -> None:
         commands = {
             "systemctl restart": f"systemctl restart --no-block {UNIT}",
-            "raftkv install": f"echo >> {_FILES}/gateway.toml; raftkv install {_FILES} --force",
+            "raftkv install": f"echo >> {_UNIT_FILE}; raftkv install {_FILES} --force",
             "SIGUSR2": f"systemctl kill --kill-who main --signal USR2 {UNIT}",
         }
         self.host.type(commands[way])
