@@ -29,14 +29,14 @@ class Linker:
 
     Attributes:
         on_outcome: Called after each attempt, with whether it gave a link.
-        spares: Connections that are ready for a failover; None without TLS.
+        spares: Connections that are ready for a failover.
     """
 
     def __init__(self, login: Login | None, tls: Tls | None) -> None:
         self.login = login
         self._tls = tls
         self.on_outcome: Callable[[bool], None] = lambda _is_served: None
-        self.spares = None if tls is None else SpareLinks(self._open_spare, tls.context)
+        self.spares = SpareLinks(self._open_spare, lambda: tls and tls.context())
 
     def refusal(self, leader: Leader, verified_by: ssl.SSLContext | None) -> str:
         """Return why a client that was accepted with this context must not be served, or ""."""
@@ -70,16 +70,21 @@ class Linker:
     async def _open(
         self, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool
     ) -> NodeLink | str:
-        spare = self.spares.take(leader.node) if self.spares and is_resumed else None
+        spare = self.spares.take(leader.node) if is_resumed and leader.limits else None
         async with asyncio.timeout(REPLY_S):
             link = spare or await self._connect(leader.node.address, leader.endpoint)
             if leader.limits is None:
                 return link
+            request = _connect_request(leader, addresses, is_resumed=is_resumed)
+            requests = [encode_request(request)] if spare else self._after_login(request)
             try:
-                refusal = await self._handshake(link, leader, addresses, is_resumed=is_resumed)
+                replies = await link.exchange(requests)
+                if spare and replies != [b"+OK"]:
+                    # Only a new connection can tell why; the other spares would fare the same.
+                    self.spares.drop(leader.node)
+                    raise ConnectionError("a spare connection has broken")
+                refusal = _refusal_in(replies, len(requests), is_resumed=is_resumed)
             except BaseException:
-                if self.spares and spare and spare.is_lost:
-                    self.spares.drop(leader.node)  # The others have probably broken with it.
                 link.abort()
                 raise
         if refusal:
@@ -128,23 +133,27 @@ class Linker:
         logins = [] if self.login is None else [encode_request((b"AUTH", *self.login))]
         return [*logins, encode_request(request)]
 
-    async def _handshake(
-        self, link: NodeLink, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool
-    ) -> str:
-        operands = [leader.cluster_id.encode(), *addresses, b"%d" % is_resumed]
-        if leader.protocol > FIRST_PROTOCOL:
-            operands += (b"%d" % PROTOCOL, b"%d" % leader.gateway_id)
-        requests = self._after_login((b"RAFT", b"GATEWAY", b"CONNECT", *operands))
-        replies = await link.exchange(requests)
-        error = next((reply for reply in replies if reply != b"+OK"), b"")
-        if error.startswith(_FULL) and not is_resumed:
-            return decode_text(error[1:])
-        is_temporary = any(reply.startswith((*_TEMPORARY, _FULL)) for reply in replies)
-        if is_temporary or len(replies) < len(requests):
-            raise ConnectionError(decode_text(error[1:]) or "closed by the server")
-        if replies[-1] != b"+OK":
-            return f"ERR the leader refuses the gateway: {decode_text(error[1:])}"
-        return ""
+
+def _connect_request(
+    leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool
+) -> tuple[bytes, ...]:
+    operands = [leader.cluster_id.encode(), *addresses, b"%d" % is_resumed]
+    if leader.protocol > FIRST_PROTOCOL:
+        operands += (b"%d" % PROTOCOL, b"%d" % leader.gateway_id)
+    return (b"RAFT", b"GATEWAY", b"CONNECT", *operands)
+
+
+def _refusal_in(replies: list[bytes], expected: int, *, is_resumed: bool) -> str:
+    """Return the error for a client that gets no link; raise `ConnectionError` if it may pass."""
+    error = next((reply for reply in replies if reply != b"+OK"), b"")
+    if error.startswith(_FULL) and not is_resumed:
+        return decode_text(error[1:])
+    is_temporary = any(reply.startswith((*_TEMPORARY, _FULL)) for reply in replies)
+    if is_temporary or len(replies) < expected:
+        raise ConnectionError(decode_text(error[1:]) or "closed by the server")
+    if replies[-1] != b"+OK":
+        return f"ERR the leader refuses the gateway: {decode_text(error[1:])}"
+    return ""
 
 
 def addresses_of(client: asyncio.BaseTransport) -> tuple[bytes, bytes, bytes]:

@@ -21,6 +21,7 @@ from raftkv.gateway.resume.linker import Linker
 from raftkv.gateway.resume.outage_setup import OutageSetup
 from raftkv.gateway.resume.saved_state import SavedClient, SavedSession
 from raftkv.gateway.resume.session_pool import Session
+from raftkv.gateway.resume.spare_links import Demand
 from raftkv.gateway.statistics import CLOSE_REASONS, Counters
 from raftkv.transport.read_ahead import leaves_room
 from raftkv.transport.tls_recheck import CertificateRecheck
@@ -67,9 +68,8 @@ class Resumer:
         self.counters = counters
         self.read_ahead_bytes_max = read_ahead_bytes_max
         self.clients: set[ResumedClient] = set()
-        if linker.spares is not None:
-            linker.spares.wanted = lambda: None if self.watch.leader is None else len(self.clients)
-            discovery.companions.append(linker.spares.keep_at)
+        linker.spares.demand = self._demand_for_spares
+        discovery.companions.append(linker.spares.keep_at)
         self._discovery = discovery
         self._listen_tls = listen_tls
         self.hold_s = hold_s
@@ -231,6 +231,10 @@ class Resumer:
             self._warned_s[subject] = now_s
             _log.warning("%s", text)
 
+    def _demand_for_spares(self) -> Demand:
+        count = len(self.clients)
+        return Demand(count, self._clients_max - count, self.watch.leader is not None)
+
     def _leader_changed(self, leader: Leader) -> None:
         if self._inherited_from - {leader.cluster_id}:
             # In this cluster, the same ids may belong to other sessions.
@@ -238,8 +242,7 @@ class Resumer:
             self.watch.pool.to_close.clear()
         self._inherited_from.clear()
         self.link_check.follow(leader)
-        if self.linker.spares is not None:
-            self.linker.spares.leader_changed()
+        self.linker.spares.leader_changed()
         self._setup.leader_changed(leader)
         if refusal := self.refusal(leader):
             _log.error("the gateway cannot serve clients: %s", refusal)

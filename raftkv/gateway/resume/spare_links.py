@@ -1,7 +1,7 @@
-"""Idle TLS connections to the followers, so that a failover need not wait for handshakes.
+"""Idle connections to the followers, so that a failover need not wait for handshakes.
 
-A spare has only said that it is one. It gets the gateway's login and its client when it is used,
-as a new connection would. A node keeps spares only while it has plenty of room.
+A spare has the gateway's login, and gets its client when it is used. Both the gateway and the node
+keep spares only while they have plenty of room.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftkv.gateway.discovery import WatchedNode
 from raftkv.gateway.resume.node_link import NodeLink
@@ -25,15 +25,20 @@ _SETTLE_S: Final = 2.0
 _REFUSED_S: Final = 10.0
 
 
+class Demand(NamedTuple):
+    """The gateway's clients, how many more it may accept, and whether a leader serves them."""
+
+    clients: int = 0
+    free_places: int = 0
+    has_leader: bool = False
+
+
 class SpareLinks:
     """Keeps as many spares at each follower as the gateway has clients.
 
     Args:
         open_spare: Returns a new spare, or None if the node refuses; raises `OSError`.
         credentials: Returns an object that changes with the gateway's certificates.
-
-    Attributes:
-        wanted: Returns the number of clients, or None while there is no leader.
     """
 
     def __init__(
@@ -41,7 +46,7 @@ class SpareLinks:
         open_spare: Callable[[str, tuple[str, int]], Awaitable[NodeLink | None]],
         credentials: Callable[[], object],
     ) -> None:
-        self.wanted: Callable[[], int | None] = lambda: None
+        self.demand: Callable[[], Demand] = Demand
         self._open_spare = open_spare
         self._credentials = credentials
         self._links: dict[WatchedNode, list[NodeLink]] = {}
@@ -78,14 +83,17 @@ class SpareLinks:
 
     async def _adjust(self, node: WatchedNode) -> float:
         """Take one step towards the wanted number; return the seconds until the next."""
-        begun_s, wanted, links = time.monotonic(), self.wanted(), self._links[node]
-        if wanted is None or begun_s < self._settled_s or node.report is None:
+        begun_s, demand, links = time.monotonic(), self.demand(), self._links[node]
+        # A client takes two descriptors, so all spares take at most half of the free ones.
+        limit = min(demand.free_places // len(self._links), SPARES_MAX)
+        self.drop(node, keep=max(limit, 0))
+        if not demand.has_leader or begun_s < self._settled_s or node.report is None:
             return _LOOK_S
-        wanted = min(wanted, SPARES_MAX) if node.may_lead_next else 0
+        wanted = min(demand.clients, limit) if node.may_lead_next else 0
         links[:] = [link for link in links if not link.is_lost]
         if len(links) >= wanted:
             # Gradually, because short-lived clients would cost a handshake at every follower.
-            self.drop(node, keep=max(wanted, len(links) - 1) if node.may_lead_next else 0)
+            self.drop(node, keep=max(wanted, len(links) - 1, 0) if node.may_lead_next else 0)
             return _LOOK_S
         with contextlib.suppress(OSError):
             link = await self._open_spare(node.address, node.report.endpoint)
