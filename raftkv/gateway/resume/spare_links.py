@@ -18,8 +18,8 @@ from raftkv.gateway.resume.node_link import NodeLink
 # Limit: spares at each node.
 SPARES_MAX: Final = 256
 _LOOK_S: Final = 0.25
-# Handshakes take at most this part of the time.
-_SHARE: Final = 0.2
+# The pause after a handshake, as a multiple of its duration.
+_PAUSE_FACTOR: Final = 2
 # After a change of leader, clients use the spares, and nothing must compete with them.
 _SETTLE_S: Final = 2.0
 _REFUSED_S: Final = 10.0
@@ -100,5 +100,5 @@ class SpareLinks:
             if link is None:
                 return _REFUSED_S
             links.append(link)
-            return min((time.monotonic() - begun_s) * (1 / _SHARE - 1), _LOOK_S)
+            return min((time.monotonic() - begun_s) * _PAUSE_FACTOR, _LOOK_S)
         return _LOOK_S

@@ -37,7 +37,7 @@ from tests.tools.bench.harness.trees import add_tree_options, chosen_trees
 
 PATIENCE_S = 60
 # For the gateway to prepare for a failover, as it has in a cluster that has run for a while.
-WARM_S = {False: 2.5, True: 10.0}
+WARM_S = {False: 2.5, True: 15.0}
 
 
 class Case(NamedTuple):

@@ -10,6 +10,8 @@ from raftkv.gateway.resume import spare_links
 from raftkv.gateway.resume.spare_links import Demand, SpareLinks
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.asyncio
+
 
 class Link:
     is_lost = False
