@@ -168,6 +168,13 @@ def test_a_short_run_on_the_production_profile(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+def test_a_short_run_of_failovers() -> None:
+    options = ["--rounds", "1", "--only", "kill", ", 100"]
+    table = loads.run_program([sys.executable, "-m", "tests.tools.bench.failovers", *options])
+    assert "| `kill -9`, 100 | " in table
+
+
+@pytest.mark.long
 def test_a_short_run_of_caches() -> None:
     options = "--keys 50000 --rounds 1 --seconds 0.2"
     tables = loads.run_program([sys.executable, "-m", "tests.tools.bench.caches", *options.split()])
