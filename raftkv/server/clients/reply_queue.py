@@ -458,17 +458,15 @@ def _in_pieces(slices: Iterator[list[bytes]], piece_bytes: int) -> Iterator[list
 
 
 def _cut(replies: list[bytes], piece_bytes: int) -> Iterator[list[bytes]]:
-    parts = (
-        one[at : at + piece_bytes] for one in replies for at in range(0, len(one), piece_bytes)
-    )
     piece: list[bytes] = []
     size = 0
-    for part in parts:
-        piece.append(part)
-        size += len(part)
-        if size >= piece_bytes:
-            yield piece
-            piece, size = [], 0
+    for reply in replies:
+        for start in range(0, len(reply), piece_bytes):
+            piece.append(reply[start : start + piece_bytes])
+            size += len(piece[-1])
+            if size >= piece_bytes:
+                yield piece
+                piece, size = [], 0
     yield piece
 
 
