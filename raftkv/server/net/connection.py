@@ -346,9 +346,8 @@ class ClientConnection(asyncio.Protocol):
         Requests waiting for a leader or key are dropped.
         """
         pipeline = self.pipeline
-        if pipeline.numbering is not None:
-            # A gateway has given up this link.
-            pipeline.numbering.source.hand_back()
+        if self._link is not None and pipeline.numbering is not None:
+            self._link.given_up()
             return False
         is_early = not (self.writable or pipeline.ending or pipeline.backlog.waits_long)
         if is_early and not self.session.is_tls:

@@ -444,6 +444,15 @@ class GatewayLink:
             self._connection.mailbox.clear()
             self._connection.abort()
 
+    def given_up(self) -> None:
+        """Close a link that the gateway has closed. One that it has announced stays counted."""
+        if self._away_id:
+            self._pipeline.quit()
+            self.detach()
+            self._connection.abort()
+        else:
+            self.hand_back()
+
     def farewell(self) -> bytes:
         """Return the frame that closes the client; empty if closing the socket is enough."""
         if self._pipeline.numbering is None:

@@ -451,16 +451,20 @@ class TestEndOfTheWait:
 
 
 class TestAbsentSubscribers:
-    def leave(self, cluster):
+    def leave(self, cluster, *, is_reset=False):
         client = subscribed(cluster, "SUBSCRIBE c", "PSUBSCRIBE c*")
         client.link.send(COUNTS_V7["away"])
+        if not is_reset:
+            client.link.connection.eof_received()
         client.lose()
         cluster.sim.run(200)
         return client
 
     @pytest.mark.parametrize("via", ["leader", "follower"])
-    def test_a_subscriber_counts_once_while_its_gateway_restarts(self, cluster, via):
-        client, requests = self.leave(cluster), ["PUBSUB NUMSUB c", "PUBSUB NUMPAT", "PUBLISH c m"]
+    @pytest.mark.parametrize("is_reset", [False, True])
+    def test_a_subscriber_counts_once_while_its_gateway_restarts(self, cluster, via, is_reset):
+        client = self.leave(cluster, is_reset=is_reset)
+        requests = ["PUBSUB NUMSUB c", "PUBSUB NUMPAT", "PUBLISH c m"]
         cluster.sim.run(DELAY_MS_MAX)
         for _ in range(2):
             assert cluster.ask(cluster.client(via), *requests) == [[b"c", 1], 1, 2]
