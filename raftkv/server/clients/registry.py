@@ -145,7 +145,10 @@ class ClientRegistry(Generic[C]):
         client.number = self._last_number
         self.by_number[client.number] = client
         if self.spares and not self.has_room_for_spares:
-            self.close_soon(self.spares.popitem()[0])
+            # At once: a request that has already arrived could make it a client's link.
+            spare, _ = self.spares.popitem()
+            self._left.add(spare.number)
+            spare.close()
 
     def renumber(self, client: C, number: int) -> C | None:
         """Give a client another CLIENT ID. Return the one that had it, which gets the old id."""

@@ -80,3 +80,12 @@ def test_a_spare_that_has_become_a_link_is_a_client(cluster):
     connect = f"RAFT GATEWAY CONNECT {leader.replica.configuration.cluster_id} 6379 10.0.0.9 7 1"
     assert cluster.ask(link, SPARE, connect) == [b"OK", b"OK"]
     assert (len(leader.service.clients), leader.service.clients.spares) == (1, {})
+
+
+def test_a_spare_that_has_lost_its_place_takes_no_client(cluster):
+    leader, spare = cluster.server("leader"), cluster.client("leader")
+    assert cluster.ask(spare, SPARE) == [b"OK"]
+    leader.service.clients.clients_max = 3
+    cluster.client("leader")
+    # After an OK, the gateway would close its client with this connection.
+    assert spare.transport.closed
