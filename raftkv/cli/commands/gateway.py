@@ -258,10 +258,12 @@ class _Service:
             with self._listening_on(server.address):
                 await server.start(lambda: _inherited(parcels))
             stack.push_async_callback(server.close)
-            if self._as_json:
-                terminal.echo_json({"url": server.url})
-            else:
-                click.echo(f"listening on {server.url}")
+            # After SIGUSR2, the terminal or the pipe of the first start may be long gone.
+            with contextlib.suppress(OSError):
+                if self._as_json:
+                    terminal.echo_json({"url": server.url})
+                else:
+                    click.echo(f"listening on {server.url}")
             if self._resume:
                 stack.callback(asyncio.create_task(self._log_readiness()).cancel)
             if self._certificate or self._password:

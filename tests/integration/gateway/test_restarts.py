@@ -4,6 +4,7 @@ import contextlib
 import os
 import shutil
 import signal
+import subprocess
 import time
 
 import pytest
@@ -159,6 +160,26 @@ def test_a_broken_installation_is_refused_and_a_new_one_is_loaded(node, start, c
 
 
 @pytest.mark.long
+def test_a_gateway_restarts_although_nobody_reads_its_output_any_more(cluster, node, connect):
+    gateway = ClusterGateway(cluster)
+    command = [*gateway._program(), *gateway._arguments(())]
+    with (
+        gateway.log.open("w") as log,
+        subprocess.Popen(
+            command, env=gateway._environment(), stdout=subprocess.PIPE, stderr=log
+        ) as process,
+    ):
+        try:
+            assert process.stdout.readline().startswith(b"listening on")
+            process.stdout.close()
+            wire = connect(gateway)
+            process.send_signal(signal.SIGUSR2)
+            gateway.wait_until(lambda: gateway.has_logged("taking over"))
+            assert wire.call("INCR", "n") == 1
+        finally:
+            process.kill()
+
+
 def test_a_write_in_flight_is_executed_once_through_restarts_in_an_outage(node, start, connect):
     gateway = start()
     wire = connect(gateway, "INCR n")
