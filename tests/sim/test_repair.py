@@ -52,7 +52,13 @@ def running(storage=OFTEN, *, snapshots=1, limits=LIMITS, **settings):
 
 
 def settle(cluster):
-    cluster.run_until(lambda: cluster.leader() is not None and cluster.converged(), 20_000)
+    def is_settled():
+        leader = cluster.leader()
+        return (
+            leader is not None and not leader.replica._core.transfer_target and cluster.converged()
+        )
+
+    cluster.run_until(is_settled, 20_000)
 
 
 def named(node, suffix):
