@@ -152,7 +152,7 @@ class Election:
         if self._turn_due_ms() is None:
             return True
         is_first = self._local.node_id < node_id and not self._is_ahead(message)
-        if self.prevotes is not None and is_first and not self._goes_last:
+        if self.prevotes is not None and is_first and not self._local.is_witness:
             return False
         self.prevotes = None
         self._succession.give_way()
@@ -326,20 +326,18 @@ class Election:
         turn_ms, timeout_ms = self._turn_due_ms(), self._timeout_ms()
         return timeout_ms if turn_ms is None else min(turn_ms, timeout_ms)
 
-    @property
-    def _goes_last(self) -> bool:
-        return self._local.is_witness or self._proposals.apply_backlog
-
     def _turn_due_ms(self) -> int | None:
         """Return this node's next turn to succeed a leader that is gone, or None.
 
-        A witness has none until it has had to refuse a data voter.
+        A witness has none until it has had to refuse a data voter. A node with entries to apply has
+        none: it would win whenever a fitter one has not noticed the loss.
         """
         if not self._succession.is_leader_gone or not self._members.quorum_view.own:
             return None
-        if self._local.is_witness and self._needed_ms <= self._detector.leader_contact_ms:
+        is_needed = self._needed_ms > self._detector.leader_contact_ms
+        if self._proposals.apply_backlog or (self._local.is_witness and not is_needed):
             return None
-        due_ms = self._succession.due_ms(goes_last=self._goes_last)
+        due_ms = self._succession.due_ms(goes_last=self._local.is_witness)
         return None if due_ms is None else max(due_ms, self._free_ms())
 
     def _timeout_ms(self) -> int:

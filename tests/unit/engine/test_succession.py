@@ -146,9 +146,9 @@ def test_a_witness_goes_last_and_only_if_its_log_is_needed(longest, term, late_m
     assert cluster.now_ms - heard_ms == PROMISE_MS + late_ms
 
 
-def test_a_voter_with_entries_to_apply_goes_last():
+def test_a_voter_with_entries_to_apply_goes_after_any_timeout():
     cluster = Cluster.led_by_first("ABC")
-    without_leader(cluster, "BC")
+    without_leader(cluster, "B")
     cluster["B"].engine.proposals.apply_backlog = True
     assert cluster["B"].core.next_deadline_ms() > cluster["C"].core.next_deadline_ms()
 
