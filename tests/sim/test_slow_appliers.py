@@ -87,9 +87,9 @@ def test_a_slow_follower_with_the_only_complete_log_is_elected_before_it_has_app
     cluster, slow = with_backlog(2)
     leader = leader_of(cluster)
     (third,) = (node for node in cluster.nodes.values() if node not in (leader, slow))
-    third.crash(power_cut=False)
+    # Not a crash: a node that is always in a turn accepts a new link only by chance.
+    cluster.network.stall([(leader.name, third.name)])
     write(cluster)
     leader.crash(power_cut=False)
-    third.start()
     cluster.run_until(lambda: slow.replica.is_leader)
     assert slow.replica.status().lag_entries > 10
