@@ -274,7 +274,9 @@ class SimNode:
             newest_cluster_version=self.cluster.versions.level_of(self.name),
         )
         self.cluster.versions.seen(self, self.replica.store)
-        if mix_promises(self.replica._core._engine.election, self.world.seed, self.life):
+        election = self.replica._core._engine.election
+        self.has_old_promise = mix_promises(election, self.world.seed, self.life)
+        if self.has_old_promise:
             self.cluster.note("old_promise")
         self._watch()
         self.alive = True

@@ -31,14 +31,6 @@ def mix_promises(election: Election, seed: int, life: int) -> bool:
     dice = random.Random(f"promise of {election._local.node_id} in life {life} of seed {seed}")
     if seed % 4 not in (1, 2) or dice.random() < 0.5:
         return False
-
-    class Old(type(election)):
-        @property
-        def refusal_ms(self) -> int:
-            return min(REFUSAL_MS, self._settings.election_timeout_min_ms)
-
-        def on_peer_gone(self, node_id: str) -> None:
-            pass
-
-    election.__class__ = Old
+    # A promise is at least two heartbeats. A compiled class cannot be replaced.
+    election._settings = replace(election._settings, heartbeat_ms=REFUSAL_MS // 2)
     return True
