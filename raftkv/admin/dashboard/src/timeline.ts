@@ -30,7 +30,9 @@ export function reasonFor(cluster: Cluster, election: ClusterEvent): string {
   const timeoutMs = cluster.nodes.find((node) => node.id === election.node)?.election_timeout_ms;
   if (before === election.node) return "it had briefly lost contact with the others";
   if (!timeoutMs || !Number.isFinite(silentMs)) return "";
-  if (silentMs < timeoutMs) return `${before} transferred leadership to it`;
+  // Only a transfer elects within the voters' promise, which is at least this long.
+  const promiseMs = Math.min(300, Math.floor(timeoutMs / 3));
+  if (silentMs < promiseMs) return `${before} transferred leadership to it`;
   return `${before} had been silent for ${silence(silentMs)}`;
 }
 
