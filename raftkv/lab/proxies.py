@@ -14,17 +14,23 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
+import socket
+import weakref
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import NamedTuple
 
 from raftkv.client.protocol import split_address
 from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header
 from raftkv.lab.links import Direction, Links
+from raftkv.transport.fd_limit import Port
 from raftkv.transport.handshake import (
     HANDSHAKE_BODY_BYTES_MAX,
     KIND_HELLO,
     claimed_sender,
 )
+from raftkv.transport.listener import SocketListener
 
 # If a node is down or does not accept in time, its peer dials again.
 _CONNECT_S_MAX = 2.0
@@ -60,7 +66,9 @@ class ProxiedLinks(Links):
         super().__init__(addresses)
         self._addresses = dict(addresses)
         self._paths = {direction: _Path() for direction in self.directions}
-        self._servers: list[asyncio.Server] = []
+        # Unlike these, an `asyncio.Server` leaks a socket that it accepts just before it closes.
+        self._listeners: list[SocketListener] = []
+        self._transports: weakref.WeakSet[asyncio.WriteTransport] = weakref.WeakSet()
         self._connections: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
@@ -70,18 +78,29 @@ class ProxiedLinks(Links):
             OSError: An address cannot be bound.
         """
         for target, proxy in self._addresses.items():
-            host, port = split_address(proxy.dialed)
-            self._servers.append(
-                await asyncio.start_server(self._acceptor(target), host, port, backlog=64)
-            )
+            make_protocol = partial(self._make_protocol, target)
+            listener = SocketListener(proxy.dialed, make_protocol, self, port=Port.PEER)
+            listener.use([socket.create_server(split_address(proxy.dialed))])
+            self._listeners.append(listener)
+            await listener.start()
 
     async def close(self) -> None:
         """Close all listeners and connections."""
-        for server in self._servers:
-            server.close()
+        for listener in self._listeners:
+            listener.stop_accepting()
+        while any(listener.has_pending for listener in self._listeners):
+            await asyncio.sleep(0)
         for task in self._connections:
             task.cancel()
         await asyncio.gather(*self._connections, return_exceptions=True)
+        for transport in self._transports:
+            if not transport.is_closing() or transport.get_write_buffer_size():
+                transport.abort()
+        await asyncio.sleep(0)  # Transports close their sockets in the next iteration.
+
+    def event(self, name: str, /, **fields: object) -> None:
+        """Log a listener's failure to accept; implements `seams.Observer`."""
+        logging.getLogger("raftkv.lab").warning("%s %s", name, fields)
 
     # --------------------------------------------------------------------- faults
 
@@ -106,22 +125,19 @@ class ProxiedLinks(Links):
 
     # ---------------------------------------------------------------- connections
 
-    def _acceptor(self, target: str):  # type: ignore[no-untyped-def]
-        async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            task = asyncio.current_task()
-            assert task is not None
-            self._connections.add(task)
-            try:
+    def _make_protocol(self, target: str) -> asyncio.Protocol:
+        async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            # Nodes are expected to die or be absent.
+            with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
                 await self._forward(target, reader, writer)
-            except (OSError, EOFError, TimeoutError, asyncio.CancelledError):
-                # Nodes are expected to die or be absent. Cancellation by `close` is swallowed
-                # because asyncio would log it.
-                pass
-            finally:
-                self._connections.discard(task)
-                writer.close()
 
-        return accept
+        def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            self._transports.add(writer.transport)
+            task = asyncio.create_task(serve(reader, writer))
+            self._connections.add(task)
+            task.add_done_callback(self._connections.discard)
+
+        return asyncio.StreamReaderProtocol(asyncio.StreamReader(), accept)
 
     async def _forward(
         self, target: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -130,6 +146,7 @@ class ProxiedLinks(Links):
         host, port = split_address(self._addresses[target].listens)
         async with asyncio.timeout(_CONNECT_S_MAX):
             node_reader, node_writer = await asyncio.open_connection(host, port)
+        self._transports.add(node_writer.transport)
         try:
             source, hello = await self._relay_handshake(reader, writer, node_reader, node_writer)
             there = self._paths.get((source, target))
@@ -183,7 +200,10 @@ async def _pump(
     async def take() -> None:
         data = b"first"
         while data:
-            data = await reader.read(_READ_BYTES_MAX)
+            try:
+                data = await reader.read(_READ_BYTES_MAX)
+            except OSError:
+                data = b""  # A node that is killed with unread input resets its connections.
             await chunks.put((loop.time() + path.delay_s, data))
             # Stop reading during a cut, so that the sender sees backpressure as in a real one.
             await path.is_open.wait()
@@ -201,5 +221,5 @@ async def _pump(
             await writer.drain()
     finally:
         taking.cancel()
-        with contextlib.suppress(asyncio.CancelledError, OSError):
+        with contextlib.suppress(asyncio.CancelledError):
             await taking

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import struct
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
+from raftkv.client.protocol import split_address
 from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header, encode_frame
 from raftkv.lab.proxies import ProxiedLinks, ProxyAddresses
 from raftkv.transport.handshake import Handshake, LocalHello, LocalIdentity, claimed_sender
@@ -182,6 +185,35 @@ def test_a_stranger_is_closed() -> None:
             writer.close()
 
     asyncio.run(body())
+
+
+@pytest.mark.parametrize("iterations", range(10))
+@pytest.mark.asyncio
+async def test_a_dial_that_arrives_as_the_links_close_is_closed(iterations: int) -> None:
+    """Followers dial at once when the cluster's shutdown kills their leader."""
+    with socket.create_server(("127.0.0.1", 0)) as node:
+        addresses = ProxyAddresses(free_address(), f"127.0.0.1:{node.getsockname()[1]}")
+        links = ProxiedLinks({"n1": addresses})
+        await links.start()
+        with socket.create_connection(split_address(addresses.dialed), WAIT_S) as dialer:
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            await links.close()
+            with suppress(ConnectionResetError):
+                assert dialer.recv(1) == b""
+
+
+@pytest.mark.asyncio
+async def test_a_reset_by_a_killed_node_reaches_its_peer() -> None:
+    async with asyncio.timeout(WAIT_S), a_link() as (_, node, address):
+        reader, writer = await dial(address)
+        _, killed = await node.linked.get()
+        await read_frame(reader)
+        no_linger = struct.pack("ii", 1, 0)
+        killed.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, no_linger)
+        killed.close()
+        assert await reader.read() == b""
+        writer.close()
 
 
 def test_the_sender_of_a_hello_is_read_without_proof() -> None:
