@@ -37,7 +37,7 @@ KIND_HELLO = 241
 KIND_REFUSED = 242
 
 PROTOCOL_VERSION_MIN = 1
-PROTOCOL_VERSION_MAX = 5
+PROTOCOL_VERSION_MAX = 6
 # First protocol version whose hello has the highest supported cluster version. A peer below it is
 # too old for any cluster that has switched versions.
 _VERSION_WITH_CLUSTER_VERSION = 3
@@ -47,6 +47,9 @@ _VERSION_WITH_TLS = 4
 _VERSION_WITH_SIDE_LINKS = 5
 # First protocol version whose hello lists skipped entries.
 _VERSION_WITH_SKIPS = 5
+# First protocol version with the short promise. An older leader would not renew so short a lease in
+# time, and would refuse bounded reads.
+_VERSION_WITH_SHORT_PROMISE = 6
 
 NONCE_SIZE = 32
 INCARNATION_SIZE = 16
@@ -135,6 +138,8 @@ class LocalHello:
     """This node's state as sent in a hello; see `engine.ready.PeerHello`.
 
     Attributes:
+        long_refusal_ms: How long it refuses votes unless told that its leader is gone. Sent in
+            place of a shorter `refusal_ms` before protocol version 6.
         required_cluster_version: Minimum cluster version that a peer must support, or 0. Not sent.
         client_tls: Address for TLS clients, or empty.
         is_tls_only: Whether clients can connect only with TLS.
@@ -148,6 +153,7 @@ class LocalHello:
     founding: bool
     admitted: bool
     refusal_ms: int = 0
+    long_refusal_ms: int = 0
     cluster_version: int = 0
     required_cluster_version: int = 0
     version: str = ""
@@ -271,6 +277,11 @@ class Handshake:
     def allows_side_link(self) -> bool:
         """Whether both nodes support a second connection for urgent frames (a side link)."""
         return self._version >= _VERSION_WITH_SIDE_LINKS
+
+    @property
+    def has_short_promise(self) -> bool:
+        """Whether this node has promised the peer no more than `LocalHello.refusal_ms`."""
+        return self._version >= _VERSION_WITH_SHORT_PROMISE
 
     def start(self) -> bytes:
         """Return the opening bytes: the challenge for a dialer, nothing for an acceptor."""
@@ -474,7 +485,8 @@ def _encode_hello(
         encoded = name.encode()
         parts.append(bytes((len(encoded),)) + encoded)
     if version >= 2:
-        parts.append(_HELLO_2.pack(local.refusal_ms))
+        least_ms = local.long_refusal_ms if version < _VERSION_WITH_SHORT_PROMISE else 0
+        parts.append(_HELLO_2.pack(max(local.refusal_ms, least_ms)))
     if version >= _VERSION_WITH_CLUSTER_VERSION:
         program = local.version.encode()
         parts += (_HELLO_3.pack(local.cluster_version), bytes((len(program),)), program)

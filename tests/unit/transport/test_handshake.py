@@ -132,6 +132,7 @@ def test_two_members_establish_a_link() -> None:
             not in (
                 "cluster_id",
                 "required_cluster_version",
+                "long_refusal_ms",
                 "client_tls",
                 "is_tls_only",
                 "address_token",
@@ -389,7 +390,8 @@ def test_a_refusal_with_another_reason_is_not_believed() -> None:
         (3, 9, True),
         (4, 9, True),
         (5, 9, True),
-        (6, 9, False),
+        (6, 9, True),
+        (7, 9, False),
         (0, 0, False),
         (9, 1, False),
     ],
@@ -526,7 +528,8 @@ def test_the_page_gives_the_limits_and_versions_in_force() -> None:
 def said_in_version(version: int) -> list[list[str]]:
     hello, other = HELLO, OTHER_CLUSTER
     if version >= 2:
-        hello, other = (dataclasses.replace(one, refusal_ms=300) for one in (hello, other))
+        promises = {"refusal_ms": 100, "long_refusal_ms": 300}
+        hello, other = (dataclasses.replace(one, **promises) for one in (hello, other))
     if version >= 3:
         said = {"cluster_version": 3, "version": "0.2.0"}
         hello, other = (dataclasses.replace(one, **said) for one in (hello, other))
@@ -536,7 +539,7 @@ def said_in_version(version: int) -> list[list[str]]:
     us = identity("n1", hello=hello)
     dialers = [dialer(identity("n2", hello=them), version=version) for them in (hello, other)]
     if version >= 5:
-        dialers.append(side_dialer(identity("n2", hello=hello)))
+        dialers.append(side_dialer(identity("n2", hello=hello), version))
         skipping = dataclasses.replace(hello, skipped=((7, 2), (300, 5)))
         dialers.append(dialer(identity("n2", hello=skipping), version=version))
     return [
@@ -546,8 +549,10 @@ def said_in_version(version: int) -> list[list[str]]:
     ]
 
 
-def side_dialer(local: LocalIdentity) -> Handshake:
-    return Handshake(local, b"\x01" * 32, target=NodeId("n1"), is_side_link=True)
+def side_dialer(local: LocalIdentity, version: int = PROTOCOL_VERSION_MAX) -> Handshake:
+    return Handshake(
+        local, DIALER_NONCE, target=NodeId("n1"), version_max=version, is_side_link=True
+    )
 
 
 @pytest.mark.parametrize(("version", "allowed"), [(4, False), (5, True)])
