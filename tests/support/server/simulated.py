@@ -99,8 +99,10 @@ class ServedCluster:
     """Three simulated nodes with servers; followers proxy."""
 
     def __init__(self, seed: int = 0, limits: Limits | None = None) -> None:
+        # Filling segments of the default size with zeros would take longer than most tests.
+        limits = replace(limits or Limits(), wal_segment_bytes=1280 * 1024)
         # Other seeds may start nodes of an older version.
-        self.sim = healthy(seed * EVERY_SEEDS, limits=limits or Limits())
+        self.sim = healthy(seed * EVERY_SEEDS, limits=limits)
         nodes = self.sim.nodes.values()
         self.sim.run_until(lambda: all(n.replica.store.cluster_version == NEWEST for n in nodes))
         self.servers = {node.name: Server(node) for node in nodes}
