@@ -160,7 +160,7 @@ class ClientServices:
             if not self.accounts.admit(client.session):
                 close_after_replies(client)
                 continue
-            self.quotas.place(client, always=True)
+            self.quotas.recheck(client)
             tracked = self.tracking.of(client)
             refusal = first_refusal(client, monitors=client in self.monitors, tracked=tracked)
             run, acl_checker = client.pipeline.backlog.blocked, client.session.acl_checker

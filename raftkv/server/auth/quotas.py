@@ -91,6 +91,7 @@ class Quotas:
         # Quotas without clients, kept until their usage has drained.
         self._left: dict[Hashable, Quota] = {}
         self._delayed: dict[Limited, float] = {}
+        self._exempt: set[Limited] = set()
         self._pause = 0
 
     def __bool__(self) -> bool:
@@ -103,17 +104,22 @@ class Quotas:
         """Change one limit, for connected clients too."""
         self.of_all[owner] = self.of_all[owner]._replace(**{name: value})
         for client in clients:
-            self.place(client, always=True)
+            self.recheck(client)
 
     def change_exceptions(self, text: str, clients: Iterable[Limited]) -> None:
         """Replace the per-user overrides; `text` must already be validated."""
         self._of_users = parse_user_overrides(text)
         self.exceptions = text
         for client in clients:
+            self.recheck(client)
+
+    def recheck(self, client: Limited) -> None:
+        """Apply changed limits or users to a connected client, unless it is exempt."""
+        if client not in self._exempt:
             self.place(client, always=True)
 
     def place(self, client: Limited, *, always: bool = False) -> str:
-        """Assign a client to the quotas of its address and its user.
+        """Assign a client to the quotas of its address and its user, which ends an exemption.
 
         Args:
             client: A new client, or one whose user has changed.
@@ -122,6 +128,7 @@ class Quotas:
         Returns:
             An error message if a connection limit is reached; otherwise an empty string.
         """
+        self._exempt.discard(client)
         if not self and not client.quotas:
             return ""
         quotas = tuple(self._quotas_of(client))
@@ -172,6 +179,7 @@ class Quotas:
             self._leave(client, quota)
         client.quotas = ()
         self._delayed.pop(client, None)
+        self._exempt.discard(client)
 
     def exempt(self, client: Limited, request_count: int = 0, size: int = 0) -> None:
         """Take a gateway's connection out of its quotas, and refund this much of its input."""
@@ -179,6 +187,7 @@ class Quotas:
             for meter in quota.meters:
                 meter.give_back((request_count, size, 0)[meter.kind])
         self.forget(client)
+        self._exempt.add(client)
         client.set_delayed(False)
 
     # ------------------------------------------------------------- rate limiting

@@ -190,8 +190,7 @@ class ClientConnection(asyncio.Protocol):
         """Drop requests that have not started, and discard results that arrive later."""
         self._transport = None
         self._release()
-        if self.quotas:
-            self.service.client_services.quotas.forget(self)
+        self.service.client_services.quotas.forget(self)
         if self._link is None or not self._link.keeps_subscriptions():
             self.mailbox.clear()
         self.transaction.discard()

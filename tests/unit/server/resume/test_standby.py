@@ -75,6 +75,35 @@ def test_spares_and_polls_count_in_no_quota_and_are_never_idle(cluster):
     assert not any(one.transport.closed for one in spares)
 
 
+@pytest.mark.parametrize(
+    "change",
+    ["ACL SETUSER other on", "CONFIG SET user-clients-max 2", "CONFIG SET address-clients-max 3"],
+)
+def test_spares_and_polls_stay_outside_the_quotas_when_users_or_limits_change(cluster, change):
+    operator = cluster.client("follower")
+    assert cluster.ask(operator, "CONFIG SET address-clients-max 2") == [b"OK"]
+    spares_at(cluster, 3)
+    cluster.send(cluster.client("follower"), AWAIT)
+    assert cluster.ask(operator, change) == [b"OK"]
+    cluster.sim.run(200)
+    assert cluster.ask(cluster.client("follower"), "PING") == [b"PONG"]
+
+
+def test_the_quotas_forget_a_spare_that_closes(cluster):
+    (spare,) = spares_at(cluster, 1)
+    spare.connection.connection_lost(None)
+    cluster.sim.run(1)
+    assert not cluster.server("follower").service.client_services.quotas._exempt
+
+
+def test_a_new_limit_counts_a_spare_that_has_become_a_link(cluster):
+    leader, link = cluster.server("leader"), cluster.client("leader")
+    connect = f"RAFT GATEWAY CONNECT {leader.replica.configuration.cluster_id} 6379 10.0.0.9 7 1"
+    assert cluster.ask(link, SPARE, connect) == [b"OK", b"OK"]
+    assert cluster.ask(cluster.client("leader"), "CONFIG SET user-clients-max 2") == [b"OK"]
+    assert "max number of clients" in str(cluster.ask(cluster.client("leader"), "PING"))
+
+
 def test_a_spare_that_has_become_a_link_is_a_client(cluster):
     leader, link = cluster.server("leader"), cluster.client("leader")
     connect = f"RAFT GATEWAY CONNECT {leader.replica.configuration.cluster_id} 6379 10.0.0.9 7 1"
