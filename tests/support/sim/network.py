@@ -183,10 +183,11 @@ class SimNetwork:
         def end() -> None:
             is_dead = not self.nodes[there].alive and is_answered and not self._is_cut(here, there)
             is_refused = pair not in self._links and (is_dead or self.firewalls[pair] > 0)
-            if is_refused and node.alive and node.life == life and not node.has_old_promise:
+            if is_refused and node.alive and node.life == life:
                 if node.replica.peers.follows(NodeId(there)):
                     self.happened[DIAL_OF_LIVING if self.nodes[there].alive else DIAL_OF_DEAD] += 1
-                node.guarded(lambda: node.replica.peers.peer_gone(NodeId(there)))
+                if not node.has_old_promise:
+                    node.guarded(lambda: node.replica.peers.peer_gone(NodeId(there)))
 
         self.world.after(2 * self._dial_dice.uniform(*self.delay_ms), end)
 
