@@ -42,6 +42,7 @@ def assert_ok(code: int, output: str) -> None:
     assert last.startswith("ok ")
 
 
+@pytest.mark.long
 def test_kill_storm(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code = kill_storm.main(f"--dir {tmp_path} --duration 10 --rounds 4".split())
     assert_ok(code, capsys.readouterr().out)

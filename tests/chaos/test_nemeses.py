@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos import failover
+from tests.support.cases import rest_long
 from tests.support.chaos import network
 from tests.support.chaos.load import PLANTS
 from tests.support.deploy.hosts import Hosts
@@ -84,7 +85,7 @@ def test_all_at_once(tmp_path: Path) -> None:
     assert sum(figures["strikes_in_flight"].values()) > 0
 
 
-@pytest.mark.parametrize("plant", PLANTS)
+@pytest.mark.parametrize("plant", rest_long(PLANTS))
 def test_a_lie_is_found(plant: str, tmp_path: Path) -> None:
     report = tmp_path / "report"
     options = f"--duration 6 --nodes 3 --only bridge --plant {plant} --report {report}".split()

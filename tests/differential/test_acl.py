@@ -11,7 +11,9 @@ from tests.support.differential.redis_process import running_redis
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("changes", "seed"), [(300, 1), (1500, 2)])
+@pytest.mark.parametrize(
+    ("changes", "seed"), [(300, 1), pytest.param(1500, 2, marks=pytest.mark.long)]
+)
 def test_random_rules_do_what_they_do_in_redis(redis_server: str, changes: int, seed: int) -> None:
     with running_redis(redis_server) as redis:
         access = Access(redis, seed)

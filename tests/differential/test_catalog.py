@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.cases import rest_long
 from tests.support.differential.catalog import NOT_DRAWN, PLACES, catalog_of
 from tests.support.differential.oracles import SHARED, Oracle
 from tests.support.differential.run import EVERYWHERE, both_protocols, compare
@@ -42,7 +43,7 @@ def test_a_sample_of_random_requests_gets_the_replies_of_redis() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", rest_long(range(3)))
 def test_random_requests_get_the_replies_of_redis(seed: int) -> None:
     with both_protocols(Oracle.REDIS_7_0) as sides:
         outcome = compare(sides, 7000, seed)

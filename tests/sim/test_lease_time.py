@@ -113,7 +113,7 @@ def test_a_leader_that_counts_wrongly_is_noticed(invariant: str) -> None:
     assert next(filter(None, map(broken_invariant, SEEDS)), None) == invariant
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_most_runs_notice_it(invariant: str) -> None:
     assert [broken_invariant(seed) for seed in SEEDS].count(invariant) > len(SEEDS) / 2
 

@@ -167,7 +167,7 @@ def test_a_fault_of_the_store_is_noticed(notices: Callable[[str, int], bool], fa
     assert any(notices(family, seed) for seed in SEEDS)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("notices", "family"), FAULTS)
 def test_most_runs_notice_it(notices: Callable[[str, int], bool], family: str) -> None:
     assert sum(notices(family, seed) for seed in SEEDS) > len(SEEDS) / 2

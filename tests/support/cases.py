@@ -21,3 +21,9 @@ def slow(cases: Iterable[object]) -> list[object]:
 def long(cases: Iterable[object]) -> list[object]:
     """Return the cases for `parametrize`, marked `long`."""
     return [pytest.param(case, marks=pytest.mark.long) for case in cases]
+
+
+def rest_long(cases: Iterable[object], count: int = 1) -> list[object]:
+    """Return the cases for `parametrize`, all but the first `count` marked `long`."""
+    listed = list(cases)
+    return [*listed[:count], *long(listed[count:])]

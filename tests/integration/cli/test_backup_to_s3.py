@@ -33,6 +33,7 @@ from raftkv.backup.verification import verify_history
 from raftkv.errors import DamagedDataError
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from tests.support.backups import LoggedStore, StoreNodes, flip_bit, sample, sample_keys
+from tests.support.cases import rest_long
 from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import WAIT_S, node_environment
 from tests.support.cluster.tmpfs import mount
@@ -649,7 +650,7 @@ class TestCommands:
             self.wait_for("stalled")
             assert self.events("stalled")[0]["lag_s"] is None
 
-    @pytest.mark.parametrize("is_fetched", [False, True])
+    @pytest.mark.parametrize("is_fetched", rest_long([False, True]))
     def test_follow_catches_up_if_stored_log_fills_its_disk(self, prefix, tmp_path, is_fetched):
         no_bases = ("--base-after", "1gb")
 

@@ -17,6 +17,7 @@ import time
 import pytest
 from redis.cluster import RedisCluster
 
+from tests.support.cases import rest_long
 from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
 from tests.support.cluster.redis_py import startup_nodes
@@ -180,7 +181,7 @@ def requests_a_second(output: str) -> dict[str, float]:
     return {row[0]: float(row[1]) for row in rows if row[0] in ("SET", "GET")}
 
 
-@pytest.mark.parametrize("depth", ["1", "16"])
+@pytest.mark.parametrize("depth", rest_long(["1", "16"]))
 def test_redis_benchmark_runs_to_the_end_against_the_leader(
     cluster: Cluster, redis_benchmark: str, depth: str
 ) -> None:
@@ -204,7 +205,7 @@ DEFAULT_TESTS = (
 )  # fmt: skip
 
 
-@pytest.mark.parametrize("depth", ["1", "16"])
+@pytest.mark.parametrize("depth", rest_long(["16", "1"]))
 def test_redis_benchmark_does_its_whole_list(
     cluster: Cluster, redis_benchmark: str, depth: str
 ) -> None:

@@ -55,6 +55,7 @@ def test_every_node_answers_nogroup_and_replays_the_entries(tmp_path):
         assert cluster.running == cluster.nodes
 
 
+@pytest.mark.long
 def test_a_cluster_of_0_2_0_that_such_an_entry_stopped_starts_with_all_its_data(tmp_path):
     source = require_release("0.2.0", tmp_path / "source")
     values = {f"key:{number}": f"value:{number}" for number in range(100)}

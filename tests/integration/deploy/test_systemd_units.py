@@ -187,6 +187,7 @@ def test_the_backup_service_keeps_the_newest_good_backups_of_each_cluster(tmp_pa
     assert (backups / new).stat().st_size
 
 
+@pytest.mark.long
 def test_the_runbooks_of_0_4_0_work_with_unprivileged_services_and_a_mount_point():
     (start,) = released_blocks("3. Start", "deploy.md")
     make_user, prepare, services = released_blocks("Back up")

@@ -183,7 +183,12 @@ PATCHED = ["decode", "expire_keys", "expire_sessions", "set_run", "roll_back", "
 
 
 @pytest.mark.parametrize(
-    "defect", ["memory", *(pytest.param(name, marks=pytest.mark.pure) for name in PATCHED)]
+    "defect",
+    [
+        "memory",
+        *(pytest.param(name, marks=pytest.mark.pure) for name in PATCHED[:2]),
+        *(pytest.param(name, marks=[pytest.mark.pure, pytest.mark.long]) for name in PATCHED[2:]),
+    ],
 )
 def test_skipping_brings_back_a_cluster_that_an_entry_has_stopped(tmp_path, defect):
     with Cluster(tmp_path) as cluster:

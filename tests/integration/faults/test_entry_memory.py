@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cases import long
+from tests.support.cases import long, rest_long
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.cluster.wire import Wire
 
@@ -95,6 +95,8 @@ CASES = {
         ("SAVE",),
     ],
 }
+# Costly cases that resemble another.
+VARIANTS = ("SETBIT and FLUSHDB", "SETBIT and DEL", "MGET in a transaction", "ZSCAN")
 
 
 @pytest.fixture(scope="module")
@@ -127,7 +129,7 @@ def test_the_nodes_replay_a_pipeline_of_setbits(cluster):
 
 
 @pytest.mark.parametrize(
-    "removal", [("FLUSHALL",), *long([("FLUSHDB",)]), ("DEL", "far0")], ids=" ".join
+    "removal", rest_long([("FLUSHALL",), ("FLUSHDB",), ("DEL", "far0")]), ids=" ".join
 )
 def test_a_follower_catches_up_with_removals_in_separate_entries(cluster, removal):
     cluster.heal()
@@ -144,7 +146,7 @@ def test_a_follower_catches_up_with_removals_in_separate_entries(cluster, remova
     cluster.check_hashes()
 
 
-@pytest.mark.parametrize("crowd", ["consumers", "groups"])
+@pytest.mark.parametrize("crowd", rest_long(["consumers", "groups"]))
 def test_thousands_of_acknowledgements_succeed_in_a_crowded_stream(cluster, crowd):
     cluster.heal()
     joins = {
@@ -166,7 +168,9 @@ def test_thousands_of_acknowledgements_succeed_in_a_crowded_stream(cluster, crow
 
 
 # Last, so that the restarts above need not replay these.
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize(
+    "name", [*(name for name in CASES if name not in VARIANTS), *long(VARIANTS)]
+)
 def test_no_node_stops(cluster, name):
     cluster.heal()
     leader = cluster.wait_for_leader()

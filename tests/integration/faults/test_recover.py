@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.support.cases import rest_long
 from tests.support.cluster.processes import Cluster, run_raftkv
 from tests.support.programs import require_release
 
@@ -31,7 +32,7 @@ def recover(cluster, *nodes):
     return plan
 
 
-@pytest.mark.parametrize("release", ["", "0.2.0", "0.3.0"])
+@pytest.mark.parametrize("release", rest_long(["", "0.2.0", "0.3.0"]))
 def test_the_survivor_serves_and_an_old_node_is_told_why_it_cannot_join(tmp_path, release):
     (tmp_path / "cluster").mkdir()
     with Cluster(tmp_path / "cluster", overrides=PROXY) as cluster:

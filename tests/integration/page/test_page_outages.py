@@ -65,6 +65,7 @@ def test_without_a_majority_the_login_works_and_the_page_explains(tmp_path, page
         assert not page.get_by_text("cannot reach a majority").count()
 
 
+@pytest.mark.long
 def test_the_page_works_beside_nodes_of_0_2_0(tmp_path, page):
     source = require_release("0.2.0", tmp_path / "source")
     with Cluster(tmp_path, overrides=PATIENT) as cluster:

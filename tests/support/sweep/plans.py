@@ -1,6 +1,6 @@
 """Selects which cases are sent in which context.
 
-All cases in all contexts are about 400,000 requests, too many for a test. The slow test distributes
+All cases in all contexts are about 400,000 requests, too many for a test. The long test distributes
 the odd cases round-robin over the contexts.
 """
 

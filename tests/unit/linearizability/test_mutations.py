@@ -14,6 +14,7 @@ from itertools import pairwise
 
 import pytest
 
+from tests.support.cases import rest_long
 from tests.support.linearizability.brute_force import is_linearizable
 from tests.support.linearizability.checker import Verdict, check
 from tests.support.linearizability.history import History, Operation, Outcome
@@ -193,7 +194,7 @@ SMALL_MIXES = (
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", [1200, 2400])
+@pytest.mark.parametrize("seeds", rest_long([1200, 2400]))
 def test_small_mutants_are_judged_as_by_brute_force(seeds: int) -> None:
     judged: Counter[tuple[str, bool]] = Counter()
     for seed in range(seeds):

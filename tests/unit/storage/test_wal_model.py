@@ -34,6 +34,7 @@ from raftkv.storage.encryption_keys import NO_KEYS, KeyRing, make_key
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_segments import SyncJob
 from raftkv.types import HardState, Index, NodeId, Term, WriteSequence
+from tests.support.cases import rest_long
 from tests.support.fakes import FakeObserver
 from tests.support.storage.crashing_disk import CrashingDisk, NameChooser, PowerCutError
 
@@ -380,6 +381,7 @@ def test_a_life_of_crashes_with_keys_that_change(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_many_lives_of_crashes() -> None:
-    for seed in range(1000, 1150):
+@pytest.mark.parametrize("seeds", rest_long([range(1000, 1040), range(1040, 1150)]), ids=str)
+def test_many_lives_of_crashes(seeds: range) -> None:
+    for seed in seeds:
         live(seed, 250, SealedWalMachine if seed % 2 else WalMachine)

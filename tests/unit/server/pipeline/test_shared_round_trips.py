@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.kv.catalog.cluster_version import VERSION_4
 from raftkv.seams import NOT_LEADER, OVERLOADED, TIMEOUT
+from tests.support.cases import rest_long
 from tests.support.cluster.wire import encode
 from tests.support.replica.fakes import TestSlot
 from tests.support.server.harness import Cluster, Node, pipeline
@@ -201,7 +202,7 @@ def appending(dice, number):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", rest_long(range(6), 2))
 @pytest.mark.parametrize(
     ("via", "fault"),
     [*((via, fault) for via in VIAS for fault in ("transfer", "partition")), ("follower", "crash")],
