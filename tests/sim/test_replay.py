@@ -71,9 +71,10 @@ def equipped(python: str, directory: Path) -> str:
         OSError: It cannot be had, for the reason given.
     """
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    # With its own pip: ours may be too old to run on a later Python.
     steps = (
-        [python, "-m", "venv", "--without-pip", str(directory)],
-        [sys.executable, "-m", "pip", "--python", str(directory / "bin/python"), "install",
+        [python, "-m", "venv", str(directory)],
+        [str(directory / "bin/python"), "-m", "pip", "install",
          "--quiet", "--no-compile", "--disable-pip-version-check", *project["dependencies"]],
     )  # fmt: skip
     for step in steps:
