@@ -3,18 +3,20 @@
     python -m tests.tools.bench.costs --out DIR [--compiled DIR] [--against TREE ...]
         [--parts PART ...] [--variants NAME ...] [--only WORD,...]
 
-Each workload runs in turn on three nodes of each source tree, each variant, one Redis with
-`appendfsync always`, and three etcd members if etcd has the operation. Variants use the compiled
-tree, if there is one. Servers that are not in turn are idle. Ratios are taken within a round, and
-the tables have the medians of all rounds. Processor time is that of the servers alone; the
-leader's share limits a cluster whose nodes have a machine each. `memory` is the growth of one fresh
-node's resident set, and `heap` what each further item takes in a store of this checkout.
-`harness.durations` describes the other parts.
+Each workload runs in turn on three nodes of each source tree, through its resuming gateway and
+directly; on each variant; on one Redis with `appendfsync always`; and on three etcd members if etcd
+has the operation. The `main` workloads also run through five gateways, with a fifth of the clients
+each. Variants use the compiled tree, if there is one. Servers that are not in turn are idle.
+
+Ratios are taken within a round, and the tables have the medians of all rounds. Processor time is
+that of the servers alone; the leader's share limits a cluster whose nodes have a machine each.
+`memory` is the growth of one fresh node's resident set, and `heap` what each further item takes in
+a store of this checkout. `harness.durations` describes the other parts.
 
 To compare two compiled trees: `--compiled NEW --against OLD --without-pure`.
 
-Writes costs.json, costs.md and the plot costs.svg to DIR. A round of the workloads takes about a
-minute for each tree.
+Writes costs.json, costs.md and the plot costs.svg to DIR. A round of the workloads takes about
+three minutes for each tree.
 """
 
 from __future__ import annotations
@@ -37,7 +39,15 @@ from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from tests.support.cluster.wire import Wire
 from tests.support.kv.driver import apply, store_at
 from tests.tools.bench.harness import durations, plot, report
-from tests.tools.bench.harness.contenders import Contender, Etcd, RaftKv, Redis, running
+from tests.tools.bench.harness.contenders import (
+    Contender,
+    Etcd,
+    RaftKv,
+    Redis,
+    ResumingGateways,
+    running,
+    through_gateways,
+)
 from tests.tools.bench.harness.cost_workloads import (
     CORE,
     GROUPS,
@@ -69,10 +79,14 @@ class Cost(Timing):
     Attributes:
         processor_us: Processor time of all its processes, per operation.
         leader_us: The share of its first process; for raftkv that is the leader.
+        follower_us: That of each follower.
+        gateway_us: That of all gateways together.
     """
 
     processor_us: float
     leader_us: float
+    follower_us: float = 0.0
+    gateway_us: float = 0.0
 
 
 Costs = dict[str, dict[str, list[Cost]]]  # by workload and server, one per round
@@ -88,7 +102,13 @@ def _charged(server: Contender, run: Callable[[], tuple[Timing, int]]) -> Cost:
     timing, count = run()
     time.sleep(FOLLOWERS_APPLY_S)
     used_us = [seconds * 1e6 / count for seconds in _processor_used(pids, before)]
-    return Cost(**asdict(timing), processor_us=sum(used_us), leader_us=used_us[0])
+    return Cost(
+        **asdict(timing),
+        processor_us=sum(used_us),
+        leader_us=used_us[0],
+        follower_us=statistics.fmean(used_us[1 : 1 + server.followers] or [0.0]),
+        gateway_us=sum(used_us[len(used_us) - len(server.gateways) :]),
+    )
 
 
 def _load_etcd(server: Etcd, work: Work) -> tuple[Timing, int]:
@@ -183,8 +203,8 @@ def heap_bytes_each(shape: Shape, count: int) -> float:
 
 
 def ratio(turns: dict[str, list[Cost]], upper: str, lower: str, metric: str) -> Spread | None:
-    """Return one server's metric divided by another's, round by round; None if one did not run."""
-    if upper not in turns or lower not in turns:
+    """Return one server's metric divided by another's, round by round; None if one lacks it."""
+    if not all(name in turns and getattr(turns[name][0], metric) for name in (upper, lower)):
         return None
     pairs = zip(turns[upper], turns[lower], strict=True)
     return Spread.of([getattr(left, metric) / getattr(right, metric) for left, right in pairs])
@@ -199,20 +219,24 @@ def core_mean(costs: Costs, upper: str, lower: str, metric: str) -> float | None
 def _plot(costs: Costs) -> str:
     groups: dict[str, dict[str, float]] = {}
     for work, name in product((*CORE, *GROUPS["jobs"]), (COMPILED, PURE, Etcd.name)):
-        if spread := ratio(costs.get(work, {}), name, Redis.name, "rate"):
+        server = name if name == Etcd.name else through_gateways(name)
+        if spread := ratio(costs.get(work, {}), server, Redis.name, "rate"):
             groups.setdefault(work, {})[name] = spread.median
-    title = "Rate of three nodes beside one Redis, all synced"
+    title = "Rate through the gateway beside one Redis, all synced"
     return plot.bars(title, Redis.name, groups) if groups else ""
 
 
 def _median(turns: Sequence[Cost], metric: str, digits: int = 0) -> str:
-    return number(statistics.median(getattr(cost, metric) for cost in turns), digits)
+    return number(statistics.median(getattr(cost, metric) for cost in turns) or None, digits)
 
 
 def _ratio_table(costs: Costs, upper: str, lower: str) -> str:
     metrics = {"rate": "rate", "p50_ms": "p50", "processor_us": "processor time"}
     if lower != Etcd.name:  # whose first process need not be its leader
-        metrics["leader_us"] = "the leader's alone"
+        metrics["leader_us"] = "leader"
+    for metric, title in (("follower_us", "follower"), ("gateway_us", "gateway")):
+        if any(ratio(turns, upper, lower, metric) for turns in costs.values()):
+            metrics[metric] = title
     rows = []
     for work, turns in costs.items():
         spreads = [ratio(turns, upper, lower, one) for one in metrics]
@@ -220,18 +244,19 @@ def _ratio_table(costs: Costs, upper: str, lower: str) -> str:
             rows.append([work, *(spread.text() for spread in spreads)])
     if all(means := [core_mean(costs, upper, lower, one) for one in metrics]):
         rows.append([f"geometric mean of the {len(CORE)} core workloads", *map(number, means)])
-    return table([f"{upper} beside {lower}", *metrics.values()], rows)
+    return table([f"{upper} beside {lower}", *metrics.values()], rows) if rows else ""
 
 
 def _figure_table(costs: Costs) -> str:
     rows = [
         [work, name, _median(turns, "rate"), _median(turns, "p50_ms", 2),
          _median(turns, "p99_ms", 2), _median(turns, "processor_us", 1),
-         "-" if name in (Redis.name, Etcd.name) else _median(turns, "leader_us", 1)]
+         "-" if name in (Redis.name, Etcd.name) else _median(turns, "leader_us", 1),
+         _median(turns, "follower_us", 1), _median(turns, "gateway_us", 1)]
         for work, by_server in costs.items() for name, turns in by_server.items()
     ]  # fmt: skip
     columns = ["workload", "server", "per second", "p50, ms", "p99, ms", "processor, µs"]
-    return table([*columns, "on the leader"], rows)
+    return table([*columns, "leader", "each follower", "gateways"], rows)
 
 
 # -------------------------------------------------------------------- the parts
@@ -292,7 +317,10 @@ class Benchmark:
             for one in all_variants()
             if one.name in options.variants
         ]
-        wanted = [*self._trees(), *variants, Redis()]
+        wanted: list[Contender] = []
+        for tree in self._trees():
+            wanted += [tree, *(ResumingGateways(tree, count) for count in options.gateways)]
+        wanted += [*variants, Redis()]
         if any(work.etcd for work in works) and not options.quick:
             wanted.append(Etcd())
         with running(wanted, self._directory) as servers:
@@ -301,13 +329,28 @@ class Benchmark:
             costs = measure_rounds(servers, works, options.rounds, options.scale)
         if picture := _plot(costs):
             (options.out / "costs.svg").write_text(picture, encoding="utf-8")
-        others = [one.name for one in servers if one.name not in (*builds, *options.variants)]
-        pairs = [*pairwise(builds), *product(builds, others)]
-        pairs += product(options.variants, (builds[0], Redis.name))
-        if {"resume", "gateway"} <= set(options.variants):
-            pairs.append(("resume", "gateway"))
-        tables = [*(_ratio_table(costs, *pair) for pair in pairs), _figure_table(costs)]
-        return costs, "\n".join(tables)
+        ratios = [_ratio_table(costs, *pair) for pair in self._compared(builds)]
+        return costs, "\n".join([_figure_table(costs), *filter(None, ratios)])
+
+    def _compared(self, builds: list[str]) -> list[tuple[str, str]]:
+        """Return the pairs of servers that get a table of ratios, if both ran."""
+        options, trees = self._options, self._sources
+        of_trees = [
+            *pairwise(builds),
+            *product(builds, [one for one in trees if one not in builds]),
+        ]
+        return [
+            *(
+                (through_gateways(tree, count), tree)
+                for tree in trees
+                for count in options.gateways
+            ),
+            *((through_gateways(upper), through_gateways(lower)) for upper, lower in of_trees),
+            *of_trees,
+            *product([*map(through_gateways, builds), *builds], (Redis.name, Etcd.name)),
+            *product(options.variants, (builds[0], Redis.name)),
+            (through_gateways(builds[0]), "gateway"),
+        ]
 
     def memory(self) -> Result:
         sizes = {}
@@ -368,7 +411,9 @@ def _parse_options() -> argparse.Namespace:
     add_tree_options(parser)
     add("--parts", nargs="+", choices=PARTS, help="default: all; with --only, the first three")
     add("--variants", nargs="+", choices=[one.name for one in all_variants()], default=[])
-    add("--only", default="", help="core, jobs, or parts of the names of rows, with commas")
+    add("--only", default="", help="main, core, jobs, or parts of the names of rows, with commas")
+    add("--gateways", nargs="*", type=int, choices=(1, 5), default=(1, 5),
+        help="numbers of resuming gateways; give none for a tree before 0.4.0")  # fmt: skip
     add("--rounds", type=int, default=5)
     add("--scale", type=float, default=1.0, help="multiplies the requests, keys and kills")
     add("--quick", action="store_true", help="a smoke test, without etcd")

@@ -19,7 +19,8 @@ from tests.support.repo import ROOT
 from tests.tools.bench import costs, large_cases, large_commands, turns
 from tests.tools.bench.costs import heap_bytes_each
 from tests.tools.bench.harness import loads
-from tests.tools.bench.harness.cost_workloads import CORE, SHAPES, WORKS
+from tests.tools.bench.harness.contenders import through_gateways
+from tests.tools.bench.harness.cost_workloads import CORE, MAIN, SHAPES, WORKS
 from tests.tools.bench.harness.report import Spread
 from tests.tools.bench.harness.trees import COMPILED, PURE, require_build
 from tests.tools.bench.harness.variants import all_variants
@@ -71,6 +72,7 @@ def test_a_cost_is_compared_within_a_round() -> None:
     measured = {PURE: turns_at(10, 90, 300), "Redis": turns_at(20, 100, 200)}
     assert costs.ratio(measured, PURE, "Redis", "processor_us") == Spread(0.9, 0.5, 1.5)
     assert costs.ratio(measured, PURE, "etcd", "processor_us") is None
+    assert costs.ratio(measured, PURE, "Redis", "gateway_us") is None
     core = dict.fromkeys(CORE, measured) | {"GET": {PURE: turns_at(0.9), "Redis": turns_at(512)}}
     assert costs.core_mean(core, PURE, "Redis", "processor_us") == pytest.approx(0.45)
     assert costs.core_mean({"GET": measured}, PURE, "Redis", "processor_us") is None
@@ -90,8 +92,11 @@ def test_a_short_run_of_every_cost(tmp_path: Path) -> None:
     parts = ("workloads", "memory", "heap", "idle")
     facts = run_bench("costs", tmp_path, "--quick", "--parts", *parts)
     assert set(facts["workloads"]) == {work.name for work in WORKS if not work.missing()}
-    for by_server in facts["workloads"].values():
-        assert set(by_server) == {PURE, "Redis"}
+    for work, by_server in facts["workloads"].items():
+        counts = (1, 5) if work in MAIN else () if "follower" in work else (1,)
+        behind = {through_gateways(PURE, count) for count in counts}
+        assert set(by_server) == {PURE, "Redis", *behind}
+        assert {name for name, (turn,) in by_server.items() if turn["gateway_us"]} == behind
         assert all(turn["rate"] > 0 < turn["processor_us"] for (turn,) in by_server.values())
     assert set(facts["memory"]) == {"empty node", *(shape.name for shape in SHAPES)}
     assert all(facts["heap"][shape.name][PURE] > 20 for shape in SHAPES)

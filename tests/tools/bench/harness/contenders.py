@@ -17,13 +17,15 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
 
 from tests.support.cluster.processes import Cluster, node_environment
+from tests.support.cluster.wire import call
 from tests.support.free_ports import free_port
 from tests.support.repo import ROOT
-from tests.tools.bench.harness.cost_workloads import Work
+from tests.tools.bench.harness.cost_workloads import MAIN, Work
 from tests.tools.bench.harness.loads import VALUE_BYTES, bench_command, run_program
 
 START_S = 30.0
@@ -38,13 +40,17 @@ class Contender(abc.ABC):
     Attributes:
         name: Identifies it in the results.
         cleanup: Ends its processes when closed.
+        followers: How many of the processes after the first are followers.
+        gateways: The addresses of its gateways, which are the last processes.
     """
 
     name = ""
+    followers = 0
 
     def __init__(self) -> None:
         self.cleanup = contextlib.ExitStack()
         self._pids: list[int] = []
+        self.gateways: list[str] = []
 
     def missing(self) -> str:
         """Return why it cannot run on this machine, if there is a reason."""
@@ -73,6 +79,13 @@ class Contender(abc.ABC):
         """Write every key once, so that reads hit and the store has its full size."""
         options = f"--in-order --clients 16 --pipeline 32 --requests {keys}"
         run_program(bench_command("set", self.address, keys, options))
+
+    def _spawn_gateway(self, nodes: RaftKv, directory: Path, *options: str) -> None:
+        port = free_port()
+        self.gateways.append(address := f"127.0.0.1:{port}")
+        words = ["--nodes", ",".join(nodes.cluster.addresses), "--listen", address, *options]
+        command = [sys.executable, "-P", "-m", "raftkv", "gateway", *words]
+        self._spawn(command, directory / f"gateway{port}.log", port, nodes.source)
 
     def _spawn(self, command: Sequence[str], log: Path, port: int, source: Path = ROOT) -> None:
         """Start a process, and wait until it accepts connections."""
@@ -104,23 +117,23 @@ class RaftKv(Contender):
 
     def __init__(self, nodes: int = 3, overrides: Sequence[str] = ()) -> None:
         super().__init__()
-        self._size = nodes
+        self.followers = nodes - 1
         self._overrides = overrides
-        self._source = ROOT
+        self.source = ROOT
 
     def of_tree(self, name: str, source: Path) -> Self:
         """Name the cluster, and let it run the package in `source`."""
-        self.name, self._source = name, source
+        self.name, self.source = name, source
         return self
 
     def prepare(self, cluster: Cluster) -> None:
         """Customize the cluster before it starts."""
 
     def start(self, directory: Path) -> None:
-        self.cluster = Cluster(directory, size=self._size, overrides=self._overrides)
+        self.cluster = Cluster(directory, size=self.followers + 1, overrides=self._overrides)
         self.prepare(self.cleanup.enter_context(self.cluster))
         for node in self.cluster.nodes:
-            node.environment = node.environment | {"PYTHONPATH": str(self._source)}
+            node.environment = node.environment | {"PYTHONPATH": str(self.source)}
         self.cluster.start()
 
     @property
@@ -134,6 +147,44 @@ class RaftKv(Contender):
         """Return the process ids, the leader's first."""
         leader = self.cluster.wait_for_leader()
         return [leader.pid, *(node.pid for node in self.cluster.others(leader)), *self._pids]
+
+
+class ResumingGateways(Contender):
+    """Gateways in front of a cluster that was started before them, and is also measured alone."""
+
+    def __init__(self, nodes: RaftKv, count: int) -> None:
+        super().__init__()
+        self.name, self.followers = through_gateways(nodes.name, count), nodes.followers
+        self._nodes, self._count = nodes, count
+
+    def start(self, directory: Path) -> None:
+        for _ in range(self._count):
+            self._spawn_gateway(self._nodes, directory, "--resume")
+
+    def fill(self, keys: int) -> None:
+        """Only wait until they serve; the cluster has the keys."""
+        for address in self.gateways:
+            assert call(address, "PING") == b"PONG"
+
+    @property
+    def address(self) -> str:
+        return self._nodes.address
+
+    def address_for(self, work: Work) -> str:
+        return ",".join(self.gateways)
+
+    def adapt(self, work: Work) -> Work | None:
+        if work.via_follower or (self._count > 1 and work.name not in MAIN):
+            return None
+        return replace(work, key_suffix=f":{self._count}")
+
+    def pids(self) -> list[int]:
+        return [*self._nodes.pids(), *self._pids]
+
+
+def through_gateways(tree: str, count: int = 1) -> str:
+    """Return the name of a tree's cluster behind so many resuming gateways."""
+    return f"{tree}, gateway" if count == 1 else f"{tree}, {count} gateways"
 
 
 class Redis(Contender):

@@ -15,7 +15,9 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from itertools import cycle, islice
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +29,7 @@ from tests.tools.bench.harness.loads import KEYS, TIMEOUT_S, VALUE_BYTES, run_pr
 Request = tuple[str | bytes | int, ...]
 
 RANDOM = "__rand_int__"  # redis-benchmark replaces it with a number below KEYS
+OWN = "__own__"  # replaced with `Work.key_suffix`
 VALUE = "v" * VALUE_BYTES
 FILL_DEPTH = 500
 BITMAP_BITS = 8_000_000
@@ -67,6 +70,7 @@ class Work(abc.ABC):
         count: Operations per round.
         via_follower: Send to a follower, if the server has one.
         etcd: The operation of the load program for etcd that does the same, if any.
+        key_suffix: Keeps the growing keys apart, if one cluster is measured in several ways.
     """
 
     name: str
@@ -74,6 +78,7 @@ class Work(abc.ABC):
     clients: int = 50
     via_follower: bool = False
     etcd: str = ""
+    key_suffix: str = ""
 
     def missing(self) -> str:
         """Return why it cannot run on this machine, if there is a reason."""
@@ -83,7 +88,10 @@ class Work(abc.ABC):
     def prepared(
         self, address: str, count: int
     ) -> contextlib.AbstractContextManager[Callable[[], Timing]]:
-        """Do what is not to be measured, and provide the function that is."""
+        """Do what is not to be measured, and provide the function that is.
+
+        The workloads of `MAIN` spread their clients over several addresses, given with commas.
+        """
 
 
 def checked(replies: list[Any]) -> list[Any]:
@@ -110,18 +118,46 @@ class Command(Work):
 
     @contextlib.contextmanager
     def prepared(self, address: str, count: int) -> Iterator[Callable[[], Timing]]:
-        with Wire(address) as wire:
+        with Wire(address.partition(",")[0]) as wire:
             (reply,) = checked([wire.call(*self.setup)])
-        host, _, port = address.rpartition(":")
+        words = [reply.decode() if word is None else str(word) for word in self.words]
+        words = [word.replace(OWN, self.key_suffix) for word in words]
+        arguments = ["-P", str(self.pipeline), *self.options, *words]
+        yield lambda: _redis_benchmark(address, count, self.clients, arguments)
 
+
+def _redis_benchmark(addresses: str, count: int, clients: int, arguments: list[str]) -> Timing:
+    """Run one program for each address, all at once; return the latencies of the slowest."""
+    shares = addresses.count(",") + 1
+
+    def run(address: str) -> tuple[float, float, float]:
+        host, _, port = address.rpartition(":")
+        output = run_program([
+            "redis-benchmark", "-h", host, "-p", port, "--csv", "-n", str(count // shares),
+            "-c", str(clients // shares), "-r", str(KEYS), *arguments,
+        ])  # fmt: skip
+        rate, _, _, p50, _, p99, _ = output.strip().replace('"', "").split(",")[-7:]
+        return float(rate) * shares, float(p50), float(p99)
+
+    with ThreadPoolExecutor(shares) as pool:
+        return Timing(*min(pool.map(run, addresses.split(","))))
+
+
+@dataclass(frozen=True, kw_only=True)
+class Queue(Work):
+    """An item that is pushed and popped. Most clients are workers, so that their pops block."""
+
+    producers: int = 10
+
+    @contextlib.contextmanager
+    def prepared(self, address: str, count: int) -> Iterator[Callable[[], Timing]]:
         def run() -> Timing:
-            output = run_program([
-                "redis-benchmark", "-h", host, "-p", port, "--csv", "-n", str(count),
-                "-c", str(self.clients), "-P", str(self.pipeline), "-r", str(KEYS), *self.options,
-                *(reply.decode() if word is None else str(word) for word in self.words),
-            ])  # fmt: skip
-            rate, _, _, p50, _, p99, _ = output.strip().replace('"', "").split(",")[-7:]
-            return Timing(float(rate), float(p50), float(p99))
+            with ThreadPoolExecutor(1) as pool:
+                push, pop = ["LPUSH", "queue", VALUE], ["BRPOP", "queue", "60"]
+                pushes = pool.submit(_redis_benchmark, address, count, self.producers, push)
+                timing = _redis_benchmark(address, count, self.clients - self.producers, pop)
+                pushes.result()
+            return timing
 
         yield run
 
@@ -150,7 +186,8 @@ class Exchange(Work):
             return Timing.of(latencies, time.perf_counter() - started)
 
         with contextlib.ExitStack() as stack:
-            wires = [stack.enter_context(Wire(address, self.tls)) for _ in range(self.clients)]
+            addresses = islice(cycle(address.split(",")), self.clients)
+            wires = [stack.enter_context(Wire(one, self.tls)) for one in addresses]
             checked([wires[0].call(*self.setup)])
             yield run
 
@@ -265,14 +302,14 @@ WORKS: tuple[Work, ...] = (
     Command(name="PUBLISH", count=15_000, words=("PUBLISH", "news", VALUE)),
     Command(name="PUBLISH, pipeline 16", count=80_000, words=("PUBLISH", "news", VALUE),
             pipeline=16),
-    Command(name="HSET", count=10_000, words=("HSET", "hash", RANDOM, VALUE)),
-    Command(name="LPUSH", count=10_000, words=("LPUSH", "list", VALUE)),
+    Command(name="HSET", count=10_000, words=("HSET", f"hash{OWN}", RANDOM, VALUE)),
+    Command(name="LPUSH", count=10_000, words=("LPUSH", f"list{OWN}", VALUE)),
     Command(name="LRANGE of 100", count=5_000, words=("LRANGE", "page", 0, 99),
             setup=("RPUSH", "page", *[VALUE] * 100)),
-    Command(name="ZADD", count=10_000, words=("ZADD", "ranks", RANDOM, f"member:{RANDOM}")),
-    Command(name="XADD", count=10_000, words=("XADD", "stream", "*", "field", VALUE)),
+    Command(name="ZADD", count=10_000, words=("ZADD", f"ranks{OWN}", RANDOM, f"member:{RANDOM}")),
+    Command(name="XADD", count=10_000, words=("XADD", f"stream{OWN}", "*", "field", VALUE)),
     Command(name="Lua rate limiter", count=5_000, setup=("SCRIPT", "LOAD", RATE_LIMITER),
-            words=("EVALSHA", None, 1, f"hits:{RANDOM}", 3600)),
+            words=("EVALSHA", None, 1, f"hits:{RANDOM}{OWN}", 3600)),
     Exchange(name="Lua sliding-window limiter", count=4_000, requests=_slide_window,
              setup=("DEL", *WINDOWS)),
     Connect(name="new connection", count=200),
@@ -281,6 +318,8 @@ WORKS: tuple[Work, ...] = (
     Exchange(name="SET in lockstep", count=10_000,
              requests=lambda number: [("SET", f"key:{number:012}", VALUE)]),
     Exchange(name="SET in lockstep with 10 % scripts", count=10_000, requests=_set_or_script),
+    Queue(name="queue with BRPOP", count=3_000),
+    Exchange(name="MULTI of 3", count=3_000, requests=_store_session),
     Exchange(name="MULTI of 3, 10 clients", count=2_000, clients=10, requests=_store_session),
     Exchange(name="SETBIT in 1 MB, 10 clients", count=2_000, clients=10,
              requests=lambda number: [("SETBIT", "bits", number * 997 % BITMAP_BITS, 1)],
@@ -295,7 +334,10 @@ CORE = (
     "SET, 1 client", "GET, 1 client", "SET", "GET", "SET, pipeline 16", "GET, pipeline 16",
     "HSET", "ZADD", "Lua rate limiter",
 )  # fmt: skip
-GROUPS = {"core": CORE, "jobs": tuple(work.name for work in WORKS if isinstance(work, Job))}
+# These also run through five gateways.
+MAIN = ("SET", "GET", "Lua rate limiter", "MULTI of 3", "queue with BRPOP")
+JOBS = tuple(work.name for work in WORKS if isinstance(work, Job))
+GROUPS = {"core": CORE, "main": MAIN, "jobs": JOBS}
 
 
 @dataclass(frozen=True)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,7 +9,6 @@ from raftkv.storage.encryption_keys import add_data_key
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.cluster.tls import address_of, client_context, encrypt, make_certificates
 from tests.support.cluster.wire import call
-from tests.support.free_ports import free_port
 from tests.tools.bench.harness.contenders import RaftKv
 from tests.tools.bench.harness.cost_workloads import Command, Connect, Exchange, Work, checked
 
@@ -73,28 +71,17 @@ class Encryption(Variant):
 
 
 class Gateway(Variant):
-    """Clients connect through a gateway, whose processor time counts too."""
-
-    options: tuple[str, ...] = ()
+    """Clients connect through a plain gateway, whose processor time counts too."""
 
     def start(self, directory: Path) -> None:
         super().start(directory)
-        port = free_port()
-        self._entry = f"127.0.0.1:{port}"
-        words = ["gateway", "--nodes", ",".join(self.cluster.addresses), "--listen", self._entry]
-        words += self.options
-        command = [sys.executable, "-P", "-m", "raftkv", *words]
-        self._spawn(command, directory / "gateway.log", port, self._source)
+        self._spawn_gateway(self, directory)
 
     def adapt(self, work: Work) -> Work | None:
         return None if work.via_follower else work
 
     def address_for(self, work: Work) -> str:
-        return self._entry
-
-
-class ResumingGateway(Gateway):
-    options = ("--resume",)
+        return self.gateways[0]
 
 
 class Scripts(Variant):
@@ -116,7 +103,6 @@ def all_variants() -> list[Variant]:
         Acl("acl"),
         Encryption("encryption"),
         Gateway("gateway"),
-        ResumingGateway("resume"),
         Scripts("scripts"),
         Variant("durable-pubsub", "notifications.durable_pubsub=true"),
         Variant("lease", "reads.level=lease"),
