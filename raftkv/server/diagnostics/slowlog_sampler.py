@@ -5,7 +5,9 @@ together. Without pipelining, a run is one request. It is timed from read to rep
 for the disk, other nodes and a leader.
 
 Runs that finish in the same turn were in the same batches and took about equally long. So
-three are sampled first, and the rest are inspected only if one of those may be slow.
+three are sampled first, and the rest are inspected only if one of those may be slow. They get
+only a few entries for each command or script: more would slow down a node that is already busy, and
+push the entry of the cause out of the log.
 
 Not measured: waits that the client asks for (`BLPOP`), and requests that this node answers at once,
 such as `PING` and reads at the levels `lease`, `bounded` and `stale`. A threshold of 0 logs these
@@ -21,12 +23,16 @@ from raftkv.seams import NOT_LEADER, Clock
 from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.flush_queue import Flushable
 from raftkv.server.clients.multi import TransactionRequest, commands_of
+from raftkv.server.clients.redaction import inside
 from raftkv.server.clients.runs import Run
 from raftkv.server.diagnostics.latency_monitor import LatencyMonitor
 from raftkv.server.diagnostics.slowlog import SlowLog
 
 # Redis' default.
 _LOG_SLOWER_THAN_US: Final = 10_000
+# Limit: entries for one command or script in one turn.
+SIMILAR_ENTRIES_MAX: Final = 3
+_SCRIPTS: Final = (b"EVAL", b"FCALL", b"eval", b"fcall")
 
 
 class SlowlogSampler:
@@ -45,6 +51,8 @@ class SlowlogSampler:
         self.slow_ms: int | None = None
         self.logs_all = False
         self._clock = clock
+        # By command or script: its entries in this turn, and the longest time among them.
+        self._logged: dict[bytes, tuple[int, int]] = {}
         self._log_slower_than_us = _LOG_SLOWER_THAN_US
         self._latency_threshold_ms = 0
         self._update_threshold()
@@ -99,6 +107,7 @@ class SlowlogSampler:
                 before_ms = now_ms - self.slow_ms
                 for each in writers:
                     self._note_slow(each, before_ms)
+                self._logged.clear()
                 break
 
     def _note_slow(self, writer: Flushable, before_ms: int) -> None:
@@ -121,17 +130,26 @@ class SlowlogSampler:
 
     def _note(self, run: Run, writer: Flushable) -> None:
         taken_ms = 0 if isinstance(run, BlockedRun) else self._clock.now_ms() - run.arrived_ms
-        requests = run.requests[run.first : run.end]
         if self.logs_all:
-            for request in requests:
+            for request in run.requests[run.first : run.end]:
                 for arguments in (
                     commands_of(request) if isinstance(request, TransactionRequest) else [request]
                 ):
                     self._add(writer, [arguments], run.database, taken_ms)
-        elif 0 < self._log_slower_than_us <= taken_ms * 1000:
-            self._add(writer, requests, run.database, taken_ms)
+        elif 0 < self._log_slower_than_us <= taken_ms * 1000 and self._admits(run, taken_ms):
+            self._add(writer, run.requests[run.first : run.end], run.database, taken_ms)
         if 0 < self._latency_threshold_ms <= taken_ms:
             self.latency.note("command", self._clock.wall_ms() // 1000, taken_ms)
+
+    def _admits(self, run: Run, taken_ms: int) -> bool:
+        """Count an entry, unless this turn has enough similar ones, and one about as slow."""
+        request = inside(run.requests[run.first])
+        name = request[1] if len(request) > 1 and request[0].startswith(_SCRIPTS) else request[0]
+        count, longest_ms = self._logged.get(name, (0, 0))
+        if count >= SIMILAR_ENTRIES_MAX and taken_ms < 2 * longest_ms:
+            return False
+        self._logged[name] = count + 1, max(taken_ms, longest_ms)
+        return True
 
     def _add(
         self, writer: Flushable, requests: list[list[bytes]], database: int, taken_ms: int

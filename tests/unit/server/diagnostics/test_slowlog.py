@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 
 from raftkv.seams import LEADERSHIP_LOST
@@ -29,13 +31,28 @@ def test_a_request_that_took_long_is_logged_with_its_client() -> None:
     assert client.ask("SLOWLOG GET")[0][0] == 2
 
 
-def test_a_slow_one_among_many_clients_is_found() -> None:
+def test_a_slow_turn_logs_each_command_and_script_at_most_three_times() -> None:
     node = Node()
-    for client in [node.client() for _ in range(20)]:
-        client.send("GET a")
+    requests = ["GET a"] * 10 + ["EVAL x 0"] * 10 + ["EVAL y 0", "LRANGE l 0 -1"]
+    for turns in (1, 2):
+        for request in requests:
+            node.client().send(request)
+        node.clock.advance(11)
+        node.replica.turn()
+        logged = Counter(entry[3][1] for entry in node.client().ask("SLOWLOG GET -1"))
+        assert logged == {b"a": 3 * turns, b"x": 3 * turns, b"y": turns, b"l": turns}
+
+
+def test_a_much_slower_request_is_logged_after_similar_ones() -> None:
+    node = Node()
+    node.client().send("GET old")
+    node.clock.advance(50)
+    for _ in range(10):
+        # With their writes, these are answered first.
+        node.client().send(pipeline("GET a", "SET a 1"))
     node.clock.advance(11)
     node.replica.turn()
-    assert node.client().ask("SLOWLOG LEN") == 20
+    assert [entry[2] for entry in node.client().ask("SLOWLOG GET")] == [61_000] + [11_000] * 3
 
 
 def test_a_batch_is_one_entry_and_long_requests_are_cut() -> None:
