@@ -38,7 +38,8 @@ from raftkv.kv.catalog.opcodes import (
 from raftkv.kv.catalog.utf8 import utf8_result
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Handler, Operation
 from raftkv.kv.guard import GUARD, uninterruptible
-from raftkv.kv.state.hot_loops import set_run
+from raftkv.kv.state.history import CHUNK_CHANGES
+from raftkv.kv.state.hot_loops import execute_sets
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.sessions import (
     FENCED,
@@ -54,6 +55,7 @@ from raftkv.types import NullArray
 
 # The session id, and whether the command is an attempt of a blocking command.
 _FIELD: Final = struct.Struct("<q?")
+_FIELD_BYTES: Final = _FIELD.size
 # All gateways share it, so that sessions outlive a change of a gateway's user.
 GATEWAY_OWNER: Final = 1 << 62
 # Gateways get no session beyond so many. The rest is left to KV SESSION, which cannot do without.
@@ -61,6 +63,8 @@ SHARED_SESSIONS_MAX: Final = SESSIONS_MAX * 4 // 5
 _ONCE: Final = int(Opcode.ONCE)
 _EXEC: Final = int(Opcode.EXEC)
 _SET: Final = int(Opcode.SET)
+_SET_FIELDS: Final = ONCE_HEAD + 3
+_OK_BYTES: Final = size_of(OK)
 # A result of up to this size takes no more room than the error that would replace it.
 _ALWAYS_KEPT_BYTES: Final = 64
 # The other half is left to KV ONCE, which refuses writes when there is no room.
@@ -80,7 +84,7 @@ def session_field(session_id: int, *, is_attempt: bool = False) -> bytes:
 
 
 def is_from_gateway(command: Command) -> bool:
-    return command[0] == _ONCE and type(command[1]) is bytes and len(command[1]) == _FIELD.size
+    return command[0] == _ONCE and type(command[1]) is bytes and len(command[1]) == _FIELD_BYTES
 
 
 def only_reads(command: Command) -> bool:
@@ -99,7 +103,7 @@ def execute_numbered(keyspace: Keyspace, command: Command) -> object:
     Operands: session id, write number, lowest unfinished write number, opcode, argument, ...
     """
     field = command[1]
-    if type(field) is not bytes or len(field) != _FIELD.size:
+    if type(field) is not bytes or len(field) != _FIELD_BYTES:
         return execute_once(keyspace, command)
     GUARD.may_stop = False
     number, inner = command[2], command[ONCE_HEAD:]
@@ -138,29 +142,44 @@ def _has_room(keyspace: Keyspace, session: OnceSession, size_bytes: int) -> bool
 
 
 def numbered_set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:
-    """Like `hot_loops.set_run`, for the plain SETs of one batch that have unused numbers."""
+    """Like `hot_loops.set_run`, for the plain SETs of any sessions that have unused numbers."""
     head = commands[first]
-    if len(head) != ONCE_HEAD + 3 or head[ONCE_HEAD] != _SET or not is_from_gateway(head):
+    if len(head) != _SET_FIELDS or head[ONCE_HEAD] != _SET or not is_from_gateway(head):
         return first
-    _, field, number, lowest = head[:ONCE_HEAD]
-    try:
-        session = _advance(keyspace, field, lowest, number)
-    except (CommandError, TypeError):
-        return first
-    if number < session.lowest:
-        return first
+    return first + execute_sets(keyspace, _new_sets(keyspace, commands, first))
 
-    def unwrapped() -> Iterator[Command]:
-        answers = session.answers
-        for expected, position in enumerate(range(first, len(commands)), number):
-            command = commands[position]
-            if command[:ONCE_HEAD] != (_ONCE, field, expected, lowest) or expected in answers:
+
+def _new_sets(keyspace: Keyspace, commands: Sequence[Command], first: int) -> Iterator[Command]:
+    """Yield each SET without its number, and keep its result when the next is requested.
+
+    Runs do not count written bytes, so every release must put the same commands into them. The
+    entry's last command may only continue its own batch, and the limit on a run's length counts
+    from the start of a batch.
+    """
+    sessions, count = keyspace.system.sessions, len(commands)
+    batches_end = count - 1 if count - first <= CHUNK_CHANGES else first + 1
+    session: OnceSession | None = None
+    batch_field, batch_first, expected = b"", 0, 0
+    for position in range(first, min(count, first + CHUNK_CHANGES)):
+        command = commands[position]
+        if len(command) != _SET_FIELDS:
+            return
+        wrapper, field, number, lowest, opcode, key, value = command
+        if wrapper != _ONCE or opcode != _SET:
+            return
+        if session is None or number != expected or field != batch_field or lowest != batch_first:
+            if position >= batches_end or type(field) is not bytes or len(field) != _FIELD_BYTES:
                 return
-            yield command[ONCE_HEAD:]
-
-    count = set_run(keyspace, unwrapped(), 0)
-    keyspace.system.sessions.keep_all(session, range(number, number + count), OK)
-    return first + count
+            try:
+                session = _advance(keyspace, field, lowest, number)
+            except (CommandError, TypeError):
+                return
+            batch_field, batch_first, expected = field, lowest, number
+        if expected < session.lowest or number in session.answers:
+            return
+        yield opcode, key, value
+        sessions.keep(session, expected, OK, _OK_BYTES)
+        expected += 1
 
 
 @uninterruptible

@@ -121,7 +121,7 @@ def has_script(command: Command) -> bool:
     """Whether a command is a script or contains one."""
     opcode = command[0]
     if opcode == _ONCE:
-        return has_script(command[ONCE_HEAD:])
+        return command[ONCE_HEAD] in SCRIPTING_OPCODES and has_script(command[ONCE_HEAD:])
     # Most transactions have no field that equals such an opcode, and need not be taken apart.
     if opcode == _EXEC and (_EVAL in command or _EVAL_RO in command):
         return any(inner[0] in _SCRIPTS for inner in commands_inside(command))

@@ -222,7 +222,8 @@ class Sessions:
 
     def renew(self, session: OnceSession, lease_time_ms: int) -> None:
         """Restart the TTL of a live session."""
-        self._note(session)
+        if self.views or self._saved is not None:
+            self._note(session)
         session.deadline_ms = lease_time_ms + session.ttl_ms
 
     def free_below(self, session: OnceSession, lowest: int) -> None:
@@ -234,13 +235,17 @@ class Sessions:
         if lowest <= first:
             return
         answers = session.answers
-        if 2 < len(answers) <= lowest - first and max(answers) < lowest:
+        count, session.lowest = len(answers), lowest
+        # Usually, all results are those of the client's previous batch.
+        is_only = count == 1 and first in answers
+        if is_only or not count or (count <= lowest - first and max(answers) < lowest):
             answers.clear()
             self.size_bytes -= session.size_bytes
             session.size_bytes = 0
+            return
         numbers = (
             range(first, lowest)
-            if lowest - first <= len(answers)
+            if lowest - first <= count
             else [number for number in answers if number < lowest]
         )
         for number in numbers:
@@ -248,7 +253,6 @@ class Sessions:
             if kept is not None:
                 session.size_bytes -= kept[1]
                 self.size_bytes -= kept[1]
-        session.lowest = lowest
 
     def is_in_window(self, session: OnceSession, number: int) -> bool:
         return number - session.lowest < WINDOW_NUMBERS_MAX
@@ -267,13 +271,6 @@ class Sessions:
         session.answers[number] = (result, size_bytes)
         session.size_bytes += size_bytes
         self.size_bytes += size_bytes
-
-    def keep_all(self, session: OnceSession, numbers: range, result: object) -> None:
-        """Like `keep`, for several writes with the same result."""
-        size_bytes = size_of(result) + RESULT_BASE_BYTES
-        session.answers.update(dict.fromkeys(numbers, (result, size_bytes)))
-        session.size_bytes += size_bytes * len(numbers)
-        self.size_bytes += size_bytes * len(numbers)
 
     def drop(self, session: OnceSession) -> None:
         """Remove a session and its results."""
