@@ -19,10 +19,13 @@ COUNTS_PROTOCOL: Final = 7
 
 # A mark, the kind, a count whose meaning depends on the kind, and the size of the body.
 HEADER: Final = struct.Struct("<cBHQ")
+_HEADER_BYTES: Final = HEADER.size
 MARK: Final = b"@"
 # Precedes the requests of a batch: the session or 0, the number of the first request, and the
 # milliseconds since that request was first sent.
 BATCH_HEAD: Final = struct.Struct("<qqQ")
+BATCH_HEAD_BYTES: Final = BATCH_HEAD.size
+_BOTH_HEADS: Final = struct.Struct(HEADER.format + BATCH_HEAD.format[1:])
 BATCH_REQUESTS_MAX: Final = 512
 SESSION_TTL_S: Final = 120
 
@@ -64,6 +67,14 @@ def encode_frame(kind: int, count: int = 0, body: bytes = b"") -> bytes:
     return HEADER.pack(MARK, kind, count, len(body)) + body
 
 
+def encode_batch(
+    kind: int, count: int, session_id: int, first: int, waited_ms: int, requests: bytes
+) -> bytes:
+    """Like `encode_frame`, for BATCH and RESENT."""
+    size = BATCH_HEAD_BYTES + len(requests)
+    return _BOTH_HEADS.pack(MARK, kind, count, size, session_id, first, waited_ms) + requests
+
+
 class FrameReader:
     """Splits a connection's input into frames.
 
@@ -73,7 +84,7 @@ class FrameReader:
 
     __slots__ = ("_body_bytes_max", "_needed", "_partial", "held_bytes")
 
-    def __init__(self, body_bytes_max: int = 1 << 62) -> None:
+    def __init__(self, body_bytes_max: int = 1 << 60) -> None:
         self._body_bytes_max = body_bytes_max
         self._partial = bytearray()
         self._needed = self.held_bytes = 0
@@ -98,9 +109,10 @@ class FrameReader:
         frames: list[Frame] = []
         start, length = 0, len(data)
         while start < length:
-            end = body = start + HEADER.size
+            end = body = start + _HEADER_BYTES
             if body <= length:
-                mark, kind, count, size = HEADER.unpack_from(data, start)
+                header: tuple[bytes, int, int, int] = HEADER.unpack_from(data, start)
+                mark, kind, count, size = header
                 if mark != MARK or size > self._body_bytes_max:
                     raise ProtocolError("invalid gateway frame")
                 end = length if kind == RELAY else body + size

@@ -19,6 +19,7 @@ from raftkv.gateway.discovery import WatchedNode
 from raftkv.gateway.resume.conversation import Conversation
 from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
 from raftkv.gateway.resume.linker import Linker, addresses_of
+from raftkv.gateway.resume.memory_limit import MemoryLimit
 from raftkv.gateway.resume.node_link import NodeLink
 from raftkv.gateway.resume.notices import Notices
 from raftkv.gateway.resume.outage_setup import PendingSetup, pending_in, take_answer
@@ -50,22 +51,16 @@ class ClientHost(Protocol):
     watch: LeaderWatch
     linker: Linker
     counters: Counters
+    memory: MemoryLimit
     read_ahead_bytes_max: int
     hold_s: float
     link_turns: asyncio.Semaphore
-
-    @property
-    def has_room(self) -> bool: ...
-
-    def measure(self) -> None: ...
 
     def refusal(self, leader: Leader) -> str: ...
 
     def opened(self, client: ResumedClient) -> None: ...
 
     def closed(self, client: ResumedClient) -> None: ...
-
-    def note_growth(self, size: int) -> None: ...
 
     def note_closing(self, reason: str, error: str) -> None: ...
 
@@ -85,6 +80,7 @@ class ResumedClient(asyncio.Protocol):
     """
 
     _transport: asyncio.Transport
+    _addresses: tuple[bytes, ...]
     issuer: object
 
     def __init__(self, host: ClientHost, saved: SavedClient | None = None) -> None:
@@ -96,7 +92,7 @@ class ResumedClient(asyncio.Protocol):
         self._host = host
         self._pool = host.watch.pool
         self._conversation = Conversation(self._pool)
-        self.note_growth = host.note_growth
+        self._memory = host.memory
         self.is_relayed = False
         self.stalled_since_s: float | None = None
         self.failure = ""
@@ -164,12 +160,17 @@ class ResumedClient(asyncio.Protocol):
             self.start_link()
 
     def data_received(self, data: bytes) -> None:
-        self._conversation.queue.ahead.add(data)
+        queue = self._conversation.queue
+        must_wait = self._awaits_node or self._is_finishing or not self._is_writable
+        if self._link is None or self.is_relayed or must_wait:
+            queue.ahead.add(data)
+        else:
+            queue.add_due(data)
         if self._stall is not None:
             self._stall.note_input()
             self._has_read_ahead = True
         self.advance()
-        self.note_growth(len(data))
+        self._memory.note_growth(len(data))
 
     def eof_received(self) -> bool:
         self._end_input()
@@ -216,7 +217,7 @@ class ResumedClient(asyncio.Protocol):
             self._host.note_closing("stuck", f"it sends without reading its replies, and {why}")
             self.abort()
             # Others may be stuck only for lack of the memory that this has freed.
-            self._host.measure()
+            self._memory.measure()
 
     def _read_ahead_obstacle(self) -> str:
         """Return why no more input may be read ahead, or ""."""
@@ -225,7 +226,8 @@ class ResumedClient(asyncio.Protocol):
             return f"has reached --read-ahead ({host.read_ahead_bytes_max} bytes)"
         if not self._conversation.has_logged_in:
             return "has not logged in"
-        return "" if host.has_room else "the memory that clients share is full; see --read-ahead"
+        has_room = self._memory.has_room
+        return "" if has_room else "the memory that clients share is full; see --read-ahead"
 
     def _update_reading(self) -> None:
         # A client reads no notice either, until it has sent all.
@@ -315,14 +317,15 @@ class ResumedClient(asyncio.Protocol):
             self._update_reading()
 
     def _send_batch(self, link: NodeLink) -> None:
-        conversation, now_s = self._conversation, time.monotonic()
+        conversation = self._conversation
         batch = conversation.batch
+        if batch is None and (self._is_finishing or not conversation.queue.fill()):
+            error = None if self._is_finishing else conversation.queue.error
+            if error or self._input_has_ended:
+                self.close(error=f"ERR {error}" if error else "")
+            return
+        now_s = time.monotonic()
         if batch is None:
-            if self._is_finishing or not conversation.queue.fill():
-                error = None if self._is_finishing else conversation.queue.error
-                if error or self._input_has_ended:
-                    self.close(error=f"ERR {error}" if error else "")
-                return
             session = self._pool.lend(now_s, self.advance)
             if session is None:
                 return
@@ -444,7 +447,7 @@ class ResumedClient(asyncio.Protocol):
             link.send(state + (encode_frame(frames.END_OF_INPUT) if self._input_has_ended else b""))
         if not self._is_writable:
             link.set_reading(is_wanted=False)
-        link.serve(self)
+        link.serve(self, self._memory)
         self.advance()
 
     @property

@@ -9,7 +9,6 @@ Invariants:
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
 
 from raftkv.errors import ProtocolError
@@ -17,7 +16,7 @@ from raftkv.gateway.resume.request_queue import RequestQueue
 from raftkv.gateway.resume.saved_state import SavedBatch, SavedConversation
 from raftkv.gateway.resume.session_pool import NO_SESSION, Session, SessionPool
 from raftkv.resp import gateway_frames as frames
-from raftkv.resp.gateway_frames import BATCH_HEAD, Frame, FrameReader, encode_frame
+from raftkv.resp.gateway_frames import Frame, FrameReader, encode_batch, encode_frame
 
 # A larger answer is passed on as it arrives, and the connection closes if it breaks off.
 ANSWER_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -32,7 +31,6 @@ _STATE: Final = frozenset(
 _SUBSCRIPTION_BYTES: Final = 100
 
 
-@dataclass(slots=True)
 class RequestBatch:
     """Requests that were sent together.
 
@@ -41,11 +39,13 @@ class RequestBatch:
         is_passed_on: The client has got a part of its answer.
     """
 
-    session: Session
-    count: int
-    body: bytes
-    is_in_doubt: bool = False
-    is_passed_on: bool = False
+    __slots__ = ("body", "count", "is_in_doubt", "is_passed_on", "session")
+
+    def __init__(self, session: Session, count: int, body: bytes) -> None:
+        self.session = session
+        self.count = count
+        self.body = body
+        self.is_in_doubt = self.is_passed_on = False
 
 
 class Conversation:
@@ -91,17 +91,18 @@ class Conversation:
         return b"".join((self._options, *names, self._position, self._transaction, self._settings))
 
     def begin(self, session: Session) -> RequestBatch:
-        self.batch = RequestBatch(session, *self.queue.next_batch())
-        return self.batch
+        count, body = self.queue.next_batch()
+        batch = self.batch = RequestBatch(session, count, body)
+        return batch
 
     def frames_of(self, batch: RequestBatch, now_s: float) -> bytes:
         if self.sent_s is None:
             self.sent_s, waited_ms = now_s, 0
         else:
             waited_ms = max(int((now_s - self.sent_s) * 1000), 1)
-        head = BATCH_HEAD.pack(batch.session.id, batch.session.first, waited_ms)
-        kind = frames.RESENT if batch.is_in_doubt else frames.BATCH
-        return self._blocked + encode_frame(kind, batch.count, head + batch.body)
+        kind, session = frames.RESENT if batch.is_in_doubt else frames.BATCH, batch.session
+        frame = encode_batch(kind, batch.count, session.id, session.first, waited_ms, batch.body)
+        return self._blocked + frame if self._blocked else frame
 
     def receive(self, kind: int, count: int, body: bytes) -> bytes:
         """Take a frame of replies, messages or state, and return what the client may get now.
@@ -251,7 +252,8 @@ class Conversation:
             session = Session(batch.session, batch.renewed_s, batch.first)
             self._pool.take_over(session)
             body = self.queue.encode_first(batch.count)
-            self.batch = RequestBatch(session, batch.count, body, is_in_doubt=True)
+            self.batch = RequestBatch(session, batch.count, body)
+            self.batch.is_in_doubt = True
 
     def abandon(self) -> None:
         if self.batch is not None:

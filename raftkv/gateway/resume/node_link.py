@@ -7,6 +7,7 @@ import contextlib
 from typing import Final, Protocol, cast
 
 from raftkv.errors import ProtocolError
+from raftkv.gateway.resume.memory_limit import MemoryLimit
 from raftkv.resp.gateway_frames import FrameReader
 from raftkv.transport.keepalive import probe_eagerly
 
@@ -19,8 +20,6 @@ class LinkOwner(Protocol):
     def frame_received(self, kind: int, count: int, body: bytes) -> None: ...
 
     def write(self, data: bytes) -> None: ...
-
-    def note_growth(self, size: int) -> None: ...
 
     def advance(self) -> None: ...
 
@@ -42,6 +41,7 @@ class NodeLink(asyncio.Protocol):
         self.is_relay = False
         self.is_writable = True
         self._owner: LinkOwner | None = None
+        self._memory: MemoryLimit | None = None
         self._early = b""
         self._is_lost = self._reads_once = False
         self._changed = asyncio.Event()
@@ -59,8 +59,8 @@ class NodeLink(asyncio.Protocol):
     def is_lost(self) -> bool:
         return self._is_lost or self.transport.is_closing()
 
-    def serve(self, owner: LinkOwner) -> None:
-        self._owner = owner
+    def serve(self, owner: LinkOwner, memory: MemoryLimit | None = None) -> None:
+        self._owner, self._memory = owner, memory
         if self._early:
             self.data_received(self._early)
         if self._is_lost:
@@ -113,7 +113,8 @@ class NodeLink(asyncio.Protocol):
                         owner.frame_received(kind, count, body)
             except ProtocolError:
                 self.transport.abort()
-            owner.note_growth(len(data))
+            if self._memory is not None:
+                self._memory.note_growth(len(data))
 
     def pause_writing(self) -> None:
         self.is_writable = False

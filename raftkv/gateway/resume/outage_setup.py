@@ -217,8 +217,5 @@ class _Exchange:
     def write(self, data: bytes) -> None:
         """Never called: the link is no relay."""
 
-    def note_growth(self, size: int) -> None:
-        """Answers to setup are small."""
-
     def advance(self) -> None:
-        """So are the requests."""
+        """Nothing waits for room: setup requests are small."""

@@ -61,13 +61,29 @@ class RequestQueue:
         )
         return self.unparsed_bytes + parsed + (self._parser.held_bytes if self._parser else 0)
 
+    def add_due(self, data: bytes) -> None:
+        """Take input just before `fill`. If nothing precedes it, it needs no buffer."""
+        parser = self._parser
+        assert parser is not None
+        if self.requests or self.unparsed or not 0 < len(data) <= _PIECE_BYTES:
+            self.ahead.add(data)
+        else:
+            self._parse(parser, data)
+
+    def _parse(self, parser: RequestParser, piece: bytes) -> None:
+        is_first = not (self.requests or parser.carried)
+        self.requests.extend(parser.parse(piece))
+        self._encoded = piece if is_first and not parser.carried else b""
+
     def fill(self) -> bool:
         """Parse enough for a batch; return whether there is a complete request."""
         parser, unparsed, requests = self._parser, self.unparsed, self.requests
         assert parser is not None
+        if not unparsed:
+            return len(requests) > 0
         if requests:
             # Only to fill up a batch: more at each call would let the queue grow without bound.
-            is_short = unparsed and len(requests) < self._window
+            is_short = len(requests) < self._window
             room = _BATCH_BYTES - self.held_bytes() + self.unparsed_bytes if is_short else 0
         else:
             room = _BATCH_BYTES
@@ -78,9 +94,7 @@ class RequestQueue:
             if self.ahead.size:
                 self.ahead.refill()
             room -= size
-            is_first = not (requests or parser.carried)
-            requests += parser.parse(piece)
-            self._encoded = piece if is_first and not parser.carried else b""
+            self._parse(parser, piece)
         return bool(requests)
 
     def next_batch(self) -> tuple[int, bytes]:
@@ -100,7 +114,10 @@ class RequestQueue:
 
     def remove(self, answered: int, sent: int) -> None:
         """Drop the answered requests of a batch."""
-        del self.requests[:answered]
+        if answered == len(self.requests):
+            self.requests = []
+        else:
+            del self.requests[:answered]
         self._encoded = b""
         if answered < sent:
             self._window = min(self._window, max(self._window // 2, 2 * answered, _WINDOW_MIN))

@@ -18,12 +18,12 @@ from raftkv.gateway.resume.client import ResumedClient
 from raftkv.gateway.resume.leader_watch import UPGRADE_FIRST, Leader, LeaderWatch
 from raftkv.gateway.resume.link_check import LinkCheck
 from raftkv.gateway.resume.linker import Linker
+from raftkv.gateway.resume.memory_limit import MemoryLimit
 from raftkv.gateway.resume.outage_setup import OutageSetup
 from raftkv.gateway.resume.saved_state import SavedClient, SavedSession
 from raftkv.gateway.resume.session_pool import Session
 from raftkv.gateway.resume.spare_links import Demand
 from raftkv.gateway.statistics import CLOSE_REASONS, Counters
-from raftkv.transport.read_ahead import leaves_room
 from raftkv.transport.tls_recheck import CertificateRecheck
 
 # Beyond this, the clients that hold the most are closed. It grows with the limit on reading ahead.
@@ -68,13 +68,19 @@ class Resumer:
         self.counters = counters
         self.read_ahead_bytes_max = read_ahead_bytes_max
         self.clients: set[ResumedClient] = set()
+        self.memory = MemoryLimit(
+            self.clients,
+            BUFFER_BYTES_MAX + 2 * max(read_ahead_bytes_max - READ_AHEAD_BYTES_MAX, 0),
+            # Once parsed, short arguments take ten times their size.
+            BUFFER_BYTES_MAX // 32,
+            lambda: self.note_closing("memory", ""),
+        )
         linker.spares.demand = self._demand_for_spares
         discovery.companions.append(linker.spares.keep_at)
         self._discovery = discovery
         self._listen_tls = listen_tls
         self.hold_s = hold_s
         self._clients_max = clients_max
-        self._held_bytes = self._growth = 0  # at the last measurement, and input since
         self._elected_s = 0.0
         self._warned_s: dict[str, float] = {}
         self._tasks: list[asyncio.Task[None]] = []
@@ -129,7 +135,7 @@ class Resumer:
             if saved.conversation.batch is not None or free is not None:
                 self._inherited_from.add(saved.cluster_id)
         await asyncio.gather(*connecting)
-        self.measure()
+        self.memory.measure()
 
     async def close(self, *, hands_over: bool = False) -> list[tuple[socket.socket, SavedClient]]:
         """Deliver the answers in flight, and close the clients and the sessions.
@@ -196,35 +202,6 @@ class Resumer:
         hint = "; subscribers need durable-pubsub" if command.endswith("SUBSCRIBE") else ""
         self._warn(command, f"after {command}, a failover will close the client at {client}{hint}")
 
-    @property
-    def _bytes_max(self) -> int:
-        return BUFFER_BYTES_MAX + 2 * max(self.read_ahead_bytes_max - READ_AHEAD_BYTES_MAX, 0)
-
-    @property
-    def has_room(self) -> bool:
-        """Whether clients may be read ahead, without risk that one is closed for its memory."""
-        return leaves_room(self._held_bytes + self._growth, self._bytes_max)
-
-    def note_growth(self, size: int) -> None:
-        """Count received bytes, and enforce the limit on memory."""
-        self._growth += size
-        # Once parsed, short arguments take ten times their size.
-        if self._growth >= BUFFER_BYTES_MAX // 32:
-            self.measure()
-
-    def measure(self) -> None:
-        """Close the clients that hold the most, until the rest fit the limit on memory."""
-        self._growth = 0
-        held = {client: client.held_bytes() for client in self.clients}
-        total = sum(held.values())
-        for client in sorted(held, key=held.__getitem__, reverse=True):
-            if total <= self._bytes_max:
-                break
-            total -= held[client]
-            self.note_closing("memory", "")
-            client.abort()
-        self._held_bytes = total
-
     def _warn(self, subject: str, text: str) -> None:
         now_s = time.monotonic()
         if now_s - self._warned_s.get(subject, -_WARNING_INTERVAL_S) >= _WARNING_INTERVAL_S:
@@ -272,8 +249,8 @@ class Resumer:
             if recheck:
                 recheck.second_passed(int(now_s))
             links = 0 if self.watch.leader is None else _IDLE_LINKS_PER_SWEEP
-            if not self.has_room:
-                self.measure()
+            if not self.memory.has_room:
+                self.memory.measure()
             leader = self.watch.leader
             is_leader_silent = leader is None or _is_silent(leader.node, now_s)
             self._setup.look(now_s, is_leader_silent=is_leader_silent)

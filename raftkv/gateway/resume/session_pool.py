@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
 
 from raftkv.resp.gateway_frames import SESSION_TTL_S
@@ -23,7 +22,6 @@ _SPARE: Final = 8
 _LARGE_BYTES: Final = 16 * 1024
 
 
-@dataclass(slots=True, eq=False)
 class Session:
     """A session of the cluster.
 
@@ -34,11 +32,13 @@ class Session:
         holds_much: It keeps large results that were delivered.
     """
 
-    id: int
-    renewed_s: float
-    first: int = 1
-    was_used: bool = False
-    holds_much: bool = False
+    __slots__ = ("first", "holds_much", "id", "renewed_s", "was_used")
+
+    def __init__(self, session_id: int, renewed_s: float, first: int = 1) -> None:
+        self.id = session_id
+        self.renewed_s = renewed_s
+        self.first = first
+        self.was_used = self.holds_much = False
 
 
 # Stands in when there is none: the batch is executed, but cannot be resent.

@@ -10,6 +10,7 @@ from raftkv.client.status import NodeStatus
 from raftkv.gateway.resume.client import ResumedClient
 from raftkv.gateway.resume.leader_watch import Leader
 from raftkv.gateway.resume.linker import Linker
+from raftkv.gateway.resume.memory_limit import MemoryLimit
 from raftkv.gateway.resume.outage_setup import OutageSetup, PendingSetup
 from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.gateway.routing import ProbeAnswer
@@ -95,7 +96,7 @@ def test_links_are_limited_and_end_with_the_outage():
 def test_a_client_needs_the_certificate_that_the_last_leader_required(client_cas, is_served):
     watch = SimpleNamespace(pool=SessionPool(None))
     client = ResumedClient(
-        SimpleNamespace(watch=watch, linker=Linker(None, None), note_growth=None)
+        SimpleNamespace(watch=watch, linker=Linker(None, None), memory=MemoryLimit((), 0, 0, None))
     )
     client._verified_by, client._addresses = None, ()
     client._conversation.queue.ahead.add(b"HELLO 3\r\n")
