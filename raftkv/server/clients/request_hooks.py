@@ -45,11 +45,12 @@ class Parser(Protocol):
 class HookedParser:
     """Wraps a parser and runs hooks on its output."""
 
-    __slots__ = ("inner", "stages")
+    __slots__ = ("hooks", "inner", "stages")
 
     def __init__(self, inner: Parser) -> None:
         self.inner = inner
         self.stages: dict[HookOrder, RequestHook] = {}
+        self.hooks: list[RequestHook] = []  # the same, and quicker to iterate
 
     @property
     def error(self) -> str | None:
@@ -72,7 +73,7 @@ class HookedParser:
 
     def pass_on(self, requests: list[Request]) -> list[Request]:
         """Run requests through all hooks."""
-        for stage in self.stages.values():
+        for stage in self.hooks:
             if not requests:
                 break
             requests = stage(requests)
@@ -84,7 +85,8 @@ def with_hook(
 ) -> Parser | HookedParser:
     """Install a hook, or remove it if `stage` is None; return the parser to use from now on."""
     staged = parser if isinstance(parser, HookedParser) else HookedParser(parser)
-    # A new dict, in the order of execution: a running hook may cause this call.
+    # New containers, in the order of execution: a running hook may cause this call.
     stages = {**staged.stages, place: stage}
     staged.stages = {at: hook for at in sorted(stages) if (hook := stages[at]) is not None}
+    staged.hooks = [*staged.stages.values()]
     return staged if staged.stages else staged.inner

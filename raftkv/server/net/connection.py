@@ -198,10 +198,10 @@ class ClientConnection(asyncio.Protocol):
             self.service.client_services.disconnected(self)
             for place in HookOrder:
                 self.set_hook(place, None)
-        if self._link is not None:
+        if (link := self._link) is not None:
             # Break the reference cycles through the link.
-            self._link.detach()
-            self._parser, self._link = self._link.plain_parser, None
+            link.detach()
+            self._parser, self._link = link.plain_parser, None
         self.service.clients.forget(self)
         self.pipeline.detach()
 
@@ -539,13 +539,17 @@ class ClientConnection(asyncio.Protocol):
         """Return the CLIENT LIST line, without the newline."""
         return self.service.client_services.describe(self).rstrip()
 
-    def send(self, parts: Sequence[bytes], *, is_framed: bool = False) -> None:
-        """Write replies, or disconnect the client if they would exceed its output limit."""
+    def send(self, parts: Sequence[bytes]) -> None:
+        """Write replies; a gateway's link frames them first."""
+        if self._link is not None and self._link.frames_replies:
+            self._link.collect(parts)
+        else:
+            self.write(parts)
+
+    def write(self, parts: Sequence[bytes]) -> None:
+        """Write to the socket, or disconnect the client if that would exceed its output limit."""
         transport = self._transport
         if transport is None:
-            return
-        if self._link is not None and not is_framed and self._link.frames_replies:
-            self._link.collect(parts)
             return
         if len(parts) == 1:
             data = parts[0]

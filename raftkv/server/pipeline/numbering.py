@@ -9,7 +9,6 @@ Runs only on the event loop thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import count
 from typing import Final, Protocol, cast
 
 from raftkv.kv.apply.exactly_once import EXPIRED
@@ -57,9 +56,10 @@ class Numbering:
         self.source = source
         self._propose = propose
         self.last_ids: dict[bytes, bytes] = {}
-        # By id(request); the requests are kept so that their ids are not reused.
-        self._positions: dict[int, int] = {}
-        self._requests: list[Request] = []
+        self._requests: list[Request] = []  # by position
+        # By id(request), and only if needed. The requests are kept, so no id is reused.
+        self._positions: dict[int, tuple[int, Request]] = {}
+        self._indexed = 0
         self.begin(0, 0, 0, -1)
 
     def begin(self, session_id: int, first: int, waited_ms: int, last_write: int) -> None:
@@ -76,9 +76,9 @@ class Numbering:
         return self._first > 0 and not self._session_id
 
     def end(self) -> None:
-        self._positions.clear()
-        self._requests.clear()
-        self.last_ids.clear()
+        self._requests = []
+        if self._positions or self.last_ids:
+            self._positions, self._indexed, self.last_ids = {}, 0, {}
 
     def fence(self, request_count: int, completion: Completion) -> None:
         """Stop all copies of the batch; complete with the positions that were executed."""
@@ -87,28 +87,37 @@ class Numbering:
 
     def admit(self, requests: list[Request]) -> list[Request]:
         """Record the positions of requests; this is the last request hook."""
-        self._positions.update(zip(map(id, requests), count(self.admitted)))
-        self._requests += requests
+        self._requests.extend(requests)
         self.admitted += len(requests)
         return requests
 
     def substitute(self, request: Request, original: Request) -> None:
         """Give a request that the server has built the position of the client's."""
-        self._positions[id(request)] = self._positions[id(original)]
-        self._requests.append(request)
+        self._positions[id(request)] = self._position_of(original, self.admitted - 1), request
+
+    def _position_of(self, request: Request, guess: int) -> int:
+        requests, positions = self._requests, self._positions
+        if guess < len(requests) and requests[guess] is request:
+            return guess
+        if id(request) not in positions:
+            for position in range(self._indexed, len(requests)):
+                positions[id(requests[position])] = position, requests[position]
+            self._indexed = len(requests)
+        return positions[id(request)][0]
 
     def propose(self, commands: Sequence[Command], completion: Completion) -> None:
         """Propose a run under its numbers. Reads after the last write need none."""
         if self._session_id:
             run, first = cast(Run, completion), self._first
-            position = self._positions[id(run.requests[run.first])]
+            position = self._position_of(run.requests[run.first], run.first)
             field, last = session_field(self._session_id), first + self._last_write
-            commands = [
-                (_ONCE, field, number, first) + command  # noqa: RUF005 (faster)
-                if number <= last or not only_reads(command)
-                else command
-                for number, command in enumerate(commands, first + position)
-            ]
+            number, numbered = first + position, []
+            for command in commands:
+                is_kept = number <= last or not only_reads(command)
+                # Faster than unpacking.
+                numbered.append((_ONCE, field, number, first) + command if is_kept else command)  # noqa: RUF005
+                number += 1
+            commands = numbered
             if self.owed:
                 self.owed.difference_update(range(position, position + len(commands)))
         self._propose(commands, completion)
@@ -140,7 +149,7 @@ class Numbering:
         if run.deadline_ms:
             run.deadline_ms -= min(self._waited_ms, run.pop.timeout_ms - 1)
         if self._session_id and run.pop.command[0] in WRITE_OPCODES:
-            position = self._positions[id(request)]
+            position = self._position_of(request, 0)
             field = session_field(self._session_id, is_attempt=True)
             run.wrapper = (_ONCE, field, self._first + position, self._first)
             if self.owed:

@@ -7,6 +7,7 @@ are saved with their revisions: a repeated WATCH would miss the changes in betwe
 from __future__ import annotations
 
 from itertools import islice
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -53,6 +54,7 @@ class Settings(msgspec.Struct, array_like=True):
 
 # The fields that are plain attributes of `ClientSession`.
 COPIED: Final = Settings.__struct_fields__[5:-1]
+_copied_of: Final = attrgetter(*COPIED)
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _SETTINGS: Final = msgspec.msgpack.Decoder(Settings)
 _TRANSACTION: Final = msgspec.msgpack.Decoder(tuple[dict[bytes, int], list[list[bytes]]])
@@ -94,7 +96,7 @@ class ConnectionState:
             session.name,
             transaction.queue is not None,
             transaction.has_failed,
-            *[getattr(session, name) for name in COPIED],
+            *_copied_of(session),
         )
         settings.is_provisional = session.is_setting_up
         if settings != self._settings:

@@ -27,7 +27,14 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp.encoder import OK_BYTES
-from raftkv.resp.gateway_frames import BATCH_HEAD, HEADER, MARK, FrameReader, encode_frame
+from raftkv.resp.gateway_frames import (
+    BATCH_HEAD,
+    BATCH_HEAD_BYTES,
+    HEADER,
+    MARK,
+    FrameReader,
+    encode_frame,
+)
 from raftkv.resp.parser import Request, RequestParser
 from raftkv.seams import SHUTTING_DOWN, Completion, Failure
 from raftkv.server.auth.accounts import UNAUTHENTICATED
@@ -54,7 +61,7 @@ _LAST_IDS: Final = msgspec.msgpack.Decoder(dict[bytes, bytes])
 class LinkedConnection(ManagedConnection, Protocol):
     """What a link needs from `net.connection.ClientConnection`."""
 
-    def send(self, parts: Sequence[bytes], *, is_framed: bool = False) -> None: ...
+    def write(self, parts: Sequence[bytes]) -> None: ...
 
     def restore_database(self, database: int) -> None: ...
 
@@ -76,9 +83,11 @@ class GatewayLink:
     ) -> None:
         """Take over a connection; `gateway` is a copy of the session that entered this mode."""
         self._connection = connection
+        self._session = connection.session
         self._services = services
         self._gateway = gateway
         self._context = context = services.context
+        self._table = context.table
         self._pipeline = pipeline = connection.pipeline
         limits = context.config.limits
         self.plain_parser = RequestParser(
@@ -122,7 +131,11 @@ class GatewayLink:
             requests = self.plain_parser.parse(data)
             self.error, self.carried = self.plain_parser.error, self.plain_parser.carried
             return requests
-        requests, self.returned_bytes = [], 0
+        return self._parse_frames(data)
+
+    def _parse_frames(self, data: bytes) -> list[Request]:
+        requests: list[Request] = []
+        self.returned_bytes = 0
         self.is_resuming = self.is_resuming and self._is_busy
         if self._awaits_version:
             self._follow_version()
@@ -161,17 +174,19 @@ class GatewayLink:
     def _begin(
         self, numbering: Numbering, count: int, body: bytes, *, is_resent: bool
     ) -> list[Request]:
-        session_id, first, waited_ms = BATCH_HEAD.unpack_from(body)
-        requests = self.plain_parser.parse(body[BATCH_HEAD.size :] or b"\n")
+        head: tuple[int, int, int] = BATCH_HEAD.unpack_from(body)
+        session_id, first, waited_ms = head
+        requests = self.plain_parser.parse(body[BATCH_HEAD_BYTES:] or b"\n")
         if self.plain_parser.carried or not 0 < len(requests) == count <= frames.BATCH_REQUESTS_MAX:
             raise ProtocolError("a gateway's batch must have the declared number of requests")
         if not 0 < first < _NUMBERS_END:
             raise ProtocolError("a gateway's batch has an invalid number")
-        version = self._context.replica.store.cluster_version
-        if (session_id or is_resent) and version < cluster_version.GATEWAY_SESSIONS:
-            raise ProtocolError("this cluster has no gateway sessions")
+        # Pushes came in a later cluster version than sessions.
+        if self._pushes is None and (session_id or is_resent):
+            if self._context.replica.store.cluster_version < cluster_version.GATEWAY_SESSIONS:
+                raise ProtocolError("this cluster has no gateway sessions")
         taken, last_write, changes_state = cut_batch(
-            self._context.table, requests, self._is_denied, carries_pushes=self._pushes is not None
+            self._table, requests, self._is_denied, carries_pushes=self._pushes is not None
         )
         self._changes_state = changes_state or not self._pipeline.may_batch
         self._is_busy, self._has_reported_block = True, False
@@ -191,7 +206,7 @@ class GatewayLink:
         numbering.begin(session_id, first, waited_ms, last_write)
         self._taken = taken
         if not taken:
-            self._connection.send([encode_frame(frames.RELAY)], is_framed=True)
+            self._connection.write([encode_frame(frames.RELAY)])
             self.detach()
         elif changes_state and self._choose_notices(requests[0]):
             self.collect([OK_BYTES])
@@ -210,7 +225,7 @@ class GatewayLink:
 
         Only a gateway can send the notices, so the command is unknown to other connections.
         """
-        session, words = self._connection.session, [one[:32].lower() for one in request[:3]]
+        session, words = self._session, [one[:32].lower() for one in request[:3]]
         if (
             words[:2] != _NOTICES
             or words[2:] not in ([b"on"], [b"off"])
@@ -225,7 +240,7 @@ class GatewayLink:
 
     def _is_denied(self, request: Request) -> bool:
         """Whether a request is certain to be refused. During a pause, the rules may yet change."""
-        checker = self._connection.session.acl_checker
+        checker = self._session.acl_checker
         return not (checker is None or self._services.pauses or checker.refusal(request) is None)
 
     # ------------------------------------------------------------ resuming
@@ -235,7 +250,7 @@ class GatewayLink:
         if kind == frames.BLOCKED:
             numbering.last_ids = _LAST_IDS.decode(body)
         elif kind == frames.TRANSACTION:
-            self._state.restore_transaction(body, self._context.table)
+            self._state.restore_transaction(body, self._table)
         elif kind == frames.SETTINGS:
             settings = self._state.restore_settings(body)
             connection.restore_database(settings.database)
@@ -281,7 +296,7 @@ class GatewayLink:
 
     def _admit(self) -> str:
         """Check a setup that another node has answered, as for a new client; return what fails."""
-        connection, session = self._connection, self._connection.session
+        connection, session = self._connection, self._session
         if session.database and session.acl_checker is not None:
             refusal = session.acl_checker.refusal([b"SELECT", b"%d" % session.database])
             if refusal is not None:
@@ -300,11 +315,11 @@ class GatewayLink:
                 self._refuse(reason)
                 return
             admitted = [*self._state.changes(), encode_frame(frames.PUSHES)]
-            self._connection.send(admitted, is_framed=True)
+            self._connection.write(admitted)
         obstacle = None if self._pushes is None else self._pushes.restore()
         if obstacle is None:
             self._is_busy = False
-            self._connection.send([encode_frame(frames.RESTORED)], is_framed=True)
+            self._connection.write([encode_frame(frames.RESTORED)])
         elif obstacle is Obstacle.BEHIND:
             # This node's position would take the subscriber back.
             self._pushes = None
@@ -337,14 +352,18 @@ class GatewayLink:
     def collect(self, parts: Sequence[bytes]) -> None:
         self._append(parts)
         if self._reply_bytes > _PART_BYTES and self._taken and self._pipeline.numbering is not None:
-            self._connection.send(self._frame_of_replies(frames.REPLIES), is_framed=True)
+            self._connection.write(self._frame_of_replies(frames.REPLIES))
 
     def _append(self, parts: Sequence[bytes]) -> None:
-        self._replies += parts
-        self._reply_bytes += sum(map(len, parts))
+        self._replies.extend(parts)
+        self._reply_bytes += len(parts[0]) if len(parts) == 1 else sum(map(len, parts))
 
     def _frame_of_replies(self, kind: int, count: int = 0) -> list[bytes]:
-        parts = [HEADER.pack(MARK, kind, count, self._reply_bytes), *self._replies]
+        parts, header = self._replies, HEADER.pack(MARK, kind, count, self._reply_bytes)
+        if len(parts) == 1 and self._reply_bytes <= _PART_BYTES:
+            parts[0] = header + parts[0]
+        else:
+            parts.insert(0, header)
         self._replies, self._reply_bytes, self._has_sent_part = [], 0, kind == frames.REPLIES
         return parts
 
@@ -379,17 +398,17 @@ class GatewayLink:
         elif (self.is_resuming or numbering.last_ids) and not self._has_reported_block:
             self._has_reported_block = True
             body = msgspec.msgpack.encode(numbering.last_ids)
-            self._connection.send([encode_frame(frames.BLOCKED, 0, body)], is_framed=True)
+            self._connection.write([encode_frame(frames.BLOCKED, 0, body)])
 
     def _send_pushes(self, *, is_last: bool = False) -> None:
         """Send the push messages and the position, while no reply is under way."""
-        pushes, session = self._pushes, self._connection.session
+        pushes, session = self._pushes, self._session
         if pushes is not None and (
             self._replies or self._has_sent_part or is_last or pushes.has_news
         ):
             parts = pushes.option_changes() if session.is_redirect_target else []
             parts += self._take_messages(pushes)
-            self._connection.send(parts + self._frame_of_replies(frames.PUSHES), is_framed=True)
+            self._connection.write(parts + self._frame_of_replies(frames.PUSHES))
 
     def _take_messages(self, pushes: PushState) -> list[bytes]:
         """Collect the messages that the pipeline still holds; return the state after them."""
@@ -399,7 +418,7 @@ class GatewayLink:
         return pushes.subscription_changes()
 
     def _answer(self, numbering: Numbering) -> None:
-        session, pushes = self._connection.session, self._pushes
+        session, pushes = self._session, self._pushes
         parts = self._state.changes() if self._changes_state else []
         if pushes is not None and (
             self._changes_state
@@ -411,10 +430,10 @@ class GatewayLink:
             if numbering.owed is not None and session.is_tracking and session.protocol == 3:
                 # The keys may have changed since the kept results were read.
                 self._append([frames.INVALIDATE_ALL])
-        parts += self._frame_of_replies(frames.ANSWER, self._taken)
+        answer = self._frame_of_replies(frames.ANSWER, self._taken)
         self._is_busy, self._taken, self._resent = False, 0, []
         numbering.end()
-        self._connection.send(parts, is_framed=True)
+        self._connection.write(parts + answer if parts else answer)
 
     # ------------------------------------------------------------ closing
 
@@ -434,7 +453,7 @@ class GatewayLink:
         """Close without an answer, so that the gateway resumes the client on the leader."""
         if self._pipeline.numbering is not None:
             is_idle = self._pipeline.client.writable and not self._taken
-            if is_idle and self._connection.session.is_subscribed:
+            if is_idle and self._session.is_subscribed:
                 # The next leader may have restarted, and know no message before its snapshot.
                 self._send_pushes(is_last=True)
             self._pipeline.quit()

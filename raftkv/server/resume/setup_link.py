@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from raftkv.errors import ProtocolError
 from raftkv.resp import gateway_frames as frames
-from raftkv.resp.gateway_frames import BATCH_HEAD
+from raftkv.resp.gateway_frames import BATCH_HEAD, BATCH_HEAD_BYTES
 from raftkv.resp.parser import Request
 from raftkv.resp.setup_requests import is_setup
 from raftkv.server.pipeline.numbering import Numbering
@@ -28,7 +28,7 @@ class SetupLink(GatewayLink):
     def _begin(
         self, numbering: Numbering, count: int, body: bytes, *, is_resent: bool
     ) -> list[Request]:
-        requests = self.plain_parser.parse(body[BATCH_HEAD.size :] or b"\n")
+        requests = self.plain_parser.parse(body[BATCH_HEAD_BYTES:] or b"\n")
         has_session = is_resent or BATCH_HEAD.unpack_from(body)[0] != 0
         is_one = len(requests) == 1 and not self.plain_parser.carried
         if has_session or not is_one or not is_setup(requests[0]):
