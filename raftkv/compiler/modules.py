@@ -18,6 +18,7 @@ COMPILED: Final = _names("""
     engine: core election engine failure_detector follower leader_transfer local_node log
     engine: log_on_disk membership messages proposals read_index ready replication rounds staleness
     engine: succession
+    gateway.resume: client conversation memory_limit node_link notices request_queue session_pool
     kv: guard store
     kv.acl: checker checker_cache legacy_checker requests
     kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map
@@ -48,21 +49,22 @@ COMPILED: Final = _names("""
     replica.writes: apply chunked_proposals delivery headroom history_compaction in_flight
     replica.writes: leader_proposals proposals script_barrier settings witness_store
     replica.writes: write_turns
-    resp: encoder parser scanner
+    resp: encoder gateway_frames parser scanner
     server: command_table peer_services service statistics
     server.auth: accounts initial_password provisional
     server.blocking: blocked_clients wait_queues
     server.clients: client_reply flush_queue multi redaction reply_queue runs session throttle usage
-    server.clients: leader_refusals
+    server.clients: leader_refusals request_hooks
     server.cluster: leader_tracker
     server.commands: kv
     server.diagnostics: slowlog slowlog_sampler
     server.net: connection tls_connection websocket_connection
     server.pipeline: acl_check audit backlog dispatch forward_frames forward_groups forward_recovery
-    server.pipeline: forwarding multi_exec relay request_pipeline router run_builder
+    server.pipeline: forwarding multi_exec numbering relay request_pipeline router run_builder
     server.push: delivery
+    server.resume: batching connection_state gateway_link push_state setup_link
     storage: wal wal_format wal_reader wal_segments wal_state
-    transport: frames link link_timers mesh
+    transport: frames link link_timers mesh read_ahead
     types: build
 """)
 
