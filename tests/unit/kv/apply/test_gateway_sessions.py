@@ -3,7 +3,12 @@
 import pytest
 
 from raftkv.kv.apply.exactly_once import FENCED_REPLY
-from raftkv.kv.apply.gateway_sessions import GATEWAY_OWNER, LARGE_RESULTS_BYTES_MAX, session_field
+from raftkv.kv.apply.gateway_sessions import (
+    GATEWAY_OWNER,
+    LARGE_RESULTS_BYTES_MAX,
+    numbered_set_run,
+    session_field,
+)
 from raftkv.kv.catalog.cluster_version import VERSION_6, VERSION_7
 from raftkv.kv.catalog.opcodes import RESULT_LOST, Opcode
 from tests.support.kv.commands import command, multi
@@ -49,3 +54,29 @@ def test_large_results_share_a_budget_and_leave_room_for_small_ones():
     assert apply(store, [fence(2, 3), *batch]) == [[1, 2], FENCED_REPLY, RESULT_LOST, JOB[:1000]]
     take = numbered(3, 1, command("GETDEL", "k"))
     assert apply(store, [fence(1, 0, first=201), take, take])[1:] == [JOB, JOB]
+
+
+def set_of(session, number=1, first=1):
+    return numbered(session, number, command("SET", f"k{session}", f"{number}"), first)
+
+
+@pytest.mark.parametrize(
+    ("entry", "end"),
+    [
+        ([set_of(1), set_of(2), set_of(3), set_of(3, 2)], 4),
+        # As in release 0.5.0, no batch begins with the last command.
+        ([set_of(1), set_of(2), set_of(3)], 2),
+        # A copy, a late copy, and an unknown session.
+        ([set_of(1), set_of(2), set_of(1), set_of(3)], 2),
+        ([set_of(1, 2, 2), set_of(2), set_of(1), set_of(3)], 2),
+        ([set_of(1), set_of(9), set_of(2), set_of(3)], 1),
+        ([set_of(1, number) for number in range(1, 600)], 512),
+        ([set_of(1), *(set_of(2, number) for number in range(1, 513))], 1),
+    ],
+)
+def test_the_sets_of_several_sessions_share_a_run_and_are_kept(entry, end):
+    keyspace = with_sessions(VERSION_7, 3)._keyspace
+    assert numbered_set_run(keyspace, entry, 0) == end
+    sessions = keyspace.system.sessions.by_id.values()
+    kept = [(session_field(one.id), number) for one in sessions for number in one.answers]
+    assert kept == [one[1:3] for one in entry[:end]]
