@@ -37,6 +37,7 @@ from tests.support.cluster.processes import (
 )
 from tests.support.cluster.wire import Access, Endpoint
 from tests.support.free_ports import claim_ports, free_port
+from tests.support.releases import RELEASES, check_out
 from tests.support.repo import ROOT
 
 # `resume` is a gateway with --resume.
@@ -54,12 +55,14 @@ class Profile:
         mbit: Bandwidth of each direction between two nodes, in Mbit/s; 0 for no limit.
         via: Where `entries` lead: one of `VIAS`, or None for all nodes.
         source: The directory with the raftkv package of `init`, the nodes and the gateway.
+        released: Those of `gateway`, `n1`, `n2`, ... that run the latest release instead.
     """
 
     delay_ms: float = 0.0
     mbit: float = 0.0
     via: str | None = None
     source: Path = ROOT
+    released: tuple[str, ...] = ()
 
     @property
     def is_shaped(self) -> bool:
@@ -67,6 +70,7 @@ class Profile:
 
     def __str__(self) -> str:
         chosen = {"--delay-ms": self.delay_ms, "--mbit": self.mbit, "--via": self.via}
+        chosen["--released"] = " ".join(self.released)
         given = [f"{name} {value}".removesuffix(".0") for name, value in chosen.items() if value]
         return " ".join(given) or "--production"
 
@@ -91,10 +95,12 @@ def add_profile_options(parser: argparse.ArgumentParser, *, delay_ms: float = 0.
     add("--mbit", type=_amount, default=0.0, metavar="N",
         help="bandwidth between nodes, in Mbit/s each way (no limit)")  # fmt: skip
     add("--via", choices=VIAS, help="where clients connect")
+    add("--released", nargs="+", default=(), choices=("gateway", "n1", "n2", "n3"),
+        help="the processes that run the latest release")  # fmt: skip
 
 
 def profile_of(options: argparse.Namespace) -> Profile:
-    return Profile(options.delay_ms, options.mbit, options.via)
+    return Profile(options.delay_ms, options.mbit, options.via, released=tuple(options.released))
 
 
 def asks_for_profile(options: argparse.Namespace) -> bool:
@@ -129,7 +135,9 @@ class ProductionCluster(Cluster):
         self.app = Access(self.files / "ca.pem", "app", "APP_PASSWORD")
         self._has_users = False
         self._gateways: dict[str, Endpoint] = {}
-        self._environment = {} if profile.source == ROOT else {"PYTHONPATH": str(profile.source)}
+        if profile.released:
+            latest = [release.commit for release in RELEASES.values() if release.commit][-1]
+            check_out(latest, directory / "released")
         self._stack = contextlib.ExitStack()
         self._is_private = self.needs_links or profile.is_shaped
         numbers = range(1, size + 1)
@@ -148,11 +156,16 @@ class ProductionCluster(Cluster):
         self._operator = Access(self.app.cacert, "default", password)
         self.nodes = [self._install(number, host) for number, host in enumerate(hosts, 1)]
 
+    def _environment_of(self, name: str) -> dict[str, str]:
+        is_released = name in self.profile.released
+        source = self.directory / "released" if is_released else self.profile.source
+        return {} if source == ROOT else {"PYTHONPATH": str(source)}
+
     def _spawn(self, command: str, *arguments: object) -> subprocess.Popen[bytes]:
         with (self.directory / f"{command}.log").open("ab") as log:
             return subprocess.Popen(
                 [sys.executable, "-m", "raftkv", command, *map(str, arguments)],
-                cwd=self.directory, env=node_environment() | self._environment,
+                cwd=self.directory, env=node_environment() | self._environment_of(command),
                 stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log,
             )  # fmt: skip
 
@@ -170,7 +183,7 @@ class ProductionCluster(Cluster):
         node.config.write_text(text)
         client, node.peer, node.admin = (f"{host}:{self.base_port + n}" for n in (0, 100, 200))
         node.client = Endpoint(client, self._operator)
-        node.environment = dict(self._environment)
+        node.environment = self._environment_of(node.id)
         node.inside = PacketLinks.inside(number) if self._is_private else []
         return node
 
