@@ -54,7 +54,7 @@ COMPILED: Final = _names("""
     server.auth: accounts initial_password provisional
     server.blocking: blocked_clients wait_queues
     server.clients: client_reply flush_queue multi redaction reply_queue runs session throttle usage
-    server.clients: leader_refusals request_hooks
+    server.clients: leader_refusals
     server.cluster: leader_tracker
     server.commands: kv
     server.diagnostics: slowlog slowlog_sampler

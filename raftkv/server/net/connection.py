@@ -27,13 +27,7 @@ from raftkv.resp.parser import TLS_PROBLEM, Request, RequestParser, cut_position
 from raftkv.server.auth.accounts import UNAUTHENTICATED
 from raftkv.server.auth.rate_limiter import Quota
 from raftkv.server.clients.multi import MultiState
-from raftkv.server.clients.request_hooks import (
-    HookedParser,
-    HookOrder,
-    Parser,
-    RequestHook,
-    with_hook,
-)
+from raftkv.server.clients.request_hooks import HookOrder, Hooks, RequestHook, with_hook
 from raftkv.server.clients.select_db import SEAM_BYTES, SelectedDatabase, may_hold_prefix
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.clients.throttle import SINGLE_REQUESTS_MAX, THROTTLED_BYTES_MIN
@@ -100,6 +94,7 @@ class ClientConnection(asyncio.Protocol):
         "_ahead",
         "_has_input_ended",
         "_held_bytes",
+        "_hooks",
         "_is_delayed",
         "_link",
         "_output_max",
@@ -134,7 +129,8 @@ class ClientConnection(asyncio.Protocol):
         self.pipeline = service.open_pipeline(self, self.session, self.transaction)
         self.mailbox = Mailbox(service.push.senders, self.pipeline)
         self._link: GatewayLink | None = None
-        self._parser: Parser | HookedParser = RequestParser(
+        self._hooks: Hooks | None = None
+        self._parser: RequestParser | GatewayLink = RequestParser(
             request_bytes_max=limits.request_bytes_max,
             request_arguments_max=limits.request_arguments_max,
         )
@@ -194,10 +190,9 @@ class ClientConnection(asyncio.Protocol):
         if self._link is None or not self._link.keeps_subscriptions():
             self.mailbox.clear()
         self.transaction.discard()
-        if isinstance(self._parser, HookedParser):
+        if self._hooks is not None or self._link is not None:
             self.service.client_services.disconnected(self)
-            for place in HookOrder:
-                self.set_hook(place, None)
+            self._hooks = None
         if (link := self._link) is not None:
             # Break the reference cycles through the link.
             link.detach()
@@ -227,6 +222,8 @@ class ClientConnection(asyncio.Protocol):
             if _MARK_START in data or _BACKSLASH in data or self._parser.carried:
                 self._look_for_prefix(data)
             requests = self._parser.parse(data)
+            if self._hooks is not None or pipeline.numbering is not None:
+                requests = self._pass_hooks(requests)
             if self.quotas and not (self._link and self._link.is_resuming):
                 used = max(size - self._link.returned_bytes, 0) if self._link else size
                 requests = self.service.client_services.quotas.admit(self, requests, used)
@@ -247,6 +244,16 @@ class ClientConnection(asyncio.Protocol):
             service.clients.memory.note_input(self, size)
         if self._parser.carried:
             self._handle_incomplete(size)
+
+    def _pass_hooks(self, requests: list[Request]) -> list[Request]:
+        """Return the requests that pass all hooks, and number those of a gateway."""
+        if self._hooks is not None:
+            for hook in self._hooks.values():
+                if requests:
+                    requests = hook(requests)
+        if (numbering := self.pipeline.numbering) is not None:
+            numbering.admit(requests)
+        return requests
 
     def _admit(self, data: bytes) -> bool:
         """Return whether input may be executed now; if not, keep it for this client's turn."""
@@ -318,8 +325,7 @@ class ClientConnection(asyncio.Protocol):
         """Execute requests that were read earlier but delayed."""
         pipeline = self.pipeline
         try:
-            if isinstance(self._parser, HookedParser):
-                requests = self._parser.pass_on(requests)
+            requests = self._pass_hooks(requests)
             if self.quotas and not (self._link and self._link.is_resuming):
                 requests = self.service.client_services.quotas.admit(self, requests, 0)
             self.usage.request_count += len(requests)
@@ -480,7 +486,7 @@ class ClientConnection(asyncio.Protocol):
 
     def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:
         """Install a hook that sees requests before they are executed; None removes it."""
-        self._parser = with_hook(self._parser, place, stage)
+        self._hooks = with_hook(self._hooks, place, stage)
 
     def has_unread_input(self) -> bool:
         """Whether input has arrived that the pipeline has not got yet."""
@@ -644,8 +650,7 @@ class ClientConnection(asyncio.Protocol):
         self.client_address = client_address
         self.restore_database(0)
         link_type = SetupLink if self.session.is_setting_up else GatewayLink
-        self._link = link_type(self, self.service.client_services, gateway)
-        cast(HookedParser, self._parser).inner = self._link
+        self._parser = self._link = link_type(self, self.service.client_services, gateway)
 
     def recheck_gateway(self) -> None:
         if self._link is not None:

@@ -55,11 +55,11 @@ class Numbering:
     ) -> None:
         self.source = source
         self._propose = propose
-        self.last_ids: dict[bytes, bytes] = {}
+        self.last_ids: dict[bytes, bytes] | None = None
         self._requests: list[Request] = []  # by position
         # By id(request), and only if needed. The requests are kept, so no id is reused.
         self._positions: dict[int, tuple[int, Request]] = {}
-        self._indexed = 0
+        self._indexed, self._has_positions = 0, False
         self.begin(0, 0, 0, -1)
 
     def begin(self, session_id: int, first: int, waited_ms: int, last_write: int) -> None:
@@ -76,33 +76,34 @@ class Numbering:
         return self._first > 0 and not self._session_id
 
     def end(self) -> None:
-        self._requests = []
-        if self._positions or self.last_ids:
-            self._positions, self._indexed, self.last_ids = {}, 0, {}
+        self._requests, self.last_ids = [], None
+        if self._has_positions:
+            self._positions, self._indexed, self._has_positions = {}, 0, False
 
     def fence(self, request_count: int, completion: Completion) -> None:
         """Stop all copies of the batch; complete with the positions that were executed."""
         field = session_field(self._session_id)
         self._propose([(int(Opcode.SESSION_FENCE), field, self._first, request_count)], completion)
 
-    def admit(self, requests: list[Request]) -> list[Request]:
-        """Record the positions of requests; this is the last request hook."""
+    def admit(self, requests: list[Request]) -> None:
+        """Record the positions of requests that have passed all hooks."""
         self._requests.extend(requests)
         self.admitted += len(requests)
-        return requests
 
     def substitute(self, request: Request, original: Request) -> None:
         """Give a request that the server has built the position of the client's."""
         self._positions[id(request)] = self._position_of(original, self.admitted - 1), request
+        self._has_positions = True
 
     def _position_of(self, request: Request, guess: int) -> int:
-        requests, positions = self._requests, self._positions
+        requests = self._requests
         if guess < len(requests) and requests[guess] is request:
             return guess
+        positions = self._positions
         if id(request) not in positions:
             for position in range(self._indexed, len(requests)):
                 positions[id(requests[position])] = position, requests[position]
-            self._indexed = len(requests)
+            self._indexed, self._has_positions = len(requests), True
         return positions[id(request)][0]
 
     def propose(self, commands: Sequence[Command], completion: Completion) -> None:
@@ -142,7 +143,8 @@ class Numbering:
 
     def last_id(self, look_up: Callable[[bytes], bytes], key: bytes) -> bytes:
         """Return a stream's last id as of the time when the request first blocked."""
-        return self.last_ids.setdefault(key, look_up(key))
+        last_ids = self.last_ids = self.last_ids or {}
+        return last_ids.setdefault(key, look_up(key))
 
     def number_attempts(self, run: BlockedRun, request: Request) -> None:
         """Give all attempts of a blocking command its number, and the rest of its timeout."""

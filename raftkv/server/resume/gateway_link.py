@@ -40,7 +40,6 @@ from raftkv.seams import SHUTTING_DOWN, Completion, Failure
 from raftkv.server.auth.accounts import UNAUTHENTICATED
 from raftkv.server.auth.logins import NO_LEADER, LoginAttempt
 from raftkv.server.client_control import ClientServices, ManagedConnection
-from raftkv.server.clients.request_hooks import HookOrder
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.pipeline.numbering import Numbering
 from raftkv.server.resume.batching import cut_batch
@@ -67,7 +66,7 @@ class LinkedConnection(ManagedConnection, Protocol):
 
 
 class GatewayLink:
-    """The node's end of one client's link; a `Parser`, and the `Completion` of its fences.
+    """The node's end of one client's link; its parser, and the `Completion` of its fences.
 
     Attributes:
         error: Message of the protocol error that stopped it, if any.
@@ -101,14 +100,13 @@ class GatewayLink:
         self._awaits_version = connection.session.gateway_protocol > frames.FIRST_PROTOCOL
         numbering = Numbering(self, pipeline.propose)
         pipeline.numbering, pipeline.propose = numbering, numbering.propose
-        connection.set_hook(HookOrder.NUMBERING, numbering.admit)
         self.error: str | None = None
         self.carried = self.frames_replies = False
         self._is_relayed = self._input_has_ended = self._has_sent_part = False
         self._is_busy = False  # the gateway awaits an answer
         self._taken = 0  # requests that are being executed
         self._away_id = 0  # the client's id, once the gateway has announced its return
-        self._resent: list[Request] = []  # requests that wait for their fence
+        self._resent: tuple[Request, ...] = ()  # requests that wait for their fence
         self._changes_state = self.is_resuming = self._has_reported_block = False
         self._replies: list[bytes] = []
         self._reply_bytes = self.returned_bytes = 0
@@ -194,7 +192,7 @@ class GatewayLink:
         if is_resent:
             # A replay ends with a kept result, so all its requests are numbered.
             numbering.begin(session_id, first, waited_ms, count)
-            self._resent = requests[:taken]
+            self._resent = tuple(requests[:taken])
             self._services.resent_batches.append((session_id, first))
             numbering.fence(count, self)
             return []
@@ -340,7 +338,7 @@ class GatewayLink:
         elif executed[-1] >= len(self._resent):
             self._refuse("its requests cannot be replayed together")
         else:
-            del self._resent[executed[-1] + 1 :]
+            self._resent = self._resent[: executed[-1] + 1]
             numbering.owed = set(executed)
             self._pipeline.flush_soon()
 
@@ -379,7 +377,7 @@ class GatewayLink:
             self._send_pushes()
             if self._resent and numbering.owed:
                 self._taken = len(self._resent)
-                self._connection.take(self._resent)
+                self._connection.take([*self._resent])
         elif pipeline.backlog.blocked is not None:
             self._send_pushes()
             self._blocked(numbering)
@@ -397,7 +395,7 @@ class GatewayLink:
             self._pipeline.flush_soon()
         elif (self.is_resuming or numbering.last_ids) and not self._has_reported_block:
             self._has_reported_block = True
-            body = msgspec.msgpack.encode(numbering.last_ids)
+            body = msgspec.msgpack.encode(numbering.last_ids or {})
             self._connection.write([encode_frame(frames.BLOCKED, 0, body)])
 
     def _send_pushes(self, *, is_last: bool = False) -> None:
@@ -431,7 +429,7 @@ class GatewayLink:
                 # The keys may have changed since the kept results were read.
                 self._append([frames.INVALIDATE_ALL])
         answer = self._frame_of_replies(frames.ANSWER, self._taken)
-        self._is_busy, self._taken, self._resent = False, 0, []
+        self._is_busy, self._taken, self._resent = False, 0, ()
         numbering.end()
         self._connection.write(parts + answer if parts else answer)
 
@@ -502,7 +500,6 @@ class GatewayLink:
             pipeline.propose = _propose_nothing
         else:
             pipeline.propose, self.frames_replies = self._context.replica.writes.propose, False
-        self._connection.set_hook(HookOrder.NUMBERING, None)
 
 
 def _propose_nothing(_commands: Sequence[Command], completion: Completion) -> None:

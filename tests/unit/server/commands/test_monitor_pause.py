@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.server.clients.request_hooks import HookedParser
 from tests.support.cluster.wire import encode
 from tests.support.server.harness import Client, Cluster, Node, pipeline
 
@@ -58,9 +57,9 @@ class TestMonitor:
         first.ask("MONITOR")
         second.ask("MONITOR")
         first.lose()
-        assert isinstance(client.connection._parser, HookedParser)
+        assert client.connection._hooks
         second.lose() if how == "lose" else second.send("RESET")
-        assert not isinstance(client.connection._parser, HookedParser)
+        assert client.connection._hooks is None
         assert not node.service.client_services.monitors
 
     @pytest.mark.slow
@@ -95,7 +94,7 @@ class TestPause:
         assert client.replies() == [b"OK", b"1"]
         assert late.replies() == [1]
         assert client.transport.reading
-        assert not isinstance(client.connection._parser, HookedParser)
+        assert client.connection._hooks is None
 
     def test_all_requests_wait_until_the_later_end(self) -> None:
         node = Node()

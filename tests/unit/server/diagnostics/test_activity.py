@@ -7,7 +7,6 @@ import random
 import pytest
 
 from raftkv.kv.catalog.table import ROWS
-from raftkv.resp.parser import RequestParser
 from raftkv.server.diagnostics import activity, hot_keys
 from raftkv.server.diagnostics.activity import IDLE_MS, INTERVAL_MS
 from raftkv.server.diagnostics.hot_keys import KEY_BYTES_MAX, SAMPLES, KeySampler, hottest
@@ -47,7 +46,7 @@ def run(client, data):
 
 
 def is_hooked(client):
-    return type(client.connection._parser) is not RequestParser
+    return client.connection._hooks is not None
 
 
 def test_the_client_that_hammers_comes_first_with_its_key():
