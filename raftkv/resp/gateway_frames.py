@@ -26,6 +26,7 @@ MARK: Final = b"@"
 BATCH_HEAD: Final = struct.Struct("<qqQ")
 BATCH_HEAD_BYTES: Final = BATCH_HEAD.size
 _BOTH_HEADS: Final = struct.Struct(HEADER.format + BATCH_HEAD.format[1:])
+_BOTH_HEADS_BYTES: Final = _BOTH_HEADS.size
 BATCH_REQUESTS_MAX: Final = 512
 SESSION_TTL_S: Final = 120
 
@@ -61,6 +62,17 @@ RELAY: Final = 30
 
 # Kind, count and body.
 Frame = tuple[int, int, bytes]
+# The count, the fields of `BATCH_HEAD`, and the encoded requests.
+Batch = tuple[int, int, int, int, bytes]
+
+_SHORT_BYTES: Final = 1024
+_SHORT_ANSWER_HEADERS: Final = [HEADER.pack(MARK, ANSWER, 1, size) for size in range(_SHORT_BYTES)]
+
+
+def encode_header(kind: int, count: int, size: int) -> bytes:
+    if kind == ANSWER and count == 1 and size < _SHORT_BYTES:
+        return _SHORT_ANSWER_HEADERS[size]
+    return HEADER.pack(MARK, kind, count, size)
 
 
 def encode_frame(kind: int, count: int = 0, body: bytes = b"") -> bytes:
@@ -73,6 +85,22 @@ def encode_batch(
     """Like `encode_frame`, for BATCH and RESENT."""
     size = BATCH_HEAD_BYTES + len(requests)
     return _BOTH_HEADS.pack(MARK, kind, count, size, session_id, first, waited_ms) + requests
+
+
+def decode_batch(count: int, body: bytes) -> Batch:
+    """Split the body of BATCH or RESENT; raise `struct.error` if it is too short."""
+    session_id, first, waited_ms = BATCH_HEAD.unpack_from(body)
+    return count, session_id, first, waited_ms, body[BATCH_HEAD_BYTES:]
+
+
+def only_batch(data: bytes) -> Batch:
+    """Decode input that is exactly one BATCH frame, as most is; otherwise the count is 0."""
+    if len(data) > _BOTH_HEADS_BYTES:
+        heads: tuple[bytes, int, int, int, int, int, int] = _BOTH_HEADS.unpack_from(data)
+        mark, kind, count, size, session_id, first, waited_ms = heads
+        if kind == BATCH and size == len(data) - _HEADER_BYTES and mark == MARK:
+            return count, session_id, first, waited_ms, data[_BOTH_HEADS_BYTES:]
+    return 0, 0, 0, 0, b""
 
 
 class FrameReader:

@@ -46,6 +46,7 @@ _LINEAR_IN_BYTES: Final = opcodes_with(Cost.LINEAR_IN_BYTES)
 _MOVES: Final = opcodes_with(Cost.MOVE)
 _TRANSACTIONS: Final = frozenset(map(int, (Opcode.EXEC, Opcode.TXN)))
 _DELEX: Final = int(Opcode.DELEX)
+_EVAL: Final = int(Opcode.EVAL)
 _LEASE_REVOKE: Final = int(Opcode.LEASE_REVOKE)
 _ONCE: Final = int(Opcode.ONCE)
 _SETBIT: Final = int(Opcode.SETBIT)
@@ -71,7 +72,9 @@ def cost_of(commands: Iterable[Command]) -> int:
 def _cost_by_operands(command: Command) -> int:
     opcode = command[0]
     if opcode == _ONCE:
-        return SMALL if command[ONCE_HEAD] in _ALWAYS_SMALL else cost_of((command[ONCE_HEAD:],))
+        if command[ONCE_HEAD] in _ALWAYS_SMALL:
+            return SMALL
+        return UNKNOWN if command[ONCE_HEAD] == _EVAL else cost_of((command[ONCE_HEAD:],))
     if opcode in _TRANSACTIONS:
         inner = commands_inside(command)
         cost = cost_of(inner) if len(inner) <= COMMANDS_MAX else UNKNOWN

@@ -73,8 +73,9 @@ _FILLS_ENTRY: Final = 1 << 40
 _EVAL: Final = int(Opcode.EVAL)
 _EVAL_RO: Final = int(Opcode.EVAL_RO)
 _SCRIPTS: Final = frozenset((_EVAL, _EVAL_RO))
+_WRAPPERS: Final = frozenset((_EXEC, _ONCE))
 # Commands that are a script or may contain one.
-SCRIPTING_OPCODES: Final = _SCRIPTS | {_EXEC, _ONCE}
+SCRIPTING_OPCODES: Final = _SCRIPTS | _WRAPPERS
 # Number of fields of EXEC before its watched keys.
 _EXEC_HEAD: Final = 2
 # Expired leases and their keys can cause these errors until they are removed.
@@ -121,7 +122,8 @@ def has_script(command: Command) -> bool:
     """Whether a command is a script or contains one."""
     opcode = command[0]
     if opcode == _ONCE:
-        return command[ONCE_HEAD] in SCRIPTING_OPCODES and has_script(command[ONCE_HEAD:])
+        opcode = command[ONCE_HEAD]
+        return has_script(command[ONCE_HEAD:]) if opcode in _WRAPPERS else opcode in _SCRIPTS
     # Most transactions have no field that equals such an opcode, and need not be taken apart.
     if opcode == _EXEC and (_EVAL in command or _EVAL_RO in command):
         return any(inner[0] in _SCRIPTS for inner in commands_inside(command))
@@ -330,7 +332,7 @@ class DryRun:
         # The result of a nested script is stored in the log and in sessions, so it is limited.
         # A gateway's client expects the limits of a standalone script.
         is_standalone = holds_scripts and is_from_gateway(command) and command[ONCE_HEAD] != _EXEC
-        beside = _bytes_beside(command) if holds_scripts else 0
+        beside = _bytes_beside(command) if holds_scripts and not is_standalone else 0
         scripting.expect(0 if is_standalone else RESULT_BYTES_MAX, beside)
         copied, usage = keyspace.batch.copied_bytes, keyspace.batch.usage.save()
         published, random_state = len(scripting.messages), keyspace.batch.random_state

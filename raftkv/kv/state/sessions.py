@@ -237,9 +237,11 @@ class Sessions:
         answers = session.answers
         count, session.lowest = len(answers), lowest
         # Usually, all results are those of the client's previous batch.
-        is_only = count == 1 and first in answers
-        if is_only or not count or (count <= lowest - first and max(answers) < lowest):
+        if count == 1 and first in answers:
+            del answers[first]
+        elif 0 < count <= lowest - first and max(answers) < lowest:
             answers.clear()
+        if not answers:
             self.size_bytes -= session.size_bytes
             session.size_bytes = 0
             return

@@ -62,11 +62,10 @@ _LOCAL: Final = {
 
 
 def handling_of(spec: CommandSpec, request: Request) -> Handling:
-    container, _, subcommand = spec.name.partition("|")
-    if subcommand == "help":
+    if spec.name.endswith("|help"):
         return Handling.ALONE
     if spec.kind == Kind.LOCAL:
-        return _LOCAL.get(spec.name) or _LOCAL.get(container, Handling.RELAYED)
+        return _LOCAL.get(spec.name) or _LOCAL.get(spec.name.partition("|")[0], Handling.RELAYED)
     if spec.kind == _WRITE:
         # ONCE cannot wrap the others.
         is_of_keys = spec.group != "sessions" and "admin" not in spec.flags
@@ -75,7 +74,7 @@ def handling_of(spec: CommandSpec, request: Request) -> Handling:
         return Handling.JOINS if "readonly" in spec.flags else Handling.WRITES
     if spec.kind in (Kind.BLOCKING, Kind.WATCH):
         return Handling.ALONE
-    return Handling.JOINS if spec.kind == Kind.READ and not subcommand else Handling.UNLOGGED
+    return Handling.JOINS if spec.kind == Kind.READ and "|" not in spec.name else Handling.UNLOGGED
 
 
 def _handling_with_pushes(table: CommandTable, spec: CommandSpec, request: Request) -> Handling:

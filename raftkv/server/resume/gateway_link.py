@@ -28,12 +28,11 @@ from raftkv.kv.catalog.opcodes import Command
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp.encoder import OK_BYTES
 from raftkv.resp.gateway_frames import (
-    BATCH_HEAD,
-    BATCH_HEAD_BYTES,
-    HEADER,
-    MARK,
     FrameReader,
+    decode_batch,
     encode_frame,
+    encode_header,
+    only_batch,
 )
 from raftkv.resp.parser import Request, RequestParser
 from raftkv.seams import SHUTTING_DOWN, Completion, Failure
@@ -41,6 +40,7 @@ from raftkv.server.auth.accounts import UNAUTHENTICATED
 from raftkv.server.auth.logins import NO_LEADER, LoginAttempt
 from raftkv.server.client_control import ClientServices, ManagedConnection
 from raftkv.server.clients.session import ClientSession
+from raftkv.server.command_table import Kind
 from raftkv.server.pipeline.numbering import Numbering
 from raftkv.server.resume.batching import cut_batch
 from raftkv.server.resume.connection_state import ConnectionState, SavedLogin
@@ -51,7 +51,8 @@ _PART_BYTES: Final = 64 * 1024
 # What a frame may hold beside one request of the largest size: other requests, and headers.
 _SPARE_BYTES: Final = 4 * 1024 * 1024
 _ARGUMENT_HEADER_BYTES: Final = 16
-_NUMBERS_END: Final = 1 << 62
+_NUMBER_MAX: Final = (1 << 62) - 1
+_WRITE: Final = int(Kind.WRITE)
 _PERMISSION: Final = [b"RAFT", b"GATEWAY", b"CONNECT"]
 _NOTICES: Final = [b"client", b"maint_notifications"]
 _LAST_IDS: Final = msgspec.msgpack.Decoder(dict[bytes, bytes])
@@ -129,37 +130,42 @@ class GatewayLink:
             requests = self.plain_parser.parse(data)
             self.error, self.carried = self.plain_parser.error, self.plain_parser.carried
             return requests
-        return self._parse_frames(data)
-
-    def _parse_frames(self, data: bytes) -> list[Request]:
-        requests: list[Request] = []
         self.returned_bytes = 0
         self.is_resuming = self.is_resuming and self._is_busy
         if self._awaits_version:
             self._follow_version()
         try:
-            for kind, count, body in self._reader.read(data):
-                numbering = self._pipeline.numbering
-                if numbering is None:
-                    if kind == frames.RELAY:
-                        self._is_relayed, self.carried, self.is_resuming = True, False, False
-                        return self.parse(body) if body else []
-                elif kind == frames.END_OF_INPUT:
-                    self._input_has_ended = True
-                    self._pipeline.flush_soon()
-                elif kind == frames.AWAY:
-                    self._away_id = self._connection.number
-                elif self._is_busy:
-                    raise ProtocolError("the previous gateway frame is not answered yet")
-                elif kind in (frames.BATCH, frames.RESENT):
-                    requests = self._begin(numbering, count, body, is_resent=kind == frames.RESENT)
-                else:
-                    self._restore(numbering, kind, body)
+            numbering = self._pipeline.numbering
+            is_between = not (self._is_busy or self.carried) and len(data) <= _SPARE_BYTES
+            if numbering is not None and is_between and (batch := only_batch(data))[0]:
+                return self._begin(numbering, batch, is_resent=False)
+            return self._parse_frames(data)
         except (ProtocolError, CommandError, msgspec.DecodeError, struct.error) as error:
             problem = self.plain_parser.error or f"Protocol error: {error}"
             self.forget()
             self.error = problem
             return []
+
+    def _parse_frames(self, data: bytes) -> list[Request]:
+        requests: list[Request] = []
+        for kind, count, body in self._reader.read(data):
+            numbering = self._pipeline.numbering
+            if numbering is None:
+                if kind == frames.RELAY:
+                    self._is_relayed, self.carried, self.is_resuming = True, False, False
+                    return self.parse(body) if body else []
+            elif kind == frames.END_OF_INPUT:
+                self._input_has_ended = True
+                self._pipeline.flush_soon()
+            elif kind == frames.AWAY:
+                self._away_id = self._connection.number
+            elif self._is_busy:
+                raise ProtocolError("the previous gateway frame is not answered yet")
+            elif kind in (frames.BATCH, frames.RESENT):
+                batch = decode_batch(count, body)
+                requests = self._begin(numbering, batch, is_resent=kind == frames.RESENT)
+            else:
+                self._restore(numbering, kind, body)
         self.carried = self._reader.held_bytes > 0 or self.error is not None
         return requests
 
@@ -170,22 +176,24 @@ class GatewayLink:
             self._awaits_version, self._pushes = False, PushState(self._connection, self._services)
 
     def _begin(
-        self, numbering: Numbering, count: int, body: bytes, *, is_resent: bool
+        self, numbering: Numbering, batch: frames.Batch, *, is_resent: bool
     ) -> list[Request]:
-        head: tuple[int, int, int] = BATCH_HEAD.unpack_from(body)
-        session_id, first, waited_ms = head
-        requests = self.plain_parser.parse(body[BATCH_HEAD_BYTES:] or b"\n")
+        count, session_id, first, waited_ms, encoded = batch
+        requests = self.plain_parser.parse(encoded or b"\n")
         if self.plain_parser.carried or not 0 < len(requests) == count <= frames.BATCH_REQUESTS_MAX:
             raise ProtocolError("a gateway's batch must have the declared number of requests")
-        if not 0 < first < _NUMBERS_END:
+        if not 0 < first <= _NUMBER_MAX:
             raise ProtocolError("a gateway's batch has an invalid number")
         # Pushes came in a later cluster version than sessions.
         if self._pushes is None and (session_id or is_resent):
             if self._context.replica.store.cluster_version < cluster_version.GATEWAY_SESSIONS:
                 raise ProtocolError("this cluster has no gateway sessions")
-        taken, last_write, changes_state = cut_batch(
-            self._table, requests, self._is_denied, carries_pushes=self._pushes is not None
-        )
+        if count == 1 and (spec := self._table.plain.get(requests[0][0])) is not None:
+            taken, last_write, changes_state = 1, 0 if spec.kind == _WRITE else -1, False
+        else:
+            taken, last_write, changes_state = cut_batch(
+                self._table, requests, self._is_denied, carries_pushes=self._pushes is not None
+            )
         self._changes_state = changes_state or not self._pipeline.may_batch
         self._is_busy, self._has_reported_block = True, False
         self.is_resuming = waited_ms > 0
@@ -215,7 +223,7 @@ class GatewayLink:
             size = sum(
                 len(argument) + _ARGUMENT_HEADER_BYTES for one in requests for argument in one
             )
-            self.returned_bytes = max(len(body) - size, 0)
+            self.returned_bytes = max(frames.BATCH_HEAD_BYTES + len(encoded) - size, 0)
         return requests
 
     def _choose_notices(self, request: Request) -> bool:
@@ -353,11 +361,15 @@ class GatewayLink:
             self._connection.write(self._frame_of_replies(frames.REPLIES))
 
     def _append(self, parts: Sequence[bytes]) -> None:
-        self._replies.extend(parts)
-        self._reply_bytes += len(parts[0]) if len(parts) == 1 else sum(map(len, parts))
+        if len(parts) == 1:
+            self._replies.append(part := parts[0])
+            self._reply_bytes += len(part)
+        else:
+            self._replies += parts
+            self._reply_bytes += sum(map(len, parts))
 
     def _frame_of_replies(self, kind: int, count: int = 0) -> list[bytes]:
-        parts, header = self._replies, HEADER.pack(MARK, kind, count, self._reply_bytes)
+        parts, header = self._replies, encode_header(kind, count, self._reply_bytes)
         if len(parts) == 1 and self._reply_bytes <= _PART_BYTES:
             parts[0] = header + parts[0]
         else:

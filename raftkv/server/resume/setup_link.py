@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from raftkv.errors import ProtocolError
 from raftkv.resp import gateway_frames as frames
-from raftkv.resp.gateway_frames import BATCH_HEAD, BATCH_HEAD_BYTES
 from raftkv.resp.parser import Request
 from raftkv.resp.setup_requests import is_setup
 from raftkv.server.pipeline.numbering import Numbering
@@ -26,15 +25,16 @@ class SetupLink(GatewayLink):
     _may_fail = False
 
     def _begin(
-        self, numbering: Numbering, count: int, body: bytes, *, is_resent: bool
+        self, numbering: Numbering, batch: frames.Batch, *, is_resent: bool
     ) -> list[Request]:
-        requests = self.plain_parser.parse(body[BATCH_HEAD_BYTES:] or b"\n")
-        has_session = is_resent or BATCH_HEAD.unpack_from(body)[0] != 0
+        _, session_id, _, _, encoded = batch
+        requests = self.plain_parser.parse(encoded or b"\n")
+        has_session = is_resent or session_id != 0
         is_one = len(requests) == 1 and not self.plain_parser.carried
         if has_session or not is_one or not is_setup(requests[0]):
             raise ProtocolError("this link takes only setup requests, one at a time")
         self._may_fail = [word.upper() for word in requests[0][:2]] == [b"CLIENT", b"SETINFO"]
-        return super()._begin(numbering, count, body, is_resent=False)
+        return super()._begin(numbering, batch, is_resent=False)
 
     def _restore(self, numbering: Numbering, kind: int, body: bytes) -> None:
         if kind not in (frames.OPTIONS, frames.SETTINGS):
