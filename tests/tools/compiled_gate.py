@@ -35,6 +35,8 @@ CHECKS = {
     "golden logs, the scanner and the stall timer": f"""{_PYTEST} -m 'not long'
         tests/unit/kv/test_old_logs.py tests/unit/resp/test_scanner.py
         tests/unit/replica/test_stall_timer.py""",
+    "the resuming gateway": f"""{_PYTEST} -m 'not long'
+        tests/unit/gateway tests/integration/gateway/test_resumed_connections.py""",
     "a cluster of both builds": "tests.support.cluster.mixed_builds",
 }
 CHECKS_WITH_SCRIPTS = {

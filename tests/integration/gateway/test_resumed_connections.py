@@ -309,13 +309,14 @@ def test_a_very_large_answer_is_passed_on_as_the_client_reads(served, monkeypatc
         assert statistics().buffer_bytes < 8 << 20
 
 
-def test_the_client_with_the_largest_buffer_is_closed_at_the_limit(served, monkeypatch):
-    wire, statistics = served
+def test_the_client_with_the_largest_buffer_is_closed_at_the_limit(node, monkeypatch):
     monkeypatch.setattr(resumer, "BUFFER_BYTES_MAX", 1 << 20)
-    with Wire(wire.address) as greedy, contextlib.suppress(ConnectionError):
-        greedy.send(encode("SET", "v", b"x" * (4 << 20))[:-9])
-        greedy.read_to_end()
-    assert (wire.call("PING"), statistics().closed_total["memory"]) == (b"PONG", 1)
+    with serving([node.client]) as (gateway, statistics), Wire(gateway.address) as wire:
+        assert wire.call("PING") == b"PONG"
+        with Wire(wire.address) as greedy, contextlib.suppress(ConnectionError):
+            greedy.send(encode("SET", "v", b"x" * (4 << 20))[:-9])
+            greedy.read_to_end()
+        assert (wire.call("PING"), statistics().closed_total["memory"]) == (b"PONG", 1)
 
 
 def test_short_arguments_count_with_their_overhead(node, served):
