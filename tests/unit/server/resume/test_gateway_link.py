@@ -11,7 +11,7 @@ from raftkv.kv.apply import gateway_sessions
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import RESULT_LOST, Opcode
 from raftkv.resp import gateway_frames as frames
-from raftkv.resp.gateway_frames import BATCH_HEAD, encode_frame
+from raftkv.resp.gateway_frames import BATCH_HEAD, encode_batch, encode_frame
 from raftkv.seams import SHUTTING_DOWN
 from raftkv.server.clients.runs import Run
 from tests.support.repo import GOLDEN
@@ -489,6 +489,8 @@ class TestLimits:
             encode_frame(frames.BATCH, 1),
             encode_frame(frames.BATCH, 2, BATCH_HEAD.pack(0, 1, 0) + b"PING\r\n"),
             encode_frame(frames.BATCH, 1, BATCH_HEAD.pack(1, -1, 0) + b"INCR n\r\n"),
+            encode_batch(frames.BATCH, 0, 0, 1, 0, b"PING\r\n"),
+            b"!" + encode_batch(frames.BATCH, 1, 0, 1, 0, b"PING\r\n")[1:],
             encode_frame(frames.SETTINGS, 0, b"\x90"),
             encode_frame(frames.OPTIONS, 0, b"\x91\x01"),
             encode_frame(frames.SUBSCRIPTION, 1, b"\x03c"),
@@ -500,6 +502,14 @@ class TestLimits:
         client.link.send(data)
         client.receive()
         assert (client.replies()[0][:18], client.ended) == ("ERR Protocol error", frames.CLOSE)
+
+
+def test_a_value_that_looks_like_a_batch_and_arrives_alone_is_not_executed(client):
+    value = encode_batch(frames.BATCH, 1, 0, 1, 0, b"INCR n\r\n")
+    client.ask("PING")
+    send = client.link.send
+    client.link.send = lambda data: [send(part) for part in data.partition(value) if part]
+    assert client.ask(["SET", "k", value], "GET k", "GET n") == [OK, value, None]
 
 
 @pytest.mark.parametrize("protocol", [5, 6, 7])
