@@ -40,7 +40,8 @@ CHECKS = {
     "a cluster of both builds": "tests.support.cluster.mixed_builds",
 }
 CHECKS_WITH_SCRIPTS = {
-    "the store, and comparisons with Redis": f"{_PYTEST} tests/differential tests/unit/kv",
+    "the store, the server, and comparisons with Redis": f"""{_PYTEST}
+        tests/differential tests/unit/kv tests/unit/server""",
     "the short sweep and the guard": f"""{_PYTEST} -m slow
         tests/differential/sweep/test_sweep.py::test_a_sample_of_every_command
         tests/unit/kv/test_guard.py

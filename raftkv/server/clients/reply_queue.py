@@ -51,7 +51,8 @@ class ReplyQueue:
     """Holds one client's replies in request order, including those that are still pending.
 
     Attributes:
-        queue: Runs, and encoded replies that wait for an earlier run; empty if nothing waits.
+        queue: Runs, and encoded replies that wait for an earlier run; empty if nothing waits. A
+            `QueuedInvalidation` in it imitates a run, but compiled code refuses it as a `Run`.
         ready: Bytes that can be sent now.
         is_ready_deferred: The client does not wait for `ready`, so it can share a write with the
             next reply.
@@ -262,7 +263,7 @@ class ReplyQueue:
                             room = 0
                         break
                 elif head.replies is not None:
-                    piece = self._next_slice(head)
+                    piece = self._next_slice(head) if isinstance(head, Run) else None
                     if piece is not None:
                         # Yield to other clients before encoding more of this reply.
                         ready += piece
@@ -483,7 +484,9 @@ def sizes_of(result: object) -> tuple[int, int]:
     return copied + shared, copied + count * _ELEMENT_BYTES
 
 
-def _unsent_sizes(run: Run) -> list[tuple[int, int]]:
+def _unsent_sizes(run: object) -> list[tuple[int, int]]:
+    if not isinstance(run, Run):
+        return []
     if not run.results:
         return (run.sizes or []) if run.slices else []
     if run.sizes is None:

@@ -319,6 +319,25 @@ def test_the_client_with_the_largest_buffer_is_closed_at_the_limit(node, monkeyp
         assert (wire.call("PING"), statistics().closed_total["memory"]) == (b"PONG", 1)
 
 
+def test_an_invalidation_waits_behind_a_pending_reply(served):
+    wire, _ = served
+    wire.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON"), ("GET", "k")])
+    assert wire.call("SET", "k", 1) == b"OK"
+    assert wire.read() == [b"invalidate", [b"k"]]
+    assert wire.call("GET", "k") == b"1"
+
+
+def test_the_replies_of_a_tracking_client_that_does_not_read_can_be_measured(node):
+    node.call("SET", "v", b"x" * 900_000)
+    with Wire(node.client) as slow:
+        slow.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON"), ("GET", "k")])
+        slow.send(b"GET v\r\n" * 40)
+        assert len(slow.read()) == 900_000
+        node.call("SET", "k", 1)
+        assert b"cmd=get" in node.call("CLIENT", "LIST")
+        assert [b"invalidate", [b"k"]] in [slow.read() for _ in range(40)]
+
+
 def test_short_arguments_count_with_their_overhead(node, served):
     wire, statistics = served
     wire.send(encode("BLPOP", *range(1000), 0))
