@@ -5,9 +5,10 @@ together. Without pipelining, a run is one request. It is timed from read to rep
 for the disk, other nodes and a leader.
 
 Runs that finish in the same turn were in the same batches and took about equally long. So
-three are sampled first, and the rest are inspected only if one of those may be slow. They get
-only a few entries for each command or script: more would slow down a node that is already busy, and
-push the entry of the cause out of the log.
+three are sampled first, and the rest are inspected only if one of those may be slow.
+
+An entry for each would slow down a node that is already busy, so those of similar requests are
+limited. The limit grows with the delay, because a long one may have its cause among them.
 
 Not measured: waits that the client asks for (`BLPOP`), and requests that this node answers at once,
 such as `PING` and reads at the levels `lease`, `bounded` and `stale`. A threshold of 0 logs these
@@ -30,9 +31,10 @@ from raftkv.server.diagnostics.slowlog import SlowLog
 
 # Redis' default.
 _LOG_SLOWER_THAN_US: Final = 10_000
-# Limit: entries for one command or script in one turn.
-SIMILAR_ENTRIES_MAX: Final = 3
-_SCRIPTS: Final = (b"EVAL", b"FCALL", b"eval", b"fcall")
+# Limit: entries for similar requests in one turn.
+_SIMILAR_ENTRIES_MIN: Final = 3
+_MS_PER_SIMILAR_ENTRY: Final = 4
+_NAMED_BY_SECOND: Final = (b"EVAL", b"FCALL", b"KV", b"eval", b"fcall", b"kv")
 
 
 class SlowlogSampler:
@@ -51,8 +53,8 @@ class SlowlogSampler:
         self.slow_ms: int | None = None
         self.logs_all = False
         self._clock = clock
-        # By command or script: its entries in this turn, and the longest time among them.
-        self._logged: dict[bytes, tuple[int, int]] = {}
+        # The entries of this turn, by command or script, and number of arguments.
+        self._logged: dict[tuple[bytes, int], int] = {}
         self._log_slower_than_us = _LOG_SLOWER_THAN_US
         self._latency_threshold_ms = 0
         self._update_threshold()
@@ -142,13 +144,14 @@ class SlowlogSampler:
             self.latency.note("command", self._clock.wall_ms() // 1000, taken_ms)
 
     def _admits(self, run: Run, taken_ms: int) -> bool:
-        """Count an entry, unless this turn has enough similar ones, and one about as slow."""
+        """Count an entry, unless this turn has enough similar ones."""
         request = inside(run.requests[run.first])
-        name = request[1] if len(request) > 1 and request[0].startswith(_SCRIPTS) else request[0]
-        count, longest_ms = self._logged.get(name, (0, 0))
-        if count >= SIMILAR_ENTRIES_MAX and taken_ms < 2 * longest_ms:
+        is_second = len(request) > 1 and request[0].startswith(_NAMED_BY_SECOND)
+        shape = request[1 if is_second else 0], len(request)
+        count = self._logged.get(shape, 0)
+        if count >= max(_SIMILAR_ENTRIES_MIN, taken_ms // _MS_PER_SIMILAR_ENTRY):
             return False
-        self._logged[name] = count + 1, max(taken_ms, longest_ms)
+        self._logged[shape] = count + 1
         return True
 
     def _add(

@@ -43,6 +43,15 @@ def test_a_slow_turn_logs_each_command_and_script_at_most_three_times() -> None:
         assert logged == {b"a": 3 * turns, b"x": 3 * turns, b"y": turns, b"l": turns}
 
 
+def test_a_long_turn_logs_more_because_any_request_may_be_its_cause() -> None:
+    node = Node()
+    for _ in range(60):
+        node.client().send("SUNIONSTORE a b c")
+    node.clock.advance(200)
+    node.replica.turn()
+    assert node.client().ask("SLOWLOG LEN") == 50
+
+
 def test_a_much_slower_request_is_logged_after_similar_ones() -> None:
     node = Node()
     node.client().send("GET old")
