@@ -216,13 +216,13 @@ def core_mean(costs: Costs, upper: str, lower: str, metric: str) -> float | None
     return statistics.geometric_mean(one.median for one in spreads) if all(spreads) else None
 
 
-def _plot(costs: Costs) -> str:
+def _plot(costs: Costs, build: str) -> str:
     groups: dict[str, dict[str, float]] = {}
-    for work, name in product((*CORE, *GROUPS["jobs"]), (COMPILED, PURE, Etcd.name)):
-        server = name if name == Etcd.name else through_gateways(name)
+    servers = {"gateway": through_gateways(build), "direct": build, Etcd.name: Etcd.name}
+    for work, (name, server) in product((*GROUPS["main"], *GROUPS["jobs"]), servers.items()):
         if spread := ratio(costs.get(work, {}), server, Redis.name, "rate"):
             groups.setdefault(work, {})[name] = spread.median
-    title = "Rate through the gateway beside one Redis, all synced"
+    title = "Rate of three nodes beside one Redis, all synced"
     return plot.bars(title, Redis.name, groups) if groups else ""
 
 
@@ -327,7 +327,7 @@ class Benchmark:
             for server in servers:
                 server.fill(min(KEYS, self._scaled(KEYS)))
             costs = measure_rounds(servers, works, options.rounds, options.scale)
-        if picture := _plot(costs):
+        if picture := _plot(costs, builds[0]):
             (options.out / "costs.svg").write_text(picture, encoding="utf-8")
         ratios = [_ratio_table(costs, *pair) for pair in self._compared(builds)]
         return costs, "\n".join([_figure_table(costs), *filter(None, ratios)])

@@ -100,7 +100,7 @@ def test_a_short_run_of_every_cost(tmp_path: Path) -> None:
         assert all(turn["rate"] > 0 < turn["processor_us"] for (turn,) in by_server.values())
     assert set(facts["memory"]) == {"empty node", *(shape.name for shape in SHAPES)}
     assert all(facts["heap"][shape.name][PURE] > 20 for shape in SHAPES)
-    assert all(f">{name}<" in (tmp_path / "costs.svg").read_text() for name in CORE)
+    assert all(f">{name}<" in (tmp_path / "costs.svg").read_text() for name in MAIN)
 
 
 @pytest.mark.long
