@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.production import add_profile_options, asks_for_profile
 from tests.support.cluster.wire import Wire, encode, split_address
 from tests.support.sweep.cases import Words
@@ -97,7 +97,7 @@ def exchange(address: str, data: bytes) -> set[bytes]:
 class Target:
     """A running cluster, and the state that it holds."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: RealCluster) -> None:
         self.cluster, self.state = cluster, ""
         self._connect()
 
@@ -157,7 +157,10 @@ class Target:
 @contextlib.contextmanager
 def started(*limits: str) -> Iterator[Target]:
     overrides = (*PATIENT, "limits.maxmemory=100000000", *limits)
-    with tempfile.TemporaryDirectory() as path, Cluster(Path(path), overrides=overrides) as cluster:
+    with (
+        tempfile.TemporaryDirectory() as path,
+        RealCluster(Path(path), overrides=overrides) as cluster,
+    ):
         for node in cluster.nodes:
             node.module = "tests.support.cluster.node_with_limits"
             node.environment = {"ADDRESS_BYTES": str(1 << 30)}

@@ -42,7 +42,7 @@ from tests.support.cluster.damage import (
     snapshots,
     wait_for_snapshots,
 )
-from tests.support.cluster.processes import SMALL_SEGMENTS, Cluster, ClusterNode
+from tests.support.cluster.processes import SMALL_SEGMENTS, ClusterNode, RealCluster
 from tests.support.cluster.writers import Load
 
 EXIT_DAMAGED = 3
@@ -65,7 +65,7 @@ class BitRot:
         starts_s: Duration of each failed start.
     """
 
-    def __init__(self, script: Script, cluster: Cluster, load: Load) -> None:
+    def __init__(self, script: Script, cluster: RealCluster, load: Load) -> None:
         self.noticed: Counter[str] = Counter()
         self.exact = 0
         self.starts_s: list[float] = []
@@ -119,7 +119,7 @@ class BitRot:
 
 def _flip_everywhere(
     script: Script,
-    cluster: Cluster,
+    cluster: RealCluster,
     rot: BitRot,
     places: list[tuple[str, Choose, int]],
     ending: str,

@@ -32,7 +32,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from tests.support.chaos.application import Application
 from tests.support.chaos.script import Script
 from tests.support.cluster.one_url import PAGE, code_block, with_contrib
-from tests.support.cluster.processes import Cluster, run_raftkv
+from tests.support.cluster.processes import RealCluster, run_raftkv
 from tests.support.repo import ROOT
 
 _PYTHON = Path(os.environ.get("PYTHON_OF_APPS", sys.executable))
@@ -60,7 +60,7 @@ def operate(script: Script, command: str) -> None:
         script.say(line)
 
 
-def install(script: Script, cluster: Cluster, application: Application) -> None:
+def install(script: Script, cluster: RealCluster, application: Application) -> None:
     """Add the manual's rules, and write its modules."""
     keep = code_block("raftkv cache add --db 1 --prefix", PAGE.with_name("cache.md"))
     cache = code_block("raftkv cache add").strip() + " --yes"
@@ -79,7 +79,7 @@ def install(script: Script, cluster: Cluster, application: Application) -> None:
 
 
 def watch_flood(
-    script: Script, cluster: Cluster, writers: list[subprocess.Popen[bytes]], total: int
+    script: Script, cluster: RealCluster, writers: list[subprocess.Popen[bytes]], total: int
 ) -> list[float]:
     """Kill the leader once the cache is full; return the largest node's memory in each stage."""
     samples: dict[int, list[int]] = defaultdict(list)

@@ -23,7 +23,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv import Client, DefiniteError, IndefiniteError, RequestError
 from tests.support.chaos.script import FINDS_THE_LEADER, Script
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 
 DEADLINE_S = 30.0
 KEY = "counter"
@@ -92,7 +92,7 @@ class Incrementers:
             self._failure = error
 
 
-def kill_leader(script: Script, cluster: Cluster, work: Incrementers) -> None:
+def kill_leader(script: Script, cluster: RealCluster, work: Incrementers) -> None:
     """Wait for calls to return, kill the leader at a random moment, and restart it."""
     goal = work.calls + FLOWING_CALLS
 

@@ -31,7 +31,7 @@ from tests.support.chaos import timeline_page
 from tests.support.chaos.load import Load, now_us
 from tests.support.chaos.script import Script
 from tests.support.chaos.verdict import add_report_option, judge, require_ok, write_course
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 
 # Acknowledged writes before and after the kill that count as a steady flow.
 _FLOWING_WRITES = 50
@@ -45,7 +45,7 @@ def gap_ms(acknowledged_us: Sequence[int], killed_us: int, end_us: int) -> float
     return max(b - a for a, b in pairwise(moments)) / 1000
 
 
-def wait_for_writes(cluster: Cluster, load: Load) -> None:
+def wait_for_writes(cluster: RealCluster, load: Load) -> None:
     goal = load.acknowledged + _FLOWING_WRITES
 
     def flowing() -> bool:
@@ -56,7 +56,7 @@ def wait_for_writes(cluster: Cluster, load: Load) -> None:
 
 
 def kill_leader(
-    script: Script, cluster: Cluster, load: Load
+    script: Script, cluster: RealCluster, load: Load
 ) -> tuple[float, timeline_page.FaultSpan]:
     """Kill the leader once; return the gap in milliseconds and the data for the timeline."""
     leader = cluster.wait_for_leader()

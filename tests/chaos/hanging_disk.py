@@ -38,7 +38,7 @@ from raftkv import Client
 from tests.support.chaos.counted_load import INCR, CountedLoad, Figures, check_all
 from tests.support.chaos.hanging_disk import FrozenDisk, GatedDisk
 from tests.support.chaos.script import Script
-from tests.support.cluster.processes import WAIT_S, Cluster, ClusterNode
+from tests.support.cluster.processes import WAIT_S, ClusterNode, RealCluster
 
 _CONNECTIONS = 4
 _WARM_UP_S = 1.0
@@ -76,7 +76,7 @@ FAULTS: dict[str, Callable[[Any, ClusterNode], None]] = {
 _HARMLESS = ("snapshot", "slow", "slower")
 
 
-def make_leader(cluster: Cluster, node: ClusterNode) -> None:
+def make_leader(cluster: RealCluster, node: ClusterNode) -> None:
     def leads() -> bool:
         leader = cluster.wait_for_leader()
         if leader is not node:
@@ -99,7 +99,7 @@ def longest_call_s(client: Client, seconds: float) -> float:
 class Trial:
     """One fault of the first node's disk."""
 
-    def __init__(self, script: Script, cluster: Cluster, client: Client) -> None:
+    def __init__(self, script: Script, cluster: RealCluster, client: Client) -> None:
         self._script = script
         self._cluster = cluster
         self._client = client
@@ -147,7 +147,7 @@ def _with_pause(figures: Figures) -> str:
     return f"pause {figures.gap_s:.2f} s, {figures}"
 
 
-def run_fault(script: Script, cluster: Cluster, disk: Any, name: str) -> str:
+def run_fault(script: Script, cluster: RealCluster, disk: Any, name: str) -> str:
     faulty, other = cluster.nodes[:2]
     make_leader(cluster, other if name == "follower" else faulty)
     script.say(f"{name}: the disk of {faulty.id}")

@@ -25,7 +25,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from tests.support.chaos.application import PYTHON, Application
 from tests.support.chaos.retries import ask_leader
 from tests.support.chaos.script import Script
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.repo import ROOT
 
 
@@ -86,7 +86,7 @@ class Jobs:
         ran = application.wait_for(lambda: len(application.runs()), goal)
         assert ran >= goal, f"only {ran} of {self._count} jobs have run"
 
-    def judge(self, cluster: Cluster, patience_s: float) -> str:
+    def judge(self, cluster: RealCluster, patience_s: float) -> str:
         """Return the figures, or raise unless every job ran exactly once."""
         finished = self._application.wait_for(
             lambda: int(ask_leader(cluster, [self._library.finished], at_once=1)[0] or 0),
@@ -104,7 +104,7 @@ class Jobs:
         return figures
 
 
-def work_through_kills(script: Script, cluster: Cluster, library: Library) -> tuple[bool, str]:
+def work_through_kills(script: Script, cluster: RealCluster, library: Library) -> tuple[bool, str]:
     """Return whether every job ran exactly once, and the figures."""
     kills = 0
     with Application(cluster, script.arguments.patience) as application:

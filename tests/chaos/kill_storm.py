@@ -23,7 +23,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.support.chaos.script import Script
 from tests.support.chaos.verdict import HistoryRecorder, add_report_option
-from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
+from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, ClusterNode, RealCluster
 from tests.support.cluster.writers import Load
 
 MODES = ("all at once", "majority", "leader", "in turn")
@@ -39,7 +39,7 @@ class Storm:
         in_flight: For each kill, the number of clients waiting for replies.
     """
 
-    def __init__(self, script: Script, cluster: Cluster, load: Load) -> None:
+    def __init__(self, script: Script, cluster: RealCluster, load: Load) -> None:
         self.kills = 0
         self.in_flight: list[int] = []
         self.rounds: Counter[str] = Counter()

@@ -32,7 +32,7 @@ from typing import NamedTuple
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.support.chaos.script import FINDS_THE_LEADER, Script
-from tests.support.cluster.processes import Cluster, node_environment
+from tests.support.cluster.processes import RealCluster, node_environment
 from tests.support.repo import ROOT
 
 HELPERS = ROOT / "tests" / "support" / "chaos"
@@ -65,7 +65,7 @@ class Holders:
         strikes: Injected faults, by name.
     """
 
-    def __init__(self, script: Script, cluster: Cluster, directory: Path, count: int) -> None:
+    def __init__(self, script: Script, cluster: RealCluster, directory: Path, count: int) -> None:
         self._script = script
         self._cluster = cluster
         self._directory = directory

@@ -24,8 +24,8 @@ from tests.support.chaos.script import Script
 from tests.support.cluster.processes import (
     SMALL_LOG,
     SMALL_SEGMENTS,
-    Cluster,
     ClusterNode,
+    RealCluster,
     run_raftkv,
 )
 from tests.support.cluster.wire import Wire
@@ -86,7 +86,7 @@ class TimedLoad:
                 continue
 
 
-def destroy(script: Script, cluster: Cluster, load: TimedLoad, kind: str) -> ClusterNode:
+def destroy(script: Script, cluster: RealCluster, load: TimedLoad, kind: str) -> ClusterNode:
     """Let writes flow, then kill all nodes and wipe all but one; return that one."""
 
     def flow(duration_s: float) -> None:
@@ -109,13 +109,13 @@ def destroy(script: Script, cluster: Cluster, load: TimedLoad, kind: str) -> Clu
     return survivor
 
 
-def raftkv(cluster: Cluster, *arguments: str) -> Any:
+def raftkv(cluster: RealCluster, *arguments: str) -> Any:
     done = run_raftkv(*arguments, "--json", directory=cluster.directory)
     assert done.returncode == 0, done.stdout + done.stderr
     return json.loads(done.stdout)
 
 
-def answer(cluster: Cluster, node: ClusterNode, *words: str) -> Any:
+def answer(cluster: RealCluster, node: ClusterNode, *words: str) -> Any:
     """Return the first reply to a read that is not an error."""
 
     def answered() -> list[Any]:
@@ -125,7 +125,7 @@ def answer(cluster: Cluster, node: ClusterNode, *words: str) -> Any:
     return cluster.wait_until(answered, f"{node.id} answers {words[0]}")[0]
 
 
-def grow(cluster: Cluster, survivor: ClusterNode) -> None:
+def grow(cluster: RealCluster, survivor: ClusterNode) -> None:
     """Add the other nodes again, with their config files unchanged."""
 
     def change(*words: str, done: str) -> None:

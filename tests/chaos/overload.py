@@ -37,7 +37,7 @@ from tests.support.chaos.counted_load import (
     spread,
 )
 from tests.support.chaos.script import Script
-from tests.support.cluster.processes import Cluster, ClusterNode, run_raftkv
+from tests.support.cluster.processes import ClusterNode, RealCluster, run_raftkv
 from tests.support.cluster.wire import encode, url_of
 
 _MB = 1_000_000
@@ -105,7 +105,7 @@ def repeating(questions: dict[str, Callable[[], bool]]) -> Iterator[dict[str, li
         future.result()
 
 
-def questions_for(cluster: Cluster, target: ClusterNode) -> dict[str, Callable[[], bool]]:
+def questions_for(cluster: RealCluster, target: ClusterNode) -> dict[str, Callable[[], bool]]:
     nodes = cluster.nodes
     return {
         "one client's INCR": lambda: isinstance(target.call("INCR", "light"), int),
@@ -115,14 +115,14 @@ def questions_for(cluster: Cluster, target: ClusterNode) -> dict[str, Callable[[
     }
 
 
-def status_command(cluster: Cluster) -> str:
+def status_command(cluster: RealCluster) -> str:
     begun_s = time.monotonic()
     nodes = ",".join(map(url_of, cluster.addresses))
     result = run_raftkv("status", "--nodes", nodes, directory=cluster.directory)
     return f"exit code {result.returncode} after {time.monotonic() - begun_s:.1f} s"
 
 
-def term_of(cluster: Cluster) -> int:
+def term_of(cluster: RealCluster) -> int:
     return cluster.wait_until(lambda: cluster.wait_for_leader().status(), "a status")["term"]
 
 
@@ -134,7 +134,7 @@ def processor_s(node: ClusterNode) -> float:
 class Trial:
     """The three phases of one shape."""
 
-    def __init__(self, script: Script, cluster: Cluster, shape: Shape) -> None:
+    def __init__(self, script: Script, cluster: RealCluster, shape: Shape) -> None:
         self._script = script
         self._cluster = cluster
         self._shape = shape

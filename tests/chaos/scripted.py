@@ -29,7 +29,7 @@ from redis.exceptions import LockError, RedisError
 from redis.retry import Retry
 
 from tests.support.chaos.script import Script
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.wire import url_of
 
 _PERMITS = 200
@@ -158,7 +158,7 @@ def run(script: Script) -> str:
     )
 
 
-def kill(script: Script, cluster: Cluster, shared: Shared) -> None:
+def kill(script: Script, cluster: RealCluster, shared: Shared) -> None:
     """Let the threads work for a moment, then kill the leader."""
     time.sleep(script.random.uniform(0.5, 1.5))
     leader = cluster.wait_for_leader()

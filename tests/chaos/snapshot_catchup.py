@@ -28,7 +28,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from tests.support.chaos.retries import fill
 from tests.support.chaos.script import Script
 from tests.support.chaos.verdict import HistoryRecorder, add_report_option
-from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
+from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, ClusterNode, RealCluster
 from tests.support.cluster.writers import Load
 
 DISTURBANCES = ("nothing", "follower killed", "leader killed", "directory deleted")
@@ -44,7 +44,7 @@ class CatchUp:
         catch_up_s: Time from the follower's last start until it has caught up.
     """
 
-    def __init__(self, script: Script, cluster: Cluster, load: Load) -> None:
+    def __init__(self, script: Script, cluster: RealCluster, load: Load) -> None:
         self.rounds: Counter[str] = Counter()
         self.catch_up_s: list[float] = []
         self.installed = 0

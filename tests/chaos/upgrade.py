@@ -26,7 +26,7 @@ from tests.support.chaos.retries import fill
 from tests.support.chaos.script import Script
 from tests.support.chaos.script_writers import ScriptWriter, add_script_writers
 from tests.support.chaos.verdict import HistoryRecorder, add_report_option
-from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
+from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, ClusterNode, RealCluster
 from tests.support.cluster.writers import Load
 from tests.support.releases import FIRST_FORMATS, RELEASES, check_out
 
@@ -51,7 +51,7 @@ class Upgrade:
         snapshots: Number of required snapshot installations that happened.
     """
 
-    def __init__(self, script: Script, cluster: Cluster, load: Load, source: Path) -> None:
+    def __init__(self, script: Script, cluster: RealCluster, load: Load, source: Path) -> None:
         self.steps = 0
         self.snapshots = 0
         self._script = script

@@ -24,7 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv import Change, Client, CompactedError, RequestError
 from tests.support.chaos.script import FINDS_THE_LEADER, Script
-from tests.support.cluster.processes import SMALL_SEGMENTS, Cluster, ClusterNode
+from tests.support.cluster.processes import SMALL_SEGMENTS, ClusterNode, RealCluster
 
 HISTORY = ("limits.history_revisions=200000", "limits.history_bytes_max=268435456")
 PIPELINE = 50
@@ -106,7 +106,7 @@ class Marathon:
         spectators: The watches, by where they run.
     """
 
-    def __init__(self, script: Script, cluster: Cluster) -> None:
+    def __init__(self, script: Script, cluster: RealCluster) -> None:
         self.kills = 0
         self.spectators: dict[str, Spectator] = {}
         self._script = script
@@ -197,7 +197,7 @@ def run(script: Script) -> str:
             return _race(script, cluster, marathon)
 
 
-def _race(script: Script, cluster: Cluster, marathon: Marathon) -> str:
+def _race(script: Script, cluster: RealCluster, marathon: Marathon) -> str:
     goal: int = script.arguments.events
     kills: int = script.arguments.kills
     writers = Writers(cluster.urls)
@@ -230,7 +230,7 @@ def _race(script: Script, cluster: Cluster, marathon: Marathon) -> str:
     )
 
 
-def revision_of(cluster: Cluster) -> int:
+def revision_of(cluster: RealCluster) -> int:
     """Return the newest revision of the cluster."""
     reply = cluster.wait_for_leader().call("KV", "HISTORY")
     return int(dict(zip(reply[::2], reply[1::2], strict=True))[b"newest"])

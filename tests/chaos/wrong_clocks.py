@@ -23,14 +23,14 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv.lab.fault_flags import FAULT_FLAGS_VARIABLE
 from tests.support.chaos.script import Script
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.wire import call
 
 WRONG_BY_MS = 30_000
 LEADERS = 10
 
 
-def set_clocks(script: Script, cluster: Cluster) -> list[ClusterNode]:
+def set_clocks(script: Script, cluster: RealCluster) -> list[ClusterNode]:
     """Give two nodes wall clocks that are wrong in opposite directions; return them."""
     wrong = script.random.sample(cluster.nodes, 2)
     for node in cluster.nodes:
@@ -42,7 +42,7 @@ def set_clocks(script: Script, cluster: Cluster) -> list[ClusterNode]:
     return wrong
 
 
-def take(cluster: Cluster, name: str, ttl_ms: int) -> bool:
+def take(cluster: RealCluster, name: str, ttl_ms: int) -> bool:
     """Try once to take the lock on the current leader."""
     leader = cluster.leader()
     with contextlib.suppress(OSError):
@@ -63,7 +63,7 @@ def when_free(addresses: list[str], from_s: float, until_s: float) -> float:
     raise AssertionError("the lock does not become free")
 
 
-def change_leader(script: Script, cluster: Cluster, number: int) -> None:
+def change_leader(script: Script, cluster: RealCluster, number: int) -> None:
     """Transfer leadership to the next node, or kill the leader."""
     leader = cluster.wait_for_leader()
     if number % 3 == 2:

@@ -25,7 +25,7 @@ from raftkv.storage.identity import read_identity
 from tests.support.backups import flip_bit
 from tests.support.chaos.script import Script
 from tests.support.chaos.vault import Model, Vault, raftkv
-from tests.support.cluster.processes import WAIT_S, Cluster, ClusterNode
+from tests.support.cluster.processes import WAIT_S, ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
 
 NUMBERS = range(1, 6)
@@ -35,7 +35,7 @@ BACKUP_RULES = ("on", "%R~*", "+raft|backup", "+acl|list", "+raft|members")
 class Year:
     """The cluster, its backup machine and the model of its present history."""
 
-    def __init__(self, cluster: Cluster, dice: random.Random) -> None:
+    def __init__(self, cluster: RealCluster, dice: random.Random) -> None:
         self.cluster, self.dice = cluster, dice
         self.vault = Vault(cluster.directory, random.Random(dice.random()))
         self.cluster_id = ""
@@ -248,7 +248,7 @@ STEPS = (
 
 
 def run(script: Script) -> str:
-    with Cluster(script.directory, size=1) as cluster, contextlib.chdir(cluster.directory):
+    with RealCluster(script.directory, size=1) as cluster, contextlib.chdir(cluster.directory):
         year, deck = Year(cluster, script.random), []
         try:
             year.begin_cluster({})

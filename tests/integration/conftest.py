@@ -15,7 +15,7 @@ import pytest
 from tests.support.cluster import fork_server
 from tests.support.cluster.browser import DESK, QUIET, WAIT_MS, check_is_local
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.stalls import STEADY
 from tests.support.programs import report_absence, require_tool
@@ -36,7 +36,7 @@ def pytest_runtest_makereport(
     if report.failed:
         values = getattr(item, "funcargs", {}).values()
         for cluster in {id(value): value for value in values}.values():
-            if isinstance(cluster, Cluster):
+            if isinstance(cluster, RealCluster):
                 for node in cluster.nodes:
                     report.sections.append((f"last lines of {node.log}", node.log_tail()))
     return report
@@ -50,14 +50,14 @@ def _nodes_from_a_fork_server() -> Iterator[None]:
 
 
 @pytest.fixture
-def cluster(running: Cluster) -> Cluster:
+def cluster(running: RealCluster) -> RealCluster:
     """Three nodes which agree, whatever the test before did to them."""
     running.heal()
     return running
 
 
 @pytest.fixture
-def steady(running_steadily: Cluster) -> Cluster:
+def steady(running_steadily: RealCluster) -> RealCluster:
     """For the tests in which the leader stays."""
     running_steadily.heal()
     return running_steadily

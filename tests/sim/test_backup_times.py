@@ -10,7 +10,7 @@ from raftkv.kv.catalog.cluster_version import NEWEST, VERSION_4
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.types import MemberRole
-from tests.support.sim.cluster import Cluster, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimSlot, Violation
 from tests.support.sim.disasters.successor import ask
 from tests.support.sim.faults.versions import Versions
 from tests.support.sim.healthy_cluster import leader_of
@@ -39,7 +39,7 @@ def restart(cluster, nodes, *, wipes=False):
 
 def upgraded(seed):
     """Return a cluster in which n2 had held back version 5."""
-    cluster = Cluster(seed, roles=ROLES) if seed % 2 else Cluster(seed)
+    cluster = SimCluster(seed, roles=ROLES) if seed % 2 else SimCluster(seed)
     cluster.versions, levels = Versions(0), {"n2": VERSION_4}
     cluster.versions.level_of = lambda name: levels.get(name, NEWEST)
     cluster.start()

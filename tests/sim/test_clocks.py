@@ -10,7 +10,7 @@ from raftkv.kv.catalog.opcodes import Opcode, SetFlag
 from raftkv.replica.clock import log_time
 from raftkv.replica.clock.time_keeper import TimeKeeper
 from tests.support.cases import first_short, long
-from tests.support.sim.cluster import Cluster
+from tests.support.sim.cluster import SimCluster
 from tests.support.sim.healthy_cluster import leader_of
 from tests.support.sim.node import SimSlot
 
@@ -27,9 +27,9 @@ def lock(ttl_ms: int) -> tuple[Any, ...]:
     return (int(Opcode.SET_WITH), b"lock", b"me", int(SetFlag.NX), ttl_ms, None, b"set")
 
 
-def started(wall_errors_ms: list[int]) -> Cluster:
+def started(wall_errors_ms: list[int]) -> SimCluster:
     """A cluster in which some wall clocks are wrong from the beginning."""
-    cluster = Cluster(1, size=len(wall_errors_ms))
+    cluster = SimCluster(1, size=len(wall_errors_ms))
     for node, error_ms in zip(cluster.nodes.values(), wall_errors_ms, strict=True):
         node.clock.wall_error_ms = error_ms
     cluster.start()
@@ -37,7 +37,7 @@ def started(wall_errors_ms: list[int]) -> Cluster:
     return cluster
 
 
-def ask(cluster: Cluster, command: Any) -> Any:
+def ask(cluster: SimCluster, command: Any) -> Any:
     answers: list[Any] = []
 
     def answered(results: Any, failure: Any) -> None:
@@ -48,7 +48,7 @@ def ask(cluster: Cluster, command: Any) -> Any:
     return answers[0]
 
 
-def change_leader(cluster: Cluster, *, by_crash: bool) -> None:
+def change_leader(cluster: SimCluster, *, by_crash: bool) -> None:
     before = leader_of(cluster)
     if by_crash:
         before.crash(power_cut=False)
@@ -67,7 +67,7 @@ def change_leader(cluster: Cluster, *, by_crash: bool) -> None:
     cluster.run_until(lambda: all(node.alive for node in cluster.nodes.values()))
 
 
-def life_of_a_lock_ms(cluster: Cluster, ttl_ms: int, leaders: int) -> float:
+def life_of_a_lock_ms(cluster: SimCluster, ttl_ms: int, leaders: int) -> float:
     """Take a lock, change the leader again and again, and see when somebody else gets it."""
     taken_ms = cluster.world.now_ms
     assert ask(cluster, lock(ttl_ms)) == "OK"
@@ -81,12 +81,12 @@ def life_of_a_lock_ms(cluster: Cluster, ttl_ms: int, leaders: int) -> float:
     return cluster.world.now_ms - taken_ms
 
 
-def assert_accurate(cluster: Cluster, ttl_ms: int, leaders: int) -> None:
+def assert_accurate(cluster: SimCluster, ttl_ms: int, leaders: int) -> None:
     error_ms = life_of_a_lock_ms(cluster, ttl_ms, leaders) - ttl_ms
     assert abs(error_ms) <= PROMISED * ttl_ms + RESOLUTION_MS
 
 
-def after_a_jump(jump_ms: int) -> Cluster:
+def after_a_jump(jump_ms: int) -> SimCluster:
     """Return a cluster whose wall clocks have all jumped, so they steer log time at full rate."""
     cluster = started([0, 0, 0])
     ask(cluster, lock(1))

@@ -15,7 +15,7 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.request_keys import qualify
 from raftkv.server.commands.registry import standard_commands
 from tests.support.cases import long
-from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.cluster import SimCluster, SimSlot
 from tests.support.sim.faults.nemesis import Nemesis
 from tests.support.sim.mix import draw
 
@@ -60,7 +60,7 @@ def answer(cluster, words):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(3), *long(range(3, 10))])
 def test_a_wandering_counter_loses_nothing(seed):
-    cluster = Cluster(seed, size=3, limits=draw(seed).limits)
+    cluster = SimCluster(seed, size=3, limits=draw(seed).limits)
     cluster.start()
     cluster.versions.upgrade_all(cluster.nodes.values())
     cluster.run(10_000)

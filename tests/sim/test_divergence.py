@@ -22,7 +22,7 @@ from raftkv.kv.commands import strings
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.keyspace import Keyspace
 from tests.support.sim.clients.workload import LIMIT
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of
 
 Handler = Callable[[Keyspace, Command], object]
@@ -30,7 +30,7 @@ Handler = Callable[[Keyspace, Command], object]
 KEY = b"key"
 
 
-def write(cluster: Cluster, *commands: Command) -> None:
+def write(cluster: SimCluster, *commands: Command) -> None:
     """Have commands applied, whoever leads."""
     answers: list[object] = []
 
@@ -45,7 +45,7 @@ def write(cluster: Cluster, *commands: Command) -> None:
     cluster.run_until(written)
 
 
-def append(cluster: Cluster, value: bytes = b"value", key: bytes = KEY) -> None:
+def append(cluster: SimCluster, value: bytes = b"value", key: bytes = KEY) -> None:
     write(cluster, (Opcode.APPEND, key, value, LIMIT))
 
 
@@ -56,7 +56,7 @@ def report_of(node: SimNode) -> dict[str, Any]:
     return report
 
 
-def check_stopped(cluster: Cluster, victim: SimNode) -> None:
+def check_stopped(cluster: SimCluster, victim: SimNode) -> None:
     """The victim, and nobody else, has stopped as diverged and stays away."""
     ((name, stopped),) = cluster.stops
     assert (name, stopped.exit_code) == (victim.name, 3)
@@ -70,7 +70,7 @@ def check_stopped(cluster: Cluster, victim: SimNode) -> None:
         victim.start()
 
 
-def check_refilled(cluster: Cluster, victim: SimNode) -> None:
+def check_refilled(cluster: SimCluster, victim: SimNode) -> None:
     """With its directory deleted, the victim gets what the others hold."""
     victim.disk.wipe()
     victim.start()
@@ -168,7 +168,7 @@ def test_a_defect_on_one_node_ends_it(defect: Callable[[SimNode], Handler], lead
 # --------------------------------------------------------- one key, in memory
 
 
-def ask_for_snapshot(cluster: Cluster, node: SimNode | None = None) -> list[Any]:
+def ask_for_snapshot(cluster: SimCluster, node: SimNode | None = None) -> list[Any]:
     answers: list[Any] = []
     node = node or cluster.leader()
     if node is not None:

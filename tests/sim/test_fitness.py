@@ -8,25 +8,25 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.handover import LASTING_MS, URGENT_MS
 from raftkv.seams import NOT_LEADER
-from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.faults.slow_appliers import SlowAppliers
 from tests.support.sim.healthy_cluster import call, follower_of, healthy, leader_of, write
 
 
-def started() -> tuple[Cluster, SimNode, SimNode, SimNode]:
+def started() -> tuple[SimCluster, SimNode, SimNode, SimNode]:
     cluster = healthy(2)
     cluster.run(1200)
     leader = leader_of(cluster)
     return cluster, leader, *(node for node in cluster.nodes.values() if node is not leader)
 
 
-def report(cluster: Cluster, cause: str, *nodes: SimNode, reason: str = "ill") -> None:
+def report(cluster: SimCluster, cause: str, *nodes: SimNode, reason: str = "ill") -> None:
     for node in nodes:
         node.replica.cluster.fitness.report(cause, reason)
     cluster.run(300)
 
 
-def fill_disk_and_write(cluster: Cluster, node: SimNode) -> None:
+def fill_disk_and_write(cluster: SimCluster, node: SimNode) -> None:
     """Write until the node no longer leads; no write may be refused."""
     for number in range(2000):
         node.disk.capacity_bytes = 0

@@ -10,12 +10,12 @@ from tests.support.cases import first_short
 from tests.support.sim.checks.past_record import PastRecord
 from tests.support.sim.clients.past_reads import PastReaders
 from tests.support.sim.clients.workload import Workload
-from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.cluster import SimCluster, SimSlot
 from tests.support.sim.healthy_cluster import leader_of
 
 
-def _started(limits: Limits | None = None) -> tuple[Cluster, PastReaders]:
-    cluster = Cluster(1, limits=limits)
+def _started(limits: Limits | None = None) -> tuple[SimCluster, PastReaders]:
+    cluster = SimCluster(1, limits=limits)
     readers = PastReaders(cluster)
     cluster.start()
     cluster.run_until(lambda: cluster.leader() is not None)

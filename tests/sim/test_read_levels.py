@@ -13,7 +13,7 @@ import pytest
 from raftkv.engine.core import RaftCore
 from tests.support.cases import long
 from tests.support.sim.clients.read_levels import Readers
-from tests.support.sim.cluster import Cluster, Violation
+from tests.support.sim.cluster import SimCluster, Violation
 from tests.support.sim.faults import scenarios
 from tests.support.sim.faults.nemesis import Nemesis
 from tests.support.sim.mix import draw
@@ -34,7 +34,7 @@ AIMED_AT = {
 
 def play(
     seed: int, scheme: Scheme, core_class: type[RaftCore] = RaftCore, *, is_varied: bool = False
-) -> Cluster:
+) -> SimCluster:
     """Let a scheme happen several times to an otherwise healthy cluster.
 
     With `is_varied`, the seed chooses the size of the cluster and the delays of its links.
@@ -43,7 +43,7 @@ def play(
     if not is_varied:
         size = 5 if scheme is scenarios.reads_in_a_minority else 3
         mix = replace(mix, size=size, delay_ms=(0.1, 1.0))
-    cluster = Cluster(seed, size=mix.size, core_class=core_class)
+    cluster = SimCluster(seed, size=mix.size, core_class=core_class)
     cluster.start()
     cluster.run_until(lambda: cluster.leader() is not None, 10_000)
     nemesis = Nemesis(cluster, mix)

@@ -16,7 +16,7 @@ from raftkv.replica.snapshots.checkpoints import Checkpoints
 from raftkv.replica.snapshots.transfer import STALL_MS
 from raftkv.storage.damaged_files import FILES_MAX
 from tests.support.cases import long, slow
-from tests.support.sim.cluster import Cluster
+from tests.support.sim.cluster import SimCluster
 from tests.support.sim.disasters.damage import delete, with_damage
 from tests.support.sim.disasters.life import Mixture, Run
 from tests.support.sim.healthy_cluster import append, call, follower_of, leader_of, submit, write
@@ -37,7 +37,7 @@ NEVER = StorageConfig(scrub_interval_seconds=31_536_000)
 
 def running(storage=OFTEN, *, snapshots=1, limits=LIMITS, **settings):
     """Return a cluster with snapshots, and with entries after them that are only on disk."""
-    cluster = Cluster(2, limits=limits, **settings)
+    cluster = SimCluster(2, limits=limits, **settings)
     for node in cluster.nodes.values():
         node.config = replace(node.config, storage=storage)
     cluster.start()

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.repo import ROOT
-from tests.support.sim.cluster import Cluster
+from tests.support.sim.cluster import SimCluster
 
 # The newest first, so that what is left out for want of time is the oldest.
 VERSIONS = tuple(f"3.{minor}" for minor in range(19, 10, -1))
@@ -108,7 +108,7 @@ def test_the_trace_tells_messages_apart() -> None:
     """It covers what is sent and written, not only when something happened."""
 
     def first_second(payload: bytes) -> int:
-        cluster = Cluster(1)
+        cluster = SimCluster(1)
         cluster.start()
         cluster.run(1000)
         cluster.world.note(payload)
@@ -121,7 +121,7 @@ def test_the_trace_tells_messages_apart() -> None:
 def test_two_seeds_are_two_runs() -> None:
     hashes = set()
     for seed in (1, 2):
-        cluster = Cluster(seed)
+        cluster = SimCluster(seed)
         cluster.start()
         cluster.run(500)
         hashes.add(cluster.world.trace_hash)

@@ -15,7 +15,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.settings import limit_dataset
 from raftkv.kv.state.settings import MAXMEMORY
 from raftkv.types import MemberRole
-from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.cluster import SimCluster, SimSlot
 from tests.support.sim.faults.versions import Versions
 from tests.support.sim.healthy_cluster import healthy, leader_of, write
 
@@ -40,7 +40,7 @@ def settle(cluster):
 def wrong_limits(seed):
     """Set and reset `maxmemory` between crashes; return the limits that were not as expected."""
     dice = random.Random(seed)
-    cluster = Cluster(seed, roles=ROLES) if seed % 2 else Cluster(seed)
+    cluster = SimCluster(seed, roles=ROLES) if seed % 2 else SimCluster(seed)
     cluster.versions = Versions(0)
     for number, node in enumerate(cluster.nodes.values(), 1):
         limits = replace(node.config.limits, maxmemory=number * 1_000_000)

@@ -7,7 +7,7 @@ import pytest
 from raftkv.admin.server import unready_reasons
 from raftkv.config.schema import Limits
 from tests.support.replica.fakes import TestSlot
-from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.faults.slow_appliers import SlowAppliers
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write
 
@@ -16,7 +16,7 @@ def is_ready(node: SimNode) -> bool:
     return not unready_reasons(node.replica.status(), draining=False)
 
 
-def with_backlog(seed: int = 1) -> tuple[Cluster, SimNode]:
+def with_backlog(seed: int = 1) -> tuple[SimCluster, SimNode]:
     """Return a cluster, and a follower that has the whole log but needs seconds to apply it."""
     cluster = healthy(seed, limits=Limits())
     cluster.run(200)

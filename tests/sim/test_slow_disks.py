@@ -7,11 +7,11 @@ import pytest
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from tests.support.cases import slow
-from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.healthy_cluster import call, healthy, leader_of, submit, write
 
 
-def started(seed: int = 2, size: int = 3) -> tuple[Cluster, SimNode, list[SimNode]]:
+def started(seed: int = 2, size: int = 3) -> tuple[SimCluster, SimNode, list[SimNode]]:
     cluster = healthy(seed, size=size)
     leader = leader_of(cluster)
     cluster.run_until(lambda: leader.replica.store.cluster_version == cluster_version.NEWEST)
@@ -26,7 +26,7 @@ def slow_down(delay_ms: float, *nodes: SimNode) -> None:
         node.syncer.share_on_loop = 0.0
 
 
-def keep_writing(cluster: Cluster, duration_ms: float) -> None:
+def keep_writing(cluster: SimCluster, duration_ms: float) -> None:
     end_ms = cluster.world.now_ms + duration_ms
     while cluster.world.now_ms < end_ms:
         cluster.run_until(lambda: cluster.leader() is not None)
@@ -34,7 +34,7 @@ def keep_writing(cluster: Cluster, duration_ms: float) -> None:
         cluster.run(250)
 
 
-def warned(cluster: Cluster) -> list[SimNode]:
+def warned(cluster: SimCluster) -> list[SimNode]:
     alive = [node for node in cluster.nodes.values() if node.alive]
     return [node for node in alive if node.replica.status().slow_disk_warning]
 

@@ -12,7 +12,7 @@ from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.runtime import slow_links
 from raftkv.types.peer_frames import PEER_FORWARD
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
 from tests.support.sim.faults.stalls import stall
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write
 
@@ -22,7 +22,7 @@ ELECTION_MS = 600 + 50
 
 
 @pytest.fixture
-def cluster() -> Cluster:
+def cluster() -> SimCluster:
     started = healthy(seed=2)
     started.run(1000)
     return started
@@ -32,14 +32,14 @@ def ways_from(node: SimNode) -> list[tuple[str, str]]:
     return [(node.name, other) for other in node.cluster.nodes if other != node.name]
 
 
-def occupy(cluster: Cluster, ways: list[tuple[str, str]], duration_ms: int) -> None:
+def occupy(cluster: SimCluster, ways: list[tuple[str, str]], duration_ms: int) -> None:
     """Send a frame that takes `duration_ms` to arrive, and is no Raft message."""
     for way in ways:
         cluster.network.throttle(way, BYTES_PER_MS)
         cluster.network.send(*way, PEER_FORWARD, bytes(BYTES_PER_MS * duration_ms))
 
 
-def views(cluster: Cluster) -> set[tuple[int, str | None]]:
+def views(cluster: SimCluster) -> set[tuple[int, str | None]]:
     return {(node.replica.term, node.replica._core.leader_id) for node in cluster.nodes.values()}
 
 
@@ -56,7 +56,7 @@ def count_bytes_to(target: SimNode) -> list[int]:
     return sizes
 
 
-def test_a_long_entry_is_sent_once_and_causes_no_election(cluster: Cluster) -> None:
+def test_a_long_entry_is_sent_once_and_causes_no_election(cluster: SimCluster) -> None:
     before, sizes = views(cluster), count_bytes_to(follower_of(cluster))
     for way in permutations(cluster.nodes, 2):
         cluster.network.throttle(way, BYTES_PER_MS)
@@ -82,7 +82,7 @@ def test_messages_behind_a_long_frame_keep_the_leader_and_confirm_no_read(cluste
     assert answers == [([None], None)]
 
 
-def test_a_leader_lost_within_a_frame_is_replaced_in_the_usual_time(cluster: Cluster) -> None:
+def test_a_leader_lost_within_a_frame_is_replaced_in_the_usual_time(cluster: SimCluster) -> None:
     leader = leader_of(cluster)
     occupy(cluster, ways_from(leader), 10_000)
     cluster.run(1000)
@@ -91,7 +91,7 @@ def test_a_leader_lost_within_a_frame_is_replaced_in_the_usual_time(cluster: Clu
     cluster.run_until(lambda: cluster.leader() not in (leader, None), ELECTION_MS)
 
 
-def test_a_leader_that_has_stepped_down_delays_no_successor(cluster: Cluster) -> None:
+def test_a_leader_that_has_stepped_down_delays_no_successor(cluster: SimCluster) -> None:
     leader = leader_of(cluster)
     occupy(cluster, ways_from(leader), 10_000)
     cluster.network.stall([way[::-1] for way in ways_from(leader)])
@@ -109,7 +109,7 @@ def test_an_endless_frame_keeps_the_leader_only_up_to_the_bound(cluster, step, m
     cluster.run_until(lambda: cluster.leader() not in (leader, None), 3 * ELECTION_MS)
 
 
-def test_bytes_do_not_shorten_the_wait_for_a_busy_leader(cluster: Cluster) -> None:
+def test_bytes_do_not_shorten_the_wait_for_a_busy_leader(cluster: SimCluster) -> None:
     before, leader = views(cluster), leader_of(cluster)
     occupy(cluster, ways_from(leader), 700)
     stall(leader, 1700)

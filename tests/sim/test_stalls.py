@@ -10,7 +10,7 @@ from raftkv.config.schema import TimingConfig
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.runtime.stalls import HOLD_MS_MAX, OTHER_MS_MAX, TIMEOUT_FACTOR
 from raftkv.seams import TIMEOUT
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
 from tests.support.sim.faults.stalls import stall
 from tests.support.sim.healthy_cluster import healthy, leader_of, write
 
@@ -22,7 +22,7 @@ GET = (Opcode.GET, b"key")
 
 
 @pytest.fixture
-def cluster() -> Cluster:
+def cluster() -> SimCluster:
     started = healthy(seed=2)
     started.run(1000)
     return started
@@ -34,18 +34,18 @@ def ask(request, *arguments: Any) -> list[Any]:
     return answers
 
 
-def until_replaced_ms(cluster: Cluster, leader: SimNode) -> float:
+def until_replaced_ms(cluster: SimCluster, leader: SimNode) -> float:
     began_ms = cluster.world.now_ms
     cluster.run_until(lambda: cluster.leader() not in (leader, None), 2 * COMMAND_BOUND_MS)
     return cluster.world.now_ms - began_ms
 
 
-def followers_of(cluster: Cluster) -> list[SimNode]:
+def followers_of(cluster: SimCluster) -> list[SimNode]:
     return [node for node in cluster.nodes.values() if node is not leader_of(cluster)]
 
 
 @pytest.mark.parametrize("who", ["leader", "followers", "all"])
-def test_an_announced_stall_causes_no_election(cluster: Cluster, who: str) -> None:
+def test_an_announced_stall_causes_no_election(cluster: SimCluster, who: str) -> None:
     elections = cluster.elections
     leaders = [] if who == "followers" else [leader_of(cluster)]
     for node in leaders + ([] if who == "leader" else followers_of(cluster)):
@@ -80,7 +80,7 @@ def test_only_a_freeze_within_a_stall_delays_failover(cluster, fault, stalled_ms
     assert hold_ms < until_replaced_ms(cluster, leader) < hold_ms + ELECTION_MS
 
 
-def test_a_leader_whose_frames_are_lost_is_replaced_and_follows(cluster: Cluster) -> None:
+def test_a_leader_whose_frames_are_lost_is_replaced_and_follows(cluster: SimCluster) -> None:
     leader = leader_of(cluster)
     stall(leader, 2000, lost_share=1.0)
     assert until_replaced_ms(cluster, leader) < ELECTION_MS
@@ -88,7 +88,7 @@ def test_a_leader_whose_frames_are_lost_is_replaced_and_follows(cluster: Cluster
     assert not leader.replica.is_leader
 
 
-def under_way(cluster: Cluster) -> list[list[Any]]:
+def under_way(cluster: SimCluster) -> list[list[Any]]:
     """Let the leader begin a write and a read, and stall for longer than their timeout."""
     leader = leader_of(cluster)
     answers = [ask(leader.replica.writes.propose, [SET]), ask(leader.replica.reads.read, [GET])]
@@ -97,7 +97,7 @@ def under_way(cluster: Cluster) -> list[list[Any]]:
     return answers
 
 
-def test_requests_get_their_results_after_a_stall(cluster: Cluster) -> None:
+def test_requests_get_their_results_after_a_stall(cluster: SimCluster) -> None:
     # They are busy too, so that their answers come after the leader's first turn.
     for node in followers_of(cluster):
         stall(node, 6500)
@@ -107,7 +107,7 @@ def test_requests_get_their_results_after_a_stall(cluster: Cluster) -> None:
     assert read in ([[None]], [[b"value"]])
 
 
-def test_a_write_that_times_out_after_a_stall_is_unknown(cluster: Cluster) -> None:
+def test_a_write_that_times_out_after_a_stall_is_unknown(cluster: SimCluster) -> None:
     for node in followers_of(cluster):
         stall(node, 12_000, applying=True)
     written, _ = under_way(cluster)
@@ -119,7 +119,7 @@ def test_a_write_that_times_out_after_a_stall_is_unknown(cluster: Cluster) -> No
     assert leader_of(cluster).replica.store.execute(GET) == b"value"
 
 
-def test_lease_time_pauses_in_a_stall_and_log_time_goes_on(cluster: Cluster) -> None:
+def test_lease_time_pauses_in_a_stall_and_log_time_goes_on(cluster: SimCluster) -> None:
     leader = leader_of(cluster)
     store = leader.replica.store
     write(cluster)
@@ -139,7 +139,7 @@ class Collector:
         self.freezes += 1
 
 
-def test_a_turn_announces_a_long_apply_and_spares_the_collector(cluster: Cluster) -> None:
+def test_a_turn_announces_a_long_apply_and_spares_the_collector(cluster: SimCluster) -> None:
     leader = leader_of(cluster)
     replica, collector = leader.replica, Collector()
     replica._applier.collector = collector

@@ -10,7 +10,7 @@ from raftkv.engine.messages import Append, Message
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.types import NodeId
 from tests.support.sim.clients.watches import Watchers
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 from tests.support.sim.healthy_cluster import leader_of
 from tests.support.sim.planted.consensus import MUTANTS
 
@@ -25,7 +25,7 @@ def _propose(node: SimNode, command: Command) -> None:
 def flush_behind_a_change(core_class: type[RaftCore] = RaftCore) -> Watchers:
     """Let one node apply both in one turn, and another one in two, among watching clients."""
     limits = Limits(append_bytes_max=ENTRY_BYTES)
-    cluster = Cluster(2, limits=limits, core_class=core_class)
+    cluster = SimCluster(2, limits=limits, core_class=core_class)
     watchers = Watchers(cluster)
     cluster.start()
     cluster.run_until(lambda: cluster.leader() is not None and cluster.converged())

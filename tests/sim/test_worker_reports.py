@@ -11,7 +11,7 @@ from raftkv.kv.snapshot.writer import StateSnapshot
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import EXIT_INTERNAL
 from raftkv.storage.wal import Wal
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write
 
 
@@ -20,7 +20,7 @@ def no_memory(*_: object, **__: object) -> NoReturn:
 
 
 def comes_back_after_a_stop(
-    cluster: Cluster, node: SimNode, monkeypatch: pytest.MonkeyPatch
+    cluster: SimCluster, node: SimNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It stops for the planted error, and what it has is in order."""
     cluster.run_until(lambda: not node.alive, 5000)

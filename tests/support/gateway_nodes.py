@@ -103,7 +103,7 @@ class FakeNode:
         return b"" if request == [b"HANG"] else _encode(request[1] if request[1:] else self.id)
 
 
-class FakeCluster:
+class FakeNodes:
     """Three fake nodes, of which n2 leads."""
 
     def __init__(self):

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import raftkv
 from raftkv.kv.catalog import cluster_version
-from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster
+from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, RealCluster
 from tests.support.cluster.wire import ReplyError, Wire
 from tests.support.kv.small_collections import KEYS, digest, requests
 from tests.support.releases import source_tree
@@ -41,7 +41,7 @@ def digests(tree, directory, options):
 def run_mixed_cluster(trees, directory, seed):
     """Let each node lead while another is away, and compare what all of them hold afterwards."""
     size = max(3, len(trees))
-    with Cluster(directory, size=size, overrides=[*SMALL_LOG, *SMALL_SEGMENTS]) as cluster:
+    with RealCluster(directory, size=size, overrides=[*SMALL_LOG, *SMALL_SEGMENTS]) as cluster:
         for node, tree in zip(cluster.nodes, cycle(trees)):
             node.environment = {"PYTHONPATH": str(tree)}
         cluster.start()

@@ -23,7 +23,7 @@ from pathlib import Path
 from playwright.sync_api import Browser, Page, sync_playwright
 
 from tests.support.cluster.browser import QUIET, WAIT_MS
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.writers import fill, repeating
 from tests.support.lab.process import running_lab
 from tests.support.repo import ROOT
@@ -45,7 +45,7 @@ MOMENTS = {
 }
 
 
-def write_until(ended: threading.Event, cluster: Cluster) -> None:
+def write_until(ended: threading.Event, cluster: RealCluster) -> None:
     """Keep writing to the current leader."""
     while not ended.is_set():
         leader = cluster.leader()
@@ -78,7 +78,7 @@ def tell(path: Path) -> None:
 def take_page(browser: Browser) -> None:
     """Capture a node's page after the leader was killed."""
     ended = threading.Event()
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory)) as cluster:
+    with tempfile.TemporaryDirectory() as directory, RealCluster(Path(directory)) as cluster:
         cluster.start()
         writing = threading.Thread(target=write_until, args=(ended, cluster))
         writing.start()
@@ -97,7 +97,7 @@ def take_page(browser: Browser) -> None:
             writing.join()
 
 
-def take_request(page: Page, cluster: Cluster) -> None:
+def take_request(page: Page, cluster: RealCluster) -> None:
     """Capture the trace of one write."""
     page.get_by_role("link", name="Replication").click()
     card = page.get_by_role("region", name="Follow a request")
@@ -110,7 +110,7 @@ def take_request(page: Page, cluster: Cluster) -> None:
 
 def take_top(browser: Browser) -> None:
     """Capture the busiest clients and the hottest keys."""
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory)) as cluster:
+    with tempfile.TemporaryDirectory() as directory, RealCluster(Path(directory)) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_for_leader()
@@ -141,7 +141,7 @@ SHOP = {
 
 def take_data(browser: Browser) -> None:
     """Capture a user editing a key that is changed concurrently."""
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory)) as cluster:
+    with tempfile.TemporaryDirectory() as directory, RealCluster(Path(directory)) as cluster:
         cluster.start()
         leader = cluster.wait_for_leader()
         for requests in SHOP.values():

@@ -7,7 +7,7 @@ import pytest
 from raftkv.cli.profile import read_profile
 from raftkv.storage.encryption_keys import add_data_key
 from tests.support.cli.runner import run_command
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.tls import address_of, encrypt, make_certificates
 
 pytestmark = pytest.mark.slow
@@ -22,7 +22,7 @@ def test_it_keeps_the_key_and_the_users_and_adds_what_is_missing(tmp_path):
     def files():
         return {path: path.read_bytes() for path in old.rglob("*") if path.is_file()}
 
-    with Cluster(tmp_path / "cluster", size=1) as cluster:
+    with RealCluster(tmp_path / "cluster", size=1) as cluster:
         encrypt(cluster, old, "tls.client_certificates=required")
         cluster.start()
         node = cluster.wait_for_leader()

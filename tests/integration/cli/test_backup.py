@@ -25,7 +25,7 @@ from raftkv.testing import LocalCluster
 from tests.support.backups import sample
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
-from tests.support.cluster.processes import WAIT_S, Cluster, node_environment
+from tests.support.cluster.processes import WAIT_S, RealCluster, node_environment
 from tests.support.cluster.wire import Wire
 from tests.support.kv.commands import parsed
 from tests.support.programs import require_release
@@ -39,7 +39,7 @@ def running(tmp_path_factory):
     directory = tmp_path_factory.mktemp("backup")
     add_data_key(str(directory / "data.keys"))
     settings = (f"security.data_key_file={directory / 'data.keys'}", "writes.on_follower=proxy")
-    with Cluster(directory, overrides=settings) as cluster:
+    with RealCluster(directory, overrides=settings) as cluster:
         tls.encrypt(cluster, tls.make_certificates(directory / "certificates"))
         cluster.start()
         cluster.wait_until_upgraded()
@@ -172,7 +172,7 @@ def test_a_user_who_is_switched_off_gets_nothing_more(cluster, client):
 def test_a_node_that_does_not_know_the_users_yet_is_passed_over(cluster, client, tmp_path):
     client.execute("ACL", "SETUSER", "nightly", "on", ">secret", "+@admin", "%R~*")
     (tmp_path / "empty").mkdir()
-    with Cluster(tmp_path / "empty") as unfounded:
+    with RealCluster(tmp_path / "empty") as unfounded:
         empty = unfounded.nodes[0]
         empty.start()
         words = ("create", tmp_path / "b", "--user", "nightly")
@@ -214,7 +214,7 @@ def test_follow_survives_kills_and_inspect_finds_the_moment_before_a_flush(
 def test_follow_reports_the_missing_span_and_refuses_another_cluster(cluster, tmp_path):
     archive = tmp_path / "archive"
     (tmp_path / "single").mkdir()
-    with Cluster(
+    with RealCluster(
         tmp_path / "single", size=1, overrides=["limits.snapshot_keep_log_bytes=0"]
     ) as single:
         single.start()
@@ -240,7 +240,7 @@ def test_follow_reports_the_missing_span_and_refuses_another_cluster(cluster, tm
 @pytest.mark.parametrize("accident", ["skip", "disk copy"])
 def test_follow_keeps_the_history_that_the_cluster_has_left(tmp_path, accident):
     archive = tmp_path / "archive"
-    with Cluster(tmp_path, size=1) as single, following(archive, single.addresses[0]):
+    with RealCluster(tmp_path, size=1) as single, following(archive, single.addresses[0]):
         single.start()
         single.wait_until_upgraded()
         (node,) = single.nodes
@@ -288,7 +288,7 @@ def test_follow_leaves_a_frozen_node_and_reads_a_changed_password(cluster, clien
 
 def test_nothing_is_saved_from_two_clusters_or_from_one_that_is_not_pinned(cluster, tmp_path):
     (tmp_path / "other").mkdir()
-    with Cluster(tmp_path / "other", size=1) as other:
+    with RealCluster(tmp_path / "other", size=1) as other:
         other.start()
         ids = [one.nodes[0].call("HELLO", "CLUSTERID").decode() for one in (cluster, other)]
         both = ",".join([*other.addresses, *cluster.addresses])
@@ -346,7 +346,7 @@ def test_follow_takes_up_a_new_key_and_stops_if_its_key_is_removed(cluster, clie
 
 def test_files_of_0_3_0_are_continued_and_its_nodes_are_followed(tmp_path):
     source, archive = require_release("0.3.0", tmp_path / "source"), tmp_path / "archive"
-    with Cluster(tmp_path, size=1) as old:
+    with RealCluster(tmp_path, size=1) as old:
         (node,) = old.nodes
         node.environment = {"PYTHONPATH": str(source)}
         old.start()
@@ -377,7 +377,7 @@ def test_a_witness_refuses_and_the_command_finds_a_data_node(tmp_path):
 
 def test_the_first_upgraded_node_serves_backups_before_the_cluster_version_rises(tmp_path):
     source, archive = require_release("0.2.0", tmp_path / "source"), tmp_path / "archive"
-    with Cluster(tmp_path, size=2) as mixed:
+    with RealCluster(tmp_path, size=2) as mixed:
         old, new = mixed.nodes
         old.environment = {"PYTHONPATH": str(source)}
         mixed.start()

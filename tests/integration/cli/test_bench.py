@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import WAIT_S, Cluster, node_environment, run_raftkv
+from tests.support.cluster.processes import WAIT_S, RealCluster, node_environment, run_raftkv
 from tests.support.cluster.stalls import STEADY
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -18,20 +18,20 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 cluster = shared_cluster(*STEADY, started=True)
 
 
-def arguments_of(cluster: Cluster, *arguments: str) -> list[str]:
+def arguments_of(cluster: RealCluster, *arguments: str) -> list[str]:
     # A follower is asked first: the leader has to be found.
     nodes = ",".join(node.client for node in (*cluster.followers(), cluster.wait_for_leader()))
     return ["bench", *arguments, "--json", "--nodes", nodes]
 
 
-def bench(cluster: Cluster, *arguments: str) -> dict[str, Any]:
+def bench(cluster: RealCluster, *arguments: str) -> dict[str, Any]:
     done = run_raftkv(*arguments_of(cluster, *arguments), directory=cluster.directory)
     assert done.returncode == 0, done.stderr
     said: dict[str, Any] = json.loads(done.stdout)
     return said
 
 
-def test_what_it_counts_is_what_the_cluster_holds(cluster: Cluster) -> None:
+def test_what_it_counts_is_what_the_cluster_holds(cluster: RealCluster) -> None:
     said = bench(cluster, "set", "--keys", "500", "--requests", "500", "--in-order", "-c", "5")
     assert (said["succeeded"], said["failed"]) == (500, 0)
     assert said["server"] == cluster.wait_for_leader().client
@@ -42,7 +42,7 @@ def test_what_it_counts_is_what_the_cluster_holds(cluster: Cluster) -> None:
     assert cluster.wait_for_leader().call("DBSIZE") == 0
 
 
-def test_it_goes_on_with_the_next_leader(cluster: Cluster) -> None:
+def test_it_goes_on_with_the_next_leader(cluster: RealCluster) -> None:
     command = [
         sys.executable,
         "-m",

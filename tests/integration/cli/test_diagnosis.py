@@ -18,7 +18,7 @@ from raftkv.system.resolver import HOST_CACHE
 from raftkv.types.build import BUILD
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.tls_server import serving_tls
 
 pytestmark = pytest.mark.slow
@@ -30,7 +30,7 @@ def run(*words: object, password: str | None = "secret") -> Result:
     return run_command([str(word) for word in words], env={"RAFTKV_PASSWORD": password})
 
 
-def protect(cluster: Cluster) -> None:
+def protect(cluster: RealCluster) -> None:
     """Start the cluster, add users and require a password."""
     cluster.start()
     cluster.wait_until_upgraded()
@@ -42,7 +42,7 @@ def protect(cluster: Cluster) -> None:
 
 
 def test_each_failure_to_reach_a_node_has_its_own_cause(tmp_path: Path) -> None:
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         ours = tls.make_certificates(tmp_path / "ours")
         theirs = tls.make_certificates(tmp_path / "theirs")
         tls.encrypt(cluster, ours, "tls.client_certificates=required")
@@ -106,7 +106,7 @@ def test_faults_of_a_certificate(
 
 
 def test_status_and_health_follow_a_cluster_with_a_password_into_an_outage(tmp_path: Path) -> None:
-    with Cluster(tmp_path, overrides=["limits.maxmemory=2000000"]) as cluster:
+    with RealCluster(tmp_path, overrides=["limits.maxmemory=2000000"]) as cluster:
         protect(cluster)
         nodes = ("--nodes", ",".join(cluster.addresses))
 

@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +32,7 @@ runpy.run_module("raftkv", run_name="__main__")
 @pytest.fixture
 def node(tmp_path):
     (tmp_path / "signalled_node.py").write_text(SIGNALLED_NODE)
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         (node,) = cluster.nodes
         cluster.start()
         node.call("SET", "k", "v")
@@ -66,7 +66,7 @@ def test_a_reload_while_serving_reads_the_files(tmp_path):
         "raftkv.node.node.RELOAD_POLL_S = 3600\n"
         "runpy.run_module('raftkv', run_name='__main__')\n"
     )
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         (node,) = cluster.nodes
         node.module = "patient_node"
         cluster.start()

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.stalls import fill_cluster
 from tests.support.cluster.wire import ReplyError, Wire, split_address
 from tests.support.cluster.writers import fill, read_all
@@ -27,7 +27,9 @@ DONE, BAD_CONFIG, IN_USE, DISK_FAILED, REFUSED = 0, 2, 4, 6, 7
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_asked_to_stop_is_0_within_five_seconds(cluster: Cluster, number: signal.Signals) -> None:
+def test_asked_to_stop_is_0_within_five_seconds(
+    cluster: RealCluster, number: signal.Signals
+) -> None:
     node = cluster.followers()[0]
     # A client that never says goodbye, and one in the middle of a request.
     with Wire(node.client), Wire(node.client) as half:
@@ -38,7 +40,9 @@ def test_asked_to_stop_is_0_within_five_seconds(cluster: Cluster, number: signal
         assert time.monotonic() - started_s < 5.0
 
 
-def test_every_problem_of_a_bad_config_is_told_with_its_range_and_is_2(cluster: Cluster) -> None:
+def test_every_problem_of_a_bad_config_is_told_with_its_range_and_is_2(
+    cluster: RealCluster,
+) -> None:
     node = cluster.nodes[0]
     node.stop()
     code, output = node.run_to_exit(
@@ -56,7 +60,7 @@ def test_every_problem_of_a_bad_config_is_told_with_its_range_and_is_2(cluster: 
     assert "Traceback" not in output
 
 
-def test_a_config_that_is_not_there_is_2(cluster: Cluster) -> None:
+def test_a_config_that_is_not_there_is_2(cluster: RealCluster) -> None:
     node = cluster.nodes[0]
     node.stop()
     config, node.config = node.config, node.config.with_name("absent.toml")
@@ -69,7 +73,7 @@ def test_a_config_that_is_not_there_is_2(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("which", ["client", "peer", "admin"])
-def test_a_port_in_use_is_4(cluster: Cluster, which: str) -> None:
+def test_a_port_in_use_is_4(cluster: RealCluster, which: str) -> None:
     node = cluster.followers()[0]
     node.stop()
     with socket.socket() as occupier:
@@ -82,7 +86,7 @@ def test_a_port_in_use_is_4(cluster: Cluster, which: str) -> None:
     assert "Traceback" not in output
 
 
-def test_a_data_directory_in_use_is_4_and_its_holder_goes_on(cluster: Cluster) -> None:
+def test_a_data_directory_in_use_is_4_and_its_holder_goes_on(cluster: RealCluster) -> None:
     holder, other = cluster.followers()
     other.stop()
     code, output = other.run_to_exit(f"node.data_dir=data/{holder.id}")
@@ -91,7 +95,7 @@ def test_a_data_directory_in_use_is_4_and_its_holder_goes_on(cluster: Cluster) -
     assert holder.status() is not None
 
 
-def test_a_write_that_the_disk_refuses_is_6_and_loses_nothing(cluster: Cluster) -> None:
+def test_a_write_that_the_disk_refuses_is_6_and_loses_nothing(cluster: RealCluster) -> None:
     if sys.platform != "linux":
         pytest.skip("the limit of another process can only be set on Linux")
     written = fill_cluster(cluster, prefix="before", count=400, value_bytes=1000)
@@ -114,7 +118,7 @@ def test_a_write_that_the_disk_refuses_is_6_and_loses_nothing(cluster: Cluster) 
         assert read_all(node.client, list(written)) == written
 
 
-def test_a_node_without_memory_is_6_and_loses_nothing(cluster: Cluster) -> None:
+def test_a_node_without_memory_is_6_and_loses_nothing(cluster: RealCluster) -> None:
     if sys.platform != "linux":
         pytest.skip("the limit of another process can only be set on Linux")
     written = fill_cluster(cluster, prefix="safe", count=100, value_bytes=1000)
@@ -135,7 +139,7 @@ def test_a_node_without_memory_is_6_and_loses_nothing(cluster: Cluster) -> None:
         assert read_all(node.client, list(written)) == written
 
 
-def test_the_directory_of_another_node_is_7(cluster: Cluster) -> None:
+def test_the_directory_of_another_node_is_7(cluster: RealCluster) -> None:
     first, second = cluster.followers()[:2]
     first.stop()
     second.stop()
@@ -145,7 +149,7 @@ def test_the_directory_of_another_node_is_7(cluster: Cluster) -> None:
     assert second.id in output
 
 
-def test_the_directory_of_another_cluster_is_7(cluster: Cluster) -> None:
+def test_the_directory_of_another_cluster_is_7(cluster: RealCluster) -> None:
     data = cluster.nodes[0].data_dir.parent
     own, foreign = data.with_name("own"), data.with_name("foreign")
     for node in cluster.nodes:

@@ -15,7 +15,7 @@ from raftkv import Client
 from raftkv.migrate.jsonl import PART_ELEMENTS, encode_command
 from tests.support.cli.process import raftkv
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.programs import require_tool
 
 pytestmark = pytest.mark.slow
@@ -26,7 +26,7 @@ cluster = shared_cluster(*PATIENT, started=True)
 
 
 @pytest.fixture
-def client(cluster: Cluster) -> Iterator[Client[bytes]]:
+def client(cluster: RealCluster) -> Iterator[Client[bytes]]:
     with Client(cluster.addresses, deadline_s=30) as client:
         client.flushall()
         yield client
@@ -82,7 +82,7 @@ def whole_streams(client: Client[bytes]) -> list[Any]:
 
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
 def test_streams_come_back_with_their_groups(
-    cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
+    cluster: RealCluster, client: Client[bytes], tmp_path: Path, ending: str
 ) -> None:
     fill_streams(client)
     before = whole_streams(client)
@@ -123,7 +123,7 @@ def whole(client: Client[bytes]) -> dict[bytes, Any]:
 
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
 def test_everything_comes_back(
-    cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
+    cluster: RealCluster, client: Client[bytes], tmp_path: Path, ending: str
 ) -> None:
     fill(client)
     before = whole(client)
@@ -144,7 +144,7 @@ def test_everything_comes_back(
 
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
 def test_fields_keep_their_times_to_live(
-    cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
+    cluster: RealCluster, client: Client[bytes], tmp_path: Path, ending: str
 ) -> None:
     nodes, file = ",".join(cluster.addresses), str(tmp_path / f"hashes.{ending}")
     for key, count in (("small", 3), ("large", 2500)):
@@ -160,7 +160,7 @@ def test_fields_keep_their_times_to_live(
 
 
 def test_the_keys_of_all_databases_come_back(
-    cluster: Cluster, client: Client[bytes], tmp_path: Path
+    cluster: RealCluster, client: Client[bytes], tmp_path: Path
 ) -> None:
     file = str(tmp_path / "all.jsonl")
     address = cluster.wait_for_leader().client
@@ -177,7 +177,9 @@ def test_the_keys_of_all_databases_come_back(
         assert (client.get("k5"), third.get("k5")) == (b"0", b"3")
 
 
-def test_redis_cli_takes_an_export(cluster: Cluster, client: Client[bytes], tmp_path: Path) -> None:
+def test_redis_cli_takes_an_export(
+    cluster: RealCluster, client: Client[bytes], tmp_path: Path
+) -> None:
     redis_cli = require_tool("redis-cli")
     fill(client)
     before = whole(client)
@@ -195,7 +197,9 @@ def test_redis_cli_takes_an_export(cluster: Cluster, client: Client[bytes], tmp_
     assert whole(client) == before
 
 
-def test_existing_keys_can_be_kept(cluster: Cluster, client: Client[bytes], tmp_path: Path) -> None:
+def test_existing_keys_can_be_kept(
+    cluster: RealCluster, client: Client[bytes], tmp_path: Path
+) -> None:
     nodes = ",".join(cluster.addresses)
     client.rpush("list", "old")
     client.set("string", "old")
@@ -215,7 +219,7 @@ def test_existing_keys_can_be_kept(cluster: Cluster, client: Client[bytes], tmp_
 
 
 def test_a_key_whose_time_is_over_is_not_brought_back(
-    cluster: Cluster, client: Client[bytes], tmp_path: Path
+    cluster: RealCluster, client: Client[bytes], tmp_path: Path
 ) -> None:
     file = tmp_path / "keys.jsonl"
     file.write_text(
@@ -228,7 +232,7 @@ def test_a_key_whose_time_is_over_is_not_brought_back(
     assert client.keys() == []
 
 
-def test_a_pipe_of_commands(cluster: Cluster, client: Client[bytes], tmp_path: Path) -> None:
+def test_a_pipe_of_commands(cluster: RealCluster, client: Client[bytes], tmp_path: Path) -> None:
     file = tmp_path / "counts.resp"
     file.write_bytes(
         encode_command((b"INCR", b"n")) * 2000 + encode_command((b"APPEND", b"t", b"x"))
@@ -239,7 +243,7 @@ def test_a_pipe_of_commands(cluster: Cluster, client: Client[bytes], tmp_path: P
 
 
 def test_commands_take_effect_once_when_the_leader_is_killed(
-    cluster: Cluster, client: Client[bytes], tmp_path: Path
+    cluster: RealCluster, client: Client[bytes], tmp_path: Path
 ) -> None:
     count = 20_000
     file = tmp_path / "counts.resp"

@@ -6,14 +6,14 @@ import pytest
 
 from tests.support.cli.runner import run_command
 from tests.support.cluster.members import join, remove
-from tests.support.cluster.processes import WAIT_S, Cluster
+from tests.support.cluster.processes import WAIT_S, RealCluster
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("pair"), size=1) as cluster:
+    with RealCluster(tmp_path_factory.mktemp("pair"), size=1) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         join(cluster, 2, "voter", client_port=cluster.base_port + 1)

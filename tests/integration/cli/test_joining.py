@@ -10,7 +10,7 @@ import pytest
 from raftkv import Client
 from raftkv.testing import LocalCluster
 from tests.support.cli.runner import run_command
-from tests.support.cluster.processes import WAIT_S, Cluster, ClusterNode, node_environment
+from tests.support.cluster.processes import WAIT_S, ClusterNode, RealCluster, node_environment
 from tests.support.cluster.wire import Wire
 
 pytestmark = pytest.mark.slow
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 def alone(tmp_path_factory):
     """One voter, which no election can disturb."""
     directory = tmp_path_factory.mktemp("alone")
-    with Cluster(directory, size=1, overrides=["limits.maxmemory=50mb"]) as cluster:
+    with RealCluster(directory, size=1, overrides=["limits.maxmemory=50mb"]) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         yield cluster

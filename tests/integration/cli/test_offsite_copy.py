@@ -14,7 +14,7 @@ from raftkv.backup.source import open_backups
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from tests.support.backups import sample, write_sample_archive
 from tests.support.cluster.machines import Machines
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.guides import blocks
 from tests.support.kv.commands import parsed
 from tests.support.programs import require_tool
@@ -69,7 +69,7 @@ def test_a_copy_of_a_live_archive_outlasts_its_damaged_emptied_and_replaced_sour
         while not has_copied.wait(0.01):
             leader.call("INCR", "count")
 
-    with Cluster(tmp_path / "cluster", size=1, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path / "cluster", size=1, overrides=PATIENT) as cluster:
         cluster.start()
         leader = cluster.wait_for_leader()
         (vault.etc / "profile.toml").write_text(f'nodes = ["{cluster.addresses[0]}"]\n')

@@ -6,7 +6,13 @@ import sys
 import pytest
 
 from raftkv import Client
-from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster, node_environment, run_raftkv
+from tests.support.cluster.processes import (
+    PATIENT,
+    WAIT_S,
+    RealCluster,
+    node_environment,
+    run_raftkv,
+)
 from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
@@ -35,7 +41,7 @@ def test_the_old_export_is_complete_and_the_old_import_fails_openly(tmp_path):
             capture_output=True, text=True, timeout=WAIT_S, check=False,
         )  # fmt: skip
 
-    with Cluster(tmp_path / "cluster", overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path / "cluster", overrides=PATIENT) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         address = cluster.wait_until_settled().client

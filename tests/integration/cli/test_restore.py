@@ -26,7 +26,7 @@ from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import (
     PATIENT,
     WAIT_S,
-    Cluster,
+    RealCluster,
     node_environment,
 )
 from tests.support.cluster.wire import ReplyError
@@ -178,13 +178,13 @@ def record_history(cluster, count):
 )
 def test_random_revisions_of_a_history_under_load_have_the_models_state(tmp_path, writes, restores):
     archive = tmp_path / "archive"
-    with Cluster(tmp_path / "old") as cluster:
+    with RealCluster(tmp_path / "old") as cluster:
         cluster.start()
         with following(cluster, archive):
             history = record_history(cluster, writes)
     highest = max(history)[0]
     revisions = random.sample(range(highest + 1), restores - 1)
-    with Cluster(tmp_path / "new", size=1) as cluster:
+    with RealCluster(tmp_path / "new", size=1) as cluster:
         (node,) = cluster.nodes
         # The same moment twice: its tokens must also be above those of the restore before.
         for revision in (*revisions, revisions[-1]):
@@ -199,7 +199,7 @@ def test_random_revisions_of_a_history_under_load_have_the_models_state(tmp_path
 
 def test_a_limit_set_at_run_time_outlasts_recover_and_restore(tmp_path):
     (tmp_path / "cluster").mkdir()
-    with Cluster(tmp_path / "cluster", size=1, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path / "cluster", size=1, overrides=PATIENT) as cluster:
         (node,) = cluster.nodes
 
         def start_with(configured):
@@ -229,7 +229,7 @@ def test_a_limit_set_at_run_time_outlasts_recover_and_restore(tmp_path):
 
 def test_back_to_the_second_before_a_flushall(tmp_path):
     archive, restored = tmp_path / "archive", tmp_path / "restored"
-    with Cluster(tmp_path / "old", size=1) as cluster:
+    with RealCluster(tmp_path / "old", size=1) as cluster:
         cluster.start()
         with following(cluster, archive), client_of(cluster.addresses) as client:
             client.mset({"user:1": "ada", "user:2": "bob"})
@@ -305,7 +305,7 @@ def fill(client):
 
 def test_keys_of_every_type_and_database_are_copied_and_overwrite_only_on_request(tmp_path):
     file = tmp_path / "backup"
-    with Cluster(tmp_path, size=1, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=PATIENT) as cluster:
 
         def copy(*options):
             facts = json.loads(run("restore", file, "--json", nodes_of(cluster), *options))
@@ -341,7 +341,7 @@ def test_clients_from_before_a_restore_are_told_the_truth(tmp_path):
     file, path = tmp_path / "backup", tmp_path / "s"
     with contextlib.ExitStack() as stack:
         overrides = (*PATIENT, "writes.on_follower=proxy")
-        cluster = stack.enter_context(Cluster(tmp_path, overrides=overrides))
+        cluster = stack.enter_context(RealCluster(tmp_path, overrides=overrides))
         cluster.start()
         cluster.wait_until_upgraded()
         stack.enter_context(running("gateway", nodes_of(cluster), "--listen", path))
@@ -408,7 +408,7 @@ def test_clients_from_before_a_restore_are_told_the_truth(tmp_path):
 def test_a_directory_that_is_restored_again_counts_as_a_replaced_disk(tmp_path, options):
     file = tmp_path / "backup"
     file.write_bytes(sample().backup())
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         n1, n2, n3 = cluster.nodes
         token = restore_node(n1, file, *options)["token"]
         for node in (n2, n3):
@@ -459,7 +459,7 @@ def test_edited_values_are_restored_from_a_backup_and_the_log_after_it(tmp_path)
             client.execute(*request)
         return client.execute("KV", "REVISIONS", "long")[0], contents(cluster.addresses)
 
-    with Cluster(tmp_path, size=1, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=PATIENT) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         (node,) = cluster.nodes
@@ -480,7 +480,7 @@ def test_edited_values_are_restored_from_a_backup_and_the_log_after_it(tmp_path)
 
 def test_keys_are_previewed_named_and_copied_to_another_database_or_prefix(tmp_path):
     file = tmp_path / "backup"
-    with Cluster(tmp_path, size=1, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=PATIENT) as cluster:
 
         def copy(*options, code=0):
             return run("restore", file, "--keys", "*", nodes_of(cluster), *options, code=code)
@@ -513,7 +513,7 @@ def test_keys_are_previewed_named_and_copied_to_another_database_or_prefix(tmp_p
 def test_a_user_who_may_write_only_its_own_keys_restores_and_imports_a_large_one(tmp_path):
     file, export, password = (tmp_path / name for name in ("backup", "export", "password"))
     password.write_text("secret\n")
-    with Cluster(tmp_path, size=1, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=PATIENT) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         with client_of(cluster.addresses) as client:
@@ -536,7 +536,7 @@ def test_a_user_who_may_write_only_its_own_keys_restores_and_imports_a_large_one
 def test_a_node_does_not_start_after_a_restore_that_was_killed_while_it_read(tmp_path):
     file = tmp_path / "backup"
     os.mkfifo(file)
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         (node,) = cluster.nodes
         place = f"--set=node.data_dir={node.data_dir}"
         command = ("restore", file, "--config", node.config, place)
@@ -563,7 +563,7 @@ def test_a_node_does_not_start_after_a_restore_that_was_killed_while_it_read(tmp
 
 
 def test_a_flushall_is_undone_from_a_followers_directory_with_a_damaged_identity(tmp_path):
-    with Cluster(tmp_path, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path, overrides=PATIENT) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_for_leader()

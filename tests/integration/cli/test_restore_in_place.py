@@ -18,7 +18,7 @@ from raftkv.errors import IndefiniteError
 from raftkv.migrate import redis_importer, staging
 from raftkv.migrate.staging import execute
 from tests.support.cli.runner import run_command
-from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster, node_environment
+from tests.support.cluster.processes import PATIENT, WAIT_S, RealCluster, node_environment
 from tests.support.cluster.wire import ReplyError, Wire
 from tests.support.releases import RELEASES, check_out
 
@@ -66,7 +66,7 @@ def _in_own_directory(tmp_path, monkeypatch):
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("cluster"), size=1, overrides=LIMITS) as cluster:
+    with RealCluster(tmp_path_factory.mktemp("cluster"), size=1, overrides=LIMITS) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         yield cluster
@@ -646,7 +646,7 @@ def test_a_user_who_lacks_a_permission_fails_and_loses_no_key(cluster, rules, co
 def test_a_cluster_of_0_4_0_is_restored_and_its_backup_is_foreign_to_others(cluster, tmp_path):
     source = check_out(RELEASES["0.4.0"].commit, tmp_path / "source")
     Path("old").mkdir()
-    with Cluster(tmp_path / "old", size=1, overrides=PATIENT) as old:
+    with RealCluster(tmp_path / "old", size=1, overrides=PATIENT) as old:
         old.nodes[0].environment = {"PYTHONPATH": str(source)}
         old.start()
         old.wait_until(lambda: old.nodes[0].status()["level"] == 5, "version 5")

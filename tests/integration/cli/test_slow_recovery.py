@@ -5,7 +5,7 @@ import urllib.request
 
 import pytest
 
-from tests.support.cluster.processes import WAIT_S, Cluster
+from tests.support.cluster.processes import WAIT_S, RealCluster
 
 pytestmark = pytest.mark.slow
 
@@ -40,7 +40,7 @@ def status_of(node, path):
 @pytest.mark.parametrize("ending", ["finishes", "is stopped"])
 def test_a_node_answers_probes_during_recovery(tmp_path, ending):
     (tmp_path / "slow_node.py").write_text(SLOW_NODE)
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         (node,) = cluster.nodes
         node.module = "slow_node"
         node.spawn()

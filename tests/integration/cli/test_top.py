@@ -15,7 +15,7 @@ import pytest
 from raftkv import Client
 from tests.support.cli.runner import run_command
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster, node_environment
+from tests.support.cluster.processes import PATIENT, WAIT_S, RealCluster, node_environment
 from tests.support.cluster.wire import Wire
 from tests.support.programs import require_release
 
@@ -167,7 +167,7 @@ def test_a_node_that_is_down_is_named_and_the_others_are_shown(cluster):
 
 def test_during_an_upgrade_the_old_node_is_named_and_gets_no_new_frame(tmp_path):
     source = require_release("0.2.0", tmp_path / "source")
-    with Cluster(tmp_path / "cluster", size=2, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path / "cluster", size=2, overrides=PATIENT) as cluster:
         new, old = cluster.nodes
         old.environment = {"PYTHONPATH": str(source)}
         cluster.start()

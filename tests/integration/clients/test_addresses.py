@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.processes import Cluster, run_raftkv
+from tests.support.cluster.processes import RealCluster, run_raftkv
 from tests.support.cluster.stalls import wait_for_log
 from tests.support.free_ports import free_port
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 def test_a_node_at_another_address_does_not_lead_until_the_cluster_knows_it(
     tmp_path: Path,
 ) -> None:
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         cluster.start()
         cluster.wait_until_converged()
         third = cluster["n3"]

@@ -12,7 +12,7 @@ import pytest
 from raftkv.errors import ConnectFailedError, NoLeaderError
 from tests.support.client.fixtures import connect as connect
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 
 pytestmark = pytest.mark.slow
 DEADLINE_S = 30.0
@@ -21,7 +21,9 @@ cluster = shared_cluster(started=True)
 
 
 @pytest.mark.parametrize("survivor", ["leader", "follower"])
-def test_without_a_majority(cluster: Cluster, connect: Callable[..., Any], survivor: str) -> None:
+def test_without_a_majority(
+    cluster: RealCluster, connect: Callable[..., Any], survivor: str
+) -> None:
     cluster.heal()
     leader = cluster.wait_for_leader()
     kept = leader if survivor == "leader" else cluster.others(leader)[0]
@@ -51,7 +53,7 @@ def test_without_a_majority(cluster: Cluster, connect: Callable[..., Any], survi
 
 @pytest.mark.parametrize("call", ["get", "set", "lock"])
 def test_a_majority_that_comes_back_is_waited_for(
-    cluster: Cluster, connect: Callable[..., Any], call: str
+    cluster: RealCluster, connect: Callable[..., Any], call: str
 ) -> None:
     cluster.heal()
     leader = cluster.wait_for_leader()

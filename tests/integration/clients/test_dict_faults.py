@@ -14,7 +14,7 @@ import pytest
 
 from raftkv import Client, CommandError, StaleMirrorError
 from raftkv.testing import LocalCluster
-from tests.support.cluster.processes import Cluster, run_raftkv
+from tests.support.cluster.processes import RealCluster, run_raftkv
 from tests.support.programs import require_release
 from tests.support.waiting import wait_until
 
@@ -44,7 +44,7 @@ def test_ten_clients_count_to_2000_through_three_leader_kills(tmp_path):
             results.append(result := mirror.modify("n", lambda n: n + 1, default=0))
             assert mirror["n"] >= result
 
-    with Cluster(tmp_path) as cluster, ThreadPoolExecutor(10) as pool, ExitStack() as stack:
+    with RealCluster(tmp_path) as cluster, ThreadPoolExecutor(10) as pool, ExitStack() as stack:
         cluster.start()
         stack.callback(permits.release, 2000)
         clients = [stack.enter_context(Client(cluster.addresses, deadline_s=60)) for _ in range(10)]
@@ -99,7 +99,7 @@ def test_a_mirror_follows_a_wiped_cluster_and_a_restored_one(tmp_path):
         done = run_raftkv(*arguments, directory=tmp_path)
         assert done.returncode == 0, done.stderr
 
-    with Cluster(tmp_path, size=1) as cluster, Client(cluster.addresses) as client:
+    with RealCluster(tmp_path, size=1) as cluster, Client(cluster.addresses) as client:
         cluster.start()
         (node,) = cluster.nodes
         mirror = client.dict("d").mirror()
@@ -171,7 +171,7 @@ def test_a_write_succeeds_and_the_mirror_raises_if_it_cannot_read_it_back(produc
 
 def test_a_dict_works_on_the_nodes_of_0_3_0(tmp_path):
     source = require_release("0.3.0", tmp_path / "source")
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         cluster.nodes[0].environment = {"PYTHONPATH": str(source)}
         cluster.start()
         with Client(cluster.addresses) as client:
@@ -220,7 +220,7 @@ def test_mirrors_without_a_watch_outlast_an_outage_and_notice_reused_revisions(t
         node.call("HSET", "d", "a", value)
         node.call("ACL", "SETUSER", "u", "on", ">p", "~*", "+@all", "-kv|watch")
 
-    with Cluster(tmp_path, size=1) as cluster, ExitStack() as stack:
+    with RealCluster(tmp_path, size=1) as cluster, ExitStack() as stack:
         (node,) = cluster.nodes
         start_with(1)
         mirror = stack.enter_context(Client(node.client, user="u", password="p")).dict("d").mirror()

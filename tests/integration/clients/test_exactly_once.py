@@ -13,7 +13,7 @@ from redis.retry import Retry
 
 from raftkv import AsyncClient, Client
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import SMALL_LOG, Cluster, ClusterNode
+from tests.support.cluster.processes import SMALL_LOG, ClusterNode, RealCluster
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import ReplyError, Wire, split_address
 
@@ -24,14 +24,14 @@ running = shared_cluster(*STEADY, *SMALL_LOG, "writes.on_follower=proxy")
 
 
 @pytest.fixture
-def cluster(running: Cluster) -> Cluster:
+def cluster(running: RealCluster) -> RealCluster:
     running.heal()
     running.wait_until_settled()
     running.wait_for_leader().call("FLUSHALL")
     return running
 
 
-def test_a_resent_write_gets_its_first_result_from_every_node(cluster: Cluster) -> None:
+def test_a_resent_write_gets_its_first_result_from_every_node(cluster: RealCluster) -> None:
     session = cluster.wait_for_leader().call("KV", "SESSION", "OPEN", "TTL", TTL_MS)
     for node in [*cluster.nodes, *cluster.nodes]:
         assert node.call("KV", "ONCE", session, 1, 1, "INCR", "n") == 1
@@ -46,7 +46,7 @@ def test_a_resent_write_gets_its_first_result_from_every_node(cluster: Cluster) 
 
 
 @pytest.mark.slow
-def test_results_outlive_leaders_snapshots_and_restarts_of_all_nodes(cluster: Cluster) -> None:
+def test_results_outlive_leaders_snapshots_and_restarts_of_all_nodes(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     session = leader.call("KV", "SESSION", "OPEN", "TTL", TTL_MS)
     copies = [("KV", "ONCE", session, number, 1, "INCR", "n") for number in range(1, 30)]
@@ -72,7 +72,7 @@ def test_results_outlive_leaders_snapshots_and_restarts_of_all_nodes(cluster: Cl
 
 
 @pytest.mark.slow
-def test_an_idle_session_expires_on_an_idle_cluster(cluster: Cluster) -> None:
+def test_an_idle_session_expires_on_an_idle_cluster(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     short = leader.call("KV", "SESSION", "OPEN", "TTL", 1000)
     long = leader.call("KV", "SESSION", "OPEN", "TTL", TTL_MS)
@@ -102,7 +102,7 @@ class Once:
 
 
 @pytest.mark.slow
-def test_redis_py_with_retries(cluster: Cluster) -> None:
+def test_redis_py_with_retries(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     asked = next(node for node in cluster.nodes if node is not leader)
     host, port = split_address(asked.client)
@@ -118,7 +118,7 @@ def test_redis_py_with_retries(cluster: Cluster) -> None:
         assert counts == list(range(1, len(counts) + 1))
 
 
-def kill_leader_but(cluster: Cluster, spared: ClusterNode) -> None:
+def kill_leader_but(cluster: RealCluster, spared: ClusterNode) -> None:
     """Kill the leader twice, unless it is one that clients are connected to."""
     for _ in range(2):
         leader = cluster.wait_for_leader()
@@ -130,7 +130,7 @@ def kill_leader_but(cluster: Cluster, spared: ClusterNode) -> None:
 
 
 @pytest.mark.slow
-def test_pipelines_of_our_client_through_kills(cluster: Cluster) -> None:
+def test_pipelines_of_our_client_through_kills(cluster: RealCluster) -> None:
     with Client(cluster.addresses, deadline_s=30) as client:
         stopping = threading.Event()
         rounds = 0
@@ -160,7 +160,7 @@ def test_pipelines_of_our_client_through_kills(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_the_asynchronous_client_through_a_kill(cluster: Cluster) -> None:
+def test_the_asynchronous_client_through_a_kill(cluster: RealCluster) -> None:
     async def work() -> list[int]:
         async with AsyncClient(cluster.addresses, deadline_s=30) as client:
 
@@ -178,7 +178,7 @@ def test_the_asynchronous_client_through_a_kill(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_closed_client_leaves_no_session(cluster: Cluster) -> None:
+def test_a_closed_client_leaves_no_session(cluster: RealCluster) -> None:
     before = cluster.wait_for_leader().call("KV", "SESSION", "LIST")
     with Client(cluster.addresses) as client:
         client.incr("n")
@@ -190,7 +190,7 @@ def test_a_closed_client_leaves_no_session(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_bad_input_disturbs_nobody(cluster: Cluster) -> None:
+def test_bad_input_disturbs_nobody(cluster: RealCluster) -> None:
     node = cluster.wait_for_leader()
     with Wire(node.client) as wire:
         session = wire.call("KV", "SESSION", "OPEN")

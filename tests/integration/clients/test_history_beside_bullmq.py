@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from raftkv.config.schema import Limits
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.wire import Wire
 from tests.support.programs import has_node_package, node_path, report_absence
 from tests.support.repo import ROOT
@@ -27,7 +27,7 @@ def as_map(reply):
 def test_the_history_holds_its_revisions_and_past_reads_agree(tmp_path):
     if not has_node_package("bullmq"):
         report_absence("bullmq")
-    with Cluster(tmp_path, size=1, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=PATIENT) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         (node,) = cluster.nodes

@@ -9,7 +9,7 @@ from raftkv import AsyncClient, Client, ConnectFailedError
 from raftkv.gateway.server import Gateway
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.wire import call
 from tests.support.releases import RELEASES, check_out
 
@@ -27,7 +27,9 @@ def released(tmp_path_factory):
 def nodes(tmp_path_factory, released):
     """The only nodes of three clusters. Each has `cluster_id`, and its name in `app:name`."""
     certificates = tls.make_certificates(tmp_path_factory.mktemp("certificates"))
-    clusters = {name: Cluster(tmp_path_factory.mktemp(name), size=1) for name in ("a", "b", "old")}
+    clusters = {
+        name: RealCluster(tmp_path_factory.mktemp(name), size=1) for name in ("a", "b", "old")
+    }
     with clusters["a"], clusters["b"], clusters["old"]:
         clusters["old"]["n1"].environment = released
         for name, cluster in clusters.items():
@@ -117,7 +119,7 @@ def test_the_gateway_relays_only_to_its_cluster_and_does_not_guess(nodes):
 
 
 def test_a_half_finished_upgrade_is_one_cluster_with_a_warning(tmp_path, released):
-    with Cluster(tmp_path, size=2) as cluster:
+    with RealCluster(tmp_path, size=2) as cluster:
         cluster["n2"].environment = released
         cluster.start()
         cluster.wait_until_converged()

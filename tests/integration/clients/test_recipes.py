@@ -12,27 +12,27 @@ import redis
 import redis.cluster
 
 from raftkv import Client, LeaseLostError, RequestError
-from tests.support.cluster.processes import Cluster, run_raftkv
+from tests.support.cluster.processes import RealCluster, run_raftkv
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def cluster(running: Cluster) -> Cluster:
+def cluster(running: RealCluster) -> RealCluster:
     running.heal()
     running.wait_until_settled()
     return running
 
 
 @pytest.fixture
-def client(cluster: Cluster) -> Iterator[Client[bytes]]:
+def client(cluster: RealCluster) -> Iterator[Client[bytes]]:
     with Client(cluster.addresses) as made:
         made.flushall()
         yield made
 
 
 def test_a_change_of_the_leader_shortens_no_lease_and_lengthens_it_by_the_gap(
-    client: Client[bytes], cluster: Cluster
+    client: Client[bytes], cluster: RealCluster
 ) -> None:
     ttl_s = 3.0
     asked_s = time.monotonic()
@@ -56,7 +56,7 @@ def test_a_change_of_the_leader_shortens_no_lease_and_lengthens_it_by_the_gap(
 
 
 def test_locks_exclude_each_other_while_leaders_die(
-    client: Client[bytes], cluster: Cluster
+    client: Client[bytes], cluster: RealCluster
 ) -> None:
     tokens: list[int] = []
     overlaps: list[bool] = []
@@ -91,7 +91,7 @@ def test_locks_exclude_each_other_while_leaders_die(
 
 
 def test_the_command_line_runs_a_command_under_a_lock(
-    client: Client[bytes], cluster: Cluster
+    client: Client[bytes], cluster: RealCluster
 ) -> None:
     nodes = ("--nodes", ",".join(cluster.addresses))
     directory = cluster.nodes[0].log.parent
@@ -116,7 +116,7 @@ def test_the_command_line_runs_a_command_under_a_lock(
         assert run_raftkv("lease", *words, *nodes, directory=directory).stdout == told
 
 
-def test_the_lock_of_redis_cluster(cluster: Cluster, client: Client[bytes]) -> None:
+def test_the_lock_of_redis_cluster(cluster: RealCluster, client: Client[bytes]) -> None:
     nodes = [redis.cluster.ClusterNode(*one.client.split(":")) for one in cluster.nodes]
     theirs = redis.RedisCluster(startup_nodes=nodes)
     try:

@@ -19,7 +19,7 @@ from redis.backoff import NoBackoff
 from redis.cluster import RedisCluster
 from redis.retry import Retry
 
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.redis_py import startup_nodes
 from tests.support.cluster.wire import split_address
 
@@ -32,7 +32,7 @@ BRIDGE_LIMIT_S = 20.0
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_redis_py(cluster: Cluster, protocol: int) -> None:
+def test_redis_py(cluster: RealCluster, protocol: int) -> None:
     leader = cluster.wait_for_leader()
     host, number = split_address(leader.client)
     with redis.Redis(host, number, protocol=protocol) as client:
@@ -60,7 +60,7 @@ def test_redis_py(cluster: Cluster, protocol: int) -> None:
 
 
 def bridge(
-    cluster: Cluster, increment: Callable[[], int], errors: tuple[type[Exception], ...]
+    cluster: RealCluster, increment: Callable[[], int], errors: tuple[type[Exception], ...]
 ) -> None:
     """Count with a client while the leader is killed; it must find the next one by itself.
 
@@ -94,7 +94,7 @@ def bridge(
     leader.start()
 
 
-def test_redis_cluster_goes_through_the_death_of_a_leader(cluster: Cluster) -> None:
+def test_redis_cluster_goes_through_the_death_of_a_leader(cluster: RealCluster) -> None:
     client = RedisCluster(
         startup_nodes=startup_nodes(cluster),
         socket_timeout=5,
@@ -109,7 +109,7 @@ def test_redis_cluster_goes_through_the_death_of_a_leader(cluster: Cluster) -> N
         client.close()
 
 
-def test_redis_cluster_with_its_own_retries_finds_the_next_leader(cluster: Cluster) -> None:
+def test_redis_cluster_with_its_own_retries_finds_the_next_leader(cluster: RealCluster) -> None:
     """SET may be sent twice without harm; how many errors are shown is the client's affair."""
     client = RedisCluster(startup_nodes=startup_nodes(cluster), socket_timeout=5)
     leader = cluster.wait_for_leader()
@@ -129,7 +129,7 @@ def test_redis_cluster_with_its_own_retries_finds_the_next_leader(cluster: Clust
         client.close()
 
 
-def test_redis_py_sentinel_finds_the_next_leader(cluster: Cluster) -> None:
+def test_redis_py_sentinel_finds_the_next_leader(cluster: RealCluster) -> None:
     sentinel = redis.sentinel.Sentinel(
         [split_address(address) for address in cluster.addresses], socket_timeout=5
     )
@@ -146,7 +146,7 @@ def test_redis_py_sentinel_finds_the_next_leader(cluster: Cluster) -> None:
             one.close()
 
 
-def test_redis_py_asyncio(cluster: Cluster) -> None:
+def test_redis_py_asyncio(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
 
     async def work() -> None:
@@ -161,7 +161,7 @@ def test_redis_py_asyncio(cluster: Cluster) -> None:
     asyncio.run(work())
 
 
-def test_redis_py_asyncio_cluster_finds_the_next_leader(cluster: Cluster) -> None:
+def test_redis_py_asyncio_cluster_finds_the_next_leader(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
 
     async def work() -> None:

@@ -19,7 +19,7 @@ from redis.cluster import RedisCluster
 
 from tests.support.cases import rest_long
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
+from tests.support.cluster.processes import PATIENT, ClusterNode, RealCluster
 from tests.support.cluster.redis_py import startup_nodes
 
 pytestmark = pytest.mark.slow
@@ -66,7 +66,7 @@ def watch_tool(*arguments: str, until: str) -> str:
 
 
 def test_redis_cli_follows_with_c_and_shows_the_redirect_without(
-    cluster: Cluster, redis_cli: str
+    cluster: RealCluster, redis_cli: str
 ) -> None:
     leader = cluster.wait_for_leader()
     follower, other = cluster.others(leader)
@@ -77,7 +77,9 @@ def test_redis_cli_follows_with_c_and_shows_the_redirect_without(
     assert run_tool(redis_cli, "-3", "-p", port(leader), "GET", "greeting") == "hello"
 
 
-def test_redis_cli_reads_commands_from_a_pipe_and_scans(cluster: Cluster, redis_cli: str) -> None:
+def test_redis_cli_reads_commands_from_a_pipe_and_scans(
+    cluster: RealCluster, redis_cli: str
+) -> None:
     leader = cluster.wait_for_leader()
     commands = "".join(f"SET piped:{number} {number}\n" for number in range(200))
     answers = run_tool(redis_cli, "-p", port(leader), text=commands).split()
@@ -90,7 +92,7 @@ def test_redis_cli_reads_commands_from_a_pipe_and_scans(cluster: Cluster, redis_
     )  # fmt: skip
 
 
-def test_redis_cli_finds_a_whole_cluster(cluster: Cluster, redis_cli: str) -> None:
+def test_redis_cli_finds_a_whole_cluster(cluster: RealCluster, redis_cli: str) -> None:
     for node in cluster.nodes:
         assert "cluster_state:ok" in run_tool(redis_cli, "-p", port(node), "CLUSTER", "INFO")
     leader = cluster.wait_for_leader()
@@ -100,7 +102,7 @@ def test_redis_cli_finds_a_whole_cluster(cluster: Cluster, redis_cli: str) -> No
 
 
 @pytest.fixture
-def one_of_each(cluster: Cluster) -> ClusterNode:
+def one_of_each(cluster: RealCluster) -> ClusterNode:
     """The leader, with one key of each type and a big one among them."""
     leader = cluster.wait_for_leader()
     leader.call("FLUSHALL")
@@ -137,7 +139,7 @@ def test_redis_cli_says_that_hot_keys_are_not_counted(
     assert "An LFU maxmemory policy is not selected" in result.stderr
 
 
-def test_redis_cli_shows_statistics_of_any_node(cluster: Cluster, redis_cli: str) -> None:
+def test_redis_cli_shows_statistics_of_any_node(cluster: RealCluster, redis_cli: str) -> None:
     row = r"\n\d+ +[\d.]+M +\d+ +0 +\d+ \(\+\d+\) +\d+ +\r"
     for node in cluster.nodes:
         shown = watch_tool(
@@ -146,7 +148,7 @@ def test_redis_cli_shows_statistics_of_any_node(cluster: Cluster, redis_cli: str
         assert "keys       mem      clients" in shown
 
 
-def test_redis_cli_measures_latency(cluster: Cluster, redis_cli: str) -> None:
+def test_redis_cli_measures_latency(cluster: RealCluster, redis_cli: str) -> None:
     leader = port(cluster.wait_for_leader())
     least, most, mean, samples = run_tool(redis_cli, "-p", leader, "--latency").split()
     assert int(least) <= float(mean) <= int(most)
@@ -158,13 +160,13 @@ def test_redis_cli_measures_latency(cluster: Cluster, redis_cli: str) -> None:
     watch_tool(redis_cli, "-p", leader, "--latency-dist", "-i", "1", until="From 0 to 100%")
 
 
-def test_redis_cli_repeats_a_command(cluster: Cluster, redis_cli: str) -> None:
+def test_redis_cli_repeats_a_command(cluster: RealCluster, redis_cli: str) -> None:
     leader = port(cluster.wait_for_leader())
     run_tool(redis_cli, "-p", leader, "DEL", "repeated")
     assert run_tool(redis_cli, "-p", leader, "-r", "3", "INCR", "repeated").split() == list("123")
 
 
-def test_redis_cli_checks_a_whole_cluster(cluster: Cluster, redis_cli: str) -> None:
+def test_redis_cli_checks_a_whole_cluster(cluster: RealCluster, redis_cli: str) -> None:
     for node in cluster.nodes:
         shown = run_tool(redis_cli, "--cluster", "check", node.client)
         assert "All 16384 slots covered." in shown
@@ -183,7 +185,7 @@ def requests_a_second(output: str) -> dict[str, float]:
 
 @pytest.mark.parametrize("depth", rest_long(["1", "16"]))
 def test_redis_benchmark_runs_to_the_end_against_the_leader(
-    cluster: Cluster, redis_benchmark: str, depth: str
+    cluster: RealCluster, redis_benchmark: str, depth: str
 ) -> None:
     leader = cluster.wait_for_leader()
     output = run_tool(
@@ -207,7 +209,7 @@ DEFAULT_TESTS = (
 
 @pytest.mark.parametrize("depth", rest_long(["16", "1"]))
 def test_redis_benchmark_does_its_whole_list(
-    cluster: Cluster, redis_benchmark: str, depth: str
+    cluster: RealCluster, redis_benchmark: str, depth: str
 ) -> None:
     leader = cluster.wait_for_leader()
     output = run_tool(
@@ -219,7 +221,7 @@ def test_redis_benchmark_does_its_whole_list(
 
 
 def test_redis_benchmark_wants_more_than_one_shard_of_a_cluster(
-    cluster: Cluster, redis_benchmark: str
+    cluster: RealCluster, redis_benchmark: str
 ) -> None:
     result = subprocess.run(
         [redis_benchmark, "-p", port(cluster.nodes[0]), "--cluster", "-n", "10", "-t", "set"],
@@ -228,7 +230,7 @@ def test_redis_benchmark_wants_more_than_one_shard_of_a_cluster(
     assert "Invalid cluster: 1 node(s)." in result.stdout + result.stderr
 
 
-def test_redis_benchmark_runs_through_a_proxy(cluster: Cluster, redis_benchmark: str) -> None:
+def test_redis_benchmark_runs_through_a_proxy(cluster: RealCluster, redis_benchmark: str) -> None:
     follower = cluster.followers()[0]
     follower.stop()
     follower.start("writes.on_follower=proxy")
@@ -243,7 +245,9 @@ def test_redis_benchmark_runs_through_a_proxy(cluster: Cluster, redis_benchmark:
 # ---------------------------------------------------------------- side by side
 
 
-def test_two_clients_of_different_kinds_see_each_other(cluster: Cluster, redis_cli: str) -> None:
+def test_two_clients_of_different_kinds_see_each_other(
+    cluster: RealCluster, redis_cli: str
+) -> None:
     leader = cluster.wait_for_leader()
     client = RedisCluster(startup_nodes=startup_nodes(cluster))
     seen: list[str] = []

@@ -10,7 +10,7 @@ import time
 import pytest
 
 from raftkv.kv.algorithms.hash_slots import key_slot
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.proxied import proxied
 from tests.support.cluster.stalls import wait_until_linked
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
@@ -23,7 +23,7 @@ PATIENCE_S = 3.9
 
 
 @pytest.mark.slow
-def test_a_follower_redirects_writes_and_reads_to_the_leader(steady: Cluster) -> None:
+def test_a_follower_redirects_writes_and_reads_to_the_leader(steady: RealCluster) -> None:
     leader = steady.wait_until_settled()
     assert leader.call("SET", "greeting", "hello") == b"OK"
     for follower in steady.others(leader):
@@ -39,7 +39,7 @@ def test_a_follower_redirects_writes_and_reads_to_the_leader(steady: Cluster) ->
 
 
 @pytest.mark.slow
-def test_a_proxied_connection_works_on_every_node_in_the_order_sent(steady: Cluster) -> None:
+def test_a_proxied_connection_works_on_every_node_in_the_order_sent(steady: RealCluster) -> None:
     for node in steady.nodes:
         with proxied(node) as wire:
             key = f"proxy {node.id}"
@@ -52,7 +52,7 @@ def test_a_proxied_connection_works_on_every_node_in_the_order_sent(steady: Clus
 
 
 @pytest.mark.slow
-def test_every_node_sees_a_write_as_soon_as_it_is_acknowledged(steady: Cluster) -> None:
+def test_every_node_sees_a_write_as_soon_as_it_is_acknowledged(steady: RealCluster) -> None:
     wires = [proxied(node) for node in steady.nodes]
     for number in range(150):
         writer, reader = wires[number % 3], wires[(number + 1) % 3]
@@ -63,7 +63,7 @@ def test_every_node_sees_a_write_as_soon_as_it_is_acknowledged(steady: Cluster) 
 
 
 @pytest.mark.slow
-def test_a_node_can_be_told_to_proxy_by_its_config(steady: Cluster) -> None:
+def test_a_node_can_be_told_to_proxy_by_its_config(steady: RealCluster) -> None:
     follower = steady.followers()[0]
     follower.stop()
     follower.start("writes.on_follower=proxy")
@@ -75,7 +75,7 @@ def test_a_node_can_be_told_to_proxy_by_its_config(steady: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_readonly_and_stale_reads_are_served_by_the_follower_itself(steady: Cluster) -> None:
+def test_readonly_and_stale_reads_are_served_by_the_follower_itself(steady: RealCluster) -> None:
     leader = steady.wait_until_settled()
     leader.call("SET", "near", "by")
     steady.wait_until_converged()
@@ -93,7 +93,7 @@ def test_readonly_and_stale_reads_are_served_by_the_follower_itself(steady: Clus
 
 @pytest.mark.slow
 def test_requests_held_while_nobody_leads_are_answered_by_the_next_leader(
-    cluster: Cluster,
+    cluster: RealCluster,
 ) -> None:
     leader = cluster.wait_until_settled()
     proxy, redirect = cluster.others(leader)
@@ -113,7 +113,7 @@ def test_requests_held_while_nobody_leads_are_answered_by_the_next_leader(
 
 
 @pytest.mark.slow
-def test_without_a_majority_every_request_is_answered_in_time(cluster: Cluster) -> None:
+def test_without_a_majority_every_request_is_answered_in_time(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     survivor, other = cluster.others(leader)
     leader.kill()
@@ -149,7 +149,7 @@ def test_without_a_majority_every_request_is_answered_in_time(cluster: Cluster) 
     assert cluster.wait_for_leader().call("GET", "dropped") is None
 
 
-def test_a_leader_without_followers_answers_in_time_and_never_wrongly(cluster: Cluster) -> None:
+def test_a_leader_without_followers_answers_in_time_and_never_wrongly(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     assert leader.call("SET", "alone", "before") == b"OK"
     followers = cluster.others(leader)
@@ -176,7 +176,7 @@ def test_a_leader_without_followers_answers_in_time_and_never_wrongly(cluster: C
 
 
 @pytest.mark.slow
-def test_a_leader_that_was_frozen_steps_down_and_serves_nothing_old(cluster: Cluster) -> None:
+def test_a_leader_that_was_frozen_steps_down_and_serves_nothing_old(cluster: RealCluster) -> None:
     old = cluster.wait_for_leader()
     assert old.call("SET", "frozen", "old") == b"OK"
     idle, asking = Wire(old.client), Wire(old.client)
@@ -250,7 +250,9 @@ class Counting:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("dies", [True, False])
-def test_plain_clients_notice_a_lost_leader_by_a_pause_only(cluster: Cluster, dies: bool) -> None:
+def test_plain_clients_notice_a_lost_leader_by_a_pause_only(
+    cluster: RealCluster, dies: bool
+) -> None:
     """Also those of the leader itself: each write counts once, and none ends with an error."""
     old = cluster.wait_until_settled()
     clients = Counting(cluster.others(old) if dies else cluster.nodes, f"dies={dies}")
@@ -271,7 +273,7 @@ def test_plain_clients_notice_a_lost_leader_by_a_pause_only(cluster: Cluster, di
 
 
 @pytest.mark.slow
-def test_pipelines_through_a_change_of_leader_are_answered_or_closed(cluster: Cluster) -> None:
+def test_pipelines_through_a_change_of_leader_are_answered_or_closed(cluster: RealCluster) -> None:
     """Every client gets an answer for each request or the end of its connection."""
     leader = cluster.wait_for_leader()
     outcomes: list[str] = []
@@ -309,7 +311,7 @@ def test_pipelines_through_a_change_of_leader_are_answered_or_closed(cluster: Cl
 
 
 @pytest.mark.slow
-def test_info_and_role_tell_the_same_story_on_every_node(steady: Cluster) -> None:
+def test_info_and_role_tell_the_same_story_on_every_node(steady: RealCluster) -> None:
     wait_until_linked(steady)
     leader = steady.wait_for_leader()
     for node in steady.nodes:
@@ -329,7 +331,7 @@ def test_info_and_role_tell_the_same_story_on_every_node(steady: Cluster) -> Non
 
 
 @pytest.mark.slow
-def test_a_client_that_is_gone_leaves_nothing_behind(steady: Cluster) -> None:
+def test_a_client_that_is_gone_leaves_nothing_behind(steady: RealCluster) -> None:
     leader = steady.wait_for_leader()
     steady.wait_until(lambda: _clients(leader) == 1, "only the one who asks is there")
     with contextlib.ExitStack() as stack:

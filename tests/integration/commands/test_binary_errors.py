@@ -6,7 +6,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.errors import CommandError
-from tests.support.cluster.processes import PATIENT, Cluster, run_raftkv
+from tests.support.cluster.processes import PATIENT, RealCluster, run_raftkv
 from tests.support.cluster.wire import Wire
 from tests.support.programs import require_release
 
@@ -39,7 +39,7 @@ def check_replies(node):
 
 
 def test_every_node_answers_nogroup_and_replays_the_entries(tmp_path):
-    with Cluster(tmp_path, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path, overrides=PATIENT) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_until_settled()
@@ -59,7 +59,7 @@ def test_every_node_answers_nogroup_and_replays_the_entries(tmp_path):
 def test_a_cluster_of_0_2_0_that_such_an_entry_stopped_starts_with_all_its_data(tmp_path):
     source = require_release("0.2.0", tmp_path / "source")
     values = {f"key:{number}": f"value:{number}" for number in range(100)}
-    with Cluster(tmp_path / "cluster", overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path / "cluster", overrides=PATIENT) as cluster:
         for node in cluster.nodes:
             node.environment = {"PYTHONPATH": str(source)}
         cluster.start()

@@ -17,7 +17,7 @@ import redis.asyncio
 from raftkv import AsyncClient, Client, DefiniteError, IndefiniteError
 from tests.support.chaos.retries import ask_leader
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.proxied import proxied, proxied_redis
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import Wire
@@ -30,7 +30,7 @@ running = shared_cluster(*STEADY)
 
 
 @pytest.fixture
-def cluster(running: Cluster) -> Cluster:
+def cluster(running: RealCluster) -> RealCluster:
     running.heal()
     running.wait_until_settled()
     running.wait_for_leader().call("FLUSHALL")
@@ -38,14 +38,14 @@ def cluster(running: Cluster) -> Cluster:
 
 
 @pytest.fixture
-def quick(tmp_path: Path) -> Iterator[Cluster]:
+def quick(tmp_path: Path) -> Iterator[RealCluster]:
     """A cluster with quick elections, for a test that does not mind one more."""
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         cluster.start()
         yield cluster
 
 
-def wait_until_blocked(cluster: Cluster, count: int) -> None:
+def wait_until_blocked(cluster: RealCluster, count: int) -> None:
     """Wait until so many clients wait on the leader."""
 
     def blocked() -> bool:
@@ -55,7 +55,7 @@ def wait_until_blocked(cluster: Cluster, count: int) -> None:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_redis_py_on_every_node(cluster: Cluster, protocol: int) -> None:
+def test_redis_py_on_every_node(cluster: RealCluster, protocol: int) -> None:
     with ThreadPoolExecutor() as pool:
         for node in cluster.nodes:
             with (
@@ -82,7 +82,7 @@ def test_redis_py_on_every_node(cluster: Cluster, protocol: int) -> None:
                     client.blpop("text", 1)
 
 
-def test_a_wait_is_longer_than_the_deadline_of_requests(cluster: Cluster) -> None:
+def test_a_wait_is_longer_than_the_deadline_of_requests(cluster: RealCluster) -> None:
     follower = cluster.others(cluster.wait_for_leader())[0]
     for node in (cluster.wait_for_leader(), follower):
         with proxied(node) as wire:
@@ -92,7 +92,7 @@ def test_a_wait_is_longer_than_the_deadline_of_requests(cluster: Cluster) -> Non
             assert time.monotonic() - started >= 4.999
 
 
-def test_the_asyncio_client_of_redis_py_waits_while_others_work(cluster: Cluster) -> None:
+def test_the_asyncio_client_of_redis_py_waits_while_others_work(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
 
     async def work() -> None:
@@ -107,7 +107,7 @@ def test_the_asyncio_client_of_redis_py_waits_while_others_work(cluster: Cluster
     asyncio.run(asyncio.wait_for(work(), WORK_LIMIT_S))
 
 
-def test_a_client_that_goes_while_it_waits_takes_nothing(cluster: Cluster) -> None:
+def test_a_client_that_goes_while_it_waits_takes_nothing(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     for node in (leader, cluster.others(leader)[0]):
         with proxied(node) as wire:
@@ -118,7 +118,7 @@ def test_a_client_that_goes_while_it_waits_takes_nothing(cluster: Cluster) -> No
         assert leader.call("LPOP", "l") == b"x"
 
 
-def test_our_clients_wait_on_when_leadership_is_handed_over(cluster: Cluster) -> None:
+def test_our_clients_wait_on_when_leadership_is_handed_over(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     with Client(cluster.addresses) as client, ThreadPoolExecutor() as pool:
         popped = pool.submit(client.blpop, "l", timeout_s=30)
@@ -145,7 +145,7 @@ def test_our_clients_wait_on_when_leadership_is_handed_over(cluster: Cluster) ->
     asyncio.run(asyncio.wait_for(work(), WORK_LIMIT_S))
 
 
-def test_a_killed_leader_ends_the_waits_of_its_clients(cluster: Cluster) -> None:
+def test_a_killed_leader_ends_the_waits_of_its_clients(cluster: RealCluster) -> None:
     """Nobody hangs: a client loses its connection, as when its Redis dies, also a proxied one."""
     leader = cluster.wait_for_leader()
     follower = cluster.others(leader)[0]
@@ -160,7 +160,7 @@ def test_a_killed_leader_ends_the_waits_of_its_clients(cluster: Cluster) -> None
     leader.start()
 
 
-def test_a_queue_through_kills_hands_out_nothing_twice(quick: Cluster) -> None:
+def test_a_queue_through_kills_hands_out_nothing_twice(quick: RealCluster) -> None:
     """What was pushed is popped once, or still there; an unknown pop may cost one element."""
     stop = threading.Event()
     pushed: list[bytes] = []

@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.proxied import proxied
 from tests.support.waiting import wait_until
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def cluster(tmp_path):
     overrides = ("limits.maxmemory=8mb", 'caches=[{db = 0, prefix = "c:", size = "1gb"}]')
-    with Cluster(tmp_path, overrides=overrides) as cluster:
+    with RealCluster(tmp_path, overrides=overrides) as cluster:
         cluster.start()
         wait_until(lambda: all(node.call("RAFT", "CACHES") for node in cluster.nodes))
         yield cluster

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from raftkv import Client
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.stalls import STEADY
 
 pytestmark = pytest.mark.slow
 
 
 def test_every_node_serves_each_version_after_a_restart(tmp_path):
-    with Cluster(tmp_path, overrides=STEADY) as cluster:
+    with RealCluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         cluster.wait_until_settled()
         cluster.wait_until_upgraded()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.wire import Wire, encode
 
 KEYS = 200_000
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_memory_comes_back_after_a_flush(tmp_path: Path) -> None:
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         cluster.start()
         (node,) = cluster.nodes
         node.call("CONFIG", "SET", "slowlog-log-slower-than", 1)

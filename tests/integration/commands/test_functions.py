@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import split_address
 
@@ -22,7 +22,7 @@ redis.register_function{function_name='taken', flags={'no-writes'},
 
 @pytest.mark.slow
 def test_functions_stay_through_the_loss_of_a_leader_and_of_all_nodes(tmp_path: Path) -> None:
-    with Cluster(tmp_path, overrides=(*STEADY, "writes.on_follower=proxy")) as cluster:
+    with RealCluster(tmp_path, overrides=(*STEADY, "writes.on_follower=proxy")) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_for_leader()

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.stalls import STEADY
 
 
 @pytest.mark.slow
 def test_fields_expire_while_nobody_writes(tmp_path: Path) -> None:
-    with Cluster(tmp_path, overrides=STEADY) as cluster:
+    with RealCluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         leader = cluster.wait_for_leader()
         assert leader.call("HSET", "h", "a", "1", "b", "2") == 2

@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import split_address
 
@@ -18,9 +18,9 @@ LIMIT = 20_000
 
 
 @pytest.fixture
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
     directory = tmp_path_factory.mktemp("memory")
-    with Cluster(directory, overrides=(*STEADY, f"limits.maxmemory={LIMIT}")) as cluster:
+    with RealCluster(directory, overrides=(*STEADY, f"limits.maxmemory={LIMIT}")) as cluster:
         cluster.start()
         yield cluster
 
@@ -30,14 +30,14 @@ def connected(node: ClusterNode) -> redis.Redis:
     return redis.Redis(host, port, retry=None)
 
 
-def wait_for_limit(cluster: Cluster, bytes_max: int) -> None:
+def wait_for_limit(cluster: RealCluster, bytes_max: int) -> None:
     def is_in_force() -> bool:
         return all(node.info("memory")["maxmemory"] == str(bytes_max) for node in cluster.running)
 
     cluster.wait_until(is_in_force, f"a limit of {bytes_max} on every node")
 
 
-def fill(cluster: Cluster) -> int:
+def fill(cluster: RealCluster) -> int:
     """Write until the limit is met; return how many keys it took."""
     with connected(cluster.wait_for_leader()) as client:
         for number in range(1000):
@@ -49,7 +49,7 @@ def fill(cluster: Cluster) -> int:
     raise AssertionError("nothing was refused")
 
 
-def test_every_node_has_the_limit_of_the_leader(cluster: Cluster) -> None:
+def test_every_node_has_the_limit_of_the_leader(cluster: RealCluster) -> None:
     wait_for_limit(cluster, LIMIT)
     count = fill(cluster)
     assert count == LIMIT // (290 + 100 + 6) + 1
@@ -83,7 +83,7 @@ def test_every_node_has_the_limit_of_the_leader(cluster: Cluster) -> None:
     cluster.check_hashes()
 
 
-def test_a_limit_set_at_run_time_outlasts_restarts_and_files(cluster: Cluster) -> None:
+def test_a_limit_set_at_run_time_outlasts_restarts_and_files(cluster: RealCluster) -> None:
     cluster.wait_until_upgraded()
     wait_for_limit(cluster, LIMIT)
     fill(cluster)

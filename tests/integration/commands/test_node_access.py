@@ -6,7 +6,7 @@ import pytest
 import redis
 
 from raftkv.deploy.cluster_files import RoleCounts
-from tests.support.cluster.processes import Cluster, run_raftkv
+from tests.support.cluster.processes import RealCluster, run_raftkv
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import split_address
 
@@ -23,7 +23,7 @@ def connect(node):
 
 
 def test_all_nodes_agree_after_transactions_and_scripts_that_ask_about_a_node(tmp_path):
-    with Cluster(tmp_path, overrides=PROXY) as cluster:
+    with RealCluster(tmp_path, overrides=PROXY) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         follower = cluster.others(cluster.wait_until_settled())[0]
@@ -45,7 +45,7 @@ def test_all_nodes_agree_after_transactions_and_scripts_that_ask_about_a_node(tm
 
 
 def test_a_leader_without_lupa_warns_and_hands_over(tmp_path):
-    with Cluster(tmp_path, overrides=STEADY, roles=RoleCounts(0, 1)) as cluster:
+    with RealCluster(tmp_path, overrides=STEADY, roles=RoleCounts(0, 1)) as cluster:
         lacking, able, witness = cluster.nodes
         lacking.hide_lua()
         witness.hide_lua()
@@ -64,7 +64,7 @@ def test_a_leader_without_lupa_warns_and_hands_over(tmp_path):
 
 
 def test_a_node_without_lupa_refuses_scripts_and_keeps_running(tmp_path):
-    with Cluster(tmp_path, size=1, overrides=STEADY) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=STEADY) as cluster:
         (node,) = cluster.nodes
         node.hide_lua()
         cluster.start()

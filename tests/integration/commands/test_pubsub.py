@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.stalls import STEADY, wait_until_linked
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
 
@@ -20,7 +20,7 @@ OVERRIDES = (*STEADY, "limits.push_buffer_bytes_max=262144")
 running = shared_cluster(*OVERRIDES)
 
 
-def test_what_is_published_anywhere_is_heard_everywhere_in_order(cluster: Cluster) -> None:
+def test_what_is_published_anywhere_is_heard_everywhere_in_order(cluster: RealCluster) -> None:
     cluster.wait_until_settled()
     cluster.wait_until_upgraded()
     wait_until_linked(cluster)
@@ -46,7 +46,7 @@ def test_what_is_published_anywhere_is_heard_everywhere_in_order(cluster: Cluste
         wire.close()
 
 
-def test_redis_py_listens_to_patterns_beside_keys(cluster: Cluster) -> None:
+def test_redis_py_listens_to_patterns_beside_keys(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     other = cluster.others(leader)[0]
     host, port = split_address(leader.client)
@@ -74,7 +74,9 @@ def test_redis_py_listens_to_patterns_beside_keys(cluster: Cluster) -> None:
     call.close()
 
 
-def test_a_subscriber_that_does_not_read_is_told_and_costs_nobody_else(cluster: Cluster) -> None:
+def test_a_subscriber_that_does_not_read_is_told_and_costs_nobody_else(
+    cluster: RealCluster,
+) -> None:
     leader = cluster.wait_until_settled()
     with (
         Wire(leader.client) as slow,
@@ -101,7 +103,7 @@ def test_a_subscriber_that_does_not_read_is_told_and_costs_nobody_else(cluster: 
         assert publisher.call("SET", "k", "v") == b"OK"
 
 
-def test_subscribers_of_the_others_hear_of_the_new_leader(cluster: Cluster) -> None:
+def test_subscribers_of_the_others_hear_of_the_new_leader(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     others = cluster.others(leader)
     listeners = [Wire(node.client) for node in others]

@@ -6,14 +6,14 @@ import pytest
 
 from raftkv import Client, RequestError
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
+from tests.support.cluster.processes import PATIENT, ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
 
 running = shared_cluster(*PATIENT)
 
 
 @pytest.mark.slow
-def test_a_leased_read_sees_what_was_acknowledged(cluster: Cluster) -> None:
+def test_a_leased_read_sees_what_was_acknowledged(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     with Wire(leader.client) as wire, Wire(leader.client) as other:
         assert wire.call("RAFT", "READS", "lease") == b"OK"
@@ -22,7 +22,7 @@ def test_a_leased_read_sees_what_was_acknowledged(cluster: Cluster) -> None:
             assert wire.call("GET", "newest") == str(number).encode()
 
 
-def test_every_node_reports_its_staleness_and_serves_bounded_reads(cluster: Cluster) -> None:
+def test_every_node_reports_its_staleness_and_serves_bounded_reads(cluster: RealCluster) -> None:
     cluster.wait_until_settled()
 
     def known(node: ClusterNode) -> bool:
@@ -38,7 +38,7 @@ def test_every_node_reports_its_staleness_and_serves_bounded_reads(cluster: Clus
 
 
 @pytest.mark.slow
-def test_a_store_grows_old_when_its_node_is_alone(cluster: Cluster) -> None:
+def test_a_store_grows_old_when_its_node_is_alone(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     alone, *others = cluster.followers()
     for node in (leader, *others):
@@ -55,7 +55,7 @@ def test_a_store_grows_old_when_its_node_is_alone(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_token_makes_a_write_visible_on_every_node(cluster: Cluster) -> None:
+def test_a_token_makes_a_write_visible_on_every_node(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     with Wire(leader.client) as writer:
         readers = [Wire(node.client) for node in cluster.nodes]
@@ -72,7 +72,7 @@ def test_a_token_makes_a_write_visible_on_every_node(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_follower_answers_linearizable_reads_itself(cluster: Cluster) -> None:
+def test_a_follower_answers_linearizable_reads_itself(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     follower = cluster.followers()[0]
     with Wire(leader.client) as writer, Wire(follower.client) as reader:
@@ -85,7 +85,7 @@ def test_a_follower_answers_linearizable_reads_itself(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_session_reads_its_own_writes_from_any_node(cluster: Cluster) -> None:
+def test_a_session_reads_its_own_writes_from_any_node(cluster: RealCluster) -> None:
     cluster.wait_until_settled()
     with Client(cluster.addresses) as client:
         session = client.session()
@@ -101,7 +101,7 @@ def test_reads_of_the_client_are_never_weaker_than_asked_for(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
     overrides = ("reads.level=stale",)
-    with Cluster(tmp_path_factory.mktemp("weak"), overrides=overrides) as cluster:
+    with RealCluster(tmp_path_factory.mktemp("weak"), overrides=overrides) as cluster:
         cluster.start()
         leader = cluster.wait_until_settled()
         with Client([node.client for node in cluster.nodes], deadline_s=3) as client:

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.errors import RaftKvError
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 
 JOBS = 300
 CONSUMERS = 3
@@ -46,7 +46,7 @@ class Consumer(threading.Thread):
 @pytest.mark.slow
 def test_no_job_is_lost_with_the_leader(tmp_path: Path) -> None:
     done: set[bytes] = set()
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         with Client(cluster.addresses, deadline_s=30) as client:

@@ -13,7 +13,7 @@ import redis.asyncio
 
 from raftkv import Client, DefiniteError, IndefiniteError, Transaction
 from raftkv.kv.algorithms.hash_slots import key_slot
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.proxied import proxied, proxied_redis
 from tests.support.cluster.wire import ReplyError, Wire
 
@@ -22,7 +22,7 @@ WORK_LIMIT_S = 60.0
 
 
 @pytest.fixture
-def cluster(running: Cluster) -> Cluster:
+def cluster(running: RealCluster) -> RealCluster:
     running.heal()
     running.wait_until_settled()
     return running
@@ -30,7 +30,7 @@ def cluster(running: Cluster) -> Cluster:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_pipelines_of_redis_py_on_every_node(steady: Cluster, protocol: int) -> None:
+def test_pipelines_of_redis_py_on_every_node(steady: RealCluster, protocol: int) -> None:
     for node in steady.nodes:
         with proxied_redis(node, protocol=protocol) as client:
             client.delete("n", "h")
@@ -50,7 +50,7 @@ def test_pipelines_of_redis_py_on_every_node(steady: Cluster, protocol: int) -> 
 
 
 @pytest.mark.slow
-def test_watch_of_redis_py_on_a_follower(steady: Cluster) -> None:
+def test_watch_of_redis_py_on_a_follower(steady: RealCluster) -> None:
     leader = steady.wait_for_leader()
     first, second = (proxied_redis(node) for node in steady.others(leader))
     with first, second, first.pipeline() as pipe:
@@ -72,7 +72,7 @@ def test_watch_of_redis_py_on_a_follower(steady: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_the_transaction_helper_of_redis_py_counts_from_all_nodes(steady: Cluster) -> None:
+def test_the_transaction_helper_of_redis_py_counts_from_all_nodes(steady: RealCluster) -> None:
     """Read, compute, write back, from several clients at once: no increment is lost."""
     with proxied_redis(steady.nodes[0]) as client:
         client.delete("counted")
@@ -104,7 +104,7 @@ def test_the_transaction_helper_of_redis_py_counts_from_all_nodes(steady: Cluste
 
 
 @pytest.mark.slow
-def test_asyncio_pipelines(steady: Cluster) -> None:
+def test_asyncio_pipelines(steady: RealCluster) -> None:
     leader = steady.wait_for_leader()
 
     async def work() -> None:
@@ -125,7 +125,7 @@ def test_asyncio_pipelines(steady: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_redis_cli(steady: Cluster, redis_cli: str) -> None:
+def test_redis_cli(steady: RealCluster, redis_cli: str) -> None:
     leader = steady.wait_for_leader()
     script = "MULTI\nSET cli 1\nINCR cli\nEXEC\nWATCH cli\nMULTI\nFOO\nEXEC\nMULTI\nDISCARD\n"
     for protocol in ("-2", "-3"):
@@ -138,7 +138,7 @@ def test_redis_cli(steady: Cluster, redis_cli: str) -> None:
 
 
 @pytest.mark.slow
-def test_redirect_refuses_inside_multi_and_nothing_is_done(steady: Cluster) -> None:
+def test_redirect_refuses_inside_multi_and_nothing_is_done(steady: RealCluster) -> None:
     leader = steady.wait_for_leader()
     leader.call("DEL", "r")
     for follower in steady.others(leader):
@@ -155,7 +155,7 @@ def test_redirect_refuses_inside_multi_and_nothing_is_done(steady: Cluster) -> N
 
 
 @pytest.mark.slow
-def test_kv_in_one_round_trip_from_any_node(steady: Cluster) -> None:
+def test_kv_in_one_round_trip_from_any_node(steady: RealCluster) -> None:
     leader = steady.wait_for_leader()
     leader.call("DEL", "lock")
     taken = (
@@ -190,7 +190,7 @@ def test_kv_in_one_round_trip_from_any_node(steady: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_watch_outlives_the_leader_that_it_was_read_from(cluster: Cluster) -> None:
+def test_a_watch_outlives_the_leader_that_it_was_read_from(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     follower = cluster.others(leader)[0]
     with proxied(follower) as wire:
@@ -205,7 +205,7 @@ def test_a_watch_outlives_the_leader_that_it_was_read_from(cluster: Cluster) -> 
 
 
 def test_transfers_keep_the_total_balance_while_nodes_are_killed(
-    cluster: Cluster,
+    cluster: RealCluster,
 ) -> None:
     """An EXEC that was acknowledged counts as a whole, one that is unknown whole or not at all."""
     leader = cluster.wait_for_leader()
@@ -260,7 +260,7 @@ def test_transfers_keep_the_total_balance_while_nodes_are_killed(
 
 
 @pytest.mark.slow
-def test_our_client_counts_through_kills_without_losing_or_doubling(cluster: Cluster) -> None:
+def test_our_client_counts_through_kills_without_losing_or_doubling(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     leader.call("DEL", "ours")
     stop = threading.Event()

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv import AsyncClient, Client
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 
 pytestmark = pytest.mark.slow
 ROUNDS = 60
@@ -18,7 +18,7 @@ cluster = shared_cluster(started=True)
 
 
 @pytest.mark.parametrize("flushes", [False, True])
-def test_a_watch_is_not_told_the_past(cluster: Cluster, flushes: bool) -> None:
+def test_a_watch_is_not_told_the_past(cluster: RealCluster, flushes: bool) -> None:
     with Client(cluster.addresses) as client:
         for number in range(ROUNDS):
             client.set("x", f"old {number}")
@@ -31,7 +31,7 @@ def test_a_watch_is_not_told_the_past(cluster: Cluster, flushes: bool) -> None:
                 assert [event.value for event in change.events] == [f"new {number}".encode()]
 
 
-def test_an_asynchronous_watch_is_not_told_the_past(cluster: Cluster) -> None:
+def test_an_asynchronous_watch_is_not_told_the_past(cluster: RealCluster) -> None:
     async def work() -> None:
         async with AsyncClient(cluster.addresses, decode=True) as client:
             for number in range(ROUNDS):

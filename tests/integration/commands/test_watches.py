@@ -19,8 +19,8 @@ from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import (
     SMALL_LOG,
     SMALL_SEGMENTS,
-    Cluster,
     ClusterNode,
+    RealCluster,
     node_environment,
     run_raftkv,
 )
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.slow
 running = shared_cluster(*STEADY, *SMALL_LOG, *SMALL_SEGMENTS)
 
 
-def revision_of(cluster: Cluster) -> int:
+def revision_of(cluster: RealCluster) -> int:
     """The newest revision, in which a key of this test is written."""
     with Client(cluster.addresses) as client:
         client.set("newest", "1")
@@ -41,7 +41,9 @@ def revision_of(cluster: Cluster) -> int:
         return int(revision)
 
 
-def test_a_watch_follows_through_the_loss_of_its_node_and_of_the_leader(cluster: Cluster) -> None:
+def test_a_watch_follows_through_the_loss_of_its_node_and_of_the_leader(
+    cluster: RealCluster,
+) -> None:
     leader = cluster.wait_until_settled()
     count = 300
     with (
@@ -88,7 +90,7 @@ def test_a_watch_follows_through_the_loss_of_its_node_and_of_the_leader(cluster:
         assert watch.next_change(timeout_s=0) is None
 
 
-def test_many_watches_of_asyncio_see_the_same_on_every_node(cluster: Cluster) -> None:
+def test_many_watches_of_asyncio_see_the_same_on_every_node(cluster: RealCluster) -> None:
     cluster.wait_until_settled()
 
     async def run() -> list[list[tuple[int, bytes, bytes | None]]]:
@@ -115,7 +117,7 @@ def test_many_watches_of_asyncio_see_the_same_on_every_node(cluster: Cluster) ->
 
 
 def test_a_node_fed_by_a_snapshot_goes_on_from_any_revision_of_its_history(
-    cluster: Cluster,
+    cluster: RealCluster,
 ) -> None:
     leader = cluster.wait_until_settled()
     fed = cluster.others(leader)[0]
@@ -151,7 +153,7 @@ def test_a_node_fed_by_a_snapshot_goes_on_from_any_revision_of_its_history(
         assert change.events[0].value == b"after"
 
 
-def test_a_watch_from_a_revision_that_is_gone_names_the_oldest(cluster: Cluster) -> None:
+def test_a_watch_from_a_revision_that_is_gone_names_the_oldest(cluster: RealCluster) -> None:
     cluster.wait_until_settled()
     with Client(cluster.addresses) as client:
         client.flushall()
@@ -169,7 +171,7 @@ def test_a_watch_from_a_revision_that_is_gone_names_the_oldest(cluster: Cluster)
 
 
 def test_a_client_that_stops_reading_costs_the_node_little_and_misses_nothing(
-    cluster: Cluster,
+    cluster: RealCluster,
 ) -> None:
     leader = cluster.wait_until_settled()
     count, size = 300, 32 * 1024
@@ -190,7 +192,7 @@ def test_a_client_that_stops_reading_costs_the_node_little_and_misses_nothing(
         assert revisions == sorted(set(revisions))
 
 
-def test_redis_py_hears_keyspace_notifications_on_a_follower(cluster: Cluster) -> None:
+def test_redis_py_hears_keyspace_notifications_on_a_follower(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     follower = cluster.others(leader)[0]
     store = redis.Redis(*split_address(follower.client), decode_responses=True)
@@ -217,7 +219,7 @@ def test_redis_py_hears_keyspace_notifications_on_a_follower(cluster: Cluster) -
     store.close()
 
 
-def test_the_command_line_prints_changes_as_they_happen(cluster: Cluster) -> None:
+def test_the_command_line_prints_changes_as_they_happen(cluster: RealCluster) -> None:
     cluster.wait_until_settled()
     first = revision_of(cluster) + 1
     with Client(cluster.addresses) as client:
@@ -245,7 +247,7 @@ def test_the_command_line_prints_changes_as_they_happen(cluster: Cluster) -> Non
     assert "compacted" in gone.stderr
 
 
-def test_resp2_clients_watch_too(cluster: Cluster) -> None:
+def test_resp2_clients_watch_too(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     with Wire(leader.client) as watcher, Wire(leader.client) as writer:
         assert watcher.call("KV", "WATCH", "KEY", "plain")[:2] == [b"watch", 1]
@@ -257,7 +259,9 @@ def test_resp2_clients_watch_too(cluster: Cluster) -> None:
         assert watcher.read() == 1
 
 
-def test_the_command_line_tells_of_a_flush_and_goes_on(cluster: Cluster, tmp_path: Path) -> None:
+def test_the_command_line_tells_of_a_flush_and_goes_on(
+    cluster: RealCluster, tmp_path: Path
+) -> None:
     node = cluster.wait_for_leader()
     node.call("FLUSHALL")
     watching = subprocess.Popen(

@@ -12,7 +12,7 @@ from raftkv.admin.recovery_probes import STALL_S
 from raftkv.backup.new_file import PARTIAL_SUFFIX
 from raftkv.config.loader import SETTINGS
 from raftkv.replica.runtime.stalls import APPLY_MS_MAX
-from tests.support.cluster.processes import WAIT_S, Cluster, node_environment, run_raftkv
+from tests.support.cluster.processes import WAIT_S, RealCluster, node_environment, run_raftkv
 from tests.support.cluster.wire import Wire
 from tests.support.deploy.deployment import prepare_by_hand
 from tests.support.deploy.hosts import Hosts
@@ -79,7 +79,7 @@ def supervise(node):
 
 
 def test_a_node_starts_and_feeds_the_watchdog_without_a_leader(tmp_path):
-    with Cluster(tmp_path, size=2) as cluster, supervise(cluster["n1"]) as manager:
+    with RealCluster(tmp_path, size=2) as cluster, supervise(cluster["n1"]) as manager:
         first, second = cluster.nodes
         first.spawn()
         assert "founding: waiting for n2" in manager.wait_for("READY", "1")["STATUS"]
@@ -96,7 +96,7 @@ def test_a_node_starts_and_feeds_the_watchdog_without_a_leader(tmp_path):
 
 def test_a_slow_recovery_extends_the_start_timeout(tmp_path):
     (tmp_path / "slow_reads.py").write_text(SLOW_READS)
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         (node,) = cluster.nodes
         node.start()
         cluster.wait_for_leader()
@@ -149,7 +149,7 @@ def test_the_backup_service_keeps_the_newest_good_backups_of_each_cluster(tmp_pa
     def names():
         return sorted(path.name for path in backups.glob("*.backup"))
 
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         cluster.start()
         first = backups / "before-upgrade.backup"
         run_raftkv(

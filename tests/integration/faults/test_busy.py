@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.processes import WAIT_S, Cluster, ClusterNode
+from tests.support.cluster.processes import WAIT_S, ClusterNode, RealCluster
 from tests.support.cluster.tls import encrypt, make_certificates
 from tests.support.cluster.wire import Wire, encode
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 FOR_EVER = "spin:600000"
 
 
-def start(cluster: Cluster, **environment: str) -> ClusterNode:
+def start(cluster: RealCluster, **environment: str) -> ClusterNode:
     for node in cluster.nodes:
         node.module = "tests.support.cluster.node_with_long_commands"
         node.environment = environment
@@ -25,16 +25,16 @@ def start(cluster: Cluster, **environment: str) -> ClusterNode:
     return cluster.wait_until_settled()
 
 
-def terms(cluster: Cluster) -> set[int]:
+def terms(cluster: RealCluster) -> set[int]:
     return {node.status(timeout_s=WAIT_S)["term"] for node in cluster.nodes}
 
 
-def begin_endless_read(cluster: Cluster, leader: ClusterNode, wire: Wire) -> None:
+def begin_endless_read(cluster: RealCluster, leader: ClusterNode, wire: Wire) -> None:
     wire.send(encode("STRLEN", FOR_EVER))
     cluster.wait_until(lambda: leader.status(timeout_s=1.0) is None, "the leader is stuck")
 
 
-def successor(cluster: Cluster, leader: ClusterNode) -> ClusterNode:
+def successor(cluster: RealCluster, leader: ClusterNode) -> ClusterNode:
     def elected() -> ClusterNode | None:
         others = cluster.others(leader)
         return next((one for one in others if (one.status() or {}).get("role") == "leader"), None)
@@ -45,7 +45,7 @@ def successor(cluster: Cluster, leader: ClusterNode) -> ClusterNode:
 @pytest.mark.parametrize("tls", [False, True])
 def test_long_commands_keep_the_term_and_the_links(tmp_path: Path, tls: bool) -> None:
     timeouts = ["timing.request_timeout_ms=2000", "timing.leader_wait_ms=1000"]
-    with Cluster(tmp_path, overrides=timeouts) as cluster:
+    with RealCluster(tmp_path, overrides=timeouts) as cluster:
         if tls:
             encrypt(cluster, make_certificates(tmp_path / "certificates"), "tls.peers=required")
         leader = start(cluster)
@@ -66,7 +66,7 @@ def test_long_commands_keep_the_term_and_the_links(tmp_path: Path, tls: bool) ->
 
 def test_a_long_script_keeps_the_term(tmp_path: Path) -> None:
     script = "for _ = 1, 5e7 do end return redis.call('INCR', KEYS[1])"
-    with Cluster(tmp_path, overrides=["timing.script_timeout_ms=3500"]) as cluster:
+    with RealCluster(tmp_path, overrides=["timing.script_timeout_ms=3500"]) as cluster:
         leader = start(cluster)
         before = terms(cluster)
         with Wire(leader.client, timeout_s=WAIT_S) as wire:
@@ -77,7 +77,7 @@ def test_a_long_script_keeps_the_term(tmp_path: Path) -> None:
 
 @pytest.mark.pure
 def test_a_leader_that_is_stuck_is_replaced_after_the_bound(tmp_path: Path) -> None:
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         leader = start(cluster, BUSY_BOUND_MS="3000")
         before = terms(cluster)
         with Wire(leader.client) as wire:
@@ -88,7 +88,7 @@ def test_a_leader_that_is_stuck_is_replaced_after_the_bound(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGKILL])
 def test_a_leader_that_stops_in_a_long_command_is_replaced(tmp_path: Path, number: int) -> None:
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         # Past the patience of this test: the bound cannot be what replaces it.
         leader = start(cluster, BUSY_BOUND_MS="600000")
         with Wire(leader.client) as wire:
@@ -98,7 +98,7 @@ def test_a_leader_that_stops_in_a_long_command_is_replaced(tmp_path: Path, numbe
 
 
 def test_a_request_to_stop_outlasts_the_ticks_of_a_long_command(tmp_path: Path) -> None:
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         node = start(cluster)
         with Wire(node.client, timeout_s=WAIT_S) as wire:
             wire.send(encode("STRLEN", "spin:2000"))

@@ -9,7 +9,7 @@ from raftkv import Client, ConnectFailedError
 from raftkv.deploy.pins import read_pin_file, write_pin
 from tests.support.cli.runner import run_command
 from tests.support.cluster.members import EXIT_REFUSED, join
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 
 pytestmark = pytest.mark.slow
 OTHER = "0123456789abcdef" * 2
@@ -30,7 +30,7 @@ def wipe(node):
 
 @pytest.fixture
 def alone(tmp_path):
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         cluster["n1"].call("SET", "real", "1")
@@ -98,7 +98,7 @@ def test_an_unpinned_founder_stops_for_good_when_its_old_members_claim_it(grown)
 
 @pytest.mark.parametrize("pinned", [["n1", "n2"], ["n2"]])
 def test_empty_nodes_found_nothing_if_one_is_pinned(tmp_path, pinned):
-    with Cluster(tmp_path, size=2, overrides=["timing.leader_wait_ms=900"]) as cluster:
+    with RealCluster(tmp_path, size=2, overrides=["timing.leader_wait_ms=900"]) as cluster:
         for node in cluster.nodes:
             node.start(*[f"node.cluster_id={OTHER}"] * (node.id in pinned))
         assert "CLUSTERDOWN" in str(cluster["n1"].call("SET", "lost", "1"))

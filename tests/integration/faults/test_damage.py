@@ -23,7 +23,7 @@ from tests.support.cluster.damage import (
     snapshots,
     wait_for_snapshots,
 )
-from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
+from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, ClusterNode, RealCluster
 from tests.support.cluster.stalls import fill_cluster, wait_for_log
 from tests.support.cluster.writers import read_all
 
@@ -31,17 +31,17 @@ EXIT_DAMAGED = 3
 
 
 @pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
     """A cluster whose nodes hold snapshots and several segments."""
     directory = tmp_path_factory.mktemp("damage")
-    with Cluster(directory, overrides=SMALL_LOG + SMALL_SEGMENTS) as cluster:
+    with RealCluster(directory, overrides=SMALL_LOG + SMALL_SEGMENTS) as cluster:
         cluster.start()
         fill_cluster(cluster, prefix="base", count=1500, value_bytes=500)
         wait_for_snapshots(cluster)
         yield cluster
 
 
-def drop_first_segments(cluster: Cluster) -> None:
+def drop_first_segments(cluster: RealCluster) -> None:
     """Write until no node can rebuild its state from the log alone."""
 
     def dropped() -> bool:
@@ -64,7 +64,7 @@ def refuse_to_start(node: ClusterNode) -> Report:
 
 @pytest.mark.parametrize("choose", [in_wal, in_snapshot, in_identity])
 def test_a_flipped_bit_stops_the_node_and_the_advice_brings_it_back(
-    cluster: Cluster, choose: Callable[[Path, random.Random], Place]
+    cluster: RealCluster, choose: Callable[[Path, random.Random], Place]
 ) -> None:
     victim = cluster.followers()[0]
     assert victim.stop() == 0
@@ -87,7 +87,7 @@ def test_a_flipped_bit_stops_the_node_and_the_advice_brings_it_back(
 @pytest.mark.slow
 @pytest.mark.parametrize("victim_dies", ["stopped", "killed"])
 def test_every_chosen_bit_before_the_last_mark_is_noticed(
-    cluster: Cluster, victim_dies: str
+    cluster: RealCluster, victim_dies: str
 ) -> None:
     victim = cluster.followers()[0]
     if victim_dies == "stopped":
@@ -114,7 +114,7 @@ def test_every_chosen_bit_before_the_last_mark_is_noticed(
 
 
 @pytest.mark.slow
-def test_a_missing_segment_or_snapshot_is_damage(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_missing_segment_or_snapshot_is_damage(cluster: RealCluster, tmp_path: Path) -> None:
     drop_first_segments(cluster)
     victim = cluster.followers()[0]
     victim.stop()
@@ -134,7 +134,7 @@ def test_a_missing_segment_or_snapshot_is_damage(cluster: Cluster, tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_bytes_behind_the_last_mark_are_dropped_and_said(cluster: Cluster) -> None:
+def test_bytes_behind_the_last_mark_are_dropped_and_said(cluster: RealCluster) -> None:
     victim = cluster.followers()[0]
     victim.stop()
     data_end = covered_by_sync(victim.data_dir).ranges[-1]

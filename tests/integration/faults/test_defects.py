@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from tests.support.cluster.processes import PATIENT, Cluster, run_raftkv
+from tests.support.cluster.processes import PATIENT, RealCluster, run_raftkv
 from tests.support.cluster.wire import Wire, encode
 
 pytestmark = pytest.mark.slow
@@ -25,7 +25,7 @@ def start_defective(cluster):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("defects"), overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path_factory.mktemp("defects"), overrides=PATIENT) as cluster:
         start_defective(cluster)
         yield cluster
         assert len(cluster.running) == 3
@@ -191,7 +191,7 @@ PATCHED = ["decode", "expire_keys", "expire_sessions", "set_run", "roll_back", "
     ],
 )
 def test_skipping_brings_back_a_cluster_that_an_entry_has_stopped(tmp_path, defect):
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         start_defective(cluster)
         _, arguments = stop_by(cluster, defect)
         for node in cluster.nodes:
@@ -205,7 +205,7 @@ def test_skipping_brings_back_a_cluster_that_an_entry_has_stopped(tmp_path, defe
 
 @pytest.mark.pure
 def test_the_whole_procedure_of_skipping(tmp_path):
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         start_defective(cluster)
         first, arguments = stop_by(cluster, "record")
         second, third = cluster.others(first)

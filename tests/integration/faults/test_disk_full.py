@@ -19,7 +19,13 @@ from pathlib import Path
 import pytest
 
 from raftkv.deploy.cluster_files import ALL_VOTERS, RoleCounts
-from tests.support.cluster.processes import SMALL_SEGMENTS, WAIT_S, Cluster, ClusterNode, run_raftkv
+from tests.support.cluster.processes import (
+    SMALL_SEGMENTS,
+    WAIT_S,
+    ClusterNode,
+    RealCluster,
+    run_raftkv,
+)
 from tests.support.cluster.stalls import STEADY, wait_for_log
 from tests.support.cluster.tmpfs import mount
 from tests.support.cluster.wire import ReplyError, Wire
@@ -31,7 +37,7 @@ DISK_BYTES = 8 * 1024 * 1024
 
 
 @pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
     if sys.platform != "linux" or os.geteuid() != 0:
         pytest.skip("a small file system can only be mounted by root on Linux")
     # No snapshot is due, and there is no space for one that frees log: so a full disk stays full.
@@ -46,9 +52,9 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 @contextlib.contextmanager
 def on_small_disks(
     directory: Path, overrides: tuple[str, ...], disk_bytes: int, roles: RoleCounts = ALL_VOTERS
-) -> Iterator[Cluster]:
+) -> Iterator[RealCluster]:
     with contextlib.ExitStack() as stack:
-        cluster = Cluster(directory, overrides=(*STEADY, *overrides), roles=roles)
+        cluster = RealCluster(directory, overrides=(*STEADY, *overrides), roles=roles)
         mounted: list[Path] = []
         stack.callback(lambda: [subprocess.run(["umount", str(path)]) for path in mounted])
         stack.enter_context(cluster)
@@ -59,7 +65,7 @@ def on_small_disks(
 
 
 @pytest.fixture
-def cluster(running: Cluster) -> Iterator[Cluster]:
+def cluster(running: RealCluster) -> Iterator[RealCluster]:
     for node in running.nodes:
         ballast(node).unlink(missing_ok=True)
     running.heal()
@@ -142,7 +148,9 @@ def test_a_leader_whose_disk_fills_hands_over_before_it_refuses_a_write(tmp_path
         assert "unfit to lead: disk" in shown.stdout
 
 
-def test_a_leader_without_space_refuses_definitely_and_goes_on_reading(cluster: Cluster) -> None:
+def test_a_leader_without_space_refuses_definitely_and_goes_on_reading(
+    cluster: RealCluster,
+) -> None:
     leader = cluster.wait_for_leader()
     kept = fill(leader.client, prefix="kept", count=50, value_bytes=100)
     fill_disk(leader)
@@ -182,7 +190,9 @@ def test_a_leader_without_space_refuses_definitely_and_goes_on_reading(cluster: 
     cluster.wait_until(lambda: leader.call("SET", "again", "1") == b"OK", "writes are taken")
 
 
-def test_without_space_an_expired_key_is_refused_and_an_export_goes_on(cluster: Cluster) -> None:
+def test_without_space_an_expired_key_is_refused_and_an_export_goes_on(
+    cluster: RealCluster,
+) -> None:
     leader = cluster.wait_for_leader()
     leader.call("FLUSHALL")
     fill_disk(leader)
@@ -208,7 +218,7 @@ def test_without_space_an_expired_key_is_refused_and_an_export_goes_on(cluster: 
     cluster.wait_until(lambda: leader.call("GET", "token") is None, "the key is removed")
 
 
-def test_one_follower_without_space_is_no_reason_to_refuse(cluster: Cluster) -> None:
+def test_one_follower_without_space_is_no_reason_to_refuse(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     follower, other = cluster.others(leader)
     fill_disk(follower)
@@ -228,7 +238,7 @@ def test_one_follower_without_space_is_no_reason_to_refuse(cluster: Cluster) -> 
     assert read_all(follower.client, list(written)) == written
 
 
-def test_a_node_that_is_killed_while_its_disk_is_full_starts_again(cluster: Cluster) -> None:
+def test_a_node_that_is_killed_while_its_disk_is_full_starts_again(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     fill_disk(leader)
     written, refusals = write_until_refused(leader)
@@ -244,7 +254,7 @@ def test_a_node_that_is_killed_while_its_disk_is_full_starts_again(cluster: Clus
 
 
 def test_without_space_in_a_majority_writes_are_refused_and_reads_served(
-    cluster: Cluster,
+    cluster: RealCluster,
 ) -> None:
     leader = cluster.wait_for_leader()
     fill(leader.client, prefix="majority", count=10, value_bytes=10)

@@ -14,16 +14,16 @@ from pathlib import Path
 import pytest
 
 from tests.support.cases import first_short
-from tests.support.cluster.processes import Cluster, ClusterNode, run_raftkv
+from tests.support.cluster.processes import ClusterNode, RealCluster, run_raftkv
 from tests.support.cluster.wire import ReplyError, Wire
 
 DIVERGED = 3
 MODULE = "tests.support.cluster.node_with_defect"
 
 
-def start(directory: Path, defects: dict[str, str], hash_seeds: str = "111") -> Cluster:
+def start(directory: Path, defects: dict[str, str], hash_seeds: str = "111") -> RealCluster:
     """A cluster of processes with the defects named, and these hash seeds."""
-    cluster = Cluster(directory, overrides=["timing.checkpoint_interval_ms=2000"])
+    cluster = RealCluster(directory, overrides=["timing.checkpoint_interval_ms=2000"])
     for node, hash_seed in zip(cluster.nodes, hash_seeds, strict=True):
         node.module = MODULE
         defect = defects.get(node.id, "none")
@@ -36,7 +36,7 @@ def start(directory: Path, defects: dict[str, str], hash_seeds: str = "111") -> 
     return cluster
 
 
-def append(cluster: Cluster) -> None:
+def append(cluster: RealCluster) -> None:
     assert cluster.wait_for_leader().call("APPEND", "key", "value") > 0
 
 
@@ -50,7 +50,7 @@ def held(node: ClusterNode) -> object:
         return None
 
 
-def check_ended(cluster: Cluster, victim: ClusterNode) -> None:
+def check_ended(cluster: RealCluster, victim: ClusterNode) -> None:
     assert victim.wait_for_exit() == DIVERGED
     report = json.loads((victim.data_dir / "diverged.json").read_text())
     assert report["node"] == victim.id

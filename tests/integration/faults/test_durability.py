@@ -12,7 +12,13 @@ import pytest
 
 from tests.support.cluster.damage import wait_for_snapshots
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, WAIT_S, Cluster, ClusterNode
+from tests.support.cluster.processes import (
+    SMALL_LOG,
+    SMALL_SEGMENTS,
+    WAIT_S,
+    ClusterNode,
+    RealCluster,
+)
 from tests.support.cluster.stalls import fill_cluster, wait_for_log
 from tests.support.cluster.wire import ReplyError, Wire
 from tests.support.cluster.writers import Load, read_all
@@ -23,14 +29,14 @@ STOP_LIMIT_S = 5.0
 running = shared_cluster(*SMALL_LOG)
 
 
-def assert_everywhere(cluster: Cluster, written: dict[str, bytes]) -> None:
+def assert_everywhere(cluster: RealCluster, written: dict[str, bytes]) -> None:
     cluster.wait_until_converged()
     for node in cluster.nodes:
         assert read_all(node.client, list(written)) == written, node.id
 
 
 @pytest.mark.parametrize("victims", ["leader", "follower", "all"])
-def test_acknowledged_writes_survive_kill_9(cluster: Cluster, victims: str) -> None:
+def test_acknowledged_writes_survive_kill_9(cluster: RealCluster, victims: str) -> None:
     leader = cluster.wait_for_leader()
     chosen = {"leader": [leader], "follower": cluster.others(leader)[:1], "all": cluster.nodes}
     written = fill_cluster(cluster, prefix=f"kill {victims}", count=200, value_bytes=100)
@@ -43,7 +49,7 @@ def test_acknowledged_writes_survive_kill_9(cluster: Cluster, victims: str) -> N
 
 
 @pytest.mark.slow
-def test_writers_lose_nothing_while_nodes_are_killed_in_a_loop(cluster: Cluster) -> None:
+def test_writers_lose_nothing_while_nodes_are_killed_in_a_loop(cluster: RealCluster) -> None:
     source = random.Random(20)
     with Load(cluster.addresses, writers=4, random_source=source, prefix="loop") as load:
         for round_number in range(4):
@@ -68,7 +74,7 @@ def test_writers_lose_nothing_while_nodes_are_killed_in_a_loop(cluster: Cluster)
 
 
 @pytest.mark.slow
-def test_a_stop_takes_less_than_five_seconds_and_loses_nothing(cluster: Cluster) -> None:
+def test_a_stop_takes_less_than_five_seconds_and_loses_nothing(cluster: RealCluster) -> None:
     written = {}
     for _ in range(2):
         leader = cluster.wait_for_leader()
@@ -82,7 +88,7 @@ def test_a_stop_takes_less_than_five_seconds_and_loses_nothing(cluster: Cluster)
 
 
 @pytest.mark.slow
-def test_a_stop_of_all_under_load_loses_nothing(cluster: Cluster) -> None:
+def test_a_stop_of_all_under_load_loses_nothing(cluster: RealCluster) -> None:
     load = Load(cluster.addresses, writers=4, random_source=random.Random(3), prefix="drain")
     with load:
         cluster.wait_until(lambda: load.acknowledged > 500, "writes flow")
@@ -97,7 +103,7 @@ def test_a_stop_of_all_under_load_loses_nothing(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_connection_is_answered_before_a_stopping_leader_closes_it(cluster: Cluster) -> None:
+def test_a_connection_is_answered_before_a_stopping_leader_closes_it(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     with Wire(leader.client) as wire:
         assert wire.call("SET", "before", "1") == b"OK"
@@ -123,7 +129,7 @@ def snapshot_names(node: ClusterNode) -> list[str]:
     return sorted(path.name for path in (node.data_dir / "snapshots").glob("*.snapshot"))
 
 
-def fall_behind(cluster: Cluster, down: ClusterNode, prefix: str) -> dict[str, bytes]:
+def fall_behind(cluster: RealCluster, down: ClusterNode, prefix: str) -> dict[str, bytes]:
     """Write until the log that a stopped follower needs is gone everywhere."""
     status = down.status(WAIT_S)
     assert status is not None
@@ -142,15 +148,15 @@ def fall_behind(cluster: Cluster, down: ClusterNode, prefix: str) -> dict[str, b
 
 
 @pytest.fixture(scope="module")
-def compacting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def compacting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
     directory = tmp_path_factory.mktemp("compacting")
-    with Cluster(directory, overrides=SMALL_LOG + SMALL_SEGMENTS) as cluster:
+    with RealCluster(directory, overrides=SMALL_LOG + SMALL_SEGMENTS) as cluster:
         cluster.start()
         yield cluster
 
 
 @pytest.mark.slow
-def test_a_follower_that_was_down_too_long_gets_a_snapshot(compacting: Cluster) -> None:
+def test_a_follower_that_was_down_too_long_gets_a_snapshot(compacting: RealCluster) -> None:
     compacting.heal()
     follower = compacting.followers()[0]
     written = fall_behind(compacting, follower, "snapshot")
@@ -167,7 +173,7 @@ def test_a_follower_that_was_down_too_long_gets_a_snapshot(compacting: Cluster) 
 
 
 @pytest.mark.slow
-def test_a_wiped_directory_is_refilled_and_counts_again(compacting: Cluster) -> None:
+def test_a_wiped_directory_is_refilled_and_counts_again(compacting: RealCluster) -> None:
     compacting.heal()
     follower = compacting.followers()[0]
     written = fall_behind(compacting, follower, "wiped")
@@ -187,7 +193,7 @@ def test_a_wiped_directory_is_refilled_and_counts_again(compacting: Cluster) -> 
 
 
 @pytest.mark.slow
-def test_kill_9_of_all_after_snapshots_loses_nothing(compacting: Cluster) -> None:
+def test_kill_9_of_all_after_snapshots_loses_nothing(compacting: RealCluster) -> None:
     compacting.heal()
     written = fill_cluster(compacting, prefix="snapshots", count=1000, value_bytes=500)
     wait_for_snapshots(compacting)
@@ -199,7 +205,7 @@ def test_kill_9_of_all_after_snapshots_loses_nothing(compacting: Cluster) -> Non
 
 
 @pytest.mark.slow
-def test_a_snapshot_by_hand_covers_what_is_applied(cluster: Cluster) -> None:
+def test_a_snapshot_by_hand_covers_what_is_applied(cluster: RealCluster) -> None:
     follower = cluster.followers()[0]
     before = follower.status(WAIT_S)
     assert before is not None

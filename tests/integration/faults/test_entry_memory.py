@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cases import long, rest_long
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.wire import Wire
 
 pytestmark = [
@@ -102,7 +102,7 @@ VARIANTS = ("SETBIT and FLUSHDB", "SETBIT and DEL", "MGET in a transaction", "ZS
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     overrides = (*PATIENT, f"limits.maxmemory={100 * MB}")
-    with Cluster(tmp_path_factory.mktemp("memory"), overrides=overrides) as cluster:
+    with RealCluster(tmp_path_factory.mktemp("memory"), overrides=overrides) as cluster:
         for node in cluster.nodes:
             node.module = "tests.support.cluster.node_with_limits"
             node.environment = {"ADDRESS_BYTES": str(1 << 30)}

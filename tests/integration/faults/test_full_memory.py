@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.deploy.cluster_files import RoleCounts
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY
-from tests.support.cluster.processes import PATIENT, Cluster, run_raftkv
+from tests.support.cluster.processes import PATIENT, RealCluster, run_raftkv
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import Wire
 from tests.support.waiting import wait_until
@@ -28,7 +28,9 @@ JOB = b"j" * 50_000
 @contextlib.contextmanager
 def limited(directory, count=3, kind="ADDRESS_BYTES", **options):
     """Run a cluster whose first `count` nodes have the limit."""
-    with Cluster(directory, overrides=(*PATIENT, "writes.on_follower=proxy"), **options) as cluster:
+    with RealCluster(
+        directory, overrides=(*PATIENT, "writes.on_follower=proxy"), **options
+    ) as cluster:
         for node in cluster.nodes[:count]:
             node.module = "tests.support.cluster.node_with_limits"
             node.environment = {kind: str(400 * MIB)}

@@ -4,7 +4,7 @@ import pytest
 
 from tests.chaos import amplification
 from tests.support.cluster.node_with_long_commands import RUNAWAYS
-from tests.support.cluster.processes import WAIT_S, Cluster
+from tests.support.cluster.processes import WAIT_S, RealCluster
 from tests.support.cluster.tls import encrypt, make_certificates
 from tests.support.cluster.wire import Wire, encode
 from tests.support.sweep.contexts import USER, USER_RULES, Context
@@ -25,7 +25,7 @@ CONTEXTS = [
 def shared(tmp_path_factory):
     path = tmp_path_factory.mktemp("guard")
     settings = (f"{TIME}=1500", f"{MEMORY}=40000000", "timing.election_timeout_ms=[1000, 1400]")
-    with Cluster(path, overrides=(*settings, "writes.on_follower=proxy")) as cluster:
+    with RealCluster(path, overrides=(*settings, "writes.on_follower=proxy")) as cluster:
         encrypt(cluster, make_certificates(path / "certificates"), "tls.peers=required")
         for node in cluster.nodes:
             node.module = "tests.support.cluster.node_with_long_commands"
@@ -117,7 +117,7 @@ def test_a_sample_of_the_amplification_sweep():
 def test_a_script_that_reads_similar_strings_ends_near_its_time_limit(tmp_path):
     # Lua hashes only every 16th byte of these, and none of those differs.
     jobs = [b"x" * 20 + b"%08d" % number + b"x" * 472 for number in range(60_000)]
-    with Cluster(tmp_path, size=1, overrides=["timing.script_timeout_ms=200"]) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=["timing.script_timeout_ms=200"]) as cluster:
         cluster.start()
         with Wire(cluster.wait_for_leader().client, timeout_s=WAIT_S) as wire:
             wire.pipeline([("RPUSH", "l", *jobs[first::60]) for first in range(60)])

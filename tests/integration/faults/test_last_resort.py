@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from tests.support.cluster.processes import Cluster, run_raftkv
+from tests.support.cluster.processes import RealCluster, run_raftkv
 from tests.support.cluster.wire import Wire, encode
 from tests.support.deploy.systemd import NotifySocket
 
@@ -49,7 +49,7 @@ def watched(statement, *, is_excused=False, prefix=()):
 @pytest.fixture
 def node(tmp_path):
     settings = ("timing.hang_timeout_ms=2000", "timing.command_timeout_ms=500")
-    with Cluster(tmp_path, size=1, overrides=settings) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=settings) as cluster:
         (node,) = cluster.nodes
         node.module = "tests.support.cluster.node_with_long_commands"
         cluster.start()

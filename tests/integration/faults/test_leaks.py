@@ -24,7 +24,7 @@ import pytest
 
 from raftkv.transport.listener import TLS_FIRST_BYTE
 from tests.support.cluster import census, tls
-from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode, node_environment
+from tests.support.cluster.processes import PATIENT, ClusterNode, RealCluster, node_environment
 from tests.support.cluster.short_connections import client_hello, reset
 from tests.support.cluster.wire import REPLY_TIMEOUT_S, ReplyError, Wire, encode, split_address
 from tests.support.free_ports import free_port
@@ -99,7 +99,9 @@ class Client(Wire):
 class Site:
     """Three nodes and a gateway, each of which can take a census."""
 
-    def __init__(self, cluster: Cluster, context: ssl.SSLContext, gateway: str, pid: int) -> None:
+    def __init__(
+        self, cluster: RealCluster, context: ssl.SSLContext, gateway: str, pid: int
+    ) -> None:
         self.cluster, self.context, self.gateway = cluster, context, gateway
         self.pids = {node.id: node.pid for node in cluster.nodes} | {"gateway": pid}
         self.admins = {node: Wire(node.client) for node in cluster.nodes}
@@ -157,7 +159,7 @@ def site(tmp_path_factory) -> Iterator[Site]:
         "limits.address_commands_per_second_max=1000000",
         "limits.user_commands_per_second_max=1000000",
     )
-    with Cluster(directory, overrides=settings) as cluster, contextlib.ExitStack() as stack:
+    with RealCluster(directory, overrides=settings) as cluster, contextlib.ExitStack() as stack:
         tls.encrypt(cluster, certificates, "tls.peers=required")
         for node in cluster.nodes:
             node.module = census.MODULE

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
 
 MIB = 1 << 20
@@ -56,7 +56,7 @@ def in_memory(node: ClusterNode) -> int:
 
 
 def test_the_memory_is_bounded_and_a_late_follower_catches_up_from_the_disk(
-    cluster: Cluster,
+    cluster: RealCluster,
 ) -> None:
     leader = cluster.wait_until_settled()
     write(leader, 8 * MIB)
@@ -82,7 +82,7 @@ def test_the_memory_is_bounded_and_a_late_follower_catches_up_from_the_disk(
         assert in_memory(node) <= BUDGET_BYTES + 4 * MIB
 
 
-def test_a_restart_does_not_hold_the_whole_log(cluster: Cluster) -> None:
+def test_a_restart_does_not_hold_the_whole_log(cluster: RealCluster) -> None:
     cluster.wait_until_converged()
     node = cluster.followers()[0]
     node.kill()
@@ -93,7 +93,7 @@ def test_a_restart_does_not_hold_the_whole_log(cluster: Cluster) -> None:
 
 
 def test_damage_in_a_segment_that_is_read_back_is_repaired(
-    cluster: Cluster,
+    cluster: RealCluster,
 ) -> None:
     leader = cluster.wait_until_settled()
     late = cluster.followers()[0]

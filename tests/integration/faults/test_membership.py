@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.processes import Cluster, ClusterNode, run_raftkv
+from tests.support.cluster.processes import ClusterNode, RealCluster, run_raftkv
 from tests.support.cluster.stalls import STEADY
 
 pytestmark = pytest.mark.slow
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 EXIT_REFUSED = 7
 
 
-def spare_node(cluster: Cluster, number: int) -> ClusterNode:
+def spare_node(cluster: RealCluster, number: int) -> ClusterNode:
     """One more node, whose config file lists the others and itself."""
     text = cluster.nodes[0].config.read_text()
     node = ClusterNode(cluster, number, cluster.directory / f"n{number}.toml")
@@ -35,14 +35,14 @@ def spare_node(cluster: Cluster, number: int) -> ClusterNode:
     return node
 
 
-def command(cluster: Cluster, *words: str, directory: Path) -> tuple[int, str]:
+def command(cluster: RealCluster, *words: str, directory: Path) -> tuple[int, str]:
     nodes = ",".join(node.client for node in cluster.running)
     result = run_raftkv(*words, "--nodes", nodes, "--deadline", "30", directory=directory)
     return result.returncode, result.stdout + result.stderr
 
 
 def test_a_node_joins_votes_and_the_leader_leaves(tmp_path: Path) -> None:
-    with Cluster(tmp_path, overrides=STEADY) as cluster:
+    with RealCluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         assert cluster.wait_for_leader().call("SET", "k", "v") == b"OK"
         newcomer = spare_node(cluster, 4)
@@ -103,7 +103,7 @@ def test_a_node_that_was_removed_while_it_was_down_hears_of_it(
     tmp_path: Path, node_id: str
 ) -> None:
     """n3 dials the others; n1 is dialed by them, and has to ask why nobody comes."""
-    with Cluster(tmp_path, overrides=STEADY) as cluster:
+    with RealCluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         cluster.wait_until_converged()
         gone = cluster[node_id]
@@ -118,7 +118,7 @@ def test_a_node_that_was_removed_while_it_was_down_hears_of_it(
 
 
 def test_a_removed_follower_ends_with_its_own_exit_code(tmp_path: Path) -> None:
-    with Cluster(tmp_path, overrides=STEADY) as cluster:
+    with RealCluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         cluster.wait_until_converged()
         follower = cluster.followers()[0]

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftkv.config.schema import TimingConfig
-from tests.support.cluster.processes import WAIT_S, Cluster, ClusterNode
+from tests.support.cluster.processes import WAIT_S, ClusterNode, RealCluster
 from tests.support.cluster.stalls import StallMonitor
 from tests.support.cluster.wire import Wire, encode
 
@@ -41,11 +41,13 @@ def send_load(address: str, client: int) -> int:
     return acknowledged
 
 
-def newest_term(cluster: Cluster) -> int:
+def newest_term(cluster: RealCluster) -> int:
     return max(node.status(timeout_s=WAIT_S)["term"] for node in cluster.nodes)
 
 
-def assert_no_needless_election(cluster: Cluster, during: Callable[[ClusterNode], object]) -> None:
+def assert_no_needless_election(
+    cluster: RealCluster, during: Callable[[ClusterNode], object]
+) -> None:
     """Run rounds of load, and fail on an election that no stall of the machine explains."""
     stable = excused = 0
     while stable < ROUNDS:
@@ -66,7 +68,7 @@ def assert_no_needless_election(cluster: Cluster, during: Callable[[ClusterNode]
             pytest.skip("the machine stalls too often for the default timeouts")
 
 
-def test_load_and_snapshots_cause_no_election(cluster: Cluster) -> None:
+def test_load_and_snapshots_cause_no_election(cluster: RealCluster) -> None:
     def take_snapshot(leader: ClusterNode) -> None:
         with contextlib.suppress(OSError):
             leader.call("RAFT", "SNAPSHOT")
@@ -74,7 +76,7 @@ def test_load_and_snapshots_cause_no_election(cluster: Cluster) -> None:
     assert_no_needless_election(cluster, take_snapshot)
 
 
-def test_a_silent_leader_on_a_healthy_machine_is_noticed(cluster: Cluster) -> None:
+def test_a_silent_leader_on_a_healthy_machine_is_noticed(cluster: RealCluster) -> None:
     def silence(leader: ClusterNode) -> None:
         leader.pause()
         cluster.wait_for_leader(other_than=leader)

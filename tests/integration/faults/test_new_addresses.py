@@ -10,7 +10,7 @@ from raftkv.deploy.cluster_files import RoleCounts
 from raftkv.storage.encryption_keys import add_data_key
 from tests.support.cli.runner import run_command
 from tests.support.cluster.members import EXIT_REFUSED, change_until, join
-from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, WAIT_S, Cluster
+from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, WAIT_S, RealCluster
 from tests.support.guides import printed
 from tests.support.programs import require_release
 
@@ -23,7 +23,7 @@ def new_cluster(tmp_path_factory):
     with contextlib.ExitStack() as stack:
 
         def make(source=None, **options):
-            cluster = stack.enter_context(Cluster(tmp_path_factory.mktemp("site"), **options))
+            cluster = stack.enter_context(RealCluster(tmp_path_factory.mktemp("site"), **options))
             if source is not None:
                 shutil.copy(source.peer_secret, cluster.peer_secret)
                 for node in source.nodes:

@@ -8,7 +8,7 @@ import signal
 import pytest
 
 from tests.support.cluster import node_with_cycles
-from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
+from tests.support.cluster.processes import PATIENT, ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
 
 
@@ -26,7 +26,7 @@ def has_collected(node: ClusterNode) -> bool:
     ],
 )
 def test_old_cycles_are_freed_without_an_election(tmp_path, size, keys, timing) -> None:
-    with Cluster(tmp_path, size=size, overrides=timing) as cluster:
+    with RealCluster(tmp_path, size=size, overrides=timing) as cluster:
         for node in cluster.nodes:
             node.module = node_with_cycles.__name__
         cluster.start()

@@ -21,7 +21,7 @@ import pytest
 
 from raftkv.server.listener import TICK_S
 from raftkv.transport.fd_limit import RESERVED
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.tls import address_of, encrypt, make_certificates
 from tests.support.cluster.tmpfs import mount
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
@@ -203,7 +203,7 @@ CASES = {
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[RealCluster]:
     case = CASES[request.getfixturevalue("name")]
     if case.use_up in (no_more_threads, large_data):
         if sys.platform != "linux" or os.geteuid() != 0:
@@ -211,7 +211,7 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]
     with contextlib.ExitStack() as stack:
         mounted: list[Path] = []
         stack.callback(lambda: [subprocess.run(["umount", str(path)]) for path in mounted])
-        cluster = stack.enter_context(Cluster(tmp_path, overrides=PATIENT))
+        cluster = stack.enter_context(RealCluster(tmp_path, overrides=PATIENT))
         if case.use_up is silent_handshakes:
             encrypt(cluster, make_certificates(tmp_path / "certificates"), "tls.peers=required")
         for node in cluster.nodes:
@@ -227,7 +227,7 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_clients_cannot_use_up_what_a_node_lives_on(name: str, cluster: Cluster) -> None:
+def test_clients_cannot_use_up_what_a_node_lives_on(name: str, cluster: RealCluster) -> None:
     case = CASES[name]
     cluster.start()
     for node in cluster.nodes:

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.support.cases import rest_long
-from tests.support.cluster.processes import Cluster, run_raftkv
+from tests.support.cluster.processes import RealCluster, run_raftkv
 from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
@@ -35,7 +35,7 @@ def recover(cluster, *nodes):
 @pytest.mark.parametrize("release", rest_long(["", "0.2.0", "0.3.0"]))
 def test_the_survivor_serves_and_an_old_node_is_told_why_it_cannot_join(tmp_path, release):
     (tmp_path / "cluster").mkdir()
-    with Cluster(tmp_path / "cluster", overrides=PROXY) as cluster:
+    with RealCluster(tmp_path / "cluster", overrides=PROXY) as cluster:
         survivor, old = cluster.nodes[:2]
         source = {"PYTHONPATH": str(require_release(release, tmp_path / "old"))} if release else {}
         for node in cluster.nodes:
@@ -62,7 +62,7 @@ def test_the_survivor_serves_and_an_old_node_is_told_why_it_cannot_join(tmp_path
 
 
 def test_a_witness_supplies_the_writes_that_the_surviving_data_node_missed(tmp_path):
-    with Cluster(tmp_path, overrides=PROXY) as cluster:
+    with RealCluster(tmp_path, overrides=PROXY) as cluster:
         lost, behind, witness = cluster.nodes
         for node in cluster.nodes:
             line = f'peer = "{witness.peer}"\n'

@@ -9,7 +9,7 @@ import shutil
 import pytest
 
 from tests.support.cluster.damage import Place, flip_bit, segments, snapshots
-from tests.support.cluster.processes import SMALL_SEGMENTS, Cluster
+from tests.support.cluster.processes import SMALL_SEGMENTS, RealCluster
 from tests.support.cluster.stalls import fill_cluster, wait_for_log
 from tests.support.cluster.writers import read_all
 
@@ -39,7 +39,7 @@ def await_repair(node):
 
 @pytest.mark.parametrize("files", [snapshots, segments])
 def test_a_follower_is_replaced_although_a_file_of_the_leader_has_rotted(tmp_path, files):
-    with Cluster(tmp_path, overrides=ON_DISK) as cluster:
+    with RealCluster(tmp_path, overrides=ON_DISK) as cluster:
         cluster.start()
         written = filled(cluster)
         leader, new = cluster.wait_for_leader(), cluster.followers()[0]
@@ -59,7 +59,7 @@ def test_a_follower_is_replaced_although_a_file_of_the_leader_has_rotted(tmp_pat
 
 
 def test_the_log_deleted_on_all_nodes_loses_no_write(tmp_path):
-    with Cluster(tmp_path, overrides=ON_DISK) as cluster:
+    with RealCluster(tmp_path, overrides=ON_DISK) as cluster:
         cluster.start()
         written = filled(cluster)
         for node in cluster.nodes:
@@ -72,7 +72,7 @@ def test_the_log_deleted_on_all_nodes_loses_no_write(tmp_path):
 
 
 def test_all_files_truncated_on_all_nodes_lose_no_write(tmp_path):
-    with Cluster(tmp_path, overrides=ON_DISK) as cluster:
+    with RealCluster(tmp_path, overrides=ON_DISK) as cluster:
         cluster.start()
         written = filled(cluster)
         for node in cluster.nodes:
@@ -86,7 +86,7 @@ def test_all_files_truncated_on_all_nodes_lose_no_write(tmp_path):
 
 
 def test_a_node_that_is_stopped_in_an_emptied_directory_first_writes_everything_again(tmp_path):
-    with Cluster(tmp_path, size=1, overrides=ON_DISK) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=ON_DISK) as cluster:
         cluster.start()
         (node,) = cluster.nodes
         written = filled(cluster)
@@ -99,7 +99,7 @@ def test_a_node_that_is_stopped_in_an_emptied_directory_first_writes_everything_
 
 def test_a_pass_finds_a_flipped_bit_and_a_replaced_directory_stops_the_node(tmp_path):
     overrides = (*ON_DISK, "storage.scrub_interval_seconds=0")
-    with Cluster(tmp_path, size=1, overrides=overrides) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=overrides) as cluster:
         cluster.start()
         (node,) = cluster.nodes
         filled(cluster)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 
 pytestmark = pytest.mark.slow
 
@@ -15,7 +15,7 @@ def apply_s(node):
 
 
 def test_a_killed_node_replays_before_it_is_ready_and_a_stopped_one_need_not(tmp_path):
-    with Cluster(tmp_path, overrides=["limits.snapshot_replay_ms=600000"]) as cluster:
+    with RealCluster(tmp_path, overrides=["limits.snapshot_replay_ms=600000"]) as cluster:
         cluster.start()
         leader = cluster.wait_until_settled()
         node = cluster.others(leader)[0]

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, run_raftkv
+from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, RealCluster, run_raftkv
 
 pytestmark = pytest.mark.slow
 
 
-def write(cluster: Cluster, key: str, value: str | int) -> None:
+def write(cluster: RealCluster, key: str, value: str | int) -> None:
     """Write until it is acknowledged: a disk that stalls costs a leader its office."""
 
     def is_acknowledged() -> bool:
@@ -25,7 +25,7 @@ def write(cluster: Cluster, key: str, value: str | int) -> None:
     cluster.wait_until(is_acknowledged, f"{key} is written")
 
 
-def put_back(cluster: Cluster) -> None:
+def put_back(cluster: RealCluster) -> None:
     """Let n1 and n3 acknowledge writes, put an old copy in n3's place, and lose n1."""
     first, second, third = cluster.nodes
     cluster.start()
@@ -51,7 +51,7 @@ def put_back(cluster: Cluster) -> None:
 @pytest.mark.parametrize("compacts", [False, True])
 def test_the_last_holder_of_writes_is_told_how_to_save_them(tmp_path: Path, compacts: bool) -> None:
     small = (*SMALL_LOG, *SMALL_SEGMENTS) if compacts else ()
-    with Cluster(tmp_path, overrides=small) as cluster:
+    with RealCluster(tmp_path, overrides=small) as cluster:
         put_back(cluster)
         for number in range(10):
             write(cluster, f"other:{number}", number)
@@ -81,7 +81,7 @@ def data_files(directory: Path) -> set[Path]:
 
 
 def test_a_damaged_log_is_exported_up_to_its_damage(tmp_path: Path) -> None:
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         cluster.start()
         node = cluster.wait_for_leader()
         for number in range(50):
@@ -100,7 +100,7 @@ def test_a_damaged_log_is_exported_up_to_its_damage(tmp_path: Path) -> None:
 
 
 def test_a_stopped_node_is_exported_as_the_running_cluster_is(tmp_path: Path) -> None:
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         cluster.start()
         node = cluster.wait_for_leader()
         node.call("SET", "text", "v", "EX", 1000)

@@ -12,7 +12,7 @@ from raftkv.deploy.cluster_files import RoleCounts
 from tests.support.chaos.load import Load
 from tests.support.chaos.verdict import read_everything
 from tests.support.cluster.members import change_until, join, remove
-from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster
+from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, RealCluster
 from tests.support.cluster.stalls import STEADY, fill_cluster, set_all, wait_for_log
 from tests.support.cluster.wire import ReplyError, Wire
 from tests.support.free_ports import claim_ports
@@ -44,7 +44,7 @@ def let_writes_pass(cluster, load):
 
 def test_every_node_is_replaced_under_load(tmp_path):
     spare_port, claim = claim_ports()
-    with claim, Cluster(tmp_path, overrides=SETTINGS) as cluster:
+    with claim, RealCluster(tmp_path, overrides=SETTINGS) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         first, second, third = cluster.nodes
@@ -106,7 +106,7 @@ def stale_reads(node, key):
 
 
 def test_two_data_nodes_and_a_witness_survive_the_loss_of_any_disk(tmp_path):
-    with Cluster(tmp_path, roles=RoleCounts(witnesses=1), overrides=SETTINGS) as cluster:
+    with RealCluster(tmp_path, roles=RoleCounts(witnesses=1), overrides=SETTINGS) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         witness = cluster["n3"]

@@ -7,7 +7,7 @@ import bisect
 
 import pytest
 
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.wire import Wire
 
 pytestmark = pytest.mark.slow
@@ -61,7 +61,7 @@ DISTANCES = [0, 20, 60, 150, 1000, 50_000, 200_000, 500_000]
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("scripts"), overrides=SETTINGS) as cluster:
+    with RealCluster(tmp_path_factory.mktemp("scripts"), overrides=SETTINGS) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         with Wire(cluster.wait_for_leader().client, timeout_s=30) as wire:

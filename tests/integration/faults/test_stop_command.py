@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from raftkv.deploy.cluster_files import RoleCounts
-from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster, run_raftkv
+from tests.support.cluster.processes import PATIENT, WAIT_S, RealCluster, run_raftkv
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import Wire, encode, split_address
 
@@ -207,7 +207,7 @@ def test_a_large_sort_is_stopped_in_its_trial_and_named_while_it_is_applied(shar
 @pytest.mark.long
 def test_a_single_node_says_that_it_is_busy_and_outlasts_a_raised_limit(tmp_path):
     limits = ("timing.command_timeout_ms=400", "timing.hang_timeout_ms=2000")
-    with Cluster(tmp_path, size=1, overrides=limits) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=limits) as cluster:
         (node,), gate = cluster.nodes, tmp_path / "gate"
         node.module = MODULE
         cluster.start()
@@ -231,7 +231,7 @@ def test_a_single_node_says_that_it_is_busy_and_outlasts_a_raised_limit(tmp_path
 @pytest.mark.long
 def test_a_witness_stops_a_script_after_a_late_login(tmp_path):
     overrides = (*PATIENT, "timing.script_timeout_ms=60000")
-    with Cluster(tmp_path, roles=RoleCounts(witnesses=1), overrides=overrides) as cluster:
+    with RealCluster(tmp_path, roles=RoleCounts(witnesses=1), overrides=overrides) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_until_settled()

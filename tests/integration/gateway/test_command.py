@@ -18,7 +18,7 @@ from click.testing import CliRunner
 from raftkv.admin.gateway_port import GATEWAY_METRICS
 from raftkv.cli.main import command
 from tests.support.cluster.one_url import Manual
-from tests.support.cluster.processes import WAIT_S, Cluster, node_environment, run_raftkv
+from tests.support.cluster.processes import WAIT_S, RealCluster, node_environment, run_raftkv
 from tests.support.deploy.systemd import NotifySocket, commands, values
 from tests.support.free_ports import free_port
 
@@ -26,7 +26,7 @@ from tests.support.free_ports import free_port
 @pytest.mark.slow
 def test_it_starts_before_the_nodes_warns_of_redirects_and_stops_cleanly(tmp_path):
     path = tmp_path / "s"
-    with Cluster(tmp_path, size=1, overrides=["writes.on_follower=redirect"]) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=["writes.on_follower=redirect"]) as cluster:
         arguments = ["--json", "gateway", "--nodes", cluster.addresses[0], "--listen", str(path)]
         with subprocess.Popen(
             [sys.executable, "-m", "raftkv", *arguments], env=node_environment(),

@@ -8,7 +8,7 @@ import pytest
 from tests.support.cases import long
 from tests.support.cluster.gateways import ClusterGateway
 from tests.support.cluster.one_url import PAGE
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.wire import Wire, encode
 from tests.support.programs import require_release
 
@@ -24,7 +24,7 @@ JOBS = [b"j" * 1_200_000] * 8
 def cluster_of(tmp_path, old):
     """Yield a cluster that n1 leads, and the source of the gateway. Those in `old` run 0.5.0."""
     source = require_release("0.5.0", tmp_path / "source") if old else None
-    with Cluster(tmp_path / "cluster", overrides=SETTINGS) as cluster:
+    with RealCluster(tmp_path / "cluster", overrides=SETTINGS) as cluster:
         for node in cluster.nodes:
             if node.id in old:
                 node.environment = {"PYTHONPATH": str(source)}

@@ -10,7 +10,7 @@ from redis.cache import CacheConfig
 from tests.support.cases import long
 from tests.support.cluster.gateways import ClusterGateway
 from tests.support.cluster.one_url import PAGE
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.wire import Wire, encode
 from tests.support.programs import require_release
 
@@ -71,7 +71,7 @@ class Application:
 def test_both_gateways_serve_their_clients_through_a_failover(tmp_path, nodes):
     source = require_release("0.4.0", tmp_path / "source")
     with (
-        Cluster(tmp_path / "cluster", overrides=STEADY) as cluster,
+        RealCluster(tmp_path / "cluster", overrides=STEADY) as cluster,
         contextlib.ExitStack() as stack,
     ):
         for node in cluster.nodes:

@@ -20,7 +20,7 @@ from raftkv.gateway.server import Gateway
 from raftkv.gateway.tls import ListenerTls
 from raftkv.resp import gateway_frames as frames
 from raftkv.transport import output_stall
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.tls import CLIENT, address_of, client_context, encrypt, make_certificates
 from tests.support.cluster.wire import Wire, encode
@@ -57,7 +57,7 @@ def serving(nodes, listen="127.0.0.1:0", *, resume=True, **options):
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("resumed"), size=1) as cluster:
+    with RealCluster(tmp_path_factory.mktemp("resumed"), size=1) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         yield cluster
@@ -181,7 +181,7 @@ def test_a_relayed_subscriber_is_closed_once_its_silent_node_has_a_successor(
     tmp_path, monkeypatch, caplog
 ):
     monkeypatch.setattr(discovery, "STRANDED_S", 3600)
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_for_leader()
@@ -391,7 +391,7 @@ def test_required_certificates_are_verified_and_name_no_user(tmp_path):
         listener = ListenerTls(f"{files}/node1.pem", f"{files}/node1-key.pem", ca)
         return serving([address_of(node)], tls=tls, listen_tls=lambda: listener.context)
 
-    with Cluster(tmp_path / "cluster", size=1) as cluster:
+    with RealCluster(tmp_path / "cluster", size=1) as cluster:
         encrypt(cluster, files, "tls.client_certificates=required")
         cluster.start()
         node = cluster.wait_for_leader()

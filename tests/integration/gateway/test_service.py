@@ -15,7 +15,7 @@ import redis
 from raftkv.deploy.ca import write_certificates
 from tests.support.chaos import network
 from tests.support.cluster.gateways import ClusterGateway
-from tests.support.cluster.processes import WAIT_S, Cluster, node_environment
+from tests.support.cluster.processes import WAIT_S, RealCluster, node_environment
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.tls import address_of, encrypt, make_certificates
 from tests.support.cluster.wire import Wire, call
@@ -29,7 +29,7 @@ on_linux = pytest.mark.skipif(sys.platform != "linux", reason="systemd is for Li
 
 @pytest.fixture(scope="module")
 def plain(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("plain"), size=1) as cluster:
+    with RealCluster(tmp_path_factory.mktemp("plain"), size=1) as cluster:
         cluster.start()
         yield cluster
 
@@ -169,7 +169,7 @@ def test_it_is_not_ready_while_a_certificate_is_expired(tmp_path, whose):
     nodes, own = tmp_path / "node", tmp_path / "gateway"
     for files in (nodes, own):
         make_certificates(files)
-    with Cluster(tmp_path / "cluster", size=1) as cluster:
+    with RealCluster(tmp_path / "cluster", size=1) as cluster:
         encrypt(cluster, nodes)
         cluster.start()
         with ClusterGateway(
@@ -190,7 +190,7 @@ def test_it_is_not_ready_while_a_certificate_is_expired(tmp_path, whose):
 def test_it_becomes_ready_by_the_order_of_the_upgrade_guide(tmp_path):
     source = require_release("0.3.0", tmp_path / "source")
     rules = "on >GATEWAY_PASSWORD +raft|status +raft|members +raft|routing"
-    with Cluster(tmp_path / "cluster") as cluster:
+    with RealCluster(tmp_path / "cluster") as cluster:
         for node in cluster.nodes:
             node.environment = {"PYTHONPATH": str(source)}
         cluster.start()

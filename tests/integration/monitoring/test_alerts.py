@@ -23,7 +23,7 @@ from raftkv.deploy.ca import write_certificates
 from raftkv.deploy.cluster_files import RoleCounts
 from raftkv.lab.fault_flags import FAULT_FLAGS_VARIABLE, FaultFlags
 from tests.support.chaos.retries import ask_leader, fill
-from tests.support.cluster.processes import PATIENT, SMALL_SEGMENTS, Cluster
+from tests.support.cluster.processes import PATIENT, SMALL_SEGMENTS, RealCluster
 from tests.support.cluster.tls import encrypt, make_certificates
 from tests.support.cluster.wire import Wire
 from tests.support.free_ports import free_port
@@ -58,10 +58,12 @@ class Site:
         limits = (f"limits.maxmemory={MAXMEMORY}", f"limits.clients_max={CLIENTS_MAX}")
         small_disk = (*SMALL_SEGMENTS, "limits.disk_reserve_bytes_max=0")
         self.shop = stack.enter_context(
-            Cluster(directory / "shop", overrides=(*PATIENT, *limits, *small_disk, *BACKUP_AGES))
+            RealCluster(
+                directory / "shop", overrides=(*PATIENT, *limits, *small_disk, *BACKUP_AGES)
+            )
         )
         self.jobs = stack.enter_context(
-            Cluster(
+            RealCluster(
                 directory / "jobs",
                 overrides=(*PATIENT, *JOBS),
                 roles=RoleCounts(witnesses=1),

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.tls import encrypt, make_certificates
 from tests.support.observe.prometheus import MONITORING
 from tests.support.programs import require_tool
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def scraped(tmp_path_factory) -> str:
     directory = tmp_path_factory.mktemp("metrics")
-    with Cluster(directory, size=1) as cluster:
+    with RealCluster(directory, size=1) as cluster:
         encrypt(cluster, make_certificates(directory / "certificates"))
         cluster.start()
         return cluster["n1"].http("/metrics")[1]

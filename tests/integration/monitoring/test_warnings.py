@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.processes import WAIT_S, Cluster, run_raftkv
+from tests.support.cluster.processes import WAIT_S, RealCluster, run_raftkv
 from tests.support.cluster.stalls import STEADY, set_all, wait_for_log
 from tests.support.cluster.tls import address_of, client_context, encrypt, make_certificates
 from tests.support.cluster.wire import Wire
@@ -32,7 +32,7 @@ def expect_warning(node, kind, words):
 
 
 def test_lost_peers_are_told_with_their_causes_and_again_when_they_return(tmp_path) -> None:
-    with Cluster(tmp_path, overrides=STEADY) as cluster:
+    with RealCluster(tmp_path, overrides=STEADY) as cluster:
         # This node dials n1, and is dialed by n3.
         dead, node, frozen = cluster.nodes
         cluster.start()
@@ -55,7 +55,7 @@ def test_lost_peers_are_told_with_their_causes_and_again_when_they_return(tmp_pa
 
 @pytest.mark.skipif(sys.platform != "linux", reason="uses /proc and prlimit")
 def test_memory_is_told_before_writes_are_refused(tmp_path) -> None:
-    with Cluster(tmp_path, size=1, overrides=["limits.maxmemory=100000"]) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=["limits.maxmemory=100000"]) as cluster:
         node = cluster["n1"]
         node.module = "tests.support.cluster.node_with_limits"
         node.environment = {"DATA_BYTES": str(1 << 30)}
@@ -82,7 +82,7 @@ def test_memory_is_told_before_writes_are_refused(tmp_path) -> None:
 
 
 def test_a_changed_setting_that_config_set_overrides_is_told_until_it_is_reset(tmp_path) -> None:
-    with Cluster(tmp_path, size=1, overrides=["limits.maxmemory=1000000"]) as cluster:
+    with RealCluster(tmp_path, size=1, overrides=["limits.maxmemory=1000000"]) as cluster:
         node = cluster["n1"]
         cluster.start()
         cluster.wait_until_upgraded()
@@ -103,7 +103,7 @@ def test_a_changed_setting_that_config_set_overrides_is_told_until_it_is_reset(t
 
 def test_the_ages_of_backups_are_told_and_outlast_the_leader_and_its_disk(tmp_path) -> None:
     limits = ("backup.age_seconds_max=1d", "backup.archive_lag_seconds_max=1h")
-    with Cluster(tmp_path, overrides=(*STEADY, *limits)) as cluster:
+    with RealCluster(tmp_path, overrides=(*STEADY, *limits)) as cluster:
         certificates = make_certificates(tmp_path / "certificates")
         encrypt(cluster, certificates)
         cluster.start()

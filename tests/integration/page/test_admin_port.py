@@ -8,7 +8,7 @@ import re
 import pytest
 
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster
+from tests.support.cluster.processes import PATIENT, WAIT_S, RealCluster
 from tests.support.cluster.writers import fill
 
 pytestmark = pytest.mark.slow
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 running = shared_cluster(*PATIENT)
 
 
-def test_every_node_is_live_and_ready(cluster: Cluster) -> None:
+def test_every_node_is_live_and_ready(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     cluster.wait_until(
         lambda: all("not linked" not in node.http("/readyz")[1] for node in cluster.nodes), "linked"
@@ -31,7 +31,7 @@ def test_every_node_is_live_and_ready(cluster: Cluster) -> None:
         assert document["role"] == ("leader" if node is leader else "follower")
 
 
-def test_without_a_leader_a_node_is_live_but_not_ready(cluster: Cluster) -> None:
+def test_without_a_leader_a_node_is_live_but_not_ready(cluster: RealCluster) -> None:
     survivor, *others = cluster.followers()
     for node in cluster.others(survivor):
         node.kill()
@@ -42,7 +42,7 @@ def test_without_a_leader_a_node_is_live_but_not_ready(cluster: Cluster) -> None
     cluster.wait_until(lambda: survivor.http("/readyz")[0] == 200, "ready again")
 
 
-def test_a_restarted_node_waits_for_a_dead_member_only_for_a_while(cluster: Cluster) -> None:
+def test_a_restarted_node_waits_for_a_dead_member_only_for_a_while(cluster: RealCluster) -> None:
     dead, restarted = cluster.followers()
     dead.kill()
     restarted.kill()
@@ -57,7 +57,7 @@ def metrics(text: str) -> dict[str, float]:
     return {name: float(value) for name, value in rows}
 
 
-def test_metrics_count_what_happens(cluster: Cluster) -> None:
+def test_metrics_count_what_happens(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     code, text = leader.http("/metrics")
     assert code == 200
@@ -69,7 +69,7 @@ def test_metrics_count_what_happens(cluster: Cluster) -> None:
     assert after['raftkv_role{role="leader"}'] == 1
 
 
-def test_the_status_is_that_of_the_redis_port(cluster: Cluster) -> None:
+def test_the_status_is_that_of_the_redis_port(cluster: RealCluster) -> None:
     def linked() -> bool:
         documents = [json.loads(node.http("/api/status")[1]) for node in cluster.nodes]
         return all(set(one.get("links", {}).values()) <= {"up"} for one in documents)
@@ -88,13 +88,13 @@ def test_the_status_is_that_of_the_redis_port(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("path", ["/nosuch", "/../etc/passwd", "/api/status/x", "/%00"])
-def test_what_is_not_there_is_404(cluster: Cluster, path: str) -> None:
+def test_what_is_not_there_is_404(cluster: RealCluster, path: str) -> None:
     code, text = cluster.nodes[0].http(path)
     assert code == 404
     assert "error" in json.loads(text)
 
 
-def test_every_stage_is_timed(cluster: Cluster) -> None:
+def test_every_stage_is_timed(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
 
     def counts() -> dict[str, float]:

@@ -13,7 +13,7 @@ import pytest
 from raftkv.admin.samples import Sample
 from tests.support.cluster.browser import check_every_view, headline
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import Wire
 from tests.support.cluster.writers import fill, repeating
@@ -30,7 +30,7 @@ running = shared_cluster(*STEADY)
 
 @pytest.mark.parametrize("opened_at", ["the leader", "a follower"])
 def test_the_death_of_a_leader_is_seen_without_a_reload(
-    cluster: Cluster, page: Page, opened_at: str
+    cluster: RealCluster, page: Page, opened_at: str
 ) -> None:
     leader = cluster.wait_for_leader()
     opened = leader if opened_at == "the leader" else cluster.others(leader)[0]
@@ -53,7 +53,7 @@ def test_the_death_of_a_leader_is_seen_without_a_reload(
     assert page.evaluate("window.isTheSame") is True
 
 
-def test_a_foreign_page_reads_nothing(cluster: Cluster, page: Page) -> None:
+def test_a_foreign_page_reads_nothing(cluster: RealCluster, page: Page) -> None:
     """Any other server on this machine is another origin; here the client port of nobody."""
     own, other = cluster.nodes[0], cluster.nodes[1]
     page.route("http://127.0.0.1:9/", lambda route: route.fulfill(body="<p>foreign</p>"))
@@ -71,7 +71,9 @@ CONNECT = """address => new Promise(resolve => {
 })"""
 
 
-def test_the_timeline_tells_why_and_can_be_read_by_keyboard(cluster: Cluster, page: Page) -> None:
+def test_the_timeline_tells_why_and_can_be_read_by_keyboard(
+    cluster: RealCluster, page: Page
+) -> None:
     leader = cluster.wait_for_leader()
     page.goto(f"http://{cluster.others(leader)[0].admin}/")
     headline(page, "All is well")
@@ -84,7 +86,7 @@ def test_the_timeline_tells_why_and_can_be_read_by_keyboard(cluster: Cluster, pa
     story.get_by_text(re.compile(reason)).first.wait_for()
 
 
-def test_caches_are_shown_with_the_reads_of_all_nodes(cluster: Cluster, page: Page) -> None:
+def test_caches_are_shown_with_the_reads_of_all_nodes(cluster: RealCluster, page: Page) -> None:
     cluster.wait_until_upgraded()
     leader = cluster.wait_for_leader()
     follower = cluster.others(leader)[0]
@@ -102,7 +104,7 @@ def test_caches_are_shown_with_the_reads_of_all_nodes(cluster: Cluster, page: Pa
     check_every_view(page, ["Cluster"])
 
 
-def test_load_is_shown_as_it_comes(cluster: Cluster, page: Page) -> None:
+def test_load_is_shown_as_it_comes(cluster: RealCluster, page: Page) -> None:
     leader = cluster.wait_for_leader()
     page.goto(f"http://{cluster.others(leader)[0].admin}/#now")
     writes = page.get_by_role("figure").filter(has_text="Write latency").get_by_role("definition")
@@ -116,7 +118,7 @@ def test_load_is_shown_as_it_comes(cluster: Cluster, page: Page) -> None:
 
 
 @pytest.mark.parametrize(("title", "word"), [("Read latency", "GET"), ("Sync latency", "INCR")])
-def test_reads_and_syncs_are_timed(cluster: Cluster, page: Page, title: str, word: str) -> None:
+def test_reads_and_syncs_are_timed(cluster: RealCluster, page: Page, title: str, word: str) -> None:
     leader = cluster.wait_for_leader()
     page.goto(f"http://{cluster.others(leader)[0].admin}/#now")
     time = page.get_by_role("figure").filter(has_text=title).get_by_role("definition").first
@@ -128,7 +130,9 @@ def test_reads_and_syncs_are_timed(cluster: Cluster, page: Page, title: str, wor
     cluster.wait_until(is_shown, "the chart has a time")
 
 
-def test_an_incident_is_in_the_charts_of_the_node_that_died(cluster: Cluster, page: Page) -> None:
+def test_an_incident_is_in_the_charts_of_the_node_that_died(
+    cluster: RealCluster, page: Page
+) -> None:
     leader = cluster.wait_for_leader()
     with repeating(leader.client, "load", [("INCR", "before")] * 20):
         cluster.wait_until(
@@ -168,14 +172,14 @@ def samples_with_writes(node: ClusterNode, writer: ClusterNode) -> list[object]:
     ]
 
 
-def test_under_load_the_data_matches_on_every_node(cluster: Cluster, page: Page) -> None:
+def test_under_load_the_data_matches_on_every_node(cluster: RealCluster, page: Page) -> None:
     leader = cluster.wait_for_leader()
     with repeating(leader.client, "load", [("INCR", "busy")], 0):
         page.goto(f"http://{cluster.others(leader)[0].admin}/")
         page.get_by_role("definition").get_by_text("n1, n2 and n3", exact=True).wait_for()
 
 
-def test_the_logs_lie_side_by_side(cluster: Cluster, page: Page) -> None:
+def test_the_logs_lie_side_by_side(cluster: RealCluster, page: Page) -> None:
     leader = cluster.wait_for_leader()
     page.goto(f"http://{leader.admin}/#replication")
     fill(leader.client, prefix="logged", count=3, value_bytes=10)
@@ -184,7 +188,7 @@ def test_the_logs_lie_side_by_side(cluster: Cluster, page: Page) -> None:
     cluster.wait_until(lambda: applied.count() == 3, "the last entry in each log")
 
 
-def test_every_view_can_be_used_by_everybody(cluster: Cluster, page: Page) -> None:
+def test_every_view_can_be_used_by_everybody(cluster: RealCluster, page: Page) -> None:
     leader = cluster.wait_for_leader()
     fill(leader.client, prefix="seen", count=3, value_bytes=10)
     page.goto(f"http://{leader.admin}/")

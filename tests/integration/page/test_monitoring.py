@@ -11,7 +11,7 @@ from redis.cache import CacheConfig
 from redis.connection import CacheProxyConnection, DefaultParser
 
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
+from tests.support.cluster.processes import PATIENT, ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
 
 pytestmark = pytest.mark.slow
@@ -26,7 +26,7 @@ def client_of(node: ClusterNode, **options: Any) -> redis.Redis:
     return redis.Redis(host, int(port), **options)
 
 
-def test_redis_py_understands_the_answers(cluster: Cluster) -> None:
+def test_redis_py_understands_the_answers(cluster: RealCluster) -> None:
     with client_of(cluster.wait_until_settled()) as client:
         client.config_set("slowlog-log-slower-than", 0)
         client.set("a", "x")
@@ -57,7 +57,7 @@ def test_redis_py_understands_the_answers(cluster: Cluster) -> None:
     reason="this version of redis-py cannot cache where hiredis is installed",
 )
 def test_the_cache_of_redis_py_follows_changes(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: RealCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # It wants a server that calls itself 7.4; what it uses is that of 6.0.
     monkeypatch.setattr(CacheProxyConnection, "MIN_ALLOWED_VERSION", "7.0.0")
@@ -92,7 +92,7 @@ class Tracked(Wire):
             return None
 
 
-def test_nothing_is_told_while_nothing_changes(cluster: Cluster) -> None:
+def test_nothing_is_told_while_nothing_changes(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     for node in cluster.nodes:
         with Tracked(node) as client:
@@ -103,7 +103,7 @@ def test_nothing_is_told_while_nothing_changes(cluster: Cluster) -> None:
             assert client.told(10) == [b"invalidate", [key.encode()]]
 
 
-def test_a_node_that_is_alone_lets_everything_be_forgotten(cluster: Cluster) -> None:
+def test_a_node_that_is_alone_lets_everything_be_forgotten(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     alone, *others = cluster.followers()
     with Tracked(alone) as client:

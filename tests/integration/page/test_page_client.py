@@ -10,7 +10,7 @@ import aiohttp
 import hiredis
 import pytest
 
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.tls import certificate_settings, client_context, make_certificates
 from tests.support.cluster.wire import encode
@@ -53,7 +53,7 @@ class Page:
 
 
 def test_a_page_is_a_client_like_any_other(tmp_path: Path) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: RealCluster) -> None:
         leader = cluster.wait_for_leader()
         follower, other = cluster.others(leader)
         async with aiohttp.ClientSession() as session:
@@ -97,7 +97,7 @@ def test_a_page_is_a_client_like_any_other(tmp_path: Path) -> None:
                 except aiohttp.WSServerHandshakeError:
                     await asyncio.sleep(0.05)
 
-    with Cluster(tmp_path, overrides=STEADY) as cluster:
+    with RealCluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         asyncio.run(scenario(cluster))
@@ -106,7 +106,7 @@ def test_a_page_is_a_client_like_any_other(tmp_path: Path) -> None:
 def test_a_page_acts_over_tls(tmp_path: Path) -> None:
     certificates = make_certificates(tmp_path / "tls")
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: RealCluster) -> None:
         node = cluster.followers()[0]
         address = node.admin
         async with aiohttp.ClientSession() as session:
@@ -126,7 +126,7 @@ def test_a_page_acts_over_tls(tmp_path: Path) -> None:
                 assert await page.ask("QUIT") == b"OK"
                 assert (await socket.receive(timeout=20)).data == 1000
 
-    with Cluster(tmp_path, overrides=STEADY) as cluster:
+    with RealCluster(tmp_path, overrides=STEADY) as cluster:
         for node in cluster.nodes:
             node.overrides = (*certificate_settings(node, certificates), "tls.admin=required")
         cluster.start()
@@ -135,7 +135,7 @@ def test_a_page_acts_over_tls(tmp_path: Path) -> None:
 
 
 def test_in_a_browser_only_pages_of_the_cluster_act(tmp_path: Path, page: BrowserPage) -> None:
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         cluster.start()
         cluster.wait_for_leader()
         own, other = (f"ws://{node.admin}/api/client" for node in cluster.nodes[:2])

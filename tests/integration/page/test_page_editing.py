@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.cluster.browser import check_every_view, headline, log_in
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
+from tests.support.cluster.processes import PATIENT, ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
 from tests.support.cluster.writers import repeating
 
@@ -26,7 +26,7 @@ running = shared_cluster(*PATIENT)
 
 
 @pytest.fixture
-def leader(cluster: Cluster) -> ClusterNode:
+def leader(cluster: RealCluster) -> ClusterNode:
     """The leader of a cluster without keys."""
     leader = cluster.wait_for_leader()
     leader.call("FLUSHALL")
@@ -44,7 +44,7 @@ def enter(page: Page, line: str) -> None:
 
 
 def test_a_request_is_followed_at_the_leader(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     open_at(page, cluster.others(leader)[0], "replication")
     card = page.get_by_role("region", name="Follow a request")
@@ -61,7 +61,7 @@ def test_a_request_is_followed_at_the_leader(
 
 
 def test_keys_are_found_and_shown_by_their_types(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     for number in range(1, 4):
         leader.call("HSET", f"user:{number}", "name", f"name {number}")
@@ -99,7 +99,7 @@ def test_keys_are_found_and_shown_by_their_types(
 
 
 def test_an_edit_hides_nothing_that_somebody_else_has_written(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     leader.call("SET", "greeting", "first", "EX", "1000")
     open_at(page, cluster.others(leader)[0], "data/greeting")
@@ -136,7 +136,7 @@ def test_an_edit_hides_nothing_that_somebody_else_has_written(
     assert leader.call("EXISTS", "greeting") == 0
 
 
-def test_what_was_deleted_comes_back(cluster: Cluster, page: Page, leader: ClusterNode) -> None:
+def test_what_was_deleted_comes_back(cluster: RealCluster, page: Page, leader: ClusterNode) -> None:
     """From the history, and from the hands of somebody who was writing it."""
     leader.call("HSET", "user", "name", "ada")
     leader.call("HSET", "user", "name", "grace")
@@ -162,7 +162,7 @@ def test_what_was_deleted_comes_back(cluster: Cluster, page: Page, leader: Clust
     page.get_by_role("row", name="name alan").wait_for()
 
 
-def test_line_ends_stay_as_they_are(cluster: Cluster, page: Page, leader: ClusterNode) -> None:
+def test_line_ends_stay_as_they_are(cluster: RealCluster, page: Page, leader: ClusterNode) -> None:
     """A field of text in a browser makes one kind of all."""
     leader.call("SET", "letter", "Dear Ann,\r\nbye\r\n")
     leader.call("SET", "mixed", "a\r\nb\n")
@@ -180,7 +180,7 @@ def test_line_ends_stay_as_they_are(cluster: Cluster, page: Page, leader: Cluste
 
 
 def test_parts_of_a_value_are_changed_one_by_one(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     leader.call("HSET", "user", "name", "ada", "mail", "ada@example.org")
     leader.call("RPUSH", "queue", "one", "same", "same")
@@ -207,7 +207,7 @@ def test_parts_of_a_value_are_changed_one_by_one(
 
 
 def test_the_console_completes_asks_and_remembers(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     leader.call("SET", "key", "value")
     open_at(page, cluster.others(leader)[0], "data")
@@ -237,7 +237,7 @@ def test_the_console_completes_asks_and_remembers(
 
 
 def test_a_write_that_nobody_answers_is_neither_repeated_nor_called_done(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     follower, other = cluster.others(leader)
     open_at(page, follower, "data")
@@ -257,7 +257,7 @@ def test_a_write_that_nobody_answers_is_neither_repeated_nor_called_done(
 
 
 def test_the_data_stays_in_sight_while_the_leader_dies(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     leader.call("SET", "key", "before")
     open_at(page, leader, "data/key")
@@ -274,7 +274,7 @@ def test_the_data_stays_in_sight_while_the_leader_dies(
 
 
 def test_leadership_moves_and_clients_are_disconnected_by_hand(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     """The browser needs no other admin port, which may be on a loopback address."""
     follower = cluster.others(leader)[0]
@@ -303,7 +303,7 @@ def test_leadership_moves_and_clients_are_disconnected_by_hand(
 
 
 def test_members_go_and_come(tmp_path: Path, page: Page) -> None:
-    with Cluster(tmp_path, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path, overrides=PATIENT) as cluster:
         cluster.start()
         cluster.wait_until_converged()
         leader = cluster.wait_for_leader()
@@ -329,7 +329,7 @@ def test_members_go_and_come(tmp_path: Path, page: Page) -> None:
 
 
 def test_both_views_can_be_used_by_everybody(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     leader.call("HSET", "user:1", "name", "ada", "mail", "ada@example.org")
     open_at(page, leader, "data/user:1")
@@ -339,7 +339,7 @@ def test_both_views_can_be_used_by_everybody(
 
 
 def test_a_stream_shows_its_consumer_groups(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     for number in range(1, 6):
         leader.call("XADD", "jobs", f"{number}-0", "n", number)
@@ -354,7 +354,7 @@ def test_a_stream_shows_its_consumer_groups(
 
 
 def test_a_leased_key_shows_when_its_lease_ends(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     cluster.wait_until_upgraded()
     lease = leader.call("KV", "LEASE", "GRANT", 3_600_000)
@@ -368,7 +368,7 @@ def test_a_leased_key_shows_when_its_lease_ends(
 
 
 def test_the_tree_shows_types_and_says_when_it_is_a_sample(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     leader.call("MSET", *(word for number in range(13_000) for word in (f"many:{number}", "v")))
     leader.call("ZADD", "scores", 1, "ann")
@@ -383,7 +383,7 @@ def test_the_tree_shows_types_and_says_when_it_is_a_sample(
 
 
 def test_the_client_that_hammers_and_its_key_stand_out(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     cluster.wait_until_upgraded()
     leader.call("SET", "hot:key", "its value")
@@ -409,7 +409,7 @@ def test_the_client_that_hammers_and_its_key_stand_out(
 
 
 def test_a_login_counts_for_news_and_commands_on_every_node(tmp_path: Path, page: Page) -> None:
-    with Cluster(tmp_path, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path, overrides=PATIENT) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_for_leader()
@@ -467,7 +467,7 @@ SEND_JUNK = """async paths => {
 
 
 def test_junk_from_pages_disturbs_no_client(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     process = leader.pid
     leader.call("SET", "key", "value")
@@ -485,7 +485,7 @@ def test_junk_from_pages_disturbs_no_client(
 
 
 def test_other_databases_are_shown_where_they_are_used(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     with Wire(leader.client) as client:
         client.call("SET", "key", "in the first")
@@ -508,7 +508,7 @@ def test_other_databases_are_shown_where_they_are_used(
 
 
 def test_a_key_is_made_where_there_is_none(
-    cluster: Cluster, page: Page, leader: ClusterNode
+    cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     open_at(page, leader, "data")
     page.get_by_label("Search for keys").fill("new:key")

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from tests.support.cluster.browser import headline, log_in
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.wire import Wire
 from tests.support.programs import require_release
 
@@ -20,7 +20,7 @@ def go_to(page, view):
 
 def test_without_a_majority_the_login_works_and_the_page_explains(tmp_path, page):
     limits = ("limits.maxmemory=100000", "backup.age_seconds_max=1d")
-    with Cluster(tmp_path, overrides=(*PATIENT, *limits)) as cluster:
+    with RealCluster(tmp_path, overrides=(*PATIENT, *limits)) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_for_leader()
@@ -68,7 +68,7 @@ def test_without_a_majority_the_login_works_and_the_page_explains(tmp_path, page
 @pytest.mark.long
 def test_the_page_works_beside_nodes_of_0_2_0(tmp_path, page):
     source = require_release("0.2.0", tmp_path / "source")
-    with Cluster(tmp_path, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path, overrides=PATIENT) as cluster:
         new, *old = cluster.nodes
         for node in old:
             node.environment = {"PYTHONPATH": str(source)}
@@ -105,7 +105,7 @@ def test_the_page_works_beside_nodes_of_0_2_0(tmp_path, page):
 
 @pytest.mark.parametrize("is_own", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_a_leader_in_a_long_command_is_shown_as_busy(tmp_path, page, is_own):
-    with Cluster(tmp_path, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path, overrides=PATIENT) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_until_settled()

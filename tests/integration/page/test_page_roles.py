@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.deploy.cluster_files import RoleCounts
 from tests.support.cluster.browser import headline
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.stalls import STEADY, set_all
 
 pytestmark = pytest.mark.slow
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 def test_the_page_of_a_witness_shows_the_roles_and_the_clusters_keys(tmp_path, page):
     overrides = (*STEADY, "reads.level=stale")
-    with Cluster(tmp_path, size=4, roles=RoleCounts(1, 1), overrides=overrides) as cluster:
+    with RealCluster(tmp_path, size=4, roles=RoleCounts(1, 1), overrides=overrides) as cluster:
         for node in cluster.nodes:
             node.fork_server = 1
         cluster.start()

@@ -22,7 +22,7 @@ from tests.support.cluster.bad_input import (
     bomb_that_touches,
 )
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
+from tests.support.cluster.processes import PATIENT, ClusterNode, RealCluster
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
 
 # Else it keeps the largest values that tests have deleted, as it should.
@@ -45,7 +45,7 @@ running = shared_cluster(
 
 
 @pytest.fixture
-def cluster(running: Cluster) -> Iterator[Cluster]:
+def cluster(running: RealCluster) -> Iterator[RealCluster]:
     """A healthy cluster; afterwards it still is, and its processes are the same and not fat."""
     running.heal()
     leader = running.wait_for_leader()
@@ -111,7 +111,7 @@ PROTOCOL_ERRORS = [
     ("data", "answer"), PROTOCOL_ERRORS, ids=lambda value: repr(value[:24])[2:-1]
 )
 def test_a_broken_frame_gets_the_error_of_redis_and_a_closed_connection(
-    cluster: Cluster, data: bytes, answer: bytes
+    cluster: RealCluster, data: bytes, answer: bytes
 ) -> None:
     for node in cluster.nodes:
         assert exchange(node, data) == answer
@@ -119,7 +119,7 @@ def test_a_broken_frame_gets_the_error_of_redis_and_a_closed_connection(
         assert exchange(node, encode("PING") + data) == b"+PONG\r\n" + answer
 
 
-def test_binary_junk_never_gets_more_than_errors(cluster: Cluster) -> None:
+def test_binary_junk_never_gets_more_than_errors(cluster: RealCluster) -> None:
     source = random.Random(7)
     node = cluster.wait_for_leader()
     for number in range(60):
@@ -137,7 +137,7 @@ def test_binary_junk_never_gets_more_than_errors(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_pickles_are_just_junk(cluster: Cluster, tmp_path: Path) -> None:
+def test_pickles_are_just_junk(cluster: RealCluster, tmp_path: Path) -> None:
     proof = tmp_path / "ran"
     bomb = bomb_that_touches(proof)
     for node in cluster.nodes:
@@ -152,7 +152,7 @@ def test_pickles_are_just_junk(cluster: Cluster, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_truncated_frames_wait_and_are_dropped_with_their_connection(cluster: Cluster) -> None:
+def test_truncated_frames_wait_and_are_dropped_with_their_connection(cluster: RealCluster) -> None:
     node = cluster.wait_for_leader()
     request = encode("SET", "truncated", b"x" * 1000)
     for cut in (1, 3, 5, 13, 20, len(request) // 2, len(request) - 1):
@@ -171,7 +171,7 @@ def test_truncated_frames_wait_and_are_dropped_with_their_connection(cluster: Cl
 
 
 @pytest.mark.slow
-def test_declared_sizes_cost_nothing_before_they_arrive(cluster: Cluster) -> None:
+def test_declared_sizes_cost_nothing_before_they_arrive(cluster: RealCluster) -> None:
     node = cluster.wait_for_leader()
     before = node.memory_bytes()
     arrived = received(node)
@@ -191,7 +191,7 @@ def test_declared_sizes_cost_nothing_before_they_arrive(cluster: Cluster) -> Non
 
 
 @pytest.mark.slow
-def test_half_open_connections_disturb_nobody(cluster: Cluster) -> None:
+def test_half_open_connections_disturb_nobody(cluster: RealCluster) -> None:
     node = cluster.wait_for_leader()
     address = split_address(node.client)
     sockets = [socket.create_connection(address) for _ in range(300)]
@@ -207,7 +207,7 @@ def test_half_open_connections_disturb_nobody(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_ten_thousand_tiny_pipelined_commands(cluster: Cluster) -> None:
+def test_ten_thousand_tiny_pipelined_commands(cluster: RealCluster) -> None:
     for node in cluster.nodes:
         with Wire(node.client) as wire:
             wire.call("RAFT", "ROUTING", "proxy")
@@ -219,7 +219,7 @@ def test_ten_thousand_tiny_pipelined_commands(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_client_that_never_reads_is_bounded(cluster: Cluster) -> None:
+def test_a_client_that_never_reads_is_bounded(cluster: RealCluster) -> None:
     node = cluster.wait_for_leader()
     value = b"v" * MIB
     assert node.call("SET", "large", value) == b"OK"
@@ -237,7 +237,7 @@ def test_a_client_that_never_reads_is_bounded(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_client_that_reads_gets_all_of_a_large_pipeline(cluster: Cluster) -> None:
+def test_a_client_that_reads_gets_all_of_a_large_pipeline(cluster: RealCluster) -> None:
     node = cluster.wait_for_leader()
     value = b"v" * (4 * MIB)
     assert node.call("SET", "large", value) == b"OK"
@@ -289,7 +289,7 @@ REFUSED_COMMANDS = [
 
 
 @pytest.mark.slow
-def test_refused_commands_get_the_texts_of_redis_on_every_node(cluster: Cluster) -> None:
+def test_refused_commands_get_the_texts_of_redis_on_every_node(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     for key, value in (("word", "abc"), ("number", "5"), ("largest", str(2**63 - 1))):
         assert leader.call("SET", key, value) == b"OK"
@@ -308,7 +308,7 @@ def test_refused_commands_get_the_texts_of_redis_on_every_node(cluster: Cluster)
 
 
 @pytest.mark.slow
-def test_limits_of_sizes_are_errors_and_not_failures(cluster: Cluster) -> None:
+def test_limits_of_sizes_are_errors_and_not_failures(cluster: RealCluster) -> None:
     largest = b"v" * Limits().value_bytes_max
     # On a busy machine the write may time out, which closes its connection.
     cluster.wait_until(
@@ -330,7 +330,7 @@ def test_limits_of_sizes_are_errors_and_not_failures(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_too_many_clients_are_refused_with_the_text_of_redis(cluster: Cluster) -> None:
+def test_too_many_clients_are_refused_with_the_text_of_redis(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     with Wire(leader.client) as wire:
         before = wire.call("CONFIG", "GET", "maxclients")
@@ -348,7 +348,7 @@ def test_too_many_clients_are_refused_with_the_text_of_redis(cluster: Cluster) -
 
 
 @pytest.mark.slow
-def test_what_is_queued_in_multi_is_bounded_and_given_back(cluster: Cluster) -> None:
+def test_what_is_queued_in_multi_is_bounded_and_given_back(cluster: RealCluster) -> None:
     node = cluster.wait_for_leader()
     too_many = [("SET", "queued", "1")] * 5000
     too_large = [("SET", "queued", b"x" * 9_000_000)] * 5

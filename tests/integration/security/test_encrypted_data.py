@@ -17,8 +17,8 @@ from tests.support.cluster.damage import digest_of, wait_for_snapshots
 from tests.support.cluster.processes import (
     SMALL_LOG,
     SMALL_SEGMENTS,
-    Cluster,
     ClusterNode,
+    RealCluster,
     run_raftkv,
 )
 from tests.support.cluster.stalls import fill_cluster, set_all, wait_for_log
@@ -38,10 +38,10 @@ def encrypt(node: ClusterNode) -> None:
 
 
 @pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
     """Two nodes with keys, and one whose data is plain."""
     overrides = (*SMALL_LOG, *SMALL_SEGMENTS)
-    with Cluster(tmp_path_factory.mktemp("encrypted"), overrides=overrides) as cluster:
+    with RealCluster(tmp_path_factory.mktemp("encrypted"), overrides=overrides) as cluster:
         for node in cluster.nodes[:2]:
             encrypt(node)
         yield cluster
@@ -61,13 +61,13 @@ def in_use(node: ClusterNode) -> set[str]:
     return set(keys_in_use(RealDisk(str(node.data_dir))))
 
 
-def write_more(cluster: Cluster) -> None:
+def write_more(cluster: RealCluster) -> None:
     """Write so much that a snapshot is due."""
     set_all(cluster, {f"more {number}": os.urandom(20_000) for number in range(8)})
 
 
 @pytest.mark.slow
-def test_only_the_disk_of_the_node_without_a_key_can_be_read(cluster: Cluster) -> None:
+def test_only_the_disk_of_the_node_without_a_key_can_be_read(cluster: RealCluster) -> None:
     fill_cluster(cluster, prefix="first", count=300, value_bytes=100)
     set_all(cluster, {"word": WORD})
     cluster.wait_until_converged()
@@ -106,7 +106,7 @@ def a_wrong_letter(path: str) -> None:
     ],
 )
 def test_a_node_without_its_key_exits_and_leaves_its_files_unchanged(
-    cluster: Cluster, spoil: Callable[[str], None], says: str
+    cluster: RealCluster, spoil: Callable[[str], None], says: str
 ) -> None:
     """All at once: then no other node could give back what one has lost."""
     expected = fill_cluster(cluster, prefix=spoil.__name__, count=300, value_bytes=500)
@@ -138,7 +138,7 @@ def test_a_node_without_its_key_exits_and_leaves_its_files_unchanged(
 
 
 @pytest.mark.slow
-def test_keys_are_changed_node_by_node_while_clients_write(cluster: Cluster) -> None:
+def test_keys_are_changed_node_by_node_while_clients_write(cluster: RealCluster) -> None:
     """One gets a new key, one ends encryption, and one begins it."""
     first, second, third = cluster.nodes
     old = {load_data_keys(key_file(node)).newest_id for node in (first, second)}
@@ -178,7 +178,7 @@ def test_keys_are_changed_node_by_node_while_clients_write(cluster: Cluster) -> 
 
 
 @pytest.mark.slow
-def test_a_stopped_node_is_exported_with_its_keys(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_stopped_node_is_exported_with_its_keys(cluster: RealCluster, tmp_path: Path) -> None:
     node = cluster.nodes[0]
     set_all(cluster, {"word": WORD})
     cluster.wait_until_converged()
@@ -194,7 +194,7 @@ def test_a_stopped_node_is_exported_with_its_keys(cluster: Cluster, tmp_path: Pa
 
 
 @pytest.mark.slow
-def test_a_node_that_lost_its_disk_gets_a_snapshot_and_encrypts_it(cluster: Cluster) -> None:
+def test_a_node_that_lost_its_disk_gets_a_snapshot_and_encrypts_it(cluster: RealCluster) -> None:
     node = cluster.nodes[0]
     node.stop()
     write_more(cluster)

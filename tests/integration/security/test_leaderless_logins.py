@@ -19,7 +19,7 @@ from raftkv.deploy.cluster_files import RoleCounts
 from raftkv.errors import CommandError, ConnectFailedError
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
-from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster
+from tests.support.cluster.processes import PATIENT, WAIT_S, RealCluster
 from tests.support.cluster.wire import Wire
 
 pytestmark = pytest.mark.slow
@@ -42,7 +42,7 @@ def http_status(node, password):
 
 
 def test_a_node_that_restarts_alone_knows_the_last_password_in_its_log(tmp_path):
-    with Cluster(tmp_path, size=2, overrides=("writes.on_follower=proxy",)) as cluster:
+    with RealCluster(tmp_path, size=2, overrides=("writes.on_follower=proxy",)) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         node, other = cluster.nodes
@@ -79,7 +79,7 @@ async def by_console(node, request):
 
 def test_a_node_with_a_new_disk_serves_only_status_until_it_knows_the_users(tmp_path):
     change = [b"CONFIG", b"SET", b"slowlog-max-len", b"1"]
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         cluster.wait_until_converged()
@@ -106,7 +106,7 @@ def test_a_node_with_a_new_disk_serves_only_status_until_it_knows_the_users(tmp_
 
 
 def test_a_node_that_holds_logins_for_a_leader_is_not_reported_as_down(tmp_path):
-    with Cluster(tmp_path, size=2, overrides=("writes.on_follower=proxy",)) as cluster:
+    with RealCluster(tmp_path, size=2, overrides=("writes.on_follower=proxy",)) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         node, other = cluster.nodes
@@ -137,7 +137,7 @@ def test_a_node_that_holds_logins_for_a_leader_is_not_reported_as_down(tmp_path)
 def test_the_cli_waits_for_an_election_that_delays_its_login(tmp_path):
     certificates = tls.make_certificates(tmp_path / "certificates")
     (tmp_path / "cluster").mkdir()
-    with Cluster(tmp_path / "cluster", size=1) as cluster:
+    with RealCluster(tmp_path / "cluster", size=1) as cluster:
         (node,) = cluster.nodes
         tls.encrypt(cluster, certificates)
         cluster.start()
@@ -171,7 +171,7 @@ def test_the_cli_waits_for_an_election_that_delays_its_login(tmp_path):
 
 
 def test_a_client_that_fails_fast_gets_the_delayed_refusal_of_a_wrong_password(tmp_path):
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         cluster.start()
         (node,) = cluster.nodes
         # Enough failures for the longest delay.
@@ -190,7 +190,7 @@ def test_every_role_answers_over_tls_and_a_certificate_is_provisional_without_a_
     context = tls.client_context(certificates, name=tls.CLIENT)
     overrides = (*PATIENT, "writes.on_follower=proxy")
     (tmp_path / "cluster").mkdir()
-    with Cluster(
+    with RealCluster(
         tmp_path / "cluster", size=4, roles=RoleCounts(1, 1), overrides=overrides
     ) as cluster:
         *_, observer, witness = cluster.nodes

@@ -43,7 +43,7 @@ from raftkv.types.peer_frames import (
 )
 from tests.support.cluster.bad_input import GROWTH_BYTES_MAX, Probe, bomb_that_touches
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.stalls import STEADY, is_linked, wait_until_linked
 from tests.support.cluster.wire import split_address
 
@@ -58,7 +58,7 @@ def links_lost(node: ClusterNode) -> int:
 
 
 @contextlib.contextmanager
-def undisturbed(running: Cluster) -> Iterator[None]:
+def undisturbed(running: RealCluster) -> Iterator[None]:
     """A client is at work meanwhile; afterwards term and leader are what they were."""
     running.heal()
     leader = running.wait_for_leader()
@@ -80,7 +80,7 @@ def undisturbed(running: Cluster) -> Iterator[None]:
 
 
 @pytest.fixture
-def cluster(running: Cluster) -> Iterator[Cluster]:
+def cluster(running: RealCluster) -> Iterator[RealCluster]:
     """A cluster that must not notice: neither a client nor a link between nodes is hurt."""
     running.heal()
     wait_until_linked(running)
@@ -103,7 +103,7 @@ def feed(node: ClusterNode, data: bytes) -> bytes:
     return received
 
 
-def test_pickles_run_nothing_on_any_path(cluster: Cluster, tmp_path: Path) -> None:
+def test_pickles_run_nothing_on_any_path(cluster: RealCluster, tmp_path: Path) -> None:
     proof = tmp_path / "ran"
     bomb = bomb_that_touches(proof)
     dressed = [
@@ -120,7 +120,7 @@ def test_pickles_run_nothing_on_any_path(cluster: Cluster, tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_junk_is_closed_and_believed_by_nobody(cluster: Cluster) -> None:
+def test_junk_is_closed_and_believed_by_nobody(cluster: RealCluster) -> None:
     source = random.Random(3)
     for number in range(40):
         node = cluster.nodes[number % 3]
@@ -131,7 +131,7 @@ def test_junk_is_closed_and_believed_by_nobody(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_huge_declared_lengths_cost_nothing(cluster: Cluster) -> None:
+def test_huge_declared_lengths_cost_nothing(cluster: RealCluster) -> None:
     whole = bytearray(encode_frame(240, b"x" * 64))
     for node in cluster.nodes:
         for position in range(4, min(len(whole), 20)):
@@ -141,7 +141,7 @@ def test_huge_declared_lengths_cost_nothing(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_silent_strangers_are_closed_in_time(cluster: Cluster) -> None:
+def test_silent_strangers_are_closed_in_time(cluster: RealCluster) -> None:
     node = cluster.nodes[0]
     started_s = time.monotonic()
     strangers = [socket.create_connection(split_address(node.peer), 5) for _ in range(20)]
@@ -155,7 +155,7 @@ def test_silent_strangers_are_closed_in_time(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_half_a_handshake_is_closed_in_time(cluster: Cluster) -> None:
+def test_half_a_handshake_is_closed_in_time(cluster: RealCluster) -> None:
     """Open at one end only: a challenge and silence, half a frame, or a closed sending side."""
     challenge = Handshake(local_identity(cluster, "n9"), bytes(32), target=NodeId("n1")).start()
     strangers = []
@@ -214,7 +214,7 @@ class Impostor:
 
 
 def local_identity(
-    cluster: Cluster, node_id: str, *, secret: bytes | None = None, **facts: Any
+    cluster: RealCluster, node_id: str, *, secret: bytes | None = None, **facts: Any
 ) -> LocalIdentity:
     """What a node says of itself: the truth, as far as its disk knows it, or lies."""
     data_dir = cluster.nodes[-1].data_dir
@@ -232,7 +232,7 @@ def local_identity(
 
 
 @pytest.mark.slow
-def test_forged_hellos_are_refused(cluster: Cluster) -> None:
+def test_forged_hellos_are_refused(cluster: RealCluster) -> None:
     node = cluster.nodes[0]
     forged = [
         Impostor(node, local_identity(cluster, "n3", secret=bytes(32))),
@@ -250,7 +250,7 @@ def test_forged_hellos_are_refused(cluster: Cluster) -> None:
 
 
 @pytest.fixture
-def cluster_of_two(running: Cluster) -> Iterator[Cluster]:
+def cluster_of_two(running: RealCluster) -> Iterator[RealCluster]:
     """The cluster while its third node is stopped, so that somebody else may pose as it."""
     running.heal()
     third = running.nodes[-1]
@@ -264,7 +264,7 @@ def cluster_of_two(running: Cluster) -> Iterator[Cluster]:
 
 
 @pytest.mark.slow
-def test_a_replayed_handshake_is_not_let_in(cluster_of_two: Cluster) -> None:
+def test_a_replayed_handshake_is_not_let_in(cluster_of_two: RealCluster) -> None:
     """Every byte that a member once said with success, said again to the same node."""
     node = cluster_of_two.nodes[0]
 
@@ -290,7 +290,9 @@ def test_a_replayed_handshake_is_not_let_in(cluster_of_two: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_member_that_sends_pickles_runs_nothing(cluster_of_two: Cluster, tmp_path: Path) -> None:
+def test_a_member_that_sends_pickles_runs_nothing(
+    cluster_of_two: RealCluster, tmp_path: Path
+) -> None:
     """Who knows the secret is believed to be a member, and still not unpickled."""
     proof = tmp_path / "ran"
     bomb = bomb_that_touches(proof)
@@ -320,7 +322,7 @@ def test_a_member_that_sends_pickles_runs_nothing(cluster_of_two: Cluster, tmp_p
 
 
 @pytest.mark.slow
-def test_a_member_that_falls_silent_does_not_keep_its_place(cluster_of_two: Cluster) -> None:
+def test_a_member_that_falls_silent_does_not_keep_its_place(cluster_of_two: RealCluster) -> None:
     """An established link whose other end is gone without a word gives way to the true node."""
     impostors = [
         Impostor(node, local_identity(cluster_of_two, "n3")) for node in cluster_of_two.nodes[:2]
@@ -335,13 +337,13 @@ def test_a_member_that_falls_silent_does_not_keep_its_place(cluster_of_two: Clus
 
 
 @pytest.mark.slow
-def test_a_node_with_another_secret_is_not_let_in(running: Cluster, tmp_path: Path) -> None:
+def test_a_node_with_another_secret_is_not_let_in(running: RealCluster, tmp_path: Path) -> None:
     """It stays outside, says why, and comes in again with the right one."""
     with undisturbed(running):
         start_with_another_secret(running, tmp_path)
 
 
-def start_with_another_secret(cluster: Cluster, tmp_path: Path) -> None:
+def start_with_another_secret(cluster: RealCluster, tmp_path: Path) -> None:
     stranger = cluster.followers()[0]
     stranger.stop()
     secret = tmp_path / "peer.secret"

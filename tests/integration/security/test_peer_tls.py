@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.deploy.ca import write_certificates
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.stalls import wait_for_log
 from tests.support.cluster.tls import (
     address_of,
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.slow
 def test_nodes_that_start_on_expired_certificates_need_only_a_renewal(tmp_path: Path) -> None:
     certificates, then = tmp_path / "certificates", datetime.now(UTC) - timedelta(days=2)
     write_certificates(certificates, ["127.0.0.1"] * 3, cluster="test", days=1, now=then)
-    with Cluster(tmp_path, size=2) as cluster:
+    with RealCluster(tmp_path, size=2) as cluster:
         first, second = cluster.nodes
         for node in cluster.nodes:
             node.overrides = (*certificate_settings(node, certificates), "tls.peers=required")
@@ -52,7 +52,7 @@ def test_nodes_that_start_on_expired_certificates_need_only_a_renewal(tmp_path: 
 
 def test_nodes_know_each_other_by_certificate(tmp_path: Path) -> None:
     certificates = make_certificates(tmp_path / "certificates")
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         encrypt(cluster, certificates, "tls.peers=required", "tls.admin=required")
         cluster.start()
         leader = cluster.wait_for_leader()
@@ -95,7 +95,7 @@ def test_nodes_know_each_other_by_certificate(tmp_path: Path) -> None:
 
 def test_a_cluster_gets_tls_node_by_node(tmp_path: Path) -> None:
     certificates = make_certificates(tmp_path / "certificates")
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         cluster.start()
         for stage in ("optional", "required"):
             encrypt(cluster, certificates, f"tls.peers={stage}")
@@ -115,7 +115,7 @@ def served_by(node: ClusterNode, context: ssl.SSLContext) -> int:
 
 def test_a_changed_certificate_is_taken_and_a_broken_one_is_not(tmp_path: Path) -> None:
     certificates = make_certificates(tmp_path / "certificates", days=5)
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         encrypt(cluster, certificates)
         cluster.start()
         (node,) = cluster.nodes

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import Wire, split_address
 
@@ -34,7 +34,7 @@ def take_all(wire: Wire, done: threading.Event, seen: Counter[str]) -> None:
 
 @pytest.mark.slow
 def test_one_greedy_user_is_refused_and_the_others_go_on(tmp_path: Path) -> None:
-    with Cluster(tmp_path, overrides=(*STEADY, "writes.on_follower=proxy")) as cluster:
+    with RealCluster(tmp_path, overrides=(*STEADY, "writes.on_follower=proxy")) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_for_leader()

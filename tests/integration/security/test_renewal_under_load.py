@@ -11,7 +11,7 @@ import pytest
 import redis
 
 from raftkv import Client
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.tls import address_of, encrypt, make_certificates
 from tests.support.cluster.wire import split_address
@@ -108,7 +108,7 @@ def test_nobody_notices_that_every_secret_is_another_one(tmp_path: Path) -> None
     secrets = [b"a" * 64 + b"\n", b"b" * 64 + b"\n"]
     trusted = tmp_path / "trusted.pem"
     replace(trusted, authorities[0])
-    with Cluster(tmp_path, overrides=STEADY) as cluster:
+    with RealCluster(tmp_path, overrides=STEADY) as cluster:
         homes = [Home(node, tmp_path) for node in cluster.nodes]
         encrypt(cluster, old, "tls.peers=required")
         for home in homes:

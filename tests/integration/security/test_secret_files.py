@@ -6,7 +6,7 @@ import pytest
 
 from raftkv import Client, CommandError
 from tests.support.cli.runner import run_command
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.secret_files import COMMENT, write
 
 pytestmark = pytest.mark.slow
@@ -26,7 +26,7 @@ def start(cluster, password_file):
 
 def test_a_comment_is_not_the_password_unless_an_older_version_made_it_so(tmp_path):
     path = write(tmp_path / "password", COMMENT + b"\nreal\n", 0o440)
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         cluster.peer_secret.chmod(0o440)
         node = start(cluster, path)
         login = ("--nodes", node.client, "--password-file", path)
@@ -50,7 +50,7 @@ def test_a_comment_is_not_the_password_unless_an_older_version_made_it_so(tmp_pa
 
 def test_a_byte_order_mark_locks_out_neither_people_nor_older_clients(tmp_path):
     path = write(tmp_path / "password", codecs.BOM_UTF8 + b"real\r\n")
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         node = start(cluster, path)
         assert ping(node, b"real")
         assert ping(node, codecs.BOM_UTF8 + b"real")

@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 
 from raftkv.client.protocol import encode_request
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.wire import Wire
 
 pytestmark = pytest.mark.slow
@@ -22,7 +22,7 @@ ASKED = {
 
 
 def test_what_waited_for_the_first_leader_is_not_refused_as_too_new(tmp_path):
-    with Cluster(tmp_path, overrides=SETTINGS) as cluster, ExitStack() as stack:
+    with RealCluster(tmp_path, overrides=SETTINGS) as cluster, ExitStack() as stack:
         first, second, last = cluster.nodes
         # A cluster is founded by all of its members.
         last.start()
@@ -39,7 +39,7 @@ def test_what_waited_for_the_first_leader_is_not_refused_as_too_new(tmp_path):
 
 @pytest.mark.parametrize("has_snapshot", [True, False])
 def test_a_restart_is_not_told_as_an_upgrade(tmp_path, has_snapshot):
-    with Cluster(tmp_path, size=1) as cluster:
+    with RealCluster(tmp_path, size=1) as cluster:
         (node,) = cluster.nodes
         told = []
         for _ in range(2):
@@ -79,7 +79,7 @@ runpy.run_module("raftkv", run_name="__main__")
 @pytest.mark.asyncio
 async def test_a_node_tells_the_page_what_it_was_asked_while_it_started(tmp_path):
     (tmp_path / "late_node.py").write_text(LATE_NODE)
-    with Cluster(tmp_path, size=2) as cluster:
+    with RealCluster(tmp_path, size=2) as cluster:
         for node in cluster.nodes:
             node.module = "late_node"
         cluster.start()

@@ -15,7 +15,7 @@ import redis
 import uvloop
 
 from raftkv import AsyncClient, Client, ConnectFailedError
-from tests.support.cluster.processes import PATIENT, Cluster, run_raftkv
+from tests.support.cluster.processes import PATIENT, RealCluster, run_raftkv
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.tls import CLIENT, address_of, client_context, encrypt, make_certificates
 from tests.support.cluster.wire import Wire, encode, split_address
@@ -30,14 +30,14 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory, certificates: Path) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("tls"), overrides=PATIENT) as made:
+def running(tmp_path_factory: pytest.TempPathFactory, certificates: Path) -> Iterator[RealCluster]:
+    with RealCluster(tmp_path_factory.mktemp("tls"), overrides=PATIENT) as made:
         encrypt(made, certificates, "tls.client_certificates=optional")
         made.start()
         yield made
 
 
-def test_the_same_keys_are_there_on_both_ports(cluster: Cluster, certificates: Path) -> None:
+def test_the_same_keys_are_there_on_both_ports(cluster: RealCluster, certificates: Path) -> None:
     context = client_context(certificates)
     value = bytes(range(256)) * 4096
     for node in cluster.nodes:
@@ -48,7 +48,7 @@ def test_the_same_keys_are_there_on_both_ports(cluster: Cluster, certificates: P
         assert cluster.wait_for_leader().call("GET", f"from {node.id}") == value
 
 
-def test_redis_cli_connects(cluster: Cluster, certificates: Path) -> None:
+def test_redis_cli_connects(cluster: RealCluster, certificates: Path) -> None:
     host, port = split_address(address_of(cluster.followers()[0]))
     command = [require_tool("redis-cli"), "-c", "-h", host, "-p", str(port), "--tls"]
     trusting = [*command, "--cacert", str(certificates / "ca.pem")]
@@ -58,7 +58,7 @@ def test_redis_cli_connects(cluster: Cluster, certificates: Path) -> None:
     assert "certificate verify failed" in refused.stderr
 
 
-def test_redis_py_connects_by_an_address_alone(cluster: Cluster, certificates: Path) -> None:
+def test_redis_py_connects_by_an_address_alone(cluster: RealCluster, certificates: Path) -> None:
     url = f"rediss://{address_of(cluster.followers()[0])}"
     client = redis.RedisCluster.from_url(url, ssl_ca_certs=str(certificates / "ca.pem"))
     try:
@@ -67,7 +67,7 @@ def test_redis_py_connects_by_an_address_alone(cluster: Cluster, certificates: P
         client.close()
 
 
-def test_our_tools_connect(cluster: Cluster, certificates: Path, tmp_path: Path) -> None:
+def test_our_tools_connect(cluster: RealCluster, certificates: Path, tmp_path: Path) -> None:
     nodes = ",".join(map(address_of, cluster.nodes))
     authority = ("--cacert", str(certificates / "ca.pem"))
     own = ("--cert", f"{certificates}/{CLIENT}.pem", "--key", f"{certificates}/{CLIENT}-key.pem")
@@ -88,7 +88,7 @@ def test_our_tools_connect(cluster: Cluster, certificates: Path, tmp_path: Path)
     assert (missing.returncode, "none.pem: No such file" in missing.stderr) == (2, True)
 
 
-def test_the_python_clients_connect(cluster: Cluster, certificates: Path) -> None:
+def test_the_python_clients_connect(cluster: RealCluster, certificates: Path) -> None:
     nodes = [f"rediss://{address_of(node)}" for node in cluster.nodes]
     authority = str(certificates / "ca.pem")
     large = bytes(3_000_000)
@@ -114,7 +114,7 @@ def test_the_python_clients_connect(cluster: Cluster, certificates: Path) -> Non
 
 @pytest.mark.parametrize("make_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
 def test_a_closed_client_has_no_socket_left_though_its_node_is_silent(
-    cluster: Cluster, certificates: Path, make_loop
+    cluster: RealCluster, certificates: Path, make_loop
 ) -> None:
     leader = cluster.wait_for_leader()
 
@@ -140,7 +140,7 @@ def test_a_closed_client_has_no_socket_left_though_its_node_is_silent(
 
 
 def test_each_client_is_told_the_ports_that_it_can_use(
-    cluster: Cluster, certificates: Path
+    cluster: RealCluster, certificates: Path
 ) -> None:
     leader = cluster.wait_for_leader()
     follower = cluster.others(leader)[0]
@@ -168,7 +168,7 @@ def test_a_node_passes_on_what_the_leader_has_no_port_for(
     tmp_path: Path, certificates: Path
 ) -> None:
     """As while a cluster gets TLS node by node, and later loses its port without."""
-    with Cluster(tmp_path, overrides=STEADY) as cluster:
+    with RealCluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         leader = cluster.wait_for_leader()
         node = cluster.others(leader)[0]
@@ -185,7 +185,7 @@ def test_a_node_passes_on_what_the_leader_has_no_port_for(
 
 
 def test_a_cluster_without_any_port_for_others(tmp_path: Path, certificates: Path) -> None:
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         encrypt(cluster, certificates, "tls.client_certificates=required", "tls.peers=required")
         for node in cluster.nodes:
             # The address that the members know is the one with TLS.
@@ -219,7 +219,7 @@ def test_a_cluster_without_any_port_for_others(tmp_path: Path, certificates: Pat
                 stranger.get("a")
 
 
-def test_a_client_that_reads_nothing_is_cut_off(cluster: Cluster, certificates: Path) -> None:
+def test_a_client_that_reads_nothing_is_cut_off(cluster: RealCluster, certificates: Path) -> None:
     leader = cluster.wait_for_leader()
     with Wire(address_of(leader), client_context(certificates)) as wire:
         assert wire.call("SET", "large", bytes(2_000_000)) == b"OK"
@@ -229,7 +229,7 @@ def test_a_client_that_reads_nothing_is_cut_off(cluster: Cluster, certificates: 
 
 
 def test_an_import_from_a_server_with_tls(
-    cluster: Cluster, certificates: Path, tmp_path: Path
+    cluster: RealCluster, certificates: Path, tmp_path: Path
 ) -> None:
     leader = cluster.wait_for_leader()
     cluster.wait_until_upgraded()
@@ -244,7 +244,7 @@ def test_an_import_from_a_server_with_tls(
 
 
 def test_a_client_may_show_a_certificate_but_no_other_one(
-    cluster: Cluster, certificates: Path, tmp_path: Path
+    cluster: RealCluster, certificates: Path, tmp_path: Path
 ) -> None:
     address = address_of(cluster.nodes[0])
     with Wire(address, client_context(certificates, name=CLIENT)) as wire:
@@ -260,7 +260,7 @@ def test_who_is_no_longer_trusted_is_disconnected_and_the_others_stay(tmp_path: 
     ours, theirs = (make_certificates(tmp_path / name) for name in ("ours", "theirs"))
     authorities = ours / "ca.pem"
     both = authorities.read_text() + (theirs / "ca.pem").read_text()
-    with Cluster(tmp_path, overrides=PATIENT) as cluster:
+    with RealCluster(tmp_path, overrides=PATIENT) as cluster:
         encrypt(cluster, ours, "tls.client_certificates=required")
         server = authorities.read_text()
         authorities.write_text(both)
@@ -279,7 +279,9 @@ def test_who_is_no_longer_trusted_is_disconnected_and_the_others_stay(tmp_path: 
         plain.close()
 
 
-def test_who_speaks_the_wrong_language_is_named_once(cluster: Cluster, certificates: Path) -> None:
+def test_who_speaks_the_wrong_language_is_named_once(
+    cluster: RealCluster, certificates: Path
+) -> None:
     node = cluster.nodes[1]
     for _ in range(3):
         with Wire(address_of(node)) as wire, pytest.raises(OSError):
@@ -292,7 +294,7 @@ def test_who_speaks_the_wrong_language_is_named_once(cluster: Cluster, certifica
     assert log.count("tls_on_plain_port") == 1
 
 
-def test_half_open_connections_take_nobodys_place(cluster: Cluster, certificates: Path) -> None:
+def test_half_open_connections_take_nobodys_place(cluster: RealCluster, certificates: Path) -> None:
     node = cluster.nodes[2]
     address = split_address(address_of(node))
     silent = [socket.create_connection(address) for _ in range(400)]

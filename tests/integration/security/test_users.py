@@ -9,7 +9,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.errors import CommandError
-from tests.support.cluster.processes import Cluster, ClusterNode, run_raftkv
+from tests.support.cluster.processes import ClusterNode, RealCluster, run_raftkv
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import ReplyError, Wire
 
@@ -34,7 +34,7 @@ def tried(wire: Wire, value: str) -> Any:
 
 @pytest.mark.slow
 def test_nothing_passes_after_the_reply_to_a_change(tmp_path: Path) -> None:
-    with Cluster(tmp_path, overrides=("writes.on_follower=proxy",)) as cluster:
+    with RealCluster(tmp_path, overrides=("writes.on_follower=proxy",)) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         first = cluster.nodes[0]
@@ -74,7 +74,7 @@ def test_nothing_passes_after_the_reply_to_a_change(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_our_tools_and_the_library_log_in(tmp_path: Path) -> None:
-    with Cluster(tmp_path, overrides=STEADY) as cluster:
+    with RealCluster(tmp_path, overrides=STEADY) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         cluster.wait_until_converged()
@@ -110,7 +110,7 @@ def test_a_new_cluster_with_a_password_is_never_open(tmp_path: Path) -> None:
     password.write_text("first\n")
     password.chmod(0o600)
     overrides = (f"security.password_file={password}", "writes.on_follower=proxy")
-    with Cluster(tmp_path, overrides=overrides) as cluster:
+    with RealCluster(tmp_path, overrides=overrides) as cluster:
         first, *others = cluster.nodes
 
         def answer(node: ClusterNode, *login: str) -> str:
@@ -149,7 +149,7 @@ def test_a_new_cluster_with_a_password_is_never_open(tmp_path: Path) -> None:
 def test_who_locked_himself_out_gets_in_by_the_secret_of_the_nodes(tmp_path: Path) -> None:
     new = tmp_path / "new"
     new.write_text("a new one\n")
-    with Cluster(tmp_path) as cluster:
+    with RealCluster(tmp_path) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         follower = cluster.others(cluster.wait_for_leader())[0]
@@ -180,7 +180,7 @@ def test_who_locked_himself_out_gets_in_by_the_secret_of_the_nodes(tmp_path: Pat
 
 @pytest.mark.slow
 def test_what_a_script_did_is_in_the_log_of_the_leader(tmp_path: Path) -> None:
-    with Cluster(tmp_path, overrides=("writes.on_follower=proxy",)) as cluster:
+    with RealCluster(tmp_path, overrides=("writes.on_follower=proxy",)) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_for_leader()

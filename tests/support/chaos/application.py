@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from tests.support.cluster.one_url import end_group
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import url_of
 from tests.support.programs import node_path
@@ -28,7 +28,7 @@ class Application(contextlib.ExitStack):
     """
 
     def __init__(
-        self, cluster: Cluster, patience_s: float, directory: Path | None = None, url: str = ""
+        self, cluster: RealCluster, patience_s: float, directory: Path | None = None, url: str = ""
     ) -> None:
         super().__init__()
         self._directory = directory or cluster.directory

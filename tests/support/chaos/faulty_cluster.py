@@ -22,7 +22,7 @@ from raftkv.types import Member, NodeId
 from tests.support.chaos.network import PacketLinks, node_address
 from tests.support.chaos.synced_state import BALLAST, clear_directory, cut_power, forget_platter
 from tests.support.cluster.fork_server import ForkServer
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import Wire
 from tests.support.repo import ROOT
@@ -107,7 +107,7 @@ class FaultyNode(ClusterNode):
         (self.data_dir / BALLAST).unlink(missing_ok=True)
 
 
-class FaultyCluster(Cluster):
+class FaultyCluster(RealCluster):
     """Nodes on a private network; usable only after `network.enter`.
 
     Args:

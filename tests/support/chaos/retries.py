@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.wire import ReplyError, Wire
 
 _ELECTIONS_MAX = 10
 
 
-def _leader_and_term(cluster: Cluster) -> tuple[ClusterNode, int]:
+def _leader_and_term(cluster: RealCluster) -> tuple[ClusterNode, int]:
     def look() -> tuple[ClusterNode, int] | None:
         leader = cluster.wait_for_leader()
         status = leader.status()
@@ -23,7 +23,7 @@ def _leader_and_term(cluster: Cluster) -> tuple[ClusterNode, int]:
 
 
 def ask_leader(
-    cluster: Cluster, requests: Sequence[tuple[str | bytes, ...]], *, at_once: int = 100
+    cluster: RealCluster, requests: Sequence[tuple[str | bytes, ...]], *, at_once: int = 100
 ) -> list[Any]:
     """Send repeatable requests and return the replies; errors are allowed only in an election."""
     replies: list[Any] = []
@@ -45,7 +45,7 @@ def ask_leader(
     raise AssertionError(f"{_ELECTIONS_MAX} elections that nobody caused")
 
 
-def fill(cluster: Cluster, *, prefix: str, count: int, value_bytes: int) -> None:
+def fill(cluster: RealCluster, *, prefix: str, count: int, value_bytes: int) -> None:
     """Write `count` keys through the current leader."""
     value = b"v" * value_bytes
     writes = [("SET", f"{prefix}:{number}", b"%d:" % number + value) for number in range(count)]

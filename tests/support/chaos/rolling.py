@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from raftkv import Client
 from tests.support.chaos.retries import ask_leader
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import call
 
@@ -46,7 +46,7 @@ def fill_store(cluster: ProductionCluster, megabytes: int, dice: random.Random) 
         cluster.links.set_baseline(round_trip_ms=profile.delay_ms, mbit=profile.mbit)
 
 
-def log_unions(cluster: Cluster, count: int) -> None:
+def log_unions(cluster: RealCluster, count: int) -> None:
     """Log commands that take few bytes and a long time to apply, one in each entry."""
     members = [word for number in range(_SET_MEMBERS) for word in (number, f"m{number}")]
     sets = [("ZADD", key, *members) for key in ("left", "right")]
@@ -65,7 +65,7 @@ class Callers:
         errors: Every exception of `increment`, and every value out of sequence.
     """
 
-    def __init__(self, cluster: Cluster, increment: Callable[[str], int], count: int) -> None:
+    def __init__(self, cluster: RealCluster, increment: Callable[[str], int], count: int) -> None:
         self.counts: dict[str, int] = {}
         self.errors: list[str] = []
         self._cluster = cluster
@@ -132,7 +132,7 @@ class Callers:
 
 
 @contextlib.contextmanager
-def pooled_callers(cluster: Cluster, count: int) -> Iterator[Callers]:
+def pooled_callers(cluster: RealCluster, count: int) -> Iterator[Callers]:
     """Yield running callers that share our client, with its default deadline."""
     with (
         Client(cluster.urls, connections_max=count) as client,
@@ -153,7 +153,7 @@ class Restart(NamedTuple):
         return f"{self.node} stopped in {self.stop_s:.1f} s and was ready in {self.start_s:.1f} s"
 
 
-def restart_in_turn(cluster: Cluster) -> Iterator[Restart]:
+def restart_in_turn(cluster: RealCluster) -> Iterator[Restart]:
     """Restart every node, the leader last, and wait only for what the manual waits for."""
     leader = cluster.wait_for_leader()
     for node in (*cluster.others(leader), leader):

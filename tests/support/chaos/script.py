@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from tests.support.chaos import network
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.production import (
     ProductionCluster,
     Profile,
@@ -101,12 +101,12 @@ class Script:
     def say(self, text: str) -> None:
         print(f"{self.elapsed_s:7.1f} s  {text}", flush=True)
 
-    def cluster(self, *overrides: str, directory: Path | None = None) -> Cluster:
+    def cluster(self, *overrides: str, directory: Path | None = None) -> RealCluster:
         """Return an unstarted cluster, for a `with` block."""
         directory, size = directory or self.directory, self.arguments.nodes
         if self.profile:
             return ProductionCluster(directory, self.profile, size=size, overrides=overrides)
-        return Cluster(directory, size=size, overrides=overrides)
+        return RealCluster(directory, size=size, overrides=overrides)
 
     def _choose_profile(self) -> None:
         if not asks_for_profile(self.arguments):

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from tests.support.chaos.retries import ask_leader
-from tests.support.cluster.processes import WAIT_S, Cluster
+from tests.support.cluster.processes import WAIT_S, RealCluster
 from tests.support.cluster.wire import Wire, encode
 
 _PAUSE_S = 0.05
@@ -23,7 +23,7 @@ class StrictClients:
         closed: How often each kind of client was closed.
     """
 
-    def __init__(self, cluster: Cluster, address: str) -> None:
+    def __init__(self, cluster: RealCluster, address: str) -> None:
         self._cluster, self._address = cluster, address
         self.closed: Counter[str] = Counter()
         self._flaws: list[str] = []

@@ -18,7 +18,7 @@ from tests.support.chaos import timeline_page
 from tests.support.chaos.load import Load, now_us
 from tests.support.chaos.retries import ask_leader
 from tests.support.chaos.script import Script
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.linearizability import timeline
 from tests.support.linearizability.checker import CheckResult, check
 from tests.support.linearizability.history import History, Outcome, value_of
@@ -42,7 +42,7 @@ def report_directory(script: Script) -> Path:
     return directory or script.directory / "report"
 
 
-def read_everything(cluster: Cluster, load: Load) -> None:
+def read_everything(cluster: RealCluster, load: Load) -> None:
     """Record a final read of every key; the cluster must be free of faults."""
     keys = list(load.keys.keys())
     called_us = now_us()
@@ -107,7 +107,7 @@ class HistoryRecorder:
         clients: Number of clients.
     """
 
-    def __init__(self, script: Script, cluster: Cluster, *, clients: int = 5) -> None:
+    def __init__(self, script: Script, cluster: RealCluster, *, clients: int = 5) -> None:
         self._script = script
         self._cluster = cluster
         self._fault_spans: list[timeline_page.FaultSpan] = []

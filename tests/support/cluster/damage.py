@@ -19,7 +19,7 @@ from raftkv.storage.wal_format import (
     decode_segment_header,
     segment_tag,
 )
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 
 # `<file>, byte <position>: <what is wrong>`, then the advice.
 _DAMAGE = re.compile(r"^raftkv: (?P<file>/.+), byte (?P<position>\d+): (?P<detail>.+)$", re.M)
@@ -83,7 +83,7 @@ def snapshots(data_dir: Path) -> list[Path]:
     return sorted((data_dir / "snapshots").glob("*.snapshot"))
 
 
-def wait_for_snapshots(cluster: Cluster) -> None:
+def wait_for_snapshots(cluster: RealCluster) -> None:
     """Wait until every node has a snapshot; a due snapshot first waits for a quorum to agree."""
     cluster.wait_until(
         lambda: all(snapshots(node.data_dir) for node in cluster.nodes),

@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.python_clients import PYTHON_CLIENTS, SENTINEL_NAME
 from tests.support.cluster.tls import address_of, encrypt
 from tests.support.programs import has_node_package, node_path
@@ -202,7 +202,7 @@ class Run:
     """
 
     def __init__(
-        self, cluster: Cluster, kinds: Sequence[str], certificates: Path | None = None
+        self, cluster: RealCluster, kinds: Sequence[str], certificates: Path | None = None
     ) -> None:
         self.cluster = cluster
         self._certificates = certificates
@@ -321,7 +321,7 @@ def finished_run(
     certificates: Path | None = None,
 ) -> Iterator[Run]:
     """Run clients through every fault; with certificates, they use TLS and log in."""
-    with Cluster(directory, overrides=overrides) as cluster:
+    with RealCluster(directory, overrides=overrides) as cluster:
         if certificates is not None:
             encrypt(cluster, certificates, "tls.peers=required")
         cluster.start()

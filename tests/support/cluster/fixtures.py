@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 
 
 def shared_cluster(*overrides: str, started: bool = False, upgraded: bool = False):
@@ -10,7 +10,7 @@ def shared_cluster(*overrides: str, started: bool = False, upgraded: bool = Fals
 
     @pytest.fixture(scope="module")
     def fixture(tmp_path_factory):
-        with Cluster(tmp_path_factory.mktemp("cluster"), overrides=overrides) as cluster:
+        with RealCluster(tmp_path_factory.mktemp("cluster"), overrides=overrides) as cluster:
             if started or upgraded:
                 cluster.start()
             if upgraded:

@@ -16,7 +16,7 @@ from typing import Any
 
 from raftkv.gateway.server import Gateway
 from raftkv.resp.gateway_frames import MARK
-from tests.support.cluster.processes import WAIT_S, Cluster
+from tests.support.cluster.processes import WAIT_S, RealCluster
 from tests.support.cluster.wire import encode, split_address
 from tests.support.free_ports import free_port
 
@@ -77,7 +77,7 @@ def lossy_gateway(
     with contextlib.ExitStack() as stack:
         real = f"127.0.0.1:{free_port()}"
         settings = (f"listen.client={real}", "durability.sync=never")
-        cluster = stack.enter_context(Cluster(directory, size=1, overrides=settings))
+        cluster = stack.enter_context(RealCluster(directory, size=1, overrides=settings))
         (node,) = cluster.nodes
         listed, node.client = node.client, real
         cluster.start()

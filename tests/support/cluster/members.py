@@ -8,13 +8,16 @@ from typing import Any
 
 from raftkv import Client
 from raftkv.errors import RequestError
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 
 EXIT_REFUSED = 7
 
 
 def change_until(
-    cluster: Cluster, node_id: str, change: Callable[[Client], None], done: Callable[[Any], bool]
+    cluster: RealCluster,
+    node_id: str,
+    change: Callable[[Client], None],
+    done: Callable[[Any], bool],
 ) -> None:
     """Repeat a change until it is committed; `done` gets the node's RAFT MEMBERS entry or None."""
 
@@ -31,7 +34,7 @@ def change_until(
     cluster.wait_until(attempt, f"the change of {node_id}")
 
 
-def join(cluster: Cluster, number: int, role: str, *, client_port: int) -> ClusterNode:
+def join(cluster: RealCluster, number: int, role: str, *, client_port: int) -> ClusterNode:
     """Add and start a node, with the config that the cluster gives it; promote a `voter`."""
     node = ClusterNode(cluster, number, cluster.directory / f"node{number}.toml")
     node.client, node.peer, node.admin = (
@@ -57,7 +60,7 @@ def join(cluster: Cluster, number: int, role: str, *, client_port: int) -> Clust
     return node
 
 
-def remove(cluster: Cluster, node: ClusterNode) -> None:
+def remove(cluster: RealCluster, node: ClusterNode) -> None:
     """Remove a running node, and wait until it has exited."""
     change_until(cluster, node.id, lambda it: it.member_remove(node.id), lambda it: it is None)
     assert node.wait_for_exit() == EXIT_REFUSED

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.support.builds import pure_tree
 from tests.support.cluster import fork_server
-from tests.support.cluster.processes import WAIT_S, Cluster, ClusterNode, node_environment
+from tests.support.cluster.processes import WAIT_S, ClusterNode, RealCluster, node_environment
 from tests.support.cluster.wire import ReplyError
 from tests.support.sweep.checker import faults
 from tests.support.sweep.client import Server
@@ -46,14 +46,14 @@ def _run(node: ClusterNode, *arguments: object) -> str:
     )  # fmt: skip
 
 
-def _start(cluster: Cluster) -> None:
+def _start(cluster: RealCluster) -> None:
     cluster.start()
     for node in cluster.nodes:
         assert node.build() == ("pure" if node.environment else "compiled"), node.id
     cluster.wait_until_upgraded()
 
 
-def _send_every_command(cluster: Cluster, leader: ClusterNode) -> None:
+def _send_every_command(cluster: RealCluster, leader: ClusterNode) -> None:
     cluster.make_leader(leader)
     (follower,) = cluster.others(leader)
     assert leader.call("ACL", "SETUSER", USER, *USER_RULES) == b"OK"
@@ -65,7 +65,7 @@ def _send_every_command(cluster: Cluster, leader: ClusterNode) -> None:
     cluster.wait_until_converged()
 
 
-def _fill(cluster: Cluster) -> list[object]:
+def _fill(cluster: RealCluster) -> list[object]:
     """Put every type of value into each node's snapshot and log; return what the reads give."""
     leader = cluster.wait_for_leader()
     _ask(leader, "FLUSHALL", "XGROUP CREATE stream group 0 MKSTREAM", *_WRITES)
@@ -77,7 +77,7 @@ def _fill(cluster: Cluster) -> list[object]:
     return _ask(leader, *_READS)
 
 
-def _swap_builds(cluster: Cluster) -> None:
+def _swap_builds(cluster: RealCluster) -> None:
     one, other = cluster.nodes
     one.environment, other.environment = other.environment, one.environment
     for node in cluster.nodes:
@@ -89,7 +89,7 @@ def _read_from_backup(node: ClusterNode, environment: dict[str, str]) -> list[ob
     backup, directory = node.directory / f"{node.id}.backup", node.directory / f"from-{node.id}"
     _run(node, "backup", "create", backup, "--nodes", node.client)
     directory.mkdir()
-    with Cluster(directory, size=1) as restored:
+    with RealCluster(directory, size=1) as restored:
         (new,) = restored.nodes
         new.environment = environment
         _run(new, "restore", backup, "--config", new.config)
@@ -98,7 +98,7 @@ def _read_from_backup(node: ClusterNode, environment: dict[str, str]) -> list[ob
 
 
 def check(directory: Path) -> None:
-    with fork_server.in_use(), Cluster(directory, size=2, overrides=SETTINGS) as cluster:
+    with fork_server.in_use(), RealCluster(directory, size=2, overrides=SETTINGS) as cluster:
         compiled, pure = cluster.nodes
         pure.environment = {"PYTHONPATH": str(pure_tree(directory / "pure"))}
         assert "compiled" in _run(compiled, "--version")

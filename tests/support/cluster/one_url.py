@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.cluster.processes import WAIT_S, Cluster, node_environment
+from tests.support.cluster.processes import WAIT_S, RealCluster, node_environment
 from tests.support.cluster.tls import address_of, encrypt, make_certificates
 from tests.support.cluster.wire import Wire
 from tests.support.free_ports import free_port
@@ -48,7 +48,7 @@ class Manual:
         self.directory = directory
         self.port = free_port()
         self.environment = node_environment()
-        self.cluster = Cluster(directory, overrides=("writes.on_follower=proxy", *overrides))
+        self.cluster = RealCluster(directory, overrides=("writes.on_follower=proxy", *overrides))
         self._stack = contextlib.ExitStack()
 
     def __enter__(self):

@@ -61,7 +61,7 @@ class ClusterNode(ManagedNode):
 
     is_detached = False
 
-    def __init__(self, cluster: Cluster, number: int, config: Path) -> None:
+    def __init__(self, cluster: RealCluster, number: int, config: Path) -> None:
         super().__init__(f"n{number}", cluster.directory, config)
         self.cluster = cluster
         self.client, self.peer, self.admin = (
@@ -214,7 +214,7 @@ class ClusterNode(ManagedNode):
                 return error.code, error.read().decode()
 
 
-class Cluster:
+class RealCluster:
     """The processes of one cluster; close it, or use it as a context manager.
 
     Args:
@@ -238,7 +238,7 @@ class Cluster:
             ClusterNode(self, number, config) for number, config in enumerate(files.configs, 1)
         ]
 
-    def __enter__(self) -> Cluster:
+    def __enter__(self) -> RealCluster:
         return self
 
     def __exit__(

@@ -31,8 +31,8 @@ from tests.support.chaos.network import PacketLinks, node_address
 from tests.support.cluster.one_url import PAGE
 from tests.support.cluster.processes import (
     WAIT_S,
-    Cluster,
     ClusterNode,
+    RealCluster,
     node_environment,
 )
 from tests.support.cluster.wire import Access, Endpoint
@@ -107,7 +107,7 @@ def asks_for_profile(options: argparse.Namespace) -> bool:
     return options.production or profile_of(options) != UNSHAPED
 
 
-class ProductionCluster(Cluster):
+class ProductionCluster(RealCluster):
     """A cluster on the production profile; the first `start` also creates the users.
 
     Attributes:

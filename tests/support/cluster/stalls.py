@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from tests.support.chaos.retries import ask_leader
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 
 # A leader survives such a stall, and an election takes half as long as with `PATIENT`.
 STEADY = ("timing.election_timeout_ms=[1100, 1500]",)
@@ -27,7 +27,7 @@ class StallMonitor:
     stopped by a signal is not a stall of the machine.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: RealCluster) -> None:
         self._cluster = cluster
         self._stalls_s = [0.0]
         self._stopping = threading.Event()
@@ -77,14 +77,14 @@ class StallMonitor:
                 self._stalls_s.append(time.monotonic() - started_s)
 
 
-def set_all(cluster: Cluster, values: dict[str, bytes]) -> None:
+def set_all(cluster: RealCluster, values: dict[str, bytes]) -> None:
     """Write keys through the current leader, retrying across an unplanned election."""
     writes = [("SET", key, value) for key, value in values.items()]
     assert ask_leader(cluster, writes) == [b"OK"] * len(writes)
 
 
 def fill_cluster(
-    cluster: Cluster, *, prefix: str, count: int, value_bytes: int
+    cluster: RealCluster, *, prefix: str, count: int, value_bytes: int
 ) -> dict[str, bytes]:
     """Write `count` keys as `set_all` does, and return them."""
     value = b"v" * value_bytes
@@ -104,7 +104,7 @@ def is_linked(node: ClusterNode, other: ClusterNode) -> bool:
     return told[-1:] == ["up"]
 
 
-def wait_until_linked(cluster: Cluster) -> None:
+def wait_until_linked(cluster: RealCluster) -> None:
     """Wait for every link: nodes can agree before the followers have found each other."""
     pairs = list(itertools.permutations(cluster.nodes, 2))
     cluster.wait_until(lambda: all(is_linked(*pair) for pair in pairs), "all nodes are linked")

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from raftkv.deploy.ca import write_certificates
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.free_ports import TLS_PORT_STEP
 
 CLIENT = "ada"
@@ -38,7 +38,7 @@ def certificate_settings(node: ClusterNode, certificates: Path) -> tuple[str, ..
     )
 
 
-def encrypt(cluster: Cluster, certificates: Path, *overrides: str) -> None:
+def encrypt(cluster: RealCluster, certificates: Path, *overrides: str) -> None:
     """Enable TLS for clients on every node of a cluster that has not started."""
     for node in cluster.nodes:
         node.overrides = (

@@ -1,7 +1,7 @@
 """Raft cores in memory; the test controls every delivery, write, sync and clock tick.
 
-`Node` is one core with the contents of its disk; `Cluster` owns the links. As with the replica's
-outbox, a message leaves only after the write that it depends on is synced.
+`Node` is one core with the contents of its disk; `CoreCluster` owns the links. As with the
+replica's outbox, a message leaves only after the write that it depends on is synced.
 """
 
 from __future__ import annotations
@@ -258,7 +258,7 @@ class Node:
         return [bytes(entry.payload) for entry in self.committed if entry.kind == 0]
 
 
-class Cluster:
+class CoreCluster:
     """Nodes and the links between them."""
 
     def __init__(
@@ -458,7 +458,7 @@ class Cluster:
         assert self.nodes[name].core.is_leader, f"{name} was not elected"
 
     @classmethod
-    def led_by_first(cls, names: str = "ABC", **arguments: Any) -> Cluster:
+    def led_by_first(cls, names: str = "ABC", **arguments: Any) -> CoreCluster:
         """A bootstrapped cluster whose first node leads and whose first entries are committed."""
         cluster = cls(names, **arguments)
         cluster.connect_all()

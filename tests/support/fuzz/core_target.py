@@ -13,7 +13,7 @@ from raftkv.engine.configuration import encode_configuration
 from raftkv.engine.local_node import SafetyViolationError
 from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION, KIND_NOOP, PeerMessage
 from raftkv.types import NodeId
-from tests.support.engine.harness import Cluster, named
+from tests.support.engine.harness import CoreCluster, named
 from tests.support.fuzz.target import Script, Target, some
 
 # Script actions other than delivering a message from B or C.
@@ -25,7 +25,7 @@ def run_core(data: bytes) -> None:
     script = Script(data)
     subject = "A" if script.number() & 1 else "B"
     others = [name for name in "ABC" if name != subject]
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     core = cluster[subject].core
     with contextlib.suppress(SafetyViolationError):
         while script:

@@ -13,12 +13,12 @@ from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_COMMAND, PEER_LONG_COMMAND
 from tests.support.fuzz.target import Target
 from tests.support.repo import GOLDEN
-from tests.support.server.harness import Cluster
+from tests.support.server.harness import FrontEnds
 
 
 def run_remote_commands(data: bytes) -> None:
     """An arbitrary frame must be dropped, or get at most one reply; it never reaches the store."""
-    node = Cluster()["n1"]
+    node = FrontEnds()["n1"]
     node.network.is_holding = True
     node.listener.received(NodeId("n2"), PEER_COMMAND, data)
     assert not node.replica.proposed
@@ -36,7 +36,7 @@ def remote_command_seeds() -> list[bytes]:
 
 def run_long_commands(data: bytes) -> None:
     """An arbitrary report must be dropped or listed."""
-    node = Cluster()["n1"]
+    node = FrontEnds()["n1"]
     node.listener.received(NodeId("n2"), PEER_LONG_COMMAND, data)
     assert len(node.client().ask("RAFT BUSY")) <= 1
 

@@ -51,7 +51,7 @@ from tests.support.cluster.wire import encode
 from tests.support.fuzz.target import Script, Target, chunks, signed, some
 from tests.support.observe.exchanges import Network
 from tests.support.repo import GOLDEN
-from tests.support.server.harness import Cluster
+from tests.support.server.harness import FrontEnds
 
 # ------------------------------------------------------------------------ RESP
 
@@ -320,7 +320,7 @@ _N1, _N2 = NodeId("n1"), NodeId("n2")
 def run_forwards(data: bytes) -> None:
     """An arbitrary forward or reply must be dropped with a reason, or get whole frames back."""
     script = Script(data)
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     client = cluster["n2"].client()
     cluster["n2"].network.is_holding = True
     client.send("INCR n")
@@ -364,7 +364,7 @@ _MESSAGE = struct.Struct("<BxxxII")
 
 def run_published(data: bytes) -> None:
     """An arbitrary pub/sub frame must be dropped and reported, or deliver whole messages."""
-    node = Cluster()["n1"]
+    node = FrontEnds()["n1"]
     client = node.client()
     client.send(encode("PSUBSCRIBE", "*") + encode("SSUBSCRIBE", "s"))
     client.replies()

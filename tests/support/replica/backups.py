@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from raftkv.backup.nodes import Nodes
 from raftkv.kv.catalog.opcodes import ErrorReply
-from tests.support.sim.cluster import Cluster
+from tests.support.sim.cluster import SimCluster
 from tests.support.sim.node import SimSlot
 
 
 class SimulatedNodes(Nodes):
     """Its addresses are node names; a request runs the simulation until it is answered."""
 
-    def __init__(self, cluster: Cluster, *names: str) -> None:
+    def __init__(self, cluster: SimCluster, *names: str) -> None:
         super().__init__(names or list(cluster.nodes))
         self._cluster = cluster
 

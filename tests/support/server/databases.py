@@ -7,7 +7,7 @@ import shlex
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import MARK, prefix_of
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Cluster
+from tests.support.server.harness import FrontEnds
 
 P1, P3 = prefix_of(1), prefix_of(3)
 
@@ -46,6 +46,6 @@ class Session:
 
 
 def cluster_at(level=cluster_version.NEWEST):
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     cluster["n1"].shared.store._keyspace.cluster_version = level
     return cluster

@@ -1,7 +1,7 @@
 """Client connections without sockets: bytes in, replies and flow control out.
 
 `Node` is a server on a fake replica whose turns the test triggers. `Client` is a `ClientConnection`
-on a recording transport. The nodes of a `Cluster` share a store and forward to each other.
+on a recording transport. The nodes of a `FrontEnds` share a store and forward to each other.
 """
 
 from __future__ import annotations
@@ -208,7 +208,7 @@ class Node:
         self.service.tick()
 
 
-class Cluster:
+class FrontEnds:
     """Three front-ends on one store; forwards travel between them."""
 
     def __init__(self, leader: str | None = "n1", **options: Any) -> None:

@@ -1,7 +1,7 @@
 """A whole cluster in one process: the production replica on simulated seams.
 
-`Cluster` owns the nodes, network and time, tracks membership, and checks `Invariants` after every
-turn.
+`SimCluster` owns the nodes, network and time, tracks membership, and checks `Invariants` after
+every turn.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.support.sim.network import SimNetwork
 from tests.support.sim.node import SimNode, SimSlot
 from tests.support.sim.world import START_MS, WALL_START_MS, World
 
-__all__ = ["Cluster", "SimNode", "SimSlot", "Violation", "founders"]
+__all__ = ["SimCluster", "SimNode", "SimSlot", "Violation", "founders"]
 
 
 def founders(roles: Mapping[str, MemberRole]) -> tuple[Member, ...]:
@@ -41,7 +41,7 @@ def founders(roles: Mapping[str, MemberRole]) -> tuple[Member, ...]:
     )
 
 
-class Cluster:
+class SimCluster:
     """Simulated nodes and their network, with invariant checks after every turn."""
 
     def __init__(

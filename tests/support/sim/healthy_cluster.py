@@ -7,25 +7,25 @@ from typing import Any
 
 from raftkv.kv.catalog.opcodes import Opcode
 from tests.support.sim.clients.workload import Workload
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
 
 
-def healthy(seed: int = 1, **settings: Any) -> Cluster:
-    """Start a `Cluster` with `settings`, and wait until all nodes agree."""
-    cluster = Cluster(seed, **settings)
+def healthy(seed: int = 1, **settings: Any) -> SimCluster:
+    """Start a `SimCluster` with `settings`, and wait until all nodes agree."""
+    cluster = SimCluster(seed, **settings)
     cluster.start()
     cluster.run_until(lambda: cluster.leader() is not None and cluster.converged())
     return cluster
 
 
-def leader_of(cluster: Cluster) -> SimNode:
+def leader_of(cluster: SimCluster) -> SimNode:
     """Return the leader, which must exist."""
     leader = cluster.leader()
     assert leader is not None
     return leader
 
 
-def follower_of(cluster: Cluster) -> SimNode:
+def follower_of(cluster: SimCluster) -> SimNode:
     """Return the first node that does not lead."""
     leader = leader_of(cluster)
     return next(node for node in cluster.nodes.values() if node is not leader)
@@ -38,7 +38,7 @@ def submit(method: Callable[..., None], *arguments: Any) -> list[Any]:
     return answers
 
 
-def call(cluster: Cluster, method: Callable[..., None], *arguments: Any) -> Any:
+def call(cluster: SimCluster, method: Callable[..., None], *arguments: Any) -> Any:
     """Make a request of a replica, and wait for its results or its failure."""
     answers = submit(method, *arguments)
     cluster.run_until(lambda: bool(answers))
@@ -46,13 +46,13 @@ def call(cluster: Cluster, method: Callable[..., None], *arguments: Any) -> Any:
     return answer
 
 
-def write(cluster: Cluster, value: bytes = b"value") -> None:
+def write(cluster: SimCluster, value: bytes = b"value") -> None:
     """Set `key` through the leader and wait for the acknowledgement."""
     propose = leader_of(cluster).replica.writes.propose
     assert call(cluster, propose, [(Opcode.SET, b"key", value)]) == ["OK"]
 
 
-def append(cluster: Cluster, node: SimNode, count: int, size: int = 100) -> None:
+def append(cluster: SimCluster, node: SimNode, count: int, size: int = 100) -> None:
     """Write `count` log entries, each of which adds `size` bytes to one of seven keys."""
     for number in range(count):
         command = (Opcode.APPEND, b"key%d" % (number % 7), b"x" * size, 1 << 20)
@@ -61,7 +61,7 @@ def append(cluster: Cluster, node: SimNode, count: int, size: int = 100) -> None
 
 def run_workload(seed: int = 3, duration_ms: float = 25_000) -> Workload:
     """Run clients against a cluster without faults, and check their history."""
-    cluster = Cluster(seed)
+    cluster = SimCluster(seed)
     cluster.start()
     cluster.run_until(lambda: cluster.leader() is not None)
     workload = Workload(cluster)

@@ -38,7 +38,7 @@ from tests.support.sim.workers import Crash, SimChecker, SimSyncer, SimWorker
 from tests.support.sim.world import SimClock
 
 if TYPE_CHECKING:
-    from tests.support.sim.cluster import Cluster
+    from tests.support.sim.cluster import SimCluster
 
 # Kinds of effect, at each of which a process may crash.
 EFFECTS = ("persist", "sync", "send", "apply", "reply")
@@ -113,7 +113,7 @@ class _WatchedNetwork(NodeNetwork):
 
 
 @contextlib.contextmanager
-def _watched_recovery(cluster: Cluster) -> Iterator[None]:
+def _watched_recovery(cluster: SimCluster) -> Iterator[None]:
     """Report the entries that recovery applies, since no node may have applied them yet."""
     apply = KvStore.apply
 
@@ -148,7 +148,7 @@ class SimNode:
 
     core_class: type[RaftCore] = RaftCore
 
-    def __init__(self, cluster: Cluster, config: Config) -> None:
+    def __init__(self, cluster: SimCluster, config: Config) -> None:
         self.cluster = cluster
         self.world = cluster.world
         self.config = config

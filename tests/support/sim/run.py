@@ -23,7 +23,7 @@ from tests.support.sim.clients.read_levels import Readers
 from tests.support.sim.clients.sessions import SessionClients
 from tests.support.sim.clients.watches import Watchers
 from tests.support.sim.clients.workload import Workload
-from tests.support.sim.cluster import Cluster, Violation
+from tests.support.sim.cluster import SimCluster, Violation
 from tests.support.sim.faults import (
     encryption_keys,
     guard,
@@ -81,7 +81,7 @@ class Report:
 
 def fault_kinds() -> list[str]:
     """Return the names of all faults of the default mix."""
-    kinds = [fault.__name__.removeprefix("_") for fault in Nemesis(Cluster(0))._faults]
+    kinds = [fault.__name__.removeprefix("_") for fault in Nemesis(SimCluster(0))._faults]
     kinds += [f"member_{kind}" for kind in ChangeKind]
     kinds += [
         *hardware.KINDS,
@@ -125,7 +125,7 @@ def run_seed(
         Violation: An invariant failed; the message names the seed.
     """
     mix = draw(seed)
-    cluster = Cluster(
+    cluster = SimCluster(
         seed,
         size=mix.size,
         spares=2,
@@ -149,7 +149,7 @@ def run_seed(
 
 
 def _run(
-    cluster: Cluster,
+    cluster: SimCluster,
     seed: int,
     duration_ms: float,
     history: Path | None,
@@ -244,7 +244,7 @@ def _run(
     )
 
 
-def _heal(cluster: Cluster, workload: Workload) -> float:
+def _heal(cluster: SimCluster, workload: Workload) -> float:
     """Wait until the cluster converges after the faults; return how long that took."""
     workload.running = False
     cluster.versions.upgrade_all(cluster.nodes.values())

@@ -22,7 +22,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.differential.oracles import SHARED, Oracle, Servers, running_oracles
 from tests.support.sweep.cases import PREFIXED, Case
 from tests.support.sweep.checker import agree, faults, without_numbers
@@ -57,7 +57,7 @@ class Sweep:
         missing: Why servers could not be started; their cases are only sent to the nodes.
     """
 
-    def __init__(self, cluster: Cluster, oracles: Servers) -> None:
+    def __init__(self, cluster: RealCluster, oracles: Servers) -> None:
         self.findings: list[str] = []
         self.used: Counter[Difference] = Counter()
         self.sent: Counter[str] = Counter()
@@ -186,7 +186,7 @@ def running_sweep(directory: Path) -> Iterator[Sweep]:
     """Start the servers, and create the restricted user on both sides."""
     rules = map(bytes.decode, (USER, *USER_RULES))
     with (
-        Cluster(directory, size=2, overrides=SETTINGS) as cluster,
+        RealCluster(directory, size=2, overrides=SETTINGS) as cluster,
         running_oracles(*REDIS_SETTINGS, "--user", *rules) as oracles,
     ):
         cluster.start()

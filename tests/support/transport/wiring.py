@@ -149,14 +149,14 @@ def member(node_id: str, port: int) -> Member:
     return Member(id=NodeId(node_id), client="127.0.0.1:1", peer=f"127.0.0.1:{port}")
 
 
-class Cluster:
+class MeshCluster:
     """Nodes that know each other; `async with` starts and stops them."""
 
     def __init__(self, *nodes: Node, others: tuple[Member, ...] = ()) -> None:
         self.nodes = list(nodes)
         self.members = [*(member(node.id, node.port) for node in nodes), *others]
 
-    async def __aenter__(self) -> Cluster:
+    async def __aenter__(self) -> MeshCluster:
         for node in self.nodes:
             node.mesh.set_members(self.members)
             await node.mesh.start()

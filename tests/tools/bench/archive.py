@@ -26,7 +26,7 @@ from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
 from raftkv.replica.event_loop import SystemClock
 from raftkv.storage.encryption_keys import NO_KEYS
-from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster, node_environment
+from tests.support.cluster.processes import PATIENT, WAIT_S, RealCluster, node_environment
 from tests.support.cluster.wire import Wire
 from tests.tools.bench.backup import MB, fill
 
@@ -81,7 +81,7 @@ def main() -> int:
     rows = []
     with (
         tempfile.TemporaryDirectory() as place,
-        Cluster(Path(place), overrides=settings) as cluster,
+        RealCluster(Path(place), overrides=settings) as cluster,
     ):
         cluster.start()
         leader, feeder = cluster.wait_for_leader(), cluster.followers()[0].client

@@ -23,7 +23,7 @@ import time
 from pathlib import Path
 
 from raftkv.storage.encryption_keys import add_data_key
-from tests.support.cluster.processes import Cluster, ClusterNode, node_environment
+from tests.support.cluster.processes import ClusterNode, RealCluster, node_environment
 from tests.support.cluster.wire import Wire, call
 from tests.tools.bench.harness.latency_probe import LatencyProbe
 
@@ -103,7 +103,7 @@ def main() -> int:
     rounds: dict[str, list[dict[str, float]]] = {"idle": [], "snapshot": [], "backup": []}
     with tempfile.TemporaryDirectory() as place:
         directory = Path(place)
-        with Cluster(directory, size=options.size, overrides=SETTINGS) as cluster:
+        with RealCluster(directory, size=options.size, overrides=SETTINGS) as cluster:
             add_data_key(str(directory / "bench.keys"))
             cluster.start()
             leader = cluster.wait_for_leader()

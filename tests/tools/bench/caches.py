@@ -24,7 +24,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from raftkv.kv.state.memory_accounting import bytes_of
-from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster, ClusterNode
+from tests.support.cluster.processes import PATIENT, WAIT_S, ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
 from tests.tools.bench.harness.loads import VALUE_BYTES, bench_command, run_program
 from tests.tools.bench.harness.report import Spread, machine, machine_line, table
@@ -48,12 +48,12 @@ def key_of(number: int) -> bytes:
 
 
 @contextlib.contextmanager
-def cluster_with_cache(room: int) -> Iterator[Cluster]:
+def cluster_with_cache(room: int) -> Iterator[RealCluster]:
     """Start a cluster with a cache for `room` keys."""
     settings = (*PATIENT, "writes.on_follower=proxy")
     with (
         tempfile.TemporaryDirectory() as directory,
-        Cluster(Path(directory), overrides=settings) as cluster,
+        RealCluster(Path(directory), overrides=settings) as cluster,
     ):
         cluster.start()
         cluster.wait_until_upgraded()
@@ -142,7 +142,7 @@ def report_hits(keys: int) -> bool:
 # ------------------------------------------------------------------ cost of a SET
 
 
-def set_rate(cluster: Cluster, prefix: str, keys: int, options: str) -> float:
+def set_rate(cluster: RealCluster, prefix: str, keys: int, options: str) -> float:
     """Return the SETs per second of one load."""
     address = cluster.wait_for_leader().client
     command = bench_command("set", address, keys, f"--prefix {prefix} --in-order {options}")

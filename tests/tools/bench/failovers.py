@@ -29,7 +29,7 @@ import uvloop
 
 from tests.support.chaos.script import ended_by_sigterm
 from tests.support.cluster.gateways import ClusterGateway
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.production import ProductionCluster, Profile
 from tests.support.cluster.wire import access_of, encode, split_address
 from tests.tools.bench.harness import durations, report
@@ -68,7 +68,7 @@ def deployment(source: Path, parent: str, *, has_tls: bool):
                 cluster.start()
                 yield cluster, cluster.entry("resume")
             return
-        with Cluster(Path(directory)) as cluster:
+        with RealCluster(Path(directory)) as cluster:
             for node in cluster.nodes:
                 node.environment = {"PYTHONPATH": str(source)}
             cluster.start()
@@ -135,7 +135,7 @@ async def all_answered(counters: list[Counter]) -> None:
             await asyncio.sleep(0.02)
 
 
-async def longest_wait_s(cluster: Cluster, address: str, case: Case) -> float:
+async def longest_wait_s(cluster: RealCluster, address: str, case: Case) -> float:
     leader = cluster.wait_until_settled()
     async with counting(address, case.clients, idle_s=WARM_S[case.has_tls]) as counters:
         await asyncio.sleep(0.5)

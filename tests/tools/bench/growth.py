@@ -21,7 +21,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
 from tests.tools.bench.harness import report
 from tests.tools.bench.harness.contenders import RaftKv, running
@@ -62,7 +62,7 @@ runpy.run_module("raftkv", run_name="__main__")
 class Crashing(RaftKv):
     """One node that can crash at the worst moment."""
 
-    def prepare(self, cluster: Cluster) -> None:
+    def prepare(self, cluster: RealCluster) -> None:
         (self.node,) = cluster.nodes
         self.node.module = "crashing_node"
         (self.node.directory / "crashing_node.py").write_text(CRASHING_NODE)

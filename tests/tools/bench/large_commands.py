@@ -34,7 +34,7 @@ from raftkv.kv.catalog.opcodes import WRITE_OPCODES, ErrorReply, Opcode
 from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.state.script_cache import digest_of
 from raftkv.kv.store import KvStore
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.wire import ReplyError, Wire, encode
 from tests.support.kv.driver import apply, apply_scripts, scripting
 from tests.tools.bench.large_cases import DATA_SETS, SKETCHES, Words, lines_of, loads_of, request_of
@@ -113,7 +113,7 @@ class BareStore:
 class Nodes:
     """Sends requests to the leader of a cluster."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: RealCluster) -> None:
         self._cluster = cluster
 
     def takes(self, _line: str) -> bool:
@@ -194,7 +194,7 @@ def main() -> int:
             target: BareStore | Nodes = BareStore()
         else:
             directory = stack.enter_context(tempfile.TemporaryDirectory())
-            cluster = stack.enter_context(Cluster(Path(directory)))
+            cluster = stack.enter_context(RealCluster(Path(directory)))
             cluster.start()
             cluster.wait_until_upgraded()
             target = Nodes(cluster)

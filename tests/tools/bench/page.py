@@ -28,7 +28,7 @@ from playwright.sync_api import Page, sync_playwright
 
 from raftkv.config.schema import split_address
 from tests.support.cluster.browser import DESK, QUIET, headline
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
 from tests.tools.bench.harness.usage import processor_s
 
@@ -98,7 +98,7 @@ def writes_beside(node: ClusterNode, work, *arguments) -> str:
     return f"SET p99 {p99:.1f} ms, at most {max(taken_ms):.1f} ms; {memory:.0f} MB"
 
 
-def delay_of_the_news(cluster: Cluster, page: Page) -> float:
+def delay_of_the_news(cluster: RealCluster, page: Page) -> float:
     """Kill the leader; return the seconds from the next election until the page shows it."""
     leader = cluster.wait_for_leader()
     page.goto(f"http://{cluster.others(leader)[0].admin}/")
@@ -112,7 +112,7 @@ def delay_of_the_news(cluster: Cluster, page: Page) -> float:
     return told_ms / 1000 - datetime.fromisoformat(elected).timestamp()
 
 
-def take_every_view(cluster: Cluster, page: Page, directory: Path) -> None:
+def take_every_view(cluster: RealCluster, page: Page, directory: Path) -> None:
     """Take the screenshots; the third node is paused for a while to delay the election."""
 
     def take(moment: str) -> None:
@@ -140,7 +140,7 @@ def main() -> None:
     options = parser.parse_args()
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (2 * SOCKETS, hard))
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory)) as cluster:
+    with tempfile.TemporaryDirectory() as directory, RealCluster(Path(directory)) as cluster:
         cluster.start()
         leader = cluster.wait_until_settled()
         for pages in (0, 10, 0, 10):

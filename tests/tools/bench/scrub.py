@@ -16,7 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.stalls import set_all
 from tests.support.cluster.wire import Wire
 
@@ -48,7 +48,7 @@ def main() -> None:
         for name, interval_s in INTERVALS_S.items():
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
             overrides = (f"storage.scrub_interval_seconds={interval_s}",)
-            cluster = stack.enter_context(Cluster(directory, size=1, overrides=overrides))
+            cluster = stack.enter_context(RealCluster(directory, size=1, overrides=overrides))
             cluster.start()
             set_all(cluster, data)
             nodes[name] = cluster.nodes[0]

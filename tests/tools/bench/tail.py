@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.tools.bench.harness import report
 from tests.tools.bench.harness.contenders import RaftKv, running
 from tests.tools.bench.harness.latency_probe import LatencyProbe
@@ -100,7 +100,7 @@ def percentile(values: Sequence[float], percent: float) -> float:
 class WatchedRaftKv(RaftKv):
     """A cluster whose nodes time their event loops."""
 
-    def prepare(self, cluster: Cluster) -> None:
+    def prepare(self, cluster: RealCluster) -> None:
         for node in cluster.nodes:
             node.module = "tests.tools.bench.harness.probed_node"
             node.environment = {PROBE_FILE: str(probe_file(node))}

@@ -23,7 +23,7 @@ import threading
 import time
 from pathlib import Path
 
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
 from tests.tools.bench.harness.latency_probe import LatencyProbe
 from tests.tools.bench.harness.usage import processor_s
@@ -112,7 +112,7 @@ def measure(leader: ClusterNode, key: str, tellings: int, crowd: Crowd | None) -
     }
 
 
-def run(options: argparse.Namespace, cluster: Cluster) -> dict[str, list[dict[str, float]]]:
+def run(options: argparse.Namespace, cluster: RealCluster) -> dict[str, list[dict[str, float]]]:
     """Measure every phase in every round."""
     leader = cluster.wait_until_settled()
     found: dict[str, list[dict[str, float]]] = {span: [] for span in SPANS}
@@ -140,7 +140,7 @@ def main() -> int:
     options = parser.parse_args()
     with (
         tempfile.TemporaryDirectory() as directory,
-        Cluster(Path(directory), overrides=PATIENT) as cluster,
+        RealCluster(Path(directory), overrides=PATIENT) as cluster,
     ):
         cluster.start()
         found = run(options, cluster)

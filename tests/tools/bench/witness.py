@@ -12,7 +12,7 @@ from pathlib import Path
 
 from raftkv import Client
 from raftkv.deploy.cluster_files import RoleCounts
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.processes import PATIENT, RealCluster
 
 _VALUE_BYTES = 10_000
 _VALUES_AT_ONCE = 100
@@ -31,7 +31,7 @@ def main() -> None:
     megabytes = parser.parse_args().megabytes
     with (
         tempfile.TemporaryDirectory() as directory,
-        Cluster(Path(directory), roles=RoleCounts(witnesses=1), overrides=PATIENT) as cluster,
+        RealCluster(Path(directory), roles=RoleCounts(witnesses=1), overrides=PATIENT) as cluster,
         Client(cluster.addresses, deadline_s=_LIMIT_S) as client,
     ):
         cluster.start()

@@ -12,12 +12,12 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import RealCluster
 
 
 def fields(directory: Path, environment: dict[str, str]) -> dict[str, list[str]]:
     """Return the names reported by a leader that has a little data and one follower."""
-    with Cluster(directory, size=2) as cluster:
+    with RealCluster(directory, size=2) as cluster:
         for node in cluster.nodes:
             node.environment = environment
         cluster.start()

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.support.sim.cluster import Cluster, Violation
+from tests.support.sim.cluster import SimCluster, Violation
 from tests.support.sim.disasters.life import Run
 from tests.support.sim.planted.caches import CACHE_BUGS
 from tests.support.sim.planted.consensus import HINTS, MUTANTS, patched
@@ -91,13 +91,13 @@ def first_finding(
 def _watched_stops() -> Iterator[list[str]]:
     """Collect the reasons for which nodes stop themselves."""
     reasons: list[str] = []
-    note_stop = Cluster.note_stop
+    note_stop = SimCluster.note_stop
 
-    def noted(cluster: Cluster, node: Any, stopped: Any) -> None:
+    def noted(cluster: SimCluster, node: Any, stopped: Any) -> None:
         reasons.append(stopped.reason)
         note_stop(cluster, node, stopped)
 
-    with patched(Cluster, note_stop=noted):
+    with patched(SimCluster, note_stop=noted):
         yield reasons
 
 

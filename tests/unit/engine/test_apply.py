@@ -8,12 +8,12 @@ from raftkv.engine.messages import Append, Heartbeat
 from raftkv.engine.proposals import APPLY_OVERHEAD_BYTES
 from raftkv.engine.ready import KIND_NOOP, DiskSpace, SnapshotReceived
 from raftkv.types import NodeId
-from tests.support.engine.harness import SETTINGS, Cluster, named, snapshot_meta
+from tests.support.engine.harness import SETTINGS, CoreCluster, named, snapshot_meta
 
 NOOP = bytes((KIND_NOOP,))
 
 
-def answers(cluster: Cluster, name: str) -> list[tuple[object, str]]:
+def answers(cluster: CoreCluster, name: str) -> list[tuple[object, str]]:
     """Return every token that this node handed out, with its outcome."""
     node = cluster[name]
     done = [(entry.token, "applied") for entry in node.committed if entry.token is not None]
@@ -25,7 +25,7 @@ def answers(cluster: Cluster, name: str) -> list[tuple[object, str]]:
 
 
 def test_a_committed_proposal_comes_back_with_its_token_and_order() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     for number in range(5):
         cluster.propose("A", b"%d" % number, number)
     cluster.settle()
@@ -34,13 +34,13 @@ def test_a_committed_proposal_comes_back_with_its_token_and_order() -> None:
 
 
 def test_a_follower_refuses_definitely() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     cluster.propose("B", b"x", "token")
     assert answers(cluster, "B") == [("token", "definite: not leader")]
 
 
 def test_a_full_disk_refuses_definitely_and_only_while_it_is_full() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     cluster.step("A", [DiskSpace(full=True)])
     cluster.propose("A", b"x", "refused")
     cluster.step("A", [DiskSpace(full=False)])
@@ -52,7 +52,7 @@ def test_a_full_disk_refuses_definitely_and_only_while_it_is_full() -> None:
     ]
 
 
-def on_leadership_lost(cluster: Cluster) -> None:
+def on_leadership_lost(cluster: CoreCluster) -> None:
     """Isolate the leader A until it steps down."""
     cluster.isolate("A")
     cluster.advance(SETTINGS.election_timeout_max_ms + 1)
@@ -61,7 +61,7 @@ def on_leadership_lost(cluster: Cluster) -> None:
 
 
 def test_who_lost_office_and_hears_of_no_leader_answers_as_unknown() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     cluster.propose("A", b"x", "token")
     on_leadership_lost(cluster)
     assert answers(cluster, "A") == []
@@ -75,7 +75,7 @@ def test_who_lost_office_and_hears_of_no_leader_answers_as_unknown() -> None:
 
 @pytest.mark.parametrize("late", [False, True])
 def test_what_the_next_leader_commits_is_answered_once(late: bool) -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     cluster.propose("A", b"x", "token")
     cluster.deliver("A", "B")
     on_leadership_lost(cluster)
@@ -93,7 +93,7 @@ def test_what_the_next_leader_commits_is_answered_once(late: bool) -> None:
 
 
 def test_what_the_next_leader_does_not_have_is_discarded_as_soon_as_it_commits_anything() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     cluster.isolate("A")
     for number in range(3):
         cluster.propose("A", b"%d" % number, number)
@@ -108,7 +108,7 @@ def test_what_the_next_leader_does_not_have_is_discarded_as_soon_as_it_commits_a
 
 
 def test_a_leader_that_is_elected_again_answers_what_it_proposed_before() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     cluster.propose("A", b"x", "old")
     on_leadership_lost(cluster)
     cluster.connect("A", "B")
@@ -120,7 +120,7 @@ def test_a_leader_that_is_elected_again_answers_what_it_proposed_before() -> Non
 
 
 def test_what_another_terms_entry_replaced_is_discarded_definitely() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     cluster.isolate("A")
     cluster.propose("A", b"x", "token")
     cluster.connect("A", "B")
@@ -132,7 +132,7 @@ def test_what_another_terms_entry_replaced_is_discarded_definitely() -> None:
 
 def test_committed_and_not_yet_handed_out_survives_losing_leadership() -> None:
     settings = type(SETTINGS)(apply_bytes_max=0)
-    cluster = Cluster.led_by_first(settings=settings)
+    cluster = CoreCluster.led_by_first(settings=settings)
     for number in range(4):
         cluster.propose("A", b"%d" % number, number)
     cluster.deliver("A", "B")
@@ -149,7 +149,7 @@ def test_committed_and_not_yet_handed_out_survives_losing_leadership() -> None:
 def test_a_snapshot_over_pending_proposals_answers_them_as_unknown() -> None:
     """The snapshot may contain them, so they must not be reported as discarded."""
     settings = type(SETTINGS)(apply_bytes_max=0)
-    cluster = Cluster.led_by_first(settings=settings)
+    cluster = CoreCluster.led_by_first(settings=settings)
     for number in range(4):
         cluster.propose("A", b"%d" % number, number)
     cluster.deliver("A", "B")
@@ -176,7 +176,7 @@ def test_one_step_hands_out_one_entry_and_more_up_to_a_number_of_bytes(
     bytes_max: int, entries: int
 ) -> None:
     settings = type(SETTINGS)(apply_bytes_max=bytes_max)
-    cluster = Cluster("A", settings=settings)
+    cluster = CoreCluster("A", settings=settings)
     cluster.step("A")
     cluster.elect("A")
     cluster.settle()
@@ -193,7 +193,7 @@ def test_one_step_hands_out_one_entry_and_more_up_to_a_number_of_bytes(
 
 def handed_out(*, slowly: bool, count: int = 300) -> int:
     """Commit short entries at once on a single node; return how many one step hands out."""
-    cluster = Cluster("A")
+    cluster = CoreCluster("A")
     cluster.step("A")
     cluster.elect("A")
     cluster.settle()

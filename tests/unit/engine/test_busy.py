@@ -8,7 +8,7 @@ from raftkv.engine import messages
 from raftkv.engine.failure_detector import EXCUSED_MAX
 from raftkv.engine.ready import PeerBusy, PeerMessage
 from raftkv.types import Index, NodeId
-from tests.support.engine.harness import SETTINGS, Cluster
+from tests.support.engine.harness import SETTINGS, CoreCluster
 
 SHORTEST_MS = SETTINGS.election_timeout_min_ms
 # The harness's random source always picks this timeout.
@@ -16,28 +16,28 @@ LONGEST_MS = SETTINGS.election_timeout_max_ms
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    return Cluster.led_by_first()
+def cluster() -> CoreCluster:
+    return CoreCluster.led_by_first()
 
 
-def busy(cluster: Cluster, source: str, target: str, hold_ms: int, **changes) -> None:
+def busy(cluster: CoreCluster, source: str, target: str, hold_ms: int, **changes) -> None:
     core = cluster[source].core
     frame = PeerBusy(NodeId(source), core.term, hold_ms, core.is_leader)
     cluster.step(target, [frame._replace(**changes)])
 
 
-def waits_ms(cluster: Cluster, name: str) -> int:
+def waits_ms(cluster: CoreCluster, name: str) -> int:
     """How long from now a follower waits before it campaigns, to the nearest 10 ms."""
     return round(cluster[name].core.next_deadline_ms() - cluster.now_ms, -1)
 
 
-def would_vote(cluster: Cluster, name: str) -> bool:
+def would_vote(cluster: CoreCluster, name: str) -> bool:
     core = cluster[name].core
     request = messages.VoteRequest(core.term + 1, 100, core.term, pre=True, transfer=False)
     return bool(cluster.inject("C", name, request).messages)
 
 
-def test_a_follower_waits_for_the_hold_and_then_as_usual(cluster: Cluster) -> None:
+def test_a_follower_waits_for_the_hold_and_then_as_usual(cluster: CoreCluster) -> None:
     busy(cluster, "A", "B", 1000)
     assert waits_ms(cluster, "B") == 1000 + LONGEST_MS
     cluster.advance(1000 + SHORTEST_MS - 1)
@@ -46,7 +46,7 @@ def test_a_follower_waits_for_the_hold_and_then_as_usual(cluster: Cluster) -> No
     assert would_vote(cluster, "B")
 
 
-def test_an_append_that_was_overtaken_does_not_end_the_hold(cluster: Cluster) -> None:
+def test_an_append_that_was_overtaken_does_not_end_the_hold(cluster: CoreCluster) -> None:
     cluster.propose("A", b"x")
     busy(cluster, "A", "B", 1000)
     cluster.advance(100)
@@ -80,7 +80,7 @@ def test_only_the_leader_of_this_term_holds_a_follower(cluster, source, changes)
     assert cluster["B"].core.term == term
 
 
-def test_a_frame_of_a_non_member_is_ignored(cluster: Cluster) -> None:
+def test_a_frame_of_a_non_member_is_ignored(cluster: CoreCluster) -> None:
     busy(cluster, "B", "A", 1000, node=NodeId("Z"))
     assert cluster.leaders() == ["A"]
 
@@ -106,7 +106,7 @@ def test_a_busy_follower_keeps_the_leader_in_office_and_confirms_nothing(cluster
 
 @pytest.mark.parametrize(("announced_ms", "leads"), [(5000, True), (4400, True), (4399, False)])
 def test_a_leader_steps_down_for_the_part_of_a_stall_that_it_did_not_announce(
-    cluster: Cluster, announced_ms: int, leads: bool
+    cluster: CoreCluster, announced_ms: int, leads: bool
 ) -> None:
     cluster["A"].auto_sync = False
     cluster.propose("A", b"its sync is reported after the stall")
@@ -115,7 +115,7 @@ def test_a_leader_steps_down_for_the_part_of_a_stall_that_it_did_not_announce(
     assert cluster["A"].core.is_leader is leads
 
 
-def test_a_stall_during_the_hold_of_a_peer_is_not_subtracted_twice(cluster: Cluster) -> None:
+def test_a_stall_during_the_hold_of_a_peer_is_not_subtracted_twice(cluster: CoreCluster) -> None:
     busy(cluster, "B", "A", 1000)
     cluster.advance(1200)
     cluster.step("A", stalled_ms=1200)
@@ -125,13 +125,13 @@ def test_a_stall_during_the_hold_of_a_peer_is_not_subtracted_twice(cluster: Clus
         assert cluster["A"].core.is_leader is leads
 
 
-def test_a_follower_does_not_campaign_for_its_own_stall(cluster: Cluster) -> None:
+def test_a_follower_does_not_campaign_for_its_own_stall(cluster: CoreCluster) -> None:
     cluster.advance(5000)
     assert not cluster.step("B", stalled_ms=4900).messages
     assert waits_ms(cluster, "B") == LONGEST_MS - 100
 
 
-def test_a_node_that_is_always_busy_still_notices_silence(cluster: Cluster) -> None:
+def test_a_node_that_is_always_busy_still_notices_silence(cluster: CoreCluster) -> None:
     for number in range(EXCUSED_MAX + 1):
         assert cluster["A"].core.is_leader, number
         assert cluster["B"].core.leader_id == "A", number
@@ -142,7 +142,7 @@ def test_a_node_that_is_always_busy_still_notices_silence(cluster: Cluster) -> N
     assert cluster["B"].core.leader_id is None
 
 
-def test_a_read_lease_runs_out_during_a_stall(cluster: Cluster) -> None:
+def test_a_read_lease_runs_out_during_a_stall(cluster: CoreCluster) -> None:
     core = cluster["A"].core
     assert core.lease_holds(cluster.now_ms)
     cluster.advance(2000)
@@ -151,7 +151,7 @@ def test_a_read_lease_runs_out_during_a_stall(cluster: Cluster) -> None:
     assert not core.lease_holds(cluster.now_ms)
 
 
-def test_a_store_grows_stale_during_a_stall(cluster: Cluster) -> None:
+def test_a_store_grows_stale_during_a_stall(cluster: CoreCluster) -> None:
     cluster.beat(n=4)
     core = cluster["B"].core
     before_ms = core.staleness_ms(cluster.now_ms, Index(core.commit_index))
@@ -174,5 +174,5 @@ def test_a_commit_notice_lets_followers_apply_and_confirms_no_later_read(cluster
     assert [ready.reads for ready in cluster.deliver("B", "A")] == [None]
 
 
-def test_a_follower_has_no_commit_notices(cluster: Cluster) -> None:
+def test_a_follower_has_no_commit_notices(cluster: CoreCluster) -> None:
     assert cluster["B"].core.commit_notices() == []

@@ -8,7 +8,14 @@ from raftkv.engine.core import join_log
 from raftkv.engine.messages import Append, encode
 from raftkv.engine.ready import KIND_NOOP, PeerMessage
 from raftkv.types import NodeId, Role
-from tests.support.engine.harness import SETTINGS, Cluster, core, named, recovered, snapshot_meta
+from tests.support.engine.harness import (
+    SETTINGS,
+    CoreCluster,
+    core,
+    named,
+    recovered,
+    snapshot_meta,
+)
 
 NOOP = bytes((KIND_NOOP,))
 TEN = [(NOOP, 1)] + [(b"\0%d" % number, 1) for number in range(9)]
@@ -78,7 +85,7 @@ def test_entries_after_the_snapshot_are_handed_out_from_the_hint() -> None:
 
 def test_a_step_is_a_function_of_its_input() -> None:
     def trace() -> list[object]:
-        cluster = Cluster.led_by_first("ABCDE")
+        cluster = CoreCluster.led_by_first("ABCDE")
         for number in range(5):
             cluster.propose("A", b"%d" % number)
         cluster.settle()
@@ -102,7 +109,7 @@ def test_two_cores_in_one_process_do_not_share_their_clock() -> None:
 
 
 def test_an_empty_step_of_a_quiet_node_does_nothing() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     before = cluster["B"].core.log.last_sequence
     ready = cluster.step("B")
     assert (ready.records, ready.messages, ready.committed, ready.outcomes) == ([], [], [], [])
@@ -110,14 +117,14 @@ def test_an_empty_step_of_a_quiet_node_does_nothing() -> None:
 
 
 def test_a_sync_mark_gets_a_number_of_its_own() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     number = cluster["A"].core.allocate_sequence()
     ready = cluster.propose("A", b"x")
     assert ready.sequence == number + 1
 
 
 def test_roles_and_leader_are_reported_when_they_change() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     changes = [ready.leader_changed for ready in cluster["B"].readies]
     assert any(changes)
     assert not cluster.step("B").leader_changed
@@ -126,7 +133,7 @@ def test_roles_and_leader_are_reported_when_they_change() -> None:
 
 
 def test_a_leader_is_due_at_its_heartbeat_and_a_follower_at_its_election_timeout() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.beat()
     assert 0 < cluster["A"].core.next_deadline_ms() - cluster.now_ms <= SETTINGS.heartbeat_ms
     wait = cluster["B"].core.next_deadline_ms() - cluster.now_ms

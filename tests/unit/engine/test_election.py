@@ -10,7 +10,7 @@ from raftkv.engine.messages import Append, Heartbeat, VoteReply, VoteRequest
 from raftkv.engine.ready import PeerMessage, Proposal
 from raftkv.types import MemberRole, NodeId, Role
 from raftkv.types.disk_speed import HANGING_MS
-from tests.support.engine.harness import SETTINGS, Cluster, core, named, recovered
+from tests.support.engine.harness import SETTINGS, CoreCluster, core, named, recovered
 
 MAX_MS = SETTINGS.election_timeout_max_ms
 MIN_MS = SETTINGS.election_timeout_min_ms
@@ -21,9 +21,9 @@ def vote_request(**changes: object) -> VoteRequest:
     return VoteRequest(**(fields | changes))  # type: ignore[arg-type]
 
 
-def candidate(names: str = "ABCDE") -> Cluster:
+def candidate(names: str = "ABCDE") -> CoreCluster:
     """B is a candidate in term 2, with no replies yet."""
-    cluster = Cluster.led_by_first(names)
+    cluster = CoreCluster.led_by_first(names)
     cluster.isolate("A")
     cluster.settle()
     cluster.expire("B")
@@ -37,7 +37,7 @@ def candidate(names: str = "ABCDE") -> Cluster:
 
 
 def test_a_node_that_cannot_win_does_not_raise_the_term() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("C")
     for _ in range(5):
         cluster.beat(only="AB", n=7)
@@ -51,7 +51,7 @@ def test_a_node_that_cannot_win_does_not_raise_the_term() -> None:
 
 
 def test_a_pre_vote_changes_neither_term_nor_vote() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.advance(MIN_MS + 1)
     before = cluster["B"].core.log.hard_state
     ready = cluster.inject("C", "B", vote_request(pre=True))
@@ -61,7 +61,7 @@ def test_a_pre_vote_changes_neither_term_nor_vote() -> None:
 
 
 def test_a_shorter_log_gets_neither_pre_vote_nor_vote() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.advance(MIN_MS + 1)
     for pre in (True, False):
         cluster.inject("C", "B", vote_request(pre=pre, last_index=1))
@@ -73,14 +73,14 @@ def test_a_shorter_log_gets_neither_pre_vote_nor_vote() -> None:
 
 @pytest.mark.parametrize("pre", [True, False])
 def test_who_heard_a_leader_lately_neither_votes_nor_raises_its_term(pre: bool) -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.inject("C", "B", vote_request(term=9, pre=pre))
     assert cluster["B"].core.term == 1
     assert not [m for m in cluster.pending("B", "C") if type(m) is VoteReply and m.granted]
 
 
 def test_who_has_just_started_does_not_vote() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.restart("B")
     cluster.connect("B", "C")
     cluster.settle(only="BC")
@@ -92,7 +92,7 @@ def test_who_has_just_started_does_not_vote() -> None:
 
 
 def test_a_leader_does_not_give_way_to_a_request() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.advance(MIN_MS + 1)
     cluster.inject("C", "A", vote_request(term=9))
     assert cluster["A"].core.is_leader
@@ -102,7 +102,7 @@ def test_a_leader_does_not_give_way_to_a_request() -> None:
 
 
 def test_one_vote_per_term() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.advance(MIN_MS + 1)
     cluster.inject("C", "B", vote_request())
     cluster.inject("A", "B", vote_request())
@@ -111,7 +111,7 @@ def test_one_vote_per_term() -> None:
 
 
 def test_a_vote_leaves_only_when_it_is_durable_and_survives_a_power_cut() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster["B"].auto_sync = False
     cluster.advance(MIN_MS + 1)
     ready = cluster.inject("C", "B", vote_request())
@@ -194,7 +194,7 @@ def test_a_leader_knows_the_median_wall_clock_once_enough_voters_have_said_their
 
 
 def test_two_leaders_of_one_term_stop_the_node() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     with pytest.raises(SafetyViolationError, match="two leaders in term"):
         cluster.inject("B", "A", Heartbeat(term=1, round=1))
 
@@ -203,7 +203,7 @@ def test_two_leaders_of_one_term_stop_the_node() -> None:
 
 
 def test_a_leader_that_hears_no_quorum_steps_down_by_itself() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("A")
     for _ in range(MAX_MS // 50 + 2):
         cluster.advance(50)
@@ -213,14 +213,14 @@ def test_a_leader_that_hears_no_quorum_steps_down_by_itself() -> None:
 
 
 def test_one_of_two_followers_keeps_a_leader() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("C")
     cluster.beat(only="AB", n=MAX_MS // 50 + 2)
     assert cluster.leaders() == ["A"]
 
 
 def test_a_leader_that_slept_serves_nothing_before_it_steps_down() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.advance(MAX_MS + 1)
     ready = cluster.step("A", (), [Proposal(b"x", "token")], reads=True)
     assert not cluster["A"].core.is_leader
@@ -229,7 +229,7 @@ def test_a_leader_that_slept_serves_nothing_before_it_steps_down() -> None:
 
 
 def test_a_leader_steps_down_once_its_disk_counts_as_hanging() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster["A"].auto_sync = False
     cluster.propose("A", b"x", "token")
     cluster.beat(n=HANGING_MS // 50 - 2)
@@ -239,13 +239,13 @@ def test_a_leader_steps_down_once_its_disk_counts_as_hanging() -> None:
 
 
 def test_an_idle_disk_is_not_a_stalled_one() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.beat(n=HANGING_MS // 50 + 2)
     assert cluster.leaders() == ["A"]
 
 
 def test_a_deposed_leader_learns_of_it_from_the_first_answer() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("A")
     cluster.elect("B", only="BC")
     cluster.connect("A", "C")
@@ -256,7 +256,7 @@ def test_a_deposed_leader_learns_of_it_from_the_first_answer() -> None:
 
 
 def test_a_new_term_forgets_what_was_heard_in_the_last() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("A")
     cluster.elect("B", only="BC")
     cluster.settle(only="BC")
@@ -266,7 +266,7 @@ def test_a_new_term_forgets_what_was_heard_in_the_last() -> None:
 
 
 def test_a_partial_partition_does_not_churn() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.disconnect("A", "C")
     for _ in range(100):
         cluster.beat()
@@ -275,7 +275,7 @@ def test_a_partial_partition_does_not_churn() -> None:
 
 
 def test_an_append_of_an_older_term_is_answered_with_the_newer_one() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.inject("C", "B", Heartbeat(term=3, round=1))
     cluster.queues["B", "A"].clear()
     cluster.inject("A", "B", Append(1, 1, 2, 2, 1, False, []))

@@ -29,7 +29,7 @@ from raftkv.engine.replication import Replication
 from raftkv.types import Index, NodeId, SnapshotMeta
 from tests.support.engine.harness import (
     SETTINGS,
-    Cluster,
+    CoreCluster,
     configuration_command,
     core,
     named,
@@ -57,7 +57,7 @@ class RepliesWithoutTerm(Replication):
 
 def stale_acknowledgement(core_class: type[RaftCore]) -> list[object]:
     """E's acknowledgements of term 1 reach A when it leads term 3; only B has its new write."""
-    cluster = Cluster.led_by_first("ABCDE", core_class=core_class)
+    cluster = CoreCluster.led_by_first("ABCDE", core_class=core_class)
     for other in "BCD":
         cluster.disconnect("A", other)
     for number in range(6):
@@ -109,7 +109,7 @@ class TruncatesWithoutConflict(Follower):
 
 def repeated_batch(core_class: type[RaftCore]) -> int:
     """A follower that holds and has acknowledged six entries gets the first two again."""
-    cluster = Cluster.led_by_first("ABC", core_class=core_class)
+    cluster = CoreCluster.led_by_first("ABC", core_class=core_class)
     append = {"term": 1, "round": 50, "commit": 2, "prev_index": 2, "prev_term": 1, "answer": False}
     entries = [(1, write(b"%d" % number)) for number in range(6)]
     cluster.inject("A", "B", Append(**append, entries=entries))  # type: ignore[arg-type]
@@ -126,7 +126,7 @@ def test_b_unfixed_acknowledged_entries_are_dropped() -> None:
 
 
 def test_b_the_commit_index_stays_within_what_the_message_proved() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     append = {"term": 1, "prev_index": 2, "prev_term": 1, "answer": False}
     entries = [(1, write(b"%d" % number)) for number in range(4)]
     cluster.inject("A", "B", Append(round=50, commit=2, entries=entries, **append))  # type: ignore[arg-type]
@@ -135,7 +135,7 @@ def test_b_the_commit_index_stays_within_what_the_message_proved() -> None:
 
 
 def test_b_an_entry_that_contradicts_a_committed_one_stops_the_node() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     with pytest.raises(SafetyViolationError, match="has a conflicting entry 2"):
         cluster.inject("A", "B", Append(2, 50, 2, 1, 1, False, [(2, NOOP)]))
 
@@ -145,7 +145,7 @@ def test_b_an_entry_that_contradicts_a_committed_one_stops_the_node() -> None:
 
 def test_n1_a_divergent_tail_is_not_applied_while_a_snapshot_is_due() -> None:
     """A has a tail that no other node has, and the next leader's log starts after it."""
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("A")
     for number in range(3):
         cluster.propose("A", b"lost%d" % number)
@@ -180,7 +180,7 @@ def test_n2_a_log_that_covers_the_snapshot_keeps_its_tail() -> None:
 
 
 def test_n3_a_second_change_waits_until_the_first_is_committed() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     assert cluster["A"].engine.changes.propose_configuration(named("ABCD"))
     assert not cluster["A"].engine.changes.propose_configuration(named("ABCDE"))
 
@@ -197,7 +197,7 @@ class RewindsEveryTime(Replication):
 def rewinds_of_a_burst(core_class: type[RaftCore]) -> int:
     """A burst of four batches is rejected four times; count the entries sent again."""
     settings = type(SETTINGS)(append_bytes_max=100)
-    cluster = Cluster.led_by_first("ABC", core_class=core_class, settings=settings)
+    cluster = CoreCluster.led_by_first("ABC", core_class=core_class, settings=settings)
     cluster.disconnect("A", "C")
     cluster.settle()
     for number in range(8):
@@ -229,7 +229,7 @@ def test_n4_unfixed_every_rejection_of_the_burst_rewinds() -> None:
 
 def test_n4_a_follower_with_a_divergent_tail_and_batches_behind_catches_up() -> None:
     settings = type(SETTINGS)(append_bytes_max=100)
-    cluster = Cluster.led_by_first("ABC", settings=settings)
+    cluster = CoreCluster.led_by_first("ABC", settings=settings)
     cluster.isolate("A")
     for number in range(3):
         cluster.propose("A", b"lost%d" % number)
@@ -289,7 +289,7 @@ class AppliesBeforeAdvancing(Proposals):
 
 
 def handed_out(core_class: type[RaftCore]) -> list[bytes]:
-    cluster = Cluster("A", core_class=core_class)
+    cluster = CoreCluster("A", core_class=core_class)
     cluster.step("A")
     cluster.elect("A")
     cluster.propose("A", b"one")
@@ -328,7 +328,7 @@ def test_c_and_d_no_journal_and_no_dump_of_the_library_is_opened(
         raise AssertionError("a file was opened")
 
     monkeypatch.setattr("builtins.open" if name == "open" else name, refuse)
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.propose("A", b"x")
     cluster.settle()
     cluster.beat()
@@ -361,7 +361,7 @@ class CountsMessages(Election):
 
 
 def candidate_with_one_vote_twice(core_class: type[RaftCore]) -> bool:
-    cluster = Cluster.led_by_first("ABCDE", core_class=core_class)
+    cluster = CoreCluster.led_by_first("ABCDE", core_class=core_class)
     cluster.isolate("A")
     cluster.settle()
     cluster.expire("B")
@@ -391,7 +391,7 @@ class InstallsBackwards(Engine):
 
 
 def applied_after_a_late_snapshot(core_class: type[RaftCore]) -> int:
-    cluster = Cluster.led_by_first("ABC", core_class=core_class)
+    cluster = CoreCluster.led_by_first("ABC", core_class=core_class)
     for number in range(6):
         cluster.propose("A", b"%d" % number)
     cluster.settle()
@@ -411,7 +411,7 @@ def test_sn_unfixed_it_installs_backwards() -> None:
 
 
 def test_sn_a_snapshot_is_acknowledged_with_its_own_index() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("B")
     append = {"term": 1, "round": 1, "commit": 2, "prev_index": 2, "prev_term": 1, "answer": False}
     tail = [(1, write(b"%d" % number)) for number in range(8)]

@@ -6,10 +6,10 @@ import pytest
 
 from raftkv.engine.messages import TimeoutNow
 from raftkv.types import NodeId, Term
-from tests.support.engine.harness import SETTINGS, Cluster
+from tests.support.engine.harness import SETTINGS, CoreCluster
 
 
-def hand_over(cluster: Cluster, target: str | None, *, settles: bool = True) -> str:
+def hand_over(cluster: CoreCluster, target: str | None, *, settles: bool = True) -> str:
     """Start a transfer on A, and with `settles` run it to its end."""
     core = cluster["A"].core
     name = None if target is None else NodeId(target)
@@ -22,7 +22,7 @@ def hand_over(cluster: Cluster, target: str | None, *, settles: bool = True) -> 
 
 
 def test_the_target_leads_at_once_and_loses_nothing() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     cluster.propose("A", b"one", "token")
     before_ms = cluster.now_ms
     hand_over(cluster, "C")
@@ -34,7 +34,7 @@ def test_the_target_leads_at_once_and_loses_nothing() -> None:
 
 
 def test_without_a_name_it_goes_to_who_holds_the_most() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     cluster.propose("A", b"one")
     # Only heartbeats reach B, and it does not reply to them.
     cluster.settle({("A", "B"), ("B", "A")})
@@ -42,7 +42,7 @@ def test_without_a_name_it_goes_to_who_holds_the_most() -> None:
 
 
 def test_a_transfer_target_catches_up_before_it_campaigns() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     cluster.propose("A", b"one")
     cluster.settle({("A", "C")})
     hand_over(cluster, "C", settles=False)
@@ -54,7 +54,7 @@ def test_a_transfer_target_catches_up_before_it_campaigns() -> None:
 
 
 def test_one_that_cannot_take_over_in_time_leaves_the_leader() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     cluster.propose("A", b"one")
     held = {("A", "C")}
     hand_over(cluster, "C", settles=False)
@@ -68,7 +68,7 @@ def test_one_that_cannot_take_over_in_time_leaves_the_leader() -> None:
 
 
 def test_a_link_that_breaks_ends_the_transfer() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     hand_over(cluster, "C", settles=False)
     cluster.disconnect("A", "C")
     cluster.beat()
@@ -80,7 +80,7 @@ def test_a_link_that_breaks_ends_the_transfer() -> None:
     ("source", "term"), [("B", 0), ("A", -1)], ids=["who does not lead", "of an older term"]
 )
 def test_only_the_leader_of_the_term_makes_others_campaign(source: str, term: int) -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     present = cluster["C"].core.term
     cluster.inject(source, "C", TimeoutNow(term=Term(present + term)))
     cluster.settle()
@@ -89,7 +89,7 @@ def test_only_the_leader_of_the_term_makes_others_campaign(source: str, term: in
 
 
 def test_why_it_is_refused() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     leader, follower = cluster["A"].core, cluster["B"].core
     assert follower.transfer_refusal(None) == "this node is not the leader"
     assert leader.transfer_refusal(NodeId("A")) == "this node is already the leader"
@@ -102,5 +102,5 @@ def test_why_it_is_refused() -> None:
 
 
 def test_a_leader_alone_has_no_transfer_target() -> None:
-    cluster = Cluster.led_by_first("A")
+    cluster = CoreCluster.led_by_first("A")
     assert cluster["A"].core.transfer_refusal(None) == "no other voter is connected"

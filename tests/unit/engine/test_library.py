@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.engine import library
 from raftkv.engine.messages import Append
-from tests.support.engine.harness import Cluster, core
+from tests.support.engine.harness import CoreCluster, core
 from tests.support.free_ports import free_port
 from tests.support.repo import ROOT, modules
 
@@ -63,7 +63,7 @@ def executed():
             lines.add((frame.f_code.co_filename, frame.f_lineno))
         return trace
 
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     previous = sys.gettrace()
     sys.settrace(trace)
     try:
@@ -133,10 +133,10 @@ def start(own, other):
 
 one, other = sys.argv[2:4]
 _early, before = start(one, other)
-from tests.support.engine.harness import Cluster
+from tests.support.engine.harness import CoreCluster
 for name in sys.argv[4:]:
     importlib.import_module(name)
-Cluster.led_by_first("ABC")
+CoreCluster.led_by_first("ABC")
 assert 7 in vars(globalDnsResolver()).values()
 _late, after = start(other, one)
 before.set("a", {1}, sync=True, timeout=60)

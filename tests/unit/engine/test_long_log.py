@@ -15,18 +15,18 @@ from raftkv.engine.log import APPEND_ENTRIES_MAX
 from raftkv.engine.messages import Append
 from raftkv.engine.ready import DiskSpace, EntriesRead, EntryRecord, PeerUp, SnapshotTaken
 from raftkv.types import Index, NodeId
-from tests.support.engine.harness import SETTINGS, Cluster, named, snapshot_meta
+from tests.support.engine.harness import SETTINGS, CoreCluster, named, snapshot_meta
 
 FORGETFUL = replace(SETTINGS, log_memory_bytes_max=0)
 B, C = NodeId("B"), NodeId("C")
 
 
-def led(settings: EngineSettings = FORGETFUL) -> Cluster:
+def led(settings: EngineSettings = FORGETFUL) -> CoreCluster:
     """A leads B and C; entries 1 and 2 are its own."""
-    return Cluster.led_by_first(settings=settings)
+    return CoreCluster.led_by_first(settings=settings)
 
 
-def write(cluster: Cluster, count: int, *, first: int = 0, size: int = 3) -> list[bytes]:
+def write(cluster: CoreCluster, count: int, *, first: int = 0, size: int = 3) -> list[bytes]:
     """Commit some entries with the first node, and return their payloads."""
     payloads = [b"%d".ljust(size, b".") % (first + number) for number in range(count)]
     for payload in payloads:
@@ -36,7 +36,7 @@ def write(cluster: Cluster, count: int, *, first: int = 0, size: int = 3) -> lis
     return payloads
 
 
-def behind(count: int = 10, settings: EngineSettings = FORGETFUL, size: int = 3) -> Cluster:
+def behind(count: int = 10, settings: EngineSettings = FORGETFUL, size: int = 3) -> CoreCluster:
     """C was down while entries were committed that A has since evicted."""
     cluster = led(settings)
     cluster.isolate("C")
@@ -46,7 +46,7 @@ def behind(count: int = 10, settings: EngineSettings = FORGETFUL, size: int = 3)
     return cluster
 
 
-def appends(cluster: Cluster, source: str, target: str) -> list[Append]:
+def appends(cluster: CoreCluster, source: str, target: str) -> list[Append]:
     found = [message for message in cluster.pending(source, target) if type(message) is Append]
     return [message for message in found if message.entries]
 
@@ -154,7 +154,7 @@ def test_no_more_is_read_than_a_message_may_have() -> None:
 
 
 def test_two_followers_at_the_same_place_share_one_read() -> None:
-    cluster = Cluster.led_by_first("ABCDE", settings=FORGETFUL)
+    cluster = CoreCluster.led_by_first("ABCDE", settings=FORGETFUL)
     cluster.isolate("D")
     cluster.isolate("E")
     write(cluster, 10)

@@ -9,7 +9,7 @@ from raftkv.engine.ready import KIND_NOOP, PeerHello, PeerMessage, PeerUp
 from raftkv.types import NodeId, Role
 from tests.support.engine.harness import (
     CLUSTER_ID,
-    Cluster,
+    CoreCluster,
     configuration_command,
     core,
     named,
@@ -21,7 +21,7 @@ NOOP = bytes((KIND_NOOP,))
 BLANK = PeerHello(disk_id="disk-B", term=0, last_index=0, founding=True, admitted=False)
 
 
-def disk_of(cluster: Cluster, of: str, seen_by: str) -> str:
+def disk_of(cluster: CoreCluster, of: str, seen_by: str) -> str:
     member = cluster[seen_by].core.configuration.member(of)
     assert member is not None
     return member.disk_id
@@ -31,7 +31,7 @@ def disk_of(cluster: Cluster, of: str, seen_by: str) -> str:
 
 
 def test_the_first_election_waits_for_every_member() -> None:
-    cluster = Cluster("ABC")
+    cluster = CoreCluster("ABC")
     cluster.connect("A", "B")
     cluster.settle()
     assert cluster["A"].core.waiting_for == ("C",)
@@ -46,7 +46,7 @@ def test_the_first_election_waits_for_every_member() -> None:
 
 
 def test_the_first_configuration_names_the_cluster_and_every_disk() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     for name in "ABC":
         configuration = cluster[name].core.configuration
         assert configuration.cluster_id == CLUSTER_ID
@@ -58,7 +58,7 @@ def test_the_first_configuration_names_the_cluster_and_every_disk() -> None:
 
 
 def test_a_cluster_of_one_founds_itself() -> None:
-    cluster = Cluster("A")
+    cluster = CoreCluster("A")
     cluster.step("A")
     cluster.elect("A")
     cluster.settle()
@@ -67,7 +67,7 @@ def test_a_cluster_of_one_founds_itself() -> None:
 
 
 def test_a_blank_node_beside_one_that_holds_something_takes_no_part() -> None:
-    cluster = Cluster("ABC")
+    cluster = CoreCluster("ABC")
     for peer, founding in (("B", True), ("C", False)):
         hello = BLANK._replace(disk_id=f"disk-{peer}", founding=founding, last_index=0)
         cluster["A"].inbox.append(PeerUp(NodeId(peer), hello))
@@ -90,7 +90,7 @@ def test_a_bootstrapping_node_uses_up_the_terms_it_may_have_voted_in() -> None:
 
 
 def test_a_wiped_node_follows_but_its_votes_do_not_count() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("B")
     cluster.propose("A", b"kept", "kept")
     cluster.settle()
@@ -108,7 +108,7 @@ def test_a_wiped_node_follows_but_its_votes_do_not_count() -> None:
 
 
 def test_a_wiped_node_is_admitted_by_the_others() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.restart("B", wipe=True)
     cluster.connect("B", "A")
     cluster.connect("B", "C")
@@ -123,7 +123,7 @@ def test_a_wiped_node_is_admitted_by_the_others() -> None:
 
 
 def test_a_wiped_node_is_not_admitted_where_the_others_are_no_quorum() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("C")
     cluster.restart("B", wipe=True)
     cluster.connect("B", "A")
@@ -137,7 +137,7 @@ def test_a_wiped_node_is_not_admitted_where_the_others_are_no_quorum() -> None:
 
 
 def test_waiting_for_the_others_does_not_flood_the_links() -> None:
-    cluster = Cluster.led_by_first("ABCDE")
+    cluster = CoreCluster.led_by_first("ABCDE")
     for name in "CD":
         cluster.isolate(name)
     cluster.restart("B", wipe=True)
@@ -166,7 +166,7 @@ def acknowledged_and_overwritten(core_class: type[RaftCore]) -> tuple[bool, bool
     Returns:
         Whether A acknowledged a write, and whether C leads without it.
     """
-    cluster = Cluster.led_by_first("ABCDE", core_class=core_class)
+    cluster = CoreCluster.led_by_first("ABCDE", core_class=core_class)
     cluster.expire("C")
     for other in "BD":
         cluster.deliver("C", other)
@@ -212,7 +212,7 @@ def test_counting_a_new_disk_at_once_would_lose_a_write() -> None:
 
 
 def test_a_new_leader_counts_a_disk_that_shows_by_its_vote_that_it_is_admitted() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.restart("B", wipe=True)
     cluster.connect("B", "A")
     cluster.connect("B", "C")
@@ -237,7 +237,7 @@ def test_a_new_leader_counts_a_disk_that_shows_by_its_vote_that_it_is_admitted()
 
 
 def test_an_old_disk_that_is_attached_again_does_not_count() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     old = cluster["B"].writes, cluster["B"].synced
     cluster.restart("B", wipe=True)
     cluster.connect("B", "A")
@@ -269,7 +269,7 @@ def test_an_old_disk_that_is_attached_again_does_not_count() -> None:
 
 def test_a_node_that_missed_a_new_disk_votes_for_a_candidate_that_is_ahead() -> None:
     """Only B has the newest entry, and it needs the vote of E, which knows only B's old disk."""
-    cluster = Cluster.led_by_first("ABCDE")
+    cluster = CoreCluster.led_by_first("ABCDE")
     cluster.isolate("E")
     cluster.restart("B", wipe=True)
     for other in "ACD":
@@ -308,7 +308,7 @@ def test_a_configuration_counts_from_the_log_on_and_also_after_a_restart() -> No
 def test_a_truncation_rolls_the_configuration_back() -> None:
     log = recovered([(NOOP, 1), (configuration_command("ABC"), 1), (NOOP, 2)], term=2)
     node = core("A", "ABC", log=log)
-    cluster = Cluster("ABC")
+    cluster = CoreCluster("ABC")
     cluster.nodes["A"].core = node
     changed = configuration_command("AB")
     append = {"term": 3, "round": 1, "commit": 0, "prev_index": 3, "prev_term": 2, "answer": False}
@@ -321,12 +321,12 @@ def test_a_truncation_rolls_the_configuration_back() -> None:
 
 
 def test_one_change_at_a_time_and_none_before_the_own_first_entry() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     engine = cluster["A"].engine
     assert engine.changes.propose_configuration(named("AB"))
     assert not engine.changes.propose_configuration(named("ABC"))
     cluster.settle()
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("A")
     cluster.settle()
     cluster.expire("C")
@@ -341,7 +341,7 @@ def test_one_change_at_a_time_and_none_before_the_own_first_entry() -> None:
 
 
 def test_messages_of_a_non_member_are_ignored() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     before = cluster["A"].core.term
     stranger = PeerMessage(NodeId("X"), encode(Append(99, 1, 0, 0, 0, False, [])))
     ready = cluster.step("A", [stranger])

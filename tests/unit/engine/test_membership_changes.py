@@ -33,7 +33,7 @@ from raftkv.types import (
 from tests.support.engine.harness import (
     CLUSTER_ID,
     SETTINGS,
-    Cluster,
+    CoreCluster,
     Node,
     core,
     members,
@@ -48,7 +48,7 @@ def change(kind: str, name: str) -> MembershipChange:
     return MembershipChange(kind=ChangeKind(kind), node=NodeId(name), **addresses)
 
 
-def ask(cluster: Cluster, name: str, *changes: tuple[str, str]) -> list[str]:
+def ask(cluster: CoreCluster, name: str, *changes: tuple[str, str]) -> list[str]:
     """Propose changes on one node in one step; return the reasons for rejections."""
     node = cluster[name]
     requests = [ChangeRequest(change(*one), one) for one in changes]
@@ -65,9 +65,9 @@ def ask(cluster: Cluster, name: str, *changes: tuple[str, str]) -> list[str]:
     return [outcome.reason for outcome in node.outcomes[before:]]
 
 
-def with_spare(names: str = "ABC", spare: str = "D") -> Cluster:
+def with_spare(names: str = "ABC", spare: str = "D") -> CoreCluster:
     """A cluster led by A, and a spare node whose config file lists all nodes."""
-    cluster = Cluster.led_by_first(names)
+    cluster = CoreCluster.led_by_first(names)
     cluster.nodes[spare] = Node(
         spare,
         members(names + spare),
@@ -79,7 +79,7 @@ def with_spare(names: str = "ABC", spare: str = "D") -> Cluster:
     return cluster
 
 
-def added(names: str = "ABC", spare: str = "D") -> Cluster:
+def added(names: str = "ABC", spare: str = "D") -> CoreCluster:
     """Like `with_spare`, with the spare node added, linked and caught up."""
     cluster = with_spare(names, spare)
     assert ask(cluster, "A", ("add", spare)) == []
@@ -90,7 +90,7 @@ def added(names: str = "ABC", spare: str = "D") -> Cluster:
     return cluster
 
 
-def voters(cluster: Cluster, name: str = "A") -> str:
+def voters(cluster: CoreCluster, name: str = "A") -> str:
     return "".join(member.id for member in cluster[name].core.configuration.voters)
 
 
@@ -221,12 +221,12 @@ class TestPromoting:
 
 class TestOneAtATime:
     def test_two_in_one_step(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         refusals = ask(cluster, "A", ("add", "D"), ("add", "E"))
         assert refusals == ["another membership change is not committed yet"]
 
     def test_a_second_one_before_the_first_is_committed(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         assert ask(cluster, "A", ("add", "D")) == []
         refusals = ask(cluster, "A", ("remove", "C"))
         assert refusals == ["another membership change is not committed yet"]
@@ -234,7 +234,7 @@ class TestOneAtATime:
         assert ask(cluster, "A", ("remove", "C")) == []
 
     def test_none_before_the_own_noop(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         cluster.isolate("C")
         cluster.advance(2000)
         cluster.step("A")
@@ -248,11 +248,11 @@ class TestOneAtATime:
         ]
 
     def test_only_the_leader(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         assert ask(cluster, "B", ("add", "D")) == ["not leader"]
 
     def test_none_while_leadership_is_handed_over(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         cluster["A"].core.begin_transfer(NodeId("B"))
         assert ask(cluster, "A", ("add", "D")) == ["leadership is being transferred to B"]
 
@@ -278,18 +278,18 @@ class TestNonsense:
         ],
     )
     def test_is_refused_for_good(self, kind: str, name: str, refusal: str) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         assert ask(cluster, "A", (kind, name)) == [refusal]
         assert cluster["A"].outcomes[-1].definite
         assert cluster["A"].outcomes[-1].lasting
 
     def test_no_voter_left(self) -> None:
-        cluster = Cluster.led_by_first("A")
+        cluster = CoreCluster.led_by_first("A")
         for kind in ("remove", "demote"):
             assert ask(cluster, "A", (kind, "A")) == ["the change would leave no voter"]
 
     def test_an_address_of_another_member(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         move = MembershipChange(kind=ChangeKind.MOVE, node=NodeId("A"), client="A:1", peer="B:2")
         engine = cluster["A"].engine
         assert engine.changes.permanent_refusal(move) == "B already has one of these addresses"
@@ -299,7 +299,7 @@ class TestNonsense:
         assert ask(cluster, "A", ("demote", "D")) == ["D is already a learner"]
 
     def test_no_quorum_that_answers_would_be_left(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         cluster.isolate("C")
         cluster.settle()
         assert ask(cluster, "A", ("remove", "B")) == [
@@ -311,7 +311,7 @@ class TestNonsense:
 
 class TestRollback:
     def test_a_change_that_was_not_committed_is_rolled_back_with_the_log(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         cluster.isolate("A")
         cluster.settle()
         # The engine would reject this for lack of a quorum, so append it directly.
@@ -328,7 +328,7 @@ class TestRollback:
         assert cluster["A"].core.configuration == cluster["B"].core.configuration
 
     def test_its_proposer_does_not_know_what_became_of_it(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         cluster["B"].auto_sync = cluster["C"].auto_sync = False
         assert ask(cluster, "A", ("add", "D")) == []
         cluster.isolate("A")
@@ -341,7 +341,7 @@ class TestRollback:
 
 class TestRemoving:
     def test_a_removed_follower_is_told(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         assert ask(cluster, "A", ("remove", "C")) == []
         cluster.beat(n=2)
         assert voters(cluster) == "AB"
@@ -349,7 +349,7 @@ class TestRemoving:
         assert not cluster["A"].core.is_removed
 
     def test_the_leader_keeps_its_link_for_a_bounded_time(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         hold = {("A", "C"), ("C", "A")}
         ask(cluster, "A", ("remove", "C"))
         cluster.beat(hold, n=2)
@@ -360,7 +360,7 @@ class TestRemoving:
         assert not [one for one in cluster["A"].readies[-1].messages if one.node == "C"]
 
     def test_others_keep_theirs_until_the_removal_is_committed(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         cluster["B"].auto_sync = False
         ask(cluster, "A", ("remove", "C"))
         cluster.deliver("A", "B")
@@ -368,7 +368,7 @@ class TestRemoving:
         assert [member.id for member in cluster["B"].core.contacts] == list("ABC")
 
     def test_a_leader_that_removes_itself_does_not_count_itself(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         index = cluster["A"].core.log.last_index + 1
         hold = {("C", "A"), ("A", "C")}
         ask(cluster, "A", ("remove", "A"))
@@ -378,7 +378,7 @@ class TestRemoving:
         assert cluster["A"].core.commit_index >= index
 
     def test_followers_keep_their_link_to_a_removed_leader_until_it_has_handed_over(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         ask(cluster, "A", ("remove", "A"))
         for name in "BC":
             cluster.deliver("A", name)
@@ -395,7 +395,7 @@ class TestRemoving:
         assert [member.id for member in announced[-1]] == list("BC")
 
     def test_a_leader_that_removed_itself_hands_over_and_ends(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         ask(cluster, "A", ("remove", "A"))
         # No time passes: the successor does not wait for an election timeout.
         cluster.settle()
@@ -410,14 +410,14 @@ class TestRemoving:
         assert tokens == [("remove", "A")]
 
     def test_a_leader_that_demotes_itself_becomes_a_learner(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         ask(cluster, "A", ("demote", "A"))
         cluster.beat(n=4)
         assert cluster["A"].core.role is Role.LEARNER
         assert cluster.leaders() in (["B"], ["C"])
 
     def test_of_two_the_one_with_the_entry_may_campaign_though_it_is_removed(self) -> None:
-        cluster = Cluster.led_by_first("AB")
+        cluster = CoreCluster.led_by_first("AB")
         ask(cluster, "A", ("remove", "A"))
         cluster.restart("A")
         assert cluster["A"].core.configuration.member("A") is None
@@ -468,7 +468,7 @@ class TestRemoving:
         assert not cluster["D"].core.is_removed
 
     def test_a_restarted_node_knows_that_it_was_removed(self) -> None:
-        cluster = Cluster.led_by_first("ABC")
+        cluster = CoreCluster.led_by_first("ABC")
         ask(cluster, "A", ("remove", "C"))
         cluster.beat(n=2)
         cluster.propose("A", b"x")

@@ -9,11 +9,11 @@ from raftkv.engine.messages import AppendReply, Heartbeat, RoundReply
 from raftkv.engine.ready import ChangeRequest, PeerDown, ReadsReady
 from raftkv.engine.rounds import QUICKEST_WAIT_MS
 from raftkv.types import ChangeKind, Index, MemberRole, MembershipChange, NodeId
-from tests.support.engine.harness import SETTINGS, Cluster
+from tests.support.engine.harness import SETTINGS, CoreCluster
 
 
 def test_a_round_begun_before_the_read_does_not_confirm_it() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.advance(SETTINGS.heartbeat_ms)
     cluster.step("A")
     ticket = cluster.step("A", reads=True).read_ticket
@@ -25,14 +25,14 @@ def test_a_round_begun_before_the_read_does_not_confirm_it() -> None:
 
 
 def test_a_round_of_another_term_does_not_confirm_it() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     ticket = cluster.step("A", reads=True).read_ticket
     assert cluster.inject("B", "A", RoundReply(term=0, round=ticket)).reads is None
 
 
 def test_what_was_refused_for_its_older_term_confirms_no_round() -> None:
     """A restarted leader resets its round numbers, and may lead the term of such a reply."""
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     ticket = cluster.step("A", reads=True).read_ticket
     for round_ in (ticket, ticket + 1000):
         refusal = AppendReply(term=1, round=round_, success=False, index=0, full=False)
@@ -44,7 +44,7 @@ def test_what_was_refused_for_its_older_term_confirms_no_round() -> None:
 
 
 def test_a_leader_expects_replies_while_anything_hangs_on_them() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     leader = cluster["A"].core
     expected = [leader.expects_replies()]
     ticket = cluster.step("A", reads=True).read_ticket
@@ -60,7 +60,7 @@ def test_a_leader_expects_replies_while_anything_hangs_on_them() -> None:
 
 
 def test_one_member_twice_is_no_quorum() -> None:
-    cluster = Cluster.led_by_first("ABCDE")
+    cluster = CoreCluster.led_by_first("ABCDE")
     ticket = cluster.step("A", reads=True).read_ticket
     for _ in range(3):
         assert cluster.inject("B", "A", RoundReply(term=1, round=ticket)).reads is None
@@ -68,7 +68,7 @@ def test_one_member_twice_is_no_quorum() -> None:
 
 
 def test_all_reads_of_a_step_share_a_round_and_the_newest_covers_all() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     first, second, third = (cluster.step("A", reads=True).read_ticket for _ in range(3))
     index = cluster["A"].core.commit_index
 
@@ -82,7 +82,7 @@ def test_all_reads_of_a_step_share_a_round_and_the_newest_covers_all() -> None:
 
 
 def test_a_new_leader_makes_reads_wait_for_its_own_first_entry() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("A")
     cluster.settle()
     cluster.expire("B")
@@ -97,7 +97,7 @@ def test_a_new_leader_makes_reads_wait_for_its_own_first_entry() -> None:
 
 
 def test_a_deposed_leader_serves_nothing() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     for other in "BC":
         cluster["A"].inbox.append(PeerDown(NodeId(other)))
     cluster.step("A", reads=True)
@@ -116,14 +116,14 @@ def test_a_deposed_leader_serves_nothing() -> None:
 
 
 def test_a_follower_refuses_reads_at_once() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     ready = cluster.step("B", reads=True)
     assert ready.reads_failed
     assert ready.read_ticket == 0
 
 
 def test_a_leader_of_one_confirms_itself_in_the_same_step() -> None:
-    cluster = Cluster("A")
+    cluster = CoreCluster("A")
     cluster.step("A")
     cluster.elect("A")
     cluster.settle()
@@ -132,7 +132,7 @@ def test_a_leader_of_one_confirms_itself_in_the_same_step() -> None:
 
 
 def test_a_wiped_member_does_not_confirm() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("C")
     cluster.restart("B", wipe=True)
     cluster.connect("A", "B")
@@ -144,13 +144,13 @@ def test_a_wiped_member_does_not_confirm() -> None:
     assert all(reads.ticket < ticket for reads in confirmed)
 
 
-def _reply(cluster: Cluster, order: str) -> None:
+def _reply(cluster: CoreCluster, order: str) -> None:
     for name in order:
         cluster.deliver("A", name)
         cluster.deliver(name, "A")
 
 
-def _heartbeat(cluster: Cluster, order: str) -> Cluster:
+def _heartbeat(cluster: CoreCluster, order: str) -> CoreCluster:
     """Send a heartbeat, to which the given peers reply in that order."""
     cluster.advance(SETTINGS.heartbeat_ms)
     cluster.step("A")
@@ -158,7 +158,7 @@ def _heartbeat(cluster: Cluster, order: str) -> Cluster:
     return cluster
 
 
-def _read(cluster: Cluster) -> str:
+def _read(cluster: CoreCluster) -> str:
     """Begin a round for a read, and return the peers that it goes to."""
     return "".join(sorted({message.node for message in cluster.step("A", reads=True).messages}))
 
@@ -176,14 +176,14 @@ def _read(cluster: Cluster) -> str:
     ],
 )
 def test_reads_ask_the_quickest_quorum(names, role_of_c, order, asked) -> None:
-    cluster = _heartbeat(Cluster.led_by_first(names, roles={"C": role_of_c}), order)
+    cluster = _heartbeat(CoreCluster.led_by_first(names, roles={"C": role_of_c}), order)
     assert _read(cluster) == asked
     _reply(cluster, asked)
     assert not cluster["A"].engine.reads.pending
 
 
 def test_only_a_first_reply_to_the_last_heartbeat_chooses_a_peer() -> None:
-    cluster = _heartbeat(Cluster.led_by_first("ABCDE"), "")
+    cluster = _heartbeat(CoreCluster.led_by_first("ABCDE"), "")
     earlier = cluster["A"].engine.rounds.latest
     _heartbeat(cluster, "E")
     cluster.inject("B", "A", RoundReply(term=1, round=earlier))
@@ -193,7 +193,7 @@ def test_only_a_first_reply_to_the_last_heartbeat_chooses_a_peer() -> None:
 
 
 def test_continuous_reads_leave_heartbeats_leases_and_staleness_bounds_intact() -> None:
-    cluster = _heartbeat(Cluster.led_by_first("ABC"), "BC")
+    cluster = _heartbeat(CoreCluster.led_by_first("ABC"), "BC")
     asked = []
     for order in ["BC"] * 20 + ["CB"] * 20:
         cluster.advance(SETTINGS.heartbeat_ms // 2)
@@ -206,7 +206,7 @@ def test_continuous_reads_leave_heartbeats_leases_and_staleness_bounds_intact() 
 
 
 def test_reads_wait_once_for_a_chosen_peer_that_is_silent() -> None:
-    cluster = _heartbeat(Cluster.led_by_first("ABC"), "BC")
+    cluster = _heartbeat(CoreCluster.led_by_first("ABC"), "BC")
     assert _read(cluster) == "B"
     cluster.advance(QUICKEST_WAIT_MS - 1)
     assert not cluster.step("A").messages
@@ -219,7 +219,7 @@ def test_reads_wait_once_for_a_chosen_peer_that_is_silent() -> None:
 
 @pytest.mark.parametrize("reads_first", [False, True])
 def test_reads_do_not_wait_for_a_chosen_peer_that_disconnects(reads_first: bool) -> None:
-    cluster = _heartbeat(Cluster.led_by_first("ABC"), "BC")
+    cluster = _heartbeat(CoreCluster.led_by_first("ABC"), "BC")
     cluster.step("A", reads=reads_first)
     cluster.disconnect("A", "B")
     cluster.step("A", reads=not reads_first)
@@ -229,7 +229,7 @@ def test_reads_do_not_wait_for_a_chosen_peer_that_disconnects(reads_first: bool)
 
 @pytest.mark.parametrize(("names", "removed"), [("ABCD", "A"), ("ABC", "B")])
 def test_reads_ask_another_peer_in_place_of_a_member_that_is_being_removed(names, removed) -> None:
-    cluster = _heartbeat(Cluster.led_by_first(names), "BC")
+    cluster = _heartbeat(CoreCluster.led_by_first(names), "BC")
     for node in cluster.nodes.values():
         node.auto_sync = False
     change = MembershipChange(kind=ChangeKind.REMOVE, node=removed)
@@ -243,7 +243,7 @@ def test_reads_ask_another_peer_in_place_of_a_member_that_is_being_removed(names
 
 
 def test_a_follower_that_reads_learns_the_commit_index_although_it_is_not_chosen() -> None:
-    cluster = _heartbeat(Cluster.led_by_first("ABC"), "BC")
+    cluster = _heartbeat(CoreCluster.led_by_first("ABC"), "BC")
     cluster.propose("A", b"x")
     cluster.settle()
     cluster.step("C", asks=True)

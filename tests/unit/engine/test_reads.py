@@ -9,14 +9,14 @@ from raftkv.engine.election import REFUSAL_MS
 from raftkv.engine.messages import Freshness, ReadIndexReply, ReadIndexRequest, decode
 from raftkv.engine.ready import PeerHello, PeerUp, ReadsReady, Ready
 from raftkv.types import Index, LeaderTime, NodeId
-from tests.support.engine.harness import SETTINGS, Cluster
+from tests.support.engine.harness import SETTINGS, CoreCluster
 
 LEASE_MS = 90
 
 
-def led() -> Cluster:
+def led() -> CoreCluster:
     """A cluster whose leader has just had a round confirmed."""
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.advance(1)
     cluster.beat()
     return cluster
@@ -31,7 +31,7 @@ def sent_by(ready: Ready, kind: type) -> list[object]:
 
 
 def test_a_lease_counts_from_when_the_round_began() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.advance(SETTINGS.heartbeat_ms)
     began_ms = cluster.now_ms
     cluster.step("A")
@@ -45,7 +45,7 @@ def test_a_lease_counts_from_when_the_round_began() -> None:
 
 
 def test_a_lease_needs_a_quorum_not_one_who_answers() -> None:
-    cluster = Cluster.led_by_first("ABCDE")
+    cluster = CoreCluster.led_by_first("ABCDE")
     cluster.beat(only="AB", n=3)
     before = cluster["A"].engine.reads.lease_end_ms()
     cluster.advance(SETTINGS.heartbeat_ms)
@@ -117,7 +117,7 @@ def test_only_who_committed_an_entry_of_its_own_has_a_lease() -> None:
 def test_a_node_that_starts_refuses_votes_whatever_its_timeouts_are() -> None:
     """It has forgotten its earlier promise, so it keeps the longest that any node can make."""
     brisk = EngineSettings(heartbeat_ms=10, election_timeout_min_ms=60, election_timeout_max_ms=120)
-    cluster = Cluster("ABC", settings=brisk)
+    cluster = CoreCluster("ABC", settings=brisk)
     engine = cluster["B"].engine
     engine.detector.leader_contact_ms = cluster.now_ms - 10_000
     engine.local.now_ms = engine.local.started_ms + REFUSAL_MS - 1
@@ -130,7 +130,7 @@ def test_a_node_that_starts_refuses_votes_whatever_its_timeouts_are() -> None:
 def test_a_node_that_starts_does_not_stand_before_it_would_vote() -> None:
     """Even if a leader's message since the start would allow an earlier election."""
     brisk = EngineSettings(heartbeat_ms=10, election_timeout_min_ms=60, election_timeout_max_ms=120)
-    cluster = Cluster.led_by_first("ABC", settings=brisk)
+    cluster = CoreCluster.led_by_first("ABC", settings=brisk)
     cluster.restart("B")
     cluster.connect("A", "B")
     cluster.beat()
@@ -156,7 +156,7 @@ def test_a_promise_is_a_third_of_the_timeout_or_two_heartbeats(
         election_timeout_min_ms=timeout_ms,
         election_timeout_max_ms=2 * timeout_ms,
     )
-    assert Cluster("ABC", settings=settings)["A"].core.hello().refusal_ms == promise_ms
+    assert CoreCluster("ABC", settings=settings)["A"].core.hello().refusal_ms == promise_ms
 
 
 def test_an_idle_leader_takes_the_replies_that_renew_its_lease_at_once() -> None:

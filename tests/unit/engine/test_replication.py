@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftkv.engine.messages import Append, AppendReply, Freshness, Heartbeat, RoundReply, decode
 from raftkv.engine.ready import DiskSpace, PeerMessage, Proposal, SnapshotTaken, Synced
 from raftkv.types import Index, NodeId, WriteSequence
-from tests.support.engine.harness import SETTINGS, Cluster, named, snapshot_meta
+from tests.support.engine.harness import SETTINGS, CoreCluster, named, snapshot_meta
 
 
 def append(round_: int = 50, **changes: object) -> Append:
@@ -25,7 +25,7 @@ def append(round_: int = 50, **changes: object) -> Append:
 
 
 def test_a_leader_of_one_commits_only_what_is_durable() -> None:
-    cluster = Cluster("A")
+    cluster = CoreCluster("A")
     cluster.step("A")
     cluster.elect("A")
     cluster.settle()
@@ -39,7 +39,7 @@ def test_a_leader_of_one_commits_only_what_is_durable() -> None:
 
 
 def test_a_leader_counts_itself_up_to_its_durable_index_only() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster["A"].auto_sync = False
     cluster.isolate("C")
     cluster.propose("A", b"x", "token")
@@ -52,7 +52,7 @@ def test_a_leader_counts_itself_up_to_its_durable_index_only() -> None:
 
 
 def test_two_followers_are_a_quorum_without_the_leaders_disk() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster["A"].auto_sync = False
     cluster.propose("A", b"x", "token")
     for other in "BC":
@@ -62,7 +62,7 @@ def test_two_followers_are_a_quorum_without_the_leaders_disk() -> None:
 
 
 def test_after_losing_leadership_an_unsynced_entry_is_not_acknowledged() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster["A"].auto_sync = False
     cluster.propose("A", b"x", "token")
     cluster.deliver("A", "B")
@@ -87,7 +87,7 @@ def test_after_losing_leadership_an_unsynced_entry_is_not_acknowledged() -> None
 
 def test_an_entry_of_an_earlier_term_is_not_committed_by_counting_copies() -> None:
     """Raft, figure 8: a later leader may still overwrite it."""
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.disconnect("A", "B")
     cluster.propose("A", b"x")
     cluster.deliver("A", "C")
@@ -109,7 +109,7 @@ def test_an_entry_of_an_earlier_term_is_not_committed_by_counting_copies() -> No
 
 
 def test_an_acknowledgement_waits_for_the_sync_of_its_entries() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster["B"].auto_sync = False
     cluster.inject("A", "B", append(entries=[(1, b"\0x")]))
     assert not cluster.pending("B", "A")
@@ -118,7 +118,7 @@ def test_an_acknowledgement_waits_for_the_sync_of_its_entries() -> None:
 
 
 def test_an_entry_sent_again_while_its_first_sync_is_in_flight_is_not_acknowledged_early() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster["B"].auto_sync = False
     entries = [(1, b"\0x")]
     first = cluster.inject("A", "B", append(50, entries=entries))
@@ -130,7 +130,7 @@ def test_an_entry_sent_again_while_its_first_sync_is_in_flight_is_not_acknowledg
 
 
 def test_an_entry_rewritten_at_an_index_under_sync_waits_for_its_own_write() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster["B"].auto_sync = False
     cluster.inject("A", "B", append(50, entries=[(1, b"\0x")]))
     under_sync = cluster["B"].core.log.last_sequence
@@ -144,7 +144,7 @@ def test_an_entry_rewritten_at_an_index_under_sync_waits_for_its_own_write() -> 
 
 
 def test_nothing_of_a_term_leaves_before_the_term_is_durable() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster["B"].auto_sync = False
     ready = cluster.inject("C", "B", Heartbeat(term=7, round=1))
     assert [type(decode(message.body)) for message in ready.messages] == [RoundReply]
@@ -153,14 +153,14 @@ def test_nothing_of_a_term_leaves_before_the_term_is_durable() -> None:
 
 
 def test_a_leaders_appends_do_not_wait_for_the_entries_they_carry() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster["A"].auto_sync = False
     cluster.propose("A", b"x")
     assert [type(message) for message in cluster.pending("A", "B")] == [Append]
 
 
 def test_an_answer_to_a_round_leaves_while_entries_are_being_synced() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster["B"].auto_sync = False
     cluster.inject("A", "B", append(entries=[(1, b"\0x")], answer=True))
     assert cluster.pending("B", "A") == [RoundReply(term=1, round=50)]
@@ -170,7 +170,7 @@ def test_an_answer_to_a_round_leaves_while_entries_are_being_synced() -> None:
 
 
 def test_one_message_per_peer_and_step_also_while_a_snapshot_is_pending() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("C")
     for number in range(4):
         cluster.propose("A", b"%d" % number)
@@ -198,7 +198,7 @@ def test_one_message_per_peer_and_step_also_while_a_snapshot_is_pending() -> Non
 
 def test_an_append_carries_a_bounded_number_of_bytes_and_the_rest_follows() -> None:
     settings = type(SETTINGS)(append_bytes_max=1000)
-    cluster = Cluster.led_by_first("ABC", settings=settings)
+    cluster = CoreCluster.led_by_first("ABC", settings=settings)
     ready = cluster.step("A", (), [Proposal(b"x" * 300, None)] * 10)
     sizes = [
         sum(len(command) for _, command in message.entries)
@@ -214,7 +214,7 @@ def test_an_append_carries_a_bounded_number_of_bytes_and_the_rest_follows() -> N
 
 def test_one_entry_above_the_limit_goes_alone() -> None:
     settings = type(SETTINGS)(append_bytes_max=1000)
-    cluster = Cluster.led_by_first("ABC", settings=settings)
+    cluster = CoreCluster.led_by_first("ABC", settings=settings)
     cluster.step("A", (), [Proposal(b"x" * 5000, None), Proposal(b"y", None)])
     counts = [len(message.entries) for message in cluster.pending("A", "B")]  # type: ignore[union-attr]
     assert counts == [1]
@@ -224,7 +224,7 @@ def test_one_entry_above_the_limit_goes_alone() -> None:
 
 def test_what_is_in_flight_to_a_peer_is_bounded() -> None:
     settings = type(SETTINGS)(append_bytes_max=1000, inflight_bytes_max=3000)
-    cluster = Cluster.led_by_first("ABC", settings=settings)
+    cluster = CoreCluster.led_by_first("ABC", settings=settings)
     for _ in range(10):
         cluster.propose("A", b"x" * 900)
     assert sum(len(m.entries) for m in cluster.pending("A", "B")) == 4  # type: ignore[union-attr]
@@ -236,7 +236,7 @@ def test_what_is_in_flight_to_a_peer_is_bounded() -> None:
 
 
 def test_a_follower_that_lost_messages_with_its_link_gets_them_again() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.propose("A", b"one")
     cluster.disconnect("A", "B")
     cluster.propose("A", b"two")
@@ -246,7 +246,7 @@ def test_a_follower_that_lost_messages_with_its_link_gets_them_again() -> None:
 
 
 def test_a_hello_that_promises_too_much_is_corrected_by_a_rejection() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("B")
     for number in range(5):
         cluster.propose("A", b"%d" % number)
@@ -260,7 +260,7 @@ def test_a_hello_that_promises_too_much_is_corrected_by_a_rejection() -> None:
 
 
 def test_a_rejection_skips_the_whole_conflicting_term() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("A")
     for number in range(50):
         cluster.propose("A", b"%d" % number)
@@ -277,7 +277,7 @@ def test_a_rejection_skips_the_whole_conflicting_term() -> None:
 
 
 def test_a_late_rejection_does_not_move_the_next_index_below_what_is_matched() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.propose("A", b"x")
     cluster.settle()
     engine = cluster["A"].engine
@@ -290,7 +290,7 @@ def test_a_late_rejection_does_not_move_the_next_index_below_what_is_matched() -
 
 
 def test_a_follower_with_a_full_disk_says_so_and_holds_on_to_what_it_has() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.step("B", [DiskSpace(full=True)])
     cluster.propose("A", b"x", "token")
     cluster.settle()
@@ -300,7 +300,7 @@ def test_a_follower_with_a_full_disk_says_so_and_holds_on_to_what_it_has() -> No
 
 
 def test_a_full_quorum_is_refused_definitely_and_no_write_is_left_unknown() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     for name in "BC":
         cluster.step(name, [DiskSpace(full=True)])
     # Heartbeats continue, and their replies report the full disk before any entry is sent.
@@ -312,7 +312,7 @@ def test_a_full_quorum_is_refused_definitely_and_no_write_is_left_unknown() -> N
 
 
 def test_space_that_returns_is_used_without_further_notice() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     for name in "BC":
         cluster.step(name, [DiskSpace(full=True)])
     cluster.propose("A", b"x", "token")
@@ -325,7 +325,7 @@ def test_space_that_returns_is_used_without_further_notice() -> None:
 
 
 def test_a_full_disk_still_votes_and_confirms_rounds() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("A")
     cluster.step("C", [DiskSpace(full=True)])
     cluster.settle(only="BC")
@@ -336,14 +336,14 @@ def test_a_full_disk_still_votes_and_confirms_rounds() -> None:
 
 
 def test_a_report_of_a_sync_never_goes_back() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     synced = cluster["A"].core.log.synced
     cluster.step("A", [Synced(WriteSequence(1))])
     assert cluster["A"].core.log.synced >= synced
 
 
 def test_junk_is_reported_and_skipped_alone() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     good = append(entries=[(1, b"\0x")])
     from raftkv.engine.messages import encode
 
@@ -358,7 +358,7 @@ def test_junk_is_reported_and_skipped_alone() -> None:
 
 
 def test_a_leader_tells_for_how_long_a_peer_has_been_silent() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("C")
     for _ in range(60):
         cluster.beat(only="AB")
@@ -369,7 +369,7 @@ def test_a_leader_tells_for_how_long_a_peer_has_been_silent() -> None:
 
 
 def test_a_late_append_without_entries_commits_and_truncates_nothing() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     for payload in (b"x", b"y"):
         cluster.propose("A", payload)
         cluster.settle(hold={("B", "A"), ("C", "A")})

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from raftkv.engine.ready import SnapshotRecord
 from raftkv.types import Configuration, Index, MemberRole, Term
-from tests.support.engine.harness import CLUSTER_ID, Cluster, snapshot_meta
+from tests.support.engine.harness import CLUSTER_ID, CoreCluster, snapshot_meta
 
 
-def restore(cluster: Cluster, names: str, *, waits_for_all: bool) -> None:
+def restore(cluster: CoreCluster, names: str, *, waits_for_all: bool) -> None:
     for name in names:
         node = cluster[name]
         cluster.isolate(name)
@@ -18,19 +18,19 @@ def restore(cluster: Cluster, names: str, *, waits_for_all: bool) -> None:
         node.start(cluster.now_ms)
 
 
-def restored(*, waits_for_all: bool) -> Cluster:
-    cluster = Cluster("ABC")
+def restored(*, waits_for_all: bool) -> CoreCluster:
+    cluster = CoreCluster("ABC")
     restore(cluster, "ABC", waits_for_all=waits_for_all)
     cluster.connect("A", "B")
     cluster.settle()
     return cluster
 
 
-def disks(cluster: Cluster, seen_by: str) -> list[str]:
+def disks(cluster: CoreCluster, seen_by: str) -> list[str]:
     return [member.disk_id for member in cluster[seen_by].core.configuration.members]
 
 
-def elects_anyone(cluster: Cluster, names: str) -> bool:
+def elects_anyone(cluster: CoreCluster, names: str) -> bool:
     for name in names * 2:
         cluster.expire(name)
         cluster.settle(only=names)
@@ -65,7 +65,7 @@ def test_waiting_for_all_two_voters_elect_nobody() -> None:
 
 
 def test_waiting_for_all_does_not_wait_for_an_observer() -> None:
-    cluster = Cluster("ABC", roles={"C": MemberRole.OBSERVER})
+    cluster = CoreCluster("ABC", roles={"C": MemberRole.OBSERVER})
     restore(cluster, "ABC", waits_for_all=True)
     cluster.connect("A", "B")
     cluster.settle()

@@ -19,13 +19,13 @@ from raftkv.engine.ready import (
 )
 from raftkv.errors import ProtocolError
 from raftkv.types import ChangeKind, MemberRole, MembershipChange
-from tests.support.engine.harness import SETTINGS, Cluster, Node, members, named, snapshot_meta
+from tests.support.engine.harness import SETTINGS, CoreCluster, Node, members, named, snapshot_meta
 
 ROLES = {"W": MemberRole.WITNESS, "X": MemberRole.WITNESS, "O": MemberRole.OBSERVER}
 
 
 def led(names):
-    return Cluster.led_by_first(names, roles=ROLES)
+    return CoreCluster.led_by_first(names, roles=ROLES)
 
 
 def write(cluster, count=1, leader="A"):
@@ -196,7 +196,7 @@ def test_a_directory_of_another_role_never_counts(role, own_roles):
 
 
 def test_founders_that_disagree_on_a_witness_wait():
-    cluster = Cluster("AB")
+    cluster = CoreCluster("AB")
     for name in "AB":
         cluster[name].configuration = members("ABW")
         cluster.restart(name)

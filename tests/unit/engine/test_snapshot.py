@@ -5,11 +5,11 @@ from __future__ import annotations
 from raftkv.engine.messages import AppendReply
 from raftkv.engine.ready import SnapshotReceived, SnapshotRecord, SnapshotTaken
 from raftkv.types import Index, NodeId
-from tests.support.engine.harness import Cluster, named, snapshot_meta
+from tests.support.engine.harness import CoreCluster, named, snapshot_meta
 
 
-def busy(names: str = "ABC", entries: int = 8) -> Cluster:
-    cluster = Cluster.led_by_first(names)
+def busy(names: str = "ABC", entries: int = 8) -> CoreCluster:
+    cluster = CoreCluster.led_by_first(names)
     for number in range(entries):
         cluster.propose("A", b"%d" % number)
     cluster.settle()
@@ -28,7 +28,7 @@ def test_a_snapshot_newer_than_the_log_restarts_it_and_tells_the_wal() -> None:
 
 
 def test_a_snapshot_within_the_log_keeps_the_tail_and_writes_nothing() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.deliver("A", "B")
     cluster.isolate("B")
     cluster["B"].engine.log.add(b"\0x", 3, 1)
@@ -42,7 +42,7 @@ def test_a_snapshot_within_the_log_keeps_the_tail_and_writes_nothing() -> None:
 
 
 def test_a_snapshot_that_contradicts_the_log_drops_the_whole_tail() -> None:
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.isolate("A")
     for number in range(4):
         cluster.propose("A", b"lost%d" % number)

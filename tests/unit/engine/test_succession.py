@@ -9,7 +9,7 @@ import pytest
 from raftkv.engine.messages import VoteRequest
 from raftkv.engine.ready import PeerGone
 from raftkv.types import MemberRole, NodeId
-from tests.support.engine.harness import SETTINGS, Cluster
+from tests.support.engine.harness import SETTINGS, CoreCluster
 
 PROMISE_MS = 100
 TURN_MS = 10
@@ -49,7 +49,7 @@ def run(cluster, limit_ms, *, delay_ms=0):
 
 @pytest.mark.parametrize("names", ["ABC", "ABCDE"])
 def test_the_first_voter_is_elected_when_the_promises_end(names):
-    cluster = Cluster.led_by_first(names)
+    cluster = CoreCluster.led_by_first(names)
     heard_ms = without_leader(cluster, names[1:])
     run(cluster, 1000)
     assert (successors(cluster), cluster.now_ms - heard_ms) == (["B"], PROMISE_MS)
@@ -58,7 +58,7 @@ def test_the_first_voter_is_elected_when_the_promises_end(names):
 
 @pytest.mark.parametrize("pre", [True, False])
 def test_a_voter_keeps_its_promise_although_its_leader_seems_gone(pre):
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     without_leader(cluster, "C")
     request = VoteRequest(term=2, last_index=9, last_term=1, pre=pre)
     cluster.advance(PROMISE_MS - 1)
@@ -70,14 +70,14 @@ def test_a_voter_keeps_its_promise_although_its_leader_seems_gone(pre):
 
 
 def test_a_voter_takes_no_other_nodes_word_that_the_leader_is_gone():
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     heard_ms = without_leader(cluster, "B")
     run(cluster, 1000)
     assert (successors(cluster), cluster.now_ms - heard_ms) == (["B"], MIN_MS)
 
 
 def test_one_refused_follower_does_not_depose_a_leader():
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.disconnect("A", "B")
     cluster["B"].inbox.append(PeerGone(NodeId("A")))
     cluster.beat(n=40)
@@ -85,7 +85,7 @@ def test_one_refused_follower_does_not_depose_a_leader():
 
 
 def test_a_voter_that_notices_late_joins_the_next_turn():
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     heard_ms = without_leader(cluster, "B")
     run(cluster, 155)
     cluster.step("C", [PeerGone(NodeId("A"))])
@@ -94,7 +94,7 @@ def test_a_voter_that_notices_late_joins_the_next_turn():
 
 
 def test_a_leader_that_is_heard_again_is_no_longer_gone():
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     without_leader(cluster, "BC")
     cluster.connect_all()
     cluster.beat()
@@ -105,7 +105,7 @@ def test_a_leader_that_is_heard_again_is_no_longer_gone():
 
 @pytest.mark.parametrize("peer", "AC", ids=["a linked leader", "a follower"])
 def test_a_refusal_by_another_peer_or_before_a_new_link_is_ignored(peer):
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.disconnect("B", "C")
     cluster.settle()
     due_ms = cluster["B"].core.next_deadline_ms()
@@ -120,7 +120,7 @@ def with_entry_on(name, cluster):
 
 
 def test_the_voter_with_the_longer_log_is_elected_in_its_turn():
-    cluster = with_entry_on("C", Cluster.led_by_first("ABC"))
+    cluster = with_entry_on("C", CoreCluster.led_by_first("ABC"))
     heard_ms = without_leader(cluster, "BC")
     run(cluster, 1000)
     assert (successors(cluster), cluster.now_ms - heard_ms) == (["C"], PROMISE_MS + TURN_MS)
@@ -130,7 +130,7 @@ def test_the_voter_with_the_longer_log_is_elected_in_its_turn():
     ("names", "longest", "delay_ms"), [*itertools.product(["ABC", "ABCDE"], "BC", [7, 15, 40])]
 )
 def test_turns_that_overlap_on_slow_links_do_not_split_the_vote(names, longest, delay_ms):
-    cluster = with_entry_on(longest, Cluster.led_by_first(names))
+    cluster = with_entry_on(longest, CoreCluster.led_by_first(names))
     without_leader(cluster, names[1:])
     run(cluster, PROMISE_MS + 2 * TURN_MS + 5 * delay_ms, delay_ms=delay_ms)
     assert [cluster[name].core.term for name in successors(cluster)] == [2]
@@ -138,7 +138,7 @@ def test_turns_that_overlap_on_slow_links_do_not_split_the_vote(names, longest, 
 
 @pytest.mark.parametrize(("longest", "term", "late_ms"), [("C", 2, 0), ("B", 3, 100)])
 def test_a_witness_goes_last_and_only_if_its_log_is_needed(longest, term, late_ms):
-    cluster = Cluster.led_by_first("ABC", roles={"B": MemberRole.WITNESS})
+    cluster = CoreCluster.led_by_first("ABC", roles={"B": MemberRole.WITNESS})
     heard_ms = without_leader(with_entry_on(longest, cluster), "BC")
     run(cluster, 1000)
     # A witness that wins hands over at once.
@@ -147,14 +147,14 @@ def test_a_witness_goes_last_and_only_if_its_log_is_needed(longest, term, late_m
 
 
 def test_a_voter_with_entries_to_apply_goes_after_any_timeout():
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     without_leader(cluster, "B")
     cluster["B"].engine.proposals.apply_backlog = True
     assert cluster["B"].core.next_deadline_ms() > cluster["C"].core.next_deadline_ms()
 
 
 def test_a_voter_that_has_just_started_keeps_the_longer_refusal():
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.restart("B")
     started_ms = cluster.now_ms
     cluster.connect_all()
@@ -166,7 +166,7 @@ def test_a_voter_that_has_just_started_keeps_the_longer_refusal():
 
 
 def test_turns_end_after_an_election_timeout():
-    cluster = Cluster.led_by_first("ABC")
+    cluster = CoreCluster.led_by_first("ABC")
     cluster.disconnect("B", "C")
     without_leader(cluster, "B")
     run(cluster, PROMISE_MS + SETTINGS.election_timeout_max_ms)

@@ -15,7 +15,7 @@ from raftkv.gateway.resume.saved_state import SavedBatch, SavedClient, SavedConv
 from raftkv.gateway.server import Gateway
 from raftkv.resp import gateway_frames as frames
 from tests.support.cluster.wire import encode
-from tests.support.gateway_nodes import FakeCluster, until
+from tests.support.gateway_nodes import FakeNodes, until
 
 
 @pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
@@ -29,7 +29,7 @@ def runner(request, monkeypatch):
 
 @pytest.fixture
 def cluster(runner):
-    cluster = runner.run(FakeCluster().__aenter__())
+    cluster = runner.run(FakeNodes().__aenter__())
     yield cluster
     runner.run(cluster.__aexit__())
 

@@ -14,7 +14,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.recovery import Recovered, engine_settings, recover
 from raftkv.storage.identity import load_identity
 from tests.support.fakes import FakeClock, FakeObserver
-from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.healthy_cluster import call, leader_of
 
 LIMIT = 1 << 20
@@ -38,9 +38,9 @@ def start(node: SimNode) -> Recovered:
     )
 
 
-def written(count: int = 60, *, seed: int = 21, size: int = 400) -> tuple[Cluster, SimNode]:
+def written(count: int = 60, *, seed: int = 21, size: int = 400) -> tuple[SimCluster, SimNode]:
     """A cluster in which one follower has written and compacted, and is stopped."""
-    cluster = Cluster(seed)
+    cluster = SimCluster(seed)
     cluster.start()
     cluster.run_until(cluster.converged)
     leader = leader_of(cluster)
@@ -76,13 +76,13 @@ def test_timing_that_the_check_of_a_config_allows_starts(
     assert not is_allowed(heartbeat_ms, 3 * heartbeat_ms - 1, last_ms)
     assert not is_allowed(heartbeat_ms, first_ms, first_ms + heartbeat_ms - 1)
     timing = {"heartbeat_ms": heartbeat_ms, "election_timeout_ms": (first_ms, last_ms)}
-    node = Cluster(1).nodes["n1"]
+    node = SimCluster(1).nodes["n1"]
     node.config = replace(node.config, timing=replace(node.config.timing, **timing))
     assert start(node).core.configuration
 
 
 def test_a_new_directory_gets_an_identity_before_anything_else() -> None:
-    cluster = Cluster(1)
+    cluster = SimCluster(1)
     node = cluster.nodes["n1"]
     recovered = start(node)
     identity = load_identity(node.disk, node_id="n1")
@@ -164,7 +164,7 @@ def test_a_directory_of_another_node_is_refused() -> None:
 
 
 def test_the_engine_gets_its_share_of_the_settings() -> None:
-    config = Cluster(1).nodes["n1"].config
+    config = SimCluster(1).nodes["n1"].config
     settings = engine_settings(config)
     assert settings.heartbeat_ms == config.timing.heartbeat_ms
     assert (settings.election_timeout_min_ms, settings.election_timeout_max_ms) == tuple(

@@ -18,7 +18,7 @@ from raftkv.seams import NOT_LEADER
 from raftkv.types import ChangeKind, MemberRole, MembershipChange
 from tests.support.engine.harness import members
 from tests.support.fakes import FakeClock, FakeObserver
-from tests.support.sim.cluster import Cluster
+from tests.support.sim.cluster import SimCluster
 from tests.support.sim.healthy_cluster import call
 from tests.support.storage.crashing_disk import CrashingDisk
 
@@ -28,7 +28,7 @@ VALUE = b"a value that only data nodes keep " * 240
 
 def started(*roles, **arguments):
     named = {f"n{at}": role for at, role in enumerate(roles or (VOTER, VOTER, WITNESS), 1)}
-    cluster = Cluster(11, roles=named, **arguments)
+    cluster = SimCluster(11, roles=named, **arguments)
     cluster.start()
     return cluster
 

@@ -17,7 +17,7 @@ from raftkv.types import Configuration, Role
 from tests.support.kv.commands import parsed
 from tests.support.replica.fakes import TestSlot
 from tests.support.server.fake_replica import FakeReplica, SharedStore, members
-from tests.support.sim.cluster import Cluster
+from tests.support.sim.cluster import SimCluster
 
 GET, SET, KEYS = parsed("GET k"), parsed("SET k v"), parsed("KEYS *")
 
@@ -55,7 +55,7 @@ class Fake(Replicas):
 
 class Real(Replicas):
     def __init__(self):
-        self._cluster = cluster = Cluster(2)
+        self._cluster = cluster = SimCluster(2)
         cluster.start()
         cluster.run_until(cluster.converged)
         self.leader = cluster.leader().replica

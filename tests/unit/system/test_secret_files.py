@@ -21,7 +21,7 @@ from tests.support.cases import first_short
 from tests.support.cli.runner import run_command
 from tests.support.free_ports import free_port
 from tests.support.secret_files import COMMENT, write
-from tests.support.transport.wiring import HELLO, SECRET, Cluster, Node, run
+from tests.support.transport.wiring import HELLO, SECRET, MeshCluster, Node, run
 from tests.support.waiting import until
 
 FORMS = {
@@ -91,7 +91,7 @@ def test_a_peer_proves_itself_by_a_comment_only_until_the_upgrade_is_complete(tm
         node = Node("n1", free_port(), hello=hello)
         old = Node("n2", free_port(), secret=COMMENT, hello=hello)
         node.mesh.set_secrets(secrets)
-        async with Cluster(node, old) as cluster:
+        async with MeshCluster(node, old) as cluster:
             await cluster.linked()
             assert node.mesh.verify_signature(b"reset", sign(SECRET, b"reset"))
             assert not node.mesh.verify_signature(b"reset", sign(COMMENT, b"reset"))

@@ -15,7 +15,7 @@ from raftkv.transport.peer_secret import PeerSecrets
 from raftkv.types import Member, NodeId
 from tests.support.fakes import FakeObserver
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import SECRET, Cluster, Node, make_nodes
+from tests.support.transport.wiring import SECRET, MeshCluster, Node, make_nodes
 from tests.support.waiting import until
 
 NOW = datetime.now(UTC)
@@ -29,7 +29,7 @@ def proven(node: Node) -> set[bytes]:
 
 async def test_a_secret_is_changed_node_by_node_in_either_order() -> None:
     nodes = make_nodes(3)
-    async with Cluster(*nodes) as cluster:
+    async with MeshCluster(*nodes) as cluster:
         await cluster.linked()
         for known in ((SECRET, NEW), (NEW,)):
             for node in nodes:
@@ -44,7 +44,7 @@ async def test_a_secret_is_changed_node_by_node_in_either_order() -> None:
 async def test_who_knows_the_old_secret_only_is_refused() -> None:
     node, late = Node("n1", free_port()), Node("n2", free_port())
     node.mesh.set_secrets(PeerSecrets((NEW,)))
-    async with Cluster(node, late):
+    async with MeshCluster(node, late):
         await until(lambda: late.observer.named("peer_link_refused"))
         assert not node.linked()
         assert late.observer.named("peer_link_refused")[0]["reason"] == "wrong secret"

@@ -14,7 +14,7 @@ from raftkv.transport.dialer import Backoff, _resolve
 from raftkv.transport.handshake import Refusal, RefusalReason
 from raftkv.types import NodeId
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import TIMING, Cluster, Node, RawPeer, member
+from tests.support.transport.wiring import TIMING, MeshCluster, Node, RawPeer, member
 from tests.support.waiting import until
 
 
@@ -53,7 +53,7 @@ def test_success_starts_over() -> None:
 async def test_an_unreachable_peer_is_tried_until_it_is_there() -> None:
     port = free_port()
     dialing = Node("n2", free_port())
-    async with Cluster(dialing, others=(member("n1", port),)):
+    async with MeshCluster(dialing, others=(member("n1", port),)):
         await until(lambda: "refused" in dialing.mesh.failure("n1").lower())  # type: ignore[arg-type]
         late = Node("n1", port)
         late.mesh.set_members([member("n1", port), member("n2", dialing.port)])
@@ -127,7 +127,7 @@ async def test_only_one_attempt_at_a_time() -> None:
     server = await asyncio.start_server(accept, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
     dialing = Node("n2", free_port())
-    async with Cluster(dialing, others=(member("n1", port),)):
+    async with MeshCluster(dialing, others=(member("n1", port),)):
         await until(lambda: connections)
         connections[0].transport.abort()
         await until(lambda: len(connections) == 2)
@@ -168,7 +168,7 @@ async def test_another_service_at_the_address_counts_as_a_refusal() -> None:
     dialing = Node("n2", free_port())
     port = server.sockets[0].getsockname()[1]
     async with (
-        Cluster(dialing, others=(member("n1", port),)),
+        MeshCluster(dialing, others=(member("n1", port),)),
         contextlib.AsyncExitStack() as stack,
     ):
         # The loop cannot close while the server listens.

@@ -12,7 +12,15 @@ from raftkv.transport.dialer import Backoff
 from raftkv.transport.handshake import Handshake, HandshakeState, RefusalReason
 from raftkv.transport.link import KIND_PING, KIND_PONG
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import HELLO, TIMING, Cluster, Node, RawPeer, make_nodes, member
+from tests.support.transport.wiring import (
+    HELLO,
+    TIMING,
+    MeshCluster,
+    Node,
+    RawPeer,
+    make_nodes,
+    member,
+)
 from tests.support.waiting import until
 
 QUICK = replace(TIMING, tick_s=0.01, dead_ticks=1000, knock_ticks=1)
@@ -25,7 +33,7 @@ async def test_a_node_on_a_new_address_links_while_its_name_resolves_to_the_old(
 
     name_server.free.set()
 
-    cluster = Cluster(*(Node(name[:2], port, timing=QUICK) for name, port in ports.items()))
+    cluster = MeshCluster(*(Node(name[:2], port, timing=QUICK) for name, port in ports.items()))
     cluster.members = members
     async with cluster:
         await cluster.linked()
@@ -44,7 +52,7 @@ async def test_a_node_on_a_new_address_links_while_its_name_resolves_to_the_old(
 async def test_dials_that_cross_leave_one_link_and_log_nothing_else(lead: int) -> None:
     """One node begins `lead` passes of the event loop before the other."""
     nodes = make_nodes(2, timing=replace(TIMING, knock_ticks=0))
-    cluster = Cluster(*nodes)
+    cluster = MeshCluster(*nodes)
     async with cluster:
         for node in nodes:
             node.mesh._dialers.get("n1" if node.id == "n2" else "n2").pause()
@@ -74,7 +82,7 @@ def no_retries(monkeypatch):
 async def led_by(position: int, timing):
     """Yield a leader and its follower, which are linked."""
     nodes = make_nodes(2, timing=timing, hello=replace(HELLO, refusal_ms=100, long_refusal_ms=300))
-    async with Cluster(*nodes) as cluster:
+    async with MeshCluster(*nodes) as cluster:
         await cluster.linked()
         leader, follower = nodes[position], nodes[1 - position]
         follower.leader = leader.id
@@ -141,7 +149,7 @@ async def dialed_by_n2(probe_ticks: int):
     local = node.mesh._credentials.local._replace(
         node_id="n1", incarnation=b"i" * 16, is_member=bool
     )
-    async with Cluster(node, others=(member("n1", port),)):
+    async with MeshCluster(node, others=(member("n1", port),)):
         raw, handshake = await accepted.get(), Handshake(local, bytes(32), target=None)
         server.close()
         while handshake.state is not HandshakeState.PROVEN:

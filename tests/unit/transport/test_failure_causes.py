@@ -13,7 +13,7 @@ from raftkv.transport.handshake import RefusalReason
 from raftkv.transport.mesh_options import TlsContexts
 from tests.support.cluster.tls import make_certificates
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import TIMING, Cluster, Node, member, run
+from tests.support.transport.wiring import TIMING, MeshCluster, Node, member, run
 from tests.support.waiting import until
 
 HASTY = replace(TIMING, tick_s=0.01, dial_ticks=5, knock_ticks=2)
@@ -21,7 +21,7 @@ HASTY = replace(TIMING, tick_s=0.01, dial_ticks=5, knock_ticks=2)
 
 async def expect(cause, node, *others, peers=()):
     """Run the nodes until `node` gives `cause` for its only peer."""
-    async with Cluster(node, *others, others=peers):
+    async with MeshCluster(node, *others, others=peers):
         (peer,) = (*others, *peers)
         await until(lambda: cause in node.mesh.failure(peer.id))
 
@@ -69,8 +69,8 @@ async def test_an_older_peer_that_cannot_dial_this_node() -> None:
     first, second = Node("n1", free_port(), timing=HASTY), Node("n2", free_port())
     # Up to 0.3.0, a node refuses every dial of a lower id.
     second.mesh.link_proven = lambda link: link.refuse(RefusalReason.WRONG_DIRECTION)
-    async with Cluster(first, others=(member("n2", second.port),)):
-        async with Cluster(second, others=(member("n1", free_port()),)):
+    async with MeshCluster(first, others=(member("n2", second.port),)):
+        async with MeshCluster(second, others=(member("n1", free_port()),)):
             await until(lambda: "has not connected to this" in first.mesh.failure(second.id))
     # It also happens at an ordinary start, so only the lasting case is logged, by the node.
     assert not first.observer.named("peer_link_refused")

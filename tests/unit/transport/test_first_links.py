@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.transport.first_links import FirstLinks
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import TIMING, Cluster, make_nodes, member
+from tests.support.transport.wiring import TIMING, MeshCluster, make_nodes, member
 from tests.support.waiting import until
 
 
@@ -26,7 +26,7 @@ def test_the_wait_is_longer_for_a_name_than_for_an_address(address: str, wait_s:
 
 async def test_only_members_of_the_start_that_were_never_linked_are_awaited() -> None:
     first, second = make_nodes(2, timing=replace(TIMING, tick_s=60))
-    async with Cluster(first, second, others=(member("n3", free_port()),)) as cluster:
+    async with MeshCluster(first, second, others=(member("n3", free_port()),)) as cluster:
         assert first.mesh.awaited == ("n2", "n3")
         await cluster.linked()
         await second.mesh.stop()

@@ -32,7 +32,15 @@ from raftkv.transport.link import KIND_PING, KIND_PONG
 from raftkv.transport.mesh_options import MeshTiming, TlsContexts
 from tests.support.free_ports import free_port
 from tests.support.programs import require_tool
-from tests.support.transport.wiring import TIMING, Cluster, Node, RawPeer, make_nodes, member, run
+from tests.support.transport.wiring import (
+    TIMING,
+    MeshCluster,
+    Node,
+    RawPeer,
+    make_nodes,
+    member,
+    run,
+)
 from tests.support.waiting import until
 
 QUICK_HANDSHAKE = dataclasses.replace(TIMING, tick_s=0.02, accept_ticks=5, dial_ticks=5)
@@ -44,7 +52,7 @@ class Victims:
     def __init__(self, **options) -> None:
         self.first, self.second = make_nodes(2, **options)
         # n3 is a member that only the tests impersonate: n1 and n2 accept it.
-        self.cluster = Cluster(self.first, self.second, others=(member("n3", free_port()),))
+        self.cluster = MeshCluster(self.first, self.second, others=(member("n3", free_port()),))
 
     async def __aenter__(self) -> Node:
         await self.cluster.__aenter__()
@@ -335,7 +343,7 @@ def test_a_peer_that_falls_silent_is_given_up() -> None:
     async def scenario() -> None:
         timing = MeshTiming(tick_s=0.02, ping_ticks=2, dead_ticks=8)
         node = Node("n1", free_port(), timing=timing)
-        async with Cluster(node, others=(member("n3", free_port()),)):
+        async with MeshCluster(node, others=(member("n3", free_port()),)):
             raw = await RawPeer.connect(node.port)
             await raw.shake_hands("n3", "n1")
             await until(lambda: node.downs == ["n3"])

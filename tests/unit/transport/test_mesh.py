@@ -16,7 +16,7 @@ from tests.support.transport.wiring import (
     HELLO,
     TIMING,
     BlackHole,
-    Cluster,
+    MeshCluster,
     Node,
     make_nodes,
     member,
@@ -26,7 +26,7 @@ from tests.support.waiting import until
 
 
 async def test_three_nodes_link_once_each_and_learn_each_others_hello() -> None:
-    async with Cluster(*make_nodes(3)) as cluster:
+    async with MeshCluster(*make_nodes(3)) as cluster:
         await cluster.linked()
         for node in cluster.nodes:
             assert sorted(peer for peer, _ in node.ups) == sorted(node.linked())
@@ -45,7 +45,7 @@ async def test_three_nodes_link_once_each_and_learn_each_others_hello() -> None:
 
 async def test_frames_arrive_whole_and_in_order_in_both_directions() -> None:
     first, second = make_nodes(2)
-    async with Cluster(first, second) as cluster:
+    async with MeshCluster(first, second) as cluster:
         await cluster.linked()
         bodies = [b"", b"x", bytes(range(256)), b"L" * (3 << 20), *numbers(500)]
         for sender, receiver in ((first, second), (second, first)):
@@ -61,7 +61,7 @@ async def test_frames_arrive_whole_and_in_order_in_both_directions() -> None:
 
 async def test_nothing_leaves_before_flush() -> None:
     first, second = make_nodes(2)
-    async with Cluster(first, second) as cluster:
+    async with MeshCluster(first, second) as cluster:
         await cluster.linked()
         first.mesh.send(second.id, 1, b"held")
         before = first.mesh.counters()["frames_sent_total"]
@@ -75,7 +75,7 @@ async def test_nothing_leaves_before_flush() -> None:
 
 async def test_sending_to_nobody_is_silent() -> None:
     node = Node("n1", free_port())
-    async with Cluster(node, others=(member("n2", free_port()),)):
+    async with MeshCluster(node, others=(member("n2", free_port()),)):
         node.send("n2", 1, b"not up")
         node.send("n9", 1, b"unknown")
         node.send("n1", 1, b"itself")
@@ -85,7 +85,7 @@ async def test_sending_to_nobody_is_silent() -> None:
 @pytest.mark.parametrize("restarted", [0, 1], ids=["acceptor", "dialer"])
 async def test_a_restarted_node_is_linked_again(restarted: int) -> None:
     nodes = make_nodes(2)
-    async with Cluster(*nodes) as cluster:
+    async with MeshCluster(*nodes) as cluster:
         await cluster.linked()
         old, stayed = nodes[restarted], nodes[1 - restarted]
         await old.mesh.stop()
@@ -103,7 +103,7 @@ async def test_a_restarted_node_is_linked_again(restarted: int) -> None:
 
 async def test_stop_delivers_what_was_sent_and_releases_the_port() -> None:
     first, second = make_nodes(2)
-    async with Cluster(first, second) as cluster:
+    async with MeshCluster(first, second) as cluster:
         await cluster.linked()
         for body in numbers(100):
             first.mesh.send(second.id, 1, body)
@@ -118,7 +118,7 @@ async def test_stop_delivers_what_was_sent_and_releases_the_port() -> None:
 
 async def test_an_address_in_use_is_reported() -> None:
     node = Node("n1", free_port())
-    async with Cluster(node):
+    async with MeshCluster(node):
         with pytest.raises(OSError, match="in use"):
             await Node("n2", node.port).mesh.start()
 
@@ -148,7 +148,7 @@ def test_without_a_secret_only_loopback_is_served(host: str) -> None:
 async def test_a_refusal_is_reported_on_both_sides(change, reason: RefusalReason) -> None:
     first = Node("n1", free_port())
     second = Node("n2", free_port(), **change)
-    async with Cluster(first, second):
+    async with MeshCluster(first, second):
         await until(lambda: first.refusals and second.refusals)
         proven = reason is not RefusalReason.WRONG_SECRET
         claimed_by = "e" * 32 if reason is RefusalReason.OTHER_CLUSTER else ""
@@ -164,7 +164,7 @@ async def test_a_refusal_is_reported_on_both_sides(change, reason: RefusalReason
 
 async def test_a_removed_member_loses_its_link_and_is_told_so() -> None:
     first, second, third = make_nodes(3)
-    async with Cluster(first, second, third) as cluster:
+    async with MeshCluster(first, second, third) as cluster:
         await cluster.linked()
         first.in_call = True
         first.mesh.set_members([each for each in cluster.members if each.id != third.id])
@@ -185,7 +185,7 @@ async def test_a_removed_member_loses_its_link_and_is_told_so() -> None:
 
 async def test_a_member_with_a_new_address_is_dialed_there() -> None:
     first, second = make_nodes(2)
-    async with Cluster(first, second) as cluster:
+    async with MeshCluster(first, second) as cluster:
         await cluster.linked()
         moved = Node("n1", free_port())
         moved.mesh.set_members(cluster.members)
@@ -213,7 +213,7 @@ async def test_another_node_at_a_members_address_is_refused_by_name() -> None:
 async def test_idle_links_live_on_pings() -> None:
     timing = dataclasses.replace(TIMING, tick_s=0.02, ping_ticks=1, dead_ticks=50)
     first, second = make_nodes(2, timing=timing)
-    async with Cluster(first, second) as cluster:
+    async with MeshCluster(first, second) as cluster:
         await cluster.linked()
         # At most one ping a tick: this many take longer than the link would live unheard.
         await until(lambda: first.mesh.counters()["frames_received_total"] > 60)
@@ -227,7 +227,7 @@ async def test_a_stalled_loop_does_not_lose_healthy_links() -> None:
 
     timing = MeshTiming(tick_s=0.02, ping_ticks=1, dead_ticks=10)
     first, second = make_nodes(2, timing=timing)
-    async with Cluster(first, second) as cluster:
+    async with MeshCluster(first, second) as cluster:
         await cluster.linked()
         time.sleep(0.5)  # noqa: ASYNC251 - stalls the loop far beyond dead_ticks * tick_s
         first.send(second.id, 1, b"after")
@@ -266,7 +266,7 @@ async def test_links_come_back_after_a_silent_partition() -> None:
 def test_asyncios_own_loop_serves_as_well() -> None:
     async def scenario() -> None:
         first, second = make_nodes(2)
-        async with Cluster(first, second) as cluster:
+        async with MeshCluster(first, second) as cluster:
             await cluster.linked()
             first.send(second.id, 1, b"x" * (1 << 20))
             await until(lambda: second.received(first.id) == [(1, b"x" * (1 << 20))])
@@ -279,7 +279,7 @@ def test_asyncios_own_loop_serves_as_well() -> None:
 async def test_a_frame_over_the_limit_is_not_sent() -> None:
     limits = Limits(peer_frame_bytes_max=1 << 18)
     first, second = make_nodes(2, limits=limits)
-    async with Cluster(first, second) as cluster:
+    async with MeshCluster(first, second) as cluster:
         await cluster.linked()
         first.send(second.id, 1, bytes((1 << 18) + 1))
         first.send(second.id, 1, b"behind it: must not arrive on the same link")

@@ -7,19 +7,19 @@ import dataclasses
 from raftkv.engine.ready import PeerHello
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import Member
-from tests.support.transport.wiring import TIMING, Cluster, Node, make_nodes
+from tests.support.transport.wiring import TIMING, MeshCluster, Node, make_nodes
 from tests.support.waiting import until
 
 KNOCKING = dataclasses.replace(TIMING, tick_s=0.02, knock_ticks=5)
 
 
-def without(cluster: Cluster, node: Node) -> list[Member]:
+def without(cluster: MeshCluster, node: Node) -> list[Member]:
     return [each for each in cluster.members if each.id != node.id]
 
 
 async def test_who_is_dialed_by_nobody_any_more_asks_and_hears_why() -> None:
     first, second = make_nodes(2, timing=KNOCKING)
-    cluster = Cluster(first, second)
+    cluster = MeshCluster(first, second)
     second_members = without(cluster, first)
     async with cluster:
         second.mesh.set_members(second_members)
@@ -42,7 +42,7 @@ async def test_a_stranger_that_knows_more_is_let_in_from_either_side() -> None:
             may_be_new_member=knows_more
         )
     for stranger, host in ((second, first), (first, second)):
-        cluster = Cluster(first, second)
+        cluster = MeshCluster(first, second)
         await first.mesh.start()
         await second.mesh.start()
         host.mesh.set_members(without(cluster, stranger))
@@ -57,7 +57,7 @@ async def test_a_stranger_that_knows_no_more_is_refused() -> None:
     first.mesh._credentials.local = first.mesh._credentials.local._replace(
         may_be_new_member=lambda hello: hello.last_index > 9
     )
-    cluster = Cluster(first, second)
+    cluster = MeshCluster(first, second)
     async with cluster:
         first.mesh.set_members(without(cluster, second))
         await until(lambda: second.refusals)

@@ -20,7 +20,7 @@ from tests.support.free_ports import free_port
 from tests.support.transport.wiring import (
     DEADLINE_S,
     TIMING,
-    Cluster,
+    MeshCluster,
     Node,
     RawPeer,
     make_nodes,
@@ -50,7 +50,7 @@ def contexts(directory: Path) -> TlsContexts:
 @pytest.mark.parametrize("tls", [False, True])
 async def test_a_frame_passes_a_backlog_while_the_loop_stands_still(tmp_path: Path, tls: bool):
     first, second = make_nodes(2, tls=contexts(tmp_path / "tls") if tls else None)
-    async with Cluster(first, second):
+    async with MeshCluster(first, second):
         await both_have_side_links(first, second)
         assert side_link(first, "n2").is_encrypted is tls
         for sender, receiver in ((first, second), (second, first)):
@@ -65,7 +65,7 @@ async def test_a_frame_passes_a_backlog_while_the_loop_stands_still(tmp_path: Pa
 
 async def test_a_side_link_is_dialed_again_unnoticed_and_ends_with_its_link() -> None:
     first, second = make_nodes(2)
-    async with Cluster(first, second):
+    async with MeshCluster(first, second):
         await both_have_side_links(first, second)
         side_link(first, "n2").close("a test")
         first.mesh.announce(*BUSY)
@@ -89,7 +89,7 @@ def dialing_a_side_link(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("differs", ["no link", "incarnation", "secret"])
 async def test_a_side_link_needs_a_link_of_the_same_process(monkeypatch, differs: str) -> None:
     node = Node("n1", free_port())
-    async with Cluster(node, others=(member("n2", free_port()),)):
+    async with MeshCluster(node, others=(member("n2", free_port()),)):
         node.mesh.set_secrets(PeerSecrets((b"one secret", b"another")))
         proof = {"secret": b"one secret", "incarnation": b"1" * 16}
         if differs != "no link":
@@ -107,7 +107,7 @@ async def test_a_side_link_needs_a_link_of_the_same_process(monkeypatch, differs
 async def test_frames_on_the_side_link_keep_a_silent_link_alive(monkeypatch) -> None:
     # The test gives the ticks.
     node = Node("n1", free_port(), timing=replace(TIMING, tick_s=3600, dead_ticks=3))
-    async with Cluster(node, others=(member("n2", free_port()),)):
+    async with MeshCluster(node, others=(member("n2", free_port()),)):
         await (await RawPeer.connect(node.port)).shake_hands("n2", "n1")
         dialing_a_side_link(monkeypatch)
         side = await RawPeer.connect(node.port)
@@ -129,7 +129,7 @@ async def test_a_node_of_protocol_4_gets_no_second_connection(monkeypatch) -> No
     monkeypatch.setattr("raftkv.transport.mesh.Handshake", handshake)
 
     old, new = make_nodes(2)
-    async with Cluster(old, new) as cluster:
+    async with MeshCluster(old, new) as cluster:
         await cluster.linked()
         new.mesh.announce(*BUSY)
         await until(lambda: old.received("n2") == [BUSY])

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from raftkv.transport.statistics import PEER_METRICS
-from tests.support.transport.wiring import Cluster, make_nodes
+from tests.support.transport.wiring import MeshCluster, make_nodes
 from tests.support.waiting import until
 
 
 async def test_counters_have_the_documented_names_and_survive_their_links() -> None:
     first, second = make_nodes(2)
-    async with Cluster(first, second) as cluster:
+    async with MeshCluster(first, second) as cluster:
         await cluster.linked()
         assert first.mesh.counters().keys() == PEER_METRICS.keys()
         first.send("n2", 1, bytes(100_000))

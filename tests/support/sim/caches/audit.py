@@ -22,7 +22,7 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.writes.apply import replay_entry
 from tests.support.sim.caches.clients import KEYS, NAMES
 from tests.support.sim.caches.rules import Name, Rules, split, victims_of
-from tests.support.sim.cluster import Cluster, SimNode, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, Violation
 from tests.support.sim.disasters.timeline import State, Timeline
 
 EVICTED = "evicted"
@@ -35,7 +35,7 @@ class Audit:
         counts: What became of the victims, and other events.
     """
 
-    def __init__(self, cluster: Cluster, sent: Counter[Command], headroom_bytes: int) -> None:
+    def __init__(self, cluster: SimCluster, sent: Counter[Command], headroom_bytes: int) -> None:
         self._checks = cluster.invariants.checks
         self._timeline = Timeline(cluster, State())
         self._sent, self._logged = sent, Counter[Command]()

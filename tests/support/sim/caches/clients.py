@@ -18,7 +18,7 @@ from raftkv.kv.store import KvStore
 from raftkv.server.commands.registry import standard_commands
 from tests.support.sim.caches.rules import KEEP, Name
 from tests.support.sim.clients.read_levels import read_at_some_level
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
 
 DATABASES = (0, 1, 2)
 PREFIXES = (b"", b"c:", b"c:lock", b"c:lock:old")
@@ -55,7 +55,7 @@ class CacheClients:
         sent: The changes of rules and the forged evictions.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimCluster) -> None:
         self._cluster = cluster
         self._dice = random.Random(f"cache clients of seed {cluster.world.seed}")
         self._lease, self._forged_at = 1, 0

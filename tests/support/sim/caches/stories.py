@@ -16,7 +16,7 @@ from raftkv.replica.writes import headroom
 from tests.support.sim.caches.audit import Audit
 from tests.support.sim.caches.clients import KEYS, CacheClients, some_rules
 from tests.support.sim.caches.rules import KEEP
-from tests.support.sim.cluster import Cluster
+from tests.support.sim.cluster import SimCluster
 from tests.support.sim.disasters.ledger import DAY_MS, Ledger
 from tests.support.sim.disasters.life import Mixture, Run, await_leader, converge
 from tests.support.sim.disasters.role_checks import RoleChecks
@@ -53,7 +53,7 @@ def _scale_down(patch: pytest.MonkeyPatch, dice: random.Random) -> None:
         patch.setattr(headroom, "_SMALL_BYTES", KIB)
 
 
-def _cluster(run: Run, dice: random.Random) -> Cluster:
+def _cluster(run: Run, dice: random.Random) -> SimCluster:
     """Return a cluster in which each node has other rules and another `maxmemory` in its file."""
     mixture = dice.choice(_MIXTURES)
     cluster = run.cluster(mixture.roles, draw(run.seed))
@@ -101,7 +101,7 @@ def changing_caches(run: Run) -> None:
     run.counts += audit.counts
 
 
-def _rest(cluster: Cluster, clients: CacheClients, audit: Audit) -> None:
+def _rest(cluster: SimCluster, clients: CacheClients, audit: Audit) -> None:
     clients.running = False
     converge(cluster)
     cluster.run(_REST_MS)

@@ -31,7 +31,7 @@ from tests.support.sim.workers import ON_LOOP_MS
 from tests.support.storage.crashing_disk import PLENTY_BYTES
 
 if TYPE_CHECKING:
-    from tests.support.sim.cluster import Cluster
+    from tests.support.sim.cluster import SimCluster
     from tests.support.sim.node import SimNode
 
 SAMPLE_MS = 50.0
@@ -76,7 +76,7 @@ class _Seat:
 class Foresight:
     """Checks for unsafe states, run after every turn."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimCluster) -> None:
         self._cluster = cluster
         self._checks: Counter[str] = cluster.invariants.checks
         self._configurations: dict[int, set[int]] = {}

@@ -22,7 +22,7 @@ from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.initial_password import InitialPassword
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.cluster.leader_tracker import LeaderTracker
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 
 USER = b"ann"
 # The key never exists, so the request changes nothing.
@@ -90,7 +90,7 @@ class Rights:
         counts: Their actions, by name.
     """
 
-    def __init__(self, cluster: Cluster, seed: int) -> None:
+    def __init__(self, cluster: SimCluster, seed: int) -> None:
         self.counts: Counter[str] = Counter()
         self._cluster = cluster
         self._world = cluster.world

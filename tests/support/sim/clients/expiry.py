@@ -21,7 +21,7 @@ from raftkv.replica.reads.expiry import CANNOT_EXPIRE
 from raftkv.seams import Failure
 from raftkv.types import Term
 from tests.support.kv.commands import command, grant, leased_set, multi
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 
 # Covers only rounding: the product has no grace period.
 GRACE_MS = 3
@@ -47,7 +47,7 @@ class _Expiring:
 class LeaderClocks:
     """Samples each leader's two clocks after its turns, whether or not it stamps an entry."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimCluster) -> None:
         self._world = cluster.world
         self._samples: dict[Term, list[tuple[float, int, int]]] = {}
         cluster.turn_listeners.append(self._sample)
@@ -81,7 +81,7 @@ class ExpiryReaders:
         counts: Reads by outcome.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimCluster) -> None:
         self._cluster = cluster
         self._world = cluster.world
         self._dice = random.Random(f"expiry of seed {cluster.world.seed}")

@@ -22,7 +22,7 @@ from raftkv.kv.catalog.request_keys import qualify
 from raftkv.kv.catalog.table import ROWS, Row
 from raftkv.seams import Failure
 from raftkv.server.commands.registry import standard_commands
-from tests.support.sim.cluster import Cluster, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimSlot, Violation
 from tests.support.sweep.cases import LONG_NUMBER, Case, Words, cases_of
 from tests.support.sweep.contexts import CALL
 from tests.support.sweep.examples import FIXTURES
@@ -59,7 +59,7 @@ class OddRequests:
         counts: Number of requests that got a reply.
     """
 
-    def __init__(self, cluster: Cluster, seed: int) -> None:
+    def __init__(self, cluster: SimCluster, seed: int) -> None:
         self.counts: Counter[str] = Counter()
         self._cluster = cluster
         self._dice = random.Random(f"odd requests of seed {seed}")

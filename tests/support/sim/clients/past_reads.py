@@ -28,7 +28,7 @@ from raftkv.replica.reads.expiry import CANNOT_EXPIRE
 from raftkv.seams import Failure
 from tests.support.sim.checks.past_record import Kept, PastRecord
 from tests.support.sim.clients.workload import FAMILIES
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 
 CLIENTS = 2
 PAUSE_MS = (60, 1600)
@@ -74,7 +74,7 @@ class PastReaders:
         known: Revisions that they have received.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimCluster) -> None:
         self.cluster = cluster
         self.record = PastRecord()
         self.counts: Counter[str] = Counter()

@@ -20,7 +20,7 @@ from typing import Any
 from raftkv.kv.catalog.opcodes import OK, Command, ErrorReply, Opcode
 from raftkv.seams import Failure
 from raftkv.types import Index, Term
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 
 # Upper bound on the relative difference between two clock rates.
 DRIFT = 0.05
@@ -42,7 +42,7 @@ def read_at_some_level(node: SimNode, commands: list[Command], slot: SimSlot) ->
 
 
 def _judged(
-    cluster: Cluster, node: SimNode, level: str, noted: Callable[[str], None] = lambda _: None
+    cluster: SimCluster, node: SimNode, level: str, noted: Callable[[str], None] = lambda _: None
 ) -> SimSlot:
     """Return a completion that checks a linearizable read starting now."""
     floor = cluster.floors.now
@@ -64,7 +64,7 @@ def _judged(
     return SimSlot(answered, asked=node)
 
 
-def _judge_age(cluster: Cluster, node: SimNode, age_ms: int, invariant: str) -> None:
+def _judge_age(cluster: SimCluster, node: SimNode, age_ms: int, invariant: str) -> None:
     """Check that the node has everything that was exposed more than `age_ms` ago."""
     since_ms = cluster.world.now_ms - age_ms * (1 + DRIFT) - _ROUNDING_MS
     floor, applied = cluster.floors.at(since_ms), node.replica.store.applied_index
@@ -76,7 +76,7 @@ def _judge_age(cluster: Cluster, node: SimNode, age_ms: int, invariant: str) -> 
         )
 
 
-def read_at_every_level(cluster: Cluster, node: SimNode) -> None:
+def read_at_every_level(cluster: SimCluster, node: SimNode) -> None:
     """Check a node's lease read, read index and reported staleness."""
 
     def read() -> None:
@@ -97,7 +97,7 @@ class Readers:
         counts: Reads by level and outcome.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimCluster) -> None:
         self._cluster = cluster
         self._world = cluster.world
         self._dice = random.Random(f"readers of seed {cluster.world.seed}")
@@ -116,7 +116,7 @@ class Readers:
             _TokenClient(self, f"token{number}", random.Random(self._dice.random())).rest()
 
     @property
-    def cluster(self) -> Cluster:
+    def cluster(self) -> SimCluster:
         return self._cluster
 
     @property

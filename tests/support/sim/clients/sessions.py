@@ -26,7 +26,7 @@ from raftkv.seams import Failure
 from tests.support.linearizability.history import Outcome
 from tests.support.sim.clients.read_levels import DRIFT
 from tests.support.sim.clients.workload import Request, Workload
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 
 CLIENTS = 3
 UNDER_WAY_MAX = 3
@@ -48,7 +48,7 @@ class SessionClients:
         under_way: Number of writes whose outcome is not known yet.
     """
 
-    def __init__(self, cluster: Cluster, workload: Workload) -> None:
+    def __init__(self, cluster: SimCluster, workload: Workload) -> None:
         self.cluster = cluster
         self.world = cluster.world
         self.workload = workload

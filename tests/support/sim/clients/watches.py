@@ -29,7 +29,7 @@ from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.watch_index import Watch
 from tests.support.kv.edits import entry_after
 from tests.support.sim.checks.invariants import Violation
-from tests.support.sim.cluster import Cluster
+from tests.support.sim.cluster import SimCluster
 from tests.support.sim.node import SimNode
 
 CLIENTS = 6
@@ -186,7 +186,7 @@ class Watchers:
         counts: Client events by name.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimCluster) -> None:
         self.cluster = cluster
         self.counts: Counter[str] = Counter()
         self._random = random.Random(f"watches of seed {cluster.world.seed}")

@@ -36,7 +36,7 @@ from tests.support.linearizability.checker import CheckResult, check
 from tests.support.linearizability.history import History, Operation, Outcome, Value
 from tests.support.linearizability.retirement import KeyRetirement
 from tests.support.sim.clients.read_levels import read_at_some_level
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 from tests.support.sim.faults.guard import STOPPED
 from tests.support.sim.steps.commands import VALUE_BYTES_MAX, Asker, Step
 
@@ -123,7 +123,7 @@ class Workload:
         requests: All requests, in call order.
     """
 
-    def __init__(self, cluster: Cluster, *, clients: int = CLIENTS) -> None:
+    def __init__(self, cluster: SimCluster, *, clients: int = CLIENTS) -> None:
         self._cluster = cluster
         self._world = cluster.world
         # Below the default, because unknown outcomes come close together under this mix.
@@ -139,7 +139,7 @@ class Workload:
             _Client(self, f"c{number}").rest()
 
     @property
-    def cluster(self) -> Cluster:
+    def cluster(self) -> SimCluster:
         return self._cluster
 
     def count(self, outcome: Outcome | None = None) -> int:

@@ -21,7 +21,7 @@ from raftkv.backup.records import BackupError
 from raftkv.backup.source import Backup, open_backups
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.storage.encryption_keys import NO_KEYS
-from tests.support.sim.cluster import Cluster, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimSlot, Violation
 from tests.support.sim.disasters.life import Life
 from tests.support.sim.disasters.successor import ask
 
@@ -34,7 +34,7 @@ _KEPT_FACTOR = 4
 class SimNodes(Nodes):
     """Sends each `RAFT BACKUP` request to the replica of a node that holds data."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimCluster) -> None:
         super().__init__([node.name for node in cluster.data_nodes()])
         self._cluster = cluster
 
@@ -115,7 +115,7 @@ class Operator:
                 invariant="a_backup_has_all_that_was_committed",
             )
 
-    def follow(self, cluster: Cluster | None = None) -> bool:
+    def follow(self, cluster: SimCluster | None = None) -> bool:
         """Resume the archive for one request; return whether it is then up to date."""
         self._choose_node()
         invariants = self._cluster.invariants
@@ -169,7 +169,7 @@ class Operator:
         self._checks["follow_does_not_stop_compaction"] += 1
         cluster.run_until(have_compacted, 3000, invariant="follow_does_not_stop_compaction")
 
-    def refuses(self, other: Cluster) -> None:
+    def refuses(self, other: SimCluster) -> None:
         """The archive must not continue with another cluster."""
         self._checks["follow_refuses_another_cluster"] += 1
         before = {path: path.read_bytes() for path in self.archive.rglob("*.*")}

@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from raftkv.config.schema import StorageConfig
 from raftkv.engine import messages
-from tests.support.sim.cluster import Cluster, SimNode, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, Violation
 from tests.support.sim.disasters.life import Life, Mixture, Run, converge, start
 from tests.support.sim.disasters.role_faults import all_disks_are_admitted
 from tests.support.sim.disasters.stories import suffer
@@ -42,7 +42,7 @@ def delete(disk: SimDisk, prefix: str) -> None:
 class DamageNemesis:
     """Damages the files of one running node after another."""
 
-    def __init__(self, run: Run, cluster: Cluster) -> None:
+    def __init__(self, run: Run, cluster: SimCluster) -> None:
         self._counts = run.counts
         self._cluster = cluster
         self._dice = random.Random(f"damage of seed {run.seed}")

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.store import KvStore
 from raftkv.seams import Failure
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 from tests.support.sim.disasters.timeline import State, Timeline
 
 DAY_MS = 24 * 3600 * 1000
@@ -41,7 +41,7 @@ class Ledger:
         sessions: The session ids that were issued.
     """
 
-    def __init__(self, cluster: Cluster, first: State | None = None, *, flushes: bool = False):
+    def __init__(self, cluster: SimCluster, first: State | None = None, *, flushes: bool = False):
         self._cluster = cluster
         self._dice = random.Random(f"ledger of seed {cluster.world.seed} {cluster.world.now_ms}")
         self._flushes = flushes

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from raftkv.engine.core import RaftCore
 from raftkv.kv.catalog import cluster_version
 from raftkv.types import MemberRole
-from tests.support.sim.cluster import Cluster, SimNode, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, Violation
 from tests.support.sim.disasters.ledger import Ledger
 from tests.support.sim.disasters.role_checks import RoleChecks
 from tests.support.sim.disasters.timeline import State
@@ -49,7 +49,7 @@ class Run:
     seed: int
     core_class: type[RaftCore] = RaftCore
     verbose: bool = False
-    clusters: list[Cluster] = field(default_factory=list)
+    clusters: list[SimCluster] = field(default_factory=list)
     ledgers: list[Ledger] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
     limits: dict[str, Any] = field(default_factory=dict)
@@ -64,9 +64,9 @@ class Run:
 
     def cluster(
         self, roles: Mapping[str, MemberRole], mix: Mix, start_ms: float = START_MS
-    ) -> Cluster:
+    ) -> SimCluster:
         """Create a cluster whose nodes all run this release."""
-        cluster = Cluster(
+        cluster = SimCluster(
             self.seed,
             roles=roles,
             spares=2,
@@ -81,13 +81,13 @@ class Run:
         return cluster
 
 
-def start(cluster: Cluster) -> None:
+def start(cluster: SimCluster) -> None:
     """Start the nodes, and wait until the cluster has a leader and the newest version."""
     cluster.start()
     await_leader(cluster)
 
 
-def await_leader(cluster: Cluster) -> None:
+def await_leader(cluster: SimCluster) -> None:
     def is_ready() -> bool:
         leader = cluster.leader()
         return leader is not None and leader.replica.store.cluster_version == cluster_version.NEWEST
@@ -95,7 +95,7 @@ def await_leader(cluster: Cluster) -> None:
     cluster.run_until(is_ready, ELECT_MS, invariant="a_healed_cluster_elects")
 
 
-def converge(cluster: Cluster) -> None:
+def converge(cluster: SimCluster) -> None:
     """Wait until a cluster without faults agrees, and check that no node stopped by itself."""
 
     def is_whole() -> bool:
@@ -110,7 +110,7 @@ def converge(cluster: Cluster) -> None:
     check_stops(cluster)
 
 
-def check_stops(cluster: Cluster) -> None:
+def check_stops(cluster: SimCluster) -> None:
     unexpected = [(name, stop) for name, stop in cluster.stops if "simulated: " not in stop.reason]
     if unexpected:
         raise Violation(

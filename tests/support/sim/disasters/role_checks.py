@@ -15,7 +15,7 @@ from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.kv.store import KvStore
 from raftkv.types import Configuration, Index, Member, MemberRole
 from tests.support.sim.clients.read_levels import read_at_every_level
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 
 MEMBERS_MAX = 15
 _READ: Command = (int(Opcode.GET), b"burst0")
@@ -30,7 +30,7 @@ def _votes(member: Member) -> bool:
 class RoleChecks:
     """Checks the roles after every step. Create it before the nodes start."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimCluster) -> None:
         self._cluster = cluster
         self._checks: Counter[str] = cluster.invariants.checks
         self._founders = [(member.id, member.role) for member in cluster.members]

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.types import OBSERVER_AND_WITNESS, ChangeKind, Configuration, MemberRole
-from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.faults.membership import MembershipNemesis
 from tests.support.sim.faults.nemesis import Hold, Nemesis
 from tests.support.sim.faults.scenarios import Scheme, around, crash, until
@@ -24,7 +24,7 @@ def has_its_disk(node: SimNode) -> bool:
     return record is not None and not record.is_lost
 
 
-def all_disks_are_admitted(cluster: Cluster) -> bool:
+def all_disks_are_admitted(cluster: SimCluster) -> bool:
     """Whether the committed configuration names every node's disk, so one may be lost."""
     named = {member.id: member.disk_id for member in cluster.members}
     return all(
@@ -182,7 +182,7 @@ SCHEMES: tuple[Callable[[Nemesis], Scheme], ...] = (
 class RoleNemesis(Nemesis):
     """The usual faults at a faster pace; half of the time goes to the schemes above."""
 
-    def __init__(self, cluster: Cluster, mix: Mix) -> None:
+    def __init__(self, cluster: SimCluster, mix: Mix) -> None:
         super().__init__(cluster, replace(mix, pause_ms=(150, 1000)))
         self._weights += [sum(self._weights) / len(SCHEMES)] * len(SCHEMES)
         self._faults += [self._of(scheme) for scheme in SCHEMES]
@@ -195,7 +195,7 @@ class RoleNemesis(Nemesis):
 class RoleChanges(MembershipNemesis):
     """Also adds observers and witnesses, and asks for changes that must be refused."""
 
-    def __init__(self, cluster: Cluster, *, pause_ms: tuple[float, float]) -> None:
+    def __init__(self, cluster: SimCluster, *, pause_ms: tuple[float, float]) -> None:
         super().__init__(cluster, pause_ms=pause_ms)
         self._actions += [self._add_with_role] * 3 + [self._change_any_role, self._remove]
 

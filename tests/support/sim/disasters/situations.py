@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from raftkv.kv.catalog.opcodes import OK, Opcode
 from raftkv.types import ChangeKind, MemberRole, MembershipChange, NodeId
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 from tests.support.sim.disasters import lost_majority
 from tests.support.sim.disasters.life import Life, Mixture, Run, destroy, start
 from tests.support.sim.disasters.role_checks import MEMBERS_MAX
@@ -52,7 +52,7 @@ def _started(run: Run, mixture: Mixture) -> Life:
     return life
 
 
-def _split(cluster: Cluster, loss: Loss) -> tuple[list[SimNode], list[SimNode]]:
+def _split(cluster: SimCluster, loss: Loss) -> tuple[list[SimNode], list[SimNode]]:
     """Return the voters that will be lost, and the other voters."""
     leader = leader_of(cluster)
     voters = [cluster.nodes[one.id] for one in cluster.members if one.voter]
@@ -63,20 +63,20 @@ def _split(cluster: Cluster, loss: Loss) -> tuple[list[SimNode], list[SimNode]]:
     return lost, [node for node in voters if node not in lost]
 
 
-def _cut_off(cluster: Cluster, nodes: Iterable[SimNode]) -> None:
+def _cut_off(cluster: SimCluster, nodes: Iterable[SimNode]) -> None:
     for node in nodes:
         cluster.network.stall(around(cluster, {node.name}))
         cluster.network.node_gone(node.name)
 
 
-def _reconnect(cluster: Cluster) -> None:
+def _reconnect(cluster: SimCluster) -> None:
     """Heal the network, dropping the frames that were held back."""
     for one, other in sorted(cluster.network.stalled):
         cluster.network.disconnect(one, other)
     cluster.network.heal()
 
 
-def _write_and_compact(run: Run, cluster: Cluster) -> None:
+def _write_and_compact(run: Run, cluster: SimCluster) -> None:
     """Let the ledger write while all nodes take snapshots, and stop at a random moment."""
     for _ in range(2):
         cluster.run(250)
@@ -164,7 +164,7 @@ def deposed_leader_survives(run: Run) -> None:
         lost_majority.judge(life, survivors, lost_majority.rebuild(survivors), clocks_ok=True)
 
 
-def _fill(cluster: Cluster, size: int) -> None:
+def _fill(cluster: SimCluster, size: int) -> None:
     """Propose a write of this size that leaves no data."""
     commands = [(int(Opcode.SET), b"filler", bytes(size)), (int(Opcode.DEL), b"filler")]
     leader_of(cluster).replica.writes.propose(commands, SimSlot(lambda _results, _failure: None))
@@ -256,7 +256,7 @@ def new_disk_behind_a_write_that_the_witness_refused(run: Run) -> None:
     _new_disk_beside_a_full_witness(run, overflows=True)
 
 
-def _change(cluster: Cluster, kind: ChangeKind, name: str, **fields: Any) -> bool:
+def _change(cluster: SimCluster, kind: ChangeKind, name: str, **fields: Any) -> bool:
     """Ask for a change until it is made or refused for good; return whether it was made."""
     change = MembershipChange(
         kind=kind, node=NodeId(name), client=f"{name}:1", peer=f"{name}:2", **fields

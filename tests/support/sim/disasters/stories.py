@@ -12,7 +12,7 @@ from tests.support.linearizability.history import Outcome
 from tests.support.sim.clients.read_levels import Readers
 from tests.support.sim.clients.watches import Watchers
 from tests.support.sim.clients.workload import Workload
-from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.disasters import lost_majority, restores
 from tests.support.sim.disasters.backups import Operator
 from tests.support.sim.disasters.ledger import DAY_MS
@@ -50,7 +50,7 @@ def _dice(run: Run) -> random.Random:
     return random.Random(f"story of seed {run.seed}")
 
 
-def suffer(run: Run, cluster: Cluster, duration_ms: float, *, changes_members: bool) -> None:
+def suffer(run: Run, cluster: SimCluster, duration_ms: float, *, changes_members: bool) -> None:
     """Run under all faults, then end them."""
     nemesis, machines = RoleNemesis(cluster, run.mix), HardwareNemesis(cluster)
     changes = RoleChanges(cluster, pause_ms=(50, 500))
@@ -142,7 +142,7 @@ def lose_majority(run: Run) -> None:
     new.finish()
 
 
-def _choose_survivors(cluster: Cluster, dice: random.Random) -> list[SimNode]:
+def _choose_survivors(cluster: SimCluster, dice: random.Random) -> list[SimNode]:
     """Return a minority of the voters, and perhaps the observers."""
     voters = [cluster.nodes[one.id] for one in cluster.members if one.voter]
     others = [node for node in cluster.nodes.values() if node not in voters]

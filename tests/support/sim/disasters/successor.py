@@ -9,7 +9,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.history import CompactedError
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.watch_index import Watch
-from tests.support.sim.cluster import Cluster, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimSlot, Violation
 from tests.support.sim.disasters.life import Life, await_leader
 from tests.support.sim.run import ELECT_MS
 
@@ -17,7 +17,7 @@ from tests.support.sim.run import ELECT_MS
 NUMBER_LIMIT = 2**53
 
 
-def ask(cluster: Cluster, commands: list[Command]) -> list[Any]:
+def ask(cluster: SimCluster, commands: list[Command]) -> list[Any]:
     """Return the results of commands, which may be executed more than once."""
     answers: list[list[Any] | None] = []
 

@@ -15,7 +15,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.entries import MODIFY_REVISION
 from raftkv.kv.store import KvStore
 from tests.support.sim.caches.rules import Rules, victims_of
-from tests.support.sim.cluster import Cluster, SimNode, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, Violation
 
 
 @dataclass
@@ -123,7 +123,7 @@ class State:
 class Timeline:
     """The entries of one cluster, and the states that they lead to."""
 
-    def __init__(self, cluster: Cluster, first: State) -> None:
+    def __init__(self, cluster: SimCluster, first: State) -> None:
         self._invariants = cluster.invariants
         self.first = first
         self._records: dict[tuple[int, int], bytes] = {}

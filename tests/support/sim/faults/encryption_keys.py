@@ -25,7 +25,7 @@ from raftkv.storage.key_report import UNKNOWN, keys_in_use
 from tests.support.sim.checks.invariants import Violation
 
 if TYPE_CHECKING:
-    from tests.support.sim.cluster import Cluster
+    from tests.support.sim.cluster import SimCluster
     from tests.support.sim.disk import SimDisk
 
 KINDS = ("key_added", "key_missed", "key_taken_away", "encryption_ended")
@@ -133,7 +133,7 @@ class KeyKeeper:
         self.is_mixed_up = False
 
 
-def hand_out_keys(cluster: Cluster) -> None:
+def hand_out_keys(cluster: SimCluster) -> None:
     """Give every node of a cluster a `KeyKeeper`."""
     for name, node in cluster.network.nodes.items():
         node.keeper = KeyKeeper(cluster.world.seed, name, cluster.note)

@@ -15,7 +15,7 @@ from raftkv.storage.wal_format import (
     decode_segment_header,
     segment_tag,
 )
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
 from tests.support.sim.disk import SimDisk
 from tests.support.storage.crashing_disk import PLENTY_BYTES
 
@@ -35,7 +35,7 @@ KINDS = (
 class HardwareNemesis:
     """Injects hardware faults at random intervals."""
 
-    def __init__(self, cluster: Cluster, *, pause_ms: tuple[float, float] = (300, 3000)) -> None:
+    def __init__(self, cluster: SimCluster, *, pause_ms: tuple[float, float] = (300, 3000)) -> None:
         self._cluster = cluster
         self._world = cluster.world
         self._pause_ms = pause_ms

@@ -12,7 +12,7 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from raftkv.types import ChangeKind, MemberRole, MembershipChange, NodeId
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 
 if TYPE_CHECKING:
     from raftkv.seams import Failure
@@ -23,7 +23,7 @@ VOTERS_MIN = 3
 class MembershipNemesis:
     """Changes the membership at random intervals."""
 
-    def __init__(self, cluster: Cluster, *, pause_ms: tuple[float, float] = (100, 700)) -> None:
+    def __init__(self, cluster: SimCluster, *, pause_ms: tuple[float, float] = (100, 700)) -> None:
         self._cluster = cluster
         self._pause_ms = pause_ms
         self.running = True

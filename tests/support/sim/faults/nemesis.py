@@ -16,7 +16,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.types import NodeId
 from tests.support.sim import mix as mixes
 from tests.support.sim.clients.read_levels import read_at_every_level
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 from tests.support.sim.faults import scenarios
 from tests.support.sim.network import Direction
 
@@ -49,7 +49,7 @@ class Hold:
 class Nemesis:
     """Injects faults at random intervals and reverts each after a while."""
 
-    def __init__(self, cluster: Cluster, mix: Mix | None = None) -> None:
+    def __init__(self, cluster: SimCluster, mix: Mix | None = None) -> None:
         self.cluster = cluster
         self.world = cluster.world
         self.mix = mix or mixes.draw(cluster.world.seed)

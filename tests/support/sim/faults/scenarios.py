@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from raftkv.replica.snapshots.snapshotter import CHECKPOINT_WAIT_MS, RECHECK_MS
-from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.network import Direction
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ def between(ones: set[str], others: set[str]) -> set[Direction]:
     return {(one, other) for one in ones for other in others if one != other}
 
 
-def around(cluster: Cluster, inside: set[str]) -> set[Direction]:
+def around(cluster: SimCluster, inside: set[str]) -> set[Direction]:
     """Return all link directions between `inside` and the other nodes."""
     outside = set(cluster.network.nodes) - inside
     return between(inside, outside) | between(outside, inside)

@@ -11,7 +11,7 @@ import random
 from collections import Counter
 
 from raftkv.errors import StorageError
-from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.faults.stalls import stall
 
 SLOW_APPLIER = "slow_applier"
@@ -38,7 +38,7 @@ class SlowAppliers:
         entry_ms: The time that each entry takes, by node. It outlasts a restart.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimCluster) -> None:
         self.entry_ms: dict[str, int] = {}
         self._applied: dict[str, int] = {}
         cluster.turn_listeners.append(self._turned)
@@ -65,7 +65,7 @@ class SlowApplierNemesis:
         fired: Faults by kind.
     """
 
-    def __init__(self, cluster: Cluster, *, forced: bool = False) -> None:
+    def __init__(self, cluster: SimCluster, *, forced: bool = False) -> None:
         """Act in half of the seeds; if `forced`, in all, and often."""
         self._cluster = cluster
         self._dice = random.Random(f"slow appliers of seed {cluster.world.seed}")

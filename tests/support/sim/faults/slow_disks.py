@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 
-from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.cluster import SimCluster, SimNode
 
 LASTING_SLOW_DISK = "lasting_slow_disk"
 KINDS = (LASTING_SLOW_DISK,)
@@ -21,7 +21,7 @@ class SlowDiskNemesis:
         fired: Faults by kind.
     """
 
-    def __init__(self, cluster: Cluster, *, forced: bool = False) -> None:
+    def __init__(self, cluster: SimCluster, *, forced: bool = False) -> None:
         """Act in a quarter of the seeds; if `forced`, in all, and often."""
         self._cluster = cluster
         self._dice = random.Random(f"slow disks of seed {cluster.world.seed}")

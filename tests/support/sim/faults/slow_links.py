@@ -9,7 +9,7 @@ import random
 from collections import Counter
 
 from raftkv.types.peer_frames import PEER_FORWARD
-from tests.support.sim.cluster import Cluster
+from tests.support.sim.cluster import SimCluster
 from tests.support.sim.faults import scenarios
 
 LOW_BANDWIDTH = "low_bandwidth"
@@ -24,7 +24,7 @@ class SlowLinkNemesis:
         fired: Faults by kind.
     """
 
-    def __init__(self, cluster: Cluster, *, forced: bool = False) -> None:
+    def __init__(self, cluster: SimCluster, *, forced: bool = False) -> None:
         """Act in half of the seeds; if `forced`, in all, and often."""
         self._cluster = cluster
         self._dice = random.Random(f"slow links of seed {cluster.world.seed}")

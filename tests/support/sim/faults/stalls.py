@@ -17,7 +17,7 @@ from raftkv.engine.ready import PeerBusy
 from raftkv.replica.runtime.stalls import HOLD_MS_MAX, OTHER_MS_MAX
 from tests.support.builds import replace_method
 from tests.support.sim.clients.read_levels import read_at_every_level
-from tests.support.sim.cluster import Cluster, SimNode, Violation
+from tests.support.sim.cluster import SimCluster, SimNode, Violation
 from tests.support.sim.faults import scenarios
 
 ANNOUNCED = "stall_announced"
@@ -143,7 +143,7 @@ class StallNemesis:
         fired: Stalls by kind.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimCluster) -> None:
         self._cluster = cluster
         self._world = cluster.world
         self._dice = random.Random(f"stalls of seed {cluster.world.seed}")

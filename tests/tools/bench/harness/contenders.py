@@ -21,7 +21,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
 
-from tests.support.cluster.processes import Cluster, node_environment
+from tests.support.cluster.processes import RealCluster, node_environment
 from tests.support.cluster.wire import call
 from tests.support.free_ports import free_port
 from tests.support.repo import ROOT
@@ -126,11 +126,11 @@ class RaftKv(Contender):
         self.name, self.source = name, source
         return self
 
-    def prepare(self, cluster: Cluster) -> None:
+    def prepare(self, cluster: RealCluster) -> None:
         """Customize the cluster before it starts."""
 
     def start(self, directory: Path) -> None:
-        self.cluster = Cluster(directory, size=self.followers + 1, overrides=self._overrides)
+        self.cluster = RealCluster(directory, size=self.followers + 1, overrides=self._overrides)
         self.prepare(self.cleanup.enter_context(self.cluster))
         for node in self.cluster.nodes:
             node.environment = node.environment | {"PYTHONPATH": str(self.source)}

@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from raftkv.storage.encryption_keys import add_data_key
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.tls import address_of, client_context, encrypt, make_certificates
 from tests.support.cluster.wire import call
 from tests.tools.bench.harness.contenders import RaftKv
@@ -25,7 +25,7 @@ class Variant(RaftKv):
 class Tls(Variant):
     """Clients use the leader's TLS port."""
 
-    def prepare(self, cluster: Cluster) -> None:
+    def prepare(self, cluster: RealCluster) -> None:
         encrypt(cluster, make_certificates(cluster.directory / "tls"))
 
     def adapt(self, work: Work) -> Work | None:
@@ -64,7 +64,7 @@ class Acl(Variant):
 class Encryption(Variant):
     """The nodes encrypt their files."""
 
-    def prepare(self, cluster: Cluster) -> None:
+    def prepare(self, cluster: RealCluster) -> None:
         keys = cluster.directory / "data.keys"
         add_data_key(str(keys))
         cluster.overrides += (f"security.data_key_file={keys}",)

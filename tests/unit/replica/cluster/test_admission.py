@@ -11,7 +11,7 @@ from raftkv.replica.cluster.admission import Admission
 from raftkv.storage.identity import Identity, load_identity
 from raftkv.types import Configuration, Member, NodeId, WriteSequence
 from tests.support.fakes import FakeObserver
-from tests.support.sim.cluster import Cluster
+from tests.support.sim.cluster import SimCluster
 from tests.support.sim.disk import SimDisk
 from tests.support.sim.world import World
 
@@ -78,7 +78,7 @@ def test_another_cluster_is_refused() -> None:
 
 def test_a_node_that_is_admitted_remembers_it_after_the_log_that_says_so() -> None:
     """Otherwise a power failure leaves an admitted disk that has forgotten its term."""
-    cluster = Cluster(3)
+    cluster = SimCluster(3)
     cluster.start()
     cluster.run_until(cluster.converged)
     node = cluster.nodes["n2"]

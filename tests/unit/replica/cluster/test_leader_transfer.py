@@ -5,20 +5,20 @@ from __future__ import annotations
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.seams import SHUTTING_DOWN
 from raftkv.types import NodeId
-from tests.support.engine.harness import SETTINGS, Cluster
+from tests.support.engine.harness import SETTINGS, CoreCluster
 from tests.support.replica.fakes import TestSlot
 
 PATIENCE_MS = 1000
 
 
-def begun(cluster: Cluster, target: str = "C") -> tuple[LeaderTransfer, TestSlot]:
+def begun(cluster: CoreCluster, target: str = "C") -> tuple[LeaderTransfer, TestSlot]:
     leader_transfer, completion = LeaderTransfer(cluster["A"].core, PATIENCE_MS), TestSlot()
     leader_transfer.begin(NodeId(target), completion)
     return leader_transfer, completion
 
 
 def test_the_answer_names_the_new_leader() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     leader_transfer, completion = begun(cluster)
     assert leader_transfer._core.transfer_target is not None, "proposals wait"
     cluster.step("A")
@@ -30,7 +30,7 @@ def test_the_answer_names_the_new_leader() -> None:
 
 
 def test_a_target_that_does_not_take_over_is_a_definite_failure() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     cluster.propose("A", b"one")
     leader_transfer, completion = begun(cluster)
     for _ in range(SETTINGS.election_timeout_max_ms // SETTINGS.heartbeat_ms + 2):
@@ -41,7 +41,7 @@ def test_a_target_that_does_not_take_over_is_a_definite_failure() -> None:
 
 
 def test_a_leader_that_is_gone_without_a_successor_is_an_indefinite_failure() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     leader_transfer, completion = begun(cluster)
     # The target starts an election, and no node learns that it won.
     cluster.step("A")
@@ -55,7 +55,7 @@ def test_a_leader_that_is_gone_without_a_successor_is_an_indefinite_failure() ->
 
 
 def test_a_second_one_is_refused_and_the_first_goes_on() -> None:
-    cluster = Cluster.led_by_first()
+    cluster = CoreCluster.led_by_first()
     leader_transfer, first = begun(cluster)
     second = TestSlot()
     leader_transfer.begin(NodeId("B"), second)
@@ -64,7 +64,7 @@ def test_a_second_one_is_refused_and_the_first_goes_on() -> None:
 
 
 def test_a_node_that_stops_answers() -> None:
-    leader_transfer, completion = begun(Cluster.led_by_first())
+    leader_transfer, completion = begun(CoreCluster.led_by_first())
     leader_transfer.close(SHUTTING_DOWN)
     leader_transfer.close(SHUTTING_DOWN)
     assert completion.answer == SHUTTING_DOWN

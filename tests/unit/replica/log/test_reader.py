@@ -14,7 +14,7 @@ from raftkv.storage.wal import Wal
 from raftkv.storage.wal_format import segment_name
 from raftkv.types import Index
 from tests.support.replica.fakes import StepWorker
-from tests.support.sim.cluster import Cluster
+from tests.support.sim.cluster import SimCluster
 from tests.support.sim.healthy_cluster import append, leader_of
 from tests.support.sim.node import SimNode, SimSlot
 from tests.support.storage.crashing_disk import CrashingDisk
@@ -111,9 +111,9 @@ def test_rot_found_by_a_read_is_damage_with_file_and_position() -> None:
 # ------------------------------------------------------------- whole replicas
 
 
-def led(limits: Limits = NOTHING_IN_MEMORY, seed: int = 5) -> tuple[Cluster, SimNode, SimNode]:
+def led(limits: Limits = NOTHING_IN_MEMORY, seed: int = 5) -> tuple[SimCluster, SimNode, SimNode]:
     """A cluster, its leader, and a follower."""
-    cluster = Cluster(seed, limits=limits)
+    cluster = SimCluster(seed, limits=limits)
     cluster.start()
     cluster.run_until(cluster.converged)
     leader = leader_of(cluster)

@@ -17,7 +17,7 @@ from raftkv.replica.runtime.stalls import (
     encode_busy,
 )
 from raftkv.types.peer_frames import PEER_BUSY, PEER_RAFT
-from tests.support.engine.harness import Cluster
+from tests.support.engine.harness import CoreCluster
 from tests.support.fakes import FakeClock, FakeObserver
 from tests.support.replica.fakes import FakeNetwork
 from tests.support.repo import GOLDEN
@@ -31,7 +31,7 @@ class Busy:
 
     def __init__(self, command_ms: int = 0) -> None:
         self.clock, self.network, self.observer = FakeClock(5000), FakeNetwork(), FakeObserver()
-        core = Cluster.led_by_first()["A"].core
+        core = CoreCluster.led_by_first()["A"].core
         self.stalls = Stalls(core, self.clock, self.network, self.observer, TIMEOUT_MS, command_ms)
 
     def work(self, duration_ms: int, tick_ms: int = 10) -> None:
@@ -150,7 +150,7 @@ def test_a_stopped_node_announces_nothing(busy: Busy) -> None:
 
 def test_long_commands_here_and_at_the_leader_are_counted_once() -> None:
     busy = Busy()
-    core = Cluster.led_by_first()["B"].core
+    core = CoreCluster.led_by_first()["B"].core
     stalls = busy.stalls = Stalls(core, busy.clock, busy.network, busy.observer, TIMEOUT_MS)
 
     def hear(node: str, hold_ms: int) -> None:

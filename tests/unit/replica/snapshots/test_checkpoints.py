@@ -15,12 +15,12 @@ from raftkv.replica.snapshots.checkpoints import SLICE_PAUSE_MS, Checkpoints
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
 from raftkv.replica.snapshots.snapshotter import CHECKPOINT_WAIT_MS, Snapshotter
 from tests.support.kv.driver import apply
-from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.healthy_cluster import append, leader_of, submit
 
 
-def led(*, interval_ms: int = 600_000, size: int = 3) -> tuple[Cluster, SimNode]:
-    cluster = Cluster(12, size=size)
+def led(*, interval_ms: int = 600_000, size: int = 3) -> tuple[SimCluster, SimNode]:
+    cluster = SimCluster(12, size=size)
     for node in cluster.nodes.values():
         timing = TimingConfig(checkpoint_interval_ms=interval_ms)
         node.config = replace(node.config, timing=timing)
@@ -30,7 +30,7 @@ def led(*, interval_ms: int = 600_000, size: int = 3) -> tuple[Cluster, SimNode]
     return cluster, leader
 
 
-def followers(cluster: Cluster, leader: SimNode) -> list[SimNode]:
+def followers(cluster: SimCluster, leader: SimNode) -> list[SimNode]:
     return [node for node in cluster.nodes.values() if node is not leader]
 
 

@@ -20,7 +20,7 @@ from raftkv.replica.snapshots.interval import (
 from raftkv.replica.snapshots.schedule import MEASURE_MS
 from raftkv.storage.snapshots import SnapshotWriter
 from raftkv.types import Index, MemberRole
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
 from tests.support.sim.healthy_cluster import leader_of
 
 KIB = 1 << 10
@@ -62,7 +62,7 @@ class Filled:
     """A cluster whose keys are overwritten in turn with values that do not compress."""
 
     def __init__(self, keys: int, limits: Limits = LIMITS, **shape: Any) -> None:
-        self.cluster = cluster = Cluster(11, limits=limits, **shape)
+        self.cluster = cluster = SimCluster(11, limits=limits, **shape)
         cluster.start()
         cluster.run_until(cluster.converged)
         leader = leader_of(cluster)

@@ -19,12 +19,12 @@ from raftkv.storage.encryption_keys import KeyRing, make_key
 from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshots import SnapshotWriter
 from raftkv.types import Index
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
 from tests.support.sim.healthy_cluster import append, call, healthy, leader_of
 
 
-def led(limits: Limits | None = None) -> tuple[Cluster, SimNode]:
-    cluster = Cluster(11, limits=limits)
+def led(limits: Limits | None = None) -> tuple[SimCluster, SimNode]:
+    cluster = SimCluster(11, limits=limits)
     cluster.start()
     cluster.run_until(cluster.converged)
     leader = leader_of(cluster)
@@ -173,14 +173,14 @@ def test_a_tail_is_kept_for_followers_that_lag_a_little(keep: int) -> None:
     assert status.first_index == (1 if keep else status.snapshot_index + 1)
 
 
-def fill_pieces(cluster: Cluster, node: SimNode, count: int) -> None:
+def fill_pieces(cluster: SimCluster, node: SimNode, count: int) -> None:
     """Write values that each fill one piece of the snapshot."""
     for number in range(count):
         command = (int(Opcode.SET), b"large%d" % number, bytes(PIECE_BYTES_MAX - 100))
         call(cluster, node.replica.writes.propose, [command])
 
 
-def begun(cluster: Cluster, node: SimNode) -> tuple[snapshotter._Attempt, list[Any]]:
+def begun(cluster: SimCluster, node: SimNode) -> tuple[snapshotter._Attempt, list[Any]]:
     """Start a snapshot on this node; return the attempt and the list that receives the reply."""
     answers: list[Any] = []
     request(node, answers)
@@ -190,7 +190,7 @@ def begun(cluster: Cluster, node: SimNode) -> tuple[snapshotter._Attempt, list[A
     return snapshotter._attempt, answers
 
 
-def snapshot_ms(cluster: Cluster, node: SimNode, *, log_bytes: int = 0) -> tuple[float, float]:
+def snapshot_ms(cluster: SimCluster, node: SimNode, *, log_bytes: int = 0) -> tuple[float, float]:
     """Take a snapshot on this node, immediately followed by the given amount of log.
 
     Returns:
@@ -371,7 +371,7 @@ def fill_disk(node: SimNode) -> None:
 @pytest.mark.slow
 def test_a_full_disk_is_relieved_by_a_snapshot_into_the_reserve() -> None:
     limits = Limits(wal_segment_bytes=64 * 1024, snapshot_log_bytes=1 << 30)
-    cluster = Cluster(11, limits=limits, keeps_reserve=True)
+    cluster = SimCluster(11, limits=limits, keeps_reserve=True)
     cluster.start()
     cluster.run_until(cluster.converged)
     leader = leader_of(cluster)

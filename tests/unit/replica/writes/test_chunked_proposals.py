@@ -15,7 +15,7 @@ from raftkv.kv.catalog.opcodes import Opcode, ScriptKind
 from raftkv.replica.writes.chunked_proposals import ChunkedRuns
 from raftkv.seams import DISK_FULL, NOT_LEADER, Failure
 from tests.support.kv.commands import set_to
-from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.cluster import SimCluster, SimSlot
 from tests.support.sim.healthy_cluster import healthy, leader_of
 
 LIMITS = Limits(
@@ -25,7 +25,7 @@ LARGE = b"x" * 200_000
 GET = (int(Opcode.GET), b"k")
 
 
-def upgraded(limits: Limits = LIMITS) -> Cluster:
+def upgraded(limits: Limits = LIMITS) -> SimCluster:
     cluster = healthy(2, limits=limits)
     cluster.run_until(
         lambda: leader_of(cluster).replica.store.cluster_version == cluster_version.NEWEST
@@ -36,7 +36,7 @@ def upgraded(limits: Limits = LIMITS) -> Cluster:
 class Asker:
     """A client, whose commands must execute in the order in which it sends them."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimCluster) -> None:
         self.cluster = cluster
         self.answers: list[Any] = []
 
@@ -221,7 +221,7 @@ def test_a_script_in_the_same_pipeline_as_a_large_value_runs() -> None:
 @pytest.mark.parametrize("version", [cluster_version.VERSION_5, cluster_version.NEWEST])
 @pytest.mark.parametrize("count", [1400, 1800])
 def test_a_command_whose_last_chunk_is_refused_is_not_executed(version, count) -> None:
-    cluster = Cluster(2, limits=LIMITS)
+    cluster = SimCluster(2, limits=LIMITS)
     cluster.versions.level_of = lambda _name: version
     cluster.start()
     cluster.run_until(

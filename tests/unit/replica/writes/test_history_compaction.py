@@ -11,7 +11,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.history import BYTES_KEPT, CHANGE_BYTES, PUT, REVISIONS_KEPT, History
 from raftkv.replica.writes.history_compaction import SLACK_REVISIONS, HistoryCompaction
 from raftkv.types import Configuration
-from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.healthy_cluster import call, leader_of
 
 COMPACT = int(Opcode.COMPACT)
@@ -60,13 +60,13 @@ def test_other_bounds_are_told_once() -> None:
     assert proposed(limits, history) is None
 
 
-def write(cluster: Cluster, node: SimNode, count: int) -> None:
+def write(cluster: SimCluster, node: SimNode, count: int) -> None:
     for _ in range(0, count, 50):
         call(cluster, node.replica.writes.propose, [(int(Opcode.SET), b"key", b"value")] * 50)
 
 
 def test_all_nodes_keep_what_the_leader_keeps() -> None:
-    cluster = Cluster(7, size=3)
+    cluster = SimCluster(7, size=3)
     for node in cluster.nodes.values():
         node.config = replace(node.config, limits=replace(node.config.limits, history_revisions=60))
     cluster.start()

@@ -16,7 +16,7 @@ from raftkv.replica.writes.proposals import SCRIPTS_MS, Batches
 from tests.support.kv.commands import command, multi
 from tests.support.kv.driver import apply, scripting
 from tests.support.replica.fakes import TestSlot
-from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.cluster import SimCluster, SimSlot
 from tests.support.sim.healthy_cluster import healthy, leader_of
 
 INCR = b"return redis.call('INCR', KEYS[1])"
@@ -198,7 +198,7 @@ def test_a_large_write_behind_a_queue_of_scripts_is_still_chunked() -> None:
     assert (len(stop.batches.queued), len(stop.batches.chunked)) == (1, 1)
 
 
-def ask(cluster: Cluster, *commands: tuple[Any, ...], node: Any = None) -> list[Any]:
+def ask(cluster: SimCluster, *commands: tuple[Any, ...], node: Any = None) -> list[Any]:
     """Propose one run, and return the list that receives its reply."""
     answers: list[Any] = []
     completion = SimSlot(lambda results, failure: answers.append(results or failure))

@@ -13,7 +13,7 @@ from raftkv.replica.writes.proposals import Batches
 from raftkv.seams import READ_TIMEOUT
 from tests.support.kv.commands import command
 from tests.support.replica.fakes import TestSlot
-from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.cluster import SimCluster, SimSlot
 from tests.support.sim.healthy_cluster import healthy, leader_of
 
 LIMITS = Limits(
@@ -30,7 +30,7 @@ LARGE = (int(Opcode.SET), b"k", bytes(5000))
 
 
 @pytest.fixture
-def cluster() -> Cluster:
+def cluster() -> SimCluster:
     cluster = healthy(2, limits=LIMITS)
     cluster.run_until(
         lambda: leader_of(cluster).replica.store.cluster_version == cluster_version.NEWEST
@@ -38,7 +38,7 @@ def cluster() -> Cluster:
     return cluster
 
 
-def ask(cluster: Cluster, *runs: list[Any], repeats: bool = False) -> list[Any]:
+def ask(cluster: SimCluster, *runs: list[Any], repeats: bool = False) -> list[Any]:
     """Propose runs as one client; return the list that receives their outcomes."""
     outcomes: list[Any] = []
 
@@ -54,7 +54,7 @@ def ask(cluster: Cluster, *runs: list[Any], repeats: bool = False) -> list[Any]:
     return outcomes
 
 
-def entries_until_done(cluster: Cluster, run: list[Any]) -> int:
+def entries_until_done(cluster: SimCluster, run: list[Any]) -> int:
     store = leader_of(cluster).replica.store
     first, ends = store.applied_index, []
     slot = SimSlot(lambda _, failure: ends.append(failure or store.applied_index))

@@ -8,7 +8,7 @@ from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.transport.peer_secret import reset_message, sign
 from tests.support.cluster.wire import encode
 from tests.support.server.fake_replica import PEER_SECRET
-from tests.support.server.harness import Client, Cluster
+from tests.support.server.harness import Client, FrontEnds
 
 NOAUTH = "NOAUTH Authentication required."
 
@@ -22,9 +22,9 @@ def proven(client: Client, user: str = "default", secret: bytes = PEER_SECRET) -
 
 
 @pytest.fixture
-def cluster() -> Cluster:
+def cluster() -> FrontEnds:
     """One that lets nobody in any more."""
-    cluster = Cluster()
+    cluster = FrontEnds()
     assert cluster["n1"].client().ask("ACL SETUSER default off") == b"OK"
     cluster.turn()
     assert cluster["n2"].client().ask("GET k") == NOAUTH
@@ -32,7 +32,7 @@ def cluster() -> Cluster:
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_any_node_lets_the_owner_in_again(cluster: Cluster, name: str) -> None:
+def test_any_node_lets_the_owner_in_again(cluster: FrontEnds, name: str) -> None:
     client = cluster[name].client()
     client.send(proven(client))
     cluster.turn()
@@ -53,7 +53,7 @@ def test_any_node_lets_the_owner_in_again(cluster: Cluster, name: str) -> None:
     }
 
 
-def test_a_user_who_is_not_there_is_made(cluster: Cluster) -> None:
+def test_a_user_who_is_not_there_is_made(cluster: FrontEnds) -> None:
     client = cluster["n1"].client()
     client.send(proven(client, "rescue"))
     cluster.turn()
@@ -63,7 +63,7 @@ def test_a_user_who_is_not_there_is_made(cluster: Cluster) -> None:
     assert client.ask("ACL USERS") == [b"default", b"rescue"]
 
 
-def test_a_proof_is_good_for_its_connection_secret_and_user_only(cluster: Cluster) -> None:
+def test_a_proof_is_good_for_its_connection_secret_and_user_only(cluster: FrontEnds) -> None:
     node = cluster["n1"]
     client, other = node.client(), node.client()
     request = proven(client)

@@ -7,11 +7,11 @@ import pytest
 from raftkv.seams import NOT_LEADER
 from raftkv.server.commands.registry import standard_commands
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Client, Cluster, Node, pipeline
+from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 from tests.support.server.requests import audit_lines
 
 
-def ask(cluster: Cluster, client: Client, line: str) -> None:
+def ask(cluster: FrontEnds, client: Client, line: str) -> None:
     client.send(line)
     for _ in "123":
         cluster.turn()
@@ -61,7 +61,7 @@ def test_others_are_not_noted_and_stay_in_runs(node, client):
 
 
 def test_through_another_node_only_that_of_the_client_notes_it() -> None:
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     client = cluster["n2"].client()
     ask(cluster, client, "ACL SETUSER ann on >secret")
     ask(cluster, client, "FLUSHALL")
@@ -149,7 +149,7 @@ def test_transactions_as_libraries_write_them(node, client):
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_of_both_branches_it_is_known_which_was_taken(name: str) -> None:
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     client = cluster[name].client()
     # If `a` has no version, which is so, then FLUSHALL, else FLUSHDB.
     ask(cluster, client, "KV TXN 1 a VERSION = 0 1 1 FLUSHALL 1 1 FLUSHDB")

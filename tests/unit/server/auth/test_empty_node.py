@@ -18,7 +18,7 @@ from tests.support.cluster.wire import encode
 from tests.support.server.command_table import TABLE, request_for
 from tests.support.server.fake_replica import SharedStore
 from tests.support.server.harness import Node
-from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.cluster import SimCluster, SimSlot
 from tests.support.sim.faults.scenarios import around
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
@@ -74,7 +74,7 @@ def test_a_user_of_the_early_log_gets_only_status(node):
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_no_moment_of_the_replay_is_open(restarts):
-    cluster = Cluster(3)
+    cluster = SimCluster(3)
     cluster.start()
     cluster.run_until(lambda: cluster.leader() is not None)
     leader = cluster.leader()

@@ -17,7 +17,7 @@ from raftkv.server.command_table import CommandSpec, Kind
 from tests.support.cluster.wire import encode
 from tests.support.server.admin_port import ELSEWHERE, AdminPort, run
 from tests.support.server.command_table import TABLE, request_for
-from tests.support.server.harness import Cluster, Node
+from tests.support.server.harness import FrontEnds, Node
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 
@@ -66,9 +66,9 @@ def test_there_are_many_ways() -> None:
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Cluster:
+def cluster() -> FrontEnds:
     """Three nodes, and a user who owns nothing but `mine:*`."""
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     cluster["n2"].replica.can_read_by_index = True
     admin = cluster["n1"].client()
     rules = "on >pw ~mine:* &mine:* +@all -flushall"
@@ -77,7 +77,7 @@ def cluster() -> Cluster:
     return cluster
 
 
-def ask(cluster: Cluster, client: Any, *requests: list[bytes]) -> list[Any]:
+def ask(cluster: FrontEnds, client: Any, *requests: list[bytes]) -> list[Any]:
     for words in requests:
         written = len(client.transport.written)
         client.send(encode(*words))
@@ -90,7 +90,7 @@ def ask(cluster: Cluster, client: Any, *requests: list[bytes]) -> list[Any]:
 
 
 @pytest.fixture(scope="module")
-def ann(cluster: Cluster) -> dict[str, Any]:
+def ann(cluster: FrontEnds) -> dict[str, Any]:
     """A client of that user on the leader and on another node."""
     clients = {name: cluster[name].client() for name in ("n1", "n2")}
     for client in clients.values():
@@ -109,7 +109,7 @@ def newest(node: Node) -> tuple[str, str, bytes]:
 
 @pytest.mark.parametrize(("error", "words"), REQUESTS)
 def test_what_belongs_to_others(
-    error: str, words: list[bytes], cluster: Cluster, ann: dict[str, Any]
+    error: str, words: list[bytes], cluster: FrontEnds, ann: dict[str, Any]
 ) -> None:
     """Directly, between MULTI and EXEC, and through a node that does not lead."""
     index = COUNTERS.index("denied_keys" if error is KEY else "denied_channels")
@@ -127,7 +127,7 @@ def test_what_belongs_to_others(
 
 @pytest.mark.parametrize("words", OF_SCRIPTS)
 def test_what_belongs_to_others_by_a_script(
-    words: list[bytes], cluster: Cluster, ann: dict[str, Any]
+    words: list[bytes], cluster: FrontEnds, ann: dict[str, Any]
 ) -> None:
     node, client = cluster["n1"], ann["n1"]
     before = counted(node)
@@ -139,9 +139,9 @@ def test_what_belongs_to_others_by_a_script(
 
 
 @pytest.fixture(scope="module")
-def closed() -> Cluster:
+def closed() -> FrontEnds:
     """Three nodes that want a password."""
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     cluster["n2"].replica.can_read_by_index = True
     assert cluster["n1"].client().ask("ACL SETUSER default >pw") == b"OK"
     cluster.turn()
@@ -149,7 +149,7 @@ def closed() -> Cluster:
 
 
 @pytest.mark.parametrize("spec", COMMANDS, ids=lambda spec: spec.name)
-def test_nothing_goes_without_a_password(spec: CommandSpec, closed: Cluster) -> None:
+def test_nothing_goes_without_a_password(spec: CommandSpec, closed: FrontEnds) -> None:
     for name in ("n1", "n2"):
         client = closed[name].client()
         for words in request_for(spec):
@@ -177,7 +177,7 @@ def test_nothing_goes_without_a_password(spec: CommandSpec, closed: Cluster) -> 
     ],
     ids=lambda words: b" ".join(words).decode(),
 )
-def test_wrong_passwords(words: list[bytes], name: str, closed: Cluster) -> None:
+def test_wrong_passwords(words: list[bytes], name: str, closed: FrontEnds) -> None:
     node = closed[name]
     client, before = node.client(), counted(node)
     assert ask(closed, client, words) == [WRONG]

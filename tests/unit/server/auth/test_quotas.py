@@ -10,7 +10,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.server.net.websocket_connection import WebSocketConnection
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Client, Cluster, FakeTransport, Node, pipeline
+from tests.support.server.harness import Client, FakeTransport, FrontEnds, Node, pipeline
 
 GREEDY = "10.0.0.9"
 
@@ -224,7 +224,7 @@ def test_limits_change_while_the_node_runs(node, client):
 
 
 def test_a_forwarded_request_counts_where_its_client_is() -> None:
-    cluster = Cluster(on_follower="proxy", limits=Limits(user_commands_per_second_max=10))
+    cluster = FrontEnds(on_follower="proxy", limits=Limits(user_commands_per_second_max=10))
     client = cluster["n2"].client()
     for number in range(20):
         client.send("INCR count")

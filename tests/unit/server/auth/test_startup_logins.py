@@ -1,6 +1,6 @@
 """Requests wait for formats that are about to begin, but not for ever."""
 
-from tests.support.server.harness import Cluster, Node, pipeline
+from tests.support.server.harness import FrontEnds, Node, pipeline
 
 
 def test_select_waits_with_all_that_follows_it():
@@ -28,7 +28,7 @@ def test_select_is_answered_if_they_never_begin():
 
 
 def test_a_new_leader_serves_if_they_never_begin():
-    cluster = Cluster()
+    cluster = FrontEnds()
     node = cluster["n2"]
     node.replica.is_raising_cluster_version = True
     cluster.lead("n2")

@@ -20,7 +20,7 @@ from raftkv.types.peer_frames import PEER_FORWARD
 from tests.support.cluster.wire import encode
 from tests.support.server.databases import Session, cluster_at
 from tests.support.server.fake_replica import SharedStore
-from tests.support.server.harness import Client, Cluster, Node, pipeline
+from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 from tests.support.server.requests import logged_in
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
@@ -342,7 +342,7 @@ def _ahead(status: Any, count: int) -> Any:
 
 
 def test_a_new_leader_keeps_what_other_nodes_send_until_it_is_ready() -> None:
-    cluster = Cluster(leader="n3", on_follower="proxy")
+    cluster = FrontEnds(leader="n3", on_follower="proxy")
     leader, client = cluster["n1"], cluster["n2"].client()
     status = leader.replica.status
     leader.replica.status = lambda: _ahead(status(), 1)  # type: ignore[method-assign]
@@ -516,7 +516,7 @@ class TestPasswords:
 def test_no_secret_is_shown_or_sent_anywhere() -> None:
     """Plant some wherever a client may write one, and look for them."""
     secret = "Tr0ub4dor"
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     leader, other = cluster["n1"], cluster["n2"]
     other.replica.can_read_by_index = True
     watcher = leader.client()

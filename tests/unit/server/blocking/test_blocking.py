@@ -9,7 +9,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.seams import LEADERSHIP_LOST, OVERLOADED, TIMEOUT
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Client, Cluster, Node, pipeline
+from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 from tests.support.server.requests import ask, settle, wait
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
@@ -442,9 +442,9 @@ class TestLeadership:
 
 
 class TestProxied:
-    def cluster(self) -> tuple[Cluster, Client]:
+    def cluster(self) -> tuple[FrontEnds, Client]:
         """Return a cluster, and a client of n2 that waits on n1."""
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send(pipeline("SET before 1", "BLPOP l 60"))
         for _ in range(4):

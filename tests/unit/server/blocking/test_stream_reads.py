@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Cluster, Node
+from tests.support.server.harness import FrontEnds, Node
 from tests.support.server.requests import ask, settle, wait
 
 NEW = [[b"s", [[b"2-0", [b"f", b"new"]]]]]
@@ -72,7 +72,7 @@ def test_nothing_in_time_is_no_reply() -> None:
 
 
 def test_a_wait_goes_on_at_the_next_leader_from_where_it_began() -> None:
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     ask(cluster["n1"], "XADD s 1-0 f old")
     reader = wait(cluster["n1"], "XREAD BLOCK 60000 STREAMS s $")
     cluster.lead("n3")

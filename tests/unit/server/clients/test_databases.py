@@ -9,7 +9,7 @@ import pytest
 from raftkv.kv.catalog.databases import MARK
 from tests.support.cluster.wire import encode
 from tests.support.kv.driver import check_invariants, reload
-from tests.support.server.harness import Client, Cluster, Node, pipeline
+from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 
 
 def ask_all(client: Client, *lines: str) -> list[Any]:
@@ -159,7 +159,7 @@ def test_select_inside_multi_names_the_same_database_or_nothing(node: Node) -> N
 
 
 def test_through_a_node_that_does_not_lead() -> None:
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     client = cluster["n2"].client()
     assert client.ask("SELECT 3") == b"OK"
     client.send(pipeline("SET k v", "KEYS *"))

@@ -15,7 +15,7 @@ from raftkv.server.command_table import Kind
 from raftkv.server.commands.kv import _ANSWERS
 from raftkv.server.commands.registry import standard_commands
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Client, Cluster, Node, pipeline
+from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 
 NOT_INSIDE = "ERR Command not allowed inside a transaction"
 QUEUED = b"QUEUED"
@@ -29,7 +29,7 @@ def ask(client: Client, *lines: str, turns: int = 4) -> list[Any]:
     return client.replies()
 
 
-def settle(cluster: Cluster) -> None:
+def settle(cluster: FrontEnds) -> None:
     for _ in range(4):
         cluster.turn()
 
@@ -186,7 +186,7 @@ class TestLimits:
 
     def test_words_and_bytes_and_that_what_fits_can_be_forwarded(self) -> None:
         limits = Limits(request_arguments_max=40, request_bytes_max=1024, value_bytes_max=900)
-        cluster = Cluster(on_follower="proxy", limits=limits)
+        cluster = FrontEnds(on_follower="proxy", limits=limits)
         client = cluster["n2"].client()
         for line, name in (
             ("SET a 1", "request_arguments_max"),
@@ -231,7 +231,7 @@ class TestLimits:
 
     @pytest.mark.parametrize("name", ["n1", "n2"])
     def test_a_client_that_is_gone_before_its_watch_is_answered(self, name: str) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster[name].client()
         client.send("WATCH a b")
         client.lose()
@@ -318,7 +318,7 @@ class TestFollower:
         assert ask(client, "EXEC") == ["ERR EXEC without MULTI"]
 
     def test_without_a_leader_exec_is_held_with_what_is_behind_it(self) -> None:
-        cluster = Cluster(leader=None, on_follower="proxy")
+        cluster = FrontEnds(leader=None, on_follower="proxy")
         client = cluster["n2"].client()
         client.send(pipeline("MULTI", "SET a 1", "EXEC", "GET a"))
         assert client.replies() == [b"OK", QUEUED]
@@ -335,7 +335,7 @@ class TestFollower:
         assert node.service.memory_budget.used_bytes == 0
 
     def test_proxy_forwards_the_whole_once(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send(pipeline("SET a 1", "MULTI", "INCR a", "GET a", "EXEC", "GET a"))
         settle(cluster)
@@ -345,7 +345,7 @@ class TestFollower:
     @pytest.mark.parametrize("hello", ["PING", "HELLO 3"])
     @pytest.mark.parametrize("changes", [False, True])
     def test_watch_works_through_a_proxy(self, hello: str, changes: bool) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client, other = cluster["n2"].client(), cluster["n3"].client()
         client.send(pipeline(hello, "SET a 1", "WATCH a b", "GET a"))
         settle(cluster)
@@ -359,7 +359,7 @@ class TestFollower:
         assert client.replies()[-1] == (None if changes else [2])
 
     def test_a_pipeline_with_watch_waits_for_what_it_finds(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send(pipeline("SET a 1", "WATCH a", "MULTI", "INCR a", "EXEC", "GET a"))
         settle(cluster)
@@ -367,7 +367,7 @@ class TestFollower:
         assert client.replies() == [b"OK", b"OK", b"OK", QUEUED, [2], b"2"]
 
     def test_a_change_of_the_leader_between_watch_and_exec_does_no_harm(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send("WATCH a")
         settle(cluster)
@@ -383,7 +383,7 @@ class TestFollower:
         assert client.replies() == [b"OK", b"OK", b"OK", QUEUED, None]
 
     def test_readonly_serves_no_reads_inside_multi_and_none_while_watching(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send(pipeline("READONLY", "GET a"))
         assert client.replies() == [b"OK", None]
@@ -395,7 +395,7 @@ class TestFollower:
         assert client.replies() == [None]
 
     def test_a_lost_forward_is_unknown_and_ends_the_pipeline(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         cluster["n2"].network.is_holding = True
         client.send(pipeline("MULTI", "SET a 1", "EXEC", "GET a"))
@@ -404,7 +404,7 @@ class TestFollower:
         assert client.transport.closed
 
     def test_a_lost_watch_is_definite(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         cluster["n2"].network.is_holding = True
         client.send("WATCH a")
@@ -422,7 +422,7 @@ class TestOutcomes:
         assert client.transport.closed
 
     def test_an_exec_that_was_not_proposed_finds_its_way_anew(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n1"].client()
         client.send(pipeline("MULTI", "SET a 1", "EXEC"))
         cluster.lead("n3")
@@ -432,7 +432,7 @@ class TestOutcomes:
         assert cluster["n3"].client().ask("GET a") == b"1"
 
     def test_a_watch_that_was_not_read_finds_its_way_anew(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n1"].client()
         client.send(pipeline("WATCH a", "MULTI", "SET a 1", "EXEC"))
         cluster.lead("n3")

@@ -13,7 +13,7 @@ from raftkv.server.clients.multi import ABORTED, REPORTS_MAX
 from tests.support.kv.commands import multi, parsed
 from tests.support.kv.driver import apply, reload, scripting
 from tests.support.server.databases import Session, cluster_at
-from tests.support.server.harness import Cluster, Node, pipeline
+from tests.support.server.harness import FrontEnds, Node, pipeline
 
 PAGE = (int(Opcode.EXEC_SCAN), 0, None, 10_000, None)
 ALL_KEYS = (int(Opcode.EXEC_KEYS), b"*")
@@ -139,7 +139,7 @@ def test_no_script_follows_a_listing_in_its_entry(is_refused):
 
 @pytest.mark.parametrize(("node", "writes"), [("n1", []), ("n1", ["SET a 1"]), ("n2", ["SET a 1"])])
 def test_the_size_of_reports_is_limited(node, writes):
-    cluster = Cluster(on_follower="proxy", limits=Limits(output_buffer_bytes_max=25_000))
+    cluster = FrontEnds(on_follower="proxy", limits=Limits(output_buffer_bytes_max=25_000))
     cluster["n1"].client().ask("SUBSCRIBE " + "c" * 10_000)
     client = Session(cluster, node=node)
     results = executed(client, *writes, *["PUBSUB CHANNELS"] * 9)[len(writes) :]

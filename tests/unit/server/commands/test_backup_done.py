@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.kv.catalog.opcodes import Opcode
-from tests.support.server.harness import Cluster, Node
+from tests.support.server.harness import FrontEnds, Node
 
 REPORT = "raft backup done archive 1"
 
@@ -20,7 +20,7 @@ def ask(cluster, client, line):
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_any_node_records_it_without_a_redirect_even_at_maxmemory(name):
-    cluster = Cluster()
+    cluster = FrontEnds()
     shared = cluster["n1"].shared
     shared.apply([(int(Opcode.SET), b"k", b"v"), (int(Opcode.LIMIT_DATASET), 1)])
     assert ask(cluster, cluster[name].client(), REPORT) == b"OK"
@@ -32,7 +32,7 @@ def test_any_node_records_it_without_a_redirect_even_at_maxmemory(name):
     [("-@all resetkeys +raft|backup", True), ("-raft|backup", False), ("off", False)],
 )
 def test_it_needs_an_enabled_user_with_the_permission_and_nothing_else(rules, is_allowed):
-    cluster = Cluster()
+    cluster = FrontEnds()
     client = cluster["n1"].client()
     client.ask(f"ACL SETUSER default {rules}")
     assert (ask(cluster, client, REPORT) == b"OK") is is_allowed
@@ -50,7 +50,7 @@ def test_a_malformed_report_is_refused(rest):
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_nothing_is_proposed_or_forwarded_before_cluster_version_5(name):
-    cluster = Cluster()
+    cluster = FrontEnds()
     leader = cluster["n1"]
     leader.shared.store._keyspace.cluster_version = 4
     assert "have been upgraded" in ask(cluster, cluster[name].client(), REPORT)

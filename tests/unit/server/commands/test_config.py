@@ -7,7 +7,7 @@ import pytest
 from raftkv.config.loader import SETTINGS as FILE_SETTINGS
 from raftkv.config.run_time import CHANGEABLE
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Cluster, Node
+from tests.support.server.harness import FrontEnds, Node
 
 
 def rows(client, pattern=""):
@@ -29,7 +29,7 @@ def rows(client, pattern=""):
     ],
 )
 def test_a_value_holds_for_one_node_and_shows_its_source(name, given, shown):
-    cluster = Cluster()
+    cluster = FrontEnds()
     client, other = cluster["n2"].client(), cluster["n1"].client()
     before = rows(client, name)[name]
     assert before[:3] == [before[3], b"node", b"config" if CHANGEABLE[name].key else b"default"]

@@ -13,7 +13,7 @@ from raftkv.config.schema import Limits
 from raftkv.kv.scripts.eval import NO_SCRIPT
 from tests.support.cluster.wire import encode
 from tests.support.differential.redis_process import Failed, RedisConnection
-from tests.support.server.harness import Client, Cluster, Node, pipeline
+from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 
 ID_RANGE = "ERR lease id must be from 1 to 9007199254740991, got '{}'"
 TTL_RANGE = "ERR a lease lives for 100 to 31536000000 milliseconds"
@@ -122,7 +122,7 @@ def test_lease_commands_in_transactions() -> None:
 
 
 def test_lease_queries_go_to_the_leader() -> None:
-    client = Cluster()["n2"].client()
+    client = FrontEnds()["n2"].client()
     assert client.ask("KV LEASE TTL 7").startswith("MOVED 0 ")
     assert client.ask("KV SET a 1 LEASE 7").startswith("MOVED 15495 ")
 
@@ -202,7 +202,7 @@ def test_scripts_are_known_by_their_digests_until_they_are_flushed() -> None:
 
 
 def test_a_script_is_redirected_by_its_key() -> None:
-    client = Cluster()["n2"].client()
+    client = FrontEnds()["n2"].client()
     digest = hashlib.sha1(SCRIPTS["release"].encode()).hexdigest()
     assert str(ask(client, "EVALSHA", digest, "1", "k", "token")).startswith("MOVED 7629 ")
     assert str(ask(client, "EVALSHA", digest, "0")).startswith(("ERR", "MOVED 0 "))

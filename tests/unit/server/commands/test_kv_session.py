@@ -19,7 +19,7 @@ from tests.support.cases import first_short
 from tests.support.cluster.wire import encode
 from tests.support.kv.driver import reload
 from tests.support.server.command_table import PARSED, TABLE, fixtures_for, request_for
-from tests.support.server.harness import Cluster, Node, pipeline
+from tests.support.server.harness import FrontEnds, Node, pipeline
 
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
 NOT_ONCE = "ERR KV ONCE must wrap a write to keys or leases, got '{}'"
@@ -261,14 +261,14 @@ def test_pipelined_kv_once_is_one_run(node, client):
 
 class TestRouting:
     def test_a_follower_redirects(self) -> None:
-        client = Cluster()["n2"].client()
+        client = FrontEnds()["n2"].client()
         slots = {"KV ONCE 1 1 1 INCR n": 3432, "KV OUTCOME 1 1": 0, "KV SESSION OPEN": 0}
         for line, slot in slots.items():
             client.send(line)
             assert client.replies() == [f"MOVED {slot} 127.0.0.1:7001"]
 
     def test_a_follower_forwards_in_proxy_routing(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         for line, reply in (("KV SESSION OPEN", 1), ("KV ONCE 1 1 1 INCR n", 1)):
             client.send(line)
@@ -280,7 +280,7 @@ class TestRouting:
         assert other.replies() == [1, [b"applied", 1]]
 
     def test_a_lost_forward_is_unknown_and_can_be_asked_about(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send("KV SESSION OPEN")
         cluster.turn()
@@ -304,7 +304,7 @@ class TestRouting:
         assert reply == f"{word} {failure.reason}"  # type: ignore[attr-defined]
 
     def test_an_unproposed_write_is_rerouted(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n1"].client()
         client.ask("KV SESSION OPEN")
         client.send("KV ONCE 1 1 1 INCR n")
@@ -323,6 +323,6 @@ class TestRouting:
 
     @pytest.mark.parametrize("level", ["stale", "lease", "bounded"])
     def test_read_levels_do_not_apply(self, level: str) -> None:
-        client = Cluster(level=level)["n2"].client()
+        client = FrontEnds(level=level)["n2"].client()
         client.send("KV SESSION LIST")
         assert client.replies() == ["MOVED 0 127.0.0.1:7001"]

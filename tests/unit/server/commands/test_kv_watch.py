@@ -10,7 +10,7 @@ from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.server.push.key_watches import WatchHub
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Client, Cluster, Node, pipeline
+from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 
 
 def resp3(node: Node) -> Client:
@@ -87,7 +87,7 @@ class TestWatching:
         assert [message[4][0][0] for message in pushed(client)] == [b"put", b"expire"]
 
     def test_from_a_revision_of_the_past_on_any_node(self) -> None:
-        cluster = Cluster()
+        cluster = FrontEnds()
         put(cluster["n1"], *[f"SET k {number}" for number in range(10)])
         client = resp3(cluster["n3"])
         client.send("KV WATCH KEY k FROM 4")

@@ -11,7 +11,7 @@ from raftkv.server.cluster.topology import cluster_node_id, split_host_port
 from raftkv.server.command_table import ErrorCounts
 from raftkv.types import Index, SnapshotStats
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Cluster, Node, pipeline
+from tests.support.server.harness import FrontEnds, Node, pipeline
 
 
 def lines(text: bytes) -> dict[str, str]:
@@ -395,7 +395,7 @@ class TestInfo:
 
 class TestCluster:
     def test_slots_names_the_leader_first_and_is_the_same_everywhere(self) -> None:
-        cluster = Cluster(leader="n2")
+        cluster = FrontEnds(leader="n2")
         answers = [cluster[name].client().ask("CLUSTER SLOTS") for name in ("n1", "n2", "n3")]
         assert answers[0] == answers[1] == answers[2]
         ((first, last, *nodes),) = answers[0]
@@ -554,7 +554,7 @@ class TestRaft:
 
 class TestSentinel:
     def test_every_node_names_the_leader(self) -> None:
-        cluster = Cluster(leader="n3")
+        cluster = FrontEnds(leader="n3")
         for name in ("n1", "n2", "n3"):
             client = cluster[name].client()
             assert client.ask("SENTINEL get-master-addr-by-name raftkv") == [b"127.0.0.1", b"7003"]

@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Client, Cluster, Node, pipeline
+from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 
 
 def monitored(monitor: Client) -> list[str]:
@@ -195,7 +195,7 @@ class TestReply:
         assert list(message) == [b"message", b"c", b"hello"]
 
     def test_through_another_node(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send(pipeline("CLIENT REPLY SKIP", "SET a 1", "GET a"))
         for _ in range(3):

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.config.schema import DurabilityConfig
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Cluster, Node
+from tests.support.server.harness import FrontEnds, Node
 from tests.support.server.requests import ask, wait
 
 ENTRY = [b"2-0", [b"f", b"b"]]
@@ -65,7 +65,7 @@ def test_waitaof_promises_nothing_unless_every_write_is_synced():
 
 
 def test_all_nodes_have_one_shard_id():
-    nodes = Cluster().nodes.values()
+    nodes = FrontEnds().nodes.values()
     (shard,) = {node.client().ask("CLUSTER MYSHARDID") for node in nodes}
     assert len(bytes.fromhex(shard.decode())) == 20
     assert shard not in {node.client().ask("CLUSTER MYID") for node in nodes}

@@ -8,14 +8,14 @@ from raftkv.client.status import direct_address, members_from_reply
 from raftkv.types import MemberRole
 from tests.support.differential.redis_process import running_redis
 from tests.support.programs import require_redis_7_4
-from tests.support.server.harness import Cluster, Node
+from tests.support.server.harness import FrontEnds, Node
 
 DISABLED = "ERR This instance has cluster support disabled"
 GATEWAY = "127.0.0.9:6379"
 
 
 def standalone(node_id="n2", **options):
-    return Cluster(redis_mode="standalone", **options)[node_id].client()
+    return FrontEnds(redis_mode="standalone", **options)[node_id].client()
 
 
 def through_gateway(node, address="127.0.0.5"):
@@ -67,7 +67,7 @@ def test_the_mode_belongs_to_the_connection_and_survives_reset():
 
 
 def test_a_follower_forwards_although_the_node_would_redirect():
-    cluster = Cluster(redis_mode="standalone", on_follower="redirect")
+    cluster = FrontEnds(redis_mode="standalone", on_follower="redirect")
     client = cluster["n2"].client()
     for line in ("RESET", "MULTI", "MSET a 1 b 2", "INFO cluster", "EXEC"):
         client.send(line)
@@ -86,7 +86,7 @@ def test_only_the_health_check_remains_of_cluster_and_sentinel():
 
 def test_hello_slots_is_cluster_slots_with_its_permission():
     client = standalone("n1")
-    slots = Cluster()["n1"].client().ask("CLUSTER SLOTS")
+    slots = FrontEnds()["n1"].client().ask("CLUSTER SLOTS")
     client.ask("ACL SETUSER finder on nopass +cluster|slots")
     client.ask("ACL SETUSER other on nopass +@all -cluster")
     client.ask("ACL SETUSER default off")

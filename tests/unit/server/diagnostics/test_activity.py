@@ -11,7 +11,7 @@ from raftkv.server.diagnostics import activity, hot_keys
 from raftkv.server.diagnostics.activity import IDLE_MS, INTERVAL_MS
 from raftkv.server.diagnostics.hot_keys import KEY_BYTES_MAX, SAMPLES, KeySampler, hottest
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Cluster, Node, pipeline
+from tests.support.server.harness import FrontEnds, Node, pipeline
 from tests.support.server.requests import as_map, logged_in, settle
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
@@ -115,7 +115,7 @@ def test_a_pool_and_connections_that_have_closed_add_up_to_one_source():
 
 
 def test_a_forwarded_request_counts_once_for_its_own_client():
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     leader, follower = watching(cluster["n1"]), watching(cluster["n2"])
     client = cluster["n2"].client("10.0.0.2")
     client.send(pipeline("INCR n", "INCR n"))

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.seams import LEADERSHIP_LOST
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Cluster, Node, pipeline
+from tests.support.server.harness import FrontEnds, Node, pipeline
 from tests.support.server.requests import ask_slowly
 
 
@@ -109,7 +109,7 @@ def test_a_blocking_wait_is_not_logged() -> None:
 
 
 def test_a_forwarded_request_is_logged_where_its_client_is() -> None:
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     client = cluster["n2"].client()
     client.send("SET a 1")
     cluster["n1"].clock.advance(10)

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from raftkv.server.net.tls_connection import TlsConnection
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Cluster, FakeTransport, Node
+from tests.support.server.harness import FakeTransport, FrontEnds, Node
 
 
 class EncryptedTransport(FakeTransport):
@@ -44,7 +44,7 @@ def test_reset_keeps_the_tls_state() -> None:
 
 
 def test_a_client_that_cannot_reach_the_leader_is_proxied() -> None:
-    cluster = Cluster(leader="n2")
+    cluster = FrontEnds(leader="n2")
     connection, transport = connect(cluster["n1"])
     connection.data_received(encode("SET", "a", "1"))
     cluster.turn()

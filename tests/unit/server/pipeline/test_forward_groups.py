@@ -14,17 +14,17 @@ from raftkv.server.pipeline.forward_groups import ForwardGroup
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FORWARD_REPLY
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Client, Cluster, pipeline
+from tests.support.server.harness import Client, FrontEnds, pipeline
 
 N1 = NodeId("n1")
 MULTI = ("MULTI", "INCR n", "EXEC")
 
 
-def proxied(**options: Any) -> Cluster:
-    return Cluster(on_follower="proxy", **options)
+def proxied(**options: Any) -> FrontEnds:
+    return FrontEnds(on_follower="proxy", **options)
 
 
-def ask(cluster: Cluster, client: Client, *requests: str) -> list[Any]:
+def ask(cluster: FrontEnds, client: Client, *requests: str) -> list[Any]:
     client.send(pipeline(*requests))
     for _ in range(2 * len(requests)):
         cluster.turn()

@@ -16,13 +16,13 @@ from raftkv.seams import DISCARDED, LEADERSHIP_LOST, NOT_LEADER, TIMEOUT
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FORWARD, PEER_FORWARD_REPLY
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Cluster, pipeline
+from tests.support.server.harness import FrontEnds, pipeline
 
 N1, N2 = NodeId("n1"), NodeId("n2")
 
 
-def proxied(**options: Any) -> Cluster:
-    return Cluster(on_follower="proxy", **options)
+def proxied(**options: Any) -> FrontEnds:
+    return FrontEnds(on_follower="proxy", **options)
 
 
 class TestRelay:
@@ -347,7 +347,7 @@ def smallest_frame(**changes: int) -> Limits:
     return replace(given, peer_frame_bytes_max=low)
 
 
-def forwards(cluster: Cluster, data: bytes) -> list[int]:
+def forwards(cluster: FrontEnds, data: bytes) -> list[int]:
     """Return the sizes of the frames that go to the leader, one after the other, and back."""
     sizes = []
     client = cluster["n2"].client()

@@ -11,7 +11,7 @@ from raftkv.kv.lua.effects import ScriptClock, Scripting
 from tests.support.cluster.wire import encode
 from tests.support.kv.commands import command, multi
 from tests.support.kv.leader import Leader
-from tests.support.server.harness import Cluster, Node
+from tests.support.server.harness import FrontEnds, Node
 
 
 @pytest.mark.parametrize("count", [4097, pytest.param(100_000, marks=pytest.mark.slow)])
@@ -41,7 +41,7 @@ def test_a_transaction_that_can_never_be_queued_names_the_setting():
 
 
 def test_a_leader_of_0_2_0_is_sent_no_request_that_it_would_drop():
-    cluster = Cluster()
+    cluster = FrontEnds()
     cluster["n2"].replica.store._keyspace.cluster_version = cluster_version.VERSION_3
     client = cluster["n2"].client()
     client.ask("RAFT ROUTING proxy")
@@ -80,7 +80,7 @@ def test_the_scripts_of_a_transaction_share_a_time_limit():
 
 
 def test_a_forward_outlasts_a_long_command_and_then_times_out():
-    follower = Cluster()["n2"]
+    follower = FrontEnds()["n2"]
     client = follower.client()
     client.ask("RAFT ROUTING proxy")
     client.send("SET k v")

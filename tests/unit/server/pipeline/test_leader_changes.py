@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.seams import DISCARDED, DISK_FULL, NOT_LEADER, READ_TIMEOUT, SHUTTING_DOWN
 from raftkv.types import NodeId
-from tests.support.server.harness import Client, Cluster, Node, pipeline
+from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 from tests.support.server.resumed import ResumedClient
 from tests.support.server.simulated import ServedCluster
 
@@ -18,7 +18,7 @@ TRANSACTION = pipeline("MULTI", "SET n 1", "EXEC")
 ABORTED, EXECUTED = [b"OK", b"QUEUED", None], [b"OK", b"QUEUED", [b"OK"]]
 
 
-def settled(cluster: Cluster, client: Client) -> list[object]:
+def settled(cluster: FrontEnds, client: Client) -> list[object]:
     for _ in range(8):
         for node in cluster.nodes.values():
             node.wait(1)
@@ -26,13 +26,13 @@ def settled(cluster: Cluster, client: Client) -> list[object]:
     return client.replies()
 
 
-def depose(cluster: Cluster, successor: str | None = "n3") -> None:
+def depose(cluster: FrontEnds, successor: str | None = "n3") -> None:
     """Replace n1, whose pending requests are then known not to be executed."""
     cluster.lead(successor)
     cluster["n1"].replica.fail_all(NOT_LEADER)
 
 
-def keys(cluster: Cluster) -> int:
+def keys(cluster: FrontEnds) -> int:
     return cluster["n1"].shared.store.key_count
 
 
@@ -55,7 +55,7 @@ class TestHoles:
         ids=" ".join,
     )
     def test_all_is_resent_around_replies_of_this_node(self, via, between):
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster[via].client()
         client.send(pipeline("RPUSH l 1", *between, "RPUSH l 2", "SCAN 0", "RPUSH l 3"))
         depose(cluster)
@@ -65,7 +65,7 @@ class TestHoles:
 
     @pytest.mark.parametrize("setting", ["SELECT 1", "HELLO 2", "READWRITE", "RAFT READS lease"])
     def test_the_rest_is_refused_behind_a_change_of_settings(self, via, setting):
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster[via].client()
         client.send(pipeline("SET a 1", setting, "SCAN 0", "SET b 1", "PUBLISH c m", "ECHO x"))
         depose(cluster)
@@ -78,7 +78,7 @@ class TestHoles:
     @pytest.mark.parametrize("failure", [DISCARDED, READ_TIMEOUT, SHUTTING_DOWN], ids=repr)
     @pytest.mark.parametrize("first", ["SET a 1", "SCAN 0"])
     def test_the_rest_is_refused_behind_a_refusal_of_the_leader(self, via, failure, first):
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster[via].client()
         client.send(pipeline(first, "WATCH a", "SET b 1"))
         cluster["n1"].replica.fail_all(failure)
@@ -86,7 +86,7 @@ class TestHoles:
         assert keys(cluster) == 0
 
     def test_a_transaction_that_began_behind_a_refusal_is_aborted(self, via):
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster[via].client()
         client.send(pipeline("SET a 1", "SELECT 1", "MULTI", "SET b 1"))
         depose(cluster)
@@ -94,7 +94,7 @@ class TestHoles:
         assert client.ask("EXEC").startswith("EXECABORT")
 
     def test_other_failures_stop_nothing(self, via):
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster[via].client()
         client.send(pipeline("SET a 1", "WATCH a", "SET b 1"))
         cluster["n1"].replica.fail_all(DISK_FULL)
@@ -134,7 +134,7 @@ class TestInputThatWasNotReadYet:
 
 class TestWatch:
     def test_is_resent_if_its_link_is_lost(self):
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send(pipeline("WATCH n", "GET n"))
         cluster["n1"].replica.reading.clear()
@@ -145,10 +145,10 @@ class TestWatch:
         client.send(TRANSACTION)
         assert settled(cluster, client) == ABORTED
 
-    def refused(self, how: str, *lines: str) -> tuple[Cluster, Client]:
+    def refused(self, how: str, *lines: str) -> tuple[FrontEnds, Client]:
         """Return a client whose first request has found no leader; it now has one."""
         mode = "redirect" if how in ("redirected", "held by a redirecting node") else "proxy"
-        cluster = Cluster(None if how.startswith("held") else "n1", on_follower=mode)
+        cluster = FrontEnds(None if how.startswith("held") else "n1", on_follower=mode)
         node = cluster["n1" if how == "unconfirmed read" else "n2"]
         if how == "link down":
             node.listener.peer_down(NodeId("n1"))
@@ -190,7 +190,7 @@ class TestWatch:
         assert settled(cluster, client) == [b"OK", *expected]
 
     def test_an_invalid_watch_aborts_nothing(self):
-        cluster = Cluster()
+        cluster = FrontEnds()
         client = cluster["n1"].client()
         client.send(pipeline("WATCH") + TRANSACTION)
         assert settled(cluster, client)[1:] == EXECUTED

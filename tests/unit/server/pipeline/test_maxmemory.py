@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Opcode
-from tests.support.server.harness import Cluster, Node, pipeline
+from tests.support.server.harness import FrontEnds, Node, pipeline
 from tests.support.server.requests import ask
 
 
@@ -73,7 +73,7 @@ def test_in_multi_it_is_refused_when_queued_and_at_exec() -> None:
 
 
 def test_a_forwarded_request_is_refused_by_the_leader() -> None:
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     ask(cluster["n1"], "SET key value")
     cluster["n1"].shared.apply([(int(Opcode.LIMIT_DATASET), 5)])
     client = cluster["n2"].client()

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from raftkv.config.schema import Limits
 from tests.support.cluster.wire import take_replies
-from tests.support.server.harness import Client, Cluster, Node, pipeline
+from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 
 LINES = st.sampled_from(
     [
@@ -122,7 +122,7 @@ def test_a_pipeline_through_a_follower_gets_the_replies_of_sequential_requests(
 ) -> None:
     lines, cuts, pipeline_max = program
     limits = Limits(pipeline_commands_max=pipeline_max)
-    cluster = Cluster(on_follower="proxy", limits=limits)
+    cluster = FrontEnds(on_follower="proxy", limits=limits)
     client = cluster["n2"].client()
     feed(client, lines, cuts, cluster["n1"])
     assert sorted_keys(read_all(client)) == sorted_keys(one_by_one(lines))

@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.seams import NOT_LEADER, Completion, Failure
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Cluster, Node, pipeline
+from tests.support.server.harness import FrontEnds, Node, pipeline
 from tests.support.server.simulated import ServedCluster
 
 
@@ -162,7 +162,7 @@ class TestTokens:
         assert client.ask(f"RAFT AFTER {token}") == error
 
     def test_a_token_asks_the_leader_once_another_node_has_answered(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         follower = cluster["n2"]
         client = follower.client()
         client.ask("RAFT TOKEN")

@@ -24,7 +24,7 @@ from raftkv.types.peer_frames import (
 )
 from tests.support.cluster.wire import encode
 from tests.support.repo import GOLDEN
-from tests.support.server.harness import Cluster, pipeline
+from tests.support.server.harness import FrontEnds, pipeline
 
 N1, N2 = NodeId("n1"), NodeId("n2")
 pack = msgspec.msgpack.encode
@@ -34,7 +34,7 @@ class Proxy:
     """A leader and a follower whose event loop the test runs; the frames between them are noted."""
 
     def __init__(self, **options):
-        self.cluster = Cluster(on_follower="proxy", **options)
+        self.cluster = FrontEnds(on_follower="proxy", **options)
         self.leader, self.follower = self.cluster["n1"], self.cluster["n2"]
         self.frames = []
         self.soon = []

@@ -21,14 +21,14 @@ from raftkv.types.peer_frames import PEER_COMMAND
 from tests.support.cluster.wire import encode
 from tests.support.repo import GOLDEN
 from tests.support.server.command_table import TABLE
-from tests.support.server.harness import Cluster, pipeline
+from tests.support.server.harness import FrontEnds, pipeline
 from tests.support.server.requests import as_map, audit_lines, settle
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 
 
 def with_user(rules):
-    cluster = Cluster()
+    cluster = FrontEnds()
     assert cluster["n1"].client().ask(f"ACL SETUSER ann on >pw {rules}") == b"OK"
     cluster.turn()
     return cluster
@@ -89,7 +89,7 @@ def test_a_follower_transfers_leadership_and_the_leader_audits_the_real_user():
 
 
 def test_a_follower_changes_the_members_and_has_another_write_a_snapshot():
-    cluster = Cluster()
+    cluster = FrontEnds()
     client = cluster["n2"].client()
     client.send(pipeline("RAFT ON @LEADER RAFT MEMBER ADD n4 h:1 h:2", "RAFT ON n3 RAFT SNAPSHOT"))
     ((change, slot),) = cluster["n1"].replica.changes
@@ -100,7 +100,7 @@ def test_a_follower_changes_the_members_and_has_another_write_a_snapshot():
 
 
 def test_the_clients_of_each_node_are_listed_and_killed_by_its_own_ids():
-    cluster = Cluster()
+    cluster = FrontEnds()
     victim, client = cluster["n3"].client("10.0.0.3"), cluster["n2"].client()
     victim.ask("CLIENT SETNAME worker")
     lists = as_map(client.ask("RAFT ON * CLIENT LIST"))
@@ -112,7 +112,7 @@ def test_the_clients_of_each_node_are_listed_and_killed_by_its_own_ids():
 
 
 def test_on_its_own_node_a_client_kills_itself_only_if_it_says_so():
-    client = Cluster()["n2"].client()
+    client = FrontEnds()["n2"].client()
     assert client.ask("RAFT ON n2 CLIENT KILL USER default") == 0
     assert client.ask("RAFT ON n2 CLIENT KILL ID 1 SKIPME no") == 1
     assert (client.transport.closed, client.transport.aborted) == (True, False)
@@ -134,7 +134,7 @@ def test_another_node_hides_the_keys_that_the_user_may_not_read():
 
 
 def test_replies_have_the_protocol_of_the_client():
-    client = Cluster()["n2"].client()
+    client = FrontEnds()["n2"].client()
     client.ask("HELLO 3")
     assert client.ask("RAFT ON * RAFT STATUS")[b"n3"][b"raft_node_id"] == b"n3"
     assert client.ask("RAFT ON n3 ACL LOG") == []
@@ -184,7 +184,7 @@ def test_a_login_that_no_leader_has_confirmed_gets_nothing(line):
 
 
 def test_every_listed_command_is_local_and_runs_without_a_connection():
-    node = Cluster()["n3"]
+    node = FrontEnds()["n3"]
     for name in REMOTE_COMMANDS - {b"RAFT|SNAPSHOT"}:
         assert not reply_to(node, ANONYMOUS, *name.split(b"|")).startswith(b"-UNKNOWN")
         spec = TABLE.find(name.split(b"|"))
@@ -208,24 +208,24 @@ def test_every_listed_command_is_local_and_runs_without_a_connection():
     ids=range(9),
 )
 def test_errors(line, error):
-    assert Cluster()["n1"].client().ask(line).startswith(error)
+    assert FrontEnds()["n1"].client().ask(line).startswith(error)
 
 
 def test_a_rejected_command_leaves_no_password_in_the_slow_log():
-    client = Cluster()["n1"].client()
+    client = FrontEnds()["n1"].client()
     client.ask("CONFIG SET slowlog-log-slower-than 0")
     client.ask("RAFT ON n2 AUTH hunter2")
     assert "hunter2" not in repr(client.ask("SLOWLOG GET"))
 
 
 def test_without_a_leader_the_nodes_can_still_be_asked():
-    client = Cluster(leader=None)["n2"].client()
+    client = FrontEnds(leader=None)["n2"].client()
     assert client.ask("RAFT ON @leader RAFT TRANSFER") == "CLUSTERDOWN no leader elected"
     assert client.ask("RAFT ON n3 SLOWLOG LEN") == 0
 
 
 def test_a_leader_that_is_deposed_does_not_pass_the_command_on():
-    cluster = Cluster()
+    cluster = FrontEnds()
     client = cluster["n2"].client()
     client.send("RAFT ON @leader RAFT MEMBER REMOVE n2")
     cluster.lead("n3")
@@ -243,7 +243,7 @@ def test_a_leader_that_is_deposed_does_not_pass_the_command_on():
     ],
 )
 def test_a_silent_node_is_asked_once_and_its_late_reply_is_ignored(line, timeout_ms, code):
-    cluster = Cluster()
+    cluster = FrontEnds()
     node = cluster["n2"]
     timeout_ms = timeout_ms or node.config.timing.request_timeout_ms + TIMEOUT_MS
     client = held(cluster, f"RAFT ON n1 {line}")
@@ -258,7 +258,7 @@ def test_a_silent_node_is_asked_once_and_its_late_reply_is_ignored(line, timeout
 
 
 def test_a_broken_link_makes_a_change_unknown_and_the_next_one_not_applied():
-    cluster = Cluster()
+    cluster = FrontEnds()
     client = held(cluster, pipeline("RAFT ON n3 CLIENT KILL ID 1", "PING"))
     cluster["n2"].listener.peer_down("n3")
     assert replies(cluster, client) == [
@@ -272,7 +272,7 @@ def test_a_broken_link_makes_a_change_unknown_and_the_next_one_not_applied():
 
 
 def test_an_outcome_that_the_target_does_not_know_ends_the_connection():
-    cluster = Cluster()
+    cluster = FrontEnds()
     client = cluster["n2"].client()
     client.send("RAFT ON n1 RAFT MEMBER DEMOTE n3")
     cluster["n1"].replica.changes[0][1].fail(TIMEOUT)
@@ -281,7 +281,7 @@ def test_an_outcome_that_the_target_does_not_know_ends_the_connection():
 
 
 def test_no_frame_is_sent_before_all_members_are_upgraded(monkeypatch):
-    cluster = Cluster()
+    cluster = FrontEnds()
     store = cluster["n2"].replica.store
     monkeypatch.setattr(type(store), "cluster_version", cluster_version.VERSION_3)
     client = held(cluster, "RAFT ON * SLOWLOG LEN")
@@ -293,14 +293,14 @@ def test_no_frame_is_sent_before_all_members_are_upgraded(monkeypatch):
 
 def test_a_large_reply_is_refused_with_its_size(monkeypatch):
     monkeypatch.setattr(remote_calls, "REPLY_BYTES_MAX", 100)
-    cluster = Cluster()
+    cluster = FrontEnds()
     cluster["n3"].client()
     reply = cluster["n2"].client().ask("RAFT ON n3 CLIENT LIST")
     assert reply.startswith("ERR a reply from another node must have at most 100 bytes, got ")
 
 
 def test_a_busy_link_carries_the_outcome_of_a_change_and_nothing_large():
-    cluster = Cluster()
+    cluster = FrontEnds()
     node = cluster["n1"]
     node.network.frames.append(("n2", 0, bytes(Limits().peer_queue_bytes_max // 4)))
     busy = "NOTAPPLIED the link from n1 to n2 is busy"
@@ -312,7 +312,7 @@ def test_a_busy_link_carries_the_outcome_of_a_change_and_nothing_large():
 @pytest.mark.parametrize("module", [remote_calls, remote_execution])
 def test_commands_in_flight_are_bounded_although_their_clients_leave(monkeypatch, module):
     monkeypatch.setattr(module, "PENDING_MAX", 2)
-    cluster = Cluster()
+    cluster = FrontEnds()
     for _ in range(2):
         client = cluster["n2"].client()
         client.send("RAFT ON n1 RAFT TRANSFER")
@@ -335,13 +335,13 @@ def test_commands_in_flight_are_bounded_although_their_clients_leave(monkeypatch
     ],
 )
 def test_a_malformed_frame_is_logged(fields):
-    node = Cluster()["n1"]
+    node = FrontEnds()["n1"]
     node.listener.received("n2", PEER_COMMAND, msgspec.msgpack.encode(fields))
     assert [name for name, _ in node.observer.events] == ["peer_protocol_error"]
 
 
 def test_the_bytes_of_a_command_and_its_reply_never_change():
-    cluster = Cluster()
+    cluster = FrontEnds()
     cluster["n3"].network.is_holding = True
     held(cluster, "RAFT ON n3 SLOWLOG LEN")
     bodies = commands_sent(cluster["n2"])

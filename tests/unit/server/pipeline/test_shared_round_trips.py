@@ -12,7 +12,7 @@ from raftkv.seams import NOT_LEADER, OVERLOADED, TIMEOUT
 from tests.support.cases import rest_long
 from tests.support.cluster.wire import encode
 from tests.support.replica.fakes import TestSlot
-from tests.support.server.harness import Cluster, Node, pipeline
+from tests.support.server.harness import FrontEnds, Node, pipeline
 from tests.support.server.simulated import ServedCluster
 
 VIAS = ("leader", "follower")
@@ -88,7 +88,7 @@ def test_an_acknowledged_revocation_holds_for_the_next_pipeline(via):
 @pytest.mark.parametrize("name", ["n1", "n2"])
 @pytest.mark.parametrize("disconnects", [False, True])
 def test_a_message_waits_for_earlier_writes_but_later_writes_do_not(name, disconnects):
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     subscriber, client = subscriber_of(cluster[name]), cluster[name].client()
     client.send(pipeline("INCR n", "PUBLISH c 1", "INCR n", "PUBLISH c 2"))
     if disconnects:
@@ -102,7 +102,7 @@ def test_a_message_waits_for_earlier_writes_but_later_writes_do_not(name, discon
 @pytest.mark.parametrize("name", ["n1", "n2"])
 @pytest.mark.parametrize("failure", [TIMEOUT, OVERLOADED])
 def test_a_failed_write_is_not_announced(name, failure):
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     subscriber, client = subscriber_of(cluster[name]), cluster[name].client()
     client.send(pipeline("INCR n", "PUBLISH c 1", "PUBLISH c 2"))
     cluster["n1"].replica.fail_all(failure)
@@ -173,7 +173,7 @@ def depose(cluster):
 
 
 def test_transactions_and_messages_follow_a_new_leader():
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     subscriber, client = subscriber_of(cluster["n1"]), cluster["n1"].client()
     client.send(pipeline(*("MULTI", "INCR n", "EXEC", "PUBLISH c m") * 3))
     depose(cluster)
@@ -186,7 +186,7 @@ def test_transactions_and_messages_follow_a_new_leader():
     "later", [("SELECT 3", "MULTI"), ("MULTI", "UNKNOWN"), ("SELECT 3", "MULTI", "INCR n", "EXEC")]
 )
 def test_a_write_is_not_rerouted_past_a_change_of_its_connection(later):
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     client = cluster["n1"].client()
     client.send(pipeline("INCR n", *later))
     depose(cluster)
@@ -244,7 +244,7 @@ def test_a_leader_change_in_mid_pipeline_keeps_order_and_outcomes(via, fault, se
 
 
 def test_no_message_announces_a_write_that_a_deposed_leader_refused():
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     # Before version 5, the leader sends its refusal among the replies.
     cluster["n1"].shared.store._keyspace.cluster_version = VERSION_4
     client, leader = cluster["n2"].client(), cluster["n1"].replica
@@ -258,7 +258,7 @@ def test_no_message_announces_a_write_that_a_deposed_leader_refused():
 
 @pytest.mark.parametrize("between", [(), ("INCR m",)])
 def test_a_publish_is_not_rerouted_without_the_write_before_it(between):
-    cluster = Cluster(on_follower="proxy")
+    cluster = FrontEnds(on_follower="proxy")
     client = cluster["n1"].client()
     client.send(pipeline("INCR n", "SELECT 3", *between, "PUBLISH c n"))
     depose(cluster)

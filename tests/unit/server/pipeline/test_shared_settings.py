@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Opcode
 from raftkv.seams import TIMEOUT
-from tests.support.server.harness import Cluster, Node, pipeline
+from tests.support.server.harness import FrontEnds, Node, pipeline
 from tests.support.server.requests import audit_lines
 
 NAME = "notify-keyspace-events"
@@ -25,7 +25,7 @@ def values(cluster, name=NAME):
 
 
 def test_a_follower_that_redirects_sets_it_for_the_cluster():
-    cluster = Cluster()
+    cluster = FrontEnds()
     assert ask(cluster, cluster["n2"].client(), f"CONFIG SET timeout 9 {NAME} KEA") == b"OK"
     assert values(cluster) == [b"AKE"] * 3
     assert values(cluster, "timeout") == [b"0", b"9", b"0"]
@@ -34,7 +34,7 @@ def test_a_follower_that_redirects_sets_it_for_the_cluster():
 
 
 def test_it_needs_the_permission_for_config_set_and_no_other():
-    cluster = Cluster()
+    cluster = FrontEnds()
     client = cluster["n1"].client()
     client.ask("ACL SETUSER u on nopass +config|set")
     client.ask("ACL SETUSER default -@admin")
@@ -68,7 +68,7 @@ def test_nothing_runs_after_an_unknown_outcome(node, client):
 
 
 def test_before_cluster_version_4_it_holds_for_one_node():
-    cluster = Cluster()
+    cluster = FrontEnds()
     keyspace = cluster["n1"].shared.store._keyspace
     keyspace.cluster_version = 3
     assert cluster["n2"].client().ask(f"CONFIG SET {NAME} Ex") == b"OK"
@@ -100,7 +100,7 @@ def described(node, name):
 
 
 def test_maxmemory_is_raised_through_a_follower_while_the_store_is_full():
-    cluster = Cluster()
+    cluster = FrontEnds()
     leader, follower = cluster["n1"], cluster["n2"]
     writer = leader.client()
     assert writer.ask("SET a 1") == b"OK"
@@ -118,7 +118,7 @@ def test_maxmemory_is_raised_through_a_follower_while_the_store_is_full():
 
 
 def test_several_settings_of_the_cluster_are_one_command_in_the_log():
-    cluster = Cluster()
+    cluster = FrontEnds()
     line = f"CONFIG SET maxmemory 1k history-revisions 7 history-bytes-max 1mb {NAME} Ex"
     assert ask(cluster, cluster["n1"].client(), line) == b"OK"
     assert [

@@ -7,7 +7,7 @@ from raftkv.server.command_table import Kind
 from raftkv.types import MemberRole, NodeId, Term
 from tests.support.cases import first_short
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Cluster, Node
+from tests.support.server.harness import FrontEnds, Node
 from tests.support.sweep.cases import cases_of
 
 WITNESS = {"n3": MemberRole.WITNESS}
@@ -78,7 +78,7 @@ def test_sentinel_clients_may_subscribe_on_a_witness():
 
 
 def test_a_stale_read_on_a_witness_returns_the_leaders_data():
-    cluster = Cluster(roles=WITNESS, on_follower="proxy", level="stale")
+    cluster = FrontEnds(roles=WITNESS, on_follower="proxy", level="stale")
     cluster["n1"].client().ask("SET k v")
     client = cluster["n3"].client()
     client.send("GET k")
@@ -88,7 +88,7 @@ def test_a_stale_read_on_a_witness_returns_the_leaders_data():
 
 def test_a_witness_never_resends_a_write_whose_reply_was_lost():
     """A data node would look for the write in the entries that it applies; a witness sees none."""
-    cluster = Cluster(roles=WITNESS, on_follower="proxy")
+    cluster = FrontEnds(roles=WITNESS, on_follower="proxy")
     witness = cluster["n3"]
     client = witness.client()
     client.send("INCR k")
@@ -103,7 +103,7 @@ def test_a_witness_never_resends_a_write_whose_reply_was_lost():
 @pytest.mark.parametrize("asked", ["n1", "n2", "n3"])
 @pytest.mark.parametrize("leader", ["n1", None])
 def test_topology_replies_never_name_a_witness(asked, leader):
-    client = Cluster(roles=WITNESS, leader=leader)[asked].client()
+    client = FrontEnds(roles=WITNESS, leader=leader)[asked].client()
     for line in (
         "CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES", "SENTINEL MASTERS", "ROLE",
         "SENTINEL GET-MASTER-ADDR-BY-NAME raftkv", "SENTINEL REPLICAS raftkv", "INFO replication",
@@ -123,7 +123,7 @@ def test_a_witness_calls_itself_neither_master_nor_replica():
 
 
 def test_sentinel_events_never_name_a_witness():
-    cluster = Cluster(roles=WITNESS)
+    cluster = FrontEnds(roles=WITNESS)
     client = cluster["n1"].client()
     client.ask("PSUBSCRIBE *")
     cluster["n1"].listener.peer_down(NodeId("n3"))
@@ -138,7 +138,7 @@ def test_leadership_is_not_transferred_to_a_witness():
 
 
 def test_an_observer_proxies_whatever_its_config_says():
-    cluster = Cluster(roles={"n3": MemberRole.OBSERVER}, on_follower="redirect")
+    cluster = FrontEnds(roles={"n3": MemberRole.OBSERVER}, on_follower="redirect")
     client = cluster["n3"].client()
     assert client.ask("RESET") == b"RESET"
     client.send("SET k v")

@@ -13,7 +13,7 @@ from raftkv.seams import NOT_LEADER
 from raftkv.server.push.client_tracking import _KEY_BYTES, _READER_BYTES, Tracking
 from tests.support.cases import first_short
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Client, Cluster, Node, pipeline
+from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 
 
 def tracked(node: Node, options: str = "") -> Client:
@@ -173,7 +173,7 @@ class TestModes:
 
 class TestWhenChangesMayBeMissing:
     def test_everything_is_forgotten_without_a_leader(self) -> None:
-        cluster = Cluster(on_follower="proxy", level="stale")
+        cluster = FrontEnds(on_follower="proxy", level="stale")
         client = tracked(cluster["n2"])
         client.ask("GET a")
         cluster.lead(None)
@@ -300,7 +300,7 @@ class Keeper:
                 self.kept[keys[0]] = reply[0]
 
 
-def settle(cluster: Cluster) -> None:
+def settle(cluster: FrontEnds) -> None:
     """Let everything arrive that is on its way."""
     for _ in range(30):
         cluster.turn()
@@ -316,7 +316,7 @@ def settle(cluster: Cluster) -> None:
 def test_nothing_is_kept_that_has_changed(seed: int) -> None:
     dice = random.Random(seed)
     level = dice.choice(["linearizable", "linearizable", "stale"])
-    cluster = Cluster(on_follower="proxy", level=level, limits=Limits(history_revisions=1000))
+    cluster = FrontEnds(on_follower="proxy", level=level, limits=Limits(history_revisions=1000))
     keepers = [Keeper(cluster[name]) for name in ("n1", "n2", "n3")]
     if seed % 3 == 0:
         for node in cluster.nodes.values():
@@ -351,6 +351,6 @@ def test_nothing_is_kept_that_has_changed(seed: int) -> None:
             assert value == writer_reads(cluster, key), (seed, key)
 
 
-def writer_reads(cluster: Cluster, key: bytes) -> Any:
+def writer_reads(cluster: FrontEnds, key: bytes) -> Any:
     """What the store holds."""
     return cluster["n1"].client().ask(encode("GET", key))

@@ -12,7 +12,7 @@ from raftkv.seams import NOT_LEADER, TIMEOUT
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_PUBLISH
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Client, Cluster, Node, pipeline
+from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
@@ -25,11 +25,11 @@ def listening(node: Node, *lines: str) -> Client:
     return client
 
 
-def settle(cluster: Cluster | Node) -> None:
+def settle(cluster: FrontEnds | Node) -> None:
     """Let everything that waits for the next pass of the event loop happen."""
-    for node in cluster.nodes.values() if isinstance(cluster, Cluster) else [cluster]:
+    for node in cluster.nodes.values() if isinstance(cluster, FrontEnds) else [cluster]:
         node.service.peers.publications.flush()
-    for node in cluster.nodes.values() if isinstance(cluster, Cluster) else [cluster]:
+    for node in cluster.nodes.values() if isinstance(cluster, FrontEnds) else [cluster]:
         node.service.turn_ended()
 
 
@@ -340,7 +340,7 @@ class TestSlowSubscribers:
 
 class TestBetweenNodes:
     def test_every_node_hears_it_once_and_is_counted(self) -> None:
-        cluster = Cluster()
+        cluster = FrontEnds()
         listeners = {name: listening(cluster[name], "SUBSCRIBE a") for name in cluster.nodes}
         publisher = cluster["n2"].client()
         assert publisher.ask("PUBLISH a 1") == 3
@@ -352,7 +352,7 @@ class TestBetweenNodes:
         assert cluster["n2"].service.statistics.messages_published == 2
 
     def test_the_frame_byte_by_byte(self) -> None:
-        cluster = Cluster()
+        cluster = FrontEnds()
         cluster["n2"].network.is_holding = True
         publisher = cluster["n2"].client()
         publisher.send(pipeline("PUBLISH ab xyz", "SPUBLISH c d"))
@@ -383,7 +383,7 @@ class TestBetweenNodes:
         assert node.observer.events[-1][0] == "publication_malformed"
 
     def test_a_link_that_is_down_or_full_loses_messages_and_counts_them(self) -> None:
-        cluster = Cluster(limits=Limits(peer_queue_bytes_max=64 * 1024 * 1024))
+        cluster = FrontEnds(limits=Limits(peer_queue_bytes_max=64 * 1024 * 1024))
         node = cluster["n1"]
         node.listener.peer_down(N2)
         node.network.is_holding = True
@@ -397,7 +397,7 @@ class TestBetweenNodes:
 
 class TestSentinelEvents:
     def test_a_new_leader_is_published_by_every_node(self) -> None:
-        cluster = Cluster()
+        cluster = FrontEnds()
         clients = [
             listening(node, "PSUBSCRIBE +switch-master [-+]sdown +slave")
             for node in cluster.nodes.values()
@@ -493,7 +493,7 @@ class TestInsideMulti:
 
     @pytest.mark.parametrize("protocol", [2, 3])
     def test_through_a_proxy_and_among_others(self, protocol: int) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         listener = listening(cluster["n3"], "SUBSCRIBE a")
         client = cluster["n2"].client()
         client.ask(f"HELLO {protocol}")
@@ -510,7 +510,7 @@ class TestInsideMulti:
         assert heard(listener) == [[b"message", b"a", b"0"]]
 
     def test_a_change_of_leader_sends_it_once(self) -> None:
-        cluster = Cluster(on_follower="proxy")
+        cluster = FrontEnds(on_follower="proxy")
         listener, client = listening(cluster["n2"], "SUBSCRIBE a"), cluster["n2"].client()
         client.send(pipeline("MULTI", "SET k v", "PUBLISH a 0", "EXEC"))
         cluster["n1"].replica.fail_all(NOT_LEADER)

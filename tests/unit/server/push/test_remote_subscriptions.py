@@ -12,7 +12,7 @@ from raftkv.server.diagnostics.remote_clients import TIMEOUT_MS, RemoteClients
 from raftkv.types.peer_frames import PEER_CLIENTS, PEER_SUBSCRIPTIONS
 from tests.support.cluster.wire import encode
 from tests.support.repo import GOLDEN
-from tests.support.server.harness import Cluster
+from tests.support.server.harness import FrontEnds
 
 
 def client_of(node, *lines):
@@ -29,7 +29,7 @@ def listed(client, line="CLIENT LIST"):
 
 
 def test_counts_cover_all_nodes():
-    cluster = Cluster()
+    cluster = FrontEnds()
     for node in cluster.nodes.values():
         client_of(node, "SUBSCRIBE news", "PSUBSCRIBE n*")
     leaving = client_of(cluster["n3"], "SUBSCRIBE news", "SUBSCRIBE other", "SSUBSCRIBE news")
@@ -45,7 +45,7 @@ def test_counts_cover_all_nodes():
 
 
 def test_a_script_gets_the_count_of_all_nodes():
-    cluster = Cluster()
+    cluster = FrontEnds()
     cluster.lead("n3")
     for node in cluster.nodes.values():
         client_of(node, "SUBSCRIBE news", "PSUBSCRIBE n*")
@@ -54,7 +54,7 @@ def test_a_script_gets_the_count_of_all_nodes():
 
 
 def test_the_counts_that_a_cluster_client_adds_up_give_the_total():
-    cluster = Cluster()
+    cluster = FrontEnds()
     for node in cluster.nodes.values():
         client_of(node, "SUBSCRIBE news")
     clients = [client_of(node, "READONLY") for node in cluster.nodes.values()]
@@ -62,7 +62,7 @@ def test_the_counts_that_a_cluster_client_adds_up_give_the_total():
 
 
 def test_a_peer_counts_only_while_it_is_linked():
-    cluster = Cluster()
+    cluster = FrontEnds()
     client_of(cluster["n2"], "PSUBSCRIBE *")
     client = cluster["n1"].client()
     cluster["n1"].listener.peer_down("n2")
@@ -73,7 +73,7 @@ def test_a_peer_counts_only_while_it_is_linked():
 
 
 def test_nothing_is_sent_before_cluster_version_4():
-    cluster = Cluster()
+    cluster = FrontEnds()
     keyspace = cluster["n1"].shared.store._keyspace
     keyspace.cluster_version = 3
     cluster["n2"].network.is_holding = True
@@ -86,7 +86,7 @@ def test_nothing_is_sent_before_cluster_version_4():
 
 
 def test_changes_for_a_stalled_peer_are_bounded_and_then_replaced():
-    cluster = Cluster(limits=Limits(peer_queue_bytes_max=4))
+    cluster = FrontEnds(limits=Limits(peer_queue_bytes_max=4))
     node = cluster["n2"]
     client = client_of(node, "SUBSCRIBE old")
     node.network.is_holding = True
@@ -105,7 +105,7 @@ def test_changes_for_a_stalled_peer_are_bounded_and_then_replaced():
 
 
 def test_the_counts_of_a_peer_are_bounded():
-    node = Cluster(limits=Limits(uncommitted_bytes_max=1000))["n1"]
+    node = FrontEnds(limits=Limits(uncommitted_bytes_max=1000))["n1"]
     rows = [(0, b"%036d" % number, 1) for number in range(50)]
     node.listener.received("n2", PEER_SUBSCRIPTIONS, msgspec.msgpack.encode((False, rows)))
     assert len(node.client().ask("PUBSUB CHANNELS")) == 10
@@ -114,7 +114,7 @@ def test_the_counts_of_a_peer_are_bounded():
 @pytest.mark.parametrize("kind", [PEER_SUBSCRIPTIONS, PEER_CLIENTS])
 @pytest.mark.parametrize("body", [b"", b"\xc1", msgspec.msgpack.encode((False, [(3, b"c", 1)]))])
 def test_a_malformed_frame_is_logged(kind, body):
-    node = Cluster()["n1"]
+    node = FrontEnds()["n1"]
     node.listener.received("n2", kind, body)
     assert len(node.observer.events) == 1
 
@@ -135,7 +135,7 @@ def test_a_malformed_frame_is_logged(kind, body):
     ],
 )
 def test_a_frame_with_invalid_fields_changes_nothing(kind, fields):
-    cluster = Cluster()
+    cluster = FrontEnds()
     node = cluster["n1"]
     client_of(cluster["n2"], "SUBSCRIBE news")
     node.listener.received("n2", kind, msgspec.msgpack.encode(fields))
@@ -152,7 +152,7 @@ def sent_frames(node, peer):
 
 
 def test_the_bytes_of_subscriber_counts_never_change():
-    node = Cluster()["n1"]
+    node = FrontEnds()["n1"]
     node.network.is_holding = True
     client_of(node, "SUBSCRIBE news", "SSUBSCRIBE shard", "PSUBSCRIBE n*", "UNSUBSCRIBE news")
     node.wait(1)
@@ -160,7 +160,7 @@ def test_the_bytes_of_subscriber_counts_never_change():
 
 
 def test_the_bytes_of_a_question_for_clients_and_its_answer_never_change():
-    node = Cluster()["n1"]
+    node = FrontEnds()["n1"]
     node.network.is_holding, node.clock.now = True, 6
     clients = RemoteClients(node.service.context, node.network, lambda: [(3, True, b"id=3\n")])
     clients.ask(list)
@@ -169,7 +169,7 @@ def test_the_bytes_of_a_question_for_clients_and_its_answer_never_change():
 
 
 def test_client_list_adds_the_named_clients_of_other_nodes():
-    cluster = Cluster()
+    cluster = FrontEnds()
     client_of(cluster["n2"], "CLIENT SETNAME worker")
     client_of(cluster["n2"], "PING")
     client_of(cluster["n3"], "CLIENT SETNAME listener", "SUBSCRIBE news")
@@ -184,7 +184,7 @@ def test_client_list_adds_the_named_clients_of_other_nodes():
 
 
 def test_client_list_leaves_out_a_peer_that_is_silent_or_goes_down():
-    cluster = Cluster()
+    cluster = FrontEnds()
     node = cluster["n1"]
     client_of(cluster["n2"], "CLIENT SETNAME worker")
     cluster["n3"].network.is_holding = True
@@ -203,7 +203,7 @@ def test_client_list_leaves_out_a_peer_that_is_silent_or_goes_down():
 
 @pytest.mark.parametrize("crowded", ["n1", "n2"])
 def test_others_are_served_during_a_long_client_list(crowded):
-    cluster = Cluster()
+    cluster = FrontEnds()
     first, second = cluster["n1"].client(), cluster["n1"].client()
     crowd = [client_of(cluster[crowded], "CLIENT SETNAME w") for _ in range(SLICE_CLIENTS + 9)]
     first.send("CLIENT LIST")
@@ -220,7 +220,7 @@ def test_others_are_served_during_a_long_client_list(crowded):
 
 
 def test_a_long_client_list_is_abandoned_with_its_connection():
-    node = Cluster()["n1"]
+    node = FrontEnds()["n1"]
     gone, other = node.client(), node.client()
     gone.send("CLIENT LIST ID" + " 1" * 20 * SLICE_CLIENTS)
     other.send("CLIENT LIST")
