@@ -1,8 +1,8 @@
 """One run of `raftkv lab`: start a cluster, inject faults under load, check the result.
 
 Sequences the scenarios and measures each one, from the fault until the cluster has recovered: the
-longest write outage and the outcomes that clients saw. `cli.commands.lab_view` prints the output,
-and `lab.scenarios` defines the faults.
+longest write outage and the outcomes that clients saw. `cli.commands.local.lab_view` prints the
+output, and `lab.scenarios` defines the faults.
 
 A run fails if a check fails, a node exits unexpectedly, no new leader is elected after the leader
 is lost, or the cluster does not recover within a minute.

@@ -13,7 +13,7 @@ from typing import NamedTuple, NoReturn
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.commands.node import refuse
+from raftkv.cli.commands.nodes.node import refuse
 from raftkv.cli.install import clients, machine
 from raftkv.cli.install.machine import Step
 from raftkv.cli.install.node import NodeInstaller

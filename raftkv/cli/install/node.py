@@ -18,9 +18,9 @@ from pathlib import Path
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.commands.member import finish_joining
-from raftkv.cli.commands.member_machine import check_replaceable
-from raftkv.cli.commands.pin import pin_from_data
+from raftkv.cli.commands.cluster.member import finish_joining
+from raftkv.cli.commands.cluster.member_machine import check_replaceable
+from raftkv.cli.commands.nodes.pin import pin_from_data
 from raftkv.cli.diagnosis.probe import ANSWER_S_MAX, reach
 from raftkv.cli.diagnosis.survey import survey
 from raftkv.cli.install import machine

@@ -8,7 +8,7 @@ import ssl
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 
-from raftkv.cli.commands.member_machine import cluster_id_of
+from raftkv.cli.commands.cluster.member_machine import cluster_id_of
 from raftkv.cli.diagnosis.advice import advice
 from raftkv.cli.diagnosis.causes import Cause
 from raftkv.cli.diagnosis.probe import ANSWER_S_MAX

@@ -10,7 +10,7 @@ from itertools import chain
 import pytest
 import redis
 
-from raftkv.cli import cache_preview
+from raftkv.cli.commands.cluster import cache_preview
 from tests.support.chaos.retries import ask_leader, fill
 from tests.support.cli.runner import run_command
 from tests.support.cluster.fixtures import shared_cluster

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftkv import Client
-from raftkv.cli.commands import export as command
+from raftkv.cli.commands.migrate import export as command
 from raftkv.migrate import whole_values
 from raftkv.migrate.jsonl import read_command
 from tests.support.cli.rdb import LIBRARY

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import Client
-from raftkv.cli.commands.restore_in_place_report import Report
+from raftkv.cli.commands.restore.in_place_report import Report
 from raftkv.errors import IndefiniteError
 from raftkv.migrate import redis_importer, staging
 from raftkv.migrate.staging import execute

@@ -34,7 +34,7 @@ _POLL_S = 0.005
 _DIE_WITH_PARENT = 1
 # Everything that a node imports before it serves, including the live page.
 _IMPORTED = (
-    "raftkv.cli.main", "raftkv.cli.commands.node", "raftkv.node.node", "raftkv.admin.server",
+    "raftkv.cli.main", "raftkv.cli.commands.nodes.node", "raftkv.node.node", "raftkv.admin.server",
     "raftkv.admin.live", "raftkv.observe.prometheus_metrics", "uvloop",
 )  # fmt: skip
 

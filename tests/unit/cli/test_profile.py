@@ -10,8 +10,8 @@ import click
 import pytest
 
 from raftkv.cli import profile
-from raftkv.cli.commands import up_down
-from raftkv.cli.commands.local_cluster import ClusterDirectory, LocalNode
+from raftkv.cli.commands.local import up_down
+from raftkv.cli.commands.local.local_cluster import ClusterDirectory, LocalNode
 from raftkv.cli.options import NODES_DEFAULT, Access, Target, target_options
 from raftkv.deploy.processes import ProcessRecord, identity_of, save_record
 from raftkv.errors import ConfigError

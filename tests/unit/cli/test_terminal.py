@@ -11,7 +11,8 @@ import pytest
 from rich.console import Console
 
 from raftkv.cli import terminal
-from raftkv.cli.commands import export, watch
+from raftkv.cli.commands.data import watch
+from raftkv.cli.commands.migrate import export
 from raftkv.cli.replies import render, uncoloured
 from raftkv.client.watching import Change, WatchEvent
 from raftkv.errors import CommandError

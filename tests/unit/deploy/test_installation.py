@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.commands.member_machine import write_directory
+from raftkv.cli.commands.cluster.member_machine import write_directory
 from raftkv.cli.profile import read_profile
 from raftkv.config.loader import load_config
 from raftkv.deploy.ca import read_node_certificate

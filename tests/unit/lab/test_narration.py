@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftkv.cli.commands.lab_view import JsonView
+from raftkv.cli.commands.local.lab_view import JsonView
 from raftkv.lab.checker import Check
 from raftkv.lab.narration import Narration
 from raftkv.lab.run import ScenarioResult

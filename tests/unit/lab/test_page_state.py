@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.cli.commands.lab_view import JsonView
+from raftkv.cli.commands.local.lab_view import JsonView
 from raftkv.lab.load import LabLoad
 from raftkv.lab.manual_faults import CLOCK_AHEAD_MS, ManualFaults
 from raftkv.lab.narration import Narration

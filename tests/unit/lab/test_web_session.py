@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.cli.commands.lab_view import JsonView
+from raftkv.cli.commands.local.lab_view import JsonView
 from raftkv.lab.checker import Check
 from raftkv.lab.manual_faults import RefusedError
 from raftkv.lab.narration import Narration

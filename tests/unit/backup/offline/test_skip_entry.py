@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.backup.offline import skip_entry
 from raftkv.backup.offline.skip_entry import commands_of
-from raftkv.cli.commands.wal import describe
+from raftkv.cli.commands.repair.wal import describe
 from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION
 from raftkv.errors import RaftKvError
 from raftkv.kv.apply.batch_codec import encode_batch

@@ -1,0 +1,1 @@
+"""`raftkv backup`: take, follow, verify and inspect backups."""

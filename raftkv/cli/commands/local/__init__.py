@@ -1,0 +1,1 @@
+"""Commands that run a cluster on this machine: `up`, `down` and `lab`."""

@@ -1,0 +1,1 @@
+"""`raftkv export` and `raftkv import`."""

@@ -1,0 +1,1 @@
+"""Commands that start a node, or prepare its config, certificates and keys."""

@@ -1,0 +1,1 @@
+"""Commands that repair the data directories of stopped nodes."""

@@ -1,0 +1,1 @@
+"""`raftkv restore`: into a new cluster, in place, or some keys."""
