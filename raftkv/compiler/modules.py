@@ -84,7 +84,7 @@ NEVER_COMPILED: Final = {
 # Classes whose instances are also made without `__init__`, as `copy.copy` does.
 COPIED: Final = _names("""
     kv: algorithms.persistent_list.Branch
-    server: clients.runs.Run clients.session.ClientSession command_table.CommandSpec
+    server: clients.runs.Run clients.session.ConnectionSession command_table.CommandSpec
 """)
 
 # Classes with interpreted subclasses.

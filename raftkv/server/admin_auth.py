@@ -22,7 +22,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AUTH, AclRefusal
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.logins import UNKNOWN_PASSWORD, WRONG_PASSWORD, LoginAttempt
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.service import Service
 
 # The command that reveals the same information on the client port.
@@ -43,7 +43,7 @@ class AdminLogin:
     __slots__ = ("_accounts", "_record", "_session", "used_ms")
 
     def __init__(
-        self, accounts: Accounts, session: ClientSession, record: bytes | None = None
+        self, accounts: Accounts, session: ConnectionSession, record: bytes | None = None
     ) -> None:
         """Create a login; `record` is the hash of the password used, or None if none was needed."""
         self._accounts = accounts
@@ -89,7 +89,7 @@ class AdminLogins:
 
     def without_login(self) -> AdminLogin:
         """Return the `AdminLogin` for a request without credentials."""
-        return AdminLogin(self._service.accounts, ClientSession(self._service.config))
+        return AdminLogin(self._service.accounts, ConnectionSession(self._service.config))
 
     async def log_in(
         self, name: str, password: str, *, client: str, path: str, is_abandoned: Callable[[], bool]
@@ -143,7 +143,7 @@ class AdminLogins:
         if isinstance(outcome, CommandError):
             # A copy: the traceback of `outcome` would refer to this frame, a cycle (ADR 22).
             raise CommandError(outcome.message)
-        session = ClientSession(service.config)
+        session = ConnectionSession(service.config)
         service.accounts.log_in(session, user, outcome)
         access = AdminLogin(
             service.accounts, session, service.client_services.logins.record_of(user, password)

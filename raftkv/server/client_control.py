@@ -33,7 +33,7 @@ from raftkv.server.clients.client_pause import ClientPause, PausableClient
 from raftkv.server.clients.registry import ClientRegistry, OpenClient
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.runs import DeferredResult, Run
-from raftkv.server.clients.session import ClientSession, UnconfirmedLogin
+from raftkv.server.clients.session import ConnectionSession, UnconfirmedLogin
 from raftkv.server.diagnostics.activity import Activity
 from raftkv.server.diagnostics.client_info import ListedConnection, describe
 from raftkv.server.diagnostics.listings import Listings
@@ -73,7 +73,7 @@ class ManagedConnection(OpenClient, ListedConnection, Limited, PausableClient, P
 
     def close_if_redirected(self) -> None: ...
 
-    def serve_gateway(self, client_address: str, gateway: ClientSession) -> None: ...
+    def serve_gateway(self, client_address: str, gateway: ConnectionSession) -> None: ...
 
     def recheck_gateway(self) -> None: ...
 

@@ -28,7 +28,7 @@ from raftkv.server.net.tls_connection import TlsConnection
 from raftkv.server.net.urgent_requests import UrgentRequests, UrgentSender
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.service import Service
-from raftkv.server.statistics import Statistics
+from raftkv.server.statistics import ServerStatistics
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
 from raftkv.transport.tls_recheck import CertificateRecheck
@@ -113,7 +113,7 @@ class ClientListener:
         )
 
     @property
-    def statistics(self) -> Statistics:
+    def statistics(self) -> ServerStatistics:
         return self.service.statistics
 
     def counters(self) -> dict[str, int]:

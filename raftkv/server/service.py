@@ -33,7 +33,7 @@ from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.redirect_close import RedirectedClients
 from raftkv.server.clients.registry import ClientRegistry
 from raftkv.server.clients.reply_sink import ReplySink
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.cluster.bgsave import SaveTracker
 from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.server.command_table import CommandTable
@@ -62,7 +62,7 @@ from raftkv.server.resume.lead_polls import LeadPolls
 from raftkv.server.resume.liveness import GatewayLiveness
 from raftkv.server.resume.push_state import PositionTimer
 from raftkv.server.resume.session_requests import GatewaySessions
-from raftkv.server.statistics import Statistics
+from raftkv.server.statistics import ServerStatistics
 
 C = TypeVar("C", bound=ManagedConnection)
 
@@ -100,7 +100,7 @@ class Service(Generic[C]):
         self.config = config
         self.slow_requests = SlowlogSampler(clock)
         self.log_level = LogLevel(config.log.level)
-        self.statistics = Statistics()
+        self.statistics = ServerStatistics()
         self.info = NodeInfo(
             run_id=run_id,
             started_ms=clock.now_ms(),
@@ -218,7 +218,7 @@ class Service(Generic[C]):
         return CommandContext(handle, self._node_context)
 
     def open_pipeline(
-        self, client: ReplySink, session: ClientSession, transaction: MultiState | None = None
+        self, client: ReplySink, session: ConnectionSession, transaction: MultiState | None = None
     ) -> RequestPipeline:
         """Create the request pipeline for a local client or for one forwarded by another node."""
         return RequestPipeline(

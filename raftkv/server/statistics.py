@@ -83,7 +83,7 @@ CLIENT_METRICS: Final = {
 
 
 @dataclass(slots=True)
-class Statistics:
+class ServerStatistics:
     """Counters since startup or the last reset. `MEANINGS` describes each field."""
 
     connections_accepted: int = 0
@@ -123,7 +123,7 @@ class Rates:
         self.commands = self.bytes_received = self.bytes_sent = 0
         self._before = (0, 0, 0, 0)
 
-    def note(self, now_ms: int, commands: int, statistics: Statistics) -> None:
+    def note(self, now_ms: int, commands: int, statistics: ServerStatistics) -> None:
         """Sample the counters; called about once per second."""
         now = (now_ms, commands, statistics.bytes_received, statistics.bytes_sent)
         before, self._before = self._before, now

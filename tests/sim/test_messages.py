@@ -5,7 +5,7 @@ import pytest
 from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.state.recent_messages import RecentMessages
 from raftkv.server.pipeline.pubsub_waits import PubSubWaits
-from raftkv.server.pipeline.router import Route
+from raftkv.server.pipeline.router import RequestRoute
 from raftkv.server.push.event_delivery import EventDelivery
 from tests.support.cases import long, slow
 from tests.support.sim.disasters.run import outcome_of
@@ -29,5 +29,5 @@ def test_subscribers_get_each_message_once_or_are_closed(seed):
     ],
 )
 def test_a_method_that_does_nothing_is_found(monkeypatch, owner, method):
-    monkeypatch.setattr(owner, method, lambda *_: Route.HERE)
+    monkeypatch.setattr(owner, method, lambda *_: RequestRoute.HERE)
     assert any("no_message_is" in outcome_of(seed, family="messages").failure for seed in range(60))

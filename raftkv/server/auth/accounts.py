@@ -26,7 +26,7 @@ from raftkv.kv.acl.checker_cache import CheckerCache
 from raftkv.kv.acl.users import DEFAULT, User, Users
 from raftkv.server.auth.initial_password import InitialPassword
 from raftkv.server.auth.provisional import ProvisionalChecker
-from raftkv.server.clients.session import ClientSession, UnconfirmedLogin
+from raftkv.server.clients.session import ConnectionSession, UnconfirmedLogin
 from raftkv.server.ports import Replica
 
 UNAUTHENTICATED: Final = UnauthenticatedChecker()
@@ -100,7 +100,7 @@ class Accounts:
 
     def log_in(
         self,
-        session: ClientSession,
+        session: ConnectionSession,
         name: bytes,
         number: int,
         unconfirmed: UnconfirmedLogin | None = None,
@@ -111,7 +111,7 @@ class Accounts:
         self.has_provisional |= unconfirmed is not None
         self.admit(session)
 
-    def admit(self, session: ClientSession) -> bool:
+    def admit(self, session: ConnectionSession) -> bool:
         """Update a session's permissions; return False if its user was deleted."""
         number = session.user_number
         if number == OPERATOR:
@@ -126,7 +126,7 @@ class Accounts:
         session.acl_checker = None if acl_checker is None or acl_checker.is_free else acl_checker
         return is_there or not session.is_logged_in
 
-    def _is_provisional(self, session: ClientSession) -> bool:
+    def _is_provisional(self, session: ConnectionSession) -> bool:
         if self._is_new:
             return True
         if session.is_logged_in or self.are_committed:

@@ -13,7 +13,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AUTH, CHANNEL, COMMAND, KEY, LEASE, SESSION, AclRefusal
 from raftkv.seams import Clock
-from raftkv.server.statistics import Statistics
+from raftkv.server.statistics import ServerStatistics
 
 _ENTRIES_MAX: Final = 128
 _MERGE_WINDOW_MS: Final = 60_000
@@ -73,7 +73,7 @@ class AclLogEntry:
 class AclLog:
     """The most recent denials, newest first."""
 
-    def __init__(self, clock: Clock, statistics: Statistics) -> None:
+    def __init__(self, clock: Clock, statistics: ServerStatistics) -> None:
         self._clock = clock
         self._statistics = statistics
         self._next_number = 0

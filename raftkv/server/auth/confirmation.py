@@ -15,13 +15,13 @@ from typing import Generic, Protocol, TypeVar
 from raftkv.errors import CommandError
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.logins import WRONG_PASSWORD, LoginAttempt, Logins
-from raftkv.server.clients.session import ClientSession, UnconfirmedLogin
+from raftkv.server.clients.session import ConnectionSession, UnconfirmedLogin
 
 
 class ConfirmedClient(Protocol):
     """What the confirmation needs from a client connection."""
 
-    session: ClientSession
+    session: ConnectionSession
 
     @property
     def client_address(self) -> str: ...

@@ -24,7 +24,7 @@ from raftkv.seams import Clock, Observer
 from raftkv.server.auth.accounts import UNAUTHENTICATED
 from raftkv.server.auth.rate_limiter import RATES, LeakyBucket, Limited, Quota
 from raftkv.server.command_table import CommandTable, Kind, RefusedRequest
-from raftkv.server.statistics import Statistics
+from raftkv.server.statistics import ServerStatistics
 
 # Maximum throttling delay; beyond it, a client's requests are rejected.
 PATIENCE_MS: Final = 1000
@@ -77,7 +77,7 @@ class Quotas:
         *,
         table: CommandTable,
         clock: Clock,
-        statistics: Statistics,
+        statistics: ServerStatistics,
         observer: Observer,
     ) -> None:
         self.of_all = caps_of(limits)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Final, Protocol
 
 from raftkv.config.limits import QuotaLimits
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 
 # The burst allowed after an idle period, as time at the full rate.
 BURST_MS: Final = 1000
@@ -117,7 +117,7 @@ class Limited(Protocol):
         quotas: The quotas that the connection counts against.
     """
 
-    session: ClientSession
+    session: ConnectionSession
     client_address: str
     quotas: tuple[Quota, ...]
 

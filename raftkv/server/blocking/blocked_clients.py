@@ -36,7 +36,7 @@ _FINAL_REASONS: Final = frozenset((NOT_LEADER.reason, SHUTTING_DOWN.reason))
 
 
 class BlockedRun(Run):
-    """One pending blocking pop; implements `wait_queues.Waiter`.
+    """One pending blocking pop; implements `wait_queues.KeyWaiter`.
 
     Attributes:
         ends_with: If set, the result to reply with instead of waiting any longer.

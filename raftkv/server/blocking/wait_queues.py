@@ -14,7 +14,7 @@ from typing import Generic, Protocol, TypeVar
 from sortedcontainers import SortedList
 
 
-class Waiter(Protocol):
+class KeyWaiter(Protocol):
     """One client's wait for any of several keys.
 
     Attributes:
@@ -39,7 +39,7 @@ class Waiter(Protocol):
         ...
 
 
-W = TypeVar("W", bound=Waiter)
+W = TypeVar("W", bound=KeyWaiter)
 
 
 class WaitList(Generic[W]):

@@ -13,7 +13,7 @@ from typing import Protocol
 
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.reply_sink import ReplySink
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 
 
 class Flushable(Protocol):
@@ -26,7 +26,7 @@ class Flushable(Protocol):
     """
 
     client: ReplySink
-    session: ClientSession
+    session: ConnectionSession
     replies: ReplyQueue
 
     def flush(self) -> None:

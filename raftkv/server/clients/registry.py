@@ -17,7 +17,7 @@ from raftkv.seams import Observer
 from raftkv.server.clients.client_eviction import BufferedClient, ClientMemory
 from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.clients.throttle import Throttle, ThrottledClient
-from raftkv.server.statistics import Statistics
+from raftkv.server.statistics import ServerStatistics
 from raftkv.transport.keepalive import KEEPALIVE_SECONDS
 from raftkv.transport.output_stall import OutputStall
 
@@ -87,7 +87,7 @@ class ClientRegistry(Generic[C]):
         *,
         seconds: int,
         flush_queue: FlushQueue,
-        statistics: Statistics,
+        statistics: ServerStatistics,
         observer: Observer,
     ) -> None:
         self.by_number: dict[int, C] = {}

@@ -16,7 +16,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.catalog.databases import client_name
 from raftkv.resp.encoder import SLICE_ELEMENTS, encode_slices
 from raftkv.seams import READ_TIMEOUT, TIMEOUT, Clock, Completion, Failure
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 
 
 class RunOwner(Protocol):
@@ -29,7 +29,7 @@ class RunOwner(Protocol):
         quitting: The client has disconnected or accepts no more replies.
     """
 
-    session: ClientSession
+    session: ConnectionSession
     clock: Clock
     waiting_since_ms: int
     quitting: bool

@@ -28,7 +28,7 @@ class UnconfirmedLogin:
     is_being_checked: bool = False
 
 
-class ClientSession:
+class ConnectionSession:
     """The settings of one client connection.
 
     Attributes:
@@ -159,12 +159,12 @@ class ClientSession:
         return self.is_subscribed and self.protocol == 2
 
 
-def relayed_session(config: Config) -> ClientSession:
+def relayed_session(config: Config) -> ConnectionSession:
     """Return a session for requests forwarded by another node.
 
     The client's own node has already handled its read level.
     """
-    session = ClientSession(config)
+    session = ConnectionSession(config)
     session.is_relayed = True
     session.choose_reads("linearizable")
     return session

@@ -10,7 +10,7 @@ from typing import cast
 
 from raftkv.errors import CommandError
 from raftkv.server.clients.runs import DeferredResult, Run
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.command_table import printable
 from raftkv.server.commands.context import CommandContext
 from raftkv.server.commands.raft_member import NO_LEADER
@@ -219,7 +219,7 @@ def handle_reads(context: CommandContext, arguments: list[bytes]) -> object:
     return "OK"
 
 
-def _read_level(session: ClientSession) -> bytes:
+def _read_level(session: ConnectionSession) -> bytes:
     if session.bound_ms is not None:
         return b"bounded %d" % session.bound_ms
     if session.stale_reads:

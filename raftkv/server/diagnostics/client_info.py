@@ -6,7 +6,7 @@ import re
 from typing import Final, NamedTuple, Protocol
 
 from raftkv.server.clients.multi import MultiState
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.clients.usage import ClientUsage
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
@@ -37,7 +37,7 @@ class Buffers(NamedTuple):
 class ListedConnection(Protocol):
     """The part of a connection that CLIENT LIST shows."""
 
-    session: ClientSession
+    session: ConnectionSession
     transaction: MultiState
     pipeline: RequestPipeline
     mailbox: Mailbox

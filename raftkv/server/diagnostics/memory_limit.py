@@ -25,7 +25,7 @@ _CGROUP: Final = "the cgroup's memory limit"
 _CGROUP_HIGH: Final = "the cgroup's memory.high"
 
 
-class MemoryLimit(NamedTuple):
+class ProcessLimit(NamedTuple):
     """One limit.
 
     Attributes:
@@ -49,22 +49,22 @@ class MemoryLimits:
         self._meminfo = proc.parent / "meminfo"
         self._shares: dict[str, int] = {}
 
-    def _all(self) -> Iterator[MemoryLimit]:
+    def _all(self) -> Iterator[ProcessLimit]:
         resident = resident_bytes()
-        yield MemoryLimit(_MACHINE, SYSTEM_BYTES, resident)
+        yield ProcessLimit(_MACHINE, SYSTEM_BYTES, resident)
         for file in self._files:
             if limit := _read_limit(file):
-                yield MemoryLimit(_name_of(file), limit, resident)
+                yield ProcessLimit(_name_of(file), limit, resident)
         if self._hidden_bytes:
-            yield MemoryLimit(_CGROUP, self._hidden_bytes, resident)
+            yield ProcessLimit(_CGROUP, self._hidden_bytes, resident)
         yield from _ulimits()
 
-    def usable(self, reread: bool) -> list[MemoryLimit]:
+    def usable(self, reread: bool) -> list[ProcessLimit]:
         """Return the limits, less what other processes use; files are read only if `reread`."""
         resident = resident_bytes()
         if reread or not self._shares:
             self._shares = self._read_shares(resident)
-        return [*(MemoryLimit(*share, resident) for share in self._shares.items()), *_ulimits()]
+        return [*(ProcessLimit(*share, resident) for share in self._shares.items()), *_ulimits()]
 
     def _read_shares(self, resident: int) -> dict[str, int]:
         """Return how large this process can become on its machine and in its cgroups."""
@@ -103,17 +103,17 @@ class MemoryLimits:
             virtual.get("ulimit -v", sys.maxsize),
         )
 
-    def nearest(self) -> MemoryLimit:
+    def nearest(self) -> ProcessLimit:
         """Return the limit of which the process uses the largest share."""
         return max(self._all(), key=lambda limit: limit.used_bytes / limit.limit_bytes)
 
 
-def _ulimits() -> Iterator[MemoryLimit]:
+def _ulimits() -> Iterator[ProcessLimit]:
     kinds = ("ulimit -v", resource.RLIMIT_AS), ("ulimit -d", resource.RLIMIT_DATA)
     for position, (name, kind) in enumerate(kinds):
         soft, _ = resource.getrlimit(kind)
         if soft != resource.RLIM_INFINITY and soft > 0:
-            yield MemoryLimit(name, soft, mapped_bytes()[position])
+            yield ProcessLimit(name, soft, mapped_bytes()[position])
 
 
 def _name_of(file: Path) -> str:

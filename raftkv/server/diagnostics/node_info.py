@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from raftkv.server.ports import WriteTimes
-from raftkv.server.statistics import Rates, Statistics
+from raftkv.server.statistics import Rates, ServerStatistics
 from raftkv.types import Status
 
 
@@ -45,7 +45,7 @@ class NodeInfo:
 
     run_id: str
     started_ms: int
-    statistics: Statistics
+    statistics: ServerStatistics
     write_times: WriteTimes | None
     client_gauges: Callable[[], ClientGauges]
     port: int = 0

@@ -17,7 +17,7 @@ from raftkv.kv.catalog.key_specs import key_positions, name_of
 from raftkv.kv.guard import GUARD
 from raftkv.server.clients.redaction import cut, inside
 from raftkv.server.clients.runs import Run
-from raftkv.server.pipeline.relay import RelayedClient
+from raftkv.server.pipeline.relay import ForwardedClient
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 
 # Limits: the commands of a transaction that are looked at, and the names that are shown.
@@ -89,7 +89,7 @@ def sender_of(asker: Any) -> Sender:
     if not isinstance(asker, RequestPipeline):
         return Sender(user, asker.address, name)
     client = asker.client
-    if isinstance(client, RelayedClient):
+    if isinstance(client, ForwardedClient):
         return Sender(user, via=client.origin, forward=client.forward_number)
     return Sender(user, client.origin, name)
 

@@ -29,7 +29,7 @@ from raftkv.server.auth.rate_limiter import Quota
 from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.request_hooks import HookOrder, Hooks, RequestHook, with_hook
 from raftkv.server.clients.select_db import SEAM_BYTES, SelectedDatabase, may_hold_prefix
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.clients.throttle import SINGLE_REQUESTS_MAX, THROTTLED_BYTES_MIN
 from raftkv.server.clients.usage import ClientUsage
 from raftkv.server.diagnostics.client_info import Buffers
@@ -124,7 +124,7 @@ class ClientConnection(asyncio.Protocol):
         self.service = service
         config = service.config
         limits = config.limits
-        self.session = ClientSession(config)
+        self.session = ConnectionSession(config)
         self.transaction = MultiState(limits, service.memory_budget)
         self.pipeline = service.open_pipeline(self, self.session, self.transaction)
         self.mailbox = Mailbox(service.push.senders, self.pipeline)
@@ -645,7 +645,7 @@ class ClientConnection(asyncio.Protocol):
 
     # ------------------------------------------------------------ behind a gateway
 
-    def serve_gateway(self, client_address: str, gateway: ClientSession) -> None:
+    def serve_gateway(self, client_address: str, gateway: ConnectionSession) -> None:
         """Read the frames of a resuming gateway from now on, and stand for its client."""
         self.client_address = client_address
         self.restore_database(0)

@@ -22,7 +22,7 @@ from raftkv.seams import NOT_LEADER, Failure
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.auth.provisional import UNCONFIRMED
 from raftkv.server.clients.runs import Run
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 
@@ -66,7 +66,7 @@ class AclCheck:
     def __init__(self, context: PipelineContext) -> None:
         self._context = context
 
-    def check(self, session: ClientSession, arguments: list[bytes]) -> None:
+    def check(self, session: ConnectionSession, arguments: list[bytes]) -> None:
         """Check a request against the permissions of the session's user.
 
         Raises:

@@ -18,7 +18,7 @@ from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.server.command_table import CommandTable
 from raftkv.server.pipeline.leader_wait import LeaderWait
 from raftkv.server.ports import Replica
-from raftkv.server.statistics import Statistics
+from raftkv.server.statistics import ServerStatistics
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,7 +45,7 @@ class PipelineContext:
     clock: Clock
     observer: Observer
     table: CommandTable
-    statistics: Statistics
+    statistics: ServerStatistics
     leader_tracker: LeaderTracker
     flush_queue: FlushQueue
     client_memory: ClientMemory

@@ -52,7 +52,7 @@ from raftkv.server.pipeline.forwarding import Forwarder
 from raftkv.server.pipeline.multi_exec import MultiExec
 from raftkv.server.pipeline.pubsub_waits import PubSubWaits
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
-from raftkv.server.pipeline.router import Route, reads_locally, route
+from raftkv.server.pipeline.router import RequestRoute, reads_locally, route
 from raftkv.types import Member, NodeId
 
 _LOCAL: Final = int(Kind.LOCAL)
@@ -156,21 +156,21 @@ class RequestDispatcher:
             self._reply_moved,
         )
         self._route_handlers: dict[int, Callable[[RequestPipeline, Single], int]] = {
-            Route.HERE: self._execute_local,
-            Route.PROPOSE: self._propose,
-            Route.READ: self._read,
-            Route.READ_LOCAL: self._read_local,
-            Route.READ_BY_INDEX: self._read_by_index,
-            Route.FORWARD: self._forward,
-            Route.REDIRECT: self._redirect,
-            Route.WAIT: self._wait,
-            Route.DEFER: self._defer,
-            Route.AWAIT_LEADER: self._await_leader,
-            Route.REFUSE_GROWTH: self._refuse_growth,
-            Route.REFUSE_LEADERLESS: _refuse_with(NO_LEADER_REPLY),
-            Route.REFUSE_DRAINING: _refuse_with(SHUTTING_DOWN_REPLY),
-            Route.REFUSE_RELAYED: _refuse_with(NOT_LEADER_REPLY),
-            Route.REFUSE_LOCAL: self._refuse_local,
+            RequestRoute.HERE: self._execute_local,
+            RequestRoute.PROPOSE: self._propose,
+            RequestRoute.READ: self._read,
+            RequestRoute.READ_LOCAL: self._read_local,
+            RequestRoute.READ_BY_INDEX: self._read_by_index,
+            RequestRoute.FORWARD: self._forward,
+            RequestRoute.REDIRECT: self._redirect,
+            RequestRoute.WAIT: self._wait,
+            RequestRoute.DEFER: self._defer,
+            RequestRoute.AWAIT_LEADER: self._await_leader,
+            RequestRoute.REFUSE_GROWTH: self._refuse_growth,
+            RequestRoute.REFUSE_LEADERLESS: _refuse_with(NO_LEADER_REPLY),
+            RequestRoute.REFUSE_DRAINING: _refuse_with(SHUTTING_DOWN_REPLY),
+            RequestRoute.REFUSE_RELAYED: _refuse_with(NOT_LEADER_REPLY),
+            RequestRoute.REFUSE_LOCAL: self._refuse_local,
         }
 
     def execute(self, pipeline: RequestPipeline, requests: list[list[bytes]], position: int) -> int:
@@ -219,7 +219,11 @@ class RequestDispatcher:
         return self._route_handlers[way](pipeline, (requests, position, spec, command))
 
     def _refusal_behind(
-        self, pipeline: RequestPipeline, spec: CommandSpec, arguments: list[bytes], way: Route
+        self,
+        pipeline: RequestPipeline,
+        spec: CommandSpec,
+        arguments: list[bytes],
+        way: RequestRoute,
     ) -> bytes:
         """Return the error for a request that was pipelined behind a refused one, if it gets one.
 
@@ -235,7 +239,7 @@ class RequestDispatcher:
             return refusal
         if (
             spec.kind == _LOCAL
-            or way is Route.REDIRECT
+            or way is RequestRoute.REDIRECT
             or reads_locally(spec, pipeline, self._leader_tracker)
         ):
             return b""
@@ -321,8 +325,10 @@ class RequestDispatcher:
             return self._await_leader(pipeline, single)
         if self._table.logs_messages and spec.group == "pubsub":
             way = self._pubsub_waits.delay(pipeline, spec, requests, position)
-            if way is not Route.HERE:
-                return 0 if way is Route.WAIT else _refuse(pipeline, arguments, NO_LEADER_REPLY)
+            if way is not RequestRoute.HERE:
+                return (
+                    0 if way is RequestRoute.WAIT else _refuse(pipeline, arguments, NO_LEADER_REPLY)
+                )
         spec.calls += 1
         selected = pipeline.session.selected
         note = note_for(self._context.observer, pipeline, arguments) if spec.is_audited else None
@@ -513,7 +519,7 @@ class RequestDispatcher:
         run = AclCheckedRun(pipeline, requests, position, position + len(commands))
         run.forwarded = True
         if pipeline in self._unsent:
-            pipeline.shared_route = Route.READ_BY_INDEX
+            pipeline.shared_route = RequestRoute.READ_BY_INDEX
         self._replica.reads.read_by_index(commands, pipeline.begin(run))
         return len(commands)
 
@@ -580,7 +586,7 @@ class RequestDispatcher:
             run.forwarded = pipeline.was_forwarded = True
             pipeline.replies.expect(run)
             group.runs.append(run)
-            self._unsent[pipeline], pipeline.shared_route = group, Route.FORWARD
+            self._unsent[pipeline], pipeline.shared_route = group, RequestRoute.FORWARD
         return end - first
 
     def _wait(self, pipeline: RequestPipeline, single: Single) -> int:

@@ -25,7 +25,7 @@ from raftkv.kv.commands.operation import Cost
 from raftkv.resp.elements import split_values
 from raftkv.seams import Failure
 from raftkv.server.clients.runs import Run
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.pipeline.forward_frames import ANONYMOUS
 from raftkv.types import NodeId
 
@@ -46,7 +46,7 @@ def forward_bytes(request: Sequence[bytes]) -> int:
     return sum(map(len, request)) + ARGUMENT_OVERHEAD_BYTES * len(request)
 
 
-def user_of(session: ClientSession) -> int:
+def user_of(session: ConnectionSession) -> int:
     """Return the user number under which a client's requests are forwarded."""
     return session.user_number if session.is_logged_in else ANONYMOUS
 
@@ -78,7 +78,12 @@ class ForwardGroup:
     """
 
     def __init__(
-        self, node: NodeId, session: ClientSession, limits: Limits, version: int, room_bytes: int
+        self,
+        node: NodeId,
+        session: ConnectionSession,
+        limits: Limits,
+        version: int,
+        room_bytes: int,
     ) -> None:
         """Start an empty forward, for which the link has `room_bytes` left."""
         self.node = node
@@ -90,7 +95,7 @@ class ForwardGroup:
         frame_bytes = limits.peer_frame_bytes_max - OVERHEAD_BYTES
         self._room_bytes = min(FORWARD_BYTES_MAX, frame_bytes, room_bytes)
 
-    def accepts(self, session: ClientSession) -> bool:
+    def accepts(self, session: ConnectionSession) -> bool:
         """Whether another run may follow: a forward has one user, protocol and database."""
         first = self.runs[0]
         settings = (user_of(session), session.protocol, session.database)

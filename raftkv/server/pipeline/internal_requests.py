@@ -14,7 +14,7 @@ from raftkv.config.schema import Config
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.seams import Completion
 from raftkv.server.auth.accounts import OPERATOR
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.pipeline.relay import OpenPipeline
 from raftkv.server.pipeline.remote_execution import RemoteCaller
 
@@ -52,7 +52,7 @@ class InternalRequests:
             on_reply([data])
             self._answered()
 
-        session = ClientSession(self._config)
+        session = ConnectionSession(self._config)
         session.proxied = session.is_logged_in = True
         session.user, session.user_number = user, OPERATOR
         pipeline = self._open_pipeline(RemoteCaller(session, origin, reply), session)

@@ -30,7 +30,7 @@ from raftkv.server.pipeline.acl_check import AclCheck
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.pubsub_waits import PubSubWaits, counts_subscribers
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
-from raftkv.server.pipeline.router import Route
+from raftkv.server.pipeline.router import RequestRoute
 from raftkv.types import Member, NullArray
 
 _LOCAL: Final = int(Kind.LOCAL)
@@ -171,12 +171,12 @@ class MultiExec:
         position: int,
     ) -> int:
         """Submit the transaction as one request; return the requests consumed, 0 to stop."""
-        is_logged, way = self._table.logs_messages, Route.HERE
+        is_logged, way = self._table.logs_messages, RequestRoute.HERE
         if is_logged and not transaction.is_plain:
             specs = map(self._table.resolve, transaction.queue or ())
             if counting := [*filter(counts_subscribers, specs)]:
                 way = self._pubsub_waits.delay(pipeline, counting[0], requests, position)
-        if way is Route.WAIT:
+        if way is RequestRoute.WAIT:
             return 0
         queue, watched, has_failed, is_plain, has_lost_watch = transaction.take()
         pipeline.update_run_commands()
@@ -189,7 +189,7 @@ class MultiExec:
         if has_failed:
             self._table.count_failure(requests[position])
             pipeline.reply_error(CommandError(ABORTED))
-        elif way is Route.REFUSE_LEADERLESS:
+        elif way is RequestRoute.REFUSE_LEADERLESS:
             pipeline.refuse_rest(NO_LEADER_REPLY)
             pipeline.replies.add(NO_LEADER_REPLY)
         elif has_lost_watch:

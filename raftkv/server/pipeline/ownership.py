@@ -14,7 +14,7 @@ from raftkv.kv.apply.exactly_once import ONCE_HEAD, session_of_user
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.exec_reads import LISTING_OPCODES
 from raftkv.kv.lua.dry_run import SCRIPTING_OPCODES, as_user, has_script
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 
 _ONCE: Final = int(Opcode.ONCE)
 _OUTCOME: Final = int(Opcode.OUTCOME)
@@ -36,7 +36,7 @@ def restrict_scripts(commands: list[Command], user: int) -> None:
             commands[position] = as_user(command, user)
 
 
-def on_behalf_of(session: ClientSession, command: Command) -> Command:
+def on_behalf_of(session: ConnectionSession, command: Command) -> Command:
     """Return a command as it is logged, with the client's user added where the store needs it."""
     opcode, user = command[0], session.user_number
     if opcode == _OPEN:

@@ -14,7 +14,7 @@ from raftkv.server.command_table import CommandSpec
 from raftkv.server.pipeline.acl_check import AclCheck
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
-from raftkv.server.pipeline.router import Route
+from raftkv.server.pipeline.router import RequestRoute
 
 SUBSCRIBING: Final = frozenset(("subscribe", "psubscribe", "ssubscribe"))
 UNSUBSCRIBING: Final = frozenset(("unsubscribe", "punsubscribe", "sunsubscribe"))
@@ -40,32 +40,32 @@ class PubSubWaits:
         spec: CommandSpec,
         requests: list[list[bytes]],
         position: int,
-    ) -> Route:
+    ) -> RequestRoute:
         """Return `HERE`, `REFUSE_LEADERLESS`, or `WAIT` after deferring the request."""
         node, arguments = self._node, requests[position]
         subscribes = spec.name in SUBSCRIBING
         if subscribes or spec.name in UNSUBSCRIBING:
             if node.leads or node.is_witness or is_for_sentinel(arguments[1:]):
-                return Route.HERE
+                return RequestRoute.HERE
             if pipeline.rechecked_request is arguments:
                 pipeline.rechecked_request = None
-                return Route.HERE
+                return RequestRoute.HERE
             if node.leader is not None and not pipeline.is_late:
                 self._acl_check.catch_up(pipeline, requests, position, is_required=subscribes)
-                return Route.WAIT
+                return RequestRoute.WAIT
             if not subscribes:
-                return Route.HERE
+                return RequestRoute.HERE
         elif not counts_subscribers(spec) or self._may_count():
-            return Route.HERE
+            return RequestRoute.HERE
         elif (node.leads or node.leader is not None) and not node.draining:
             # This wait has its own bound.
             pipeline.waiting_since_ms = 0
             pipeline.hold(requests, position)
-            return Route.WAIT
+            return RequestRoute.WAIT
         if node.draining or not pipeline.is_patient:
-            return Route.REFUSE_LEADERLESS
+            return RequestRoute.REFUSE_LEADERLESS
         pipeline.hold(requests, position)
-        return Route.WAIT
+        return RequestRoute.WAIT
 
 
 def counts_subscribers(spec: CommandSpec) -> bool:

@@ -1,6 +1,6 @@
 """Executes, on the leader, the requests that other nodes forward for their clients.
 
-Each forward runs through an ordinary pipeline whose client is a `RelayedClient`. A client has at
+Each forward runs through an ordinary pipeline whose client is a `ForwardedClient`. A client has at
 most one forward in flight, and a forward names all the settings that it needs. So a pipeline keeps
 nothing of a client once it has replied, and serves the next forward of any client. The leader
 therefore holds one pipeline for each remote client that is waiting, and a bounded number of idle
@@ -23,7 +23,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.seams import NOT_LEADER, Completion, Failure, PartialCompletion
 from raftkv.server.clients.leader_refusals import NOT_LEADER_REPLY
 from raftkv.server.clients.reply_sink import ReplySink
-from raftkv.server.clients.session import ClientSession, relayed_session
+from raftkv.server.clients.session import ConnectionSession, relayed_session
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.forward_frames import (
     ANONYMOUS,
@@ -59,7 +59,7 @@ _SHORT_REPLY_BYTES: Final = 4096
 _LOG_SHARE: Final = 8
 _MARK: Final = int(Opcode.MARK)
 
-OpenPipeline = Callable[[ReplySink, ClientSession], RequestPipeline]
+OpenPipeline = Callable[[ReplySink, ConnectionSession], RequestPipeline]
 
 
 class Relay:
@@ -78,9 +78,9 @@ class Relay:
         self, context: PipelineContext, network: PeerLinks, open_pipeline: OpenPipeline
     ) -> None:
         self.context = context
-        self.idle: list[RelayedClient] = []
-        self.waiting: dict[tuple[NodeId, int], RelayedClient] = {}
-        self.stalled: dict[RelayedClient, int] = {}
+        self.idle: list[ForwardedClient] = []
+        self.waiting: dict[tuple[NodeId, int], ForwardedClient] = {}
+        self.stalled: dict[ForwardedClient, int] = {}
         self.replies: Bundles[Reply] = Bundles(network, PEER_FORWARD_REPLIES)
         self._network = network
         self._limits = limits = context.config.limits
@@ -150,7 +150,7 @@ class Relay:
             client.resume()
 
     def send_early(
-        self, client: RelayedClient, forward: Forward, parts: list[bytes], *, is_urgent: bool
+        self, client: ForwardedClient, forward: Forward, parts: list[bytes], *, is_urgent: bool
     ) -> bool:
         """Send the first replies of a forward; return False if the link has no room for them.
 
@@ -180,7 +180,7 @@ class Relay:
             # The sender reroutes a forward once it applies an entry of a later term, so the forward
             # must not execute in any other term.
             if leads and (forward.term == term or forward.term is None):
-                client = idle.pop() if idle else RelayedClient(self, self._open_pipeline)
+                client = idle.pop() if idle else ForwardedClient(self, self._open_pipeline)
                 if (client.user == forward.user and client.users is users) or client.log_in(
                     forward.user
                 ):
@@ -224,7 +224,7 @@ class Relay:
         self._network.flush()
 
 
-class RelayedClient:
+class ForwardedClient:
     """The leader's stand-in for another node's client; implements `reply_sink.ReplySink`.
 
     Attributes:

@@ -18,7 +18,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.kv.catalog.remote_commands import changes_nothing
 from raftkv.resp.encoder import encode_error
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.forward_frames import ANONYMOUS
 from raftkv.server.pipeline.remote_execution import RemoteExecution
@@ -52,7 +52,7 @@ class Caller(NamedTuple):
         quit: Closes its connection after the reply.
     """
 
-    session: ClientSession
+    session: ConnectionSession
     address: str
     id: int
     quit: Callable[[], None]

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 
 from raftkv.kv.catalog.remote_commands import is_remote_command
 from raftkv.resp.encoder import encode_error
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.forward_frames import ANONYMOUS
 from raftkv.server.pipeline.relay import OpenPipeline
@@ -31,7 +31,7 @@ class RemoteCaller:
     """
 
     def __init__(
-        self, session: ClientSession, origin: str, on_reply: Callable[[bytes], None]
+        self, session: ConnectionSession, origin: str, on_reply: Callable[[bytes], None]
     ) -> None:
         self.session = session
         self.origin = origin
@@ -96,7 +96,7 @@ class RemoteExecution:
             on_reply: May be called before this method returns.
             local: The `RemoteCaller.id` and `RemoteCaller.quit` of a client of this node.
         """
-        session = ClientSession(self._context.config)
+        session = ConnectionSession(self._context.config)
         session.protocol, session.is_tls = command.protocol, command.is_tls
         session.name, session.is_remote = command.name, True
         if refusal := self._refusal(command) or self._log_in(session, command.user):
@@ -130,7 +130,7 @@ class RemoteExecution:
             return f"NOTAPPLIED {node} is already running {PENDING_MAX} commands of RAFT ON"
         return ""
 
-    def _log_in(self, session: ClientSession, user: int) -> str:
+    def _log_in(self, session: ConnectionSession, user: int) -> str:
         """Give the session a user's current permissions; return the error if there are none."""
         accounts = self._context.accounts
         node = self._context.replica.node_id

@@ -36,14 +36,14 @@ from raftkv.server.clients.multi import LocalCommands, MultiState, TransactionRe
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.reply_sink import ClosedSink, ReplySink
 from raftkv.server.clients.runs import Run
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.command_table import ArgumentError, CommandSpec
 from raftkv.server.pipeline.backlog import Backlog
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.numbering import Numbering
 from raftkv.server.pipeline.ownership import on_behalf_of
 from raftkv.server.pipeline.reply_keys import remove_prefixes
-from raftkv.server.pipeline.router import Route
+from raftkv.server.pipeline.router import RequestRoute
 
 # A web page can send an HTTP request to this port, and each line would be executed as a command.
 # Like Redis, close the connection on these names.
@@ -134,7 +134,7 @@ class RequestPipeline:
         gather: Callable[[RequestPipeline, list[list[bytes]], int], int],
         dispatcher: Dispatcher,
         client: ReplySink,
-        session: ClientSession,
+        session: ConnectionSession,
         transaction: MultiState | None = None,
     ) -> None:
         self.context = context
@@ -149,7 +149,7 @@ class RequestPipeline:
         self.refusal = b""
         self.refusing_since_ms = 0
         self.was_forwarded = False
-        self.shared_route: Route | None = None
+        self.shared_route: RequestRoute | None = None
         self.local_commands: LocalCommands | None = None
         self.publishes: DeferredPublishes | None = None
         self.numbering: Numbering | None = None

@@ -10,7 +10,7 @@ from __future__ import annotations
 import enum
 from typing import Final, Protocol
 
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.types import Member
 
@@ -22,7 +22,7 @@ _WRITES: Final = (int(Kind.WRITE), int(Kind.BLOCKING))
 _READ_ONLY_SCRIPTS: Final = frozenset(("eval_ro", "evalsha_ro", "fcall_ro", "kv|eval_ro"))
 
 
-class Route(enum.IntEnum):
+class RequestRoute(enum.IntEnum):
     """The ways in which the server can handle a request."""
 
     HERE = 0  # run a local command handler
@@ -84,7 +84,7 @@ class PipelineState(Protocol):
     """The pipeline state that routing depends on."""
 
     @property
-    def session(self) -> ClientSession:
+    def session(self) -> ConnectionSession:
         """The client's connection settings."""
         ...
 
@@ -104,7 +104,7 @@ class PipelineState(Protocol):
         ...
 
     @property
-    def shared_route(self) -> Route | None:
+    def shared_route(self) -> RequestRoute | None:
         """The route of the pending requests, while further ones can share their round trip."""
         ...
 
@@ -119,24 +119,24 @@ class PipelineState(Protocol):
         ...
 
 
-def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Route:
+def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> RequestRoute:
     """Choose the route of a request."""
     kind, session = spec.kind, pipeline.session
     if kind == _LOCAL:
         if session.is_relayed:
-            return Route.REFUSE_LOCAL
+            return RequestRoute.REFUSE_LOCAL
         if spec.ordered and pipeline.awaits_answers:
-            return Route.DEFER if spec.is_message else Route.WAIT
-        return Route.HERE
+            return RequestRoute.DEFER if spec.is_message else RequestRoute.WAIT
+        return RequestRoute.HERE
     if (session.stale_reads or session.readonly) and reads_locally(spec, pipeline, node):
-        return Route.WAIT if pipeline.awaits_answers else Route.READ_LOCAL
+        return RequestRoute.WAIT if pipeline.awaits_answers else RequestRoute.READ_LOCAL
     if not node.leads:
         return _route_to_leader(spec, pipeline, node)
     if spec.grows and node.is_full and not pipeline.awaits_writes:
-        return Route.REFUSE_GROWTH
+        return RequestRoute.REFUSE_GROWTH
     if pipeline.awaits_answers:
-        return Route.WAIT
-    return Route.PROPOSE if kind in _WRITES else Route.READ
+        return RequestRoute.WAIT
+    return RequestRoute.PROPOSE if kind in _WRITES else RequestRoute.READ
 
 
 def reads_locally(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> bool:
@@ -150,27 +150,31 @@ def reads_locally(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -
     )
 
 
-def _route_to_leader(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Route:
+def _route_to_leader(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> RequestRoute:
     """Route a request that needs the leader, on a node that is not the leader."""
     session = pipeline.session
     if session.is_relayed:
-        return Route.REFUSE_RELAYED
+        return RequestRoute.REFUSE_RELAYED
     if node.leader is None:
         if node.draining:
-            return Route.REFUSE_DRAINING
-        return Route.AWAIT_LEADER if pipeline.is_patient else Route.REFUSE_LEADERLESS
+            return RequestRoute.REFUSE_DRAINING
+        return RequestRoute.AWAIT_LEADER if pipeline.is_patient else RequestRoute.REFUSE_LEADERLESS
     # Any Redis node takes messages, so clients expect no redirect.
     if not (session.proxied or spec.is_message) and node.leader_address(tls=session.is_tls):
-        return Route.REDIRECT
+        return RequestRoute.REDIRECT
     if pipeline.is_late:
-        return Route.REFUSE_LEADERLESS
+        return RequestRoute.REFUSE_LEADERLESS
     # Only the node that runs a script learns which keys it reads.
     may_run_here = spec.kind == _READ or (session.is_tracking and spec.name in _READ_ONLY_SCRIPTS)
-    own = Route.READ_BY_INDEX if may_run_here and node.can_read_by_index else Route.FORWARD
+    own = (
+        RequestRoute.READ_BY_INDEX
+        if may_run_here and node.can_read_by_index
+        else RequestRoute.FORWARD
+    )
     if not pipeline.awaits_answers:
         return own
     # A request travels with the earlier ones, or waits until they have taken effect.
     shared, is_read = pipeline.shared_route, spec.kind == _READ
-    if shared is Route.FORWARD and (own is shared or is_read):
+    if shared is RequestRoute.FORWARD and (own is shared or is_read):
         return shared
-    return own if own is shared and is_read else Route.WAIT
+    return own if own is shared and is_read else RequestRoute.WAIT

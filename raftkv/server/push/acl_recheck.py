@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from raftkv.kv.acl.checker import AclRefusal
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.push.tracked_client import TrackedClient
 
@@ -18,7 +18,7 @@ from raftkv.server.push.tracked_client import TrackedClient
 class Listening(Protocol):
     """The connection interface that the recheck needs."""
 
-    session: ClientSession
+    session: ConnectionSession
     mailbox: Mailbox
 
 

@@ -34,7 +34,7 @@ from raftkv.server.push.invalidations import Invalidation, QueuedInvalidation
 from raftkv.server.push.monitor import MonitorLine
 from raftkv.server.push.script_reads import ScriptReads
 from raftkv.server.push.tracked_client import Modes, TrackedClient, TrackedConnection, keys_read
-from raftkv.server.push.watch_index import Watch, WatchIndex
+from raftkv.server.push.watch_index import KeyWatch, WatchIndex
 
 # Limit: memory for registered keys, estimated with the next two constants.
 BYTES_MAX: Final = 64 * 1024 * 1024
@@ -89,7 +89,7 @@ class Tracking:
         self._unswept: list[bytes] = []
         self._is_sweep_due = False
         self._prefixes = WatchIndex()
-        self._broadcasts: dict[Watch, TrackedClient] = {}
+        self._broadcasts: dict[KeyWatch, TrackedClient] = {}
         self._starting: list[tuple[TrackedClient, Completion]] = []
         self._due: dict[TrackedClient, None] = {}
         # Clients that may be reading an unregistered key. All their keys are invalidated
@@ -127,7 +127,7 @@ class Tracking:
         client.is_redirect_broken = False
         if modes.broadcasts:
             for prefix in prefixes or [b""] * (not client.prefixes):
-                watch = Watch(connection.mailbox, 0, prefix, is_prefix=True, previous=False)
+                watch = KeyWatch(connection.mailbox, 0, prefix, is_prefix=True, previous=False)
                 client.prefixes.append(prefix)
                 self._prefixes.add(watch)
                 self._broadcasts[watch] = client

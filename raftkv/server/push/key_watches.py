@@ -26,7 +26,7 @@ from typing import Final
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.history import Change, CompactedError, History, revision_of
 from raftkv.server.push import watch_messages
-from raftkv.server.push.watch_index import Watch, Watcher, WatchIndex
+from raftkv.server.push.watch_index import KeyWatch, Watcher, WatchIndex
 from raftkv.server.push.watched_strings import Rebuilding, WatchedStrings, lacks_string
 
 # Limit: changes examined per call of `WatchHub.turn`; this takes about 1 ms.
@@ -83,11 +83,11 @@ class WatchHub:
         """Drop all watches; `on_change` and `on_gap` stay set."""
         self.position = 0
         self._live = WatchIndex()
-        self._behind: deque[Watch] = deque()
+        self._behind: deque[KeyWatch] = deque()
         # All watches, in the round-robin order of progress checks.
-        self._progress_queue: deque[Watch] = deque()
+        self._progress_queue: deque[KeyWatch] = deque()
         # Lagging watches whose next message is being prepared.
-        self._rebuilding: dict[Watch, Rebuilding] = {}
+        self._rebuilding: dict[KeyWatch, Rebuilding] = {}
         self._strings.clear()
         self.count = 0
         self._cost_left = 0
@@ -106,7 +106,7 @@ class WatchHub:
         self._skip_if_unwatched()
         self._on_change = listener
 
-    def add(self, watch: Watch, first_revision: int | None) -> int:
+    def add(self, watch: KeyWatch, first_revision: int | None) -> int:
         """Start a watch.
 
         Args:
@@ -136,7 +136,7 @@ class WatchHub:
             self._wake(0.0)
         return watch.position
 
-    def remove(self, watch: Watch) -> None:
+    def remove(self, watch: KeyWatch) -> None:
         """End a watch; it receives no further messages."""
         watch.has_ended = True
         self.count -= 1
@@ -152,7 +152,7 @@ class WatchHub:
             )
             self._behind = deque(other for other in self._behind if not other.has_ended)
 
-    def resume(self, watches: list[Watch]) -> None:
+    def resume(self, watches: list[KeyWatch]) -> None:
         """Resume the watches of a connection that is writable again."""
         for watch in watches:
             if watch.is_blocked:
@@ -160,7 +160,7 @@ class WatchHub:
                 self._behind.append(watch)
                 self._wake(0.0)
 
-    def reached(self, watch: Watch) -> int:
+    def reached(self, watch: KeyWatch) -> int:
         """Return the revision up to which a watch has received everything."""
         return max(watch.position, self.position) if watch.is_live else watch.position
 
@@ -169,11 +169,11 @@ class WatchHub:
         if not self._live and self._on_change is None:
             self.position = max(self.position, self._history().revision)
 
-    def _make_live(self, watch: Watch) -> None:
+    def _make_live(self, watch: KeyWatch) -> None:
         watch.is_live = True
         self._live.add(watch)
 
-    def _leave_index(self, watch: Watch) -> None:
+    def _leave_index(self, watch: KeyWatch) -> None:
         watch.is_live = False
         self._live.remove(watch)
 
@@ -212,7 +212,7 @@ class WatchHub:
         listener = self._on_change
         for revision, changes in _revisions(history, self.position, limit):
             count += len(changes)
-            found: dict[Watch, list[Change]] = {}
+            found: dict[KeyWatch, list[Change]] = {}
             for change in changes:
                 if listener is not None:
                     listener(change)
@@ -229,14 +229,18 @@ class WatchHub:
             self.position = history.revision
         return count
 
-    def _find(self, change: Change, revision: int, found: dict[Watch, list[Change]]) -> None:
+    def _find(self, change: Change, revision: int, found: dict[KeyWatch, list[Change]]) -> None:
         """Add a change to `found` for each watch that it matches."""
         for watch in self._live.matching(change[2]):
             if watch.position < revision and watch.matches(change[2]):
                 found.setdefault(watch, []).append(change)
 
     def _deliver(
-        self, watch: Watch, revision: int, changes: list[Change], bodies: watch_messages.EventCache
+        self,
+        watch: KeyWatch,
+        revision: int,
+        changes: list[Change],
+        bodies: watch_messages.EventCache,
     ) -> None:
         """Deliver one revision to a caught-up watch, or mark the watch as lagging."""
         if self._cost_left > 0 and watch.watcher.has_room() and not _lacks_strings(watch, changes):
@@ -247,7 +251,11 @@ class WatchHub:
         self._wait(watch)
 
     def _push(
-        self, watch: Watch, revision: int, changes: list[Change], bodies: watch_messages.EventCache
+        self,
+        watch: KeyWatch,
+        revision: int,
+        changes: list[Change],
+        bodies: watch_messages.EventCache,
     ) -> None:
         watch.position = watch.told = revision
         watcher = watch.watcher
@@ -264,7 +272,7 @@ class WatchHub:
             self._notified.add(watcher)
             self._cost_left -= WRITE_COST
 
-    def _wait(self, watch: Watch) -> None:
+    def _wait(self, watch: KeyWatch) -> None:
         """Queue a lagging watch for later delivery, or block it until its client is writable."""
         if watch.watcher.is_writable:
             self._behind.append(watch)
@@ -283,7 +291,7 @@ class WatchHub:
         if self.on_gap is not None:
             self.on_gap()
 
-    def _catch_up(self, watch: Watch) -> int:
+    def _catch_up(self, watch: KeyWatch) -> int:
         """Deliver a bounded number of changes to a lagging watch; return how many it examined."""
         history = self._history()
         watcher = watch.watcher
@@ -316,7 +324,7 @@ class WatchHub:
             self._behind.append(watch)
         return count + 1
 
-    def _with_strings(self, watch: Watch, changes: list[Change]) -> list[Change] | None:
+    def _with_strings(self, watch: KeyWatch, changes: list[Change]) -> list[Change] | None:
         """Return a watch's next changes with their strings; None if that takes further turns."""
         steps = self._rebuilding.pop(watch, None)
         if steps is None:
@@ -334,7 +342,7 @@ class WatchHub:
         self._rebuilding[watch] = steps
         return None
 
-    def _end_compacted(self, watch: Watch, oldest: int) -> None:
+    def _end_compacted(self, watch: KeyWatch, oldest: int) -> None:
         watcher = watch.watcher
         self.remove(watch)
         watcher.watch_ended(watch.number)
@@ -345,7 +353,7 @@ class WatchHub:
 
     # ------------------------------------------------------------ progress
 
-    def send_progress(self, watch: Watch) -> None:
+    def send_progress(self, watch: KeyWatch) -> None:
         """Send a watch the revision up to which it has received everything."""
         watch.told = self.reached(watch)
         watcher = watch.watcher
@@ -371,7 +379,7 @@ class WatchHub:
                 self.send_progress(watch)
 
 
-def _lacks_strings(watch: Watch, changes: list[Change]) -> bool:
+def _lacks_strings(watch: KeyWatch, changes: list[Change]) -> bool:
     return any(lacks_string(change, previous=watch.previous) for change in changes)
 
 

@@ -25,9 +25,9 @@ from raftkv.seams import Observer
 from raftkv.server.clients.memory_budget import MemoryBudget
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.key_watches import WatchHub
-from raftkv.server.push.pubsub import Encoded, Subscriptions
-from raftkv.server.push.watch_index import Watch
-from raftkv.server.statistics import Statistics
+from raftkv.server.push.pubsub import PushMessage, Subscriptions
+from raftkv.server.push.watch_index import KeyWatch
+from raftkv.server.statistics import ServerStatistics
 
 # Memory overhead of a subscription or a watch, excluding its name or key.
 _SUBSCRIPTION_BYTES: Final = 256
@@ -55,7 +55,7 @@ class PushSources:
     watches: WatchHub
     memory_budget: MemoryBudget
     limits: Limits
-    statistics: Statistics
+    statistics: ServerStatistics
     observer: Observer
     buffer_bytes_max: int = field(init=False)
 
@@ -102,7 +102,7 @@ class Mailbox:
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, None] = {}
         self.shard_channels: dict[bytes, None] = {}
-        self.watches: dict[int, Watch] = {}
+        self.watches: dict[int, KeyWatch] = {}
         self.is_too_slow = False
         self.changed: dict[tuple[str, bytes], None] | None = None
         self._watch_number = 0
@@ -188,7 +188,7 @@ class Mailbox:
         size = len(key) + _WATCH_BYTES
         self._senders.memory_budget.check(size)
         number = self._watch_number + 1
-        watch = Watch(self, number, key, is_prefix=is_prefix, previous=previous)
+        watch = KeyWatch(self, number, key, is_prefix=is_prefix, previous=previous)
         position = self._senders.watches.add(watch, first_revision)
         self._watch_number = number
         self.watches[number] = watch
@@ -245,7 +245,7 @@ class Mailbox:
         acl_checker = self._pipeline.session.acl_checker
         return acl_checker is None or acl_checker.may_read(key)
 
-    def push(self, message: Encoded) -> None:
+    def push(self, message: PushMessage) -> None:
         """Send a Pub/Sub, MONITOR or tracking message; disconnect a client that is too slow."""
         if self._pipeline.ending:
             return

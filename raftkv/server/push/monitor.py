@@ -19,7 +19,7 @@ from raftkv.seams import Clock
 from raftkv.server.clients.redaction import cut, inside, without_secrets
 from raftkv.server.clients.request_hooks import HookOrder, RequestHook
 from raftkv.server.clients.select_db import database_chosen_by
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.clients.visibility import may_see
 from raftkv.server.command_table import CommandTable
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
@@ -52,7 +52,7 @@ class Monitored(Protocol):
 
     client_address: str
     mailbox: Mailbox
-    session: ClientSession
+    session: ConnectionSession
     pipeline: RequestPipeline
 
     def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:

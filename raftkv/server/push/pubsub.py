@@ -22,7 +22,7 @@ KINDS: Final = ("channels", "shard_channels", "patterns")
 CHANNELS, SHARD_CHANNELS, PATTERNS = range(len(KINDS))
 
 
-class Encoded(Protocol):
+class PushMessage(Protocol):
     """A push message."""
 
     def encoded(self, protocol: int, /) -> bytes:

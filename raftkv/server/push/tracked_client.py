@@ -19,7 +19,7 @@ from raftkv.server.clients.client_reply import MutedReplies
 from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.request_hooks import HookOrder, RequestHook
 from raftkv.server.clients.select_db import database_chosen_by
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.command_table import CommandTable
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.invalidations import Invalidation, QueuedInvalidation
@@ -34,7 +34,7 @@ class TrackedConnection(Protocol):
     """The connection interface that tracking needs."""
 
     number: int
-    session: ClientSession
+    session: ConnectionSession
     pipeline: RequestPipeline
     transaction: MultiState
     mailbox: Mailbox

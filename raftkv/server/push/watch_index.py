@@ -47,7 +47,7 @@ class Watcher(Protocol):
         ...
 
 
-class Watch:
+class KeyWatch:
     """One connection's watch on a key or prefix, and its delivery position.
 
     Attributes:
@@ -99,7 +99,7 @@ class Watch:
         return key.startswith(self.key) and len(self.key) >= len(prefix_in(key))
 
 
-_Watches = dict[Watch, None]
+_Watches = dict[KeyWatch, None]
 
 
 class WatchIndex:
@@ -115,7 +115,7 @@ class WatchIndex:
     def __len__(self) -> int:
         return self._count
 
-    def add(self, watch: Watch) -> None:
+    def add(self, watch: KeyWatch) -> None:
         """Add a watch that is not in the index yet."""
         self._count += 1
         group = self._keys
@@ -127,7 +127,7 @@ class WatchIndex:
             group = self._prefixes[length]
         group.setdefault(watch.key, {})[watch] = None
 
-    def remove(self, watch: Watch) -> None:
+    def remove(self, watch: KeyWatch) -> None:
         """Remove a watch that is in the index."""
         self._count -= 1
         length = len(watch.key)
@@ -140,7 +140,7 @@ class WatchIndex:
                 del self._prefixes[length]
                 self._lengths = sorted(self._prefixes)
 
-    def matching(self, key: bytes) -> Iterator[Watch]:
+    def matching(self, key: bytes) -> Iterator[KeyWatch]:
         """Yield the watches on a key and its prefixes; the index must not change meanwhile."""
         yield from self._keys.get(key, ())
         for length in self._lengths:
@@ -148,7 +148,7 @@ class WatchIndex:
                 break
             yield from self._prefixes[length].get(key[:length], ())
 
-    def all(self) -> list[Watch]:
+    def all(self) -> list[KeyWatch]:
         groups = [*self._keys.values()]
         for prefixes in self._prefixes.values():
             groups += prefixes.values()

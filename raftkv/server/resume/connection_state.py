@@ -15,7 +15,7 @@ import msgspec
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp.gateway_frames import encode_frame
 from raftkv.server.clients.multi import MultiState
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.command_table import CommandTable
 from raftkv.types import Index
 
@@ -52,7 +52,7 @@ class Settings(msgspec.Struct, array_like=True):
     is_provisional: bool = False
 
 
-# The fields that are plain attributes of `ClientSession`.
+# The fields that are plain attributes of `ConnectionSession`.
 COPIED: Final = Settings.__struct_fields__[5:-1]
 _copied_of: Final = attrgetter(*COPIED)
 _ENCODER: Final = msgspec.msgpack.Encoder()
@@ -63,7 +63,7 @@ _TRANSACTION: Final = msgspec.msgpack.Decoder(tuple[dict[bytes, int], list[list[
 class ConnectionState:
     """Tracks how much of one connection's state its gateway has."""
 
-    def __init__(self, session: ClientSession, transaction: MultiState) -> None:
+    def __init__(self, session: ConnectionSession, transaction: MultiState) -> None:
         self._session = session
         self._transaction = transaction
         self._settings: Settings | None = None

@@ -39,7 +39,7 @@ from raftkv.seams import SHUTTING_DOWN, Completion, Failure
 from raftkv.server.auth.accounts import UNAUTHENTICATED
 from raftkv.server.auth.logins import NO_LEADER, LoginAttempt
 from raftkv.server.client_control import ClientServices, ManagedConnection
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.command_table import Kind
 from raftkv.server.pipeline.numbering import Numbering
 from raftkv.server.resume.batching import cut_batch
@@ -79,7 +79,7 @@ class GatewayLink:
     """
 
     def __init__(
-        self, connection: LinkedConnection, services: ClientServices, gateway: ClientSession
+        self, connection: LinkedConnection, services: ClientServices, gateway: ConnectionSession
     ) -> None:
         """Take over a connection; `gateway` is a copy of the session that entered this mode."""
         self._connection = connection

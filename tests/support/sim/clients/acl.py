@@ -20,7 +20,7 @@ from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.seams import Failure
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.initial_password import InitialPassword
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.cluster.leader_tracker import LeaderTracker
 from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 
@@ -46,7 +46,7 @@ class _FrontEnd:
         self._accounts = Accounts(
             replica, InitialPassword(config.security, replica, replica.context.observer)
         )
-        self._session = ClientSession(config)
+        self._session = ConnectionSession(config)
         self._rests_until_ms = 0.0
 
     def leader_changed(self) -> None:

@@ -26,7 +26,7 @@ from raftkv.kv.state.entries import is_string
 from raftkv.kv.state.history import Change, CompactedError
 from raftkv.kv.store import KvStore
 from raftkv.server.push.key_watches import WatchHub
-from raftkv.server.push.watch_index import Watch
+from raftkv.server.push.watch_index import KeyWatch
 from tests.support.kv.edits import entry_after
 from tests.support.sim.checks.invariants import Violation
 from tests.support.sim.cluster import SimCluster
@@ -92,7 +92,7 @@ class _Client:
         self.pace = SLOW if number % 3 == 2 else QUICK
         self.received: int | None = None
         self.node: SimNode | None = None
-        self.watch: Watch | None = None
+        self.watch: KeyWatch | None = None
         self.is_writable = True
         self._under_way: list[bytes] = []
         self._reader = hiredis.Reader()
@@ -113,13 +113,13 @@ class _Client:
         self._reader = hiredis.Reader()
         self._under_way = []
         self.is_writable = True
-        self.watch = Watch(self, 1, self.key, is_prefix=self.is_prefix, previous=False)
+        self.watch = KeyWatch(self, 1, self.key, is_prefix=self.is_prefix, previous=False)
         try:
             position = hub.add(self.watch, first)
         except CompactedError as error:
             self.missed(error.oldest + 1)
             first = None
-            self.watch = Watch(self, 1, self.key, is_prefix=self.is_prefix, previous=False)
+            self.watch = KeyWatch(self, 1, self.key, is_prefix=self.is_prefix, previous=False)
             position = hub.add(self.watch, None)
         if first is None:
             self.received = position

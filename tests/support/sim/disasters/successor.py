@@ -8,7 +8,7 @@ from typing import Any
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.history import CompactedError
 from raftkv.server.push.key_watches import WatchHub
-from raftkv.server.push.watch_index import Watch
+from raftkv.server.push.watch_index import KeyWatch
 from tests.support.sim.cluster import SimCluster, SimSlot, Violation
 from tests.support.sim.disasters.life import Life, await_leader
 from tests.support.sim.run import ELECT_MS
@@ -87,7 +87,7 @@ def _check_watches(new: Life, revisions: list[int]) -> None:
         )
         for revision in revisions:
             new.cluster.invariants.checks["old_watches_end"] += 1
-            watch = Watch(_Deaf(), 1, b"", is_prefix=True, previous=False)
+            watch = KeyWatch(_Deaf(), 1, b"", is_prefix=True, previous=False)
             try:
                 hub.add(watch, revision + 1)
             except CompactedError:

@@ -12,14 +12,14 @@ from raftkv.kv.state.history import PUT, CompactedError, History
 from raftkv.replica.replica import Replica
 from raftkv.server.push import key_watches
 from raftkv.server.push.key_watches import WatchHub
-from raftkv.server.push.watch_index import Watch
+from raftkv.server.push.watch_index import KeyWatch
 
 _add = WatchHub.add
 _revisions = key_watches._revisions
 _wait = WatchHub._wait
 
 
-def _falls_behind_too_late(hub: Any, watch: Watch, *arguments: Any) -> None:
+def _falls_behind_too_late(hub: Any, watch: KeyWatch, *arguments: Any) -> None:
     """Mark a revision as delivered although the watcher's buffer was full."""
     if not watch.watcher.has_room():
         hub._leave_index(watch)
@@ -29,13 +29,13 @@ def _falls_behind_too_late(hub: Any, watch: Watch, *arguments: Any) -> None:
     hub._push(watch, *arguments)
 
 
-def _leaves_unread(hub: Any, watch: Watch, *arguments: Any) -> None:
+def _leaves_unread(hub: Any, watch: KeyWatch, *arguments: Any) -> None:
     """Skip a watcher whose buffer is full."""
     if watch.watcher.has_room():
         hub._push(watch, *arguments)
 
 
-def _adds_live(hub: Any, watch: Watch, first_revision: int | None) -> int:
+def _adds_live(hub: Any, watch: KeyWatch, first_revision: int | None) -> int:
     """Make a watch from a past revision live without catching up."""
     position = int(_add(hub, watch, first_revision))
     if not watch.is_live:
@@ -57,7 +57,7 @@ def _tells_again(hub: Any, change: Any, _revision: int, found: Any) -> None:
             found.setdefault(watch, []).append(change)
 
 
-def _progress_of_the_store(hub: Any, watch: Watch) -> int:
+def _progress_of_the_store(hub: Any, watch: KeyWatch) -> int:
     """Report the store's revision as progress, instead of the last delivered one."""
     return int(hub._history().revision)
 

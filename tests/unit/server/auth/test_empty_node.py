@@ -13,7 +13,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.initial_password import InitialPassword
 from raftkv.server.auth.provisional import ALLOWED, UNCONFIRMED
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from tests.support.cluster.wire import encode
 from tests.support.server.command_table import TABLE, request_for
 from tests.support.server.fake_replica import SharedStore
@@ -94,7 +94,7 @@ def test_no_moment_of_the_replay_is_open(restarts):
 
     def try_to_read(turned):
         if turned is node:
-            replica, session = node.replica, ClientSession(node.config)
+            replica, session = node.replica, ConnectionSession(node.config)
             Accounts(
                 replica, InitialPassword(SecurityConfig(), replica, replica.context.observer)
             ).admit(session)

@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 import pytest
 
 from raftkv.config.schema import Config
-from raftkv.server.clients.session import ClientSession, relayed_session
+from raftkv.server.clients.session import ConnectionSession, relayed_session
 from raftkv.server.commands.registry import standard_commands
-from raftkv.server.pipeline.router import Route, route
+from raftkv.server.pipeline.router import RequestRoute, route
 from raftkv.types import Member
 from tests.support.server.fake_replica import config_for, members
 
@@ -38,13 +38,13 @@ class FakeNode:
 class FakePipeline:
     """What a pipeline waits for."""
 
-    session: ClientSession = field(default_factory=lambda: ClientSession(CONFIG))
+    session: ConnectionSession = field(default_factory=lambda: ConnectionSession(CONFIG))
     has_watched: bool = False
     awaits_answers: bool = False
     awaits_writes: bool = False
     is_patient: bool = True
     is_late: bool = False
-    shared_route: Route | None = None
+    shared_route: RequestRoute | None = None
 
 
 LEADER = {"leads": True}
@@ -52,72 +52,78 @@ FOLLOWER = {"leader": MEMBERS[1]}
 ALONE: dict[str, object] = {}
 
 # Request, node, what the client has set, what its pipeline waits for -> the way.
-DECISIONS: list[tuple[str, dict[str, object], str, dict[str, bool], Route]] = [
+DECISIONS: list[tuple[str, dict[str, object], str, dict[str, bool], RequestRoute]] = [
     # The server's own commands need nobody else.
-    ("PING", LEADER, "", {}, Route.HERE),
-    ("PING", ALONE, "", {"awaits_answers": True}, Route.HERE),
-    ("PUBLISH c m", LEADER, "", {}, Route.HERE),
-    ("PUBLISH c m", LEADER, "", {"awaits_answers": True}, Route.DEFER),
-    ("SUBSCRIBE c", LEADER, "", {"awaits_answers": True}, Route.WAIT),
+    ("PING", LEADER, "", {}, RequestRoute.HERE),
+    ("PING", ALONE, "", {"awaits_answers": True}, RequestRoute.HERE),
+    ("PUBLISH c m", LEADER, "", {}, RequestRoute.HERE),
+    ("PUBLISH c m", LEADER, "", {"awaits_answers": True}, RequestRoute.DEFER),
+    ("SUBSCRIBE c", LEADER, "", {"awaits_answers": True}, RequestRoute.WAIT),
     # On the leader, what is in no run.
-    ("BLPOP l 0", LEADER, "", {}, Route.PROPOSE),
-    ("SET a 1", LEADER, "", {}, Route.PROPOSE),
-    ("WATCH a", LEADER, "", {}, Route.READ),
-    ("KEYS *", LEADER, "", {}, Route.READ),
-    ("SCAN 0", LEADER, "", {}, Route.READ),
-    ("KEYS *", LEADER, "", {"awaits_answers": True}, Route.WAIT),
-    ("GET a", LEADER, "stale", {}, Route.READ_LOCAL),
-    ("GET a", LEADER, "stale", {"awaits_answers": True}, Route.WAIT),
-    ("GET a", LEADER, "stale", {"has_watched": True}, Route.READ),
-    ("GET a", LEADER, "readonly", {}, Route.READ),
-    ("WATCH a", LEADER, "stale", {}, Route.READ),
-    ("SET a 1", {**LEADER, "is_full": True}, "", {}, Route.REFUSE_GROWTH),
-    ("SET a 1", {**LEADER, "is_full": True}, "", {"awaits_answers": True}, Route.REFUSE_GROWTH),
+    ("BLPOP l 0", LEADER, "", {}, RequestRoute.PROPOSE),
+    ("SET a 1", LEADER, "", {}, RequestRoute.PROPOSE),
+    ("WATCH a", LEADER, "", {}, RequestRoute.READ),
+    ("KEYS *", LEADER, "", {}, RequestRoute.READ),
+    ("SCAN 0", LEADER, "", {}, RequestRoute.READ),
+    ("KEYS *", LEADER, "", {"awaits_answers": True}, RequestRoute.WAIT),
+    ("GET a", LEADER, "stale", {}, RequestRoute.READ_LOCAL),
+    ("GET a", LEADER, "stale", {"awaits_answers": True}, RequestRoute.WAIT),
+    ("GET a", LEADER, "stale", {"has_watched": True}, RequestRoute.READ),
+    ("GET a", LEADER, "readonly", {}, RequestRoute.READ),
+    ("WATCH a", LEADER, "stale", {}, RequestRoute.READ),
+    ("SET a 1", {**LEADER, "is_full": True}, "", {}, RequestRoute.REFUSE_GROWTH),
+    (
+        "SET a 1",
+        {**LEADER, "is_full": True},
+        "",
+        {"awaits_answers": True},
+        RequestRoute.REFUSE_GROWTH,
+    ),
     (
         "SET a 1",
         {**LEADER, "is_full": True},
         "",
         {"awaits_answers": True, "awaits_writes": True},
-        Route.WAIT,
+        RequestRoute.WAIT,
     ),
-    ("DEL a", {**LEADER, "is_full": True}, "", {}, Route.PROPOSE),
+    ("DEL a", {**LEADER, "is_full": True}, "", {}, RequestRoute.PROPOSE),
     # Another node leads.
-    ("GET a", FOLLOWER, "", {}, Route.REDIRECT),
-    ("SET a 1", FOLLOWER, "", {"awaits_answers": True}, Route.REDIRECT),
-    ("GET a", FOLLOWER, "readonly", {}, Route.READ_LOCAL),
-    ("GET a", FOLLOWER, "readonly", {"has_watched": True}, Route.REDIRECT),
-    ("GET a", FOLLOWER, "readonly", {"awaits_answers": True}, Route.WAIT),
-    ("KEYS *", FOLLOWER, "stale", {}, Route.READ_LOCAL),
-    ("SET a 1", FOLLOWER, "readonly", {}, Route.REDIRECT),
-    ("WATCH a", FOLLOWER, "stale", {}, Route.REDIRECT),
-    ("SET a 1", FOLLOWER, "proxy", {}, Route.FORWARD),
-    ("SET a 1", FOLLOWER, "proxy", {"awaits_answers": True}, Route.WAIT),
-    ("SET a 1", FOLLOWER, "proxy", {"is_late": True}, Route.REFUSE_LEADERLESS),
-    ("GET a", FOLLOWER, "proxy", {}, Route.FORWARD),
-    ("GET a", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Route.READ_BY_INDEX),
-    ("SET a 1", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Route.FORWARD),
-    ("KEYS *", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, Route.FORWARD),
+    ("GET a", FOLLOWER, "", {}, RequestRoute.REDIRECT),
+    ("SET a 1", FOLLOWER, "", {"awaits_answers": True}, RequestRoute.REDIRECT),
+    ("GET a", FOLLOWER, "readonly", {}, RequestRoute.READ_LOCAL),
+    ("GET a", FOLLOWER, "readonly", {"has_watched": True}, RequestRoute.REDIRECT),
+    ("GET a", FOLLOWER, "readonly", {"awaits_answers": True}, RequestRoute.WAIT),
+    ("KEYS *", FOLLOWER, "stale", {}, RequestRoute.READ_LOCAL),
+    ("SET a 1", FOLLOWER, "readonly", {}, RequestRoute.REDIRECT),
+    ("WATCH a", FOLLOWER, "stale", {}, RequestRoute.REDIRECT),
+    ("SET a 1", FOLLOWER, "proxy", {}, RequestRoute.FORWARD),
+    ("SET a 1", FOLLOWER, "proxy", {"awaits_answers": True}, RequestRoute.WAIT),
+    ("SET a 1", FOLLOWER, "proxy", {"is_late": True}, RequestRoute.REFUSE_LEADERLESS),
+    ("GET a", FOLLOWER, "proxy", {}, RequestRoute.FORWARD),
+    ("GET a", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, RequestRoute.READ_BY_INDEX),
+    ("SET a 1", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, RequestRoute.FORWARD),
+    ("KEYS *", {**FOLLOWER, "can_read_by_index": True}, "proxy", {}, RequestRoute.FORWARD),
     # A client that cannot connect to the leader.
-    ("SET a 1", FOLLOWER, "tls", {}, Route.FORWARD),
-    ("GET a", {**FOLLOWER, "can_read_by_index": True}, "tls", {}, Route.READ_BY_INDEX),
+    ("SET a 1", FOLLOWER, "tls", {}, RequestRoute.FORWARD),
+    ("GET a", {**FOLLOWER, "can_read_by_index": True}, "tls", {}, RequestRoute.READ_BY_INDEX),
     # Nobody leads.
-    ("GET a", ALONE, "", {}, Route.AWAIT_LEADER),
-    ("SET a 1", ALONE, "proxy", {}, Route.AWAIT_LEADER),
-    ("SET a 1", ALONE, "", {"is_patient": False}, Route.REFUSE_LEADERLESS),
-    ("GET a", ALONE, "readonly", {"is_patient": False}, Route.READ_LOCAL),
-    ("SET a 1", {"draining": True}, "", {}, Route.REFUSE_DRAINING),
+    ("GET a", ALONE, "", {}, RequestRoute.AWAIT_LEADER),
+    ("SET a 1", ALONE, "proxy", {}, RequestRoute.AWAIT_LEADER),
+    ("SET a 1", ALONE, "", {"is_patient": False}, RequestRoute.REFUSE_LEADERLESS),
+    ("GET a", ALONE, "readonly", {"is_patient": False}, RequestRoute.READ_LOCAL),
+    ("SET a 1", {"draining": True}, "", {}, RequestRoute.REFUSE_DRAINING),
     # Another node sent the request for a client of its own.
-    ("SET a 1", LEADER, "relayed", {}, Route.PROPOSE),
-    ("GET a", FOLLOWER, "relayed", {}, Route.REFUSE_RELAYED),
-    ("PING", LEADER, "relayed", {}, Route.REFUSE_LOCAL),
+    ("SET a 1", LEADER, "relayed", {}, RequestRoute.PROPOSE),
+    ("GET a", FOLLOWER, "relayed", {}, RequestRoute.REFUSE_RELAYED),
+    ("PING", LEADER, "relayed", {}, RequestRoute.REFUSE_LOCAL),
 ]
 
 
-def session_of(setting: str) -> ClientSession:
+def session_of(setting: str) -> ConnectionSession:
     """Return the session of a client that has set one thing."""
     if setting == "relayed":
         return relayed_session(CONFIG)
-    session = ClientSession(CONFIG)
+    session = ConnectionSession(CONFIG)
     session.readonly = setting == "readonly"
     session.proxied = setting == "proxy"
     session.is_tls = setting == "tls"
@@ -128,7 +134,7 @@ def session_of(setting: str) -> ClientSession:
 
 @pytest.mark.parametrize(("line", "node", "setting", "waits", "way"), DECISIONS)
 def test_a_request_takes_the_route_for_its_node_and_client(
-    line: str, node: dict[str, object], setting: str, waits: dict[str, bool], way: Route
+    line: str, node: dict[str, object], setting: str, waits: dict[str, bool], way: RequestRoute
 ) -> None:
     spec = TABLE.resolve(line.encode().split())
     pipeline = FakePipeline(session=session_of(setting), **waits)
@@ -136,4 +142,4 @@ def test_a_request_takes_the_route_for_its_node_and_client(
 
 
 def test_the_cases_cover_every_route() -> None:
-    assert {way for *_, way in DECISIONS} == set(Route)
+    assert {way for *_, way in DECISIONS} == set(RequestRoute)

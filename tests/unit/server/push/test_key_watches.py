@@ -22,7 +22,7 @@ from raftkv.server.push.key_watches import (
     WRITE_COST,
     WatchHub,
 )
-from raftkv.server.push.watch_index import Watch
+from raftkv.server.push.watch_index import KeyWatch
 from tests.support.cluster.wire import take_replies
 
 
@@ -101,8 +101,8 @@ class Bench:
         is_prefix: bool = True,
         first: int | None = None,
         number: int = 1,
-    ) -> Watch:
-        watch = Watch(watcher, number, key, is_prefix=is_prefix, previous=False)
+    ) -> KeyWatch:
+        watch = KeyWatch(watcher, number, key, is_prefix=is_prefix, previous=False)
         self.hub.add(watch, first)
         return watch
 
@@ -347,8 +347,8 @@ class TestPieces:
         for number in range(500):
             bench.watch(watcher, b"key:%d" % number, is_prefix=False)
             bench.watch(watcher, b"prefix:%d:" % number)
-        looked: list[Watch] = []
-        monkeypatch.setattr(Watch, "matches", lambda watch, _key: looked.append(watch))
+        looked: list[KeyWatch] = []
+        monkeypatch.setattr(KeyWatch, "matches", lambda watch, _key: looked.append(watch))
         bench.put(b"elsewhere")
         bench.settle()
         assert watcher.messages == []
@@ -396,7 +396,7 @@ class TestMessages:
     def messages(self, protocol: int, change: Change, *, previous: bool = True) -> Any:
         bench = Bench()
         watcher = Recorder(protocol)
-        watch = Watch(watcher, 7, b"", is_prefix=True, previous=previous)
+        watch = KeyWatch(watcher, 7, b"", is_prefix=True, previous=previous)
         bench.hub.add(watch, None)
         bench.history.add(*change)
         bench.settle()
@@ -458,7 +458,7 @@ class Expected:
 def test_every_watch_gets_each_change_once_in_order(script: list[tuple[Any, ...]]) -> None:
     bench = Bench()
     log: list[tuple[int, list[bytes]]] = []
-    watched: list[tuple[Watch, Recorder, Expected]] = []
+    watched: list[tuple[KeyWatch, Recorder, Expected]] = []
     for step in script:
         if step[0] == "put":
             keys = list(dict.fromkeys(step[1]))
@@ -466,7 +466,7 @@ def test_every_watch_gets_each_change_once_in_order(script: list[tuple[Any, ...]
         elif step[0] == "watch":
             (key, is_prefix), distance = step[1], step[2]
             recorder = Recorder()
-            watch = Watch(recorder, 1, key, is_prefix=is_prefix, previous=False)
+            watch = KeyWatch(recorder, 1, key, is_prefix=is_prefix, previous=False)
             first = None if distance == 8 else max(1, bench.history.revision - distance)
             try:
                 position = bench.hub.add(watch, first)

@@ -10,7 +10,7 @@ import pytest
 from raftkv.kv.commands import past_values
 from raftkv.server.push import watched_strings
 from raftkv.server.push.key_watches import WatchHub
-from raftkv.server.push.watch_index import Watch
+from raftkv.server.push.watch_index import KeyWatch
 from tests.support.kv.commands import command, multi
 from tests.support.kv.driver import apply, reload, store_at
 from tests.support.kv.edits import whole_versions
@@ -45,7 +45,7 @@ class Node:
         pass
 
     def watch(self, first=None, *, previous=True, number=1):
-        self.hub.add(Watch(self, number, b"", is_prefix=True, previous=previous), first)
+        self.hub.add(KeyWatch(self, number, b"", is_prefix=True, previous=previous), first)
 
     def settle(self):
         self.is_awake = True
@@ -128,7 +128,7 @@ def test_lagging_watches_share_one_pass_over_the_edits_in_short_turns(reverts):
 def test_no_watch_depends_on_the_one_that_began_to_rebuild(fate, monkeypatch):
     monkeypatch.setattr(past_values, "SLICE_CHANGES", 8)
     node, other = edited(200), Node()
-    first = Watch(other, 1, b"", is_prefix=True, previous=True)
+    first = KeyWatch(other, 1, b"", is_prefix=True, previous=True)
     node.hub.add(first, 2)
     node.hub.turn()
     if fate == "blocked":

@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Opcode
 from raftkv.kv.catalog.table import ROWS
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.resume.batching import Handling, cut_batch, handling_of
 from raftkv.server.resume.connection_state import COPIED
@@ -58,4 +58,7 @@ def test_every_setting_of_a_connection_is_accounted_for():
     derived = "_config acl_checker selected unconfirmed gateway is_standalone is_tls is_on_observer"
     derived += " gateway_id gateway_protocol is_absent is_setting_up"
     never_set = "is_page is_relayed is_remote is_redirect_target"
-    assert set(ClientSession.__slots__) == {*COPIED, *f"{restored} {derived} {never_set}".split()}
+    assert set(ConnectionSession.__slots__) == {
+        *COPIED,
+        *f"{restored} {derived} {never_set}".split(),
+    }
