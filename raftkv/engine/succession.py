@@ -1,4 +1,4 @@
-"""Orders the voters' attempts to succeed a leader whose process seems to be gone.
+"""Staggers the voters' election attempts when the leader's process seems to be gone.
 
 Without a random timeout, all voters would campaign at once and split the vote. So they take turns
 at the pre-vote, and repeat it, because the others notice the loss at other moments. The turns last

@@ -1,4 +1,4 @@
-"""Reads the gateway's password file again.
+"""Reloads the gateway's password file while the gateway runs.
 
 A new password is used only once a node has accepted it. So the file and the user may change in
 either order, and a wrong or half-written file changes nothing.

@@ -1,4 +1,4 @@
-"""The two ways in which a parcel (see `handover`) reaches the gateway's next process.
+"""Passes the clients' sockets (see `handover`) to the next process, through systemd or `exec`.
 
 systemd keeps it in its store of file descriptors, or this process replaces itself. Either way, the
 next finds it as `activation` describes.

@@ -1,4 +1,4 @@
-"""This node's place in the cluster: its members, its leader and its version."""
+"""Handles changes of the cluster's members, leader and version on this node."""
 
 from __future__ import annotations
 

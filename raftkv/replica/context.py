@@ -1,4 +1,4 @@
-"""What all parts of a replica share: the engine, the store, the node's seams, and how to stop.
+"""What all parts of a replica share: engine, store, I/O interfaces and fatal error handling.
 
 A failed write or fsync, damage beyond repair, a broken invariant or any unexpected error, in a turn
 or in a worker's callback, stops the node immediately. It sends no further message or reply, and

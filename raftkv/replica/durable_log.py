@@ -1,4 +1,4 @@
-"""Writes each Raft step to the WAL, and releases what waited for it once it is durable."""
+"""Writes each Raft step's records to the WAL, and releases waiting messages after the sync."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Makes a leader that is unfit hand over to a fit voter that keeps up (ADR 84).
+"""Transfers leadership from an unfit leader (see `fitness`) to a fit, up-to-date voter (ADR 84).
 
 Nearly full disks look well after each compaction. So that such nodes do not take turns, a voter
 that was recently ill gets the lead only if the difference lasts, or if writes are about to stop.

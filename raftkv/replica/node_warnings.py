@@ -1,4 +1,4 @@
-"""The warnings in a node's status whose causes the replica cannot see itself."""
+"""Holds the status warnings that the node and the server report to the replica."""
 
 from __future__ import annotations
 

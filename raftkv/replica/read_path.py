@@ -1,4 +1,4 @@
-"""Serves reads at every read level, and the tokens that order them.
+"""Serves reads at every read level, and the tokens with which a client reads its own writes.
 
 ADR 23 explains what each read level proves. Here the proof is checked first,
 against a fresh clock reading, and the read is executed afterwards. However long it takes, its

@@ -1,4 +1,4 @@
-"""Executes reads that may be served, and makes expensive ones take turns with all other work.
+"""Executes the reads that are ready, and interleaves expensive ones with other work.
 
 A read stays linearizable if it is executed later than it could have been. The reads of one client
 are executed in order, so none sees an older state than the one before it. A client whose read

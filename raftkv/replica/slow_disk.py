@@ -1,4 +1,4 @@
-"""Keeps a node with a slow disk in its cluster, and judges that disk beside the others (ADR 93).
+"""Tells the peers that this node is alive during a slow sync, and compares sync times (ADR 93).
 
 Nothing here affects safety: votes and acknowledgements wait for their sync, however long it takes.
 """

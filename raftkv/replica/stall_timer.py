@@ -1,4 +1,4 @@
-"""Interrupts long commands with a timer signal, to announce and to measure them.
+"""Interrupts long commands with a timer signal, to send busy frames and measure the command.
 
 The timer counts CPU time, and Python runs the handler on the main thread between two bytecodes. So
 a process that is idle, frozen or waiting for its disk announces nothing, and no lock is needed. The

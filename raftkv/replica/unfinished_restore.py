@@ -1,4 +1,4 @@
-"""The warning about a restore in place that has begun and not ended (ADR 92)."""
+"""Warns that a `restore --in-place` has started but not finished (ADR 92)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Names the log entry that is being applied, in a file that outlives the process however it ends.
+"""Records which log entry is being applied, in a file that survives a crash of the process.
 
 The file is mapped, so marking an entry costs no system call. Where it cannot be, or once it was
 truncated, a thread writes it every second. It is only advice for the operator and the supervisor:

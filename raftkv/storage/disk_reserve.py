@@ -1,4 +1,4 @@
-"""Disk space reserved for the next snapshot, which a node with a full disk needs to compact.
+"""Reserves disk space for the next snapshot, so that a node with a full disk can compact its log.
 
 The reserve is the preallocated file `snapshots/reserve`. If free space is too low, a snapshot is
 written into this file itself, so that neither the log nor another process can claim the space in

@@ -1,4 +1,4 @@
-"""Tells a peer that reads slowly from one that reads nothing, and notices a deadlock with it.
+"""Distinguishes a client that reads slowly from one that reads nothing, and detects deadlock.
 
 Many clients send a whole pipeline before they read. If the server in turn reads nothing until its
 replies have left, both wait for ever. Nodes and gateways use this module to find such clients.

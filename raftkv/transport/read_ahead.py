@@ -1,4 +1,4 @@
-"""Keeps input that was read long before it can be parsed. Does no I/O."""
+"""Buffers client input that has been read but cannot be parsed yet. Does no I/O."""
 
 from __future__ import annotations
 

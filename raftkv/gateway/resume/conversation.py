@@ -1,4 +1,4 @@
-"""What a client has sent and set up, as far as the next leader needs to know. Does no I/O.
+"""One client's requests and connection state, kept to resume it on a new leader. Does no I/O.
 
 Invariants:
 * At most one batch is in flight. Its replies and its changes of state take effect together, when

@@ -1,4 +1,4 @@
-"""Hears of a new leader at once, by a long poll at every node.
+"""Detects a new leader at once, by keeping a long poll open at every follower.
 
 An answer is only a hint. It has the node probed, and `leader_watch` then checks it as any other.
 """

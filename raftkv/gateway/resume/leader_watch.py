@@ -1,4 +1,4 @@
-"""The gateway's own connection to the leader: it confirms the leader, and keeps up the sessions.
+"""The gateway's control connection, which verifies the leader and opens and renews sessions.
 
 Clients are linked only to a leader that has answered here, so an election is waited out by one
 connection instead of all. Its questions are also the gateway's heartbeat.

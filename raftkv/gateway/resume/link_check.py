@@ -1,4 +1,4 @@
-"""Finds out whether a new client would get a link, by opening one.
+"""Tests whether the gateway could serve a new client, by opening a link to the leader.
 
 Connections that are open outlast a changed password, an expired certificate and a full leader, so
 only a new one can tell.

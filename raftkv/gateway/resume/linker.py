@@ -1,4 +1,4 @@
-"""Opens links to the leader for the clients that it would admit itself."""
+"""Opens links to the leader, and refuses clients that would bypass its certificate check."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Gets the setup of new clients answered by a living node, while no leader answers.
+"""Sends new clients' setup requests, such as HELLO, to another node while no leader answers.
 
 Clients ask for maintenance notices at the end of their setup, and would time out before.
 

@@ -1,4 +1,4 @@
-"""Tells when a new leader has all subscribers of this gateway, so that its PUBSUB can stop waiting.
+"""Tracks when all subscribers are restored on a new leader, so that its PUBSUB can stop waiting.
 
 The leader knows gateways only by their sessions, so the report names those. Does no I/O.
 """

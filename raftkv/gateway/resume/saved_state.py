@@ -1,4 +1,4 @@
-"""What a gateway tells its next process about its clients. Does no I/O.
+"""The format in which a restarting gateway saves its clients' state. Does no I/O.
 
 This is a released format: a mark and a version, and then records, each a length and a MessagePack
 map. The first lists the gateway's addresses, and each further one is a client. It holds passwords.

@@ -1,4 +1,4 @@
-"""Remembers the output in a transport's buffer, of which the transport tells only the size.
+"""Keeps the output that an asyncio transport has not sent, since asyncio reveals only its size.
 
 uvloop keeps the same objects, so this takes no further memory. Does no I/O.
 """

@@ -1,4 +1,4 @@
-"""Proposes evictions on the leader, and withdraws the headroom when they cannot make room."""
+"""Proposes evictions on the leader; if they cannot make room, stops writes above `maxmemory`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The frames about caches. They are sent only while rules exist, and so from cluster version 5."""
+"""Peer frames for cache reads and usage; sent only while rules exist (from cluster version 5)."""
 
 from __future__ import annotations
 

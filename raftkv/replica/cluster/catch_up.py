@@ -1,4 +1,4 @@
-"""Decides whether a node has applied enough of the log to take over (ADR 76).
+"""Decides whether a node has applied enough of the log to take over as leader (ADR 76).
 
 An entry may take microseconds or minutes to apply, so lag is measured in time: how long ago this
 node learned of the oldest committed entry that is not applied.

@@ -1,4 +1,4 @@
-"""Finds the changes of users among the log entries that a node has not applied yet.
+"""Finds changes to ACL users in the log entries that this node has not applied yet.
 
 The WAL records only a lower bound of the commit index. So after a restart, a node may hold a change
 of password that was committed long ago, and not apply it until a leader says so. Until then, its

@@ -1,4 +1,4 @@
-"""Decides whose writes come next while more of them wait for a dry run than one entry holds.
+"""Schedules clients fairly when more writes await a dry run than fit into one log entry.
 
 Clients take turns: one that had a part of an entry moves behind all others. Every second entry
 begins with the clients that ask for little, so a single request, such as a lease renewal or one of
