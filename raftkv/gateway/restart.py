@@ -1,4 +1,4 @@
-"""Passes the clients' sockets (see `handover`) to the next process, through systemd or `exec`.
+"""Passes the parcel of client sockets (see `handover`) to the next gateway process.
 
 systemd keeps it in its store of file descriptors, or this process replaces itself. Either way, the
 next finds it as `activation` describes.
