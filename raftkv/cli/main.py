@@ -119,7 +119,7 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
         "Enter commands at a prompt, with completion and history.",
     ),
     "completion": (
-        "commands.completion:completion",
+        "commands.help:completion",
         "Shell",
         "Print the completion script for a shell.",
     ),

@@ -1,11 +1,12 @@
-"""The errors and summaries that `raftkv export` and `raftkv import` share."""
+"""The progress bar, errors and summaries that `export`, `import` and `restore` share."""
 
 from __future__ import annotations
 
 import contextlib
 import json
+import sys
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import click
@@ -46,3 +47,28 @@ def counted(number: int, unit: str) -> str:
 def summarise(counts: dict[str, Any], target: Target, text: str, *, err: bool) -> None:
     """Print `text`, or `counts` with --json."""
     click.echo(json.dumps(counts) if target.json else text, err=err)
+
+
+@contextlib.contextmanager
+def shown_progress(
+    label: str, total: int | None, *, as_bytes: bool
+) -> Iterator[Callable[[int], None]]:
+    """Show a progress bar on standard error if that is a terminal."""
+    if not sys.stderr.isatty():
+        yield lambda _done: None
+        return
+    from rich.console import Console
+    from rich.progress import (
+        BarColumn,
+        DownloadColumn,
+        MofNCompleteColumn,
+        Progress,
+        TextColumn,
+        TimeRemainingColumn,
+    )
+
+    amount = DownloadColumn() if as_bytes else MofNCompleteColumn()
+    columns = (TextColumn(label), BarColumn(), amount, TimeRemainingColumn())
+    with Progress(*columns, console=Console(stderr=True)) as progress:
+        task = progress.add_task(label, total=total)
+        yield lambda done: progress.update(task, completed=done)

@@ -1,10 +1,9 @@
-"""`raftkv help`: the text of `--help`, or the syntax of a Redis command."""
+"""`raftkv help` and `raftkv completion`: describe the commands to the user and to the shell."""
 
 from __future__ import annotations
 
 import click
-
-from raftkv.kv.catalog.table import ROWS
+from click.shell_completion import get_completion_class
 
 
 @click.command("help")
@@ -24,6 +23,8 @@ def help_(context: click.Context, names: tuple[str, ...]) -> None:
 
 
 def _explain_redis_command(names: tuple[str, ...]) -> None:
+    from raftkv.kv.catalog.table import ROWS  # imported lazily, for a faster start
+
     wanted = "|".join(names).upper()
     rows = [row for row in ROWS if wanted in (row.name, row.name.partition("|")[0])]
     if not rows:
@@ -31,3 +32,20 @@ def _explain_redis_command(names: tuple[str, ...]) -> None:
     for row in rows:
         click.echo(f"{row.name.replace('|', ' ')} {row.syntax}".rstrip())
         click.echo(f"  {row.summary}.")
+
+
+@click.command()
+@click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
+def completion(shell: str) -> None:
+    """Print the completion script for SHELL.
+
+    \b
+    bash:  raftkv completion bash > ~/.local/share/bash-completion/completions/raftkv
+    zsh:   raftkv completion zsh > "${fpath[1]}/_raftkv"
+    fish:  raftkv completion fish > ~/.config/fish/completions/raftkv.fish
+    """
+    kind = get_completion_class(shell)
+    root = click.get_current_context().find_root().command
+    assert kind is not None
+    writer = kind(root, {}, "raftkv", "_RAFTKV_COMPLETE")
+    click.echo(writer.source_template % writer.source_vars())

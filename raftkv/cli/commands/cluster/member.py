@@ -2,14 +2,17 @@
 
 A change that is not possible yet (a learner is catching up, or another change is in progress) is
 retried until the deadline. `add` obtains and writes the config before it changes the cluster, so
-a config that is invalid or cannot be written adds no member.
+a config that is invalid or cannot be written adds no member. Only `readdress` needs no running
+cluster.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import random
 import re
+import shlex
 import stat
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -21,8 +24,7 @@ import click
 
 from raftkv import Client
 from raftkv.cli import terminal
-from raftkv.cli.commands.cluster.member_readdress import readdress_members
-from raftkv.cli.commands.nodes.node import refuse
+from raftkv.cli.commands.nodes.node import OVERRIDES, load_file, refuse
 from raftkv.cli.diagnosis.causes import Cause, ProbeFailure
 from raftkv.cli.diagnosis.probe import ANSWER_S_MAX, reach
 from raftkv.cli.options import Target, target_options
@@ -33,6 +35,7 @@ from raftkv.errors import (
     CommandError,
     ConfigError,
     DefiniteError,
+    DirectoryInUseError,
     NoLeaderError,
     RaftKvError,
     RequestError,
@@ -46,7 +49,7 @@ _ADDED = {
     "observer": "{node} is an observer now",
     "witness": "{node} is a witness now; it votes once it has caught up",
 }
-_OVERRIDES = click.option(
+_CONFIG_CHANGES = click.option(
     "--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE",
     help="Change one setting in the node's config; may be repeated.",
 )  # fmt: skip
@@ -55,7 +58,7 @@ _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 _DIRECTORY_HELP = "The directory from `raftkv init --hosts`; write DIR/NODE for `raftkv install`."
 
 
-@click.group(commands=[readdress_members])
+@click.group()
 def member() -> None:
     """List and change the members of the cluster."""
 
@@ -107,7 +110,7 @@ def _member_cell(name: str, value: Any) -> Cell:
 @click.option("--write-config", "path", metavar="FILE",
               help="Write the node's config to a new FILE; - prints it.")  # fmt: skip
 @click.option("--dir", "directory", type=_DIRECTORY, metavar="DIR", help=_DIRECTORY_HELP)
-@_OVERRIDES
+@_CONFIG_CHANGES
 @click.option("--wait", is_flag=True, help="Wait until the node runs and has caught up.")
 @click.option("--promote", is_flag=True, help="Wait, then make the learner a voter.")
 @click.option("--timeout", type=click.FloatRange(min=0.001), default=3600.0, metavar="SECONDS",
@@ -179,7 +182,7 @@ def _add_machine(
 @click.argument("node")
 @click.option("--dir", "directory", type=_DIRECTORY, required=True, metavar="DIR",
               help=_DIRECTORY_HELP)  # fmt: skip
-@_OVERRIDES
+@_CONFIG_CHANGES
 @partial(target_options, profile_in="directory")
 def replace_member(node: str, directory: Path, overrides: tuple[str, ...], target: Target) -> None:
     """Write the files of a machine that takes the place of the lost member NODE.
@@ -238,7 +241,7 @@ def _warn_if_unreachable(node: str, *addresses: str) -> None:
 @click.option("--write-config", "path", metavar="FILE", default=_STANDARD_OUTPUT,
               help="Write it to a new FILE instead.")  # fmt: skip
 @click.option("--force", is_flag=True, help="Replace FILE, and keep its owner and mode.")
-@_OVERRIDES
+@_CONFIG_CHANGES
 @target_options
 def member_config(
     node: str, path: str, force: bool, overrides: tuple[str, ...], target: Target
@@ -445,3 +448,51 @@ def move_member(node: str, client: str, peer: str, target: Target) -> None:
     done = f"{node} has new addresses"
     _change(target, "move", node, lambda it: it.member_move(node, client, peer), done=done)
     _warn_if_unreachable(node, client, peer)
+
+
+@member.command("readdress")
+@click.option("--config", "-c", "path", required=True, metavar="FILE", help="The node's config.")
+@click.option("--token", metavar="TOKEN", help="What the command printed on the first node.")
+@OVERRIDES
+def readdress_members(path: str, token: str | None, overrides: tuple[str, ...]) -> None:
+    """Give all members the addresses in a stopped node's config file.
+
+    Run it on one node, then on each other one with the token that it prints. The cluster keeps its
+    id and data. Nodes with that token link only with each other, so a copy of a cluster stays apart
+    from its original. The token and the cluster id are also written into FILE.
+    """
+    from raftkv.backup.offline.readdress import readdress
+    from raftkv.deploy.pins import write_settings
+
+    if token is not None and not token.strip():
+        raise click.UsageError("--token is empty; leave it out only on the first node.")
+    config = load_file(path, overrides).config
+    try:
+        done = readdress(config, (token or "").strip().lower(), random.SystemRandom())
+    except ConfigError as error:
+        refuse(error)
+    except DirectoryInUseError as error:
+        raise click.ClickException(f"{error}; stop the node first") from error
+    except (RaftKvError, OSError) as error:
+        raise click.ClickException(str(error)) from error
+    settings = {"cluster_id": done.after.cluster_id, "address_token": done.token}
+    try:
+        write_settings(path, settings)
+    except ConfigError as error:
+        lines = " and ".join(f'{key} = "{value}"' for key, value in settings.items())
+        terminal.echo_warning(f"{error.problems[0]}. Before you start, put {lines} under [node]")
+    if done.unlisted:
+        terminal.echo_warning(
+            f"[[members]] lacks {', '.join(done.unlisted)}. Unless this node has missed a removal, "
+            "list every member in all files, and begin again on this node"
+        )
+    rows: list[list[terminal.Cell]] = [
+        [new.id, new.client, new.peer, "the same" if new == old else f"{old.client} {old.peer}"]
+        for old, new in zip(done.before.members, done.after.members, strict=True)
+    ]
+    terminal.echo_table(("id", "client", "peer", "before"), rows)
+    state = "has these addresses now" if done.is_changed else "had these addresses already"
+    click.echo(f"{config.node.id} {state}, and links only with nodes that have the same token.")
+    if token is None:
+        click.echo("On each other node, with its own file, before you start it:")
+        click.echo(f"  raftkv member readdress --config {shlex.quote(path)} --token {done.token}")

@@ -23,8 +23,14 @@ import msgspec
 from raftkv.cli import terminal
 from raftkv.cli.commands.backups.reading import KEY_FILE, PathOrUrl, key_file_option
 from raftkv.cli.options import Target, offline_if
-from raftkv.cli.progress import shown_progress
-from raftkv.cli.transfers import STDIO, counted, file_errors, on_interrupt, summarise
+from raftkv.cli.transfers import (
+    STDIO,
+    counted,
+    file_errors,
+    on_interrupt,
+    shown_progress,
+    summarise,
+)
 from raftkv.encoding.text import printable
 from raftkv.errors import RaftKvError
 from raftkv.migrate.rdb_server import RdbServer

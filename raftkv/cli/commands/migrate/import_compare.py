@@ -11,9 +11,8 @@ import click
 from raftkv.cli import terminal
 from raftkv.cli.commands.migrate.import_sources import ImportOptions, open_for_comparison
 from raftkv.cli.options import Target
-from raftkv.cli.progress import shown_progress
 from raftkv.cli.target import open_clients
-from raftkv.cli.transfers import counted, file_errors, on_interrupt, summarise
+from raftkv.cli.transfers import counted, file_errors, on_interrupt, shown_progress, summarise
 from raftkv.errors import IndefiniteError, RaftKvError
 from raftkv.migrate.compare.comparison import Comparison, Scope
 from raftkv.migrate.compare.findings import Findings

@@ -19,9 +19,9 @@ from typing import Any, BinaryIO, Final, NamedTuple, cast
 import click
 
 from raftkv.cli.options import Target
-from raftkv.cli.progress import shown_progress
 from raftkv.cli.target import open_clients
 from raftkv.cli.terminal import echo_warning
+from raftkv.cli.transfers import shown_progress
 from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at

@@ -22,9 +22,8 @@ from raftkv.backup.restore import PastState
 from raftkv.cli.commands.backups.reading import header_fields, summary
 from raftkv.cli.commands.restore.in_place_report import Report
 from raftkv.cli.commands.restore.undo import new_backup_path, undo_command
-from raftkv.cli.progress import shown_progress
 from raftkv.cli.target import Target, open_clients
-from raftkv.cli.transfers import counted, file_errors
+from raftkv.cli.transfers import counted, file_errors, shown_progress
 from raftkv.errors import IndefiniteError, RaftKvError
 from raftkv.migrate.compare.values import quoted
 from raftkv.migrate.databases import Clients

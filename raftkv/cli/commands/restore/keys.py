@@ -8,7 +8,7 @@ from typing import Any, Final
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.progress import shown_progress
+from raftkv.cli.transfers import shown_progress
 from raftkv.encoding.text import count_of, printable
 from raftkv.errors import IndefiniteError, RaftKvError
 from raftkv.migrate.backup_keys import BackupKeys, TargetKey
