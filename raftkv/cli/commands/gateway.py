@@ -150,7 +150,7 @@ def gateway(
         _check_restart(state_version, metrics)
         return
     password = PasswordFile(target.password_file, server) if target.password_file else None
-    service = _Service(server, certificate, password, resume=resume, as_json=target.json)
+    service = _GatewayService(server, certificate, password, resume=resume, as_json=target.json)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(service.run(metrics, parcels))
 
@@ -219,7 +219,7 @@ def _certificate(
     return ListenerTls(cert, key, ca)
 
 
-class _Service:
+class _GatewayService:
     """Runs a gateway with its metrics port, its signals and its reports to systemd."""
 
     def __init__(

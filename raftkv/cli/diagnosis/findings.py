@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from raftkv.cli.diagnosis.causes import Cause, ProbeFailure
-from raftkv.cli.diagnosis.probe import Report
+from raftkv.cli.diagnosis.probe import ProbeResult
 from raftkv.cli.diagnosis.survey import Survey
 from raftkv.cli.target import Target
 from raftkv.cli.terminal import Note
@@ -60,7 +60,7 @@ def _followed(up: Sequence[NodeStatus]) -> str:
     return "" if any(status.node_id == leader for status in up) else leader
 
 
-def blocking_node(survey: Survey) -> Report | None:
+def blocking_node(survey: Survey) -> ProbeResult | None:
     """Return the leader if it is busy; if no node says who leads, the one that is busy longest."""
     up = [status for status in survey.statuses if not status.error]
     busy = {
@@ -103,7 +103,7 @@ def remedy(failure: ProbeFailure, target: Target) -> str:
     return cause.remedy
 
 
-def node_remedy(node: Report, survey: Survey, target: Target) -> str:
+def node_remedy(node: ProbeResult, survey: Survey, target: Target) -> str:
     """Return the remedy for a node's failure, given what the other nodes know."""
     assert node.failure is not None
     cause = node.failure.cause
@@ -345,7 +345,7 @@ def _unfinished_upgrade(survey: Survey) -> list[Note]:
     return [Note(f"an upgrade is not finished: {state}", "Upgrade and restart the older nodes.")]
 
 
-def maxmemory_reached(node: Report) -> Note | None:
+def maxmemory_reached(node: ProbeResult) -> Note | None:
     """Return a note if a node's dataset is over its limit, and eviction cannot help."""
     if "used_memory_evictable" in node.info and node.status.fields.get("dataset_full") == 0:
         return None
@@ -358,7 +358,7 @@ def maxmemory_reached(node: Report) -> Note | None:
     return None
 
 
-def why_full(node: Report | None) -> str:
+def why_full(node: ProbeResult | None) -> str:
     """Name the limit at which a node answers `OOM`."""
     warning = str(node.status.fields.get("memory_warning")) if node else ""
     return "memory is full" if warning.startswith("memory is full") else "maxmemory is reached"
@@ -384,7 +384,7 @@ def notes(survey: Survey, target: Target) -> list[Note]:
     return [*found, *unpromoted, *_unfinished_upgrade(survey), *strays(survey, target)]
 
 
-def _without_repetition(node: Report, survey: Survey) -> NodeStatus:
+def _without_repetition(node: ProbeResult, survey: Survey) -> NodeStatus:
     """Return a status without the warnings about links, if nodes that are down explain them."""
     down = {
         one.status.node_id

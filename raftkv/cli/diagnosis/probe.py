@@ -46,7 +46,7 @@ _QUESTIONS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class ProbeResult:
     """What was found at one address.
 
     Attributes:
@@ -71,9 +71,11 @@ class Report:
         return None if self.failure is None else self.failure.busy
 
 
-def failed(address: str, failure: ProbeFailure, said: str = "") -> Report:
+def failed(address: str, failure: ProbeFailure, said: str = "") -> ProbeResult:
     """Return the report of a failure; `said` is the node's error reply, if any."""
-    return Report(NodeStatus(address=address, error=said or f"{address}: {failure.text}"), failure)
+    return ProbeResult(
+        NodeStatus(address=address, error=said or f"{address}: {failure.text}"), failure
+    )
 
 
 def examine(
@@ -84,7 +86,7 @@ def examine(
     login: Login | None,
     end_s: float,
     cluster_id: str | None = None,
-) -> Report:
+) -> ProbeResult:
     """Ask one node for its status, until `end_s` on the monotonic clock."""
     try:
         channel = open_channel(address, connect_s_max=_left_s(end_s), tls=tls)
@@ -110,7 +112,9 @@ def examine(
         return _identify(Connection(address, channel), login, cluster_id, end_s)
 
 
-def _identify(connection: Connection, login: Login | None, pin: str | None, end_s: float) -> Report:
+def _identify(
+    connection: Connection, login: Login | None, pin: str | None, end_s: float
+) -> ProbeResult:
     """Find out the node's cluster, and question the node unless the pin forbids it."""
     address = connection.address
 
@@ -194,7 +198,7 @@ def _with_tls(address: str, end_s: float) -> ProbeFailure:
     return ProbeFailure(Cause.TLS_REQUIRED)
 
 
-def _question(connection: Connection, login: Login | None, end_s: float) -> Report:
+def _question(connection: Connection, login: Login | None, end_s: float) -> ProbeResult:
     """Log in, and ask for the status, the members and INFO."""
     address = connection.address
     route = Route((address,), login=login)
@@ -231,10 +235,10 @@ def _question(connection: Connection, login: Login | None, end_s: float) -> Repo
     addresses = [str(one["client"]) for one in members] or unqueried(
         route.members, {address: status}
     )
-    return Report(status, None, members, _info_fields(sections), addresses)
+    return ProbeResult(status, None, members, _info_fields(sections), addresses)
 
 
-def _refused(address: str, error: RequestError) -> Report:
+def _refused(address: str, error: RequestError) -> ProbeResult:
     return failed(address, causes.of_error_reply(str(error)), str(error))
 
 

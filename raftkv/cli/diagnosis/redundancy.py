@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.cli.diagnosis import findings
-from raftkv.cli.diagnosis.probe import Report
+from raftkv.cli.diagnosis.probe import ProbeResult
 from raftkv.cli.diagnosis.survey import Survey
 from raftkv.types.disk_speed import UNREPORTED_MS, is_much_slower
 
@@ -16,7 +16,7 @@ from raftkv.types.disk_speed import UNREPORTED_MS, is_much_slower
 _TIMING_OUT_MS: Final = 2000
 
 
-def _why_not_counted(node: Report, leader: Report) -> str:
+def _why_not_counted(node: ProbeResult, leader: ProbeResult) -> str:
     status = node.status
     if node.failure is not None:
         return node.failure.text
@@ -31,7 +31,7 @@ def _why_not_counted(node: Report, leader: Report) -> str:
     return ""
 
 
-def _why_behind(node: Report, goal_index: int, synced_index: int) -> str:
+def _why_behind(node: ProbeResult, goal_index: int, synced_index: int) -> str:
     if (missing := goal_index - node.status.applied_index) > 0:
         return f"{missing} committed entries are not applied yet"
     if (missing := synced_index - int(node.status.fields.get("durable_index", synced_index))) > 0:

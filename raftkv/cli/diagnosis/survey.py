@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from raftkv.cli.diagnosis.causes import Cause, ProbeFailure
-from raftkv.cli.diagnosis.probe import Report, examine, failed
+from raftkv.cli.diagnosis.probe import ProbeResult, examine, failed
 from raftkv.cli.target import Target
 from raftkv.client.cluster_check import cluster_key, is_digest, several_clusters
 from raftkv.client.status import NodeStatus
@@ -33,9 +33,9 @@ class Survey:
         conflict: Names the clusters, if the nodes belong to more than one.
     """
 
-    nodes: Sequence[Report]
+    nodes: Sequence[ProbeResult]
     members: Sequence[dict[str, Any]] = ()
-    strays: Sequence[Report] = ()
+    strays: Sequence[ProbeResult] = ()
     conflict: str = ""
 
     @property
@@ -49,7 +49,7 @@ class Survey:
         return [node.status for node in self.nodes]
 
     @property
-    def leader(self) -> Report | None:
+    def leader(self) -> ProbeResult | None:
         """The node that claims to lead in the highest term."""
         leaders = [node for node in self.nodes if node.status.is_leader]
         return max(leaders, key=lambda node: node.status.term, default=None)
@@ -68,10 +68,10 @@ def survey(target: Target, *, longest_s: float, also: Sequence[str] = ()) -> Sur
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     end_s = time.monotonic() + longest_s
-    futures: dict[str, Future[Report]] = {}
+    futures: dict[str, Future[ProbeResult]] = {}
     with ThreadPoolExecutor(max_workers=ADDRESSES_MAX) as threads:
 
-        def start(addresses: Sequence[str]) -> set[Future[Report]]:
+        def start(addresses: Sequence[str]) -> set[Future[ProbeResult]]:
             new = [one for one in dict.fromkeys(addresses) if one not in futures]
             new = new[: ADDRESSES_MAX - len(futures)]
             for address in new:
@@ -96,7 +96,7 @@ def survey(target: Target, *, longest_s: float, also: Sequence[str] = ()) -> Sur
     return replace(arrange(reports, target.addresses), conflict=conflict)
 
 
-def arrange(reports: Sequence[Report], given: Sequence[str]) -> Survey:
+def arrange(reports: Sequence[ProbeResult], given: Sequence[str]) -> Survey:
     """Match reports to members. Reports on `given` addresses must come first."""
     answered = [one for one in reports if one.failure is None]
     if not answered:
@@ -135,7 +135,7 @@ def arrange(reports: Sequence[Report], given: Sequence[str]) -> Survey:
     return Survey(nodes, best.members, strays)
 
 
-def _same_cluster(one: Report, other: Report) -> bool:
+def _same_cluster(one: ProbeResult, other: ProbeResult) -> bool:
     """Whether two nodes have one cluster id; without ids, whether they might share a member."""
     if one.cluster and other.cluster:
         return cluster_key(one.cluster) == cluster_key(other.cluster)
@@ -143,7 +143,7 @@ def _same_cluster(one: Report, other: Report) -> bool:
     return not all(peers) or bool(peers[0] & peers[1])
 
 
-def _with_busy(report: Report, node: str, answered: Sequence[Report]) -> Report:
+def _with_busy(report: ProbeResult, node: str, answered: Sequence[ProbeResult]) -> ProbeResult:
     """Add what other nodes know about the long command of one that did not reply."""
     if report.failure is None or report.failure.cause not in (Cause.NO_REPLY, Cause.BUSY):
         return report
@@ -157,9 +157,9 @@ def _with_busy(report: Report, node: str, answered: Sequence[Report]) -> Report:
     return report
 
 
-def _named(report: Report, node: str) -> Report:
+def _named(report: ProbeResult, node: str) -> ProbeResult:
     return replace(report, status=replace(report.status, node_id=node))
 
 
-def _displaced(member: dict[str, Any]) -> Report:
+def _displaced(member: dict[str, Any]) -> ProbeResult:
     return failed(str(member["client"]), ProbeFailure(Cause.OTHER_NODE))

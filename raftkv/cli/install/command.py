@@ -23,7 +23,7 @@ from raftkv.deploy.unit_files import BACKUPS_DEFAULT, is_object_store
 from raftkv.errors import ConfigError, RaftKvError
 
 
-class _Plan(NamedTuple):
+class _InstallPlan(NamedTuple):
     replaced: list[Path]
     steps: list[Step]
     outcome: Callable[[], str]
@@ -100,12 +100,12 @@ def _plan(
     rejoins: bool,
     dry_run: bool,
     timeout_s: float,
-) -> _Plan:
+) -> _InstallPlan:
     planner = Planner(directory, machine.program())
     if kind is Kind.NODE:
         files = planner.node()
         node = NodeInstaller(directory, files, rejoins=rejoins, timeout_s=timeout_s)
-        return _Plan(files.replaced, list(node.steps()), lambda: node.outcome)
+        return _InstallPlan(files.replaced, list(node.steps()), lambda: node.outcome)
     if kind is Kind.GATEWAY:
         files, outcome = planner.gateway(), "The gateway is ready."
         steps = clients.gateway_steps(directory, files, timeout_s)
@@ -125,7 +125,7 @@ def _plan(
                 f"{obstacle}. To restore to any moment, give --to a directory, and copy that. "
                 "If the cluster had an archive, give its nodes backup.archive_lag_seconds_max = 0."
             )
-    return _Plan(files.replaced, list(steps), lambda: outcome)
+    return _InstallPlan(files.replaced, list(steps), lambda: outcome)
 
 
 def _fail(error: Exception, advice: str) -> NoReturn:

@@ -20,7 +20,7 @@ class _Traffic(msgspec.Struct, kw_only=True):
     bytes_out: int
 
 
-class _Client(_Traffic):
+class _ClientTraffic(_Traffic):
     id: int
     addr: bytes
     name: bytes
@@ -51,7 +51,7 @@ class TopReply(_Traffic):
     span_ms: int
     connections: int
     role: bytes
-    clients: list[_Client]
+    clients: list[_ClientTraffic]
     sources: list[_Source]
     keys: list[_Key]
     sampled: int
@@ -221,7 +221,7 @@ def figures_of(answers: Sequence[Answer]) -> Figures:
     )
 
 
-def _connection(node: str, client: _Client, scale: float) -> ConnectionRow:
+def _connection(node: str, client: _ClientTraffic, scale: float) -> ConnectionRow:
     row = ConnectionRow(
         node=node, id=client.id, address=client.addr, name=client.name, user=client.user,
         last_command=client.cmd, gateway=client.gateway,

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import Client
-from raftkv.cli.commands.restore.in_place_report import Report
+from raftkv.cli.commands.restore.in_place_report import InPlaceReport
 from raftkv.errors import IndefiniteError
 from raftkv.migrate import redis_importer, staging
 from raftkv.migrate.staging import execute
@@ -384,14 +384,14 @@ def test_a_killed_restore_is_a_warning_until_it_is_finished_or_undone(cluster, o
 
 @contextlib.contextmanager
 def writing_after_the_backup(cluster, monkeypatch, requests, database=0):
-    report_backup = Report.backup
+    report_backup = InPlaceReport.backup
 
     def then_write(*arguments, **options):
         report_backup(*arguments, **options)
         send(cluster, requests, database)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Report, "backup", then_write)
+        patch.setattr(InPlaceReport, "backup", then_write)
         yield
 
 

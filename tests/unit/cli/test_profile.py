@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.cli import profile
 from raftkv.cli.commands.local import up_down
-from raftkv.cli.commands.local.local_cluster import ClusterDirectory, LocalNode
+from raftkv.cli.commands.local.local_cluster import ClusterDirectory, LocalMember
 from raftkv.cli.options import NODES_DEFAULT, Access, Target, target_options
 from raftkv.deploy.processes import ProcessRecord, identity_of, save_record
 from raftkv.errors import ConfigError
@@ -122,7 +122,7 @@ def test_a_broken_profile_stops_only_commands_that_need_it(saved: Path) -> None:
 
 
 def test_the_cluster_of_up_comes_first_while_it_runs(saved: Path, tmp_path: Path) -> None:
-    node = LocalNode("n1", tmp_path / "node1.toml", LOCAL[0], ())
+    node = LocalMember("n1", tmp_path / "node1.toml", LOCAL[0], ())
     up_down._set_profile_aside(ClusterDirectory(tmp_path, [node]))
     save_record(node.pid_file, ProcessRecord(os.getpid(), identity_of(os.getpid())))
     assert (target_of().addresses, target_of().access) == (LOCAL, Access())

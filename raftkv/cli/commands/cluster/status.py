@@ -12,7 +12,7 @@ import click
 from raftkv import Client
 from raftkv.cli import terminal
 from raftkv.cli.diagnosis import findings
-from raftkv.cli.diagnosis.probe import Report
+from raftkv.cli.diagnosis.probe import ProbeResult
 from raftkv.cli.diagnosis.survey import Survey, survey
 from raftkv.cli.options import Target, target_options
 from raftkv.cli.terminal import Cell
@@ -76,7 +76,7 @@ def _least_age(found: Survey, field: str) -> str:
     return duration_text(min(ages_ms) // 1000) if ages_ms else ""
 
 
-def _node_json(node: Report, found: Survey, target: Target) -> dict[str, Any]:
+def _node_json(node: ProbeResult, found: Survey, target: Target) -> dict[str, Any]:
     status = node.status
     return {
         # Scripts rely on null to detect a node that is down.
@@ -218,5 +218,5 @@ def _known_problem(client: Client[bytes]) -> str:
     if status.fields.get("disk_full"):
         return f"the disk of {status.node_id} is full"
     memory = {name: str(value) for name, value in client.info("memory").items()}
-    report = Report(status, info=memory)
+    report = ProbeResult(status, info=memory)
     return findings.why_full(report) if findings.maxmemory_reached(report) else ""

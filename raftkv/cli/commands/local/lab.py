@@ -19,7 +19,7 @@ import click
 from click.core import ParameterSource
 
 from raftkv.cli import terminal
-from raftkv.cli.commands.local.lab_view import JsonView, LinesView, LiveView, View
+from raftkv.cli.commands.local.lab_view import JsonView, LabView, LinesView, LiveView
 from raftkv.cli.commands.nodes.node import OBSERVERS, WITNESSES, refuse
 from raftkv.deploy.cluster_files import RoleCounts
 from raftkv.deploy.ports import NoPortsError
@@ -109,7 +109,7 @@ def lab(
     seed = random.SystemRandom().getrandbits(32) if seed is None else seed
     source = random.Random(seed)
     chosen = [SCENARIOS[name] for name in scenarios or SCENARIOS]
-    view: View = JsonView() if json_output else LinesView()
+    view: LabView = JsonView() if json_output else LinesView()
     if not json_output and terminal.is_terminal():
         view = LiveView()
     for directory in sweep_abandoned():
@@ -168,7 +168,7 @@ async def _follow(
     return await run.run_checks()
 
 
-async def _run(view: View, run: LabRun, act: Callable[[], Awaitable[list[Check]]]) -> bool:
+async def _run(view: LabView, run: LabRun, act: Callable[[], Awaitable[list[Check]]]) -> bool:
     """Run `act` under client load, print the consistency checks, and return whether all passed."""
     cluster, load = run.cluster, run.load
     checks: list[Check] = []
@@ -196,7 +196,7 @@ async def _run(view: View, run: LabRun, act: Callable[[], Awaitable[list[Check]]
 
 
 @contextlib.contextmanager
-def _ended_by_signals(view: View, run: LabRun) -> Iterator[None]:
+def _ended_by_signals(view: LabView, run: LabRun) -> Iterator[None]:
     """End the run gracefully on Ctrl-C, and at once on a second Ctrl-C, SIGTERM or SIGHUP."""
     task = asyncio.current_task()
     assert task is not None

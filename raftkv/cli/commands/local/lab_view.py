@@ -210,7 +210,7 @@ class JsonView:
         self._write("end", ok=good, text=text)
 
 
-View = LinesView | JsonView
+LabView = LinesView | JsonView
 
 
 def _result_row(result: ScenarioResult) -> list[terminal.Cell]:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from raftkv.admin.pages import BEAT_S
-from raftkv.cli.commands.local.lab_view import View
+from raftkv.cli.commands.local.lab_view import LabView
 from raftkv.lab.checker import Check
 from raftkv.lab.cluster import LabCluster
 from raftkv.lab.explanations import TruncationTracker
@@ -43,7 +43,7 @@ class WebLab:
     """
 
     def __init__(
-        self, cluster: LabCluster, load: LabLoad, view: View, *, source: random.Random,
+        self, cluster: LabCluster, load: LabLoad, view: LabView, *, source: random.Random,
         scenarios: Sequence[Scenario], saved: Path | None,
     ) -> None:  # fmt: skip
         self._narration = Narration(view)

@@ -100,7 +100,7 @@ class LocalProcess(NodeProcess):
         return record is not None
 
 
-class LocalNode(LocalProcess):
+class LocalMember(LocalProcess):
     """A node of the cluster.
 
     Attributes:
@@ -124,7 +124,7 @@ class LocalNode(LocalProcess):
         self.durable_pubsub = durable_pubsub
 
 
-def _login_variables(nodes: Sequence[LocalNode]) -> dict[str, str]:
+def _login_variables(nodes: Sequence[LocalMember]) -> dict[str, str]:
     """Return the login that the environment gives any command, or else the first password."""
     names = (_USER, _PASSWORD, _PASSWORD_FILE)
     login = {name: os.environ[name] for name in names if os.environ.get(name)}
@@ -144,7 +144,7 @@ class LocalGateway(GatewayProcess, LocalProcess):
     """
 
     def __init__(
-        self, directory: Path, nodes: Sequence[LocalNode], port: int, *, is_default: bool = False
+        self, directory: Path, nodes: Sequence[LocalMember], port: int, *, is_default: bool = False
     ) -> None:
         listen, clients = f"{LOCAL_HOST}:{port}", ",".join(node.client for node in nodes)
         super().__init__("gateway", directory, ["--resume", "--nodes", clients, "--listen", listen])
@@ -183,7 +183,7 @@ class LocalGateway(GatewayProcess, LocalProcess):
 class ClusterDirectory:
     """A cluster on this machine, defined by the config files in one directory."""
 
-    def __init__(self, directory: Path, nodes: Sequence[LocalNode]) -> None:
+    def __init__(self, directory: Path, nodes: Sequence[LocalMember]) -> None:
         self.directory = directory
         self.nodes = tuple(nodes)
         self.gateway: LocalGateway | None = None
@@ -436,7 +436,7 @@ def open_cluster(directory: Path, overrides: Sequence[str] = ()) -> ClusterDirec
     for _, path in sorted(found):
         config = load_config(path, environment=os.environ, overrides=overrides).config
         nodes.append(
-            LocalNode(
+            LocalMember(
                 node_id=config.node.id,
                 config=path,
                 client=config.listen.client,

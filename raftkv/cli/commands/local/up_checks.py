@@ -17,7 +17,7 @@ from raftkv.client.status import NodeStatus, status_from_reply
 from raftkv.errors import ConfigError, RequestError
 from raftkv.types import MemberRole
 
-Reporter = Callable[[str], None]
+Say = Callable[[str], None]
 
 # What is still not ready this long after the nodes is reported.
 _REPORT_S = 5.0
@@ -62,7 +62,7 @@ class GatewayCheck:
             return False
         return not (gateway.is_default and (self._is_reported or self._has_ended))
 
-    def refresh(self, say: Reporter, *, has_leader: bool) -> None:
+    def refresh(self, say: Say, *, has_leader: bool) -> None:
         gateway = self._cluster.gateway
         if gateway is None:
             return
@@ -103,7 +103,7 @@ class GatewayCheck:
                 gateway.give_up(f"it cannot log in: {str(error).rstrip('.')}", remedy)
         return bool(gateway.failure)
 
-    def _report(self, say: Reporter, *advice: str) -> None:
+    def _report(self, say: Say, *advice: str) -> None:
         if not self._is_reported:
             self._is_reported = True
             say(click.style(self.problem, fg="yellow"))
@@ -132,7 +132,7 @@ class DurablePubSubCheck:
         self._has_reset = False
         self._log_ends: dict[str, int] = {}
 
-    def refresh(self, say: Reporter, statuses: Sequence[NodeStatus]) -> None:
+    def refresh(self, say: Say, statuses: Sequence[NodeStatus]) -> None:
         """Ask the nodes, all of which know a leader."""
         if not self.problem:
             return
@@ -155,7 +155,7 @@ class DurablePubSubCheck:
             self._due_s = float("inf")
             say(click.style(self.problem, fg="yellow"))
 
-    def _ask(self, client: Client[bytes], say: Reporter) -> str:
+    def _ask(self, client: Client[bytes], say: Say) -> str:
         """Return what is left to wait for."""
         for node in self._cluster.nodes:
             if node.role is MemberRole.WITNESS:

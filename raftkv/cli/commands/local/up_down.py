@@ -33,12 +33,12 @@ from raftkv.cli.commands.local.local_cluster import (
     ClusterDirectory,
     ClusterDirectoryError,
     InUseError,
-    LocalNode,
+    LocalMember,
     LocalProcess,
     make_cluster,
     open_cluster,
 )
-from raftkv.cli.commands.local.up_checks import DurablePubSubCheck, GatewayCheck, Reporter
+from raftkv.cli.commands.local.up_checks import DurablePubSubCheck, GatewayCheck, Say
 from raftkv.cli.commands.nodes.node import (
     DURABLE_PUBSUB_HELP,
     OBSERVERS,
@@ -181,7 +181,7 @@ def up(
             cluster.start(overrides, gateway, default_gateway=not (gateway or no_gateway))
             count = count_of(len(cluster.nodes), "node")
             _say(f"Starting {count} in {cluster.directory}")
-            view = _View(cluster, durable_pubsub=durable_pubsub)
+            view = _ClusterWatch(cluster, durable_pubsub=durable_pubsub)
             if detach:
                 _wait_until_ready(view)
                 return
@@ -270,7 +270,7 @@ def _restart(directory: Path) -> None:
     _say(f"Starting {names} again" if names else f"Every node in {directory} is running")
     if not started:
         return
-    view = _View(cluster)
+    view = _ClusterWatch(cluster)
     failure = _await_leader(view)
     if failure and names:
         terminal.echo_error(failure)
@@ -345,7 +345,7 @@ def _report_left_alone(cluster: ClusterDirectory) -> None:
         _say(click.style(text, fg="yellow"), err=True)
 
 
-class _View:
+class _ClusterWatch:
     """Polls the state of the node processes and reports changes."""
 
     def __init__(self, cluster: ClusterDirectory, *, durable_pubsub: bool = False) -> None:
@@ -362,7 +362,7 @@ class _View:
         self._threads.shutdown(cancel_futures=True)
         self._client.close()
 
-    def refresh(self, say: Reporter) -> None:
+    def refresh(self, say: Say) -> None:
         """Query every node and report what changed since the last call."""
         self.statuses = list(self._threads.map(self._ask, self.cluster.nodes))
         # Before the exits are reported, so that none that it has seen is missed.
@@ -387,13 +387,13 @@ class _View:
         if self.is_led:
             self._durable_pubsub.refresh(say, self.statuses)
 
-    def _ask(self, node: LocalNode) -> NodeStatus:
+    def _ask(self, node: LocalMember) -> NodeStatus:
         status = self._client.node_status(node.client)
         if status.error.startswith(("NOAUTH", "NOPERM")):
             return _public_status(node) or status
         return status
 
-    def _report_exit(self, node: LocalProcess, code: int | None, say: Reporter) -> None:
+    def _report_exit(self, node: LocalProcess, code: int | None, say: Say) -> None:
         colour = "green" if code == 0 else "red"
         meaning = "" if code is None else f" ({exit_meaning(code)})"
         say(click.style(f"{node.id} ended{meaning}", fg=colour))
@@ -446,7 +446,7 @@ class _View:
         return rows
 
 
-def _public_status(node: LocalNode) -> NodeStatus | None:
+def _public_status(node: LocalMember) -> NodeStatus | None:
     """Ask the admin port, which tells the role and the leader without a login, but no term."""
     try:
         with contextlib.closing(
@@ -481,7 +481,7 @@ def _hints(cluster: ClusterDirectory) -> list[str]:
     return hints
 
 
-def _await_leader(view: _View) -> str:
+def _await_leader(view: _ClusterWatch) -> str:
     """Wait until every node knows a leader; return what went wrong, or an empty string."""
     end_s = time.monotonic() + _READY_S_MAX
     with contextlib.closing(view):
@@ -500,14 +500,14 @@ def _await_leader(view: _View) -> str:
     return ""
 
 
-def _announce(view: _View, say: Reporter) -> None:
+def _announce(view: _ClusterWatch, say: Say) -> None:
     say(f"Ready: {view.cluster.clients}")
     if view.gateway.url:
         say(f"URL:   {view.gateway.url}")
     say(f"Watch: {view.cluster.page}")
 
 
-def _wait_until_ready(view: _View) -> None:
+def _wait_until_ready(view: _ClusterWatch) -> None:
     """Wait for a leader; stop the cluster and fail if a node exits or the wait times out."""
     if failure := _await_leader(view):
         terminal.echo_error(f"{failure}; stopping the others")
@@ -518,7 +518,7 @@ def _wait_until_ready(view: _View) -> None:
     _say(f"Stop:  raftkv down --dir {view.cluster.directory}")
 
 
-def _show_while_running(view: _View) -> None:
+def _show_while_running(view: _ClusterWatch) -> None:
     """Display the cluster until all nodes have exited or the user stops it."""
     with contextlib.closing(view):
         if terminal.is_terminal():
@@ -530,7 +530,7 @@ def _show_while_running(view: _View) -> None:
     raise SystemExit(terminal.EXIT_FAILED if any(code != 0 for code in codes) else 0)
 
 
-def _show_lines(view: _View) -> None:
+def _show_lines(view: _ClusterWatch) -> None:
     ready = has_url = False
     while view.has_nodes:
         view.refresh(click.echo)
@@ -544,7 +544,7 @@ def _show_lines(view: _View) -> None:
     view.refresh(click.echo)
 
 
-def _show_live(view: _View) -> None:
+def _show_live(view: _ClusterWatch) -> None:
     from rich.console import Console
     from rich.live import Live
     from rich.text import Text
@@ -557,7 +557,7 @@ def _show_live(view: _View) -> None:
             time.sleep(_REFRESH_S if view.has_leader else 0.1)
 
 
-def _panel(view: _View) -> Any:
+def _panel(view: _ClusterWatch) -> Any:
     """Return the live panel: table, summary and suggested commands."""
     from rich.console import Group
     from rich.text import Text

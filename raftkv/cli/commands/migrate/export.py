@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 _PAGE_KEYS = 500
 
 
-class _Position(msgspec.Struct):
+class _ScanPosition(msgspec.Struct):
     """How far a scan has come, and its report so far.
 
     Attributes:
@@ -93,7 +93,7 @@ class _Output:
     def _resume(self) -> None:
         """Go to the position of an interrupted export, if it can be continued."""
         try:
-            saved = msgspec.convert(json.loads(self._state.read_bytes()), _Position)
+            saved = msgspec.convert(json.loads(self._state.read_bytes()), _ScanPosition)
         except (ValueError, msgspec.ValidationError):
             raise RaftKvError(f"cannot read {self._state}; use --restart to start over") from None
         if saved.request != self._request or saved.size > self._partial.stat().st_size:
@@ -127,7 +127,7 @@ class _Output:
             return
         full_sync(self._stream.fileno())
         report, lost = self.report, self.report.left_out
-        position = _Position(
+        position = _ScanPosition(
             self._request, cursor, report.keys, self._stream.tell(), report.leased, report.warnings,
             {reason: (count, lost.examples[reason]) for reason, count in lost.keys.items()},
         )  # fmt: skip

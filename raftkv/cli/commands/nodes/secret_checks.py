@@ -23,7 +23,7 @@ from raftkv.transport.tls_certificates import missing_file, read_certificates, u
 from raftkv.transport.tls_chain import expiry_warning
 
 
-class Findings(NamedTuple):
+class FileFindings(NamedTuple):
     """The result of checking the files that a config names.
 
     Attributes:
@@ -37,9 +37,9 @@ class Findings(NamedTuple):
     problems: list[str]
 
 
-def check_secret_files(config: Config) -> Findings:
+def check_secret_files(config: Config) -> FileFindings:
     """Check a config's secret files and certificates."""
-    warnings, unavailable, problems = findings = Findings([], [], [])
+    warnings, unavailable, problems = findings = FileFindings([], [], [])
 
     def check(path: str, read: Callable[[str], Sequence[str]]) -> None:
         try:

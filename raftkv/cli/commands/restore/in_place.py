@@ -20,7 +20,7 @@ from raftkv.backup.create import create_file, create_in
 from raftkv.backup.nodes import Nodes
 from raftkv.backup.restore import PastState
 from raftkv.cli.commands.backups.reading import header_fields, summary
-from raftkv.cli.commands.restore.in_place_report import Report
+from raftkv.cli.commands.restore.in_place_report import InPlaceReport
 from raftkv.cli.commands.restore.undo import new_backup_path, undo_command
 from raftkv.cli.target import Target, open_clients
 from raftkv.cli.transfers import counted, file_errors, shown_progress
@@ -66,7 +66,9 @@ def restore_in_place(
             _check_paths(options)
             state = load()
             facts = facts_of(state) | {"db": options.database, "dry_run": options.dry_run}
-            run = _Run(state, options, target, Report(facts, as_json=target.json), stack)
+            run = _InPlaceRun(
+                state, options, target, InPlaceReport(facts, as_json=target.json), stack
+            )
             cluster, plan = run.preview()
         if options.dry_run:
             return
@@ -78,13 +80,13 @@ def restore_in_place(
             run.finish_unchanged(cluster, plan)
 
 
-class _Run:
+class _InPlaceRun:
     """One run of the command; `preview` comes first."""
 
     _clients: Clients
 
     def __init__(
-        self, state: PastState, options: InPlaceOptions, target: Target, report: Report,
+        self, state: PastState, options: InPlaceOptions, target: Target, report: InPlaceReport,
         stack: contextlib.ExitStack,
     ) -> None:  # fmt: skip
         self._state = state

@@ -42,7 +42,7 @@ _CAUTION: Final = (
 _Keys = Mapping[str, Collection[bytes]]
 
 
-class Report:
+class InPlaceReport:
     """Prints each step as text, or as one line of JSON with the `facts` of the moment."""
 
     def __init__(self, facts: dict[str, Any], *, as_json: bool) -> None:

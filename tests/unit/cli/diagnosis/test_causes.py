@@ -10,7 +10,7 @@ import pytest
 from raftkv.admin.recovery_probes import response_to
 from raftkv.cli.diagnosis import causes, findings
 from raftkv.cli.diagnosis.causes import Cause, ProbeFailure
-from raftkv.cli.diagnosis.probe import Report, failed
+from raftkv.cli.diagnosis.probe import ProbeResult, failed
 from raftkv.cli.diagnosis.survey import arrange
 from raftkv.cli.target import Target
 from raftkv.client.status import NodeStatus
@@ -71,17 +71,17 @@ def test_the_manual_lists_every_cause() -> None:
     assert not [cause for cause in Cause if f"`{cause.name.lower()}`" not in page]
 
 
-def report(node: str, hosts: str, *, connected: int = 0) -> Report:
+def report(node: str, hosts: str, *, connected: int = 0) -> ProbeResult:
     """Return the report of a member of the cluster whose hosts are these letters."""
     members = [
         {"id": f"n{number}", "client": f"{host}:1", "peer": f"{host}:2", "connected": connected}
         for number, host in enumerate(hosts, 1)
     ]
     address = next(one["client"] for one in members if one["id"] == node)
-    return Report(NodeStatus(address=address, node_id=node, leader_id="n1"), members=members)
+    return ProbeResult(NodeStatus(address=address, node_id=node, leader_id="n1"), members=members)
 
 
-def notes(reports: list[Report], *given: str, source: str = "RAFTKV_NODES") -> list[str]:
+def notes(reports: list[ProbeResult], *given: str, source: str = "RAFTKV_NODES") -> list[str]:
     target = Target(addresses=given, json=False, deadline_s=1, source=source)
     return [" | ".join(note) for note in findings.notes(arrange(reports, given), target)]
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from raftkv.cli.commands.local.lab import _plan
-from raftkv.cli.commands.local.lab_view import JsonView, LinesView, View, pulse
+from raftkv.cli.commands.local.lab_view import JsonView, LabView, LinesView, pulse
 from raftkv.lab.checker import Check
 from raftkv.lab.load import LabLoad
 from raftkv.lab.run import LabRun, ScenarioResult
@@ -26,7 +26,7 @@ RESULT = ScenarioResult("kill-leader", 0.5, 700, 2, 1, (1, 2))
 CHECKS = [Check("nothing is lost", ()), Check("no read is stale", ("a read gave 1 after 2",))]
 
 
-def told(view: View) -> None:
+def told(view: LabView) -> None:
     """Tell a whole story."""
     view.chapter(1, 2, SCENARIOS["kill-leader"])
     view.report_event("hurt", "n1 is killed")

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from raftkv.cli.commands.local.local_cluster import ClusterDirectory, LocalNode
-from raftkv.cli.commands.local.up_down import _hints, _panel, _show_lines, _View
+from raftkv.cli.commands.local.local_cluster import ClusterDirectory, LocalMember
+from raftkv.cli.commands.local.up_down import _ClusterWatch, _hints, _panel, _show_lines
 from raftkv.cli.terminal import cell_text
 from tests.support.client.fake_cluster import FakeCluster
 
@@ -23,9 +23,9 @@ def ended_process(code: int) -> subprocess.Popen[bytes]:
 
 
 @pytest.fixture
-def view(cluster: FakeCluster, tmp_path: Path) -> Iterator[_View]:
+def view(cluster: FakeCluster, tmp_path: Path) -> Iterator[_ClusterWatch]:
     nodes = [
-        LocalNode(
+        LocalMember(
             node_id=node.name,
             config=tmp_path / f"node{number}.toml",
             client=node.address,
@@ -33,19 +33,19 @@ def view(cluster: FakeCluster, tmp_path: Path) -> Iterator[_View]:
         )
         for number, node in enumerate(cluster.nodes, 1)
     ]
-    made = _View(ClusterDirectory(tmp_path, nodes))
+    made = _ClusterWatch(ClusterDirectory(tmp_path, nodes))
     yield made
     made.close()
 
 
-def drawn(view: _View, *, width: int = 140) -> str:
+def drawn(view: _ClusterWatch, *, width: int = 140) -> str:
     console = Console(width=width, record=True, file=open("/dev/null", "w"))  # noqa: SIM115
     with console.file:
         console.print(_panel(view))
     return console.export_text()
 
 
-def test_leaders_are_told_once_each(view: _View, cluster: FakeCluster) -> None:
+def test_leaders_are_told_once_each(view: _ClusterWatch, cluster: FakeCluster) -> None:
     said: list[str] = []
     view.refresh(said.append)
     view.refresh(said.append)
@@ -56,7 +56,9 @@ def test_leaders_are_told_once_each(view: _View, cluster: FakeCluster) -> None:
     assert said[1:] == [f"n3 leads in term 7 at {cluster.addresses[2]}"]
 
 
-def test_a_node_that_has_not_answered_is_not_ready(view: _View, cluster: FakeCluster) -> None:
+def test_a_node_that_has_not_answered_is_not_ready(
+    view: _ClusterWatch, cluster: FakeCluster
+) -> None:
     cluster.nodes[1].stop()
     view.refresh(lambda line: None)
     assert view.has_leader
@@ -67,7 +69,7 @@ def test_a_node_that_has_not_answered_is_not_ready(view: _View, cluster: FakeClu
     assert not view.has_leader
 
 
-def test_the_end_of_a_node_is_told_with_its_log(view: _View, cluster: FakeCluster) -> None:
+def test_the_end_of_a_node_is_told_with_its_log(view: _ClusterWatch, cluster: FakeCluster) -> None:
     cluster.nodes[1].stop()
     node = view.cluster.nodes[1]
     node.process = ended_process(3)
@@ -84,7 +86,7 @@ def test_the_end_of_a_node_is_told_with_its_log(view: _View, cluster: FakeCluste
     assert cell_text(view.rows()[1][-1]) == "exit 3"
 
 
-def test_a_node_that_was_started_again_by_hand_is_alive(view: _View) -> None:
+def test_a_node_that_was_started_again_by_hand_is_alive(view: _ClusterWatch) -> None:
     view.cluster.nodes[1].process = ended_process(1)
     view.refresh(lambda line: None)
     assert [cell_text(cell) for cell in view.rows()[1]][1] == "follower"
@@ -92,7 +94,7 @@ def test_a_node_that_was_started_again_by_hand_is_alive(view: _View) -> None:
 
 
 def test_no_address_is_cut_in_a_terminal_of_80_columns(
-    view: _View, cluster: FakeCluster, tmp_path: Path
+    view: _ClusterWatch, cluster: FakeCluster, tmp_path: Path
 ) -> None:
     program = "import os, signal; os.kill(os.getpid(), signal.SIGKILL)"
     killed = subprocess.Popen([sys.executable, "-c", program])
@@ -108,7 +110,9 @@ def test_no_address_is_cut_in_a_terminal_of_80_columns(
         assert f" {node.address} " in text
 
 
-def test_the_panel_shows_every_node_and_what_to_type(view: _View, cluster: FakeCluster) -> None:
+def test_the_panel_shows_every_node_and_what_to_type(
+    view: _ClusterWatch, cluster: FakeCluster
+) -> None:
     view.refresh(lambda line: None)
     text = drawn(view)
     for node in cluster.nodes:
@@ -118,12 +122,12 @@ def test_the_panel_shows_every_node_and_what_to_type(view: _View, cluster: FakeC
     assert "Ctrl-C" in text
 
 
-def test_hints_name_the_nodes_where_they_are_not_the_default(view: _View) -> None:
+def test_hints_name_the_nodes_where_they_are_not_the_default(view: _ClusterWatch) -> None:
     assert _hints(view.cluster)[0] == f"export RAFTKV_NODES={view.cluster.clients}"
 
 
 def test_without_a_terminal_the_view_ends_with_its_last_node(
-    view: _View, cluster: FakeCluster, capsys: pytest.CaptureFixture[str]
+    view: _ClusterWatch, cluster: FakeCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for node in view.cluster.nodes:
         node.process = ended_process(0)
