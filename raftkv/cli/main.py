@@ -18,113 +18,92 @@ import click
 
 from raftkv import __version__
 
-# Name -> ("module:attribute", help section, one-line help).
-_COMMANDS: dict[str, tuple[str, str, str]] = {
-    "up": ("commands.local.up_down:up", "Local cluster", "Start a cluster on this machine."),
-    "down": ("commands.local.up_down:down", "Local cluster", "Stop the cluster that `up` started."),
-    "lab": (
-        "commands.local.lab:lab",
-        "Local cluster",
-        "Inject faults into a temporary cluster.",
-    ),
-    "start": ("commands.nodes.node:start", "Nodes", "Run one node in the foreground."),
-    "init": ("commands.nodes.node:init", "Nodes", "Write the config files of a new cluster."),
-    "install": ("install.command:install", "Nodes", "Run a node, gateway or backups as a service."),
-    "pin": ("commands.nodes.pin:pin", "Nodes", "Tie config files and profiles to one cluster."),
-    "certs": ("commands.nodes.certs:certs", "Nodes", "Create a CA and node certificates."),
-    "data-key": (
-        "commands.nodes.data_keys:data_key",
-        "Nodes",
-        "Manage the keys for encryption at rest.",
-    ),
-    "recover": ("commands.repair.recover:recover", "Nodes", "Start again after losing a majority."),
-    "wal": ("commands.repair.wal:wal", "Nodes", "Skip a log entry that stops every node."),
-    "acl": ("commands.repair.acl:acl", "Nodes", "Restore access when no user can log in."),
-    "config": ("commands.nodes.node:config", "Nodes", "Check or show the settings of a node."),
-    "status": (
-        "commands.cluster.status:status",
-        "Cluster",
-        "Show the role, term, log and lag of each node.",
-    ),
-    "health": ("commands.cluster.health:health", "Cluster", "Check that the cluster takes writes."),
-    "busy": ("commands.cluster.busy:busy", "Cluster", "Show or stop a command that blocks a node."),
-    "top": ("top.command:top", "Cluster", "Show the busiest clients and the hottest keys."),
-    "member": ("commands.cluster.member:member", "Cluster", "List and change the members."),
-    "cache": ("commands.cluster.cache:cache", "Cluster", "Choose the keys that may be evicted."),
-    "transfer": (
-        "commands.cluster.status:transfer",
-        "Cluster",
-        "Transfer leadership to another node.",
-    ),
-    "gateway": (
-        "commands.gateway:gateway",
-        "Cluster",
-        "Give Redis clients one address that survives any node.",
-    ),
-    "info": ("commands.cluster.status:info", "Cluster", "Show a node's INFO fields."),
-    "ping": ("commands.cluster.status:ping", "Cluster", "Check whether the cluster answers."),
-    "backup": ("commands.backups.backup:backup", "Cluster", "Take, check and inspect backups."),
-    "restore": (
-        "commands.restore.command:restore",
-        "Cluster",
-        "Restore a backup, or a moment of its log.",
-    ),
-    "export": ("commands.migrate.export:export", "Cluster", "Write all keys to a file."),
-    "import": (
-        "commands.migrate.import_:import_",
-        "Cluster",
-        "Load keys from a file or from Redis.",
-    ),
-    "bench": ("commands.cluster.bench:bench", "Cluster", "Measure throughput and latency."),
-    "get": ("commands.data.strings:get", "Data", "Print the value of a key."),
-    "set": ("commands.data.strings:set_", "Data", "Set a key."),
-    "del": ("commands.data.strings:del_", "Data", "Delete keys."),
-    "exists": ("commands.data.strings:exists", "Data", "Count the keys that exist."),
-    "mget": ("commands.data.strings:mget", "Data", "Print the values of several keys."),
-    "mset": ("commands.data.strings:mset", "Data", "Set several keys atomically."),
-    "getdel": ("commands.data.strings:getdel", "Data", "Print the value of a key and delete it."),
-    "append": ("commands.data.strings:append", "Data", "Append to a value."),
-    "strlen": ("commands.data.strings:strlen", "Data", "Print the size of a value."),
-    "getrange": ("commands.data.strings:getrange", "Data", "Print part of a value."),
-    "setrange": ("commands.data.strings:setrange", "Data", "Overwrite part of a value."),
-    "incr": ("commands.data.strings:incr", "Data", "Add one to a number."),
-    "decr": ("commands.data.strings:decr", "Data", "Subtract one from a number."),
-    "incrby": ("commands.data.strings:incrby", "Data", "Add to a number."),
-    "decrby": ("commands.data.strings:decrby", "Data", "Subtract from a number."),
-    "incrbyfloat": ("commands.data.strings:incrbyfloat", "Data", "Add to a decimal number."),
-    "expire": ("commands.data.keys:expire", "Data", "Set a key's TTL in seconds."),
-    "pexpire": ("commands.data.keys:pexpire", "Data", "Set a key's TTL in milliseconds."),
-    "ttl": ("commands.data.keys:ttl", "Data", "Print the seconds until a key expires."),
-    "pttl": ("commands.data.keys:pttl", "Data", "Print the milliseconds until a key expires."),
-    "persist": ("commands.data.keys:persist", "Data", "Remove the expiry of a key."),
-    "type": ("commands.data.keys:type_", "Data", "Print the type of a key."),
-    "scan": ("commands.data.keys:scan", "Data", "Print all keys, page by page."),
-    "keys": ("commands.data.keys:keys", "Data", "Print all keys that match a pattern."),
-    "range": ("commands.data.keys:range_", "Data", "Print keys in order, as of one revision."),
-    "rename": ("commands.data.keys:rename", "Data", "Rename a key."),
-    "copy": ("commands.data.keys:copy", "Data", "Copy a key."),
-    "dbsize": ("commands.data.keys:dbsize", "Data", "Print the number of keys."),
-    "flushall": ("commands.data.keys:flushall", "Data", "Delete all keys."),
-    "watch": (
-        "commands.data.watch:watch",
-        "Data",
-        "Print changes to a key or a prefix as they happen.",
-    ),
-    "lease": ("commands.data.leases:lease", "Data", "Grant, renew, revoke and list leases."),
-    "lock": ("commands.data.leases:lock", "Data", "Run a command while holding a lock."),
-    "exec": ("commands.data.strings:exec_", "Data", "Send any command."),
-    "cli": (
-        "commands.repl:cli",
-        "Shell",
-        "Enter commands at a prompt, with completion and history.",
-    ),
-    "completion": (
-        "commands.help:completion",
-        "Shell",
-        "Print the completion script for a shell.",
-    ),
-    "help": ("commands.help:help_", "Shell", "Explain a command of raftkv or of Redis."),
+# Commands with a line of their own in --help: section -> name -> ("module:attribute", summary).
+_SUMMARIZED = {
+    "Getting started": {
+        "up": ("commands.local.up_down:up", "Start a cluster on this machine."),
+        "set": ("commands.data.strings:set_", "Set a key."),
+        "get": ("commands.data.strings:get", "Print the value of a key."),
+        "cli": ("commands.repl:cli", "Enter commands at a prompt, as in redis-cli."),
+        "status": ("commands.cluster.status:status", "Show the role, term and lag of each node."),
+        "lab": ("commands.local.lab:lab", "Inject faults into a temporary cluster."),
+        "down": ("commands.local.up_down:down", "Stop the cluster that `up` started."),
+        "help": ("commands.help:help_", "Explain a command of raftkv or of Redis."),
+    },
+    "Production": {
+        "init": ("commands.nodes.node:init", "Write the config files of a new cluster."),
+        "install": ("install.command:install", "Run a node, gateway or backups as a service."),
+        "start": ("commands.nodes.node:start", "Run one node in the foreground."),
+        "gateway": ("commands.gateway:gateway", "Give clients one address that survives any node."),
+        "import": ("commands.migrate.import_:import_", "Load keys from a file or from Redis."),
+        "health": ("commands.cluster.health:health", "Check that the cluster takes writes."),
+        "top": ("top.command:top", "Show the busiest clients and the hottest keys."),
+        "member": ("commands.cluster.member:member", "List and change the members."),
+        "backup": ("commands.backups.backup:backup", "Take, check and inspect backups."),
+        "restore": ("commands.restore.command:restore", "Restore a backup, or a past moment."),
+    },
 }
+# Commands that --help only names: subject -> name -> "module:attribute".
+_FOLDED = {
+    "Setup": {
+        "config": "commands.nodes.node:config",
+        "certs": "commands.nodes.certs:certs",
+        "data-key": "commands.nodes.data_keys:data_key",
+        "pin": "commands.nodes.pin:pin",
+        "completion": "commands.help:completion",
+    },
+    "Cluster": {
+        "transfer": "commands.cluster.status:transfer",
+        "cache": "commands.cluster.cache:cache",
+        "busy": "commands.cluster.busy:busy",
+        "info": "commands.cluster.status:info",
+        "ping": "commands.cluster.status:ping",
+        "export": "commands.migrate.export:export",
+        "bench": "commands.cluster.bench:bench",
+    },
+    "Repair": {
+        "recover": "commands.repair.recover:recover",
+        "wal": "commands.repair.wal:wal",
+        "acl": "commands.repair.acl:acl",
+    },
+    "Data": {
+        "range": "commands.data.keys:range_",
+        "watch": "commands.data.watch:watch",
+        "lease": "commands.data.leases:lease",
+        "lock": "commands.data.leases:lock",
+        "exec": "commands.data.strings:exec_",
+    },
+    "As in Redis": {
+        "del": "commands.data.strings:del_",
+        "exists": "commands.data.strings:exists",
+        "mget": "commands.data.strings:mget",
+        "mset": "commands.data.strings:mset",
+        "getdel": "commands.data.strings:getdel",
+        "append": "commands.data.strings:append",
+        "strlen": "commands.data.strings:strlen",
+        "getrange": "commands.data.strings:getrange",
+        "setrange": "commands.data.strings:setrange",
+        "incr": "commands.data.strings:incr",
+        "decr": "commands.data.strings:decr",
+        "incrby": "commands.data.strings:incrby",
+        "decrby": "commands.data.strings:decrby",
+        "incrbyfloat": "commands.data.strings:incrbyfloat",
+        "expire": "commands.data.keys:expire",
+        "pexpire": "commands.data.keys:pexpire",
+        "ttl": "commands.data.keys:ttl",
+        "pttl": "commands.data.keys:pttl",
+        "persist": "commands.data.keys:persist",
+        "type": "commands.data.keys:type_",
+        "scan": "commands.data.keys:scan",
+        "keys": "commands.data.keys:keys",
+        "rename": "commands.data.keys:rename",
+        "copy": "commands.data.keys:copy",
+        "dbsize": "commands.data.keys:dbsize",
+        "flushall": "commands.data.keys:flushall",
+    },
+}
+_COMMANDS = {name: place for group in _SUMMARIZED.values() for name, (place, _) in group.items()}
+_COMMANDS |= {name: place for group in _FOLDED.values() for name, place in group.items()}
 # Destructive Redis commands, which are sent only with an explicit `raftkv exec`.
 _ONLY_BY_EXEC = ("FLUSHALL", "FLUSHDB", "SHUTDOWN", "SWAPDB")
 # What other programs call a command, where a similar spelling would be the wrong advice.
@@ -145,7 +124,7 @@ class LazyGroup(click.Group):
     def get_command(self, context: click.Context, name: str) -> click.Command | None:
         if name not in _COMMANDS:
             return None
-        module_name, _, attribute = _COMMANDS[name][0].partition(":")
+        module_name, _, attribute = _COMMANDS[name].partition(":")
         try:
             module = importlib.import_module(f"raftkv.cli.{module_name}")
         except KeyboardInterrupt:
@@ -198,15 +177,14 @@ class LazyGroup(click.Group):
         advice = f"Did you mean {near[0]!r}?" if near else "`raftkv help` lists the commands."
         raise click.UsageError(f"No such command {name!r}. {advice}", context)
 
-    def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the list of subcommands without importing them."""
-        sections = dict.fromkeys(section for _, section, _ in _COMMANDS.values())
-        for wanted in sections:
-            rows = [
-                (name, line) for name, (_, section, line) in _COMMANDS.items() if section == wanted
-            ]
-            with formatter.section(wanted):
-                formatter.write_dl(rows, col_max=14)
+    def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the subcommands without importing them, and then the options."""
+        for section, group in _SUMMARIZED.items():
+            with formatter.section(section):
+                formatter.write_dl([(name, summary) for name, (_, summary) in group.items()])
+        with formatter.section("More commands (see `raftkv help COMMAND`)"):
+            formatter.write_dl([(f"{key}:", ", ".join(names)) for key, names in _FOLDED.items()])
+        click.Command.format_options(self, context, formatter)
 
 
 def _show_version(context: click.Context, _: click.Parameter, wanted: bool) -> None:
@@ -244,7 +222,7 @@ def command(context: click.Context, /, **shared: Any) -> None:
     """A Raft-replicated key-value store that speaks the Redis protocol.
 
     Start a cluster on this machine with `raftkv up`, then try `raftkv set greeting hello`. Commands
-    that talk to a cluster accept these options before or after the command name. Other Redis
+    that talk to a cluster accept the options below before or after their name. Other Redis
     commands work too: `raftkv hset user:7 name ada`.
     """
     given = {name.replace("_", "-"): value for name, value in shared.items() if value}

@@ -11,6 +11,7 @@ import pytest
 
 import raftkv
 from raftkv.cli import main
+from raftkv.cli.commands.restore.command import restore
 from raftkv.types import build
 from tests.support.cli.runner import Run
 
@@ -46,12 +47,33 @@ def test_every_command_can_be_had_and_explains_itself(run: Run, name: str) -> No
 
 
 def test_the_help_lists_every_command(run: Run) -> None:
-    listed = re.findall(r"^  ([a-z-]+) {2,}", run("--help").stdout, re.MULTILINE)
+    text = run("--help").stdout
+    listed = re.findall(r"(?:(?<=  )|(?<=, ))[a-z-]+(?=  |,|$)", text, re.MULTILINE)
     assert set(main._COMMANDS) <= set(listed)
 
 
+def test_help_fits_in_60_lines_of_80_columns(capsys, monkeypatch) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    main.command.main(["--help"], "raftkv", standalone_mode=False)
+    lines = capsys.readouterr().out.splitlines()
+    assert len(lines) <= 60
+    assert max(map(len, lines)) <= 80
+
+
+def test_the_shell_completes_every_command() -> None:
+    offered = main.command.shell_complete(click.Context(main.command), "")
+    assert [one.value for one in offered] == list(main._COMMANDS)
+
+
+def test_help_of_restore_lists_options_under_their_modes(run: Run) -> None:
+    sections = run("restore", "--help").stdout.split("\n\n")
+    groups = [re.findall(r"^  (?:-\w, )?(--[\w-]+)", one, re.MULTILINE) for one in sections]
+    assert ["--keys", "--replace", "--db", "--into", "--prefix"] in groups
+    assert {one.opts[0] for one in restore.params[1:]} <= {one for own in groups for one in own}
+
+
 def test_every_command_of_the_modules_is_listed() -> None:
-    listed = {place for place, _, _ in main._COMMANDS.values()}
+    listed = set(main._COMMANDS.values())
     for name in {place.partition(":")[0] for place in listed}:
         module = importlib.import_module(f"raftkv.cli.{name}")
         inner = {

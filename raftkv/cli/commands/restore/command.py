@@ -47,6 +47,12 @@ _OPTIONS_OF: Final = {
     "--keys": ("--replace", "--db", "--into", "--prefix", "--nodes", "--host", "--port"),
     "--in-place": ("--db", "--undo-dir", "--other-cluster", "--yes", "--nodes", "--host", "--port"),
 }
+_TITLES: Final = {
+    "--in-place": "Roll back a running cluster",
+    "--keys": "Copy some keys into a running cluster",
+    "--dir": "Create a cluster on this machine",
+    "--config": "Create a cluster node by node",
+}
 _USERS_SHOWN: Final = 10
 _FIRST_START_ONLY: Final = (
     "A token is only for a node's first start. If this node has already run in the restored "
@@ -59,7 +65,25 @@ _STARTS_WITH_A_MAJORITY: Final = (
 _WAITS_FOR_ALL: Final = "The first election waits until every voter has started."
 
 
-@click.command()
+class _RestoreCommand(click.Command):
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the options under the modes that accept them."""
+        rows = {one.opts[0]: one.get_help_record(ctx) for one in self.get_params(ctx)}
+        names = [one.opts[0] for one in self.get_params(ctx) if isinstance(one, click.Option)]
+        # The options of all commands come last, and begin with --nodes.
+        shared = names[names.index("--nodes") :]
+        modes = {
+            title: [one for one in (mode, *_OPTIONS_OF[mode]) if one not in shared]
+            for mode, title in _TITLES.items()
+        }
+        placed = set(shared).union(*modes.values())
+        common = [one for one in names if one not in placed]
+        for title, group in {**modes, "In every mode": common, "General options": shared}.items():
+            with formatter.section(title):
+                formatter.write_dl([row for one in group if (row := rows[one])])
+
+
+@click.command(cls=_RestoreCommand)
 @click.argument("source", type=PathOrUrl(exists=True, allow_dash=True))
 @click.option("--at", metavar="TIME|REVISION",
               help="A revision, or an ISO 8601 time. [default: the newest state]")  # fmt: skip
@@ -69,39 +93,39 @@ _WAITS_FOR_ALL: Final = "The first election waits until every voter has started.
 @click.option("--keep-ttl", is_flag=True,
               help="Give keys the time that they had left, not their deadlines.")  # fmt: skip
 @key_file_option("Key file, if SOURCE is encrypted; it also encrypts the undo backup.")
-@click.option("--in-place", is_flag=True, help="Take the keys of a running cluster back.")
+@click.option("--in-place", is_flag=True, help="Make its keys equal to those of the moment.")
 @click.option("--undo-dir", metavar="DIR",
               type=click.Path(exists=True, file_okay=False, path_type=Path),
-              help="With --in-place: where to save the undo backup. [default: .]")  # fmt: skip
+              help="Where to save the undo backup. [default: .]")  # fmt: skip
 @click.option("--other-cluster", is_flag=True,
-              help="With --in-place: accept a backup of another cluster.")  # fmt: skip
-@click.option("--yes", is_flag=True, help="With --in-place: skip the confirmation.")
+              help="Accept a backup of another cluster.")  # fmt: skip
+@click.option("--yes", is_flag=True, help="Skip the confirmation.")
 @click.option("--dir", "directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path),
               help="Write a new cluster for `raftkv up --dir DIR`.")  # fmt: skip
 @click.option("--size", type=click.IntRange(1, MEMBERS_MAX), metavar="N",
-              help="With --dir: number of nodes. [default: 3]")  # fmt: skip
+              help="Number of nodes. [default: 3]")  # fmt: skip
 @OBSERVERS
 @WITNESSES
 @click.option("--base-port", type=int, metavar="PORT",
-              help="With --dir: client port of the first node. [default: 7001]")  # fmt: skip
+              help="Client port of the first node. [default: 7001]")  # fmt: skip
 @click.option("--data-key-file", default="", metavar="KEYS",
-              help="With --dir: encrypt the data directories with these keys.")  # fmt: skip
+              help="Encrypt the data directories with these keys.")  # fmt: skip
 @click.option("--config", "-c", "config_path", metavar="FILE",
               help="Write the data directory of one node of a new cluster.")  # fmt: skip
 @OVERRIDES
-@click.option("--token", metavar="TOKEN", help="With --config: as printed for the first node.")
+@click.option("--token", metavar="TOKEN", help="The token that was printed for the first node.")
 @click.option("--wait-for-all", is_flag=True,
-              help="With --config: elect no leader until every voter has started.")  # fmt: skip
+              help="Elect no leader until every voter has started.")  # fmt: skip
 @click.option("--new-password", "new_passwords", multiple=True, metavar="USER=FILE",
               help="Replace a user's passwords with the one in FILE; may be repeated.")  # fmt: skip
 @click.option("--keys", "patterns", multiple=True, metavar="PATTERN",
-              help="Copy the keys that match into a running cluster; may be repeated.")  # fmt: skip
+              help="Copy the keys that match; may be repeated.")  # fmt: skip
 @click.option("--db", "database", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
-              help="With --in-place or --keys: only this database. [default: all]")  # fmt: skip
+              help="Only this database. [default: all]")  # fmt: skip
 @click.option("--into", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
               help="With --db: copy into this database.")  # fmt: skip
-@click.option("--prefix", default="", help="With --keys: put this before each name.")
-@click.option("--replace", is_flag=True, help="With --keys: overwrite keys that exist.")
+@click.option("--prefix", default="", help="Put this before each name.")
+@click.option("--replace", is_flag=True, help="Overwrite keys that exist.")
 @offline_if("directory", "config_path")
 def restore(
     source: str, at: str | None, keep_ttl: bool, keys: DataKeys, directory: Path | None,
