@@ -1,1 +1,1 @@
-"""The admin port: health checks, status and the web dashboard (live page)."""
+"""The admin port: health checks, status and the live page."""

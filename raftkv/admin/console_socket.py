@@ -1,4 +1,4 @@
-"""Lets the web dashboard send commands over a WebSocket, which is called a *channel* here.
+"""Lets the live page send commands over a WebSocket, which is called a *channel* here.
 
 This module decides who may open a channel, and limits their number. A channel carries the Redis
 protocol to an ordinary client connection. Users, permissions, limits and the audit trail are

@@ -1,4 +1,4 @@
-"""The cluster view shown on a node's web dashboard, as snapshots and incremental updates.
+"""The cluster view shown on a node's live page, as snapshots and incremental updates.
 
 The view is rebuilt once per update interval and shared by all browsers. `beat` numbers the views,
 `change` is the difference from the previous view, and `snapshot` is the whole view. The samples of

@@ -1,4 +1,4 @@
-"""Assembles a node's web dashboard from the event log, samples, peer reports, feed and page server.
+"""Assembles a node's live page from the event log, samples, peer reports, feed and page server.
 
 It owns the timer that takes the samples, and the thread that measures the data directory.
 """
@@ -35,7 +35,7 @@ _DISK_S: Final = 5.0
 
 
 class NodeViews(NamedTuple):
-    """The read-only accessors that the web dashboard needs from a node.
+    """The read-only accessors that the live page needs from a node.
 
     Attributes:
         status: Returns the replica's status.
@@ -61,7 +61,7 @@ class NodeViews(NamedTuple):
 
 
 class Live:
-    """The web dashboard of one node.
+    """The live page of one node.
 
     Attributes:
         exchange: Handles report frames from other nodes.
@@ -155,7 +155,7 @@ class Live:
         return [self._admin, *(one for member in members for one in (member.client, member.peer))]
 
     def _served(self) -> list[str]:
-        """Return the origins of the open dashboard pages that are known to come from this node.
+        """Return the origins of the open live pages that are known to come from this node.
 
         Loopback addresses are omitted if peers may be remote, because on a peer they would refer to
         a different machine.

@@ -1,4 +1,4 @@
-"""`Host` and `Origin` checks, and the content security policy of the web dashboard.
+"""`Host` and `Origin` checks, and the content security policy of the live page.
 
 Another site's page could read this node through the user's browser: over a WebSocket, which the
 same-origin policy does not cover, or by DNS rebinding. A browser must therefore use an IP address

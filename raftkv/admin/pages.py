@@ -1,4 +1,4 @@
-"""Serves the web dashboard (the live page): static files, and one WebSocket per open page.
+"""Serves the live page: static files, and one WebSocket per open page.
 
 All pages share one view of the cluster (`admin.feed`), which is built and encoded once per update
 interval.
@@ -109,7 +109,7 @@ class _File(NamedTuple):
 
 
 class _Page:
-    """One browser tab that is connected to the web dashboard.
+    """One browser tab that is connected to the live page.
 
     Attributes:
         origin: The page's `host:port` in the browser.
@@ -136,7 +136,7 @@ class _Page:
 
 
 class LivePages:
-    """Serves the web dashboard, and sends cluster updates to all connected browsers."""
+    """Serves the live page, and sends cluster updates to all connected browsers."""
 
     def __init__(
         self,
@@ -176,7 +176,7 @@ class LivePages:
 
     @property
     def served(self) -> dict[str, None]:
-        """The origins of the open dashboard pages that are known to come from this node."""
+        """The origins of the open live pages that are known to come from this node."""
         return dict.fromkeys(page.origin for page in self._pages if page.is_served)
 
     async def beat_always(self) -> None:

@@ -1,4 +1,4 @@
-"""Collects status reports from the other nodes over the peer links, for the web dashboard.
+"""Collects status reports from the other nodes over the peer links, for the live page.
 
 This module owns the two messages, each peer's latest report, and the round-trip times. A node
 answers immediately with its own state. From a request it stores only the origins of the sender's

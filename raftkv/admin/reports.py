@@ -1,4 +1,4 @@
-"""The status report that a node provides for its own web dashboard and those of its peers.
+"""The status report that a node provides for its own live page and those of its peers.
 
 A report never contains a key, a value or a secret. Fields may be added with a default, but never
 change their meaning, because nodes of different versions exchange reports during an upgrade.

@@ -1,4 +1,4 @@
-"""In-memory log of a node's notable events, for the web dashboard.
+"""In-memory log of a node's notable events, for the live page.
 
 Only the listed events and fields are kept: none that could contain a key, a value, a path or a
 secret. Each kind of event is bounded separately, so a flood of one kind never evicts the elections.

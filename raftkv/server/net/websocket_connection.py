@@ -1,4 +1,4 @@
-"""A client connection from the web dashboard, whose requests are proxied to the leader.
+"""A client connection from the live page, whose requests are proxied to the leader.
 
 A browser cannot follow `MOVED`, because it may be unable to reach any other node. Its bytes arrive
 over a WebSocket handled by `admin.console_socket`, which uses only this module.

@@ -214,7 +214,7 @@ class ClusterDirectory:
 
     @property
     def page(self) -> str:
-        """URL of the first node's web dashboard; every node serves one."""
+        """URL of the first node's live page; every node serves one."""
         return f"http://{self.nodes[0].addresses[-1]}/"
 
     @property
