@@ -18,8 +18,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from raftkv.admin.plain_http import REQUEST_BYTES_MAX, Exchange, json_response, request_line
-from raftkv.observe.systemd import STALL_S
 from raftkv.seams import Observer
+from raftkv.supervision.systemd import STALL_S
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
 

@@ -76,7 +76,7 @@ NEVER_COMPILED: Final = {
     "raftkv.kv.algorithms.interruptible": "the stall timer looks for its frames",
     "raftkv.kv.algorithms.long_string": "reads reference counts",
     "raftkv.kv.state.lazyfree": "reads reference counts",
-    "raftkv.replica.stall_timer": "looks for its own frames",
+    "raftkv.supervision.stall_timer": "looks for its own frames",
     SAFE_POINT: "exists to enter the interpreter",
     "raftkv.storage.disk": "the disk watchdog looks for its frames",
 }
@@ -109,7 +109,7 @@ REPLACEABLE: Final = _names("""
 
 
 def has_safe_points(module: str) -> bool:
-    """Whether the stall timer may interrupt a module; see `replica.stall_timer`."""
+    """Whether the stall timer may interrupt a module; see `supervision.stall_timer`."""
     packages = ("raftkv.kv.", "raftkv.resp.", "raftkv.server.", "raftkv.replica.")
     return module.startswith(packages) and not module.endswith(
         (".event_loop", ".scanner", ".stalls")

@@ -1,6 +1,6 @@
 """Stops a dry run or a read that takes too much real time or memory.
 
-A timer signal measures the running command (`replica.runtime.command_meter`) and, past a limit,
+A timer signal measures the running command (`supervision.command_meter`) and, past a limit,
 raises `CommandStopped` wherever the handler happens to be. Handlers only build
 immutable values, so they can be abandoned at any point.
 

@@ -19,9 +19,9 @@ from raftkv.replica.replica import Replica
 from raftkv.resp.busy_probe import Busy
 from raftkv.server.admin_auth import AdminLogins
 from raftkv.server.listener import ClientListener
-from raftkv.server.net.accept_backlog import waiting_connections
 from raftkv.server.net.websocket_connection import WebSocketAcceptor
 from raftkv.server.statistics import CLIENT_ALIASES, CLIENT_METRICS, by_metric_name
+from raftkv.supervision.accept_backlog import waiting_connections
 from raftkv.transport.credential_reload import TLS_METRICS, CredentialReloader
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener

@@ -32,8 +32,8 @@ from raftkv.server.diagnostics.long_commands import (
 )
 from raftkv.server.diagnostics.running_request import Description, RunningRequest, running_request
 from raftkv.server.listener import ClientListener
-from raftkv.server.net.urgent_requests import UrgentRequests
 from raftkv.storage.apply_marker import APPLYING
+from raftkv.supervision.urgent_requests import UrgentRequests
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
 from raftkv.types.peer_frames import PEER_LONG_COMMAND

@@ -36,17 +36,14 @@ from raftkv.node.monitor import NodeMonitor
 from raftkv.node.peers import PeerRouter
 from raftkv.node.signals import handled_by
 from raftkv.observe.event_log import EventLog
-from raftkv.observe.last_resort import LastResort, hang_limit_s
 from raftkv.observe.latencies import Timings
 from raftkv.observe.logs import LogObserver, configure_logging
-from raftkv.observe.systemd import Notifier
 from raftkv.replica.event_loop import SyncWorker, SystemClock, ThreadWorker, TurnScheduler, run_jobs
 from raftkv.replica.ports import Stopped, Stopwatches
 from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.gc_timer import GcTimer
 from raftkv.replica.runtime.malloc import limit_arenas, trim_heap
-from raftkv.replica.stall_timer import ticking
 from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry, skip_advice
 from raftkv.server.clients.client_eviction import clients_memory_possible
 from raftkv.server.listener import ClientListener
@@ -54,6 +51,9 @@ from raftkv.storage.apply_marker import APPLYING, MARKER_NAME
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import load_data_keys
 from raftkv.storage.key_report import keys_in_use
+from raftkv.supervision.last_resort import LastResort, hang_limit_s
+from raftkv.supervision.stall_timer import ticking
+from raftkv.supervision.systemd import Notifier
 from raftkv.transport.credential_reload import RELOAD_POLL_S, CredentialReloader
 from raftkv.transport.fd_limit import clients_possible
 from raftkv.types.build import BUILD

@@ -21,14 +21,14 @@ from raftkv.seams import Clock, Observer
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.diagnostics.long_commands import STOP_WAIT_MS
-from raftkv.server.net.accept_backlog import BacklogAcceptor
 from raftkv.server.net.connection import ClientConnection, ClientService
-from raftkv.server.net.disk_watchdog import DiskWatchdog
 from raftkv.server.net.tls_connection import TlsConnection
-from raftkv.server.net.urgent_requests import UrgentRequests, UrgentSender
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.service import Service
 from raftkv.server.statistics import ServerStatistics
+from raftkv.supervision.accept_backlog import BacklogAcceptor
+from raftkv.supervision.disk_watchdog import DiskWatchdog
+from raftkv.supervision.urgent_requests import UrgentRequests, UrgentSender
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
 from raftkv.transport.tls_recheck import CertificateRecheck

@@ -34,14 +34,14 @@ CHECKS = {
         tests/unit/resp tests/unit/backup/test_golden.py tests/unit/storage/test_golden.py""",
     "golden logs, the scanner and the stall timer": f"""{_PYTEST} -m 'not long'
         tests/unit/kv/test_old_logs.py tests/unit/resp/test_scanner.py
-        tests/unit/replica/test_stall_timer.py""",
+        tests/unit/supervision/test_stall_timer.py""",
     "the resuming gateway": f"""{_PYTEST} -m 'not long'
         tests/unit/gateway tests/integration/gateway/test_resumed_connections.py""",
     "a cluster of both builds": "tests.support.cluster.mixed_builds",
 }
 CHECKS_WITH_SCRIPTS = {
     "the store, the server, and comparisons with Redis": f"""{_PYTEST}
-        tests/differential tests/unit/kv tests/unit/server""",
+        tests/differential tests/unit/kv tests/unit/server tests/unit/supervision""",
     "the short sweep and the guard": f"""{_PYTEST} -m slow
         tests/differential/sweep/test_sweep.py::test_a_sample_of_every_command
         tests/unit/kv/test_guard.py

@@ -26,7 +26,7 @@ from raftkv.gateway.password import PasswordFile
 from raftkv.gateway.resume.saved_state import READABLE_VERSIONS
 from raftkv.gateway.server import CLIENTS_MAX_DEFAULT, EventLog, Gateway
 from raftkv.gateway.tls import ListenerTls
-from raftkv.observe.systemd import Notifier
+from raftkv.supervision.systemd import Notifier
 from raftkv.transport.fd_limit import clients_possible
 
 _RELOAD_S = 5.0

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 STACKS = "most recent call first"
 WATCHED = """
 import asyncio, ctypes, os, sys, types
-from raftkv.observe.last_resort import LastResort
+from raftkv.supervision.last_resort import LastResort
 
 async def main():
     observer = types.SimpleNamespace(event=lambda *_, **__: None)

@@ -21,9 +21,9 @@ from typing import Final
 from raftkv.config.schema import Config
 from raftkv.kv.guard import GUARD
 from raftkv.kv.state.settings import COMMAND_TIMEOUT, Settings, limit_in_force
-from raftkv.observe.hang_alarm import STANDARD_ERROR, HangAlarm
 from raftkv.seams import Observer
 from raftkv.storage.apply_marker import APPLYING
+from raftkv.supervision.hang_alarm import STANDARD_ERROR, HangAlarm
 
 EXIT_HUNG: Final = 1
 _GRACE_S_MIN: Final = 2

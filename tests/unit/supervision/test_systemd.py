@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from raftkv.observe.systemd import Notifier
+from raftkv.supervision.systemd import Notifier
 from tests.support.deploy.systemd import WAIT_S, NotifySocket
 from tests.support.fakes import FakeObserver
 from tests.support.waiting import until, wait_until

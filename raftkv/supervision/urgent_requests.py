@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from raftkv.config.schema import split_address
-from raftkv.server.net.accept_backlog import waiting_connections
+from raftkv.supervision.accept_backlog import waiting_connections
 from raftkv.transport.fd_limit import Port, is_reserved
 
 # Limit: connections that are kept for the loop; as many as a listen backlog holds.

@@ -15,7 +15,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.guard import GUARD, guarded
-from raftkv.replica.stall_timer import may_interrupt, ticking
+from raftkv.supervision.stall_timer import may_interrupt, ticking
 from raftkv.types.build import IS_COMPILED
 
 NO_METER = SimpleNamespace(installed=nullcontext, tick=int, loop_ran=int)
@@ -42,9 +42,10 @@ def called_through(modules: str, action):
         ("raftkv.server.net.connection asyncio.sslproto", False),
         ("raftkv.replica.replica raftkv.observe.logs logging", False),
         ("raftkv.replica.replica raftkv.replica.runtime.stalls raftkv.replica.event_loop", False),
-        ("raftkv.kv.store raftkv.replica.stall_timer", False),
+        ("raftkv.kv.store raftkv.supervision.stall_timer", False),
         ("asyncio.runners raftkv.system.safe_point", True),
         ("raftkv.replica.replica raftkv.encoding.framing", not IS_COMPILED),
+        ("asyncio.runners raftkv.supervision.command_meter", True),
         ("asyncio.runners", False),
         ("raftkv.admin.server", False),
     ],

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 import uvloop
 
-from raftkv.server.net.accept_backlog import BacklogAcceptor, waiting_connections
+from raftkv.supervision.accept_backlog import BacklogAcceptor, waiting_connections
 from raftkv.transport.fd_limit import RESERVED
 from tests.support.server.harness import Node
 

@@ -19,8 +19,8 @@ from typing import Final
 from raftkv.kv.guard import GUARD, CommandStopped, uninterruptible
 from raftkv.replica import event_loop
 from raftkv.replica.runtime import stalls
-from raftkv.replica.runtime.command_meter import CommandMeter
 from raftkv.storage.apply_marker import APPLYING
+from raftkv.supervision.command_meter import CommandMeter
 from raftkv.system import safe_point
 from raftkv.types.build import IS_COMPILED
 
@@ -29,7 +29,12 @@ TICK_S: Final = 0.01
 # The innermost stack frame in one of these modules decides. Other modules count as part of their
 # caller.
 _NEVER_SENDING: Final = ("raftkv.kv.", "raftkv.resp.", safe_point.__name__)
-_INTERRUPTIBLE: Final = (*_NEVER_SENDING, "raftkv.server.", "raftkv.replica.")
+_INTERRUPTIBLE: Final = (
+    *_NEVER_SENDING,
+    "raftkv.server.",
+    "raftkv.supervision.",
+    "raftkv.replica.",
+)
 # Compiled code has no frames, so an outer frame of the server or replica may hide a protected call.
 _INTERRUPTIBLE_CALLERS: Final = _NEVER_SENDING if IS_COMPILED else _INTERRUPTIBLE
 _PROTECTED: Final = (

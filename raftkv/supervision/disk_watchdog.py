@@ -23,7 +23,7 @@ from typing import Final
 
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import Observer
-from raftkv.server.net.accept_backlog import borrow, waiting_connections
+from raftkv.supervision.accept_backlog import borrow, waiting_connections
 
 DISK_STALLED_REPLY: Final = encode_error("CLUSTERDOWN the disk of this node is not responding")
 # Time is counted in looks, so that a pause of the whole process does not count.

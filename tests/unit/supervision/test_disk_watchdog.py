@@ -12,8 +12,8 @@ import pytest
 import uvloop
 
 from raftkv.config.schema import TimingConfig
-from raftkv.server.net import disk_watchdog
 from raftkv.storage import disk
+from raftkv.supervision import disk_watchdog
 from tests.support.cluster.wire import encode
 from tests.support.server.harness import Node
 from tests.support.waiting import until

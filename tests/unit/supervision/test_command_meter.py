@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.guard import GUARD
-from raftkv.replica.runtime.command_meter import CommandMeter
+from raftkv.supervision.command_meter import CommandMeter
 from tests.support.fakes import FakeClock, FakeObserver
 
 MB = 1_000_000

@@ -1,0 +1,1 @@
+"""Detects and stops a stuck command or node; see docs/internals/supervision.md."""
