@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from raftkv.errors import RaftKvError
-from raftkv.migrate.aof_replay import Replay
+from raftkv.migrate.aof_replay import AofReplay
 from raftkv.migrate.jsonl import Command, read_command
 from raftkv.migrate.rdb_file import RdbFile, is_rdb, peek
 from raftkv.migrate.redis_records import (
@@ -110,7 +110,7 @@ class AppendOnlyLog:
         self.left_out = LeftOut(one_database=database is not None)
         self.libraries: list[bytes] = []
         self._wanted = wanted_databases(database)
-        self._replay = Replay(now_ms, self.left_out)
+        self._replay = AofReplay(now_ms, self.left_out)
         self._progress = progress
         self._earlier_bytes = self._position = self._reported = 0
 

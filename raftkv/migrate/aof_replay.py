@@ -26,12 +26,10 @@ from raftkv.kv.catalog.key_specs import key_positions, name_of, sort_patterns, t
 from raftkv.kv.catalog.redis_modules import with_module_hint
 from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.rdb.dump_restore import VERSION_OF_IMPORTS, is_of_valkey, seal, unseal
-from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
-from raftkv.kv.rdb.reader import Reader
+from raftkv.kv.rdb.reader import EXPIRING_HASHES, RdbReader, read_expiring_hash
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.scripts import functions
 from raftkv.kv.store import KvStore
-from raftkv.migrate.aof_commands import equivalent, names_producer
 from raftkv.migrate.deadlines import replaced_keys, timed
 from raftkv.migrate.jsonl import LINE_BYTES_MAX, Command
 from raftkv.migrate.redis_records import PRODUCERS, UNREADABLE, LeftOut, Record
@@ -48,6 +46,13 @@ _FAR_MS: Final = (1 << 46) - (1 << 43)
 _FOOTER_BYTES: Final = 10
 _SCRIPTS: Final = frozenset((b"EVAL", b"EVALSHA", b"FCALL"))
 _REWRITE: Final = "run BGREWRITEAOF on the source first"
+# These change no key. The last two concern only idempotent producers.
+_IGNORED: Final = frozenset(b"PING PUBLISH SPUBLISH SCRIPT REPLCONF XCFGSET XIDMPRECORD".split())
+# Options of XTRIM, and of XADD before the id, and their numbers of values.
+_XADD_OPTIONS: Final = {
+    b"NOMKSTREAM": 0, b"KEEPREF": 0, b"MAXLEN": 1, b"MINID": 1, b"LIMIT": 1, b"IDMP": 2,
+    b"IDMPAUTO": 1, b"DELREF": 0, b"ACKED": 0,
+}  # fmt: skip
 
 
 class _Lost(NamedTuple):
@@ -86,7 +91,7 @@ class _Database:
         return results
 
 
-class Replay:
+class AofReplay:
     """The in-memory dataset built by replaying an AOF.
 
     Attributes:
@@ -134,9 +139,9 @@ class Replay:
         Raises:
             RaftKvError: It is malformed in a way that makes the rest of the log meaningless.
         """
-        if names_producer(logged) and len(logged) > 1:
+        if _names_producer(logged) and len(logged) > 1:
             self._databases[self._selected].with_producers.add(logged[1])
-        for command in equivalent(logged):
+        for command in _equivalent(logged):
             try:
                 self._execute(name_of(command), command)
             except CommandError as error:
@@ -321,9 +326,76 @@ def _with_deadlines(record: Record, change: Callable[[int], int]) -> tuple[bytes
     """Return a key's value and deadline, with `change` applied to all deadlines."""
     value = record.value
     if value[0] in EXPIRING_HASHES:
-        reader = Reader(value, bytes_max=_ANY, items_max=_ANY)
+        reader = RdbReader(value, bytes_max=_ANY, items_max=_ANY)
         items = read_expiring_hash(reader.take(1)[0], reader)
         items[2::3] = map(change, items[2::3])
         if any(items[2::3]):
             value = write_value(ExpiringHash.empty().extended(items))
     return value, change(record.expires_at_ms)
+
+
+# ------------------------------------------------------------ commands of newer servers
+
+
+def _equivalent(command: Command) -> list[Command]:
+    """Translate an AOF command into supported equivalents, or return it unchanged.
+
+    A server logs only commands that took effect, so their conditions need no check.
+    """
+    name = command[0].upper()
+    if name in _IGNORED:
+        return []
+    if len(command) < 4:
+        return [command]
+    if name == b"SET" and not {b"IFDEQ", b"IFDNE"}.isdisjoint(map(bytes.upper, command[3:])):
+        return [(*command[:3], *_expiry_option(command[3:]))]
+    if name == b"MSETEX":
+        end = 2 + 2 * max(parse_integer(command[1]) or 0, 0)
+        options = _expiry_option(command[end:])
+        return [
+            (b"SET", *command[at : at + 2], *options) for at in range(2, end, 2)[: len(command)]
+        ]
+    if name in (b"XADD", b"XTRIM"):
+        return [_replayed_options(command)[0]]
+    return [command]
+
+
+def _expiry_option(options: Command) -> Command:
+    """Return the last of the options of SET or MSETEX that concerns the TTL, with its value."""
+    found: Command = ()
+    words = iter(options)
+    for option in map(bytes.upper, words):
+        if option.startswith(b"IF"):
+            next(words, None)
+        elif option not in (b"NX", b"XX", b"GET"):
+            found = (option,) if option == b"KEEPTTL" else (option, next(words, b""))
+    return found
+
+
+def _names_producer(command: Command) -> bool:
+    """Whether a command carries an idempotent stream producer's id, which `_equivalent` drops."""
+    name = command[0].upper()
+    return name == b"XIDMPRECORD" or (name == b"XADD" and _replayed_options(command)[1])
+
+
+def _replayed_options(command: Command) -> tuple[Command, bool]:
+    """Strip IDMP options and the LIMIT of an exact trim; also return whether IDMP was used.
+
+    Redis logs an approximate trim as the exact one that it made, and ignores the remaining LIMIT.
+    """
+    kept, position, has_producer = list(command[:2]), 2, False
+    limit: Command = ()
+    while position < len(command) and (option := command[position].upper()) in _XADD_OPTIONS:
+        end = position + 1 + _XADD_OPTIONS[option]
+        if option in (b"MAXLEN", b"MINID") and command[end - 1 : end] in ((b"=",), (b"~",)):
+            end += 1
+        if option.startswith(b"IDMP"):
+            has_producer = True
+        elif option == b"LIMIT":
+            limit = command[position:end]
+        else:
+            kept += command[position:end]
+        position = end
+    if b"~" in kept[2:]:
+        kept += limit
+    return (*kept, *command[position:]), has_producer

@@ -20,7 +20,7 @@ from raftkv.kv.rdb.writer import (
     write_value,
 )
 from raftkv.kv.state.entries import Value, is_string
-from raftkv.migrate.exporter import Report
+from raftkv.migrate.exporter import ExportReport
 from raftkv.migrate.jsonl import (
     PART_BYTES,
     PART_ELEMENTS,
@@ -30,8 +30,7 @@ from raftkv.migrate.jsonl import (
     line_of,
     replay_commands,
 )
-from raftkv.migrate.library_globals import top_level_globals
-from raftkv.migrate.rdb_server import RdbServer
+from raftkv.migrate.rdb_server import RdbServer, top_level_globals
 from raftkv.migrate.streams import commands_of, has_ambiguous_item, has_pending_after_end
 from raftkv.migrate.whole_values import WholeKey
 from raftkv.seams import DataKeys
@@ -59,7 +58,9 @@ def temporary_keys() -> DataKeys:
 class TextWriter:
     """Writes JSON lines or Redis commands."""
 
-    def __init__(self, write: Callable[[bytes], object], report: Report, format_: str) -> None:
+    def __init__(
+        self, write: Callable[[bytes], object], report: ExportReport, format_: str
+    ) -> None:
         self._write = write
         self._report = report
         self._is_json = format_ == "jsonl"
@@ -140,7 +141,7 @@ class RdbWriter:
     """Writes an RDB file. It begins with its version, so the keys wait in a temporary file."""
 
     def __init__(
-        self, write: Callable[[bytes], object], report: Report, temporary: BinaryIO,
+        self, write: Callable[[bytes], object], report: ExportReport, temporary: BinaryIO,
         *, server: RdbServer, keys_repeat: bool,
     ) -> None:  # fmt: skip
         """Prepare to write.

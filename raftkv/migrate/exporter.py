@@ -21,7 +21,6 @@ from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.store import KvStore
 from raftkv.migrate.databases import Clients
 from raftkv.migrate.jsonl import staging_key
-from raftkv.migrate.leased_keys import LeasedKeys
 from raftkv.migrate.redis_records import LeftOut
 from raftkv.migrate.whole_values import WholeKey, at_leader, read_keys
 
@@ -29,6 +28,7 @@ from raftkv.migrate.whole_values import WholeKey, at_leader, read_keys
 _DATABASE = 1 << 64
 # Prefix of the keys that an unfinished import has left.
 _STAGED = staging_key(b"")
+_LEASES_TOGETHER = 500
 _READ_STALE = "disk full: some keys have expired, so they and others were read at the level stale"
 
 
@@ -40,7 +40,7 @@ class Filter(NamedTuple):
 
 
 @dataclass
-class Report:
+class ExportReport:
     """What an export has written, and what it has not.
 
     Attributes:
@@ -112,16 +112,16 @@ class State(NamedTuple):
     def key_count(self) -> int | None:
         return self.sizes.total()
 
-    def libraries(self, _report: Report) -> dict[bytes, bytes]:
+    def libraries(self, _report: ExportReport) -> dict[bytes, bytes]:
         """Return the source code of the function libraries, by name."""
         return {name: one.text for name, one in self.scripts.libraries.items()}
 
-    def keys(self, wanted: Filter, report: Report) -> Iterator[WholeKey]:
+    def keys(self, wanted: Filter, report: ExportReport) -> Iterator[WholeKey]:
         """Yield the keys that had not expired at this moment."""
         for database in sorted(self.sizes):
             yield from self._keys_in(database, wanted, report)
 
-    def _keys_in(self, database: int, wanted: Filter, report: Report) -> Iterator[WholeKey]:
+    def _keys_in(self, database: int, wanted: Filter, report: ExportReport) -> Iterator[WholeKey]:
         # As in SCAN, a lone * also matches the empty name.
         is_all = wanted.match in (None, "*")
         matches = compile_pattern(os.fsencode(wanted.match or ""))
@@ -157,7 +157,7 @@ class Scan(NamedTuple):
         except CommandError:
             return None
 
-    def libraries(self, report: Report) -> dict[bytes, bytes]:
+    def libraries(self, report: ExportReport) -> dict[bytes, bytes]:
         """Return the source code of the function libraries, by name."""
         try:
             listed = self.clients(0).execute("FUNCTION", "LIST", "WITHCODE")
@@ -170,7 +170,7 @@ class Scan(NamedTuple):
         return {one[b"library_name"]: one[b"library_code"] for one in listed}
 
     def pages(
-        self, wanted: Filter, report: Report, *, cursor: int, count: int
+        self, wanted: Filter, report: ExportReport, *, cursor: int, count: int
     ) -> Iterator[tuple[int, Iterator[WholeKey]]]:
         """Scan all databases.
 
@@ -199,7 +199,7 @@ class Scan(NamedTuple):
                 return
 
     def _read(
-        self, database: int, names: list[bytes], leased: LeasedKeys, report: Report
+        self, database: int, names: list[bytes], leased: LeasedKeys, report: ExportReport
     ) -> Iterator[WholeKey]:
         client, before = self.clients(database), len(leased.left_out)
         unread = {name: None for name in names if not name.startswith(_STAGED)}
@@ -234,3 +234,62 @@ def _other_databases(client: Client[bytes]) -> list[int]:
     except CommandError as error:
         # Either the user may not count keys, or the server has only one database.
         return [*range(1, DATABASES)] if error.code == "NOPERM" else []
+
+
+class LeasedKeys:
+    """The leased keys, such as locks, that an export encounters and skips.
+
+    Leases are not exported, so an imported lock would never be released.
+
+    Attributes:
+        left_out: The skipped keys, each with the client of its database.
+        unknown: Why the leases cannot be listed; empty if they can.
+    """
+
+    def __init__(self) -> None:
+        self.left_out: set[tuple[Client[bytes], bytes]] = set()
+        self.unknown = ""
+
+    def find_leased(self, client: Client[bytes], keys: Iterable[bytes]) -> set[bytes]:
+        """Return the `keys` that may have been attached to a lease when they were read.
+
+        Call this after reading: a key that was leased then is either still leased or has been
+        deleted with its lease. Keys that no longer exist are therefore returned too.
+        """
+        asked = list(keys)
+        if not asked:
+            return set()
+        bound: set[bytes] = set()
+        if not self.unknown:
+            try:
+                bound = _bound(client) & set(asked)
+            except NotAppliedError as error:
+                # Lease queries go through the log, so they fail on a full disk, which is when an
+                # export may be needed most.
+                self.unknown = str(error)
+            except CommandError as error:
+                if error.code != "NOPERM":
+                    raise
+                self.unknown = "this user may not list leases"
+        self.left_out.update((client, key) for key in bound)
+        pipeline = client.pipeline()
+        for key in asked:
+            pipeline.exists(key)
+        there = pipeline.execute()
+        return bound | {key for key, is_there in zip(asked, there, strict=True) if not is_there}
+
+
+def _bound(client: Client[bytes]) -> set[bytes]:
+    """Return the currently leased keys of the client's database."""
+    bound: set[bytes] = set()
+    ids: list[int] = []
+    while page := client.lease_list(after=ids[-1] if ids else None):
+        ids += page
+    for first in range(0, len(ids), _LEASES_TOGETHER):
+        pipeline = client.pipeline()
+        for lease_id in ids[first : first + _LEASES_TOGETHER]:
+            pipeline.lease_ttl(lease_id, keys=True)
+        for lease in pipeline.execute():
+            # None means that the lease has ended meanwhile and its keys are gone.
+            bound.update(lease["keys"] if lease else ())
+    return bound

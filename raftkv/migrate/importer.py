@@ -108,7 +108,7 @@ class Counts:
     failures: list[str] = field(default_factory=list)
 
 
-class _Request(NamedTuple):
+class _FileRequest(NamedTuple):
     """The commands to send for one command or transaction in a RESP file.
 
     Attributes:
@@ -293,7 +293,7 @@ class Importer:
     # ------------------------------------------------------------ commands
 
     def _run_commands(self) -> None:
-        batch: list[_Request] = []
+        batch: list[_FileRequest] = []
         count = size = 0
         requests = self._requests()
         while True:
@@ -314,11 +314,11 @@ class Importer:
                 self._send_commands(batch)
                 batch, count, size = [], 0, 0
 
-    def _requests(self) -> Iterator[_Request]:
+    def _requests(self) -> Iterator[_FileRequest]:
         """Yield the commands, and each transaction once it is complete."""
         watch = ExpiryWatch()
         selected, position = self.database, self.offset
-        queued: list[_Request] = []
+        queued: list[_FileRequest] = []
         while read := self._read(position):
             (command, size), name = read, read[0][0].upper()
             try:
@@ -327,11 +327,11 @@ class Importer:
                 raise RaftKvError(f"byte {position}: {error}") from None
             position += size
             selected = selected if chosen is None else chosen
-            request = _Request([], selected, size, selected)
+            request = _FileRequest([], selected, size, selected)
             if chosen is None and name not in (b"MULTI", b"EXEC", b"DISCARD"):
                 _check(command, position - size, None if queued else position)
                 command, database = located_command(command, selected)
-                request = _Request([command], database, size, selected)
+                request = _FileRequest([command], database, size, selected)
                 key = watch.expired_key(command, database, time.time_ns() // 1_000_000)
                 if key is not None:
                     self.left_out.add(key, _EXPIRED_TOO_SOON)
@@ -353,7 +353,7 @@ class Importer:
         except RaftKvError as error:
             raise RaftKvError(f"byte {position}: {error}") from None
 
-    def _send_commands(self, batch: list[_Request]) -> None:
+    def _send_commands(self, batch: list[_FileRequest]) -> None:
         pipeline = self._clients(batch[0].database if batch else 0).pipeline()
         for request in batch:
             if request.commands:
@@ -418,7 +418,7 @@ def holds_commands(head: bytes) -> bool:
     return head.removeprefix(mark).decode(encoding, "ignore").lstrip().startswith(("*", "#TS:"))
 
 
-def _transactions(queued: list[_Request], *, is_discarded: bool) -> Iterator[_Request]:
+def _transactions(queued: list[_FileRequest], *, is_discarded: bool) -> Iterator[_FileRequest]:
     """Convert a MULTI...EXEC block into requests, starting a new one when the database changes."""
     size = sum(one.size for one in queued)
     if is_discarded or not any(one.commands for one in queued):
@@ -426,17 +426,17 @@ def _transactions(queued: list[_Request], *, is_discarded: bool) -> Iterator[_Re
         return
     # MULTI, SELECT and EXEC stay with the commands next to them.
     database = next(one.database for one in queued if one.commands)
-    placed: list[tuple[int, _Request]] = []
+    placed: list[tuple[int, _FileRequest]] = []
     for one in queued:
         database = one.database if one.commands else database
         placed.append((database, one))
     for database, pairs in groupby(placed, itemgetter(0)):
         run = [one for _, one in pairs]
         commands = [command for one in run for command in one.commands]
-        yield _Request(commands, database, sum(one.size for one in run), run[-1].selected, True)
+        yield _FileRequest(commands, database, sum(one.size for one in run), run[-1].selected, True)
 
 
-def _arguments(request: _Request) -> Command:
+def _arguments(request: _FileRequest) -> Command:
     if not request.is_transaction:
         return request.commands[0]
     args = (arg for command in request.commands for arg in (b"%d" % len(command), *command))

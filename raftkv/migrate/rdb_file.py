@@ -12,7 +12,7 @@ from typing import BinaryIO, Final
 
 from raftkv.errors import ProtocolError, RaftKvError
 from raftkv.kv.algorithms.crc64 import crc64
-from raftkv.kv.rdb.reader import Reader, read_length, read_string
+from raftkv.kv.rdb.reader import RdbReader, read_length, read_string
 from raftkv.kv.rdb.skip import UNKNOWN_TYPE, skip_module_data, skip_string, skip_value
 from raftkv.migrate.redis_records import (
     BATCH_BYTES,
@@ -61,8 +61,8 @@ def peek(stream: BinaryIO, size: int) -> bytes:
     return look(size)
 
 
-class _FileReader(Reader):
-    """A `Reader` over a file that also computes its checksum."""
+class _FileReader(RdbReader):
+    """A `RdbReader` over a file that also computes its checksum."""
 
     __slots__ = ("_stream", "_taken", "_unchecked", "checksum")
 

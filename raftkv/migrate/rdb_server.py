@@ -1,8 +1,10 @@
-"""The server that an RDB file is written for, and the encodings that it reads."""
+"""The server that an RDB file is written for, and the encodings and libraries that it loads."""
 
 from __future__ import annotations
 
+import io
 import re
+import struct
 from typing import Final, NamedTuple
 
 _SERVER: Final = re.compile(r"(redis|valkey)-(\d{1,3})\.(\d{1,3})(\.\d+)?")
@@ -12,6 +14,14 @@ _FIELD_DEADLINES_SINCE: Final = {"redis": (7, 4), "valkey": (9, 0)}
 _RELEASED_ENTRIES_SINCE: Final = (8, 8)
 # See `listpack.AMBIGUOUS_LENGTHS`.
 _SHORT_BACKLEN_SINCE: Final = {"redis": (8, 8), "valkey": (9, 1)}
+
+# An opcode and the types of constants. Source: lopcodes.h and lua.h of Lua 5.1.
+_GET_GLOBAL: Final = 5
+_BOOLEAN, _NUMBER, _STRING = 1, 3, 4
+_HEADER_BYTES: Final = 12
+# A function's first and last line, and its counts of upvalues, parameters and registers.
+_FUNCTION_HEAD_BYTES: Final = 12
+_COMPILE: Final = b"local chunk = loadstring(..., '') return chunk and string.dump(chunk)"
 
 
 class RdbServer(NamedTuple):
@@ -51,3 +61,33 @@ class RdbServer(NamedTuple):
     @property
     def has_short_backlen(self) -> bool:
         return self.release is not None and self.release >= _SHORT_BACKLEN_SINCE[self.name]
+
+
+def top_level_globals(code: bytes) -> set[bytes]:
+    """Return the globals that a library reads as it loads, without running it; none without Lua.
+
+    raftkv offers all of Lua to a library's top level. Redis offers only its own API, and does not
+    start on an RDB file with a library that needs more.
+    """
+    try:
+        from lupa.lua51 import LuaRuntime
+    except ImportError:
+        return set()
+    # The shebang line becomes a comment.
+    bytecode = LuaRuntime(encoding=None).execute(_COMPILE, b"--" + code)
+    if not bytecode:
+        return set()
+    dump = io.BytesIO(bytecode[_HEADER_BYTES:])
+
+    def number(format_: str) -> int:
+        return int(struct.unpack(format_, dump.read(struct.calcsize(format_)))[0])
+
+    dump.read(number("N") + _FUNCTION_HEAD_BYTES)
+    instructions = [number("I") for _ in range(number("i"))]
+    constants = []
+    for _ in range(number("i")):
+        kind = number("B")
+        size = number("N") if kind == _STRING else {_BOOLEAN: 1, _NUMBER: 8}.get(kind, 0)
+        constants.append(dump.read(size))
+    # The opcode has the low 6 bits, the constant's index the high 18. Strings end with a zero byte.
+    return {constants[one >> 14][:-1] for one in instructions if one & 63 == _GET_GLOBAL}

@@ -11,8 +11,7 @@ from typing import Any, Final, cast
 
 from raftkv.kv.commands.streams.packing import LOWEST
 from raftkv.kv.rdb.dump_restore import VERSION_OF_IMPORTS, seal
-from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
-from raftkv.kv.rdb.reader import Reader, groups_of
+from raftkv.kv.rdb.reader import EXPIRING_HASHES, RdbReader, groups_of, read_expiring_hash
 from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
 from raftkv.kv.rdb.writer import write_value
 from raftkv.migrate.jsonl import PART_BYTES, PART_ELEMENTS, Command, Kind, Part, flat_commands
@@ -31,7 +30,7 @@ def parts_of(record: Record) -> Iterator[Part]:
     """
     code = record.value[0]
     kind = cast(Kind, kind_of(code))
-    reader = Reader(record.value, bytes_max=_ANY, items_max=_ANY)
+    reader = RdbReader(record.value, bytes_max=_ANY, items_max=_ANY)
     reader.take(1)
     elements: Iterable[tuple[Any, ...]]
     if kind == "stream":

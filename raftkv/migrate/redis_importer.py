@@ -22,8 +22,15 @@ from raftkv.encoding.text import printable
 from raftkv.errors import CommandError, ProtocolError, RaftKvError, RequestError
 from raftkv.kv.catalog.databases import RESERVED_NAME
 from raftkv.kv.rdb.dump_restore import BAD_DATA, BUSY_KEY, VERSION_OF_IMPORTS, seal
-from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
-from raftkv.kv.rdb.reader import STRING, TOO_LARGE, TOO_MANY, Reader, read_string
+from raftkv.kv.rdb.reader import (
+    EXPIRING_HASHES,
+    STRING,
+    TOO_LARGE,
+    TOO_MANY,
+    RdbReader,
+    read_expiring_hash,
+    read_string,
+)
 from raftkv.migrate.databases import Clients
 from raftkv.migrate.importer import TRIES, Counts, is_denied
 from raftkv.migrate.jsonl import Command
@@ -31,10 +38,10 @@ from raftkv.migrate.redis_chunks import parts_of
 from raftkv.migrate.redis_records import UNREADABLE, ImportSource, Record, kind_of
 from raftkv.migrate.staging import (
     LOST,
-    Guard,
     KeyWrite,
     Outcome,
     Staging,
+    WriteGuard,
     execute,
     is_unsettled,
     run_steps,
@@ -166,7 +173,7 @@ class RedisImporter:
         """Write each key with one command; return the reply to TIME, and then theirs."""
         return self._execute([(b"TIME",), *map(self._command, records)])
 
-    def _guard(self, record: Record, /) -> Guard | None:
+    def _guard(self, record: Record, /) -> WriteGuard | None:
         """Return the guard for the write of a key in parts. A plain import has none."""
         return None
 
@@ -181,7 +188,7 @@ class RedisImporter:
         deadline = b"%d" % record.expires_at_ms
         if record.value[0] == STRING:
             # Strings are the most common type, and SET avoids computing a checksum.
-            reader = Reader(record.value, bytes_max=1 << 62, items_max=1)
+            reader = RdbReader(record.value, bytes_max=1 << 62, items_max=1)
             reader.take(1)
             times = (b"PXAT", deadline) if record.expires_at_ms else ()
             only = (b"NX",) if self._keep_existing else ()
@@ -258,7 +265,7 @@ def _all_fields_expired(record: Record, now_ms: int) -> bool:
     code = record.value[0]
     if code not in EXPIRING_HASHES:
         return False
-    reader = Reader(record.value, bytes_max=1 << 62, items_max=1 << 62)
+    reader = RdbReader(record.value, bytes_max=1 << 62, items_max=1 << 62)
     reader.take(1)
     return all(0 < one <= now_ms for one in read_expiring_hash(code, reader)[2::3])
 

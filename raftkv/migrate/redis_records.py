@@ -11,8 +11,7 @@ from raftkv.encoding.text import count_of, printable
 from raftkv.errors import ProtocolError
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.kv.rdb.convert import has_producers, to_supported_encoding
-from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES
-from raftkv.kv.rdb.reader import KINDS, MODULE
+from raftkv.kv.rdb.reader import EXPIRING_HASHES, KINDS, MODULE
 from raftkv.kv.rdb.skip import ARRAY
 
 # Limits of one batch of small keys.

@@ -29,7 +29,7 @@ from raftkv.client.protocol import (
 from raftkv.client.retry_policy import ExchangeStatus
 from raftkv.errors import RaftKvError, RequestError
 from raftkv.kv.rdb.dump_restore import is_of_valkey
-from raftkv.kv.rdb.reader import Reader, read_string
+from raftkv.kv.rdb.reader import RdbReader, read_string
 from raftkv.migrate.redis_records import (
     BATCH_BYTES,
     BATCH_KEYS,
@@ -291,7 +291,7 @@ class RedisSource:
                 self.left_out.hides_libraries = True
                 self.left_out.refused.append(f"libraries of functions, if there are any: {payload}")
             return []
-        reader = Reader(payload[:-_FOOTER_BYTES], bytes_max=1 << 62, items_max=1)
+        reader = RdbReader(payload[:-_FOOTER_BYTES], bytes_max=1 << 62, items_max=1)
         libraries: list[bytes] = []
         while reader.position < len(payload) - _FOOTER_BYTES:
             reader.take(1)

@@ -57,7 +57,7 @@ class _KeptError(Exception):
     """A condition of the guard does not hold."""
 
 
-class Guard(NamedTuple):
+class WriteGuard(NamedTuple):
     """What the transaction that changes a key must check, and what it must do first.
 
     Attributes:
@@ -86,7 +86,7 @@ class KeyWrite:
     """The write of one key or function library, part by part."""
 
     def __init__(
-        self, staging: Staging, key: bytes, *, beside: bool, guard: Guard | None = None
+        self, staging: Staging, key: bytes, *, beside: bool, guard: WriteGuard | None = None
     ) -> None:
         """Prepare the write; see `staging_key` for `beside`. `guard` applies to staged values."""
         self._guard = guard

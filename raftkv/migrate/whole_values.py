@@ -20,8 +20,7 @@ from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_set_value import SortedSet
 from raftkv.kv.rdb.dump_restore import unseal
-from raftkv.kv.rdb.hash_expire import EXPIRING_HASH, read_expiring_hash
-from raftkv.kv.rdb.reader import HASH, Reader, groups_of
+from raftkv.kv.rdb.reader import EXPIRING_HASH, HASH, RdbReader, groups_of, read_expiring_hash
 from raftkv.kv.state.entries import Value
 from raftkv.migrate.jsonl import PART_ELEMENTS
 from raftkv.migrate.redis_records import LeftOut
@@ -258,7 +257,7 @@ def _value_of(kind: str, reply: Any, warn: _Warn) -> Value:
         case "hash":
             return _hash_of([*chain.from_iterable({one[0]: one for one in reply}.values())])
         case "dump":
-            reader = Reader(unseal(reply), bytes_max=0, items_max=len(reply))
+            reader = RdbReader(unseal(reply), bytes_max=0, items_max=len(reply))
             if reader.take(1)[0] == HASH:
                 return Hash.empty().extended([*chain.from_iterable(groups_of(HASH, reader))])
             return _hash_of(read_expiring_hash(EXPIRING_HASH, reader))

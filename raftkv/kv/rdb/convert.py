@@ -9,13 +9,16 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.errors import ProtocolError
-from raftkv.kv.rdb.hash_expire import (
+from raftkv.kv.rdb.reader import (
     EXPIRING_HASH,
     EXPIRING_HASHES,
     PACKED_EXPIRING_HASH,
+    STREAM_4,
+    STREAM_5,
     TIME_BYTES,
+    VERY_LONG,
+    RdbReader,
 )
-from raftkv.kv.rdb.reader import STREAM_4, STREAM_5, VERY_LONG, Reader
 from raftkv.kv.rdb.skip import (
     FIELD_TTL_TYPES,
     VALKEY_HASH,
@@ -47,7 +50,7 @@ def to_supported_encoding(value: bytes, *, of_valkey: bool, items_max: int = _AN
         ProtocolError: The value is malformed.
         CommandError: The value has too many elements.
     """
-    reader = Reader(value, bytes_max=0, items_max=items_max)
+    reader = RdbReader(value, bytes_max=0, items_max=items_max)
     code = reader.take(1)[0]
     if of_valkey and code > VALKEY_HASH:
         raise ProtocolError(f"unknown RDB value type {code}")
@@ -67,12 +70,12 @@ def has_producers(value: bytes) -> bool:
     """
     if value[0] not in (STREAM_4, STREAM_5):
         return False
-    reader = Reader(value, bytes_max=0, items_max=_ANY)
+    reader = RdbReader(value, bytes_max=0, items_max=_ANY)
     skip_stream(reader.take(1)[0], reader)
     return skip_producers(reader) > 0
 
 
-def _fields_of_valkey(value: bytes, reader: Reader) -> bytes:
+def _fields_of_valkey(value: bytes, reader: RdbReader) -> bytes:
     """Convert a Valkey hash to Redis' layout, in which each deadline precedes its field."""
     fields = counted(reader)
     parts = [value[1 : reader.position]]

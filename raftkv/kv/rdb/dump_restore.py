@@ -34,8 +34,15 @@ from raftkv.kv.commands.sorted_set_value import SortedSet
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.commands.strings import deadline_after
 from raftkv.kv.rdb.convert import VERSION_OF_VALKEY_MIN, to_supported_encoding
-from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
-from raftkv.kv.rdb.reader import KINDS, STREAM_5, TOO_LARGE, Reader, groups_of
+from raftkv.kv.rdb.reader import (
+    EXPIRING_HASHES,
+    KINDS,
+    STREAM_5,
+    TOO_LARGE,
+    RdbReader,
+    groups_of,
+    read_expiring_hash,
+)
 from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.state.collection import Collection, charge
@@ -125,7 +132,7 @@ def _read(payload: bytes, limits: Limits) -> tuple[Opcode, int, bytes]:
     opcode, items_max = Opcode.RESTORE, limits.request_arguments_max
     try:
         body = to_supported_encoding(body, of_valkey=is_of_valkey(payload), items_max=items_max)
-        reader = Reader(body, bytes_max=limits.request_bytes_max, items_max=items_max)
+        reader = RdbReader(body, bytes_max=limits.request_bytes_max, items_max=items_max)
         code = reader.take(1)[0]
         kind = "hash" if code in EXPIRING_HASHES else KINDS.get(code)
         if kind is None:

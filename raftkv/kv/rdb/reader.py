@@ -1,21 +1,22 @@
-"""Reads values in Redis' RDB format, as in DUMP payloads and RDB files up to Redis 7.2.
+"""Reads values in Redis' RDB format, as in DUMP payloads and RDB files.
 
 This module handles lengths, strings and value type codes. `listpack` decodes the compact encodings,
 and `streams` the streams. Items are yielded in groups, so that the caller need not hold a whole
 value.
 
-The input is untrusted: memory and time are bounded by its size and by the `Reader`'s limits.
+The input is untrusted: memory and time are bounded by its size and by the `RdbReader`'s limits.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator
+from itertools import chain
 from math import isnan
 from typing import Any, Final
 
 from raftkv.errors import CommandError, ProtocolError
-from raftkv.kv.algorithms.numbers import parse_double
+from raftkv.kv.algorithms.numbers import INT64_MAX, parse_double, parse_integer
 from raftkv.kv.rdb.listpack import (
     GROUP_ITEMS_MAX,
     decompress,
@@ -45,6 +46,12 @@ STREAM_3: Final = 21
 STREAM_4: Final = 26
 # Redis 8.8: each group also lists the pending entries that XNACK took from their consumers.
 STREAM_5: Final = 27
+# Redis 7.4: hashes with field deadlines.
+EXPIRING_HASH: Final = 24
+PACKED_EXPIRING_HASH: Final = 25
+EXPIRING_HASHES: Final = frozenset((EXPIRING_HASH, PACKED_EXPIRING_HASH))
+# Size of the earliest deadline, which precedes the fields.
+TIME_BYTES: Final = 8
 
 # The type of each value code, as TYPE reports it.
 KINDS: Final = {
@@ -72,7 +79,7 @@ _PLAIN_NODE: Final = 1
 _PACKED_NODE: Final = 2
 
 
-class Reader:
+class RdbReader:
     """Reads a byte string sequentially, with limits on what it may expand to.
 
     Attributes:
@@ -121,7 +128,7 @@ class Reader:
             raise CommandError(TOO_MANY)
 
 
-def read_length(reader: Reader) -> int:
+def read_length(reader: RdbReader) -> int:
     """Read a length or other unsigned number, or raise `ProtocolError`."""
     length, is_special = read_head(reader)
     if is_special:
@@ -129,7 +136,7 @@ def read_length(reader: Reader) -> int:
     return length
 
 
-def read_head(reader: Reader) -> tuple[int, bool]:
+def read_head(reader: RdbReader) -> tuple[int, bool]:
     """Read a length, or the marker of a specially encoded string.
 
     Returns:
@@ -150,7 +157,7 @@ def read_head(reader: Reader) -> tuple[int, bool]:
     return first, True
 
 
-def read_string(reader: Reader) -> bytes:
+def read_string(reader: RdbReader) -> bytes:
     """Read a plain, integer-encoded or compressed string, or raise `ProtocolError`."""
     length, is_special = read_head(reader)
     if not is_special:
@@ -165,7 +172,7 @@ def read_string(reader: Reader) -> bytes:
     return decompress(data, size)
 
 
-def groups_of(code: int, reader: Reader) -> Iterator[list[Any]]:
+def groups_of(code: int, reader: RdbReader) -> Iterator[list[Any]]:
     """Read a value of any type except stream.
 
     Args:
@@ -188,7 +195,7 @@ def groups_of(code: int, reader: Reader) -> Iterator[list[Any]]:
         yield group
 
 
-def _packed_groups(code: int, reader: Reader) -> Iterator[list[Any]]:
+def _packed_groups(code: int, reader: RdbReader) -> Iterator[list[Any]]:
     is_paired = KINDS[code] in ("hash", "zset")
     for group in PACKED[code](read_string(reader)):
         if is_paired and len(group) % 2:
@@ -196,7 +203,7 @@ def _packed_groups(code: int, reader: Reader) -> Iterator[list[Any]]:
         yield group
 
 
-def _plain_groups(code: int, reader: Reader) -> Iterator[list[Any]]:
+def _plain_groups(code: int, reader: RdbReader) -> Iterator[list[Any]]:
     if code == STRING:
         yield [read_string(reader)]
         return
@@ -216,7 +223,7 @@ def _plain_groups(code: int, reader: Reader) -> Iterator[list[Any]]:
             yield [read(reader) for _ in range(group_size) for read in reads]
 
 
-def _node(code: int, reader: Reader) -> Iterator[list[bytes]]:
+def _node(code: int, reader: RdbReader) -> Iterator[list[bytes]]:
     """Read one node of a quicklist."""
     if code == QUICKLIST:
         yield from ziplist(read_string(reader))
@@ -230,12 +237,12 @@ def _node(code: int, reader: Reader) -> Iterator[list[bytes]]:
         raise ProtocolError(f"unknown quicklist container type {container}")
 
 
-def _read_double(reader: Reader) -> float:
+def _read_double(reader: RdbReader) -> float:
     number: float = _DOUBLE.unpack(reader.take(8))[0]
     return number
 
 
-def _read_score(reader: Reader) -> float | bytes:
+def _read_score(reader: RdbReader) -> float | bytes:
     size = reader.take(1)[0]
     return _SCORES[size] if size in _SCORES else reader.take(size)
 
@@ -247,3 +254,36 @@ def _checked_score(score: float | bytes) -> float:
         raise ProtocolError("a score is not a number")
     # Negative zero becomes zero, as in Redis' small sorted sets.
     return number + 0.0
+
+
+def read_expiring_hash(code: int, reader: RdbReader) -> list[Any]:
+    """Read a hash with field deadlines.
+
+    Args:
+        code: The value's type code, one of `EXPIRING_HASHES`.
+        reader: Positioned after the code.
+
+    Returns:
+        A flat list of field, value and deadline (0 for none) for each field.
+
+    Raises:
+        ProtocolError: The value is malformed.
+    """
+    first_ms = int.from_bytes(reader.take(TIME_BYTES), "little")
+    items: list[Any] = []
+    if code == PACKED_EXPIRING_HASH:
+        items += chain.from_iterable(listpack(read_string(reader)))
+        reader.claim(len(items), 0)
+        if len(items) % 3:
+            raise ProtocolError("the last hash field lacks its value or expire time")
+        items[2::3] = map(parse_integer, items[2::3])
+    else:
+        for _ in range(read_length(reader)):
+            reader.claim(3, 0)
+            # The offset from the earliest deadline, plus one; 0 for none.
+            later_ms = read_length(reader)
+            deadline_ms = first_ms + later_ms - 1 if later_ms else 0
+            items += (read_string(reader), read_string(reader), deadline_ms)
+    if not all(one is not None and 0 <= one <= INT64_MAX for one in items[2::3]):
+        raise ProtocolError("invalid expire time of a hash field")
+    return items

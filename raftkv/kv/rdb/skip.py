@@ -1,7 +1,7 @@
 """Skips over RDB values without decoding them.
 
 This lets an import split a file into values, including those that it cannot decode, such as module
-values. Elements count against the `Reader`'s limit on items.
+values. Elements count against the `RdbReader`'s limit on items.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from raftkv.kv.rdb.reader import (
     STRING,
     ZSET,
     ZSET_OF_TEXT,
-    Reader,
+    RdbReader,
     read_head,
     read_length,
 )
@@ -48,14 +48,14 @@ _DOUBLE_BYTES: Final = 8
 _SCORE_CODES: Final = 253
 
 
-def counted(reader: Reader) -> range:
+def counted(reader: RdbReader) -> range:
     """Read the number of elements, and count them against the reader's item limit."""
     count = read_length(reader)
     reader.claim(count, 0)
     return range(count)
 
 
-def skip_string(reader: Reader) -> None:
+def skip_string(reader: RdbReader) -> None:
     length, is_special = read_head(reader)
     if not is_special:
         reader.take(length)
@@ -69,21 +69,21 @@ def skip_string(reader: Reader) -> None:
         raise ProtocolError("unknown string encoding")
 
 
-def _skip_double(reader: Reader) -> None:
+def _skip_double(reader: RdbReader) -> None:
     reader.take(_DOUBLE_BYTES)
 
 
-def _skip_score(reader: Reader) -> None:
+def _skip_score(reader: RdbReader) -> None:
     size = reader.take(1)[0]
     reader.take(size if size < _SCORE_CODES else 0)
 
 
-def _skip_length(reader: Reader) -> None:
+def _skip_length(reader: RdbReader) -> None:
     read_length(reader)
 
 
 # Layout of one element, for the encodings that start with an element count.
-_ELEMENTS: Final[dict[int, tuple[Callable[[Reader], None], ...]]] = {
+_ELEMENTS: Final[dict[int, tuple[Callable[[RdbReader], None], ...]]] = {
     LIST: (skip_string,),
     SET: (skip_string,),
     HASH: (skip_string, skip_string),
@@ -99,7 +99,7 @@ _ELEMENTS_OF_VALKEY: Final = {**_ELEMENTS, VALKEY_HASH: (skip_string, skip_strin
 _ARRAY_ELEMENTS: Final = {0: skip_string, 1: _skip_double, 2: _skip_double, 3: skip_string}
 
 
-def skip_value(code: int, reader: Reader, *, of_valkey: bool = False) -> None:
+def skip_value(code: int, reader: RdbReader, *, of_valkey: bool = False) -> None:
     """Skip a value.
 
     Args:
@@ -135,7 +135,7 @@ def skip_value(code: int, reader: Reader, *, of_valkey: bool = False) -> None:
         raise ProtocolError(f"{UNKNOWN_TYPE} {code}")
 
 
-def skip_stream(code: int, reader: Reader) -> None:
+def skip_stream(code: int, reader: RdbReader) -> None:
     """Skip the entries and groups of a stream."""
     for _ in counted(reader):
         skip_string(reader)
@@ -147,7 +147,7 @@ def skip_stream(code: int, reader: Reader) -> None:
         _skip_group(code, reader)
 
 
-def _skip_group(code: int, reader: Reader) -> None:
+def _skip_group(code: int, reader: RdbReader) -> None:
     skip_string(reader)
     for _ in range(2 if code == STREAM_1 else 3):
         read_length(reader)
@@ -162,7 +162,7 @@ def _skip_group(code: int, reader: Reader) -> None:
         reader.take(read_length(reader) * _ID_BYTES)
 
 
-def skip_producers(reader: Reader) -> int:
+def skip_producers(reader: RdbReader) -> int:
     """Skip the state of a stream's idempotent producers; return their number."""
     read_length(reader)
     read_length(reader)
@@ -178,7 +178,7 @@ def skip_producers(reader: Reader) -> int:
     return len(producers)
 
 
-def _skip_array(reader: Reader) -> None:
+def _skip_array(reader: RdbReader) -> None:
     count = read_length(reader)
     if read_length(reader):
         read_length(reader)  # the position of the next insertion
@@ -190,7 +190,7 @@ def _skip_array(reader: Reader) -> None:
         _ARRAY_ELEMENTS[tag](reader)
 
 
-def skip_module_data(reader: Reader) -> None:
+def skip_module_data(reader: RdbReader) -> None:
     """Skip module data up to its end marker."""
     skippers = {1: _skip_length, 2: _skip_length, 4: _skip_double, 5: skip_string}
     while kind := read_length(reader):

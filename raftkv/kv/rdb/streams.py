@@ -27,7 +27,7 @@ from raftkv.kv.rdb.reader import (
     STREAM_3,
     STREAM_4,
     STREAM_5,
-    Reader,
+    RdbReader,
     read_length,
     read_string,
 )
@@ -95,7 +95,7 @@ def _build_group(stored: StoredGroup) -> Group:
 # ---------------------------------------------------------------- reading
 
 
-def read_stream(code: int, reader: Reader) -> StoredStream:
+def read_stream(code: int, reader: RdbReader) -> StoredStream:
     """Read a stream.
 
     Args:
@@ -136,7 +136,7 @@ def read_stream(code: int, reader: Reader) -> StoredStream:
     return stored
 
 
-def _entries(reader: Reader, first: Id) -> Iterator[StreamEntry]:
+def _entries(reader: RdbReader, first: Id) -> Iterator[StreamEntry]:
     """Yield the entries of one listpack that are not deleted."""
     items = chain.from_iterable(listpack(read_string(reader)))
     try:
@@ -161,23 +161,23 @@ def _entries(reader: Reader, first: Id) -> Iterator[StreamEntry]:
         raise ProtocolError("a stream listpack has more entries than it declares")
 
 
-def _read_id(reader: Reader) -> Id:
+def _read_id(reader: RdbReader) -> Id:
     return read_length(reader), read_length(reader)
 
 
-def _read_count(reader: Reader) -> int:
+def _read_count(reader: RdbReader) -> int:
     count = read_length(reader)
     if count > INT64_MAX:
         raise ProtocolError("a stream counter is out of range")
     return count
 
 
-def _read_time(reader: Reader) -> int:
+def _read_time(reader: RdbReader) -> int:
     ms: int = _TIME.unpack(reader.take(_TIME.size))[0]
     return max(ms, 0)
 
 
-def _read_group(code: int, reader: Reader, stream: StoredStream) -> StoredGroup:
+def _read_group(code: int, reader: RdbReader, stream: StoredStream) -> StoredGroup:
     name, last = read_string(reader), _read_id(reader)
     reader.claim(_GROUP_ITEMS, 0)
     read = _estimate_entries_read(stream, last) if code == STREAM_1 else read_length(reader)

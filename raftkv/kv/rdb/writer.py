@@ -15,9 +15,20 @@ from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.commands.streams.group_value import Group
 from raftkv.kv.commands.streams.packing import LOWEST, StreamEntry, unpack_all
 from raftkv.kv.commands.streams.value import Stream
-from raftkv.kv.rdb.hash_expire import EXPIRING_HASH, TIME_BYTES
 from raftkv.kv.rdb.listpack import pack_items
-from raftkv.kv.rdb.reader import HASH, LIST, LONG, SET, STREAM_2, STREAM_5, STRING, VERY_LONG, ZSET
+from raftkv.kv.rdb.reader import (
+    EXPIRING_HASH,
+    HASH,
+    LIST,
+    LONG,
+    SET,
+    STREAM_2,
+    STREAM_5,
+    STRING,
+    TIME_BYTES,
+    VERY_LONG,
+    ZSET,
+)
 from raftkv.kv.rdb.skip import VALKEY_HASH
 from raftkv.kv.state.entries import Value, is_string
 

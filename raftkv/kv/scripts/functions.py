@@ -20,7 +20,7 @@ from raftkv.kv.catalog.arguments import Parser
 from raftkv.kv.catalog.opcodes import Command, Opcode, ScriptKind
 from raftkv.kv.commands.operation import NO_KEYS, Operation
 from raftkv.kv.rdb.dump_restore import seal, unseal
-from raftkv.kv.rdb.reader import Reader, read_string
+from raftkv.kv.rdb.reader import RdbReader, read_string
 from raftkv.kv.rdb.writer import write_string
 from raftkv.kv.scripts.shebang import split_shebang
 from raftkv.kv.state.collection import charge
@@ -180,7 +180,7 @@ def read_payload(payload: bytes, limits: Limits) -> Iterator[bytes]:
         CommandError: The payload is corrupt, has other content, or exceeds the request limits.
     """
     body = unseal(payload)
-    reader = Reader(
+    reader = RdbReader(
         body, bytes_max=limits.request_bytes_max, items_max=limits.request_arguments_max
     )
     try:

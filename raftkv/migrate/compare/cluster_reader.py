@@ -14,7 +14,7 @@ from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.commands.streams.group_value import FIRST_RELEASED, Delivery
 from raftkv.kv.commands.streams.packing import HIGHEST
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream
-from raftkv.migrate.compare.values import Value, decoded
+from raftkv.migrate.compare.values import DecodedKey, decoded
 from raftkv.migrate.redis_records import Record
 from raftkv.migrate.streams import id_of
 
@@ -35,7 +35,7 @@ _LENGTHS: Final = {
 _SCANS: Final = {"hash": "HSCAN", "set": "SSCAN", "zset": "ZSCAN"}
 
 # A key's value, None if it does not exist, or the reason why it cannot be read.
-Reading: TypeAlias = Value | CommandError | None
+Reading: TypeAlias = DecodedKey | CommandError | None
 
 
 def replies_to(client: Client[bytes], commands: Iterable[Sequence[Any]]) -> list[Any]:
@@ -94,7 +94,7 @@ def _large(client: Client[bytes], key: bytes, size: int) -> Reading:
             count = client.execute(_LENGTHS[kind], key) * _PAGE_BYTES // size
             value = _collection(client, key, kind, min(max(count, 1), _PAGE_ELEMENTS_MAX))
         else:
-            value = Value("string", client.get(key))
+            value = DecodedKey("string", client.get(key))
         deadline = client.pexpiretime(key)
     except CommandError as error:
         return error
@@ -102,16 +102,16 @@ def _large(client: Client[bytes], key: bytes, size: int) -> Reading:
     return None if value.content is None or deadline == GONE else value
 
 
-def _collection(client: Client[bytes], key: bytes, kind: str, count: int) -> Value:
+def _collection(client: Client[bytes], key: bytes, kind: str, count: int) -> DecodedKey:
     """Read a collection in pages of `count` elements."""
     if kind == "stream":
-        return Value(kind, _stream(client, key, count))
+        return DecodedKey(kind, _stream(client, key, count))
     if kind == "list":
         elements: list[bytes] = []
         while page := client.lrange(key, len(elements), len(elements) + count - 1):
             elements += page
-        return Value(kind, elements)
-    value, cursor = Value(kind, {}), 0
+        return DecodedKey(kind, elements)
+    value, cursor = DecodedKey(kind, {}), 0
     while True:
         cursor, page = client.execute(_SCANS[kind], key, cursor, "COUNT", count)
         if kind == "set":

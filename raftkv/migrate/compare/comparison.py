@@ -21,8 +21,16 @@ from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.scripts import functions
 from raftkv.migrate.compare.cluster_reader import GONE, Reading, read_keys, replies_to
-from raftkv.migrate.compare.findings import Findings
-from raftkv.migrate.compare.values import EQUAL, EXTRA, MISSING, Finding, Timing, compare, decoded
+from raftkv.migrate.compare.findings import KeyFindings
+from raftkv.migrate.compare.values import (
+    EQUAL,
+    EXTRA,
+    MISSING,
+    KeyFinding,
+    Timing,
+    compare,
+    decoded,
+)
 from raftkv.migrate.databases import Clients
 from raftkv.migrate.redis_records import (
     BATCH_KEYS,
@@ -34,7 +42,7 @@ from raftkv.migrate.redis_records import (
 )
 
 
-class Scope(NamedTuple):
+class ComparisonScope(NamedTuple):
     """The part of the cluster that should equal the source.
 
     Attributes:
@@ -48,7 +56,7 @@ class Scope(NamedTuple):
     keep_existing: bool = False
 
 
-class Comparison:
+class SourceComparison:
     """One comparison.
 
     Attributes:
@@ -59,10 +67,10 @@ class Comparison:
     """
 
     def __init__(
-        self, clients: Clients, findings: Findings, scope: Scope, *, tolerance_ms: int
+        self, clients: Clients, findings: KeyFindings, scope: ComparisonScope, *, tolerance_ms: int
     ) -> None:
         self.findings = findings
-        self.libraries: dict[bytes, Finding] = {}
+        self.libraries: dict[bytes, KeyFinding] = {}
         self.gaps: list[str] = []
         self._clients = clients
         self.scope = scope
@@ -96,7 +104,7 @@ class Comparison:
         return database if self.scope.database is None else self.scope.database
 
     def _skip(self, database: int, key: bytes, reason: str) -> None:
-        self.findings.put(self._target(database), key, Finding("unchecked", reason))
+        self.findings.put(self._target(database), key, KeyFinding("unchecked", reason))
 
     def _note_gaps(self, source: ImportSource) -> None:
         left_out = source.left_out
@@ -128,17 +136,17 @@ class Comparison:
             for reading, record in zip(readings, waiting, strict=False):
                 self.findings.put(database, record.key, self._finding(record, reading, timing))
 
-    def _finding(self, record: Record, reading: Reading, timing: Timing) -> Finding:
+    def _finding(self, record: Record, reading: Reading, timing: Timing) -> KeyFinding:
         if isinstance(reading, CommandError):
-            return Finding("unchecked", f"the cluster replied {reading}")
+            return KeyFinding("unchecked", f"the cluster replied {reading}")
         try:
             return self._unless_kept(compare(decoded(record), reading, timing))
         except ProtocolError:
-            return Finding("unchecked", UNREADABLE)
+            return KeyFinding("unchecked", UNREADABLE)
 
-    def _unless_kept(self, finding: Finding) -> Finding:
+    def _unless_kept(self, finding: KeyFinding) -> KeyFinding:
         if self.scope.keep_existing and finding.outcome not in ("equal", "missing", "expired"):
-            return Finding("kept")
+            return KeyFinding("kept")
         return finding
 
     def _find_extra_keys(self, database: int) -> None:
@@ -165,7 +173,7 @@ class Comparison:
         for key, deadline in zip(keys, deadlines, strict=True):
             if deadline != GONE:
                 is_due = isinstance(deadline, int) and timing.is_due(deadline)
-                finding = Finding("expired") if is_due else EXTRA
+                finding = KeyFinding("expired") if is_due else EXTRA
                 self.findings.put(database, key, finding, is_scanned=True)
 
     def _compare_libraries(self, libraries: Iterable[bytes]) -> None:
@@ -179,7 +187,7 @@ class Comparison:
         for name in sorted(theirs | ours):
             if name in theirs and name in ours:
                 is_equal = theirs[name] == ours[name]
-                finding = EQUAL if is_equal else Finding("value", "the code differs")
+                finding = EQUAL if is_equal else KeyFinding("value", "the code differs")
             else:
                 finding = MISSING if name in theirs else EXTRA
             self.libraries[name] = self._unless_kept(finding)

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv.errors import RaftKvError
-from raftkv.migrate.compare.values import Finding, Outcome
+from raftkv.migrate.compare.values import KeyFinding, Outcome
 
 _SCHEMA: Final = """
 PRAGMA journal_mode = OFF;
@@ -22,14 +22,14 @@ CREATE TABLE keys (
 """
 
 
-class Findings:
+class KeyFindings:
     """A context manager that holds the results, by the cluster's database and key."""
 
     def __init__(self) -> None:
         self._file = sqlite3.connect("")
         self._file.executescript(_SCHEMA)
 
-    def __enter__(self) -> Findings:
+    def __enter__(self) -> KeyFindings:
         return self
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
@@ -37,7 +37,9 @@ class Findings:
         if isinstance(error, sqlite3.OperationalError):
             raise RaftKvError(f"the temporary file of key names: {error}; set TMPDIR") from None
 
-    def put(self, database: int, key: bytes, finding: Finding, *, is_scanned: bool = False) -> None:
+    def put(
+        self, database: int, key: bytes, finding: KeyFinding, *, is_scanned: bool = False
+    ) -> None:
         """Record the result for a key."""
         row = (database, key, *finding, is_scanned)
         self._file.execute("REPLACE INTO keys VALUES (?, ?, ?, ?, ?)", row)
@@ -56,11 +58,11 @@ class Findings:
         """Count the keys with each outcome."""
         return Counter(outcome for (outcome,) in self._file.execute("SELECT outcome FROM keys"))
 
-    def problems(self) -> Iterator[tuple[int, bytes, Finding]]:
+    def problems(self) -> Iterator[tuple[int, bytes, KeyFinding]]:
         """Yield the keys that differ or were not compared, by database and name."""
         query = (
             "SELECT db, key, outcome, detail FROM keys "
             "WHERE outcome NOT IN ('equal', 'kept', 'expired') ORDER BY db, key"
         )
         for database, key, outcome, detail in self._file.execute(query):
-            yield database, key, Finding(outcome, detail)
+            yield database, key, KeyFinding(outcome, detail)

@@ -7,7 +7,7 @@ from typing import BinaryIO, Final
 
 from raftkv.errors import RaftKvError
 from raftkv.kv.rdb.writer import write_value
-from raftkv.migrate.aof_replay import Replay
+from raftkv.migrate.aof_replay import AofReplay
 from raftkv.migrate.importer import UNFINISHED_KEY, checked_parts
 from raftkv.migrate.jsonl import LINE_BYTES_MAX, Part, replay_commands
 from raftkv.migrate.redis_records import BATCH_BYTES, BATCH_KEYS, LeftOut, Record
@@ -24,7 +24,7 @@ class JsonlSource:
         self.left_out = LeftOut()
         self.libraries: list[bytes] = []
         self._lines = TextLines(stream, offset=0, limit=LINE_BYTES_MAX)
-        self._replay = Replay(now_ms, self.left_out)
+        self._replay = AofReplay(now_ms, self.left_out)
         self._has_elements = False
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:

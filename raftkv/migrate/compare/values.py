@@ -9,8 +9,7 @@ from typing import Any, Final, Literal, NamedTuple
 from raftkv.encoding.text import count_of
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.hyperloglog import registers_of
-from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
-from raftkv.kv.rdb.reader import KINDS, Reader, groups_of
+from raftkv.kv.rdb.reader import EXPIRING_HASHES, KINDS, RdbReader, groups_of, read_expiring_hash
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream, read_stream
 from raftkv.migrate.redis_records import EXAMPLE_BYTES_MAX, Record
 
@@ -25,20 +24,20 @@ Outcome = Literal[
 DIFFERENCES: Final[tuple[Outcome, ...]] = ("missing", "extra", "type", "value", "groups", "expiry")
 
 
-class Finding(NamedTuple):
+class KeyFinding(NamedTuple):
     """The result for one key or function library; `detail` never contains a string's value."""
 
     outcome: Outcome
     detail: str = ""
 
 
-EQUAL: Final = Finding("equal")
-MISSING: Final = Finding("missing", "only in the source")
-EXTRA: Final = Finding("extra", "only in the cluster")
+EQUAL: Final = KeyFinding("equal")
+MISSING: Final = KeyFinding("missing", "only in the source")
+EXTRA: Final = KeyFinding("extra", "only in the cluster")
 
 
 @dataclass(slots=True)
-class Value:
+class DecodedKey:
     """A decoded key.
 
     Attributes:
@@ -83,22 +82,22 @@ class Timing(NamedTuple):
         return f"expires {apart_ms / 1000:,.3f} s {direction} in the cluster"
 
 
-def decoded(record: Record) -> Value:
+def decoded(record: Record) -> DecodedKey:
     """Decode a record of a supported type.
 
     Raises:
         ProtocolError: The value is malformed.
     """
-    reader = Reader(record.value, bytes_max=_ANY, items_max=_ANY)
+    reader = RdbReader(record.value, bytes_max=_ANY, items_max=_ANY)
     code = reader.take(1)[0]
     if code in EXPIRING_HASHES:
         items = read_expiring_hash(code, reader)
         deadlines = {name: ms for name, ms in zip(items[::3], items[2::3], strict=True) if ms}
         fields = dict(zip(items[::3], items[1::3], strict=True))
-        return Value("hash", fields, record.expires_at_ms, deadlines)
+        return DecodedKey("hash", fields, record.expires_at_ms, deadlines)
     kind = KINDS[code]
     if kind == "stream":
-        return Value(kind, read_stream(code, reader), record.expires_at_ms)
+        return DecodedKey(kind, read_stream(code, reader), record.expires_at_ms)
     content: Any = [item for group in groups_of(code, reader) for item in group]
     if kind == "string":
         (content,) = content
@@ -106,37 +105,37 @@ def decoded(record: Record) -> Value:
         content = dict.fromkeys(content)
     elif kind != "list":
         content = dict(zip(content[::2], content[1::2], strict=True))
-    return Value(kind, content, record.expires_at_ms)
+    return DecodedKey(kind, content, record.expires_at_ms)
 
 
-def compare(source: Value, cluster: Value | None, timing: Timing) -> Finding:
+def compare(source: DecodedKey, cluster: DecodedKey | None, timing: Timing) -> KeyFinding:
     """Return the first difference between a key of the source and that of the cluster."""
     if cluster is None:
-        return Finding("expired") if timing.is_due(source.gone_at_ms) else MISSING
+        return KeyFinding("expired") if timing.is_due(source.gone_at_ms) else MISSING
     finding = _compare_existing(source, cluster, timing)
     if finding != EQUAL and 0 < source.gone_at_ms <= timing.now_ms:
-        return Finding("extra", "expired or empty in the source")
+        return KeyFinding("extra", "expired or empty in the source")
     return finding
 
 
-def _compare_existing(source: Value, cluster: Value, timing: Timing) -> Finding:
+def _compare_existing(source: DecodedKey, cluster: DecodedKey, timing: Timing) -> KeyFinding:
     if source.kind != cluster.kind:
-        return Finding("type", _both(source.kind, cluster.kind))
+        return KeyFinding("type", _both(source.kind, cluster.kind))
     source, cluster = _without_due(source, cluster, timing), _without_due(cluster, source, timing)
     if detail := _content_difference(source.kind, source.content, cluster.content):
-        return Finding("value", detail)
+        return KeyFinding("value", detail)
     if source.kind == "stream" and (detail := _groups_difference(source.content, cluster.content)):
-        return Finding("groups", detail)
+        return KeyFinding("groups", detail)
     if detail := timing.difference(source.expires_at_ms, cluster.expires_at_ms):
-        return Finding("expiry", detail)
+        return KeyFinding("expiry", detail)
     theirs, ours = source.field_deadlines, cluster.field_deadlines
     for name in theirs | ours:
         if detail := timing.difference(theirs.get(name, 0), ours.get(name, 0)):
-            return Finding("expiry", f"field {_shown(name)} {detail}")
+            return KeyFinding("expiry", f"field {_shown(name)} {detail}")
     return EQUAL
 
 
-def _without_due(value: Value, other: Value, timing: Timing) -> Value:
+def _without_due(value: DecodedKey, other: DecodedKey, timing: Timing) -> DecodedKey:
     """Drop the hash fields that `other` lacks because they have expired there."""
     deadlines = value.field_deadlines
     due = {

@@ -17,8 +17,7 @@ from raftkv.kv.state.caches import Caches
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline, value_bytes
 from raftkv.migrate.backup_keys import TargetKey
 from raftkv.migrate.compare.values import EQUAL, Timing, compare, decoded
-from raftkv.migrate.in_place.markers import is_marker, read_marker
-from raftkv.migrate.in_place.progress import Progress
+from raftkv.migrate.in_place.markers import ProgressBits, is_marker, read_marker
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
 from raftkv.migrate.redis_records import Record
 
@@ -87,7 +86,7 @@ class PastKeys:
         self.is_partly_restored = False
         # Also expired and leased keys, so that every run numbers them alike.
         names = (key for key, _, _ in state.store.entries())
-        self.progress = Progress(filter(self._covers, names), state.revision)
+        self.progress = ProgressBits(filter(self._covers, names), state.revision)
         for key, entry, lease_id in state.store.entries():
             if not self._covers(key):
                 marker = read_marker(key, entry[VALUE])

@@ -22,7 +22,7 @@ from raftkv.migrate.in_place.snapshots import ClusterSnapshot
 from raftkv.migrate.jsonl import Command
 from raftkv.migrate.redis_importer import RedisImporter, repeated
 from raftkv.migrate.redis_records import ImportSource, Record
-from raftkv.migrate.staging import Guard, transaction
+from raftkv.migrate.staging import WriteGuard, transaction
 
 _T = TypeVar("_T")
 # A transaction for each key would take eight times as long. One may exceed `maxmemory` by its size.
@@ -116,13 +116,13 @@ class GuardedImporter(RedisImporter):
         # The last write raised, so it may have taken effect.
         self._is_in_doubt = False
 
-    def _guard(self, *records: Record) -> Guard:
+    def _guard(self, *records: Record) -> WriteGuard:
         conditions = [is_saved(one.key, self._backup) for one in records]
         conditions += [
             (one.key, b"EXISTS", b"=", b"1") for one in records if _stored_key(one) in self._held
         ]
         probes = [probe for one in records for probe in self._probes(one)]
-        return Guard(conditions, self._set_bits(records, b"1"), probes)
+        return WriteGuard(conditions, self._set_bits(records, b"1"), probes)
 
     def _probes(self, record: Record) -> list[Command]:
         """A key that the backup lacks needs none: its creation would show in its revision."""

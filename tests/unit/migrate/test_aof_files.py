@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.errors import RaftKvError
 from raftkv.kv.commands.streams.group_value import FIRST_RELEASED
-from raftkv.kv.rdb.reader import Reader
+from raftkv.kv.rdb.reader import RdbReader
 from raftkv.kv.rdb.streams import read_stream
 from raftkv.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at
 from raftkv.migrate.jsonl import encode_command
@@ -118,7 +118,7 @@ def test_stream_commands_of_newer_servers_are_replayed():
     older = ("XADD s 3-1 f v", "XACK s g 1-1", "XDEL s 1-1 2-1")
     assert replay(log_of(*head, *newer))[1] == replay(log_of(*head, *older))[1] != {}
     released = replay(log_of(*head, "XNACK s g FAIL IDS 1 1-1 RETRYCOUNT 7 FORCE"))[1][0, b"s"]
-    reader = Reader(released.value, bytes_max=999, items_max=999)
+    reader = RdbReader(released.value, bytes_max=999, items_max=999)
     (group,) = read_stream(reader.take(1)[0], reader).groups
     assert group.pending[0] == (1, 1, b"", FIRST_RELEASED, 7)
     log, records = replay(log_of("XADD s IDMP p i 1-1 f v"))
@@ -188,7 +188,7 @@ def test_options_behind_hash_fields_are_replayed():
 def test_the_limit_of_a_trim_that_redis_made_exact_is_ignored(line):
     log, records = replay(log_of(*(f"XADD s {id_} LIMIT 1" for id_ in (1, 2, 3)), line))
     assert list(log.left_out.lines()) == []
-    reader = Reader(records[0, b"s"].value, bytes_max=1000, items_max=100)
+    reader = RdbReader(records[0, b"s"].value, bytes_max=1000, items_max=100)
     entries = read_stream(reader.take(1)[0], reader).entries
     assert [tuple(entry[2]) for entry in entries] == [(b"LIMIT", b"1")]
 
@@ -196,5 +196,5 @@ def test_the_limit_of_a_trim_that_redis_made_exact_is_ignored(line):
 @pytest.mark.parametrize("options", ["MAXLEN ~ 0 LIMIT 1", "LIMIT 1 MINID ~ 9"])
 def test_an_approximate_trim_keeps_its_limit(options):
     _, records = replay(log_of(*(f"XADD s {id_} f v" for id_ in (1, 2, 3)), f"XTRIM s {options}"))
-    reader = Reader(records[0, b"s"].value, bytes_max=1000, items_max=100)
+    reader = RdbReader(records[0, b"s"].value, bytes_max=1000, items_max=100)
     assert [entry[0] for entry in read_stream(reader.take(1)[0], reader).entries] == [2, 3]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.migrate.compare.values import Timing, Value, compare, decoded, quoted
+from raftkv.migrate.compare.values import DecodedKey, Timing, compare, decoded, quoted
 from raftkv.migrate.redis_records import Record
 from tests.support.cli.rdb import MORTAL_FIELDS
 
@@ -29,10 +29,10 @@ TIMING = Timing(NOW, tolerance_ms=60_000)
 )
 @pytest.mark.parametrize("of_field", [False, True])
 def test_deadlines(source_ms: int, cluster_ms: int | None, outcome: str, of_field: bool) -> None:
-    def value(ms: int) -> Value:
+    def value(ms: int) -> DecodedKey:
         if of_field and ms:
-            return Value("hash", {b"f": b"v"}, 0, {b"f": ms})
-        return Value("hash", {b"f": b"v"}, ms)
+            return DecodedKey("hash", {b"f": b"v"}, 0, {b"f": ms})
+        return DecodedKey("hash", {b"f": b"v"}, ms)
 
     cluster = None if cluster_ms is None else value(cluster_ms)
     assert compare(value(source_ms), cluster, TIMING).outcome == outcome
@@ -40,7 +40,10 @@ def test_deadlines(source_ms: int, cluster_ms: int | None, outcome: str, of_fiel
 
 @pytest.mark.parametrize(("ms", "outcome"), [(NOW + 2000, "equal"), (NOW + 2001, "value")])
 def test_a_field_may_have_expired_on_either_side(ms: int, outcome: str) -> None:
-    both, one = Value("hash", {b"f": b"", b"g": b""}, 0, {b"f": ms}), Value("hash", {b"g": b""})
+    both, one = (
+        DecodedKey("hash", {b"f": b"", b"g": b""}, 0, {b"f": ms}),
+        DecodedKey("hash", {b"g": b""}),
+    )
     assert compare(both, one, TIMING).outcome == compare(one, both, TIMING).outcome == outcome
     assert compare(both, None, TIMING).outcome == "missing"
 

@@ -10,7 +10,7 @@ import pytest
 from raftkv.kv.rdb.listpack import listpack, pack_items
 from raftkv.kv.store import KvStore
 from raftkv.migrate.export_formats import RdbWriter, TextWriter
-from raftkv.migrate.exporter import Filter, Report, State
+from raftkv.migrate.exporter import ExportReport, Filter, State
 from raftkv.migrate.rdb_file import RdbFile
 from raftkv.migrate.rdb_server import RdbServer
 from raftkv.migrate.whole_values import WholeKey
@@ -34,11 +34,11 @@ def keys_after(*lines, time_ms=1000):
         words = line.encode().split()
         apply(store, [TABLE.resolve(words).parse(words, LIMITS)], at_ms=1000)
     state = State.of_snapshot(lambda: store.start_snapshot().slices(), time_ms)
-    return sorted(state.keys(Filter(), Report()))
+    return sorted(state.keys(Filter(), ExportReport()))
 
 
 def written(keys, format_, libraries=None):
-    output, report = io.BytesIO(), Report()
+    output, report = io.BytesIO(), ExportReport()
     if format_ == "jsonl":
         writer = TextWriter(output.write, report, format_)
     else:

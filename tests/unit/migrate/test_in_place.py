@@ -12,8 +12,7 @@ from raftkv.errors import DamagedDataError
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.state.caches import CacheRules, Caches
 from raftkv.migrate.in_place.differences import Differences, PastKeys
-from raftkv.migrate.in_place.markers import Marker, is_marker, read_marker
-from raftkv.migrate.in_place.progress import Progress
+from raftkv.migrate.in_place.markers import Marker, ProgressBits, is_marker, read_marker
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
 from raftkv.storage.encryption_keys import NO_KEYS
 from tests.support.backups import LoggedStore, sample
@@ -83,7 +82,7 @@ def test_progress_keeps_its_format_and_belongs_to_one_source():
     golden = json.loads((GOLDEN / "restore-progress-v1.json").read_text())
     keys = [prefix_of(3) + b"job:%d" % number for number in range(golden["keys"])]
     strings = {prefix_of(3) + golden["name"].encode(): bytes.fromhex(golden["bits"])}
-    same, other = Progress(keys, golden["revision"]), Progress(keys[1:], golden["revision"])
+    same, other = ProgressBits(keys, golden["revision"]), ProgressBits(keys[1:], golden["revision"])
     for progress in (same, other):
         progress.resume(strings)
     assert [*filter(same.was_restored, keys)] == [keys[number] for number in golden["restored"]]

@@ -37,7 +37,7 @@ from raftkv.migrate.rdb_server import RdbServer
 from raftkv.system.file_writing import PRIVATE, create_file, full_sync, link_target
 
 if TYPE_CHECKING:
-    from raftkv.migrate.exporter import Report, Scan, State
+    from raftkv.migrate.exporter import ExportReport, Scan, State
     from raftkv.seams import DataKeys
 
 _PAGE_KEYS = 500
@@ -70,10 +70,10 @@ class _Output:
     """
 
     def __init__(self, name: str, request: dict[str, Any], *, restart: bool) -> None:
-        from raftkv.migrate.exporter import Report
+        from raftkv.migrate.exporter import ExportReport
 
         self.cursor = 0
-        self.report = Report()
+        self.report = ExportReport()
         self._request = request
         self._path = _regular_file(name)
         self._stream: BinaryIO = sys.stdout.buffer
@@ -260,7 +260,7 @@ def export(
 def _write(
     source: State | Scan, file: str, request: dict[str, Any], rdb_for: RdbServer | None,
     target: Target, *, restart: bool,
-) -> Report:  # fmt: skip
+) -> ExportReport:  # fmt: skip
     from raftkv.migrate.export_formats import RdbWriter, TextWriter
     from raftkv.migrate.exporter import Filter, Scan
 
@@ -304,7 +304,7 @@ def _write(
 
 
 def _show(
-    report: Report, source: State | Scan, target: Target, *, err: bool, is_short: bool
+    report: ExportReport, source: State | Scan, target: Target, *, err: bool, is_short: bool
 ) -> None:
     """Print the summary, and exit with 1 if the export is incomplete."""
     from raftkv.backup.moments import format_time

@@ -14,9 +14,9 @@ from raftkv.cli.options import Target
 from raftkv.cli.target import open_clients
 from raftkv.cli.transfers import counted, file_errors, on_interrupt, shown_progress, summarise
 from raftkv.errors import IndefiniteError, RaftKvError
-from raftkv.migrate.compare.comparison import Comparison, Scope
-from raftkv.migrate.compare.findings import Findings
-from raftkv.migrate.compare.values import DIFFERENCES, Finding, Outcome, quoted
+from raftkv.migrate.compare.comparison import ComparisonScope, SourceComparison
+from raftkv.migrate.compare.findings import KeyFindings
+from raftkv.migrate.compare.values import DIFFERENCES, KeyFinding, Outcome, quoted
 from raftkv.migrate.etcd_consul import DumpFile
 from raftkv.migrate.redis_records import ImportSource
 from raftkv.migrate.redis_source import RedisSource
@@ -29,8 +29,8 @@ def compare_with(file: str, choices: ImportOptions, target: Target, *, tolerance
     with contextlib.ExitStack() as stack, file_errors(file), on_interrupt(_UNFINISHED):
         source = open_for_comparison(file, choices, stack)
         clients = open_clients(target, stack, exactly_once=False)
-        comparison = Comparison(
-            clients, stack.enter_context(Findings()),
+        comparison = SourceComparison(
+            clients, stack.enter_context(KeyFindings()),
             _scope_of(source, choices), tolerance_ms=tolerance_ms,
         )  # fmt: skip
         total = source.key_count if isinstance(source, RedisSource) else None
@@ -51,17 +51,19 @@ def compare_with(file: str, choices: ImportOptions, target: Target, *, tolerance
             raise SystemExit(terminal.EXIT_FAILED)
 
 
-def _scope_of(source: ImportSource, choices: ImportOptions) -> Scope:
+def _scope_of(source: ImportSource, choices: ImportOptions) -> ComparisonScope:
     database, slots = choices.database, None
     if isinstance(source, DumpFile):
         database = 0
     elif isinstance(source, RedisSource):
         database, slots = source.database, source.visible_slots()
-    return Scope(database if choices.into is None else choices.into, slots, choices.keep_existing)
+    return ComparisonScope(
+        database if choices.into is None else choices.into, slots, choices.keep_existing
+    )
 
 
-def _list_problems(comparison: Comparison, target: Target) -> None:
-    def show(subject: dict[str, Any], name: str, finding: Finding) -> None:
+def _list_problems(comparison: SourceComparison, target: Target) -> None:
+    def show(subject: dict[str, Any], name: str, finding: KeyFinding) -> None:
         if target.json:
             terminal.echo_json({"difference": finding.outcome, **subject, "detail": finding.detail})
         else:
@@ -78,7 +80,7 @@ def _list_problems(comparison: Comparison, target: Target) -> None:
         click.echo(f"{label} {terminal.printable_text(gap)}", err=True)
 
 
-def _summarise(comparison: Comparison, target: Target) -> bool:
+def _summarise(comparison: SourceComparison, target: Target) -> bool:
     """Print the verdict and the counts; return whether the cluster matches the source."""
     keys = comparison.findings.counts()
     libraries = Counter(finding.outcome for finding in comparison.libraries.values())
