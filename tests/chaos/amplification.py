@@ -164,8 +164,7 @@ def started(*limits: str) -> Iterator[Target]:
         for node in cluster.nodes:
             node.module = "tests.support.cluster.node_with_limits"
             node.environment = {"ADDRESS_BYTES": str(1 << 30)}
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         yield Target(cluster)
 
 

@@ -30,7 +30,6 @@ from tests.support.cluster.damage import in_identity, in_snapshot, in_wal
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.support.chaos.retries import fill
 from tests.support.chaos.script import Script
 from tests.support.chaos.verdict import HistoryRecorder, add_report_option
 from tests.support.cluster.damage import (
@@ -43,6 +42,7 @@ from tests.support.cluster.damage import (
     wait_for_snapshots,
 )
 from tests.support.cluster.processes import SMALL_SEGMENTS, ClusterNode, RealCluster
+from tests.support.cluster.stalls import fill_cluster
 from tests.support.cluster.writers import Load
 
 EXIT_DAMAGED = 3
@@ -150,7 +150,7 @@ def run(script: Script) -> str:
     ]
     with script.cluster(*SETTINGS) as cluster:
         cluster.start()
-        fill(cluster, prefix="base", count=6000, value_bytes=500)
+        fill_cluster(cluster, prefix="base", count=6000, value_bytes=500)
         wait_for_snapshots(cluster)
         load = Load(cluster.entries, writers=2, random_source=script.random, think_s=0.05)
         rot = BitRot(script, cluster, load)

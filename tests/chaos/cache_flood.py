@@ -109,8 +109,7 @@ def run(script: Script) -> str:
     options = script.arguments
     total = options.times * options.maxmemory_mb * _MIB
     with script.cluster(f"limits.maxmemory={options.maxmemory_mb}mb") as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         with Application(cluster, options.patience) as application:
             install(script, cluster, application)
             celery = code_block("celery --app").strip() + f" --include {_SITE.stem}"

@@ -113,8 +113,7 @@ def run(script: Script) -> str:
     options, faults = script.arguments, 0
     with ClusterWithLinks(script.directory, script.profile, size=options.nodes,
                           durable_pubsub=options.durable_pubsub) as cluster:  # fmt: skip
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         with DefaultClients(cluster, options.patience) as clients:
             load = Load(cluster, clients)
             load.start()

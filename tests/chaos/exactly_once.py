@@ -161,7 +161,6 @@ def run(script: Script) -> str:
             check(work, applied, counter)
         cluster.heal()
         cluster.wait_until_converged()
-        cluster.check_hashes()
         return (
             f"{work.calls} calls of {arguments.threads} threads in {took_s:.0f} s, {kills} leaders "
             f"killed: {len(work.returned)} returned, {len(work.definite)} raised a definite error, "

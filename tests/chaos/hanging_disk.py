@@ -76,16 +76,6 @@ FAULTS: dict[str, Callable[[Any, ClusterNode], None]] = {
 _HARMLESS = ("snapshot", "slow", "slower")
 
 
-def make_leader(cluster: RealCluster, node: ClusterNode) -> None:
-    def leads() -> bool:
-        leader = cluster.wait_for_leader()
-        if leader is not node:
-            leader.call("RAFT", "TRANSFER", node.id)
-        return leader is node
-
-    cluster.wait_until(leads, f"{node.id} leads")
-
-
 def longest_call_s(client: Client, seconds: float) -> float:
     """Write with the Python client, which finds the leader itself; return its slowest call."""
     longest_s, end_s = 0.0, time.monotonic() + seconds
@@ -149,7 +139,7 @@ def _with_pause(figures: Figures) -> str:
 
 def run_fault(script: Script, cluster: RealCluster, disk: Any, name: str) -> str:
     faulty, other = cluster.nodes[:2]
-    make_leader(cluster, other if name == "follower" else faulty)
+    cluster.make_leader(other if name == "follower" else faulty)
     script.say(f"{name}: the disk of {faulty.id}")
     stalls = faulty.log_text().count("disk_stalled")
     with contextlib.ExitStack() as stack:
@@ -189,8 +179,7 @@ def run(script: Script) -> str:
             kind: stack.enter_context(contextlib.closing(kind(cluster.nodes[0])))
             for kind in set(kinds.values())
         }
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         results = [run_fault(script, cluster, disks[kinds[name]], name) for name in faults]
     return f"writes paused for: {', '.join(results)}; load average {os.getloadavg()[0]:.1f}"
 

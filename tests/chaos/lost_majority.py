@@ -20,6 +20,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv.replica.event_loop import SystemClock
+from tests.support.chaos.retries import first_answer
 from tests.support.chaos.script import Script
 from tests.support.cluster.processes import (
     SMALL_LOG,
@@ -115,16 +116,6 @@ def raftkv(cluster: RealCluster, *arguments: str) -> Any:
     return json.loads(done.stdout)
 
 
-def answer(cluster: RealCluster, node: ClusterNode, *words: str) -> Any:
-    """Return the first reply to a read that is not an error."""
-
-    def answered() -> list[Any]:
-        reply = node.call(*words)
-        return [] if isinstance(reply, Exception) else [reply]
-
-    return cluster.wait_until(answered, f"{node.id} answers {words[0]}")[0]
-
-
 def grow(cluster: RealCluster, survivor: ClusterNode) -> None:
     """Add the other nodes again, with their config files unchanged."""
 
@@ -155,7 +146,7 @@ def run(script: Script) -> str:
             plan = raftkv(cluster, "recover", str(survivor.data_dir))["plan"]
             raftkv(cluster, "recover", str(survivor.data_dir), "--token", plan["token"])
             survivor.start()
-            answer(cluster, survivor, "GET", "no such key")
+            first_answer(survivor, "GET", "no such key")
             revision = cluster.wait_until(survivor.status, "a status")["revision"]
             # The lost nodes cannot have issued a million further revisions.
             assert plan["revision"] + 10**6 < revision < 2**53

@@ -179,7 +179,6 @@ class Trial:
 
         seconds = self._script.arguments.duration / 4
         figures = self._cluster.wait_until(served, "the cluster serves")
-        assert figures is not None
         memory, term = self._memory(ClusterNode.memory_bytes), term_of(self._cluster)
         self._script.say(f"  {phase}: {figures}; memory {memory}; {self._processor}; term {term}")
         return figures
@@ -227,8 +226,7 @@ def run_shape(script: Script, name: str) -> str:
     directory.mkdir()
     overrides = ["writes.on_follower=proxy"] if shape.through_followers else []
     with script.cluster(*overrides, directory=directory) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         for node in cluster.nodes:
             node.http("/livez")  # The admin port is the last to start.
         script.say(

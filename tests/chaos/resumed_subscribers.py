@@ -130,8 +130,7 @@ def run(script: Script) -> str:
     options, faults = script.arguments, 0
     with ClusterWithLinks(script.directory, script.profile, size=options.nodes, overrides=SETTINGS,
                           durable_pubsub=options.durable_pubsub) as cluster:  # fmt: skip
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         with DefaultClients(cluster, options.patience) as clients:
             messages = Messages(cluster, clients)
             messages.start(options.patience)

@@ -28,8 +28,7 @@ from tests.support.cluster.writers import read_all
 def run(script: Script) -> str:
     arguments = script.arguments
     with script.cluster(*arguments.overrides) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         rolling.fill_store(cluster, arguments.store_mb, script.random)
         rolling.log_unions(cluster, arguments.unions)
         (keys,) = ask_leader(cluster, [("DBSIZE",)])

@@ -132,8 +132,7 @@ def check(shared: Shared) -> None:
 def run(script: Script) -> str:
     arguments = script.arguments
     with script.cluster("writes.on_follower=proxy") as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         shared = Shared(cluster.entries)
         threads = [
             threading.Thread(target=shared.work, args=(number, script.random.getrandbits(32)))

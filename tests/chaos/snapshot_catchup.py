@@ -25,10 +25,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.support.chaos.retries import fill
 from tests.support.chaos.script import Script
 from tests.support.chaos.verdict import HistoryRecorder, add_report_option
 from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, ClusterNode, RealCluster
+from tests.support.cluster.stalls import fill_cluster
 from tests.support.cluster.writers import Load
 
 DISTURBANCES = ("nothing", "follower killed", "leader killed", "directory deleted")
@@ -90,10 +90,9 @@ class CatchUp:
             self._load.check_alive()
             count, value_bytes = 300, 1000
             # Reuse the keys, so that the log grows but the data does not.
-            fill(self._cluster, prefix="bulk", count=count, value_bytes=value_bytes)
+            fill_cluster(self._cluster, prefix="bulk", count=count, value_bytes=value_bytes)
             self.bulk_bytes += count * value_bytes
-            statuses = [node.status() for node in self._cluster.running]
-            return all(status is not None and status["first_index"] > index for status in statuses)
+            return self._cluster.has_dropped(index)
 
         self._cluster.wait_until(dropped, f"the log before index {index} is dropped")
 

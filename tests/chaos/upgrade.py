@@ -15,18 +15,17 @@ Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 
 from __future__ import annotations
 
-import contextlib
 import sys
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv.kv.catalog import cluster_version
-from tests.support.chaos.retries import fill
 from tests.support.chaos.script import Script
 from tests.support.chaos.script_writers import ScriptWriter, add_script_writers
 from tests.support.chaos.verdict import HistoryRecorder, add_report_option
 from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, ClusterNode, RealCluster
+from tests.support.cluster.stalls import fill_cluster
 from tests.support.cluster.writers import Load
 from tests.support.releases import FIRST_FORMATS, RELEASES, check_out
 
@@ -132,15 +131,7 @@ class Upgrade:
 
     def _lead(self, node: ClusterNode) -> None:
         """Transfer leadership to a node."""
-
-        def leads() -> bool:
-            leader = self._cluster.wait_for_leader()
-            if leader is not node:
-                with contextlib.suppress(OSError):
-                    leader.call("RAFT", "TRANSFER", node.id)
-            return leader is node
-
-        self._cluster.wait_until(leads, f"{node.id} leads")
+        self._cluster.make_leader(node)
         self._done(f"{node.id} leads")
 
     def _fail_over(self) -> None:
@@ -173,9 +164,8 @@ class Upgrade:
         """Write until every running node has compacted its log past `index`."""
 
         def dropped() -> bool:
-            fill(self._cluster, prefix="bulk", count=300, value_bytes=1000)
-            statuses = [node.status() for node in self._cluster.running]
-            return all(status is not None and status["first_index"] > index for status in statuses)
+            fill_cluster(self._cluster, prefix="bulk", count=300, value_bytes=1000)
+            return self._cluster.has_dropped(index)
 
         self._cluster.wait_until(dropped, f"the log before index {index} is dropped")
 

@@ -128,11 +128,8 @@ class Marathon:
         self._cluster.wait_until(come, f"{name} sees revision {revision}", WAIT_S)
 
     def kill_leader(self) -> None:
-        leader = self._cluster.wait_for_leader()
-        leader.kill()
+        self._cluster.fail_over()
         self.kills += 1
-        self._cluster.wait_for_leader(other_than=leader)
-        leader.start()
 
     def feed_by_snapshot(self) -> ClusterNode:
         """Keep a follower down until the others have dropped the log that it needs."""
@@ -141,13 +138,12 @@ class Marathon:
         # The node's log grew until it stopped; only the leader's is sure to be as long.
         leader = self._cluster.wait_for_leader()
         status = self._cluster.wait_until(leader.status, f"{leader.id} answers")
-
-        def dropped() -> bool:
-            statuses = [node.status() for node in self._cluster.running]
-            return all(one is not None and one["first_index"] > index for one in statuses)
-
         index = status["last_index"] + 1
-        self._cluster.wait_until(dropped, f"the log up to index {index} is dropped", WAIT_S)
+        self._cluster.wait_until(
+            lambda: self._cluster.has_dropped(index),
+            f"the log up to index {index} is dropped",
+            WAIT_S,
+        )
         before = fed.log_text().count("snapshot_installed")
         fed.start()
 

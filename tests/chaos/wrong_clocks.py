@@ -67,9 +67,7 @@ def change_leader(script: Script, cluster: RealCluster, number: int) -> None:
     """Transfer leadership to the next node, or kill the leader."""
     leader = cluster.wait_for_leader()
     if number % 3 == 2:
-        leader.kill()
-        cluster.wait_for_leader(other_than=leader)
-        leader.start()
+        cluster.fail_over(leader)
     else:
         target = cluster.nodes[(cluster.nodes.index(leader) + 1) % len(cluster.nodes)]
 

@@ -58,8 +58,7 @@ class Year:
     def begin_cluster(self, state) -> None:
         """Start, pin and archive a new cluster, and grow it to three nodes."""
         cluster = self.cluster
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         if self.cluster_id:
             with self.client(deadline_s=0.2) as old, contextlib.suppress(RaftKvError):
                 old.set("stray", 1)

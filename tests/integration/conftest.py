@@ -67,8 +67,7 @@ def steady(running_steadily: RealCluster) -> RealCluster:
 def production(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProductionCluster]:
     """Three nodes on the production profile with a stable leader, shared by a module."""
     with ProductionCluster(tmp_path_factory.mktemp("production"), overrides=PATIENT) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         yield cluster
 
 

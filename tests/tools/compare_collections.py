@@ -44,8 +44,7 @@ def run_mixed_cluster(trees, directory, seed):
     with RealCluster(directory, size=size, overrides=[*SMALL_LOG, *SMALL_SEGMENTS]) as cluster:
         for node, tree in zip(cluster.nodes, cycle(trees)):
             node.environment = {"PYTHONPATH": str(tree)}
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         for turn, leader in enumerate(cluster.nodes):
             cluster.make_leader(leader)
             away, pending = cluster.nodes[turn - 1], requests(seed + turn, 2 * COMMANDS)

@@ -111,8 +111,7 @@ def take_request(page: Page, cluster: RealCluster) -> None:
 def take_top(browser: Browser) -> None:
     """Capture the busiest clients and the hottest keys."""
     with tempfile.TemporaryDirectory() as directory, RealCluster(Path(directory)) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         leader = cluster.wait_for_leader()
         polls = [("GET", "settings:greeting")] * 40 + [("GET", "settings:currency")] * 8
         with (

@@ -41,8 +41,7 @@ def running(tmp_path_factory):
     settings = (f"security.data_key_file={directory / 'data.keys'}", "writes.on_follower=proxy")
     with RealCluster(directory, overrides=settings) as cluster:
         tls.encrypt(cluster, tls.make_certificates(directory / "certificates"))
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         yield cluster
 
 
@@ -241,8 +240,7 @@ def test_follow_reports_the_missing_span_and_refuses_another_cluster(cluster, tm
 def test_follow_keeps_the_history_that_the_cluster_has_left(tmp_path, accident):
     archive = tmp_path / "archive"
     with RealCluster(tmp_path, size=1) as single, following(archive, single.addresses[0]):
-        single.start()
-        single.wait_until_upgraded()
+        single.start_upgraded()
         (node,) = single.nodes
         node.call("SET", "balance", 100)
         wait_for_archive(single, archive)

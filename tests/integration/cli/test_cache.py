@@ -11,10 +11,11 @@ import pytest
 import redis
 
 from raftkv.cli.commands.cluster import cache_preview
-from tests.support.chaos.retries import ask_leader, fill
+from tests.support.chaos.retries import ask_leader
 from tests.support.cli.runner import run_command
 from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, WAIT_S, node_environment
+from tests.support.cluster.stalls import fill_cluster
 
 pytestmark = pytest.mark.slow
 
@@ -126,7 +127,7 @@ def test_an_application_may_not_add_rules(cluster, run):
 
 def test_the_preview_is_bounded(cluster, run, monkeypatch):
     monkeypatch.setattr(cache_preview, "KEYS_MAX", 10)
-    fill(cluster, prefix="page", count=2500, value_bytes=1)
+    fill_cluster(cluster, prefix="page", count=2500, value_bytes=1)
     found = run("cache add --db 0 --size 1mb --yes --json")["evictable"]
     assert found["keys"] < 2500
     assert found["incomplete"]
@@ -147,7 +148,7 @@ def test_a_binary_prefix_breaks_no_parser(cluster, run):
 
 def test_a_cache_that_fills_maxmemory_is_healthy(cluster, run):
     run("cache add --db 0 --prefix page --size 2mb --yes")
-    fill(cluster, prefix="page", count=300, value_bytes=10_000)
+    fill_cluster(cluster, prefix="page", count=300, value_bytes=10_000)
     for node in cluster.nodes:
         cluster.wait_until(lambda n=node: int(n.info("stats")["evicted_keys"]), "evictions")
         cluster.wait_until(lambda n=node: b"maxmemory" not in n.call("MEMORY", "DOCTOR"), "a count")

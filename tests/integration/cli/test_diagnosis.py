@@ -32,8 +32,7 @@ def run(*words: object, password: str | None = "secret") -> Result:
 
 def protect(cluster: RealCluster) -> None:
     """Start the cluster, add users and require a password."""
-    cluster.start()
-    cluster.wait_until_upgraded()
+    cluster.start_upgraded()
     cluster.wait_until_converged()
     with raftkv.Client(cluster.addresses, password="secret", deadline_s=60) as client:
         client.execute("ACL", "SETUSER", *MONITOR)

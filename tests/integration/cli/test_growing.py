@@ -14,8 +14,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory):
     with RealCluster(tmp_path_factory.mktemp("pair"), size=1) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         join(cluster, 2, "voter", client_port=cluster.base_port + 1)
         yield cluster
 

@@ -21,8 +21,7 @@ def alone(tmp_path_factory):
     """One voter, which no election can disturb."""
     directory = tmp_path_factory.mktemp("alone")
     with RealCluster(directory, size=1, overrides=["limits.maxmemory=50mb"]) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         yield cluster
 
 

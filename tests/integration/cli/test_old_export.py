@@ -42,8 +42,7 @@ def test_the_old_export_is_complete_and_the_old_import_fails_openly(tmp_path):
         )  # fmt: skip
 
     with RealCluster(tmp_path / "cluster", overrides=PATIENT) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         address = cluster.wait_until_settled().client
         with Client(address) as zero, Client(f"redis://{address}/3") as three:
             lease = zero.execute("KV", "LEASE", "GRANT", 600_000)

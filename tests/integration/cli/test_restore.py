@@ -211,8 +211,7 @@ def test_a_limit_set_at_run_time_outlasts_recover_and_restore(tmp_path):
             )
             assert str(node.call("SET", "more", "1")).startswith("OOM")
 
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         assert node.call("SET", "key", "v" * 5000) == b"OK"
         assert node.call("CONFIG", "SET", "maxmemory", "2000") == b"OK"
         run("backup", "create", tmp_path / "backup", nodes_of(cluster))
@@ -311,8 +310,7 @@ def test_keys_of_every_type_and_database_are_copied_and_overwrite_only_on_reques
             facts = json.loads(run("restore", file, "--json", nodes_of(cluster), *options))
             return [facts[name] for name in ("copied", "kept", "expired", "leased")]
 
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         with client_of(cluster.addresses) as client, client_of(cluster.addresses, 3) as other:
             fill(client)
             fill(other)
@@ -342,8 +340,7 @@ def test_clients_from_before_a_restore_are_told_the_truth(tmp_path):
     with contextlib.ExitStack() as stack:
         overrides = (*PATIENT, "writes.on_follower=proxy")
         cluster = stack.enter_context(RealCluster(tmp_path, overrides=overrides))
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         stack.enter_context(running("gateway", nodes_of(cluster), "--listen", path))
         client = stack.enter_context(client_of(cluster.addresses))
         kept, lost, session = (
@@ -460,8 +457,7 @@ def test_edited_values_are_restored_from_a_backup_and_the_log_after_it(tmp_path)
         return client.execute("KV", "REVISIONS", "long")[0], contents(cluster.addresses)
 
     with RealCluster(tmp_path, size=1, overrides=PATIENT) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         (node,) = cluster.nodes
         with client_of(cluster.addresses) as client:
             states = [edit(client, step) for step in range(2)]
@@ -485,8 +481,7 @@ def test_keys_are_previewed_named_and_copied_to_another_database_or_prefix(tmp_p
         def copy(*options, code=0):
             return run("restore", file, "--keys", "*", nodes_of(cluster), *options, code=code)
 
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         with client_of(cluster.addresses) as client, client_of(cluster.addresses, 3) as other:
             client.rpush("queue", "job")
             other.mset({"lost": "1", "again": "old"})
@@ -514,8 +509,7 @@ def test_a_user_who_may_write_only_its_own_keys_restores_and_imports_a_large_one
     file, export, password = (tmp_path / name for name in ("backup", "export", "password"))
     password.write_text("secret\n")
     with RealCluster(tmp_path, size=1, overrides=PATIENT) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         with client_of(cluster.addresses) as client:
             client.rpush("app:big", *(random.randbytes(1000) for _ in range(1000)))
             before = contents(cluster.addresses)
@@ -564,8 +558,7 @@ def test_a_node_does_not_start_after_a_restore_that_was_killed_while_it_read(tmp
 
 def test_a_flushall_is_undone_from_a_followers_directory_with_a_damaged_identity(tmp_path):
     with RealCluster(tmp_path, overrides=PATIENT) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         leader = cluster.wait_for_leader()
         follower = next(node for node in cluster.nodes if node is not leader)
         for request in (("SET", "a", "1"), ("SET", "b", "2"), ("FLUSHALL",)):

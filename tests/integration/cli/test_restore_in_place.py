@@ -67,8 +67,7 @@ def _in_own_directory(tmp_path, monkeypatch):
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
     with RealCluster(tmp_path_factory.mktemp("cluster"), size=1, overrides=LIMITS) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         yield cluster
 
 

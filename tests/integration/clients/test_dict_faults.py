@@ -54,9 +54,7 @@ def test_ten_clients_count_to_2000_through_three_leader_kills(tmp_path):
             leader = cluster.wait_for_leader()
             permits.release(600)
             cluster.wait_until(lambda goal=goal: len(results) >= goal, f"{goal} increments", 300)
-            leader.kill()
-            cluster.wait_for_leader(other_than=leader)
-            leader.start()
+            cluster.fail_over(leader)
         permits.release(200)
         for worker in workers:
             worker.result()

@@ -124,9 +124,7 @@ def kill_leader_but(cluster: RealCluster, spared: ClusterNode) -> None:
         leader = cluster.wait_for_leader()
         if leader is spared:
             continue
-        leader.kill()
-        cluster.wait_for_leader(other_than=leader)
-        leader.start()
+        cluster.fail_over(leader)
 
 
 @pytest.mark.slow
@@ -137,10 +135,7 @@ def test_pipelines_of_our_client_through_kills(cluster: RealCluster) -> None:
 
         def kill() -> None:
             for _ in range(3):
-                leader = cluster.wait_for_leader()
-                leader.kill()
-                cluster.wait_for_leader(other_than=leader)
-                leader.start()
+                cluster.fail_over()
             stopping.set()
 
         thread = threading.Thread(target=kill)

@@ -28,8 +28,7 @@ def test_the_history_holds_its_revisions_and_past_reads_agree(tmp_path):
     if not has_node_package("bullmq"):
         report_absence("bullmq")
     with RealCluster(tmp_path, size=1, overrides=PATIENT) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         (node,) = cluster.nodes
         with Wire(node.client) as wire:
             wire.call("SET", "setting", "1")

@@ -111,8 +111,7 @@ SERVERS = {
 @pytest.fixture(scope="module")
 def killable(tmp_path_factory):
     with ProductionCluster(tmp_path_factory.mktemp("killable")) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         yield cluster
 
 

@@ -141,8 +141,7 @@ def test_a_larger_pipeline_is_closed_and_the_log_names_the_setting(production, e
 
 def test_the_resuming_gateway_finishes_it_through_leader_kills(tmp_path):
     with ProductionCluster(tmp_path) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         with Wire(cluster.entry("resume")) as wire:
             assert wire.call("SET", "large", VALUE) == b"OK"
             half = (

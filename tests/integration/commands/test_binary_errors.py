@@ -40,8 +40,7 @@ def check_replies(node):
 
 def test_every_node_answers_nogroup_and_replays_the_entries(tmp_path):
     with RealCluster(tmp_path, overrides=PATIENT) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         leader = cluster.wait_until_settled()
         for node in cluster.nodes:
             check_replies(node)

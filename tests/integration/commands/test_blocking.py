@@ -210,9 +210,7 @@ def test_a_queue_through_kills_hands_out_nothing_twice(quick: RealCluster) -> No
         victim = quick.wait_for_leader()
         enough = len(popped) + 20
         quick.wait_until(lambda enough=enough: len(popped) > enough, "pops")
-        victim.kill()
-        quick.wait_for_leader(other_than=victim)
-        victim.start()
+        quick.fail_over(victim)
         quick.wait_until_settled()
     stop.set()
     for thread in threads:

@@ -23,8 +23,7 @@ redis.register_function{function_name='taken', flags={'no-writes'},
 @pytest.mark.slow
 def test_functions_stay_through_the_loss_of_a_leader_and_of_all_nodes(tmp_path: Path) -> None:
     with RealCluster(tmp_path, overrides=(*STEADY, "writes.on_follower=proxy")) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         leader = cluster.wait_for_leader()
         clients = {
             node: redis.Redis(*split_address(node.client), db=number, socket_timeout=10)
@@ -52,4 +51,3 @@ def test_functions_stay_through_the_loss_of_a_leader_and_of_all_nodes(tmp_path: 
             assert client.fcall("take", 1, "jobs", 3) == 3
             client.close()
         cluster.wait_until_converged()
-        cluster.check_hashes()

@@ -31,4 +31,3 @@ def test_fields_expire_while_nobody_writes(tmp_path: Path) -> None:
         assert leader.call("HGETALL", "h") == [b"b", b"2"]
         assert 500 < leader.call("HTTL", "h", "FIELDS", 1, "b")[0] <= 600
         cluster.wait_until_converged()
-        cluster.check_hashes()

@@ -80,7 +80,6 @@ def test_every_node_has_the_limit_of_the_leader(cluster: RealCluster) -> None:
     with connected(cluster.wait_for_leader()) as client:
         assert client.set("big", b"x" * LIMIT)
     cluster.wait_until_converged()
-    cluster.check_hashes()
 
 
 def test_a_limit_set_at_run_time_outlasts_restarts_and_files(cluster: RealCluster) -> None:
@@ -111,4 +110,3 @@ def test_a_limit_set_at_run_time_outlasts_restarts_and_files(cluster: RealCluste
     assert cluster.wait_for_leader().call("RAFT", "CONFIG", "RESET", "maxmemory") == b"OK"
     wait_for_limit(cluster, 30_000)
     cluster.wait_until_converged()
-    cluster.check_hashes()

@@ -24,8 +24,7 @@ def connect(node):
 
 def test_all_nodes_agree_after_transactions_and_scripts_that_ask_about_a_node(tmp_path):
     with RealCluster(tmp_path, overrides=PROXY) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         follower = cluster.others(cluster.wait_until_settled())[0]
         with connect(follower) as client:
             queue = client.pipeline().mset({"b": 1, "a": 1}).time().keys().scan().info("server")
@@ -41,7 +40,6 @@ def test_all_nodes_agree_after_transactions_and_scripts_that_ask_about_a_node(tm
         follower.stop()
         follower.start()
         cluster.wait_until_converged()
-        cluster.check_hashes()
 
 
 def test_a_leader_without_lupa_warns_and_hands_over(tmp_path):
@@ -49,8 +47,7 @@ def test_a_leader_without_lupa_warns_and_hands_over(tmp_path):
         lacking, able, witness = cluster.nodes
         lacking.hide_lua()
         witness.hide_lua()
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         cluster.wait_until_converged()
         cluster.try_to_make_leader(lacking)
         cluster.wait_until(lambda: cluster.leader() is able, "the node with Lua leads", 20)

@@ -100,7 +100,6 @@ def test_the_transaction_helper_of_redis_py_counts_from_all_nodes(steady: RealCl
     with proxied_redis(steady.nodes[0]) as client:
         assert client.get("counted") == b"240"
     steady.wait_until_converged()
-    steady.check_hashes()
 
 
 @pytest.mark.slow
@@ -241,10 +240,7 @@ def test_transfers_keep_the_total_balance_while_nodes_are_killed(
         thread.start()
     try:
         for _ in range(3):
-            victim = cluster.wait_for_leader()
-            victim.kill()
-            cluster.wait_for_leader(other_than=victim)
-            victim.start()
+            cluster.fail_over()
             cluster.wait_until_settled()
         cluster.wait_until(lambda: failures or min(done) > 0, "everybody has moved money")
     finally:
@@ -256,7 +252,6 @@ def test_transfers_keep_the_total_balance_while_nodes_are_killed(
     total = sum(map(int, cluster.wait_for_leader().call("MGET", *accounts)))
     assert total == 400
     cluster.wait_until_converged()
-    cluster.check_hashes()
 
 
 @pytest.mark.slow
@@ -291,10 +286,7 @@ def test_our_client_counts_through_kills_without_losing_or_doubling(cluster: Rea
         thread.start()
     try:
         for _ in range(3):
-            victim = cluster.wait_for_leader()
-            victim.kill()
-            cluster.wait_for_leader(other_than=victim)
-            victim.start()
+            cluster.fail_over()
             cluster.wait_until_settled()
     finally:
         stop.set()

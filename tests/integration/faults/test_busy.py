@@ -20,8 +20,7 @@ def start(cluster: RealCluster, **environment: str) -> ClusterNode:
     for node in cluster.nodes:
         node.module = "tests.support.cluster.node_with_long_commands"
         node.environment = environment
-    cluster.start()
-    cluster.wait_until_upgraded()
+    cluster.start_upgraded()
     return cluster.wait_until_settled()
 
 

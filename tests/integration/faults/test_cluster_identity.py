@@ -31,8 +31,7 @@ def wipe(node):
 @pytest.fixture
 def alone(tmp_path):
     with RealCluster(tmp_path, size=1) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         cluster["n1"].call("SET", "real", "1")
         yield cluster
 

@@ -19,8 +19,7 @@ RESULT_LOST = "UNKNOWN the command was executed, but its result is lost"
 def start_defective(cluster):
     for node in cluster.nodes:
         node.module = "tests.support.cluster.node_with_defects"
-    cluster.start()
-    cluster.wait_until_upgraded()
+    cluster.start_upgraded()
 
 
 @pytest.fixture(scope="module")
@@ -30,7 +29,6 @@ def cluster(tmp_path_factory):
         yield cluster
         assert len(cluster.running) == 3
         cluster.wait_until_converged()
-        cluster.check_hashes()
 
 
 def wait_for_traceback(cluster, node, event):
@@ -200,7 +198,6 @@ def test_skipping_brings_back_a_cluster_that_an_entry_has_stopped(tmp_path, defe
         leader = cluster.wait_for_leader()
         assert leader.call("MGET", "before", f"defect:{defect}:") == [b"kept", None]
         cluster.wait_until_converged()
-        cluster.check_hashes()
 
 
 @pytest.mark.pure
@@ -239,5 +236,4 @@ def test_the_whole_procedure_of_skipping(tmp_path):
             third.start()
             cluster.wait_until(lambda: "entry_skipped" in third.log_since_start(), "it skips")
             cluster.wait_until_converged()
-            cluster.check_hashes()
             third.kill()

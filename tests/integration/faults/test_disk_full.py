@@ -134,8 +134,7 @@ def is_full(node: ClusterNode) -> bool:
 
 def test_a_leader_whose_disk_fills_hands_over_before_it_refuses_a_write(tmp_path: Path) -> None:
     with on_small_disks(tmp_path, SMALL_SEGMENTS, 2 * DISK_BYTES) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         cluster.wait_until_converged()
         leader = cluster.wait_for_leader()
         fill_disk(leader)
@@ -338,8 +337,7 @@ def test_a_full_witness_allows_reads_a_backup_and_a_new_disk_after_a_restart(
     tmp_path: Path,
 ) -> None:
     with on_small_disks(tmp_path, SMALL_SEGMENTS, 4 * DISK_BYTES, RoleCounts(0, 1)) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         cluster.wait_until_converged()
         survivor, witness = cluster.wait_for_leader(), cluster["n3"]
         (lost,) = cluster.others(survivor, witness)

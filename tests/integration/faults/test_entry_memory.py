@@ -106,8 +106,7 @@ def cluster(tmp_path_factory):
         for node in cluster.nodes:
             node.module = "tests.support.cluster.node_with_limits"
             node.environment = {"ADDRESS_BYTES": str(1 << 30)}
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         yield cluster
 
 

@@ -34,8 +34,7 @@ def limited(directory, count=3, kind="ADDRESS_BYTES", **options):
         for node in cluster.nodes[:count]:
             node.module = "tests.support.cluster.node_with_limits"
             node.environment = {kind: str(400 * MIB)}
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         yield cluster
 
 
@@ -111,8 +110,7 @@ def test_a_lowered_limit_refuses_growth_on_every_route_and_lets_consumers_work(t
     ]
     overrides = (*PATIENT, "writes.on_follower=proxy")
     with ProductionCluster(tmp_path, overrides=overrides) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         with Wire(cluster.entry("leader")) as wire:
             wire.pipeline([("SELECT", 3), ("RPUSH", "q", *["job"] * 12)])
         make_full(cluster)
@@ -211,8 +209,7 @@ def test_nothing_that_is_accepted_after_oom_fills_a_node(tmp_path, via, count, r
         for node in cluster.nodes:
             node.module = "tests.support.cluster.node_with_limits"
             node.environment = {"CGROUP_BYTES": str(SMALL_NODE_BYTES)}
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         with Wire(cluster.entry(via), timeout_s=60) as wire:
             wire.call("SELECT", 3)
             for first in range(0, ENTRIES, 500):

@@ -29,8 +29,7 @@ def shared(tmp_path_factory):
         encrypt(cluster, make_certificates(path / "certificates"), "tls.peers=required")
         for node in cluster.nodes:
             node.module = "tests.support.cluster.node_with_long_commands"
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         cluster.wait_until_settled().call("ACL", "SETUSER", USER, *USER_RULES, "allkeys", "-@admin")
         yield cluster
 

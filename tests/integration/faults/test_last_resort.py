@@ -52,8 +52,7 @@ def node(tmp_path):
     with RealCluster(tmp_path, size=1, overrides=settings) as cluster:
         (node,) = cluster.nodes
         node.module = "tests.support.cluster.node_with_long_commands"
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         yield node
 
 

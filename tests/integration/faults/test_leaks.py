@@ -163,8 +163,7 @@ def site(tmp_path_factory) -> Iterator[Site]:
         tls.encrypt(cluster, certificates, "tls.peers=required")
         for node in cluster.nodes:
             node.module = census.MODULE
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         address = f"127.0.0.1:{free_port()}"
         arguments = ("gateway", "--listen", address, "--nodes", ",".join(cluster.addresses))
         gateway = subprocess.Popen(

@@ -29,8 +29,7 @@ def test_old_cycles_are_freed_without_an_election(tmp_path, size, keys, timing) 
     with RealCluster(tmp_path, size=size, overrides=timing) as cluster:
         for node in cluster.nodes:
             node.module = node_with_cycles.__name__
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         leader = cluster.wait_until_settled()
         term = cluster.wait_until_converged()["term"]
         with Wire(leader.client) as wire:

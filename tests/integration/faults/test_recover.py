@@ -5,22 +5,13 @@ import json
 import pytest
 
 from tests.support.cases import rest_long
+from tests.support.chaos.retries import first_answer
 from tests.support.cluster.processes import RealCluster, run_raftkv
 from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
 
 PROXY = ("writes.on_follower=proxy",)
-
-
-def call(cluster, node, *words):
-    """Repeat a request until the reply is not an error."""
-
-    def answered():
-        reply = node.call(*words)
-        return [] if isinstance(reply, Exception) else [reply]
-
-    return cluster.wait_until(answered, f"{node.id} answers {words[0]}")[0]
 
 
 def recover(cluster, *nodes):
@@ -41,22 +32,22 @@ def test_the_survivor_serves_and_an_old_node_is_told_why_it_cannot_join(tmp_path
         for node in cluster.nodes:
             node.environment = source
         cluster.start()
-        call(cluster, survivor, "SET", "in the snapshot", "1")
+        first_answer(survivor, "SET", "in the snapshot", "1")
         cluster.wait_until_converged()
-        call(cluster, survivor, "RAFT", "SNAPSHOT")
-        call(cluster, survivor, "SET", "in the log", "2")
+        first_answer(survivor, "RAFT", "SNAPSHOT")
+        first_answer(survivor, "SET", "in the log", "2")
         before = cluster.wait_until_converged()
         for node in cluster.nodes:
             node.kill()
             node.environment = {}
         recover(cluster, survivor)
         survivor.start()
-        assert call(cluster, survivor, "MGET", "in the snapshot", "in the log") == [b"1", b"2"]
+        assert first_answer(survivor, "MGET", "in the snapshot", "in the log") == [b"1", b"2"]
         old.start()
         cluster.wait_until(
             lambda: "a node of the old cluster must be stopped" in old.log_since_start(), "advice"
         )
-        call(cluster, survivor, "SET", "later", "3")
+        first_answer(survivor, "SET", "later", "3")
         assert int(survivor.info("raft")["raft_revision"]) > 10**15
         assert cluster.wait_until(old.status, "a status")["revision"] <= before["revision"]
 
@@ -69,15 +60,15 @@ def test_a_witness_supplies_the_writes_that_the_surviving_data_node_missed(tmp_p
             head, _, tail = node.config.read_text().rpartition(line)
             node.config.write_text(f'{head}{line}role = "witness"\n{tail}')
         cluster.start()
-        call(cluster, lost, "SET", "seen by all", "1")
+        first_answer(lost, "SET", "seen by all", "1")
         cluster.wait_until_caught_up(behind)
         behind.kill()
         keys = [f"key{number}" for number in range(30)]
         for key in keys:
-            call(cluster, lost, "SET", key, key)
+            first_answer(lost, "SET", key, key)
         lost.kill()
         witness.kill()
         plan = recover(cluster, behind, witness)
         assert plan["added_entries"] >= len(keys)
         behind.start()
-        assert call(cluster, behind, "MGET", *keys) == [key.encode() for key in keys]
+        assert first_answer(behind, "MGET", *keys) == [key.encode() for key in keys]

@@ -45,8 +45,7 @@ def let_writes_pass(cluster, load):
 def test_every_node_is_replaced_under_load(tmp_path):
     spare_port, claim = claim_ports()
     with claim, RealCluster(tmp_path, overrides=SETTINGS) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         first, second, third = cluster.nodes
         kept = fill_cluster(cluster, prefix="kept", count=40, value_bytes=30_000)
         with checked_load(cluster) as load:
@@ -107,8 +106,7 @@ def stale_reads(node, key):
 
 def test_two_data_nodes_and_a_witness_survive_the_loss_of_any_disk(tmp_path):
     with RealCluster(tmp_path, roles=RoleCounts(witnesses=1), overrides=SETTINGS) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         witness = cluster["n3"]
         set_all(cluster, {"constant": b"value"})
         kept = {}

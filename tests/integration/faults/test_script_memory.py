@@ -62,8 +62,7 @@ DISTANCES = [0, 20, 60, 150, 1000, 50_000, 200_000, 500_000]
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
     with RealCluster(tmp_path_factory.mktemp("scripts"), overrides=SETTINGS) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         with Wire(cluster.wait_for_leader().client, timeout_s=30) as wire:
             for key in KEYS:
                 assert wire.call("SET", key, key.rjust(MB)) == b"OK"

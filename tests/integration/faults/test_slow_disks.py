@@ -20,8 +20,7 @@ pytestmark = pytest.mark.slow
 def cluster(tmp_path):
     with ProductionCluster(tmp_path, Profile(via="resume")) as cluster:
         cluster.disks = {node: GatedDisk(node) for node in cluster.nodes}
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         yield cluster
 
 

@@ -25,8 +25,7 @@ def shared(tmp_path_factory):
     with ProductionCluster(tmp_path_factory.mktemp("stop"), overrides=overrides) as cluster:
         for node in cluster.nodes:
             node.module = MODULE
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         cluster.wait_until_settled().call("CONFIG", "SET", "script-timeout-ms", 60_000)
         yield cluster
 
@@ -210,8 +209,7 @@ def test_a_single_node_says_that_it_is_busy_and_outlasts_a_raised_limit(tmp_path
     with RealCluster(tmp_path, size=1, overrides=limits) as cluster:
         (node,), gate = cluster.nodes, tmp_path / "gate"
         node.module = MODULE
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         assert node.call("CONFIG", "SET", "command-timeout-ms", 90_000) == b"OK"
         node.call("SAVE")
         node.stop()
@@ -232,8 +230,7 @@ def test_a_single_node_says_that_it_is_busy_and_outlasts_a_raised_limit(tmp_path
 def test_a_witness_stops_a_script_after_a_late_login(tmp_path):
     overrides = (*PATIENT, "timing.script_timeout_ms=60000")
     with RealCluster(tmp_path, roles=RoleCounts(witnesses=1), overrides=overrides) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         leader = cluster.wait_until_settled()
         leader.call("ACL", "SETUSER", "operator", "on", ">password", "+@admin")
         cluster.wait_until_converged()

@@ -24,8 +24,7 @@ pytestmark = [
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     with ProductionCluster(tmp_path_factory.mktemp("r"), size=1, durable_pubsub=True) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         yield cluster
 
 

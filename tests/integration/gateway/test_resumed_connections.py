@@ -58,8 +58,7 @@ def serving(nodes, listen="127.0.0.1:0", *, resume=True, **options):
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory):
     with RealCluster(tmp_path_factory.mktemp("resumed"), size=1) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         yield cluster
 
 
@@ -182,8 +181,7 @@ def test_a_relayed_subscriber_is_closed_once_its_silent_node_has_a_successor(
 ):
     monkeypatch.setattr(discovery, "STRANDED_S", 3600)
     with RealCluster(tmp_path) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         leader = cluster.wait_for_leader()
         with serving([leader.client]) as (gateway, statistics), Wire(gateway.address) as wire:
             wire.call("SUBSCRIBE", "a")

@@ -26,8 +26,7 @@ HELLO = ("HELLO", 3, "AUTH", "app", "APP_PASSWORD")
 @pytest.fixture(scope="module")
 def served(tmp_path_factory):
     with ProductionCluster(tmp_path_factory.mktemp("setup")) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         with ClusterGateway(cluster) as gateway:
             yield cluster, gateway
 

@@ -22,8 +22,9 @@ import pytest
 from raftkv.deploy.ca import write_certificates
 from raftkv.deploy.cluster_files import RoleCounts
 from raftkv.lab.fault_flags import FAULT_FLAGS_VARIABLE, FaultFlags
-from tests.support.chaos.retries import ask_leader, fill
+from tests.support.chaos.retries import ask_leader
 from tests.support.cluster.processes import PATIENT, SMALL_SEGMENTS, RealCluster
+from tests.support.cluster.stalls import fill_cluster
 from tests.support.cluster.tls import encrypt, make_certificates
 from tests.support.cluster.wire import Wire
 from tests.support.free_ports import free_port
@@ -174,7 +175,7 @@ def flood(wires, count=16):
 
 def check_health(site):
     """No alert is even pending for a while, although both clusters work and a cache is full."""
-    fill(site.shop, prefix="page", count=120, value_bytes=10_000)
+    fill_cluster(site.shop, prefix="page", count=120, value_bytes=10_000)
     full = "raftkv_dataset_evictable_bytes offset 4s > 0.9 * raftkv_dataset_bytes_max"
     site.wait(lambda: site.prometheus.query(full), "the cache has been full", site.work)
     quiet = "count(count_over_time(up[4s]) >= 4) == 6 unless on () count_over_time(ALERTS[4s])"

@@ -84,8 +84,7 @@ def test_memory_is_told_before_writes_are_refused(tmp_path) -> None:
 def test_a_changed_setting_that_config_set_overrides_is_told_until_it_is_reset(tmp_path) -> None:
     with RealCluster(tmp_path, size=1, overrides=["limits.maxmemory=1000000"]) as cluster:
         node = cluster["n1"]
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         cluster.wait_until(lambda: node.info("memory")["maxmemory"] == "1000000", "the limit")
         index = node.status(WAIT_S)["last_index"]
         assert node.call("CONFIG", "SET", "maxmemory", "2000000") == b"OK"
@@ -106,8 +105,7 @@ def test_the_ages_of_backups_are_told_and_outlast_the_leader_and_its_disk(tmp_pa
     with RealCluster(tmp_path, overrides=(*STEADY, *limits)) as cluster:
         certificates = make_certificates(tmp_path / "certificates")
         encrypt(cluster, certificates)
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         leader = cluster.wait_until_settled()
         follower = cluster.others(leader)[0]
         assert leader.call("ACL", "SETUSER", "job", "on", ">secret", "+raft|backup") == b"OK"

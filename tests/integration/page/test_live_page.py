@@ -138,9 +138,7 @@ def test_an_incident_is_in_the_charts_of_the_node_that_died(
         cluster.wait_until(
             lambda: samples_with_writes(cluster.others(leader)[0], leader), "samples"
         )
-    leader.kill()
-    cluster.wait_for_leader(other_than=leader)
-    leader.start()
+    cluster.fail_over(leader)
     page.goto(f"http://{leader.admin}/#now")
     page.get_by_text(re.compile(r"No leader .*(briefly at|for about)")).wait_for()
     writes = page.get_by_role("figure").filter(has_text="Write latency")

@@ -98,8 +98,7 @@ def test_a_page_is_a_client_like_any_other(tmp_path: Path) -> None:
                     await asyncio.sleep(0.05)
 
     with RealCluster(tmp_path, overrides=STEADY) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         asyncio.run(scenario(cluster))
 
 

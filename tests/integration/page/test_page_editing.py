@@ -410,8 +410,7 @@ def test_the_client_that_hammers_and_its_key_stand_out(
 
 def test_a_login_counts_for_news_and_commands_on_every_node(tmp_path: Path, page: Page) -> None:
     with RealCluster(tmp_path, overrides=PATIENT) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         leader = cluster.wait_for_leader()
         opened = cluster.others(leader)[0]
         leader.call("SET", "key", "before")

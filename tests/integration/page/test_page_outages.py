@@ -21,8 +21,7 @@ def go_to(page, view):
 def test_without_a_majority_the_login_works_and_the_page_explains(tmp_path, page):
     limits = ("limits.maxmemory=100000", "backup.age_seconds_max=1d")
     with RealCluster(tmp_path, overrides=(*PATIENT, *limits)) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         leader = cluster.wait_for_leader()
         node = cluster.others(leader)[0]
         with Wire(leader.client) as admin:
@@ -106,8 +105,7 @@ def test_the_page_works_beside_nodes_of_0_2_0(tmp_path, page):
 @pytest.mark.parametrize("is_own", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_a_leader_in_a_long_command_is_shown_as_busy(tmp_path, page, is_own):
     with RealCluster(tmp_path, overrides=PATIENT) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         leader = cluster.wait_until_settled()
         follower = cluster.others(leader)[0]
         assert leader.call("CONFIG", "SET", "script-timeout-ms", 60_000) == b"OK"

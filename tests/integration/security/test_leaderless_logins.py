@@ -43,8 +43,7 @@ def http_status(node, password):
 
 def test_a_node_that_restarts_alone_knows_the_last_password_in_its_log(tmp_path):
     with RealCluster(tmp_path, size=2, overrides=("writes.on_follower=proxy",)) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         node, other = cluster.nodes
         with Wire(node.client) as admin:
             assert admin.call("SET", "key", "value") == b"OK"
@@ -80,8 +79,7 @@ async def by_console(node, request):
 def test_a_node_with_a_new_disk_serves_only_status_until_it_knows_the_users(tmp_path):
     change = [b"CONFIG", b"SET", b"slowlog-max-len", b"1"]
     with RealCluster(tmp_path) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         cluster.wait_until_converged()
         assert cluster.wait_for_leader().call("ACL", "SETUSER", "default", ">pw") == b"OK"
         for one in cluster.nodes:
@@ -107,8 +105,7 @@ def test_a_node_with_a_new_disk_serves_only_status_until_it_knows_the_users(tmp_
 
 def test_a_node_that_holds_logins_for_a_leader_is_not_reported_as_down(tmp_path):
     with RealCluster(tmp_path, size=2, overrides=("writes.on_follower=proxy",)) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         node, other = cluster.nodes
         rules = ("ACL", "SETUSER", "ann", "on", ">pw", "+@all")
         cluster.wait_until(lambda: node.call(*rules) == b"OK", "the user")
@@ -140,8 +137,7 @@ def test_the_cli_waits_for_an_election_that_delays_its_login(tmp_path):
     with RealCluster(tmp_path / "cluster", size=1) as cluster:
         (node,) = cluster.nodes
         tls.encrypt(cluster, certificates)
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         assert node.call("ACL", "SETUSER", "ann", "on", ">pw", "~*", "+@all") == b"OK"
         assert node.call("SET", "key", "value") == b"OK"
         password = Access(user="ann", password="pw")
@@ -197,8 +193,7 @@ def test_every_role_answers_over_tls_and_a_certificate_is_provisional_without_a_
         tls.encrypt(cluster, certificates, "tls.client_certificates=optional")
         # Clients verify only the address, which all nodes share.
         witness.overrides += tls.certificate_settings(observer, certificates)
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         rules = ("ACL", "SETUSER", tls.CLIENT, "on", "~*", "+@all")
         cluster.wait_until(lambda: observer.call(*rules) == b"OK", "the user")
         cluster.wait_until(lambda: observer.call("SET", "key", "value") == b"OK", "the key")

@@ -35,8 +35,7 @@ def take_all(wire: Wire, done: threading.Event, seen: Counter[str]) -> None:
 @pytest.mark.slow
 def test_one_greedy_user_is_refused_and_the_others_go_on(tmp_path: Path) -> None:
     with RealCluster(tmp_path, overrides=(*STEADY, "writes.on_follower=proxy")) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         leader = cluster.wait_for_leader()
         follower = cluster.others(leader)[0]
         settings = ("user-commands-per-second-max", RATE, "user-clients-max", CLIENTS_MAX)

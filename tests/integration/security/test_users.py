@@ -35,8 +35,7 @@ def tried(wire: Wire, value: str) -> Any:
 @pytest.mark.slow
 def test_nothing_passes_after_the_reply_to_a_change(tmp_path: Path) -> None:
     with RealCluster(tmp_path, overrides=("writes.on_follower=proxy",)) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         first = cluster.nodes[0]
         assert first.call("ACL", "SETUSER", "ann", "on", ">pw", "~*", "+@all") == b"OK"
         wires = {node.id: log_in(node) for node in cluster.nodes}
@@ -75,8 +74,7 @@ def test_nothing_passes_after_the_reply_to_a_change(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_our_tools_and_the_library_log_in(tmp_path: Path) -> None:
     with RealCluster(tmp_path, overrides=STEADY) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         cluster.wait_until_converged()
         nodes = ",".join(node.client for node in cluster.nodes)
         leader = cluster.wait_for_leader()
@@ -150,8 +148,7 @@ def test_who_locked_himself_out_gets_in_by_the_secret_of_the_nodes(tmp_path: Pat
     new = tmp_path / "new"
     new.write_text("a new one\n")
     with RealCluster(tmp_path) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         follower = cluster.others(cluster.wait_for_leader())[0]
         with Wire(cluster.wait_for_leader().client) as wire:
             assert wire.call("ACL", "SETUSER", "default", "off") == b"OK"
@@ -181,8 +178,7 @@ def test_who_locked_himself_out_gets_in_by_the_secret_of_the_nodes(tmp_path: Pat
 @pytest.mark.slow
 def test_what_a_script_did_is_in_the_log_of_the_leader(tmp_path: Path) -> None:
     with RealCluster(tmp_path, overrides=("writes.on_follower=proxy",)) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         leader = cluster.wait_for_leader()
         node = cluster.others(leader)[0]
         assert node.call("EVAL", "return redis.call('FLUSHALL')", 0) == b"OK"

@@ -17,9 +17,7 @@ def _leader_and_term(cluster: RealCluster) -> tuple[ClusterNode, int]:
         status = leader.status()
         return (leader, status["term"]) if status and status["role"] == "leader" else None
 
-    found = cluster.wait_until(look, "the leader tells its term")
-    assert found is not None
-    return found
+    return cluster.wait_until(look, "the leader tells its term")
 
 
 def ask_leader(
@@ -45,8 +43,11 @@ def ask_leader(
     raise AssertionError(f"{_ELECTIONS_MAX} elections that nobody caused")
 
 
-def fill(cluster: RealCluster, *, prefix: str, count: int, value_bytes: int) -> None:
-    """Write `count` keys through the current leader."""
-    value = b"v" * value_bytes
-    writes = [("SET", f"{prefix}:{number}", b"%d:" % number + value) for number in range(count)]
-    assert ask_leader(cluster, writes) == [b"OK"] * count
+def first_answer(node: ClusterNode, *words: str) -> Any:
+    """Repeat a request until the reply is not an error."""
+
+    def answered() -> list[Any]:
+        reply = node.call(*words)
+        return [] if isinstance(reply, Exception) else [reply]
+
+    return node.cluster.wait_until(answered, f"{node.id} answers {words[0]}")[0]

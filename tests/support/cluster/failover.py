@@ -269,9 +269,7 @@ class Run:
             node.call("RAFT", "TRANSFER")
             return None
 
-        found = self.cluster.wait_until(other, f"{node} hands leadership over")
-        assert found is not None
-        return found
+        return self.cluster.wait_until(other, f"{node} hands leadership over")
 
     def _replace(self, node: ClusterNode) -> None:
         node.kill()

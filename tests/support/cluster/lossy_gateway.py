@@ -80,8 +80,7 @@ def lossy_gateway(
         cluster = stack.enter_context(RealCluster(directory, size=1, overrides=settings))
         (node,) = cluster.nodes
         listed, node.client = node.client, real
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
 
         loop = stack.enter_context(contextlib.closing(asyncio.new_event_loop()))
         thread = threading.Thread(target=loop.run_forever, daemon=True)

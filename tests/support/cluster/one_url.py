@@ -58,8 +58,7 @@ class Manual:
             password = self.directory / "etc" / "gateway-password"
             password.write_text("GATEWAY_PASSWORD\n")
             password.chmod(0o600)
-            self.cluster.start()
-            self.cluster.wait_until_upgraded()
+            self.cluster.start_upgraded()
             for line in self.block("ACL SETUSER").splitlines():
                 self.cluster.wait_until(lambda line=line: self._is_ok(line), line)
             # A node's first check of a password may outlast a client's timeout on a busy machine.

@@ -16,7 +16,6 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from types import TracebackType
 from typing import Any, TypeVar
 
 from raftkv.deploy.cluster_files import ALL_VOTERS, RoleCounts, write_cluster
@@ -138,10 +137,7 @@ class ClusterNode(ManagedNode):
 
     def memory_bytes(self) -> int:
         """Resident memory of the process."""
-        for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
-            if line.startswith("VmRSS:"):
-                return int(line.split()[1]) * 1024
-        raise AssertionError(f"{self.id} has no memory")
+        return self._status_bytes("VmRSS")
 
     def forget_memory_peak(self) -> None:
         """Reset the peak that `memory_peak_bytes` reports."""
@@ -149,10 +145,12 @@ class ClusterNode(ManagedNode):
 
     def memory_peak_bytes(self) -> int:
         """Peak resident memory since the process started or the peak was reset."""
-        for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
-            if line.startswith("VmHWM:"):
-                return int(line.split()[1]) * 1024
-        raise AssertionError(f"{self.id} has no memory")
+        return self._status_bytes("VmHWM")
+
+    def _status_bytes(self, field: str) -> int:
+        _, found, rest = Path(f"/proc/{self.pid}/status").read_text().partition(f"{field}:")
+        assert found, f"{self.id} has no memory"
+        return int(rest.split()[0]) * 1024
 
     # ------------------------------------------------------------------ queries
 
@@ -241,9 +239,7 @@ class RealCluster:
     def __enter__(self) -> RealCluster:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def close(self) -> None:
@@ -290,6 +286,17 @@ class RealCluster:
         for node in self.nodes:
             node.wait_until_serving()
         self.wait_for_leader()
+
+    def start_upgraded(self) -> None:
+        self.start()
+        self.wait_until_upgraded()
+
+    def fail_over(self, leader: ClusterNode | None = None) -> None:
+        """Kill the leader, and restart it once another node leads."""
+        leader = leader or self.wait_for_leader()
+        leader.kill()
+        self.wait_for_leader(other_than=leader)
+        leader.start()
 
     def heal(self) -> None:
         """Bring every node back and wait until all have converged."""
@@ -341,9 +348,7 @@ class RealCluster:
                 return None
             return leader if reply is None else None
 
-        found = self.wait_until(led, "a leader")
-        assert found is not None
-        return found
+        return self.wait_until(led, "a leader")
 
     def try_to_make_leader(self, node: ClusterNode) -> bool:
         """Return whether a node leads; if not, ask for a transfer to it."""
@@ -373,12 +378,15 @@ class RealCluster:
             known = {(node.status() or {}).get("leader_id") for node in self.nodes}
             return leader if known == {leader.id} else None
 
-        found = self.wait_until(settled, "a leader of all")
-        assert found is not None
-        return found
+        return self.wait_until(settled, "a leader of all")
 
     def followers(self) -> list[ClusterNode]:
         return self.others(self.wait_for_leader())
+
+    def has_dropped(self, index: int) -> bool:
+        """Whether every running node has compacted its log past `index`."""
+        statuses = [node.status() for node in self.running]
+        return all(status is not None and status["first_index"] > index for status in statuses)
 
     def converged_status(self) -> dict[str, Any] | None:
         """Return the common status if all running nodes have applied and synced the whole log."""
@@ -413,9 +421,7 @@ class RealCluster:
             self.check_hashes()
             return self.converged_status()
 
-        found = self.wait_until(converged, "all nodes agree", limit_s)
-        assert found is not None
-        return found
+        return self.wait_until(converged, "all nodes agree", limit_s)
 
     def wait_until_caught_up(self, node: ClusterNode) -> None:
         """Wait until a node is admitted and has the leader's current log; writes may continue."""
@@ -428,7 +434,6 @@ class RealCluster:
             )
 
         status = self.wait_until(self.wait_for_leader().status, "the leader answers")
-        assert status is not None
         goal = status["applied_index"]
         self.wait_until(caught_up, f"{node.id} has applied index {goal}")
 

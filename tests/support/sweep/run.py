@@ -189,8 +189,7 @@ def running_sweep(directory: Path) -> Iterator[Sweep]:
         RealCluster(directory, size=2, overrides=SETTINGS) as cluster,
         running_oracles(*REDIS_SETTINGS, "--user", *rules) as oracles,
     ):
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         user = (b"ACL", b"SETUSER", USER, *USER_RULES)
         assert cluster.wait_for_leader().call(*user) == b"OK"
         yield Sweep(cluster, oracles)

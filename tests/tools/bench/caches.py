@@ -55,8 +55,7 @@ def cluster_with_cache(room: int) -> Iterator[RealCluster]:
         tempfile.TemporaryDirectory() as directory,
         RealCluster(Path(directory), overrides=settings) as cluster,
     ):
-        cluster.start()
-        cluster.wait_until_upgraded()
+        cluster.start_upgraded()
         size = room * bytes_of(key_of(0), VALUE, 0)
         assert cluster.wait_until_settled().call("RAFT", "CACHE", "ADD", 0, "cache:", size) == b"OK"
         yield cluster

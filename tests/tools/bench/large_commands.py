@@ -195,8 +195,7 @@ def main() -> int:
         else:
             directory = stack.enter_context(tempfile.TemporaryDirectory())
             cluster = stack.enter_context(RealCluster(Path(directory)))
-            cluster.start()
-            cluster.wait_until_upgraded()
+            cluster.start_upgraded()
             target = Nodes(cluster)
         for name, line, outcome in run_cases(target, options.size, re.compile(options.only).search):
             count += 1
