@@ -24,7 +24,7 @@ from urllib.parse import quote
 from raftkv import Client
 from raftkv.config.loader import load_config
 from raftkv.deploy.cluster_files import LOCAL_HOST, PASSWORD_NAME, RoleCounts, check_shared
-from raftkv.deploy.gateway_process import GatewayProcess
+from raftkv.deploy.node_process import GatewayProcess
 from raftkv.deploy.processes import node_environment
 from raftkv.errors import ConfigError, RaftKvError, RequestError
 from raftkv.lab.cluster import LabCluster, LabNode

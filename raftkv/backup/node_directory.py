@@ -3,6 +3,8 @@
 Nothing is changed, and damage is read past as in `backup.offline.survey`. Unlike an archive, the
 log may end with entries that were never committed. They are included, because a node records a
 commit only after the write was acknowledged; `NodeBackup.caveats` names them.
+
+All functions block.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from functools import cached_property
 from typing import Final
 
@@ -17,20 +20,27 @@ from raftkv.backup.archive import Block
 from raftkv.backup.backup_file import BackupHeader, Origin
 from raftkv.backup.offline.data_dir_reader import locked
 from raftkv.backup.offline.replay import ReplayError, replay
-from raftkv.backup.offline.salvage import salvage, segment_headers
-from raftkv.backup.offline.survey import DirectorySurvey
+from raftkv.backup.offline.survey import DirectorySurvey, intact_snapshots, survey_from
 from raftkv.backup.records import BackupError
 from raftkv.engine.ready import KIND_COMMANDS, KIND_NOOP
-from raftkv.errors import ConfigError, ProtocolError
+from raftkv.errors import ConfigError, DamagedDataError, ProtocolError, RaftKvError
 from raftkv.kv.apply.batch_codec import log_time_of
 from raftkv.kv.store import KvStore
-from raftkv.seams import DataKeys
+from raftkv.seams import DataKeys, Disk
+from raftkv.storage.damage import UnknownVersionError, damaged, is_too_new
 from raftkv.storage.encrypted_file import read_label
 from raftkv.storage.encryption_keys import key_id, option_problem
-from raftkv.storage.identity import IDENTITY_NAME
+from raftkv.storage.identity import IDENTITY_NAME, Identity, read_identity
+from raftkv.storage.replacement import check_finished
 from raftkv.storage.snapshots import DIRECTORY as SNAPSHOTS
 from raftkv.storage.snapshots import snapshot_name
 from raftkv.storage.wal_format import DIRECTORY as WAL
+from raftkv.storage.wal_format import (
+    SEGMENT_HEADER_SIZE_MAX,
+    SegmentHeader,
+    decode_segment_header,
+    parse_segment_name,
+)
 from raftkv.types import Index, SnapshotMeta, Term
 
 _NO_OP: Final = bytes((KIND_NOOP,))
@@ -136,3 +146,70 @@ def open_node_directory(path: str, keys: DataKeys) -> list[NodeBackup]:
     except ConfigError as error:
         raise BackupError(option_problem(error, "--key-file")) from error
     return backups
+
+
+def salvage(disk: Disk) -> list[DirectorySurvey]:
+    """Return a survey from the log's first entry if it is there, and from each intact snapshot.
+
+    They are oldest first, and each lists all damage. The caller holds the directory's lock.
+
+    Raises:
+        RaftKvError: There is none. Also as `survey` does, except for a damaged identity.
+    """
+    check_finished(disk)
+    damage: list[DamagedDataError] = []
+    identity = _identity(disk, damage)
+    starts = [*intact_snapshots(disk, damage), None]
+    newest = survey_from(disk, identity, starts[0], damage)
+    if not identity.node_id:
+        identity = _completed(newest)
+    found = [newest, *(survey_from(disk, identity, start, []) for start in starts[1:])]
+    usable = [
+        replace(one, identity=identity, damage=newest.damage)
+        for one in reversed(found)
+        if (not identity.witness if one.snapshot else one.log.last_index and one.configurations)
+    ]
+    if usable:
+        return usable
+    if identity.witness:
+        raise RaftKvError(f"{disk.path('')} belongs to a witness, which holds no keys")
+    causes = "".join(f"\n  {error}" for error in newest.damage)
+    raise RaftKvError(f"{disk.path('')} has no intact snapshot, and no log from entry 1{causes}")
+
+
+def segment_headers(disk: Disk) -> Iterator[SegmentHeader]:
+    """Yield the readable headers of the WAL's segments, newest first."""
+    for name in reversed(disk.names(WAL)):
+        if parse_segment_name(name) is not None:
+            with contextlib.closing(disk.open(f"{WAL}/{name}")) as file:
+                data = file.read(0, SEGMENT_HEADER_SIZE_MAX)
+            with contextlib.suppress(UnknownVersionError):
+                if decoded := decode_segment_header(data):
+                    yield decoded[0]
+
+
+def _identity(disk: Disk, damage: list[DamagedDataError]) -> Identity:
+    """Return the identity, or else the part of it that the WAL repeats, without a node id."""
+    try:
+        if identity := read_identity(disk):
+            return identity
+        damage.append(damaged(disk, IDENTITY_NAME, 0, "the file is missing"))
+    except DamagedDataError as error:
+        if is_too_new(error):
+            raise
+        damage.append(error)
+    ids = ((header.cluster_id, header.disk_id) for header in segment_headers(disk))
+    cluster_id, disk_id = next(ids, ("", ""))
+    return Identity(cluster_id=cluster_id, node_id="", disk_id=disk_id, wal_created=True)
+
+
+def _completed(found: DirectorySurvey) -> Identity:
+    """Add the node's id and role to an identity, from the member that has its disk."""
+    identity = found.identity
+    members = [member for one in found.configurations for member in one.members]
+    for member in members:
+        if identity.disk_id and member.disk_id == identity.disk_id:
+            return replace(identity, node_id=member.id, witness=member.is_witness)
+    # A witness's snapshots look like those of a store that was never written to.
+    is_blank = found.snapshot is not None and not found.snapshot.revision
+    return replace(identity, witness=is_blank and any(one.is_witness for one in members))

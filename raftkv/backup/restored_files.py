@@ -21,14 +21,13 @@ from raftkv.backup.records import BackupError
 from raftkv.config.schema import Config
 from raftkv.config.writer import quoted
 from raftkv.deploy.cluster_files import DATA_DIRECTORY, RoleCounts, write_cluster
-from raftkv.deploy.restore_marker import unfinished_restore
 from raftkv.errors import RaftKvError
 from raftkv.seams import DataKeys
 from raftkv.storage.apply_marker import MARKER_NAME
 from raftkv.storage.disk import LOCK_NAME, RealDisk
 from raftkv.storage.identity import read_identity
 from raftkv.storage.read_only import ReadOnlyDisk
-from raftkv.storage.replacement import RESTORE_MARKER
+from raftkv.storage.replacement import RESTORE_MARKER, unfinished_restore
 from raftkv.system.file_writing import create_file, sync_directory
 from raftkv.types import MemberRole
 

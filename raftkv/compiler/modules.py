@@ -17,10 +17,9 @@ COMPILED: Final = _names("""
     encoding: framing
     engine: core election engine failure_detector follower leader_transfer local_node log
     engine: log_on_disk membership messages proposals read_index ready replication rounds staleness
-    engine: succession
     gateway.resume: client conversation memory_limit node_link notices request_queue session_pool
     kv: guard store
-    kv.acl: checker checker_cache legacy_checker requests
+    kv.acl: checker legacy_checker requests
     kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map
     kv.apply: batch_codec exactly_once fast_path forward_markers gateway_sessions small_commands
     kv.apply: growth state_hash tentative transactions
@@ -31,7 +30,6 @@ COMPILED: Final = _names("""
     kv.lua: calls dry_run effects interpreter replies runner runtime script_state
     kv.scripts: eval
     kv.state: batch buckets caches collection database_counts deadline_index edits entries
-    kv.state: deadline_loader
     kv.state: entry_memory event_queue flushing history hot_loops keyspace leases memory_accounting
     kv.state: node_local recent_messages savepoints script_cache sessions system tombstones undo
     node: peers
@@ -40,11 +38,11 @@ COMPILED: Final = _names("""
     replica: incremental_work peer_input read_path read_turns replica snapshot_manager tracing
     replica: memory_manager write_path
     replica.caches: seed
-    replica.clock: batch_clock log_time time_keeper
+    replica.clock: batch_clock time_keeper
     replica.cluster: admission catch_up membership version_upgrade
-    replica.log: disk_space durability group_commit inbox outbox sync_times
+    replica.log: disk_space durability group_commit inbox outbox
     replica.reads: follower_reads linearizable
-    replica.runtime: guarded_worker stalls
+    replica.runtime: stalls
     replica.snapshots: checkpoints corruption_check schedule snapshotter
     replica.writes: apply chunked_proposals delivery headroom history_compaction in_flight
     replica.writes: leader_proposals proposals script_barrier settings witness_store

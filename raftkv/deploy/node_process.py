@@ -1,4 +1,4 @@
-"""A node as a child process, for `raftkv up`, the lab, `raftkv.testing` and the tests.
+"""A node or gateway as a child process, for `raftkv up`, the lab, `raftkv.testing` and tests.
 
 Only signals the process that it started. No method blocks longer than it takes a killed process to
 exit, so all can be called from an event loop.
@@ -7,6 +7,7 @@ exit, so all can be called from an event loop.
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -17,6 +18,9 @@ from typing import Protocol
 from raftkv.deploy.processes import ProcessRecord, identity_of, node_environment, save_record
 
 _LOG_TAIL_BYTES = 8192
+
+_LISTENING = re.compile(r"^listening on redis://(\S+)\n", re.MULTILINE)
+_STATE = re.compile(r"^\S+ \w+ (?:ready|not ready: (.*))\n", re.MULTILINE)
 
 
 class Process(Protocol):
@@ -158,3 +162,44 @@ class NodeProcess:
         except OSError:
             return []
         return [line for line in text.splitlines() if line.strip()][-count:]
+
+
+class GatewayProcess(NodeProcess):
+    """Starts and kills a gateway in front of the nodes in one directory.
+
+    Its state is read from its log, so it needs no further port.
+
+    Attributes:
+        options: The options of `raftkv gateway`.
+        login: The only `RAFTKV_*` variables that it gets.
+    """
+
+    def __init__(self, name: str, directory: Path, options: Sequence[str] = ()) -> None:
+        super().__init__(name, directory, Path(os.devnull))
+        self.options = tuple(options)
+        self.login: dict[str, str] = {}
+
+    def _arguments(self, _overrides: Sequence[str], /) -> list[str]:
+        return ["gateway", "--profile", "none", *self.options]
+
+    def _environment(self) -> dict[str, str]:
+        inherited = super()._environment().items()
+        dropped = ("RAFTKV_", "NOTIFY_SOCKET")
+        return {name: text for name, text in inherited if not name.startswith(dropped)} | self.login
+
+    def bound_address(self) -> str:
+        """Return the `host:port` on which it listens; empty until it does."""
+        found = _LISTENING.search(self._output())
+        return found[1] if found else ""
+
+    def unready_reason(self) -> str:
+        """Return why a resuming gateway cannot resume connections yet; empty if it can."""
+        # Another command may have restarted it, with the same log.
+        states: list[str] = _STATE.findall(_LISTENING.split(self._output())[-1])
+        return states[-1] if states else "it is starting"
+
+    def _output(self) -> str:
+        try:
+            return self.log.read_bytes()[self.log_start :].decode(errors="replace")
+        except OSError:
+            return ""

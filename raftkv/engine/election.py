@@ -13,7 +13,7 @@ place.
   sync was slow, it also waits for the other voters' syncs. Otherwise each election on slow disks
   would be ended by the next.
 * A node that finds its leader gone stops being sticky, but only once its promise has ended: lease
-  reads rest on that promise, and the leader may be alive. `succession` says who tries first.
+  reads rest on that promise, and the leader may be alive. `Succession` says who tries first.
 
 PySyncObj's vote handlers and its transition to leader run unchanged behind these guards. Its timers
 are replaced. See the Raft thesis, sections 4.2.3 and 9.6.
@@ -32,7 +32,6 @@ from raftkv.engine.messages import VoteReply, VoteRequest
 from raftkv.engine.proposals import Proposals
 from raftkv.engine.ready import Synced
 from raftkv.engine.rounds import Rounds
-from raftkv.engine.succession import Succession
 from raftkv.engine.voter_clocks import VoterClocks
 from raftkv.types import Index, NodeId
 from raftkv.types.disk_speed import HANGING_MS
@@ -45,6 +44,65 @@ REFUSAL_MS: Final = 300
 # must last from one heartbeat to the replies to the next.
 _PROMISES_PER_TIMEOUT: Final = 3
 _PROMISED_HEARTBEATS_MIN: Final = 2
+
+_TURNS_PER_HEARTBEAT: Final = 5
+# How many heartbeats a node leaves to others whom it lets go first.
+_HEAD_START: Final = 2
+
+
+class Succession:
+    """Orders the voters' attempts to succeed a leader whose process seems to be gone.
+
+    Without a random timeout, all voters would campaign at once and split the vote. So they take
+    turns at the pre-vote, and repeat it, because the others notice the loss at other moments. The
+    turns last for one term and one election timeout; the random timer runs beside them.
+
+    This only chooses moments and proves nothing: the leader may be alive behind a firewall. See
+    docs/adr/0095-fast-failover.md.
+
+    Attributes:
+        is_leader_gone: A new connection to the last leader ended unanswered, and no leader has been
+            heard since.
+    """
+
+    def __init__(self, local: LocalNode, raft: Raft, members: Membership) -> None:
+        self._local = local
+        self._raft = raft
+        self._members = members
+        self._settings = local.settings
+        self.is_leader_gone = False
+        self._term = 0
+        self._first_ms = self._next_ms = self._end_ms = 0
+
+    @property
+    def _turn_ms(self) -> int:
+        return max(1, self._settings.heartbeat_ms // _TURNS_PER_HEARTBEAT)
+
+    def begin(self, leader: NodeId, free_ms: int) -> None:
+        """Line up by id, from `free_ms` on, when this node's promise to `leader` ends."""
+        own, start_ms = self._local.node_id, max(free_ms, self._local.now_ms)
+        voters = self._members.configurations.in_force.voters
+        ahead = [one for one in voters if one.id < own and one.id != leader and not one.is_witness]
+        self._term = self._raft.term
+        self._first_ms = self._next_ms = start_ms + len(ahead) * self._turn_ms
+        self._end_ms = start_ms + self._settings.election_timeout_max_ms
+
+    def due_ms(self, *, goes_last: bool) -> int | None:
+        """Return when this node's next turn begins, or None if it has none."""
+        if not self.is_leader_gone or self._term != self._raft.term:
+            return None
+        due_ms = self._next_ms
+        if goes_last:
+            due_ms = max(due_ms, self._first_ms + _HEAD_START * self._settings.heartbeat_ms)
+        return due_ms if max(due_ms, self._local.now_ms) < self._end_ms else None
+
+    def take_turn(self) -> None:
+        self._next_ms = self._local.now_ms + self._turn_ms
+
+    def give_way(self) -> None:
+        """Leave another node the time to win its election."""
+        resume_ms = self._local.now_ms + _HEAD_START * self._settings.heartbeat_ms
+        self._next_ms = max(self._next_ms, resume_ms)
 
 
 class Election:

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
+from functools import partial
 from traceback import clear_frames
+from typing import Any, TypeVar
 
 from raftkv.config.schema import Config
 from raftkv.engine.core import ContradictionError
@@ -18,12 +20,36 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.clock.time_keeper import TimeKeeper
 from raftkv.replica.ports import Stopped, stopped_by
 from raftkv.replica.recovery import Recovered
-from raftkv.replica.runtime.guarded_worker import GuardedWorker
 from raftkv.replica.runtime.stalls import Stalls
 from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry
 from raftkv.seams import Clock, Network, Observer, Worker
 from raftkv.storage.damage import FILE_DAMAGE, contradiction_advice
 from raftkv.storage.wal_format import DIRECTORY as WAL_DIRECTORY
+
+T = TypeVar("T")
+
+
+class GuardedWorker:
+    """A `seams.Worker` that wraps another, and stops the node if a job's callback raises.
+
+    A callback continues work in progress, such as a half-written snapshot. After a bug or a lack of
+    memory, that work would wait forever, and the node would silently continue without it.
+    """
+
+    def __init__(self, worker: Worker, fail: Callable[[BaseException], None]) -> None:
+        """Pass every job to `worker`, and any exception from its callback to `fail`."""
+        self._worker = worker
+        self._fail = fail
+
+    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+        """Run `job` on the worker, then `done` on the main thread."""
+        self._worker.submit(job, partial(self._report, done))
+
+    def _report(self, done: Callable[[Any], None], outcome: Any) -> None:
+        try:
+            done(outcome)
+        except Exception as error:
+            self._fail(error)
 
 
 class ReplicaContext:

@@ -5,14 +5,13 @@ from __future__ import annotations
 from raftkv.engine.ready import EntriesRead, Ready, Synced
 from raftkv.errors import StorageError
 from raftkv.replica.cluster.admission import Admission
-from raftkv.replica.context import ReplicaContext
+from raftkv.replica.context import GuardedWorker, ReplicaContext
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.log.durability import Durability
 from raftkv.replica.log.inbox import Inbox
 from raftkv.replica.log.outbox import Outbox
 from raftkv.replica.log.reader import LogReader
 from raftkv.replica.log.tail import LogTail, log_tail
-from raftkv.replica.runtime.guarded_worker import GuardedWorker
 from raftkv.replica.tracing import Tracer
 from raftkv.seams import Worker
 from raftkv.storage.identity import Identity

@@ -16,16 +16,17 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.entry_memory import OVERSHOOT_BYTES_MAX
 from raftkv.kv.state.memory_accounting import UNLIMITED, headroom_above
 from raftkv.kv.store import KvStore
-from raftkv.replica.context import ReplicaContext
-from raftkv.replica.fitness import RECOVERED_MS
-from raftkv.replica.memory import frames
-from raftkv.replica.memory.estimate import (
+from raftkv.replica.capacity import (
     CAPACITY_BYTES_MIN,
     CapacityEstimate,
     Gauge,
     ceiling_above,
+    decode_capacity,
+    encode_capacity,
     margin_of,
 )
+from raftkv.replica.context import ReplicaContext
+from raftkv.replica.fitness import RECOVERED_MS
 from raftkv.replica.write_path import WritePath
 from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration, Member, NodeId, size_text
@@ -103,7 +104,7 @@ class MemoryManager(LeaderProposal):
 
     def receive(self, node: NodeId, body: bytes) -> None:
         """Handle a frame from a member; raises `ProtocolError` if it is invalid."""
-        self._peers[node] = frames.decode(body)
+        self._peers[node] = decode_capacity(body)
 
     def is_due(self, now_ms: int) -> bool:
         """Whether to call `measure`."""
@@ -130,7 +131,7 @@ class MemoryManager(LeaderProposal):
         if store.cluster_version >= cluster_version.MEMORY_CAPACITY:
             for node in [node for node, told in self._told.items() if told != self._own]:
                 self._told[node] = self._own
-                context.network.send(node, PEER_MEMORY, frames.encode(self._own))
+                context.network.send(node, PEER_MEMORY, encode_capacity(self._own))
 
     def _shortage(self, capacity: int) -> str:
         slack = margin_of(capacity) // 4 if self.shortage else 0

@@ -1,10 +1,27 @@
-"""Holds the status warnings that the node and the server report to the replica."""
+"""Warnings for a node's status: about backups, restores, and what the replica cannot see itself.
+
+Those about backups name the limit and not the age, so that all nodes have the same text, which is
+shown once. A backup or archive `is_expected` once this cluster, or the one from whose data it was
+made, has reported one.
+"""
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Final, Literal
+
+from raftkv.config.schema import BackupConfig
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.databases import DATABASES, UNFINISHED_RESTORE, prefix_of
+from raftkv.kv.store import KvStore
+from raftkv.types import duration_text
 
 Kind = Literal["certificate", "memory", "password", "peer"]
+
+NEVER: Final = -1
+
+_RESTORE_KEYS: Final = tuple(
+    prefix_of(database) + UNFINISHED_RESTORE for database in range(DATABASES)
+)
 
 
 class Warnings:
@@ -22,3 +39,51 @@ class Warnings:
     def text(self, kind: Kind) -> str:
         """Return the warning of this kind; empty if there is none."""
         return self._texts.get(kind, "")
+
+
+def age_ms(time_ms: int, present_ms: int) -> int:
+    """Return the time since a reported log time, or `NEVER` if that is 0."""
+    return max(0, present_ms - time_ms) if time_ms else NEVER
+
+
+def backup_warning(
+    passed_ms: int, config: BackupConfig, version: int, *, is_expected: bool = False
+) -> str:
+    """Return the warning about the newest backup at this cluster version, or an empty string."""
+    if passed_ms == NEVER and not (config.warn_if_none or is_expected):
+        return ""
+    late = "the last backup is older than {} (backup.age_seconds_max)"
+    return _warning(passed_ms, config.age_seconds_max, version, "backup", late, "create")
+
+
+def archive_warning(
+    passed_ms: int, config: BackupConfig, version: int, *, is_expected: bool = False
+) -> str:
+    """Return the warning about the archive at this cluster version, or an empty string."""
+    if passed_ms == NEVER and not (config.warn_if_none or is_expected):
+        return ""
+    late = "the archive is more than {} behind (backup.archive_lag_seconds_max)"
+    return _warning(passed_ms, config.archive_lag_seconds_max, version, "archive", late, "follow")
+
+
+def _warning(passed_ms: int, max_s: int, version: int, what: str, late: str, tool: str) -> str:
+    # A node that has applied nothing cannot tell.
+    if not max_s or version == cluster_version.UNKNOWN or 0 <= passed_ms <= max_s * 1000:
+        return ""
+    if version < cluster_version.BACKUP_TIMES:
+        return f"no {what} can be recorded until all members are upgraded: finish the upgrade"
+    never = f"no {what} of this cluster is recorded"
+    cause = never if passed_ms == NEVER else late.format(duration_text(max_s))
+    return f"{cause}: check the job that runs `raftkv backup {tool}`"
+
+
+def restore_warning(store: KvStore) -> str:
+    """Return a warning while any database has the key that a restore in place keeps (ADR 92)."""
+    for database, key in enumerate(_RESTORE_KEYS):
+        if store.held(key) is not None:
+            return (
+                "a restore in place is unfinished, so the keys may be a mix of two states: unless "
+                "it still runs, repeat it or undo it. A key raftkv:restore:* in database "
+                f"{database} names the undo backup"
+            )
+    return ""

@@ -25,7 +25,7 @@ from raftkv.kv.state.history import History
 from raftkv.replica.applier import Applier
 from raftkv.replica.cluster.membership import PendingChange
 from raftkv.replica.cluster_manager import ClusterManager
-from raftkv.replica.context import ReplicaContext
+from raftkv.replica.context import GuardedWorker, ReplicaContext
 from raftkv.replica.durable_log import DurableLog
 from raftkv.replica.files.repair import FileRepair
 from raftkv.replica.files.scrubber import Scrubber
@@ -39,7 +39,6 @@ from raftkv.replica.peer_input import PeerInput
 from raftkv.replica.ports import Collector, RandomSource, ReplicaListener, Stopped, Stopwatches
 from raftkv.replica.read_path import ReadPath
 from raftkv.replica.recovery import Recovered
-from raftkv.replica.runtime.guarded_worker import GuardedWorker
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.status import build_status
 from raftkv.replica.write_path import WritePath

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 from raftkv.replica.cache_manager import CacheManager
 from raftkv.replica.caches.seed import rules_warning
-from raftkv.replica.clock.backup_age import age_ms, archive_warning, backup_warning
 from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster_manager import ClusterManager
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.memory_manager import MemoryManager
-from raftkv.replica.node_warnings import Warnings
+from raftkv.replica.node_warnings import (
+    Warnings,
+    age_ms,
+    archive_warning,
+    backup_warning,
+    restore_warning,
+)
 from raftkv.replica.slow_disk import SlowDisk
 from raftkv.replica.snapshot_manager import SnapshotManager
-from raftkv.replica.unfinished_restore import restore_warning
 from raftkv.replica.writes.settings import settings_warning
 from raftkv.types import FileStats, Index, Status
 

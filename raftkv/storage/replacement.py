@@ -12,6 +12,7 @@ All functions block. The caller holds the directory's lock.
 from __future__ import annotations
 
 import shlex
+from pathlib import Path
 
 from raftkv.errors import DamagedDataError
 from raftkv.seams import Disk, DiskFile
@@ -176,3 +177,16 @@ def _write(disk: Disk, name: str, data: bytes) -> None:
     finally:
         file.close()
     disk.sync_directory(name.rpartition("/")[0])
+
+
+def unfinished_restore(directory: Path) -> str:
+    """Return an error message if a local cluster's directory has `RESTORE_MARKER`, else "".
+
+    Without the marker, `raftkv up` would add the missing parts, and start a cluster without data.
+    """
+    if not (directory / RESTORE_MARKER).exists():
+        return ""
+    return (
+        f"{directory} holds a restore that is still running or was interrupted. If it was "
+        "interrupted, remove the directory and restore again"
+    )

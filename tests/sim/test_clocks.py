@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftkv.kv.catalog.opcodes import Opcode, SetFlag
-from raftkv.replica.clock import log_time
+from raftkv.replica.clock import batch_clock
 from raftkv.replica.clock.time_keeper import TimeKeeper
 from tests.support.cases import first_short, long
 from tests.support.sim.cluster import SimCluster
@@ -109,7 +109,7 @@ def test_wall_clocks_change_a_ttl_by_at_most_half_a_percent(jump_ms: int) -> Non
 @pytest.mark.slow
 @pytest.mark.parametrize("jump_ms", [HOUR_MS, -HOUR_MS])
 def test_faster_steering_is_noticed(jump_ms: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_time, "SLEW_RATE", 2 * PROMISED)
+    monkeypatch.setattr(batch_clock, "SLEW_RATE", 2 * PROMISED)
     with pytest.raises(AssertionError):
         assert_accurate(after_a_jump(jump_ms), 30_000, 0)
 

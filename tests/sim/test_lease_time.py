@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.kv.store import KvStore
-from raftkv.replica.clock.batch_clock import BatchClock
-from raftkv.replica.clock.log_time import LogTime
+from raftkv.replica.clock.batch_clock import BatchClock, LogTime
 from raftkv.types import Term
 from tests.support.sim.checks.lease_time import LeaseTimeWatch
 from tests.support.sim.cluster import Violation

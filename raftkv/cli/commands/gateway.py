@@ -347,7 +347,7 @@ class _GatewayService:
         return f"not ready: {reason}" if reason else "ready"
 
     async def _log_readiness(self) -> None:
-        """Log each change of state. `deploy.gateway_process` reads these lines."""
+        """Log each change of state. `deploy.node_process` reads these lines."""
         logged = ""
         while True:
             await asyncio.sleep(_READINESS_S)

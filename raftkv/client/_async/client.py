@@ -33,6 +33,7 @@ from raftkv.client._async.refresher import AsyncRefresher
 from raftkv.client._async.waiting import caller, finished, for_each, sleep
 from raftkv.client._async.watch import AsyncWatch
 from raftkv.client.calls import Call
+from raftkv.client.exactly_once import BACKGROUND_REQUEST_S_MAX, close_request
 from raftkv.client.pipeline import Commands, results_of
 from raftkv.client.protocol import (
     Argument,
@@ -49,7 +50,6 @@ from raftkv.client.recipes.dicts import DictSteps
 from raftkv.client.redis_py import client_options, explained
 from raftkv.client.retry_policy import Pause, Request
 from raftkv.client.revision_commands import build_history
-from raftkv.client.session_keepalive import BACKGROUND_REQUEST_S_MAX, close_request
 from raftkv.client.sessions import Outcome, Sessions
 from raftkv.client.status import NodeStatus, merge_statuses, status_from_reply, unqueried
 from raftkv.client.topology import Route

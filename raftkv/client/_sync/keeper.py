@@ -14,8 +14,8 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv.client._sync.waiting import Wakeup, Worker, can_start_workers
+from raftkv.client.exactly_once import background_steps
 from raftkv.client.retry_policy import Pause, Request
-from raftkv.client.session_keepalive import background_steps
 from raftkv.client.sessions import Sessions
 from raftkv.errors import RaftKvError
 from raftkv.system.threads import current_process

@@ -19,7 +19,6 @@ from raftkv.client.protocol import unreachable
 from raftkv.errors import ProtocolError
 from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.probe import Probe
-from raftkv.gateway.resume.lead_poll import LeadPoll
 from raftkv.gateway.resume.restore_report import RestoreReport
 from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.gateway.routing import ProbeAnswer
@@ -30,6 +29,54 @@ _HEARTBEAT_S: Final = 1.0
 _RETRY_S: Final = 0.02
 
 _log = logging.getLogger("raftkv.gateway")
+
+_POLL_RETRY_S: Final = 0.25
+# A node before release 0.6.0 refuses the poll, and so does one that rejects the gateway's login.
+_REFUSED_S: Final = 10.0
+
+
+class LeadPoll:
+    """Keeps a long poll at each node but the leader, and offers the connection once that leads.
+
+    An answer is only a hint. It has the node probed, and `LeaderWatch` then checks it as any other.
+    """
+
+    def __init__(self, discovery: Discovery) -> None:
+        self._discovery = discovery
+        self._offered: dict[WatchedNode, Probe] = {}
+        discovery.companions.append(self._keep_polling)
+
+    def take(self, node: WatchedNode) -> Probe:
+        """Return a probe for a leader, which the caller closes; logged in already, if possible."""
+        return self._offered.pop(node, None) or self._discovery.probe_of(node.address)
+
+    async def _keep_polling(self, node: WatchedNode) -> None:
+        while True:
+            if node.may_lead_next:
+                with contextlib.suppress(OSError, ProtocolError, UnicodeError):
+                    await self._poll(node)
+            await asyncio.sleep(_POLL_RETRY_S)
+
+    async def _poll(self, node: WatchedNode) -> None:
+        probe = self._discovery.probe_of(node.address)
+        is_taken = False
+        try:
+            await probe.ask()
+            leads = 0
+            while leads == 0:
+                (leads,) = await probe.exchange([(b"RAFT", b"GATEWAY", b"AWAIT")])
+            if leads == 1:
+                self._offered[node] = probe
+                node.wake.set()
+                try:
+                    await asyncio.sleep(_POLL_RETRY_S)
+                finally:
+                    is_taken = self._offered.pop(node, None) is None
+                return
+        finally:
+            if not is_taken:
+                probe.close()
+        await asyncio.sleep(_REFUSED_S)
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.kv.acl.command_sets import NAMES, covered_by
+from raftkv.kv.acl.equivalents import with_implied_denials
 from raftkv.kv.acl.key_flags import USES_OF_ONE_KEY, KeyUse, key_uses
 from raftkv.kv.acl.requests import (
     CHANNELS,
@@ -27,7 +28,7 @@ from raftkv.kv.acl.requests import (
     rule_name_of,
 )
 from raftkv.kv.acl.selectors import Selector, Use
-from raftkv.kv.acl.users import User
+from raftkv.kv.acl.users import NO_USERS, User, Users
 from raftkv.kv.algorithms.glob_match import Matcher, compile_pattern
 from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.databases import MARK, client_name
@@ -373,3 +374,40 @@ def _check_selector(
         subject = args[channel_at]
         return _Denial(_ORDER.index(CHANNEL), channel_at, AclRefusal(CHANNEL, subject))
     return None
+
+
+class CheckerCache:
+    """Caches the ACL checker of each user, by user number, from that user's first request.
+
+    The server has one cache for its clients, and each store has one for its scripts.
+
+    Attributes:
+        users: The users from which the checkers are built.
+    """
+
+    def __init__(self) -> None:
+        self.users = NO_USERS
+        self._names: dict[int, bytes] = {}
+        self._checkers: dict[int, AclChecker] = {}
+
+    def follow(self, users: Users) -> bool:
+        """Adopt the current `users`; if they changed, clear the cache and return True."""
+        if users is self.users:
+            return False
+        self.users = users
+        self._names = {user.number: name for name, user in users.by_name.items()}
+        self._checkers = {}
+        return True
+
+    def name_of(self, number: int) -> bytes | None:
+        """Return a user's name, or None if the user was deleted."""
+        return self._names.get(number)
+
+    def find(self, number: int) -> AclChecker | None:
+        """Return a user's checker, or None if the user was deleted."""
+        if number not in self._checkers:
+            name = self._names.get(number)
+            if name is None:
+                return None
+            self._checkers[number] = AclChecker(with_implied_denials(self.users.by_name[name]))
+        return self._checkers[number]

@@ -26,6 +26,34 @@ NAMES: Final = frozenset(CATEGORIES_OF)
 
 _SUBCOMMANDS: Final = [name for name in NAMES if "|" in name]
 
+# The commands of Redis, up to 8.8, that raftkv lacks. Rules may name them, so that those written
+# for Redis load unchanged. Such a rule is stored, and takes effect once a release adds the command.
+_ABSENT_COMMANDS: Final = """
+arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset
+arnext arop arring arscan arseek arset bgrewriteaof debug digest failover hotkeys increx migrate
+msetex pfdebug pfselftest psync replconf replicaof restore-asking shutdown slaveof sync trimslots
+vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim waitaof
+xackdel xcfgset xdelex xidmprecord xnack
+"""
+_ABSENT_SUBCOMMANDS: Final = {
+    "cluster": """
+        addslots addslotsrange bumpepoch count-failure-reports delslots delslotsrange failover
+        flushslots forget getkeysinslot links meet migration myshardid replicas replicate reset
+        saveconfig set-config-epoch setslot slaves slot-stats syncslots
+    """,
+    "command": "getkeysandflags",
+    "config": "rewrite",
+    "hotkeys": "get help reset start stop",
+    "latency": "graph",
+    "module": "load loadex unload",
+}
+
+# In lower case; a subcommand is `container|subcommand`.
+ABSENT: Final = (
+    frozenset(_ABSENT_COMMANDS.split())
+    | {f"{name}|{one}" for name, listed in _ABSENT_SUBCOMMANDS.items() for one in listed.split()}
+) - NAMES
+
 
 def _with_subcommands(name: str) -> frozenset[str]:
     prefix = f"{name}|"

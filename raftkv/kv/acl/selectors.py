@@ -17,8 +17,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from raftkv.errors import CommandError
-from raftkv.kv.acl.absent_commands import ABSENT
-from raftkv.kv.acl.command_sets import CONTAINERS, NAMES, covered_by
+from raftkv.kv.acl.command_sets import ABSENT, CONTAINERS, NAMES, covered_by
 from raftkv.kv.algorithms.glob_match import compile_pattern
 
 _UNKNOWN: Final = "Unknown command or category name in ACL"

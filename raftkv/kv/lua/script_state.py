@@ -8,8 +8,7 @@ from typing import Final
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.acl.audited_commands import AuditedScriptCommand
-from raftkv.kv.acl.checker import AclChecker
-from raftkv.kv.acl.checker_cache import CheckerCache
+from raftkv.kv.acl.checker import AclChecker, CheckerCache
 from raftkv.kv.acl.users import Users
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (

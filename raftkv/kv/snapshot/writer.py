@@ -44,8 +44,7 @@ from raftkv.kv.acl.users import Users, pack_user
 from raftkv.kv.algorithms.long_string import LongString
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.snapshot.caches import piece_of_caches
-from raftkv.kv.snapshot.large_strings import encode_around, holds_long
-from raftkv.kv.snapshot.strings import BLOCK_KEYS, Block, string_sections
+from raftkv.kv.snapshot.strings import BLOCK_KEYS, Block, encode_around, holds_long, string_sections
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.collection import parts_of
 from raftkv.kv.state.edits import Edits, Moved

@@ -9,8 +9,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.entries import MODIFY_REVISION
 from raftkv.kv.state.memory_accounting import UNLIMITED
 from raftkv.kv.store import KvStore
-from raftkv.replica.caches.index import CacheIndex
-from raftkv.replica.caches.lru import LruOrder
+from raftkv.replica.caches.index import CacheIndex, LruOrder
 from raftkv.seams import Completion, Failure
 
 # Limits of one EVICT: its keys, and the bytes of their names.

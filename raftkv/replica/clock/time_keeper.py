@@ -24,7 +24,7 @@ from raftkv.storage.clock_anchor import ClockAnchor, load_anchor, save_anchor
 from raftkv.types import CLOCK_ERROR_MS_MAX
 
 # Stamps arrive after a varying delay, so the estimate follows the fastest ones. It may fall back by
-# this fraction of the elapsed time, because leaders slew log time (`replica.clock.log_time`) and
+# this fraction of the elapsed time, because leaders slew log time (`replica.clock.batch_clock`) and
 # boot clocks drift.
 DECAY: Final = 0.01
 # How often the anchor is saved. A crash loses only the slewing since the last save.

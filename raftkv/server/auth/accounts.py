@@ -21,8 +21,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from raftkv.kv.acl.checker import UnauthenticatedChecker
-from raftkv.kv.acl.checker_cache import CheckerCache
+from raftkv.kv.acl.checker import CheckerCache, UnauthenticatedChecker
 from raftkv.kv.acl.users import DEFAULT, User, Users
 from raftkv.server.auth.initial_password import InitialPassword
 from raftkv.server.auth.provisional import ProvisionalChecker

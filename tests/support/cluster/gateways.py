@@ -9,7 +9,7 @@ import re
 import signal
 import sys
 
-from raftkv.deploy.gateway_process import GatewayProcess
+from raftkv.deploy.node_process import GatewayProcess
 from tests.support.cluster.processes import WAIT_S, node_environment
 from tests.support.free_ports import free_port
 from tests.support.waiting import wait_until

@@ -22,7 +22,7 @@ from raftkv.gateway.resume.conversation import Conversation
 from raftkv.gateway.resume.saved_state import decode_state
 from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.replica import fitness
-from raftkv.replica.memory import frames as memory_frames
+from raftkv.replica.capacity import decode_capacity, encode_capacity
 from raftkv.replica.snapshots import corruption_check, transfer
 from raftkv.resp.parser import LINE_BYTES_MAX, RequestParser
 from raftkv.resp.scanner import scan_requests
@@ -208,12 +208,12 @@ def fitness_report_seeds() -> list[bytes]:
 def run_memory_report(data: bytes) -> None:
     """An arbitrary report of a capacity must be rejected, or survive a round trip."""
     with contextlib.suppress(ProtocolError):
-        capacity = memory_frames.decode(data)
-        assert memory_frames.decode(memory_frames.encode(capacity)) == capacity
+        capacity = decode_capacity(data)
+        assert decode_capacity(encode_capacity(capacity)) == capacity
 
 
 def memory_report_seeds() -> list[bytes]:
-    return [*map(memory_frames.encode, (0, 1 << 27, 1 << 40))]
+    return [*map(encode_capacity, (0, 1 << 27, 1 << 40))]
 
 
 def run_state_report(data: bytes) -> None:

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from raftkv.backup import integrity
+from raftkv.backup import archive_writer
 from raftkv.backup.archive import BACKUP_PREFIX, MANIFEST_NAME, file_name
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.backup_file import BackupReader
@@ -180,7 +180,7 @@ def outlast_timestamp(path):
 
 
 def test_damage_that_changes_no_timestamp_is_found_by_reading_again(archive, monkeypatch):
-    monkeypatch.setattr(integrity, "_stamp", lambda _file: (1, 1, 1))
+    monkeypatch.setattr(archive_writer, "_stamp", lambda _file: (1, 1, 1))
     archive.follow()
     flip_bit(*archive.files("backup-*"))
     assert list(map(type, archive.follow(10))) == [Damaged, BackedUp]

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.acl.absent_commands import ABSENT
+from raftkv.kv.acl.command_sets import ABSENT
 from raftkv.kv.catalog.opcodes import is_sliced, is_write
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.server.commands.registry import HANDLERS, PARSERS, standard_commands

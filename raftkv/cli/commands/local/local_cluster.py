@@ -32,8 +32,7 @@ from raftkv.deploy.cluster_files import (
     local_members,
     write_cluster,
 )
-from raftkv.deploy.gateway_process import GatewayProcess
-from raftkv.deploy.node_process import NodeProcess
+from raftkv.deploy.node_process import GatewayProcess, NodeProcess
 from raftkv.deploy.ports import is_free
 from raftkv.deploy.processes import ProcessRecord, identity_of, load_record
 from raftkv.encoding.text import count_of

@@ -53,9 +53,9 @@ from raftkv.cli.diagnosis import findings
 from raftkv.client.protocol import split_address
 from raftkv.client.status import NodeStatus
 from raftkv.deploy.cluster_files import BASE_PORT, GATEWAY_PORT_STEP
-from raftkv.deploy.restore_marker import unfinished_restore
 from raftkv.encoding.text import count_of
 from raftkv.errors import ConfigError
+from raftkv.storage.replacement import unfinished_restore
 
 # Generous, because the first election waits for all members and the machine may be busy.
 _READY_S_MAX = 30.0

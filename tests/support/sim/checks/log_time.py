@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from raftkv.kv.store import KvStore
-from raftkv.replica.clock.log_time import SLEW_RATE
+from raftkv.replica.clock.batch_clock import SLEW_RATE
 from raftkv.types import Term
 from tests.support.sim.checks.invariants import Violation
 

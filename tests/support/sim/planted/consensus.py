@@ -38,8 +38,7 @@ from raftkv.kv.store import KvStore
 from raftkv.replica import durable_log
 from raftkv.replica import recovery as recovery_module
 from raftkv.replica.applier import Applier
-from raftkv.replica.clock.batch_clock import BatchClock
-from raftkv.replica.clock.log_time import LogTime
+from raftkv.replica.clock.batch_clock import BatchClock, LogTime
 from raftkv.replica.log.outbox import Outbox
 from raftkv.replica.writes.in_flight import Batch, InFlight
 from raftkv.types import (

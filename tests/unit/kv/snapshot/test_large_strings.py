@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftkv.kv.snapshot.large_strings import encode_around, holds_long
+from raftkv.kv.snapshot.strings import encode_around, holds_long
 
 LONG = b"x" * 70_000
 MIN = 65_536

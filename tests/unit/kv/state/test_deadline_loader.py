@@ -8,8 +8,7 @@ import pytest
 
 from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.kv.state.buckets import bucket_of
-from raftkv.kv.state.deadline_index import NEVER, DeadlineIndex
-from raftkv.kv.state.deadline_loader import BIN_ITEMS_MAX, DeadlineLoader
+from raftkv.kv.state.deadline_index import BIN_ITEMS_MAX, NEVER, DeadlineIndex, DeadlineLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.commands import command
 from tests.support.kv.driver import apply, check_invariants, reload

@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.state.memory_accounting import ENTRY_BYTES
-from raftkv.replica.caches import evictor, index, lru
+from raftkv.replica.caches import evictor, index
 from raftkv.replica.caches.evictor import Evictor, share_room
 from raftkv.replica.caches.index import CacheIndex
 from raftkv.seams import DISK_FULL
@@ -46,8 +46,8 @@ class Leader:
 
 
 def test_the_order_is_exact_lru(monkeypatch):
-    monkeypatch.setattr(lru, "_OLDEST_PER_SHARD", 3)
-    dice, order, model = random.Random(1), lru.LruOrder(), {}
+    monkeypatch.setattr(index, "_OLDEST_PER_SHARD", 3)
+    dice, order, model = random.Random(1), index.LruOrder(), {}
     for _ in range(10_000):
         key, chance = b"%d" % dice.randrange(400), dice.random()
         if chance < 0.5:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.config.schema import BackupConfig
-from raftkv.replica.clock.backup_age import NEVER, age_ms, archive_warning, backup_warning
+from raftkv.replica.node_warnings import NEVER, age_ms, archive_warning, backup_warning
 
 LIMITS = BackupConfig(age_seconds_max=26 * 3600, archive_lag_seconds_max=300)
 

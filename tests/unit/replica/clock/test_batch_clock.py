@@ -9,11 +9,11 @@ import pytest
 from raftkv.replica.clock.batch_clock import (
     FRESH_MS,
     LEASE_FRESH_MS,
+    SLEW_RATE,
     TICK_INTERVAL_MS,
     WALL_CLOCKS_WAIT_MS,
     BatchClock,
 )
-from raftkv.replica.clock.log_time import SLEW_RATE
 from raftkv.types import Term
 from tests.support.fakes import FakeClock
 

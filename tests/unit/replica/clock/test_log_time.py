@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.replica.clock.log_time import SLEW_RATE, LogTime
+from raftkv.replica.clock.batch_clock import SLEW_RATE, LogTime
 
 WALL = 1_700_000_000_000
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from raftkv.replica.log.sync_times import SyncTimes
+from raftkv.replica.log.durability import SyncTimes
 
 
 def test_a_sync_runs_until_its_thread_ends_it() -> None:

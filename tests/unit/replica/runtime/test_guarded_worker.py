@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.replica.runtime.guarded_worker import GuardedWorker
+from raftkv.replica.context import GuardedWorker
 from tests.support.replica.fakes import StepWorker
 
 

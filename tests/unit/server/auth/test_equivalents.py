@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.kv.acl.absent_commands import ABSENT
-from raftkv.kv.acl.command_sets import NAMES, covered_by
+from raftkv.kv.acl.command_sets import ABSENT, NAMES, covered_by
 from raftkv.kv.acl.equivalents import EQUIVALENTS
 from tests.support.server.harness import Node
 from tests.support.server.requests import logged_in

@@ -4,13 +4,18 @@ The capacity is the dataset, plus the memory that is free below the limit and it
 deletions have freed inside the process. The system does not show the last part, so it is inferred
 from how much more the process once held. It may be useless for values of another size; the process
 then grows into the reserve, and the further it does, the less that part counts.
+
+From cluster version 6, a node tells its peers its capacity in a frame.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Annotated, Final
 
+import msgspec
+
+from raftkv.errors import ProtocolError
 from raftkv.kv.state.memory_accounting import UNLIMITED
 
 # The name of each limit, its size, and the memory of the process that counts against it.
@@ -108,3 +113,23 @@ class CapacityEstimate:
         # Deleting what took the process into its reserve must be more than enough to resume.
         room = max(reusable + free, latest.reusable(limit, used, held) + free // 2)
         return max(CAPACITY_BYTES_MIN, dataset + room)
+
+
+class _Report(msgspec.Struct, array_like=True, frozen=True):
+    capacity: Annotated[int, msgspec.Meta(ge=0, le=UNLIMITED)]
+
+
+_DECODER: Final = msgspec.msgpack.Decoder(_Report)
+
+
+def encode_capacity(capacity: int) -> bytes:
+    """`capacity` is 0 while the dataset is far from it."""
+    return msgspec.msgpack.encode(_Report(capacity))
+
+
+def decode_capacity(body: bytes) -> int:
+    """Raises `ProtocolError` if the frame is invalid."""
+    try:
+        return _DECODER.decode(body).capacity
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ProtocolError(f"invalid frame about memory: {error}") from None

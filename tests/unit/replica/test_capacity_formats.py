@@ -6,7 +6,7 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OK, OUT_OF_MEMORY, ErrorReply, Opcode
 from raftkv.kv.state.savepoints import Savepoint
-from raftkv.replica.memory import frames
+from raftkv.replica.capacity import decode_capacity, encode_capacity
 from raftkv.replica.writes.witness_store import WitnessStore
 from tests.support.kv.commands import multi, parsed
 from tests.support.kv.driver import apply, load_snapshot, snapshot_bytes, store_at
@@ -26,14 +26,14 @@ def full_store():
 
 def test_the_frames_are_those_of_the_golden_file():
     bodies = [*map(bytes.fromhex, (GOLDEN / "peer-memory-v6.txt").read_text().splitlines()[1:])]
-    assert [*map(frames.decode, bodies)] == [0, 5 << 30]
-    assert [*map(frames.encode, (0, 5 << 30))] == bodies
+    assert [*map(decode_capacity, bodies)] == [0, 5 << 30]
+    assert [*map(encode_capacity, (0, 5 << 30))] == bodies
 
 
 @pytest.mark.parametrize("body", [b"", b"\x90", b"\x91\xff", b"\x91\xcf" + b"\xff" * 8])
 def test_an_invalid_frame_is_refused(body):
     with pytest.raises(ProtocolError):
-        frames.decode(body)
+        decode_capacity(body)
 
 
 def test_the_entry_and_the_snapshot_are_those_of_the_golden_files():
