@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.sim.planted.consensus import MUTANTS
+from tests.support.sim.planted.registry import all_mutants
 from tests.tools.sim.mutants import caught_by, first_finding, listing
 from tests.tools.sim.short_hunt import finders, first_failure
 
@@ -71,7 +71,7 @@ def test_a_planted_bug_is_found(name: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.parametrize("name", all_mutants())
 def test_a_planted_bug_fails_a_short_test(name: str) -> None:
     assert first_failure(name, [finders()[name]]), (
         "run python -m tests.tools.sim.short_hunt --write"
@@ -79,7 +79,7 @@ def test_a_planted_bug_fails_a_short_test(name: str) -> None:
 
 
 def test_every_name_is_a_mutant() -> None:
-    assert set(QUICK) <= set(MUTANTS) == set(finders()) == set(caught_by())
+    assert set(QUICK) <= set(all_mutants()) == set(finders()) == set(caught_by())
 
 
 def test_the_listing_names_the_invariant_of_each_bug() -> None:

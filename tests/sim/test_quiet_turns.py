@@ -9,7 +9,7 @@ from raftkv.replica.replica import Replica
 from tests.support.sim.checks.invariants import Violation
 from tests.support.sim.cluster import SimSlot
 from tests.support.sim.healthy_cluster import healthy
-from tests.support.sim.planted.consensus import patched
+from tests.support.sim.planted.registry import patched
 
 READS = 20
 

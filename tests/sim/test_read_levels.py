@@ -17,7 +17,7 @@ from tests.support.sim.cluster import SimCluster, Violation
 from tests.support.sim.faults import scenarios
 from tests.support.sim.faults.nemesis import Nemesis
 from tests.support.sim.mix import draw
-from tests.support.sim.planted.consensus import MUTANTS
+from tests.support.sim.planted.registry import all_mutants
 
 Scheme = Callable[[Nemesis], Iterator[float]]
 ROUNDS = 6
@@ -68,7 +68,7 @@ def test_proofs_hold_under_the_schemes_that_aim_at_them(scheme: Scheme, seed: in
 @pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(AIMED_AT))
 def test_planted_bugs_of_reads_are_found_by_their_scheme(name: str) -> None:
-    with MUTANTS[name].plant() as core_class:
+    with all_mutants()[name].plant() as core_class:
         for seed in range(8):
             try:
                 play(seed, AIMED_AT[name], core_class)

@@ -12,7 +12,7 @@ from raftkv.types import NodeId
 from tests.support.sim.clients.watches import Watchers
 from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 from tests.support.sim.healthy_cluster import leader_of
-from tests.support.sim.planted.consensus import MUTANTS
+from tests.support.sim.planted.registry import all_mutants
 
 # So little that each entry is sent by itself to a node that is behind.
 ENTRY_BYTES = 64
@@ -71,6 +71,6 @@ def test_a_change_is_noted_although_a_flush_follows_in_the_same_turn() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["watch gap", "watch early"])
 def test_clients_that_miss_it_or_hear_of_it_too_early_are_noticed(name: str) -> None:
-    with MUTANTS[name].plant() as core_class, pytest.raises(Violation) as caught:
+    with all_mutants()[name].plant() as core_class, pytest.raises(Violation) as caught:
         flush_behind_a_change(core_class)
     assert caught.value.invariant == "watches_tell_everything_once_in_order"

@@ -26,8 +26,9 @@ from typing import Any
 from tests.support.sim.cluster import SimCluster, Violation
 from tests.support.sim.disasters.life import Run
 from tests.support.sim.planted.caches import CACHE_BUGS
-from tests.support.sim.planted.consensus import HINTS, MUTANTS, patched
+from tests.support.sim.planted.consensus import HINTS
 from tests.support.sim.planted.disasters import BUGS
+from tests.support.sim.planted.registry import all_mutants, patched
 from tests.support.sim.planted.repair import REPAIR_BUGS
 from tests.support.sim.processes import spread
 from tests.support.sim.run import DURATION_MS, run_seed
@@ -65,7 +66,7 @@ def first_finding(
     """Try seeds until one catches the planted bug."""
     began_s = time.monotonic()
     crashes, failure = 0, ""
-    with MUTANTS[name].plant() as core_class, _watched_stops() as stops:
+    with all_mutants()[name].plant() as core_class, _watched_stops() as stops:
         for number, seed in enumerate(seeds, 1):
             stops.clear()
             HINTS.clear()
@@ -140,14 +141,14 @@ def caught_by() -> dict[str, str]:
 def record(findings: Iterable[Finding]) -> None:
     """Update `mutants.json`. A bug that was searched for and not caught loses its entry."""
     known = caught_by() | {one.name: one.invariant for one in findings}
-    kept = {name: known[name] for name in MUTANTS if known.get(name)}
+    kept = {name: known[name] for name in all_mutants() if known.get(name)}
     CAUGHT_BY.write_text(json.dumps(kept, indent=2) + "\n", encoding="utf-8")
 
 
 def listing() -> list[str]:
     """Return a line for each bug, with the rule that it breaks and the invariant that fails."""
     invariants = caught_by()
-    rows = [(name, one.rule, invariants.get(name, "none")) for name, one in MUTANTS.items()]
+    rows = [(name, one.rule, invariants.get(name, "none")) for name, one in all_mutants().items()]
     rows += [
         (name, bug.rule, f"{bug.invariant}, in {bug.story.__name__}")
         for name, bug in STORY_BUGS.items()
@@ -161,7 +162,7 @@ def main() -> int:
     )
     parser.add_argument("--seeds", type=int, default=SEEDS, help="most seeds per bug (%(default)s)")
     parser.add_argument("--first", type=int, default=0, help="first seed (%(default)s)")
-    parser.add_argument("--only", action="append", choices=MUTANTS, metavar="NAME")
+    parser.add_argument("--only", action="append", choices=all_mutants(), metavar="NAME")
     parser.add_argument("--jobs", type=int, default=1, help="processes (%(default)s)")
     parser.add_argument("--write", action="store_true", help="record the results")
     parser.add_argument("--list", action="store_true", help="list the bugs without simulating")
@@ -170,7 +171,7 @@ def main() -> int:
         print("\n".join(listing()))
         return 0
     findings = []
-    for one in hunt(options.only or MUTANTS, options.first, options.seeds, options.jobs):
+    for one in hunt(options.only or all_mutants(), options.first, options.seeds, options.jobs):
         findings.append(one)
         said = f"{one.seeds:5d} seeds  {one.invariant}: {one.text[:100]}"
         if not one.seeds:

@@ -28,7 +28,8 @@ import pytest
 
 from raftkv.engine.core import RaftCore
 from tests.support.repo import ROOT
-from tests.support.sim.planted.consensus import HINTS, MUTANTS
+from tests.support.sim.planted.consensus import HINTS
+from tests.support.sim.planted.registry import all_mutants
 
 FINDERS = Path(__file__).with_suffix(".json")
 # Fastest first, because the search ends at the first failing test.
@@ -43,7 +44,9 @@ _ARTEFACTS = (AssertionError, AttributeError, LookupError, NameError, TypeError,
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--plant", choices=MUTANTS, metavar="NAME", help="run with a planted bug")
+    parser.addoption(
+        "--plant", choices=all_mutants(), metavar="NAME", help="run with a planted bug"
+    )
 
 
 @pytest.hookimpl(wrapper=True)
@@ -68,7 +71,7 @@ def _planted(request: pytest.FixtureRequest) -> Iterator[None]:
 def _planted_everywhere(name: str) -> Iterator[None]:
     """Plant a bug, also for code that instantiates `RaftCore` directly."""
     HINTS.clear()
-    with MUTANTS[name].plant() as core_class:
+    with all_mutants()[name].plant() as core_class:
 
         def new(cls: type[RaftCore], **_: Any) -> RaftCore:
             return object.__new__(core_class if cls is RaftCore else cls)
@@ -106,11 +109,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--only", action="append", choices=MUTANTS, metavar="NAME")
+    parser.add_argument("--only", action="append", choices=all_mutants(), metavar="NAME")
     parser.add_argument("--jobs", type=int, default=1, help="processes (%(default)s)")
     parser.add_argument("--write", action="store_true", help=f"write {FINDERS.name}")
     options = parser.parse_args()
-    names = options.only or list(MUTANTS)
+    names = options.only or list(all_mutants())
     found = {}
     with ThreadPoolExecutor(options.jobs) as pool:
         for name, test in zip(names, pool.map(_hunt, names), strict=True):
@@ -119,7 +122,7 @@ def main() -> int:
                 found[name] = test
     if options.write:
         known = finders() | found
-        kept = {name: known[name] for name in MUTANTS if name in known}
+        kept = {name: known[name] for name in all_mutants() if name in known}
         FINDERS.write_text(json.dumps(kept, indent=2) + "\n", encoding="utf-8")
     print(f"{len(found)} of {len(names)} planted bugs fail the short tests")
     return 0 if len(found) == len(names) else 1

@@ -1,11 +1,11 @@
-"""Planted bugs in chunked commands; see `consensus`."""
+"""Planted bugs in chunked commands."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from raftkv.kv.state.views import View
+from tests.support.sim.planted.registry import patch_bug
 
 _INIT = View.__init__
 
@@ -15,8 +15,5 @@ def _without_parts(view: Any, *args: Any) -> None:
     view.command_chunks = {}
 
 
-def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
-    """Register this module's bugs, using the helpers of `consensus`."""
-    mutant("parts", "a snapshot includes the chunks of incomplete commands")(
-        lambda: patched(View, __init__=_without_parts)
-    )
+patch_bug("parts", "a snapshot includes the chunks of incomplete commands",
+          View, __init__=_without_parts)  # fmt: skip

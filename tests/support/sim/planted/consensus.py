@@ -1,18 +1,14 @@
-"""Planted bugs in the engine and the replica, and the registry of all planted bugs.
+"""Planted bugs in the engine and the replica.
 
-A mutant is a subclass or a replaced function that removes one rule, restoring the behaviour of
-PySyncObj 0.3.17 where that applies. The letters refer to docs/internals/engine.md. The product has
-no switches for them: a context manager installs each from here. `tests.tools.sim.mutants` runs
-them.
+They restore the behaviour of PySyncObj 0.3.17 where that applies. The letters refer to
+docs/internals/engine.md.
 """
 
 from __future__ import annotations
 
 import contextlib
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from collections.abc import Iterator
 from typing import Any
 
 from raftkv.engine import core as core_module
@@ -52,86 +48,12 @@ from raftkv.types import (
 )
 from raftkv.types.peer_frames import PEER_RAFT
 from tests.support.engine.parts import core_with
-from tests.support.sim.planted import (
-    acl,
-    chunks,
-    encryption,
-    past_reads,
-    scripts,
-    sessions,
-    stalls,
-    versions,
-    watches,
-)
-from tests.support.sim.planted import history as planted_history
-from tests.support.sim.planted import reads as planted_reads
-
-Plant = Callable[[], AbstractContextManager[type[RaftCore]]]
-
-
-@dataclass(frozen=True)
-class Mutant:
-    """One planted bug.
-
-    Attributes:
-        name: Name on the command line and the generated page.
-        rule: The rule that the bug breaks, in one line.
-        plant: Context manager that installs the bug and yields the core class to run.
-    """
-
-    name: str
-    rule: str
-    plant: Plant
-
-
-MUTANTS: dict[str, Mutant] = {}
-
-
-def _mutant(name: str, rule: str) -> Callable[[Plant], Plant]:
-    def add(plant: Plant) -> Plant:
-        MUTANTS[name] = Mutant(name, rule, plant)
-        return plant
-
-    return add
-
-
-def _engine(name: str, rule: str, *others: type) -> Callable[[type], type]:
-    """Register a subclass of a part of the engine, and any other parts, as a planted bug."""
-
-    def add(part: type) -> type:
-        _mutant(name, rule)(lambda: contextlib.nullcontext(core_with(part, *others)))
-        return part
-
-    return add
-
-
-def _core(name: str, rule: str) -> Callable[[type[RaftCore]], type[RaftCore]]:
-    """Register a core subclass as a planted bug."""
-
-    def add(core_class: type[RaftCore]) -> type[RaftCore]:
-        _mutant(name, rule)(lambda: contextlib.nullcontext(core_class))
-        return core_class
-
-    return add
-
-
-@contextlib.contextmanager
-def patched(owner: Any, **replacements: Any) -> Iterator[type[RaftCore]]:
-    """Temporarily replace attributes of a module or class."""
-    kept = {name: getattr(owner, name) for name in replacements}
-    for name, value in replacements.items():
-        setattr(owner, name, value)
-    try:
-        yield RaftCore
-    finally:
-        for name, value in kept.items():
-            setattr(owner, name, value)
-
+from tests.support.sim.planted.registry import core_bug, engine_bug, mutant, patch_bug, patched
 
 # ----------------------------------------------------------------- replication
 
 
-@_engine("A", "replies from another term are ignored")
+@engine_bug("A", "replies from another term are ignored")
 class _RepliesWithoutTerm(Replication):
     def on_append_reply(self, node_id: NodeId, message: AppendReply) -> None:
         index = min(message.index, self._log.last_index) if message.success else message.index
@@ -140,7 +62,7 @@ class _RepliesWithoutTerm(Replication):
         super().on_append_reply(node_id, reply)
 
 
-@_engine("B", "a follower truncates only from the first real conflict")
+@engine_bug("B", "a follower truncates only from the first real conflict")
 class _TruncatesAlways(Follower):
     """Truncates everything after the previous index and lowers the commit index, like PySyncObj."""
 
@@ -167,7 +89,7 @@ class _TrustsHeartbeats(Follower):
             self._members.commit(Index(commit))
 
 
-@_engine("N1", "a message that did not verify the log commits nothing", _TrustsHeartbeats)
+@engine_bug("N1", "a message that did not verify the log commits nothing", _TrustsHeartbeats)
 class _CommitsUnverified(LocalNode):
     """Heartbeats carry the commit index, which followers trust even while a snapshot streams in."""
 
@@ -202,7 +124,7 @@ class _SendsBursts(Replication):
         return False
 
 
-@_engine("N4", "a burst of rejections rewinds the next index only once", _SendsBursts)
+@engine_bug("N4", "a burst of rejections rewinds the next index only once", _SendsBursts)
 class _RewindsAgain(Follower):
     """Restores PySyncObj's rejections, its handling of them, and its uninterrupted bursts."""
 
@@ -210,7 +132,7 @@ class _RewindsAgain(Follower):
         return self._log.last_index + 1 if held_term is None else previous
 
 
-@_engine("old terms", "entries of earlier terms are not committed by counting copies")
+@engine_bug("old terms", "entries of earlier terms are not committed by counting copies")
 class _OldTermCommits(Replication):
     def advance_commit(self) -> None:
         matches = [
@@ -222,7 +144,7 @@ class _OldTermCommits(Replication):
             self._raft.leader_commit_index = candidate
 
 
-@_engine("early discard", "a write fails definitely only if no later leader can commit it")
+@engine_bug("early discard", "a write fails definitely only if no later leader can commit it")
 class _DiscardsEarly(Proposals):
     def answer_lost(self) -> None:
         known = len(self._local.ready.outcomes)
@@ -242,12 +164,11 @@ class _EagerOutbox(Outbox):
             self._network.send(message.node, PEER_RAFT, message.body)
 
 
-_mutant("sent early", "a message is sent only after the state it depends on is synced")(
-    lambda: patched(durable_log, Outbox=_EagerOutbox)
-)
+patch_bug("sent early", "a message is sent only after the state it depends on is synced",
+          durable_log, Outbox=_EagerOutbox)  # fmt: skip
 
 
-@_engine("sync in flight", "an entry resent while its sync is in flight is not acknowledged")
+@engine_bug("sync in flight", "an entry resent while its sync is in flight is not acknowledged")
 class _AcknowledgesWhatIsInFlight(Follower):
     """An acknowledgement waits only for the writes of the current step."""
 
@@ -282,12 +203,11 @@ class _LogByIndex(RaftLog):
         return WriteSequence(max(sequence, self.hard_state_sequence))
 
 
-_mutant("durable by index", "durability is tracked by write sequence, never by index")(
-    lambda: patched(core_module, RaftLog=_LogByIndex)
-)
+patch_bug("durable by index", "durability is tracked by write sequence, never by index",
+          core_module, RaftLog=_LogByIndex)  # fmt: skip
 
 
-@_engine("own copy", "a leader counts itself only up to its durable index")
+@engine_bug("own copy", "a leader counts itself only up to its durable index")
 class _CountsUnsynced(Replication):
     def advance_commit(self) -> None:
         self._log.durable_index = lambda: self._log.last_index  # type: ignore[method-assign]
@@ -311,7 +231,7 @@ class _BelievesTheHint(Proposals):
         super().apply_committed()
 
 
-@_core("hint", "the commit hint is stored in the log's frames and clamped to its end")
+@core_bug("hint", "the commit hint is stored in the log's frames and clamped to its end")
 class _HintBesideLogCore(core_with(_BelievesTheHint)):
     """Stores the hint outside the log, like PySyncObj's `.meta` file, and trusts it."""
 
@@ -339,12 +259,11 @@ def _clears_the_log(
     return join_log(bare, snapshot)
 
 
-_mutant("N2", "a log that covers the snapshot keeps its tail at restart")(
-    lambda: patched(recovery_module, join_log=_clears_the_log)
-)
+patch_bug("N2", "a log that covers the snapshot keeps its tail at restart",
+          recovery_module, join_log=_clears_the_log)  # fmt: skip
 
 
-@_engine("SN back", "a snapshot older than the current state is never installed")
+@engine_bug("SN back", "a snapshot older than the current state is never installed")
 class _InstallsBackwards(Engine):
     def on_snapshot_received(self, node_id: NodeId, meta: SnapshotMeta) -> None:
         if meta.index < self.raft.commit_index:
@@ -362,7 +281,7 @@ class _ClampsAcknowledgements(Replication):
         super().on_append_reply(node_id, message)
 
 
-@_engine(
+@engine_bug(
     "SN tail",
     "a snapshot is acknowledged with its own index, whatever tail is kept",
     _ClampsAcknowledgements,
@@ -379,7 +298,7 @@ class _AcknowledgesTheTail(Engine):
 # ------------------------------------------------------------------- membership
 
 
-@_engine("N3", "one membership change at a time")
+@engine_bug("N3", "one membership change at a time")
 class _ManyChanges(MembershipChanges):
     def temporary_refusal(self, change: MembershipChange) -> str:
         refusal = super().temporary_refusal(change)
@@ -418,7 +337,7 @@ class _TruncatesUnapplied(Raft):
         part.unapplied = tuple(one for one in part.unapplied if one[0] < fromIDx)
 
 
-@_core("K", "after a restart the configuration is the last one in the log")
+@core_bug("K", "after a restart the configuration is the last one in the log")
 class _ConfigurationOnceAppliedCore(core_with(_ConfigurationsOnceApplied, _TruncatesUnapplied)):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
@@ -431,13 +350,13 @@ class _ConfigurationOnceAppliedCore(core_with(_ConfigurationsOnceApplied, _Trunc
         engine.members.refresh()
 
 
-@_engine("no rollback", "a truncation rolls back the active configuration")
+@engine_bug("no rollback", "a truncation rolls back the active configuration")
 class _KeepsTruncatedConfigurations(Membership):
     def on_truncated(self, first: int) -> None:
         pass
 
 
-@_engine("wiped votes", "a node whose disk was wiped neither votes nor counts toward a quorum")
+@engine_bug("wiped votes", "a node whose disk was wiped neither votes nor counts toward a quorum")
 class _AnyDisk(Membership):
     @property
     def may_vote(self) -> bool:
@@ -466,7 +385,7 @@ class _CountsEveryReply(Election):
         super().on_vote_reply(node_id, message)
 
 
-@_engine("V", "each voting member is counted once, and no other node", _CountsEveryReply)
+@engine_bug("V", "each voting member is counted once, and no other node", _CountsEveryReply)
 class _CountsVotes(Membership):
     """Asks every node for a vote and counts every reply, like PySyncObj."""
 
@@ -476,7 +395,7 @@ class _CountsVotes(Membership):
         return super().is_named(node_id, state)
 
 
-@_engine("any log", "a vote is granted only to a candidate whose log is up to date")
+@engine_bug("any log", "a vote is granted only to a candidate whose log is up to date")
 class _AnyLogWins(Election):
     def on_vote_request(self, node_id: NodeId, message: Any) -> None:
         longest = type(message)(
@@ -508,16 +427,16 @@ class _LibraryElections(_NoPreVote, _NoStickiness):
     pass
 
 
-_engine("E", "pre-vote, stickiness and check-quorum together", _NoCheckQuorum)(_LibraryElections)
-_engine("E pre-vote", "a node that cannot win does not raise the term")(_NoPreVote)
-_engine("E stickiness", "a node with a live leader grants no vote")(_NoStickiness)
-_engine("E check-quorum", "a leader steps down without replies from a quorum")(_NoCheckQuorum)
+engine_bug("E", "pre-vote, stickiness and check-quorum together", _NoCheckQuorum)(_LibraryElections)
+engine_bug("E pre-vote", "a node that cannot win does not raise the term")(_NoPreVote)
+engine_bug("E stickiness", "a node with a live leader grants no vote")(_NoStickiness)
+engine_bug("E check-quorum", "a leader steps down without replies from a quorum")(_NoCheckQuorum)
 
 
 # ------------------------------------------------------------------------ reads
 
 
-@_engine("read without no-op", "a read waits until the leader's own no-op is committed")
+@engine_bug("read without no-op", "a read waits until the leader's own no-op is committed")
 class _ReadsBeforeNoop(ReadIndex):
     def register(self, *, reads: bool) -> None:
         super().register(reads=reads)
@@ -525,7 +444,7 @@ class _ReadsBeforeNoop(ReadIndex):
             self.pending[-1] = ReadsReady(self.pending[-1].ticket, self._raft.commit_index)
 
 
-@_engine("read rounds", "a read needs replies to a round begun after it arrived")
+@engine_bug("read rounds", "a read needs replies to a round begun after it arrived")
 class _AnyRoundConfirms(Rounds):
     """Any reply that arrives after a read confirms it, even one from an earlier round."""
 
@@ -533,7 +452,7 @@ class _AnyRoundConfirms(Rounds):
         super().note_reply(state, self.latest)
 
 
-@_engine("read without round", "a leader confirms its leadership with a quorum before a read")
+@engine_bug("read without round", "a leader confirms its leadership with a quorum before a read")
 class _ReadsWithoutRound(Rounds):
     def confirmed(self) -> int:
         return self.latest
@@ -567,7 +486,7 @@ def _apply_and_answer_at_once(applier: Any, ready: Ready, store: Any, listener: 
         _apply_again(applier, store)
 
 
-@_mutant("AP answers", "an entry is applied once, even if replying raises")
+@mutant("AP answers", "an entry is applied once, even if replying raises")
 @contextlib.contextmanager
 def _answers_uncontained() -> Iterator[type[RaftCore]]:
     with patched(InFlight, resolve=_resolve_uncontained):
@@ -593,7 +512,7 @@ def _apply_or_try_again(applier: Any, ready: Ready, store: Any, listener: Any) -
         _apply_again(applier, store)
 
 
-@_mutant("AP commands", "a command that raises is undone and skipped")
+@mutant("AP commands", "a command that raises is undone and skipped")
 @contextlib.contextmanager
 def _commands_uncontained() -> Iterator[type[RaftCore]]:
     with patched(KvStore, _run=_run_uncontained):
@@ -609,51 +528,9 @@ def _stamp_without_going_back(clock: Any, store: KvStore) -> tuple[int, int]:
     return max(time.log_time_ms, store.log_time_ms), max(time.lease_time_ms, store.lease_time_ms)
 
 
-@_mutant("time", "log time continues from the latest entry, applied or not")
+@mutant("time", "log time continues from the latest entry, applied or not")
 @contextlib.contextmanager
 def _never_catches_up() -> Iterator[type[RaftCore]]:
     with patched(LogTime, catch_up=lambda *_: None):
         with patched(BatchClock, stamp=_stamp_without_going_back) as core_class:
             yield core_class
-
-
-# ------------------------------------------------------------------- read levels
-
-planted_reads.plant_all(_engine, _core, _mutant, patched)
-
-# ----------------------------------------------------------------------- history
-
-planted_history.plant_all(_mutant, patched)
-
-
-# ------------------------------------------------------------ reads of the past
-
-past_reads.plant_all(_mutant, patched)
-
-
-# ----------------------------------------------------------------------- watches
-
-watches.plant_all(_mutant, patched)
-versions.plant_all(_mutant, patched)
-
-
-# ---- ----------------------------------------------------- sessions, scripts and ACL
-
-sessions.plant_all(_mutant, patched)
-scripts.plant_all(_mutant, patched)
-acl.plant_all(_mutant, patched)
-
-
-# -------------------------------------------------------------------- encryption
-
-encryption.plant_all(_mutant, patched)
-
-
-# ----------------------------------------------------------------- large commands
-
-chunks.plant_all(_mutant, patched)
-
-
-# ------------------------------------------------------------------ long commands
-
-stalls.plant_all(_engine, _mutant, patched)

@@ -37,6 +37,7 @@ from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.types import CLOCK_ERROR_MS_MAX, ChangeKind, Configuration, Index, MemberRole
 from tests.support.sim.disasters import situations, stories
 from tests.support.sim.disasters.life import Run
+from tests.support.sim.planted.registry import patched
 
 Plant = Callable[[], AbstractContextManager[object]]
 
@@ -58,24 +59,8 @@ class Bug(NamedTuple):
     invariant: str
 
 
-@contextlib.contextmanager
-def _replaced(owner: Any, **replacements: Any) -> Iterator[None]:
-    """Temporarily set attributes that a module or class has, or inherits."""
-    own = {name: vars(owner)[name] for name in replacements if name in vars(owner)}
-    for name, value in replacements.items():
-        getattr(owner, name)
-        setattr(owner, name, value)
-    try:
-        yield
-    finally:
-        for name in replacements:
-            delattr(owner, name)
-        for name, value in own.items():
-            setattr(owner, name, value)
-
-
 def replacing(owner: Any, **replacements: Any) -> Plant:
-    return partial(_replaced, owner, **replacements)
+    return partial(patched, owner, **replacements)
 
 
 def _both(one: Plant, other: Plant) -> Plant:
@@ -208,7 +193,7 @@ def _keep_last_session_id(store: KvStore, revision: int, *rest: Any) -> None:
 
 def _keep_history_open(store: KvStore, revision: int, *rest: Any) -> None:
     """Let the history reach back across the jump."""
-    with _replaced(History, cut=lambda history, newest: setattr(history, "revision", newest)):
+    with patched(History, cut=lambda history, newest: setattr(history, "revision", newest)):
         _BEGIN_AGAIN(store, revision, *rest)
 
 
@@ -226,14 +211,14 @@ def _old_cluster_id() -> Iterator[None]:
         ids.append(past.header.cluster_id)
         return past
 
-    with _replaced(restore, state_at=state_at):
-        with _replaced(new_cluster, new_cluster_id=lambda *_: ids[-1]):
+    with patched(restore, state_at=state_at):
+        with patched(new_cluster, new_cluster_id=lambda *_: ids[-1]):
             yield
 
 
 def _own_cluster_ids() -> AbstractContextManager[None]:
     numbers = itertools.count()
-    return _replaced(new_cluster, new_cluster_id=lambda *_: f"{next(numbers):032x}")
+    return patched(new_cluster, new_cluster_id=lambda *_: f"{next(numbers):032x}")
 
 
 # -------------------------------------------------------------------- backups

@@ -1,9 +1,9 @@
-"""Planted bugs in encryption at rest; see `consensus`."""
+"""Planted bugs in encryption at rest."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from raftkv.errors import ConfigError
@@ -11,6 +11,7 @@ from raftkv.storage import snapshots, wal_recovery
 from raftkv.storage.encrypted_file import begin_file
 from raftkv.storage.encryption_keys import NONCE_BYTES, FileCipher, KeyRing
 from raftkv.storage.wal_recovery import Recovery
+from tests.support.sim.planted.registry import mutant, patch_bug, patched
 
 
 def _seal_by_place(cipher: Any, data: bytes, place: bytes) -> bytes:
@@ -26,8 +27,9 @@ def _begin_plain_parts(disk: Any, name: str, **named: Any) -> Any:
     return begin_file(disk, name, **named)
 
 
+@mutant("torn without key", "a log whose key is missing is not treated as torn")
 @contextlib.contextmanager
-def _blind(patched: Callable[..., Any]) -> Iterator[Any]:
+def _blind() -> Iterator[Any]:
     """Treat a segment whose key is missing as unreadable, including checksums and sync marks."""
     cipher_of, read_header = KeyRing.cipher_of, Recovery._read_header
     decode_frame = wal_recovery.decode_frame
@@ -58,14 +60,7 @@ def _blind(patched: Callable[..., Any]) -> Iterator[Any]:
 _WRONG_KEY = FileCipher(None, bytes(24), bytes)  # type: ignore[arg-type]
 
 
-def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
-    """Register this module's bugs, using the helpers of `consensus`."""
-    mutant("nonce by place", "nonces are random, because file offsets are rewritten")(
-        lambda: patched(FileCipher, seal=_seal_by_place)
-    )
-    mutant("received plain", "a received snapshot is encrypted")(
-        lambda: patched(snapshots, begin_file=_begin_plain_parts)
-    )
-    mutant("torn without key", "a log whose key is missing is not treated as torn")(
-        lambda: _blind(patched)
-    )
+patch_bug("nonce by place", "nonces are random, because file offsets are rewritten",
+          FileCipher, seal=_seal_by_place)  # fmt: skip
+patch_bug("received plain", "a received snapshot is encrypted",
+          snapshots, begin_file=_begin_plain_parts)  # fmt: skip

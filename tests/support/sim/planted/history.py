@@ -1,8 +1,7 @@
-"""Planted bugs that make the nodes' revision histories differ; see `consensus`."""
+"""Planted bugs that make the nodes' revision histories differ."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from raftkv.kv.catalog.opcodes import Command
@@ -10,6 +9,7 @@ from raftkv.kv.snapshot.history import HistoryLoader
 from raftkv.kv.snapshot.writer import HistoryMeta
 from raftkv.kv.state.history import EXPIRE, History
 from raftkv.replica.writes.history_compaction import HistoryCompaction
+from tests.support.sim.planted.registry import patch_bug
 
 
 def _begin_anew(_loader: Any, _meta: HistoryMeta, revision: int, _version: int) -> History:
@@ -35,16 +35,9 @@ def _deaths_as_removals(loader: Any, change: tuple[int, int, bytes], before: Any
     _TAKE(loader, (revision, kind - 1 if kind == EXPIRE else kind, key), before)
 
 
-def plant_all(
-    mutant: Callable[[str, str], Callable[[Any], Any]], patched: Callable[..., Any]
-) -> None:
-    """Register this module's bugs, using the helpers of `consensus`."""
-    mutant("history lost", "a snapshot holds the history")(
-        lambda: patched(HistoryLoader, finish=_begin_anew)
-    )
-    mutant("history alone", "only log entries compact the history")(
-        lambda: patched(HistoryCompaction, _wanted=_compact_alone)
-    )
-    mutant("history blurred", "a snapshot records the kind of each change")(
-        lambda: patched(HistoryLoader, _add=_deaths_as_removals)
-    )
+patch_bug("history lost", "a snapshot holds the history",
+          HistoryLoader, finish=_begin_anew)  # fmt: skip
+patch_bug("history alone", "only log entries compact the history",
+          HistoryCompaction, _wanted=_compact_alone)  # fmt: skip
+patch_bug("history blurred", "a snapshot records the kind of each change",
+          HistoryLoader, _add=_deaths_as_removals)  # fmt: skip

@@ -1,8 +1,8 @@
-"""Planted bugs in reads of past revisions and key ranges; see `consensus`."""
+"""Planted bugs in reads of past revisions and key ranges."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from typing import Any
 
 from raftkv.errors import CommandError
@@ -12,6 +12,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands import mvcc_reads, ranges
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.replica.read_path import ReadPath
+from tests.support.sim.planted.registry import patch_bug
 
 # Number of retained revisions that are wrongly rejected.
 REFUSED = 20
@@ -70,31 +71,18 @@ def _read_at_once(reads: Any, command: Command, slot: Any, *, linearizable: bool
         _read_sliced(reads, command, slot, linearizable=linearizable)
 
 
-def plant_all(
-    mutant: Callable[[str, str], Callable[[Any], Any]], patched: Callable[..., Any]
-) -> None:
-    """Register this module's bugs, using the helpers of `consensus`."""
-    mutant("past off by one", "a past read returns the key as of the requested revision")(
-        lambda: patched(
-            store_module,
-            SLICED_HANDLERS={**SLICED_HANDLERS, Opcode.KV_GET_AT: _get_of_the_next},
-        )
-    )
-    mutant("range of today", "a past range undoes the changes made since its revision")(
-        lambda: patched(ranges._Past, _take_back=_take_back_nothing)
-    )
-    mutant("range without removed", "a past range includes the keys removed since")(
-        lambda: patched(ranges._Past, _take_back=_take_back_without_gone)
-    )
-    mutant("range without changed", "a past range includes the keys changed since")(
-        lambda: patched(ranges._Past, _take_back=_skip_changed)
-    )
-    mutant("range skips", "the next page begins with the first key that did not fit")(
-        lambda: patched(ranges, _page=_page_behind_the_next)
-    )
-    mutant("range at once", "a linearizable range waits for a round")(
-        lambda: patched(ReadPath, read_sliced=_read_at_once)
-    )
-    mutant("compacted early", "the oldest retained revisions can be read")(
-        lambda: patched(ranges, check_revision=_compacted_early)
-    )
+patch_bug("past off by one", "a past read returns the key as of the requested revision",
+          store_module,
+          SLICED_HANDLERS={**SLICED_HANDLERS, Opcode.KV_GET_AT: _get_of_the_next})  # fmt: skip
+patch_bug("range of today", "a past range undoes the changes made since its revision",
+          ranges._Past, _take_back=_take_back_nothing)  # fmt: skip
+patch_bug("range without removed", "a past range includes the keys removed since",
+          ranges._Past, _take_back=_take_back_without_gone)  # fmt: skip
+patch_bug("range without changed", "a past range includes the keys changed since",
+          ranges._Past, _take_back=_skip_changed)  # fmt: skip
+patch_bug("range skips", "the next page begins with the first key that did not fit",
+          ranges, _page=_page_behind_the_next)  # fmt: skip
+patch_bug("range at once", "a linearizable range waits for a round",
+          ReadPath, read_sliced=_read_at_once)  # fmt: skip
+patch_bug("compacted early", "the oldest retained revisions can be read",
+          ranges, check_revision=_compacted_early)  # fmt: skip

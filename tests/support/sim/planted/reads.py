@@ -1,8 +1,7 @@
-"""Planted bugs in the read levels; see `consensus`."""
+"""Planted bugs in the read levels."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from raftkv.engine.core import RaftCore
@@ -15,8 +14,10 @@ from raftkv.engine.staleness import Staleness
 from raftkv.kv.store import KvStore
 from raftkv.replica.read_path import ReadPath, _TokenCompletion
 from raftkv.types import Index, NodeId
+from tests.support.sim.planted.registry import core_bug, engine_bug, patch_bug
 
 
+@engine_bug("lease transfer", "a read lease ends before a leadership transfer")
 class _LeaseOutlivesTransfer(ReadIndex):
     def lease_end_ms(self) -> int:
         if not self._raft.is_leader:
@@ -25,12 +26,14 @@ class _LeaseOutlivesTransfer(ReadIndex):
         return self._members.quorum_value(ends, 1 << 62)
 
 
+@engine_bug("lease restart", "a restarted node grants no vote for a while")
 class _VotesAfterStart(Election):
     @property
     def start_refusal_ms(self) -> int:
         return 0
 
 
+@engine_bug("lease refused", "a node votes for nobody until its promise has ended")
 class _VotesBeforePromiseEnds(Election):
     """A refused connection is taken as proof that the leader is dead."""
 
@@ -40,6 +43,7 @@ class _VotesBeforePromiseEnds(Election):
         return super()._free_ms()
 
 
+@engine_bug("lease arrival", "a read lease counts from the start of its round")
 class _LeaseFromArrival(Rounds):
     """The lease counts from the arrival of a reply, not from the start of its round."""
 
@@ -48,6 +52,7 @@ class _LeaseFromArrival(Rounds):
         self.begun_ms[round_ % len(self.begun_ms)] = self._local.now_ms
 
 
+@engine_bug("lease unproven", "a read lease ends when a quorum may vote again")
 class _LeaseWithoutVotes(ReadIndex):
     """A leader trusts its lease as long as it leads."""
 
@@ -55,12 +60,14 @@ class _LeaseWithoutVotes(ReadIndex):
         return 1 << 62 if self._raft.is_leader else 0
 
 
+@core_bug("lease without no-op", "a read lease requires a committed entry of the current term")
 class _LeaseBeforeNoop(RaftCore):
     @property
     def has_own_noop(self) -> bool:
         return self.is_leader
 
 
+@engine_bug("index without round", "a follower's read index needs a round on the leader")
 class _IndexWithoutRound(ReadIndex):
     """A leader returns a read index without confirming its leadership."""
 
@@ -69,6 +76,7 @@ class _IndexWithoutRound(ReadIndex):
         self._answer_index_requests(round_)
 
 
+@engine_bug("fresh on arrival", "freshness counts from a round received before the proof began")
 class _FreshSinceHeard(Staleness):
     """Staleness counts from the arrival of the freshness proof."""
 
@@ -77,6 +85,7 @@ class _FreshSinceHeard(Staleness):
         super().on_freshness(node_id, message)
 
 
+@engine_bug("fresh unproven", "freshness is based only on rounds that a quorum confirmed")
 class _FreshUnconfirmed(Staleness):
     """A leader sends freshness proofs without a confirming round."""
 
@@ -120,55 +129,20 @@ def _read_by_the_clock(store: KvStore, commands: Any, progress: Any = None) -> l
         keyspace.leases.counted = counted
 
 
+@engine_bug("index without time", "a follower's reads expire keys by the leader's clock")
 class _IndexWithoutTime(ReadIndex):
     def _answer_index_requests(self, confirmed_round: int) -> None:
         self._local.leader_time = None
         super()._answer_index_requests(confirmed_round)
 
 
-def plant_all(
-    engine: Callable[[str, str], Callable[[type], type]],
-    core: Callable[[str, str], Callable[[type[RaftCore]], type[RaftCore]]],
-    mutant: Callable[[str, str], Callable[[Any], Any]],
-    patched: Callable[..., Any],
-) -> None:
-    """Register this module's bugs, using the helpers of `consensus`."""
-    engine("lease transfer", "a read lease ends before a leadership transfer")(
-        _LeaseOutlivesTransfer
-    )
-    engine("lease restart", "a restarted node grants no vote for a while")(_VotesAfterStart)
-    engine("lease refused", "a node votes for nobody until its promise has ended")(
-        _VotesBeforePromiseEnds
-    )
-    engine("lease arrival", "a read lease counts from the start of its round")(_LeaseFromArrival)
-    engine("lease unproven", "a read lease ends when a quorum may vote again")(_LeaseWithoutVotes)
-    core("lease without no-op", "a read lease requires a committed entry of the current term")(
-        _LeaseBeforeNoop
-    )
-    engine("index without round", "a follower's read index needs a round on the leader")(
-        _IndexWithoutRound
-    )
-    engine("fresh on arrival", "freshness counts from a round received before the proof began")(
-        _FreshSinceHeard
-    )
-    engine("fresh unproven", "freshness is based only on rounds that a quorum confirmed")(
-        _FreshUnconfirmed
-    )
-    mutant("any staleness", "a bounded read is rejected if the store is too stale")(
-        lambda: patched(ReadPath, read_local=_read_unguarded)
-    )
-    mutant("token unawaited", "a read with a token waits until the token is applied")(
-        lambda: patched(ReadPath, await_token=_resolve_at_once)
-    )
-    mutant("token of a new leader", "a leader confirms its state before issuing a token")(
-        lambda: patched(ReadPath, take_token=_take_own_token)
-    )
-    mutant("expiry by the log", "a read waits for the entry that expires its key")(
-        lambda: patched(KvStore, execute_all=_read_by_the_log)
-    )
-    mutant("expiry by the clock", "a read hides a key only after an entry has expired it")(
-        lambda: patched(KvStore, execute_all=_read_by_the_clock)
-    )
-    engine("index without time", "a follower's reads expire keys by the leader's clock")(
-        _IndexWithoutTime
-    )
+patch_bug("any staleness", "a bounded read is rejected if the store is too stale",
+          ReadPath, read_local=_read_unguarded)  # fmt: skip
+patch_bug("token unawaited", "a read with a token waits until the token is applied",
+          ReadPath, await_token=_resolve_at_once)  # fmt: skip
+patch_bug("token of a new leader", "a leader confirms its state before issuing a token",
+          ReadPath, take_token=_take_own_token)  # fmt: skip
+patch_bug("expiry by the log", "a read waits for the entry that expires its key",
+          KvStore, execute_all=_read_by_the_log)  # fmt: skip
+patch_bug("expiry by the clock", "a read hides a key only after an entry has expired it",
+          KvStore, execute_all=_read_by_the_clock)  # fmt: skip

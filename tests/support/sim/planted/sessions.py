@@ -1,15 +1,13 @@
-"""Planted bugs in exactly-once sessions; see `consensus`."""
+"""Planted bugs in exactly-once sessions."""
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable, Iterator
 from typing import Any
 
-from raftkv.engine.core import RaftCore
 from raftkv.kv.apply import exactly_once
 from raftkv.kv.snapshot import writer
 from raftkv.kv.state.sessions import FENCED, OnceSession, Sessions
+from tests.support.sim.planted.registry import patch_bug
 
 _FREE_BELOW = Sessions.free_below
 _KEEP = Sessions.keep
@@ -57,37 +55,15 @@ def _renew_never(_self: Sessions, _session: OnceSession, _lease_time_ms: int) ->
     """Never renew, so a session expires one TTL after it was opened."""
 
 
-def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
-    """Register this module's bugs, using the helpers of `consensus`."""
-
-    def plant(name: str, rule: str, owner: Any, **replacements: Any) -> None:
-        @mutant(name, rule)
-        @contextlib.contextmanager
-        def planted() -> Iterator[type[RaftCore]]:
-            with patched(owner, **replacements) as core_class:
-                yield core_class
-
-    plant(
-        "session image", "snapshots include the results stored in sessions",
-        writer, _session_parts=_parts_without_answers,
-    )  # fmt: skip
-    plant(
-        "session copies", "a duplicate gets the stored result and is not executed",
-        exactly_once, _answer_of=_always_new,
-    )  # fmt: skip
-    plant(
-        "session evicts", "stored results are not evicted while their session exists",
-        Sessions, keep=_keep_few,
-    )  # fmt: skip
-    plant(
-        "session frees", "only results that the client has finished with are freed",
-        Sessions, free_below=_free_to_newest,
-    )  # fmt: skip
-    plant(
-        "session fence", "a fenced write is never executed",
-        Sessions, keep=_keep_no_fence,
-    )  # fmt: skip
-    plant(
-        "session time", "a session lives for its TTL after the last command",
-        Sessions, renew=_renew_never,
-    )  # fmt: skip
+patch_bug("session image", "snapshots include the results stored in sessions",
+          writer, _session_parts=_parts_without_answers)  # fmt: skip
+patch_bug("session copies", "a duplicate gets the stored result and is not executed",
+          exactly_once, _answer_of=_always_new)  # fmt: skip
+patch_bug("session evicts", "stored results are not evicted while their session exists",
+          Sessions, keep=_keep_few)  # fmt: skip
+patch_bug("session frees", "only results that the client has finished with are freed",
+          Sessions, free_below=_free_to_newest)  # fmt: skip
+patch_bug("session fence", "a fenced write is never executed",
+          Sessions, keep=_keep_no_fence)  # fmt: skip
+patch_bug("session time", "a session lives for its TTL after the last command",
+          Sessions, renew=_renew_never)  # fmt: skip

@@ -1,8 +1,7 @@
-"""Planted bugs that let a stall or a busy frame do more than move a timer; see `consensus`."""
+"""Planted bugs that let a stall or a busy frame do more than move a timer."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from msgspec.structs import replace
@@ -15,6 +14,7 @@ from raftkv.replica.runtime.stalls import Stalls
 from raftkv.replica.writes.proposals import Batches
 from raftkv.seams import READ_TIMEOUT
 from raftkv.types import NodeId
+from tests.support.sim.planted.registry import engine_bug, patch_bug
 
 _TICK = Stalls.tick
 
@@ -25,6 +25,7 @@ def _tick_and_raise(stalls: Any) -> None:
         raise stalls.current.failure
 
 
+@engine_bug("tick steps", "a tick changes nothing in the engine")
 class _NoticeBroadcasts(Replication):
     """A tick sends the commit index with a full broadcast, as a step would."""
 
@@ -34,11 +35,13 @@ class _NoticeBroadcasts(Replication):
         return []
 
 
+@engine_bug("busy any term", "a busy frame counts only in the receiver's term")
 class _BusyInAnyTerm(FailureDetector):
     def on_busy(self, item: PeerBusy) -> None:
         super().on_busy(item._replace(term=self._raft.term))
 
 
+@engine_bug("busy confirms", "a busy frame confirms no round")
 class _BusyConfirms(FailureDetector):
     """A follower's busy frame counts as a reply to the current round."""
 
@@ -52,6 +55,7 @@ class _BusyConfirms(FailureDetector):
             self.engine.rounds.note_reply(self._members.peers[item.node], self.engine.rounds.latest)
 
 
+@engine_bug("busy acknowledges", "an entry counts only after its sync, however slow")
 class _BusyAcknowledges(FailureDetector):
     """A follower that says that it is syncing counts as holding what it was sent."""
 
@@ -62,6 +66,7 @@ class _BusyAcknowledges(FailureDetector):
             raft.acknowledge(item.node, state.inflight[-1][0])
 
 
+@engine_bug("busy frees vote", "the end of a hold does not shorten stickiness")
 class _EndOfHoldFreesTheVote(FailureDetector):
     def hold(self, node_id: NodeId, hold_ms: int) -> None:
         super().hold(node_id, hold_ms)
@@ -70,6 +75,7 @@ class _EndOfHoldFreesTheVote(FailureDetector):
             self._members.peers[node_id].busy_until_ms = self.leader_contact_ms
 
 
+@engine_bug("stall lease", "a read lease expires during a stall")
 class _StallExtendsLease(FailureDetector):
     def excuse_stall(self, stalled_ms: int) -> None:
         super().excuse_stall(stalled_ms)
@@ -78,6 +84,7 @@ class _StallExtendsLease(FailureDetector):
         ]
 
 
+@engine_bug("stall staleness", "a store grows stale during a stall")
 class _StallKeepsFresh(FailureDetector):
     def excuse_stall(self, stalled_ms: int) -> None:
         super().excuse_stall(stalled_ms)
@@ -87,6 +94,7 @@ class _StallKeepsFresh(FailureDetector):
             )
 
 
+@engine_bug("notice round", "a commit notice repeats the last round")
 class _NoticeOfNextRound(Replication):
     def commit_notices(self) -> list[tuple[NodeId, Append]]:
         notices = super().commit_notices()
@@ -98,27 +106,7 @@ def _refuse_what_waits(batches: Any, _stalled_ms: int) -> None:
         batches.in_flight.give_up(batches.pending[0], READ_TIMEOUT)
 
 
-def plant_all(
-    engine: Callable[[str, str], Callable[[type], type]],
-    mutant: Callable[[str, str], Callable[[Any], Any]],
-    patched: Callable[..., Any],
-) -> None:
-    """Register this module's bugs, using the helpers of `consensus`."""
-    mutant("tick raises", "a tick raises nothing into the command that it interrupts")(
-        lambda: patched(Stalls, tick=_tick_and_raise)
-    )
-    engine("tick steps", "a tick changes nothing in the engine")(_NoticeBroadcasts)
-    engine("busy any term", "a busy frame counts only in the receiver's term")(_BusyInAnyTerm)
-    engine("busy confirms", "a busy frame confirms no round")(_BusyConfirms)
-    engine("busy acknowledges", "an entry counts only after its sync, however slow")(
-        _BusyAcknowledges
-    )
-    engine("busy frees vote", "the end of a hold does not shorten stickiness")(
-        _EndOfHoldFreesTheVote
-    )
-    engine("stall lease", "a read lease expires during a stall")(_StallExtendsLease)
-    engine("stall staleness", "a store grows stale during a stall")(_StallKeepsFresh)
-    engine("notice round", "a commit notice repeats the last round")(_NoticeOfNextRound)
-    mutant("stall refuses", "a write that waited through a stall may still be applied")(
-        lambda: patched(Batches, postpone=_refuse_what_waits)
-    )
+patch_bug("tick raises", "a tick raises nothing into the command that it interrupts",
+          Stalls, tick=_tick_and_raise)  # fmt: skip
+patch_bug("stall refuses", "a write that waited through a stall may still be applied",
+          Batches, postpone=_refuse_what_waits)  # fmt: skip

@@ -1,12 +1,12 @@
-"""Planted bugs in the switch to a new cluster version; see `consensus`."""
+"""Planted bugs in the switch to a new cluster version."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from raftkv.kv.catalog import cluster_version
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
+from tests.support.sim.planted.registry import patch_bug
 
 
 def _all_that_answer(switch: Any, node: Any) -> int:
@@ -15,11 +15,7 @@ def _all_that_answer(switch: Any, node: Any) -> int:
     return hello.cluster_version if hello is not None else cluster_version.NEWEST
 
 
-def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
-    """Register this module's bugs, using the helpers of `consensus`."""
-    mutant("switch early", "the cluster version is not raised while a member is down")(
-        lambda: patched(VersionUpgrade, _known_by=_all_that_answer)
-    )
-    mutant("old links", "a node of too old a version gets no link")(
-        lambda: patched(VersionUpgrade, required=lambda _switch, _level: 0)
-    )
+patch_bug("switch early", "the cluster version is not raised while a member is down",
+          VersionUpgrade, _known_by=_all_that_answer)  # fmt: skip
+patch_bug("old links", "a node of too old a version gets no link",
+          VersionUpgrade, required=lambda _switch, _level: 0)  # fmt: skip

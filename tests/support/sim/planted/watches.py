@@ -1,8 +1,7 @@
-"""Planted bugs in the watch hub; see `consensus`."""
+"""Planted bugs in the watch hub."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from raftkv.engine.ready import KIND_COMMANDS
@@ -13,6 +12,7 @@ from raftkv.replica.replica import Replica
 from raftkv.server.push import key_watches
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.watch_index import KeyWatch
+from tests.support.sim.planted.registry import patch_bug
 
 _add = WatchHub.add
 _revisions = key_watches._revisions
@@ -86,31 +86,19 @@ def _foreseen(replica: Any) -> History:
     return foreseen
 
 
-def plant_all(
-    mutant: Callable[[str, str], Callable[[Any], Any]], patched: Callable[..., Any]
-) -> None:
-    """Register this module's bugs, using the helpers of `consensus`."""
-    mutant("watch skips", "a lagging watch resumes at the first undelivered change")(
-        lambda: patched(WatchHub, _deliver=_falls_behind_too_late)
-    )
-    mutant("watch unread", "a watch with a full buffer lags instead of dropping changes")(
-        lambda: patched(WatchHub, _deliver=_leaves_unread)
-    )
-    mutant("watch from now", "a watch from the past catches up before it is live")(
-        lambda: patched(WatchHub, add=_adds_live)
-    )
-    mutant("watch halves", "all changes of a revision are delivered together")(
-        lambda: patched(key_watches, _revisions=_half_revisions)
-    )
-    mutant("watch twice", "a live watch receives no change twice")(
-        lambda: patched(WatchHub, _find=_tells_again)
-    )
-    mutant("watch progress", "progress reports only what was delivered")(
-        lambda: patched(WatchHub, reached=_progress_of_the_store)
-    )
-    mutant("watch gap", "a watch that misses changes gets an error")(
-        lambda: patched(History, check=_never_compacted)
-    )
-    mutant("watch early", "a watch receives only applied changes")(
-        lambda: patched(Replica, history=property(_foreseen))
-    )
+patch_bug("watch skips", "a lagging watch resumes at the first undelivered change",
+          WatchHub, _deliver=_falls_behind_too_late)  # fmt: skip
+patch_bug("watch unread", "a watch with a full buffer lags instead of dropping changes",
+          WatchHub, _deliver=_leaves_unread)  # fmt: skip
+patch_bug("watch from now", "a watch from the past catches up before it is live",
+          WatchHub, add=_adds_live)  # fmt: skip
+patch_bug("watch halves", "all changes of a revision are delivered together",
+          key_watches, _revisions=_half_revisions)  # fmt: skip
+patch_bug("watch twice", "a live watch receives no change twice",
+          WatchHub, _find=_tells_again)  # fmt: skip
+patch_bug("watch progress", "progress reports only what was delivered",
+          WatchHub, reached=_progress_of_the_store)  # fmt: skip
+patch_bug("watch gap", "a watch that misses changes gets an error",
+          History, check=_never_compacted)  # fmt: skip
+patch_bug("watch early", "a watch receives only applied changes",
+          Replica, history=property(_foreseen))  # fmt: skip
