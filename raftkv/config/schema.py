@@ -1,7 +1,7 @@
 """Node settings as frozen dataclasses, with defaults, descriptions and allowed ranges.
 
 A field's `Annotated` metadata is the only source of its range and description.
-`raftkv.config.loader` validates against it, and docs/reference/config.md is generated from it.
+`raftkv.config.loader` validates against it, and the reference pages are generated from it.
 Numeric settings carry their unit in the name. This module re-exports `limits` and `value_types`.
 
 Invariant: a `Config` returned by the loader satisfies every range and every relation between

@@ -79,11 +79,13 @@ def test_every_generated_table_is_on_exactly_one_page() -> None:
 
 
 def test_every_setting_has_its_row() -> None:
-    page = (DOCS / "reference" / "config.md").read_text(encoding="utf-8")
+    common = re.findall(r"^\| `(\w+\.\w+)` \|", PAGES["reference/config.md"](), re.MULTILINE)
+    assert len(common) <= 25
+    page = PAGES["reference/advanced-settings.md"]()
     for key in SETTINGS:
         section, _, name = key.partition(".")
         table = page.split(f"\n## [{section}]\n")[1].split("\n## ")[0]
-        assert f"\n| `{name}` |" in table, key
+        assert (f"\n| `{name}` |" in table) != (key in common), key
 
 
 def test_every_runtime_dependency_has_its_reason_and_no_other_is_explained() -> None:

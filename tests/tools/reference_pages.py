@@ -1,4 +1,4 @@
-"""Generates the reference page on settings, and the index of decisions.
+"""Generates the reference pages on settings, and the index of decisions.
 
     python -m tests.tools.reference_pages
 
@@ -9,26 +9,52 @@ too. Also updates the marked tables of hand-written pages (`tests.tools.referenc
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
+from string import Template
 
 from raftkv.config.cache_tables import CACHE_KEYS
-from raftkv.config.loader import ENVIRONMENT_PREFIX, MEMBER_KEYS, MISSING, SECTIONS, SETTINGS
+from raftkv.config.loader import MEMBER_KEYS, MISSING, SECTIONS, SETTINGS
 from raftkv.config.run_time import CHANGEABLE, Scope
-from raftkv.config.validation import MEMBERS
 from tests.support.repo import ROOT
-from tests.tools.reference_tables import MARKED, cell, with_tables
+from tests.tools.reference_tables import MARKED, table, with_tables
 
 DOCS = ROOT / "docs"
 
-CONFIG_HEAD = """\
+# The settings that people choose. All others are on the page of advanced settings.
+COMMON = (
+    "node.id", "node.data_dir", "listen.client", "listen.client_tls", "listen.peer", "listen.admin",
+    "limits.maxmemory", "limits.value_bytes_max", "limits.clients_max", "durability.sync",
+    "reads.level", "writes.on_follower", "notifications.durable_pubsub",
+    "timing.election_timeout_ms", "security.peer_secret_file", "security.password_file",
+    "security.data_key_file", "tls.cert_file", "tls.key_file", "tls.ca_file", "tls.peers",
+    "log.level",
+)  # fmt: skip
+
+CONFIG_PAGE = """\
 # Configuration
 
 <!-- Written by `python -m tests.tools.reference_pages` from raftkv/config/schema.py. -->
 
-A node reads one TOML file; `cluster-configs/` has examples. Settings come from these sources, in
-order of precedence:
+A node reads one TOML file, which `raftkv init` writes; `cluster-configs/` has examples.
+[Advanced settings](advanced-settings.md) lists all settings that are not on this page.
+
+## Common settings
+
+In the file, `limits.maxmemory` is the key `maxmemory` under `[limits]`. The `listen` addresses are
+those to bind, and may differ from the advertised ones in `[[members]]`.
+
+$common
+## [[members]]
+
+List the same 1 to 15 founding members on every node, in any order. Later membership changes live in
+the log.
+
+$members
+## Sources and syntax
+
+Settings come from these sources, in order of precedence:
 
 1. the flag `--set section.key=value`;
 2. the environment variable `RAFTKV_<SECTION>_<KEY>`, such as `RAFTKV_TIMING_HEARTBEAT_MS=100`;
@@ -46,18 +72,10 @@ within a section is an error, except those that Kubernetes creates for a Service
 
 `raftkv config check FILE` checks the rules in the tables, and these:
 
-* `limits.request_bytes_max` holds the largest key, the largest value and 64 KiB;
-  `limits.output_buffer_bytes_max` holds the largest value and 64 KiB.
-* `limits.wal_segment_bytes` holds a batch and 256 KiB.
-* `limits.peer_frame_bytes_max` holds a largest request, 64 KiB, and the largest of
-  `limits.batch_bytes_max`, `limits.append_bytes_max`, `limits.snapshot_chunk_bytes` and 16 bytes
-  for each of `limits.request_arguments_max`.
+* The limits [fit into each other](advanced-settings.md#limits-that-depend-on-each-other).
 * Member names and addresses are unique.
 * TLS needs `tls.cert_file` and `tls.key_file`; `tls.peers` and `tls.client_certificates` also need
   `tls.ca_file`.
-
-Unset limits adapt to those that you set: raising `limits.value_bytes_max` alone allows larger
-values, and lowering `limits.request_bytes_max` lowers the value limit.
 
 Write IPv6 addresses as `[::1]:7001`. Relative paths start at the working directory.
 
@@ -96,9 +114,15 @@ RAFT CONFIG RESET maxmemory
 
 A name stands for the key of `[limits]` with underscores, unless another is given.
 
-"""
+$names"""
 
-CACHES_HEAD = """
+ADVANCED_PAGE = """\
+# Advanced settings
+
+<!-- Written by `python -m tests.tools.reference_pages` from raftkv/config/schema.py. -->
+
+[Configuration](config.md) has the common settings, and explains how to set and change any setting.
+$sections
 ## [[caches]]
 
 The initial [cache rules](../howto/cache.md), one table for each. The first leader whose file has
@@ -106,19 +130,19 @@ any gives them to a cluster that never had rules, so put the same into every fil
 only `raftkv cache` changes them, and a node whose tables differ raises the `settings` warning.
 Environment: `RAFTKV_CACHES='[{db = 1, size = "200mb"}]'`.
 
-| key | allowed | meaning |
-|---|---|---|
+$caches
+## Limits that depend on each other
+
+Unset limits adapt to those that you set: raising `limits.value_bytes_max` alone allows larger
+values, and lowering `limits.request_bytes_max` lowers the value limit.
+
+* `limits.request_bytes_max` holds the largest key, the largest value and 64 KiB;
+  `limits.output_buffer_bytes_max` holds the largest value and 64 KiB.
+* `limits.wal_segment_bytes` holds a batch and 256 KiB.
+* `limits.peer_frame_bytes_max` holds a largest request, 64 KiB, and the largest of
+  `limits.batch_bytes_max`, `limits.append_bytes_max`, `limits.snapshot_chunk_bytes` and 16 bytes
+  for each of `limits.request_arguments_max`.
 """
-MEMBERS_HEAD = """
-## [[members]]
-
-List the same 1 to 15 founding members on every node, in any order. Later membership changes live in
-the log.
-
-| key | allowed | meaning |
-|---|---|---|
-"""
-
 
 DECISIONS_HEAD = """\
 # Architecture decision records
@@ -156,31 +180,42 @@ def at_run_time(scope: Scope) -> str:
     return ", ".join(names)
 
 
+def settings_table(keys: Iterable[str], prefix: str = "") -> str:
+    """Describe settings, with `prefix` removed from their keys."""
+    named = {key.removeprefix(prefix): SETTINGS[key] for key in keys}
+    rows = [
+        (f"`{name}`", shown(one.default), one.kind.allowed, one.kind.meaning)
+        for name, one in named.items()
+    ]
+    return table(("key", "default", "allowed", "meaning"), rows)
+
+
 def config_page() -> str:
     """Return docs/reference/config.md."""
-    parts = [CONFIG_HEAD]
-    parts += [f"* For the {scope.name.lower()}: {at_run_time(scope)}.\n" for scope in Scope]
+    members = [(f"`{name}`", kind.allowed, kind.meaning) for name, kind in MEMBER_KEYS.items()]
+    return Template(CONFIG_PAGE).substitute(
+        common=settings_table(COMMON),
+        members=table(("key", "allowed", "meaning"), members),
+        names="".join(f"* For the {one.name.lower()}: {at_run_time(one)}.\n" for one in Scope),
+    )
+
+
+def advanced_page() -> str:
+    """Return docs/reference/advanced-settings.md."""
+    sections = ""
     for section, values_type in SECTIONS.items():
-        first_line = (inspect.getdoc(values_type) or "").splitlines()[0]
-        meaning = first_line.partition(": ")[2]
-        parts.append(f"\n## [{section}]\n\n{meaning[0].upper()}{meaning[1:]}\n\n")
-        parts.append("| key | default | allowed | meaning |\n")
-        parts.append("|---|---|---|---|\n")
-        for setting in SETTINGS.values():
-            if setting.key.startswith(f"{section}."):
-                name = setting.key.partition(".")[2]
-                parts.append(
-                    f"| `{name}` | {shown(setting.default)} | {cell(setting.kind.allowed)} "
-                    f"| {cell(setting.kind.meaning)} |\n"
-                )
-        if section == "listen":
-            parts.append(MEMBERS_HEAD)
-            for name, kind in MEMBER_KEYS.items():
-                parts.append(f"| `{name}` | {cell(kind.allowed)} | {cell(kind.meaning)} |\n")
-            parts.append(f"\nEnvironment: `{ENVIRONMENT_PREFIX}{MEMBERS.upper()}`.\n")
-    parts.append(CACHES_HEAD)
-    parts += [f"| `{name}` | {cell(one[0])} | {one[1]} |\n" for name, one in CACHE_KEYS.items()]
-    return "".join(parts)
+        prefix = f"{section}."
+        keys = [key for key in SETTINGS if key.startswith(prefix)]
+        text = (inspect.getdoc(values_type) or "").splitlines()[0].partition(": ")[2]
+        if common := ", ".join(f"`{key.removeprefix(prefix)}`" for key in keys if key in COMMON):
+            text += f" See [the common settings](config.md#common-settings) for {common}."
+        sections += f"\n## [{section}]\n\n{text[0].upper()}{text[1:]}\n"
+        if advanced := [key for key in keys if key not in COMMON]:
+            sections += f"\n{settings_table(advanced, prefix)}"
+    caches = [(f"`{name}`", *one) for name, one in CACHE_KEYS.items()]
+    return Template(ADVANCED_PAGE).substitute(
+        sections=sections, caches=table(("key", "allowed", "meaning"), caches)
+    )
 
 
 def decisions_page() -> str:
@@ -202,6 +237,7 @@ def marked_page(path: Path) -> str:
 
 PAGES: dict[str, Callable[[], str]] = {
     "reference/config.md": config_page,
+    "reference/advanced-settings.md": advanced_page,
     "adr/README.md": decisions_page,
     **{
         str(path.relative_to(DOCS)): partial(marked_page, path)
