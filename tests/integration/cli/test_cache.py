@@ -10,7 +10,6 @@ from itertools import chain
 import pytest
 import redis
 
-from raftkv.cli.commands.cluster import cache_preview
 from tests.support.chaos.retries import ask_leader
 from tests.support.cli.runner import run_command
 from tests.support.cluster.fixtures import shared_cluster
@@ -126,7 +125,7 @@ def test_an_application_may_not_add_rules(cluster, run):
 
 
 def test_the_preview_is_bounded(cluster, run, monkeypatch):
-    monkeypatch.setattr(cache_preview, "KEYS_MAX", 10)
+    monkeypatch.setattr("raftkv.cli.commands.cluster.cache.KEYS_MAX", 10)
     fill_cluster(cluster, prefix="page", count=2500, value_bytes=1)
     found = run("cache add --db 0 --size 1mb --yes --json")["evictable"]
     assert found["keys"] < 2500
