@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
-from raftkv.admin.plain_http import Exchange, json_response, request_line, response
+from raftkv.admin.plain_http import HttpExchange, json_response, request_line, response
 from raftkv.gateway.server import Gateway
 from raftkv.gateway.tls import ListenerTls
 from raftkv.observe.prometheus_metrics import CONTENT_TYPE, GroupMetrics, MetricGroup
@@ -86,7 +86,10 @@ class GatewayPort:
         )
         self._connections: list[asyncio.Transport] = []
         self._listener = SocketListener(
-            address, lambda: Exchange(self._connections, self._respond), observer, port=Port.ADMIN
+            address,
+            lambda: HttpExchange(self._connections, self._respond),
+            observer,
+            port=Port.ADMIN,
         )
 
     async def start(self) -> None:

@@ -32,7 +32,7 @@ def json_response(method: bytes, status: str, document: Mapping[str, object]) ->
     return response(method, status, "application/json", body.encode())
 
 
-class Exchange(asyncio.Protocol):
+class HttpExchange(asyncio.Protocol):
     """One connection, which gets one response."""
 
     _transport: asyncio.Transport

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from raftkv.admin.plain_http import REQUEST_BYTES_MAX, Exchange, json_response, request_line
+from raftkv.admin.plain_http import REQUEST_BYTES_MAX, HttpExchange, json_response, request_line
 from raftkv.seams import Observer
 from raftkv.supervision.systemd import STALL_S
 from raftkv.transport.fd_limit import Port
@@ -96,7 +96,7 @@ def answering_probes(
         connections: list[asyncio.Transport] = []
         listener = SocketListener(
             address,
-            lambda: Exchange(connections, lambda head: response_to(head, progress.stalled_s())),
+            lambda: HttpExchange(connections, lambda head: response_to(head, progress.stalled_s())),
             observer,
             port=Port.ADMIN,
             tls=tls,

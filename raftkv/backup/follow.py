@@ -108,7 +108,7 @@ class Pruned(NamedTuple):
 Outcome = BackedUp | Followed | Stalled | Postponed | Damaged | Pruned
 
 
-class Follower:
+class ArchiveFollower:
     """Follows one cluster into one archive.
 
     Attributes:

@@ -39,7 +39,7 @@ from raftkv.client.sessions import (
     ClientSession,
     NumberedRequest,
     Outcome,
-    Sessions,
+    SharedSessions,
     is_decided,
     is_expired,
     named,
@@ -79,7 +79,7 @@ class _Context:
 
     def __init__(
         self,
-        sessions: Sessions,
+        sessions: SharedSessions,
         ordinary: Callable[[Sequence[Request | NumberedRequest], float], Conversation],
         end_s: float,
         clock: Callable[[], float],
@@ -94,7 +94,7 @@ class _Context:
 
 
 def converse(
-    sessions: Sessions | None,
+    sessions: SharedSessions | None,
     reading: ReadOptions | None,
     route: Route,
     requests: Sequence[Request],
@@ -352,7 +352,7 @@ def write_of(error: RequestError) -> tuple[int, int]:
     return error.session, error.number
 
 
-def known_outcome(sessions: Sessions | None, write: tuple[int, int]) -> Outcome | None:
+def known_outcome(sessions: SharedSessions | None, write: tuple[int, int]) -> Outcome | None:
     """Return a write's outcome if it has already been resolved, else None."""
     return None if sessions is None else sessions.outcome(*write)
 
@@ -362,7 +362,9 @@ def decoded_outcome(outcome: Outcome, *, decode: bool) -> Outcome:
     return outcome._replace(result=decoded(outcome.result)) if decode else outcome
 
 
-def learn_outcome(sessions: Sessions | None, write: tuple[int, int], reply: object) -> Outcome:
+def learn_outcome(
+    sessions: SharedSessions | None, write: tuple[int, int], reply: object
+) -> Outcome:
     """Record and return a write's outcome from a KV OUTCOME reply.
 
     Raises:
@@ -381,7 +383,7 @@ def learn_outcome(sessions: Sessions | None, write: tuple[int, int], reply: obje
 
 
 def background_steps(
-    sessions: Sessions, clock: Callable[[], float]
+    sessions: SharedSessions, clock: Callable[[], float]
 ) -> Generator[Request | Pause, object, None]:
     """Keep the session alive, and find out the outcome of writes that their callers abandoned.
 

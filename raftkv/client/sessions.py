@@ -2,7 +2,7 @@
 
 A client opens one session on the cluster and numbers each write in it. The cluster executes a
 number once, however many copies arrive. `NumberedRequest` is one such write, `ClientSession` holds
-the numbers of one session, and `Sessions` is the state that a client's callers share.
+the numbers of one session, and `SharedSessions` is the state that a client's callers share.
 
 Invariants: a number is never reused. Every copy carries the lowest unfinished number, and the
 cluster frees the results below it, so a number is finished only once its outcome is known or no
@@ -223,7 +223,7 @@ class ClientSession:
             self._given_up.pop(number, None)
 
 
-class Sessions:
+class SharedSessions:
     """Session state shared by all callers of a client.
 
     Args:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from raftkv.compiler import toolchain
 from raftkv.compiler.generate import generate
-from raftkv.compiler.rewrite import UnsupportedError
+from raftkv.compiler.rewrite import UncompilableError
 
 
 def main() -> None:
@@ -23,7 +23,7 @@ def main() -> None:
             work.mkdir(parents=True)
             toolchain.check(work)
             toolchain.build(generate(Path(__file__).parents[2], work), work, options.out)
-        except (toolchain.ToolchainError, UnsupportedError, OSError) as error:
+        except (toolchain.ToolchainError, UncompilableError, OSError) as error:
             sys.exit(f"error: {error}")
 
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from raftkv.compiler.rewrite import UnsupportedError
+from raftkv.compiler.rewrite import UncompilableError
 
 # Attributes that no call in the function changes, unless the interpreter would raise too.
 REVIEWED: Final = frozenset({
@@ -60,10 +60,10 @@ def check(listing: str) -> None:
     """Check the content of mypyc's `ops.txt`.
 
     Raises:
-        UnsupportedError: Names each suspect that is not in `REVIEWED`.
+        UncompilableError: Names each suspect that is not in `REVIEWED`.
     """
     if found := sorted(set(suspects(listing)) - REVIEWED):
-        raise UnsupportedError(
+        raise UncompilableError(
             "mypyc assumes that calls leave the narrowed type of these attributes alone; use a "
             "local variable, or add them to REVIEWED in raftkv/compiler/narrowing.py:\n"
             + "\n".join(found)

@@ -33,7 +33,7 @@ _DERIVED: Final = {
 }
 
 
-class UnsupportedError(Exception):
+class UncompilableError(Exception):
     """The source uses something that would behave differently when compiled."""
 
 
@@ -63,7 +63,7 @@ def rewrite(source: str, module: str, native: set[str]) -> Rewritten:
     """Rewrite a module, given the result of `native_classes` for all modules.
 
     Raises:
-        UnsupportedError: The module cannot be compiled faithfully.
+        UncompilableError: The module cannot be compiled faithfully.
     """
     tree = ast.parse(source)
     for node in tree.body:
@@ -170,7 +170,7 @@ def _refuse_lazy_generators(tree: ast.Module, module: str) -> None:
             if getattr(node.func, "id", getattr(node.func, "attr", "")) in _CONSUMERS:
                 consumed.update(node.args)
         elif isinstance(node, ast.GeneratorExp) and node not in consumed:
-            raise UnsupportedError(
+            raise UncompilableError(
                 f"{modules.path_of(module)}:{node.lineno}: mypyc would evaluate this generator "
                 "expression at once; write a list comprehension or a generator function"
             )

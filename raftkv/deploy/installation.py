@@ -39,7 +39,7 @@ _BACKUP_WARNINGS: Final[dict[str, str | bool]] = {
 }
 
 
-class Kind(enum.Enum):
+class InstallationKind(enum.Enum):
     """What a directory installs. The value is the file by which it is recognised."""
 
     NODE = machines.CONFIG_NAME
@@ -87,16 +87,16 @@ class Installation:
         return any(file.action in (Action.CREATE, Action.REPLACE) for file in self.files)
 
 
-def kind_of(directory: Path) -> Kind:
+def kind_of(directory: Path) -> InstallationKind:
     """Return what a directory installs, or raise `ConfigError`."""
-    kind = next((one for one in Kind if (directory / one.value).exists()), None)
-    if kind is not Kind.NODE and (directory / names.PEER_SECRET_NAME).exists():
+    kind = next((one for one in InstallationKind if (directory / one.value).exists()), None)
+    if kind is not InstallationKind.NODE and (directory / names.PEER_SECRET_NAME).exists():
         raise ConfigError([
             f"{directory}: has the files of the whole cluster. Keep it on your own machine, and "
             "install one of the directories in it, such as n1"
         ])  # fmt: skip
     if kind is None:
-        wanted = ", ".join(one.value for one in Kind)
+        wanted = ", ".join(one.value for one in InstallationKind)
         raise ConfigError([f"{directory}: has none of {wanted}; `raftkv init --hosts` writes them"])
     return kind
 

@@ -16,7 +16,7 @@ from itertools import islice
 from raftkv.engine.configuration import ConfigurationHistory
 from raftkv.engine.election import REFUSAL_MS
 from raftkv.engine.engine import Engine
-from raftkv.engine.library import CANDIDATE, LEADER, STEP_ENV, Raft, RandomSource
+from raftkv.engine.library import CANDIDATE, LEADER, STEP_ENV, JitterSource, Raft
 from raftkv.engine.local_node import (
     ContradictionError,
     EngineSettings,
@@ -71,7 +71,7 @@ class RaftCore:
         snapshot: SnapshotMeta | None,
         admitted: bool,
         settings: EngineSettings,
-        random: RandomSource,
+        random: JitterSource,
         new_cluster_id: str,
         now_ms: int,
         is_witness: bool = False,

@@ -52,7 +52,7 @@ _ALIASES = {
 }
 
 
-class RandomSource(Protocol):
+class JitterSource(Protocol):
     """Source of election timeout jitter."""
 
     def random(self) -> float:
@@ -65,7 +65,7 @@ class _StepEnvironment:
 
     def __init__(self) -> None:
         self.now_s = 0.0
-        self.source: RandomSource | None = None
+        self.source: JitterSource | None = None
 
     def random(self) -> float:
         if self.source is None:

@@ -46,7 +46,7 @@ _HANDOVER_S: Final = 0.5
 _log = logging.getLogger("raftkv.gateway")
 
 
-class EventLog:
+class LoggingObserver:
     """Logs the failures that code shared with the nodes reports; implements `seams.Observer`."""
 
     def event(self, name: str, /, **fields: object) -> None:
@@ -209,7 +209,7 @@ class Gateway:
             self._sockets = [_bind_path(self.address)]
         if self._sockets or self._listen_tls is not None:
             listener = SocketListener(
-                self.address, accept, EventLog(), port=Port.CLIENT, tls=self._listen_tls
+                self.address, accept, LoggingObserver(), port=Port.CLIENT, tls=self._listen_tls
             )
             listener.use(self._sockets)
             await listener.start()

@@ -11,12 +11,12 @@ import signal
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
-from raftkv.lab.links import Direction, Links
+from raftkv.lab.links import ClusterLinks, Direction
 from raftkv.lab.nodes import ManagedNode
 
 
 @contextmanager
-def cut(links: Links, directions: Iterable[Direction]) -> Iterator[None]:
+def cut(links: ClusterLinks, directions: Iterable[Direction]) -> Iterator[None]:
     """Block all traffic on the given directed links."""
     # Directions that are already cut belong to another fault, which restores them.
     fresh = [one for one in directions if not links.is_cut(one)]
@@ -28,7 +28,9 @@ def cut(links: Links, directions: Iterable[Direction]) -> Iterator[None]:
 
 
 @contextmanager
-def slow_links(links: Links, directions: Iterable[Direction], delay_s: float) -> Iterator[None]:
+def slow_links(
+    links: ClusterLinks, directions: Iterable[Direction], delay_s: float
+) -> Iterator[None]:
     """Delay all traffic on the given directed links by `delay_s`."""
     directions = list(directions)
     links.slow(directions, delay_s)

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 Direction = tuple[str, str]
 
 
-class Links(ABC):
+class ClusterLinks(ABC):
     """All links of one cluster.
 
     Args:

@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from raftkv.client.protocol import split_address
 from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header
-from raftkv.lab.links import Direction, Links
+from raftkv.lab.links import ClusterLinks, Direction
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.handshake import (
     HANDSHAKE_BODY_BYTES_MAX,
@@ -55,7 +55,7 @@ class ProxyAddresses(NamedTuple):
     listens: str
 
 
-class ProxiedLinks(Links):
+class ProxiedLinks(ClusterLinks):
     """Links of one cluster, implemented by proxies.
 
     Args:

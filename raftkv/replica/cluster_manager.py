@@ -10,12 +10,12 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.cluster.catch_up import CatchUp
-from raftkv.replica.cluster.leader_transfer import LeaderTransfer
+from raftkv.replica.cluster.leader_transfer import TransferTracker
 from raftkv.replica.cluster.membership import MembershipTracker, new_role_refusal
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.fitness import Fitness
-from raftkv.replica.handover import Handover
+from raftkv.replica.handover import LeaderHandover
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.seams import SHUTTING_DOWN, Completion
 from raftkv.transport.handshake import RefusalReason
@@ -44,7 +44,7 @@ class ClusterManager:
         self._on_configuration = on_configuration
         self.last_leader: NodeId | None = None
         self.file_pin = ""
-        self.leader_transfer = LeaderTransfer(core, config.timing.request_timeout_ms)
+        self.leader_transfer = TransferTracker(core, config.timing.request_timeout_ms)
         self.catch_up = CatchUp(core, config.timing.heartbeat_ms)
         self.membership = MembershipTracker(core, observer, config.timing.request_timeout_ms)
         own = next((member for member in config.members if member.id == config.node.id), None)
@@ -54,7 +54,9 @@ class ClusterManager:
         # No peer is linked yet, and every hello will carry the result.
         self.address_check.take_unannounced()
         self.fitness = Fitness(context)
-        self.handover = Handover(context, self.fitness, self.leader_transfer, self.address_check)
+        self.handover = LeaderHandover(
+            context, self.fitness, self.leader_transfer, self.address_check
+        )
         self.version_upgrade = VersionUpgrade(
             config.node.id, observer, newest_cluster_version, config.limits, core.log.last_index
         )

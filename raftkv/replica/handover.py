@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.replica.cluster.address_check import RETRY_MS, RETRY_MS_MAX, AddressCheck
-from raftkv.replica.cluster.leader_transfer import LeaderTransfer
+from raftkv.replica.cluster.leader_transfer import TransferTracker
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.fitness import RECOVERED_MS, Fitness
 from raftkv.seams import Failure
@@ -22,14 +22,14 @@ LASTING_MS: Final = 60_000
 URGENT_MS: Final = 10_000
 
 
-class Handover:
+class LeaderHandover:
     """Chooses the moment and the successor, and receives the outcome of the transfer."""
 
     def __init__(
         self,
         context: ReplicaContext,
         fitness: Fitness,
-        transfer: LeaderTransfer,
+        transfer: TransferTracker,
         addresses: AddressCheck,
     ) -> None:
         self._context = context

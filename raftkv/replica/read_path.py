@@ -22,7 +22,7 @@ from raftkv.replica.ports import Stopwatch
 from raftkv.replica.read_turns import ReadTurns
 from raftkv.replica.reads.expiry import CANNOT_EXPIRE, LISTING_OPCODES, ExpiryCheck
 from raftkv.replica.reads.follower_reads import BEHIND, FollowerReads
-from raftkv.replica.reads.linearizable import Read, Reads, Round
+from raftkv.replica.reads.linearizable import Read, ReadQueue, Round
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN, Completion, Failure
 from raftkv.types import Index, LeaderTime, Term
 
@@ -53,7 +53,7 @@ class ReadPath:
         self._core = context.core
         self._clock = clock
         self._timeout_ms = timeout_ms
-        self.rounds = Reads(timeout_ms, stopwatch)
+        self.rounds = ReadQueue(timeout_ms, stopwatch)
         self.group_commit = GroupCommit(group_commit_clients_min)
         self.follower = FollowerReads(timeout_ms)
         self._turns = ReadTurns(incremental, context.wake)

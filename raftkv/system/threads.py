@@ -101,7 +101,7 @@ class ForkedError(RuntimeError):
     """Ends, in a forked child, what the parent was doing; gevent's threads survive a fork."""
 
 
-class Process:
+class ProcessIdentity:
     """The identity of a process; `current_process` returns it."""
 
     def __init__(self) -> None:
@@ -116,17 +116,17 @@ class Process:
             raise ForkedError("the process forked during this call, which goes on in the parent")
 
 
-_processes: dict[int, Process] = {}
+_processes: dict[int, ProcessIdentity] = {}
 _holders: weakref.WeakSet[PerProcess[Any]] = weakref.WeakSet()
 
 
-def current_process() -> Process:
+def current_process() -> ProcessIdentity:
     """Return the calling process."""
     pid = os.getpid()
     try:
         return _processes[pid]
     except KeyError:
-        process = _processes.setdefault(pid, Process())
+        process = _processes.setdefault(pid, ProcessIdentity())
     for ancestor in _processes.copy().keys() - {pid}:
         _forget(ancestor)
     return process
@@ -146,10 +146,10 @@ class PerProcess(Generic[T]):
 
     def __init__(self, make: Callable[[], T]) -> None:
         self._make = make
-        self._values: dict[Process, T] = {}
+        self._values: dict[ProcessIdentity, T] = {}
         _holders.add(self)
 
-    def get(self, process: Process | None = None) -> T:
+    def get(self, process: ProcessIdentity | None = None) -> T:
         """Return this process's value; passing `current_process()` saves a system call."""
         process = process or current_process()
         try:

@@ -24,7 +24,7 @@ from raftkv.gateway import handover, restart
 from raftkv.gateway.activation import address_of, passed_sockets
 from raftkv.gateway.password import PasswordFile
 from raftkv.gateway.resume.saved_state import READABLE_VERSIONS
-from raftkv.gateway.server import CLIENTS_MAX_DEFAULT, EventLog, Gateway
+from raftkv.gateway.server import CLIENTS_MAX_DEFAULT, Gateway, LoggingObserver
 from raftkv.gateway.tls import ListenerTls
 from raftkv.supervision.systemd import Notifier
 from raftkv.transport.fd_limit import clients_possible
@@ -251,7 +251,7 @@ class _GatewayService:
             if metrics is not None:
                 from raftkv.admin.gateway_port import GatewayPort  # Slow to import.
 
-                port = GatewayPort(metrics, server, self._certificate, EventLog())
+                port = GatewayPort(metrics, server, self._certificate, LoggingObserver())
                 with self._listening_on(metrics):
                     await port.start()
                 stack.callback(port.close)
@@ -270,7 +270,7 @@ class _GatewayService:
                 stack.callback(asyncio.create_task(self._keep_reloading()).cancel)
             if self._password:
                 stack.callback(asyncio.create_task(self._follow_password(self._password)).cancel)
-            notifier = Notifier(os.environ, EventLog())
+            notifier = Notifier(os.environ, LoggingObserver())
             notifier.serving(self._state)
             endings = [asyncio.create_task(one) for one in (stop.wait(), self._await_exec())]
             await asyncio.wait(endings, return_when=asyncio.FIRST_COMPLETED)

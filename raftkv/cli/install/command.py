@@ -17,7 +17,7 @@ from raftkv.cli.commands.nodes.node import refuse
 from raftkv.cli.install import clients, machine
 from raftkv.cli.install.machine import Step
 from raftkv.cli.install.node import NodeInstaller
-from raftkv.deploy.installation import Kind, Planner, kind_of
+from raftkv.deploy.installation import InstallationKind, Planner, kind_of
 from raftkv.deploy.machine_directories import APP_ENVIRONMENT_NAME
 from raftkv.deploy.unit_files import BACKUPS_DEFAULT, is_object_store
 from raftkv.errors import ConfigError, RaftKvError
@@ -52,9 +52,9 @@ def install(
     """
     try:
         kind = kind_of(directory)
-        if place is not None and kind is not Kind.BACKUPS:
+        if place is not None and kind is not InstallationKind.BACKUPS:
             raise click.UsageError("--to is for the directory of the backup machine.")
-        if rejoins and kind is not Kind.NODE:
+        if rejoins and kind is not InstallationKind.NODE:
             raise click.UsageError("--rejoin is for the directory of a node.")
         if not dry_run and not machine.has_systemd():
             raise RaftKvError("this machine does not run systemd; --dry-run lists the steps")
@@ -93,7 +93,7 @@ def _run(steps: list[Step], *, dry_run: bool) -> None:
 
 
 def _plan(
-    kind: Kind,
+    kind: InstallationKind,
     directory: Path,
     place: str | None,
     *,
@@ -102,11 +102,11 @@ def _plan(
     timeout_s: float,
 ) -> _InstallPlan:
     planner = Planner(directory, machine.program())
-    if kind is Kind.NODE:
+    if kind is InstallationKind.NODE:
         files = planner.node()
         node = NodeInstaller(directory, files, rejoins=rejoins, timeout_s=timeout_s)
         return _InstallPlan(files.replaced, list(node.steps()), lambda: node.outcome)
-    if kind is Kind.GATEWAY:
+    if kind is InstallationKind.GATEWAY:
         files, outcome = planner.gateway(), "The gateway is ready."
         steps = clients.gateway_steps(directory, files, timeout_s)
         for file in files.files:

@@ -50,7 +50,7 @@ from raftkv.client.recipes.dicts import DictSteps
 from raftkv.client.redis_py import client_options, explained
 from raftkv.client.retry_policy import Pause, Request
 from raftkv.client.revision_commands import build_history
-from raftkv.client.sessions import Outcome, Sessions
+from raftkv.client.sessions import Outcome, SharedSessions
 from raftkv.client.status import NodeStatus, merge_statuses, status_from_reply, unqueried
 from raftkv.client.topology import Route
 from raftkv.client.transactions import QueueCommands, Transaction, transact
@@ -223,7 +223,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         return None if self._keepers is None else self._keepers.get()
 
     @property
-    def _sessions(self) -> Sessions | None:
+    def _sessions(self) -> SharedSessions | None:
         return None if self._keepers is None else self._keepers.get().sessions
 
     def __getstate__(self) -> object:

@@ -25,7 +25,7 @@ from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
 from raftkv.client.tls import Tls, explained, server_name
 from raftkv.errors import ProtocolError
 from raftkv.system.resolver import HOST_CACHE
-from raftkv.system.threads import Process, current_process
+from raftkv.system.threads import ProcessIdentity, current_process
 
 _RECEIVE_BYTES = 256 * 1024
 
@@ -63,7 +63,7 @@ def _tls_options(address: str, tls: Tls | None, left_s: float) -> dict[str, Any]
 class _OwnWriter(asyncio.StreamWriter):
     """A writer that a forked child can drop; asyncio's own would close the parent's transport."""
 
-    process: Process
+    process: ProcessIdentity
 
     def __del__(self) -> None:
         if self.process.is_current() and (finalize := getattr(super(), "__del__", None)):

@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import NamedTuple, NoReturn, Self
 
 from raftkv.client._async.driver import AsyncCallRunner, drive
-from raftkv.client._async.waiting import Event, Wakeup, Worker
+from raftkv.client._async.waiting import BackgroundJob, Event, Wakeup
 from raftkv.client.commands import Text
 from raftkv.client.conversations import repeat
 from raftkv.client.environment import REAL_ENV, boot_s, new_lease_id
@@ -25,7 +25,7 @@ from raftkv.client.lease_commands import build_lease_attach, build_lease_revoke
 from raftkv.client.leases import LeaseState, grant, ttl_to_ms
 from raftkv.client.recipes.locks import Claim, verify_claims
 from raftkv.errors import LeaseLostError, RequestError
-from raftkv.system.threads import PerProcess, Process, current_process
+from raftkv.system.threads import PerProcess, ProcessIdentity, current_process
 
 
 class _HeldKey(NamedTuple):
@@ -36,7 +36,7 @@ class _HeldKey(NamedTuple):
     on_lost: Callable[[], object]
 
 
-def _lost_elsewhere(process: Process) -> Event:
+def _lost_elsewhere(process: ProcessIdentity) -> Event:
     lost = Event()
     if not process.is_current():
         lost.set()
@@ -69,7 +69,7 @@ class AsyncLease:
         self._process = current_process()
         self._lost = PerProcess(partial(_lost_elsewhere, self._process))
         try:
-            self._worker = Worker(self._keep, f"raftkv lease {tenure.lease_id}")
+            self._worker = BackgroundJob(self._keep, f"raftkv lease {tenure.lease_id}")
         except BaseException:
             # An interrupted caller never receives the lease, so do not renew it.
             self._wakeup.stop()

@@ -16,7 +16,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from raftkv.client._async.driver import AsyncCallRunner, drive
 from raftkv.client._async.lease import AsyncLease
-from raftkv.client._async.waiting import Worker, caller
+from raftkv.client._async.waiting import BackgroundJob, caller
 from raftkv.client.collection_commands import build_llen, build_rpush
 from raftkv.client.commands import Text, build_delete, build_get, build_incrby, build_set
 from raftkv.client.conversations import Steps
@@ -61,8 +61,8 @@ class _Holder:
         self._on_lost = on_lost
         self._claim: Claim | None = None
         self._lease: AsyncLease | None = None
-        self._cleanup: Worker | None = None
-        self._notifier: Worker | None = None
+        self._cleanup: BackgroundJob | None = None
+        self._notifier: BackgroundJob | None = None
         self.wait_s = wait_s
 
     async def _drive(self, steps: Steps[T]) -> T:
@@ -108,7 +108,7 @@ class _Holder:
             self._shared._unwatch_claim(claim)
         self._claim = self._lease = None
         work = partial(_release_claim, self._client.in_background(), claim)
-        self._cleanup = Worker(work, "raftkv farewell")
+        self._cleanup = BackgroundJob(work, "raftkv farewell")
 
     def _hold(self, claim: Claim) -> None:
         self._claim = claim
@@ -128,7 +128,9 @@ class _Holder:
         elif self._on_lost is not None and self._claim is claim:
             lease.tell(self, None)
             # Use a separate worker: a slow or failing callback must not stop the renewals.
-            self._notifier = Worker(partial(_notify, self._on_lost, lease), "raftkv lost key")
+            self._notifier = BackgroundJob(
+                partial(_notify, self._on_lost, lease), "raftkv lost key"
+            )
 
     def _new_claim(self, value: bytes) -> Claim:
         shared_id = None if self._shared is None else self._shared.id

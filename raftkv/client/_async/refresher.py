@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol
 
 from raftkv.client._async.driver import AsyncCallRunner, drive
 from raftkv.client._async.pool import AsyncPool
-from raftkv.client._async.waiting import Wakeup, Worker, can_start_workers, sleep
+from raftkv.client._async.waiting import BackgroundJob, Wakeup, can_start_workers, sleep
 from raftkv.client._async.watch import AsyncWatch
 from raftkv.client.environment import boot_s
 from raftkv.client.recipes.mirrors import POLL_S_MAX, LocalCopy
@@ -39,7 +39,7 @@ class _Run:
     def __init__(self) -> None:
         self.process = current_process()
         self.wakeup = Wakeup()
-        self.workers: list[Worker] = []
+        self.workers: list[BackgroundJob] = []
         # Taking this item is atomic, so only one caller starts the workers.
         self.start_permit = {"start": True}
         # Callers that wait for a refresh, each with the time after which it must have begun.
@@ -133,8 +133,8 @@ class AsyncRefresher:
                 # No watch has told this process whether the nodes have restarted.
                 self.copy.needs_reload = True
             run.workers = [
-                Worker(partial(self._refresh, run), "raftkv mirror"),
-                Worker(self._watch, "raftkv mirror watch"),
+                BackgroundJob(partial(self._refresh, run), "raftkv mirror"),
+                BackgroundJob(self._watch, "raftkv mirror watch"),
             ]
 
     def stop(self) -> None:

@@ -116,7 +116,7 @@ class Wakeup:
         self._event.clear()
 
 
-class Worker:
+class BackgroundJob:
     """Runs `work` in a background task called `name`."""
 
     def __init__(self, work: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:

@@ -25,7 +25,7 @@ from raftkv.client.readiness import is_ready
 from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
 from raftkv.errors import ProtocolError
 from raftkv.system.resolver import HOST_CACHE, SocketAddress
-from raftkv.system.threads import Process, current_process, for_this_thread
+from raftkv.system.threads import ProcessIdentity, current_process, for_this_thread
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
@@ -38,7 +38,7 @@ _POLL_S = 0.5
 class Channel:
     """A connected socket; created by `open_channel`."""
 
-    def __init__(self, connected: socket.socket, process: Process) -> None:
+    def __init__(self, connected: socket.socket, process: ProcessIdentity) -> None:
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connected.setblocking(False)
         self._socket = connected

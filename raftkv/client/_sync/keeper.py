@@ -13,10 +13,10 @@ import weakref
 from collections.abc import Callable
 from functools import partial
 
-from raftkv.client._sync.waiting import Wakeup, Worker, can_start_workers
+from raftkv.client._sync.waiting import BackgroundJob, Wakeup, can_start_workers
 from raftkv.client.exactly_once import background_steps
 from raftkv.client.retry_policy import Pause, Request
-from raftkv.client.sessions import Sessions
+from raftkv.client.sessions import SharedSessions
 from raftkv.errors import RaftKvError
 from raftkv.system.threads import current_process
 
@@ -33,9 +33,9 @@ class Keeper:
 
     def __init__(self, ask: Ask, deadline_s: float) -> None:
         self._ask = ask
-        self.sessions = Sessions(deadline_s)
+        self.sessions = SharedSessions(deadline_s)
         self._wakeup = Wakeup()
-        self._worker: Worker | None = None
+        self._worker: BackgroundJob | None = None
         self._process = current_process()
         self.sessions.wake = self._wakeup.notify
         weakref.finalize(self, self._wakeup.stop)
@@ -53,7 +53,7 @@ class Keeper:
         if (self._worker is None or not self._worker.is_alive()) and can_start_workers():
             self._process.check()
             work = partial(_keep, self._ask, self.sessions, self._wakeup)
-            self._worker = Worker(work, "raftkv-session")
+            self._worker = BackgroundJob(work, "raftkv-session")
 
     def stop(self) -> None:
         """Stop the worker, abandoning any request in flight."""
@@ -62,7 +62,7 @@ class Keeper:
             self._worker.end()
 
 
-def _keep(ask: Ask, sessions: Sessions, wakeup: Wakeup) -> None:
+def _keep(ask: Ask, sessions: SharedSessions, wakeup: Wakeup) -> None:
     # An interrupted start can leave two workers running; the one that registers last wins.
     me = sessions.keeper = object()
     steps = background_steps(sessions, time.monotonic)

@@ -18,7 +18,7 @@ from types import TracebackType
 from typing import NamedTuple, NoReturn, Self
 
 from raftkv.client._sync.driver import CallRunner, drive
-from raftkv.client._sync.waiting import Event, Wakeup, Worker
+from raftkv.client._sync.waiting import BackgroundJob, Event, Wakeup
 from raftkv.client.commands import Text
 from raftkv.client.conversations import repeat
 from raftkv.client.environment import REAL_ENV, boot_s, new_lease_id
@@ -26,7 +26,7 @@ from raftkv.client.lease_commands import build_lease_attach, build_lease_revoke
 from raftkv.client.leases import LeaseState, grant, ttl_to_ms
 from raftkv.client.recipes.locks import Claim, verify_claims
 from raftkv.errors import LeaseLostError, RequestError
-from raftkv.system.threads import PerProcess, Process, current_process
+from raftkv.system.threads import PerProcess, ProcessIdentity, current_process
 
 
 class _HeldKey(NamedTuple):
@@ -37,7 +37,7 @@ class _HeldKey(NamedTuple):
     on_lost: Callable[[], object]
 
 
-def _lost_elsewhere(process: Process) -> Event:
+def _lost_elsewhere(process: ProcessIdentity) -> Event:
     lost = Event()
     if not process.is_current():
         lost.set()
@@ -70,7 +70,7 @@ class Lease:
         self._process = current_process()
         self._lost = PerProcess(partial(_lost_elsewhere, self._process))
         try:
-            self._worker = Worker(self._keep, f"raftkv lease {tenure.lease_id}")
+            self._worker = BackgroundJob(self._keep, f"raftkv lease {tenure.lease_id}")
         except BaseException:
             # An interrupted caller never receives the lease, so do not renew it.
             self._wakeup.stop()

@@ -195,7 +195,7 @@ class Wakeup:
         self._process.check()
 
 
-class Worker:
+class BackgroundJob:
     """Runs `work` in a background thread called `name`."""
 
     def __init__(self, work: Callable[[], None], name: str) -> None:

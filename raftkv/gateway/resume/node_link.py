@@ -14,7 +14,7 @@ from raftkv.transport.keepalive import probe_eagerly
 _HANDSHAKE_BYTES_MAX: Final = 64 * 1024
 
 
-class LinkOwner(Protocol):
+class LinkClient(Protocol):
     """The client that a link serves."""
 
     def frame_received(self, kind: int, count: int, body: bytes) -> None: ...
@@ -40,7 +40,7 @@ class NodeLink(asyncio.Protocol):
         self.reader = FrameReader()
         self.is_relay = False
         self.is_writable = True
-        self._owner: LinkOwner | None = None
+        self._owner: LinkClient | None = None
         self._memory: MemoryLimit | None = None
         self._early = b""
         self._is_lost = self._reads_once = False
@@ -59,7 +59,7 @@ class NodeLink(asyncio.Protocol):
     def is_lost(self) -> bool:
         return self._is_lost or self.transport.is_closing()
 
-    def serve(self, owner: LinkOwner, memory: MemoryLimit | None = None) -> None:
+    def serve(self, owner: LinkClient, memory: MemoryLimit | None = None) -> None:
         self._owner, self._memory = owner, memory
         if self._early:
             self.data_received(self._early)

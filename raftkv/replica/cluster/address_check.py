@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from raftkv.config.schema import split_address
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import PeerHello
-from raftkv.replica.cluster.leader_transfer import LeaderTransfer
+from raftkv.replica.cluster.leader_transfer import TransferTracker
 from raftkv.seams import Failure, Network, Observer
 from raftkv.types import Configuration, Member, NodeId
 
@@ -93,7 +93,7 @@ class AddressCheck:
         return unannounced
 
     def turn(
-        self, core: RaftCore, network: Network, leader_transfer: LeaderTransfer, now_ms: int
+        self, core: RaftCore, network: Network, leader_transfer: TransferTracker, now_ms: int
     ) -> None:
         """Transfer leadership away if this node's addresses mismatch, and tell peers of changes."""
         if not core.is_leader:

@@ -7,7 +7,7 @@ from raftkv.seams import Completion, Failure
 from raftkv.types import NodeId
 
 
-class LeaderTransfer:
+class TransferTracker:
     """Tracks a leadership transfer from the request to its outcome."""
 
     def __init__(self, core: RaftCore, patience_ms: int) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from raftkv.engine.ready import Ready
-from raftkv.replica.reads.linearizable import Read, Reads, Round
+from raftkv.replica.reads.linearizable import Read, ReadQueue, Round
 from raftkv.seams import NOT_LEADER, Completion, Failure
 from raftkv.types import Index
 
@@ -37,7 +37,7 @@ class FollowerReads:
     def __init__(self, request_timeout_ms: int) -> None:
         self.active = False
         self._timeout_ms = request_timeout_ms
-        self._reads = Reads(request_timeout_ms)
+        self._reads = ReadQueue(request_timeout_ms)
         # Ordered by deadline, because all have the same timeout.
         self._awaited: deque[_Awaited] = deque()
 

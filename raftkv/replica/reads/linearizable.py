@@ -45,7 +45,7 @@ class Round(Struct):
     disk_full: bool = False
 
 
-class Reads:
+class ReadQueue:
     """Queues linearizable reads until a quorum confirms them and their index is applied.
 
     Attributes:

@@ -18,7 +18,7 @@ from functools import partial
 import pytest
 
 from raftkv.backup.archive_writer import ArchiveWriter
-from raftkv.backup.follow import Followed, Follower, Policy, Stalled
+from raftkv.backup.follow import ArchiveFollower, Followed, Policy, Stalled
 from raftkv.backup.offline.replay import Moment
 from raftkv.backup.records import BackupError
 from raftkv.backup.restore import state_at
@@ -128,7 +128,7 @@ class Machine:
             self.copy.fetch(self.tree, KEYS)
         self.writer = ArchiveWriter(self.copy.directory, KEYS)
         clocks = {"now_s": lambda: self.nodes.logged.time_ms / 1000, "wall_ms": lambda: 0}
-        self.follower = Follower(self.nodes, self.writer, Policy(keep_ms=20_000), **clocks)
+        self.follower = ArchiveFollower(self.nodes, self.writer, Policy(keep_ms=20_000), **clocks)
         self.publisher.claim()
         return self
 

@@ -27,7 +27,7 @@ from functools import cache, wraps
 from itertools import permutations
 from pathlib import Path
 
-from raftkv.lab.links import Direction, Links
+from raftkv.lab.links import ClusterLinks, Direction
 from tests.support.cluster.fork_server import die_with_parent
 from tests.support.repo import ROOT
 
@@ -120,7 +120,7 @@ def _address(node_id: str) -> str:
     return node_address(int(node_id.removeprefix("n")))
 
 
-class PacketLinks(Links):
+class PacketLinks(ClusterLinks):
     """Links between nodes that can drop and delay packets.
 
     Args:

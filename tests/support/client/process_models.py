@@ -363,7 +363,7 @@ def patched_before_reconnecting(client):
         done.set()
         waiting.sleep(WAIT_S)
 
-    waiting.Worker(work, "early")
+    waiting.BackgroundJob(work, "early")
     monkey.patch_all()
     patched.set()
     assert done.wait(WAIT_S)

@@ -6,7 +6,7 @@ import signal
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from raftkv.lab.links import Direction, Links
+from raftkv.lab.links import ClusterLinks, Direction
 from raftkv.lab.nodes import ManagedNode
 
 
@@ -45,7 +45,7 @@ class FakeNode(ManagedNode):
         return FakeProcess()
 
 
-class FakeLinks(Links):
+class FakeLinks(ClusterLinks):
     def __init__(self) -> None:
         super().__init__(["n1", "n2", "n3"])
         self.closed: set[Direction] = set()

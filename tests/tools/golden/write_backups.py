@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from raftkv.backup.archive_writer import ArchiveWriter
-from raftkv.backup.follow import Followed, Follower, Policy
+from raftkv.backup.follow import ArchiveFollower, Followed, Policy
 from raftkv.storage.encryption_keys import NO_KEYS
 from tests.support.backups import LoggedStore, StoreNodes, sample, sample_keys, write_sample_archive
 
@@ -22,7 +22,7 @@ def write_histories(directory: Path) -> None:
     nodes = StoreNodes(LoggedStore())
     with contextlib.closing(ArchiveWriter(directory, sample_keys())) as writer:
         clocks = {"now_s": lambda: nodes.logged.time_ms / 1000, "wall_ms": lambda: 2**50}
-        follower = Follower(nodes, writer, Policy(keep_ms=5000), **clocks)
+        follower = ArchiveFollower(nodes, writer, Policy(keep_ms=5000), **clocks)
         for number in range(10):
             if number == 8:
                 nodes.logged = nodes.logged.replayed(9, skipped=8)

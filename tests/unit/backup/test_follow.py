@@ -12,7 +12,7 @@ import pytest
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.backup_file import BackupReader, write_backup
 from raftkv.backup.create import create_stream
-from raftkv.backup.follow import BackedUp, Followed, Follower, Stalled
+from raftkv.backup.follow import ArchiveFollower, BackedUp, Followed, Stalled
 from raftkv.backup.records import BackupError, NodeFailedError
 from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
@@ -68,7 +68,7 @@ def follower_of(cluster):
 
 
 def follow_once(nodes, writer):
-    return Follower(nodes, writer, now_s=float, wall_ms=int).step()
+    return ArchiveFollower(nodes, writer, now_s=float, wall_ms=int).step()
 
 
 def catch_up(nodes, writer):

@@ -11,7 +11,15 @@ from raftkv.backup import archive_writer
 from raftkv.backup.archive import BACKUP_PREFIX, MANIFEST_NAME, file_name
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.backup_file import BackupReader
-from raftkv.backup.follow import BackedUp, Damaged, Followed, Follower, Policy, Postponed, Stalled
+from raftkv.backup.follow import (
+    ArchiveFollower,
+    BackedUp,
+    Damaged,
+    Followed,
+    Policy,
+    Postponed,
+    Stalled,
+)
 from raftkv.backup.offline.replay import Moment
 from raftkv.backup.records import BackupError, NodeFailedError
 from raftkv.backup.restore import state_at
@@ -39,7 +47,7 @@ class Archive:
     def start(self, **policy):
         self.stop()
         self.writer = ArchiveWriter(self.directory, self.keys)
-        self.follower = Follower(
+        self.follower = ArchiveFollower(
             self.nodes,
             self.writer,
             Policy(**policy),

@@ -11,7 +11,7 @@ from raftkv.client.sessions import (
     ClientSession,
     NumberedRequest,
     Outcome,
-    Sessions,
+    SharedSessions,
     is_decided,
     is_expired,
     outcome_of,
@@ -40,8 +40,8 @@ def take(one: ClientSession, count: int) -> list[int]:
     return numbers
 
 
-def everything() -> Sessions:
-    return Sessions(10.0)
+def everything() -> SharedSessions:
+    return SharedSessions(10.0)
 
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(1, 5)), max_size=60))
@@ -180,7 +180,7 @@ def test_numbers_that_an_ended_call_left_are_given_up() -> None:
     ],
 )
 def test_a_session_outlives_what_a_call_outlives(deadline_s: float, ttl_ms: int) -> None:
-    assert Sessions(deadline_s).ttl_ms == ttl_ms
+    assert SharedSessions(deadline_s).ttl_ms == ttl_ms
 
 
 @pytest.mark.parametrize("reply", [[b"maybe"], [b"applied"], [], b"fenced", None, 5])

@@ -6,7 +6,7 @@ from textwrap import dedent
 
 import pytest
 
-from raftkv.compiler.rewrite import UnsupportedError, native_classes, rewrite
+from raftkv.compiler.rewrite import UncompilableError, native_classes, rewrite
 
 
 def rewritten(source, module="raftkv.engine.sample"):
@@ -83,7 +83,7 @@ def test_a_replaceable_method_prefers_its_hook():
 
 @pytest.mark.parametrize("use", ["return {}", "islice({}, 1)", "for _ in {}: break"])
 def test_a_generator_expression_that_must_stay_lazy_is_refused(use):
-    with pytest.raises(UnsupportedError, match=r"raftkv/engine/sample\.py:2: .* at once"):
+    with pytest.raises(UncompilableError, match=r"raftkv/engine/sample\.py:2: .* at once"):
         rewritten("def f():\n " + use.format("(a for a in b)"))
 
 

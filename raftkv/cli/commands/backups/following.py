@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.backup.archive_writer import ArchiveWriter
-from raftkv.backup.follow import Followed, Follower, Outcome, Policy, Stalled
+from raftkv.backup.follow import ArchiveFollower, Followed, Outcome, Policy, Stalled
 from raftkv.backup.nodes import Nodes
 from raftkv.cli import terminal
 from raftkv.cli.commands.backups.progress import Reporter
@@ -43,7 +43,7 @@ class Following:
         self._record_due_s = time.monotonic()
 
     def run(self, keys: DataKeys | None, interval_s: float, *, once: bool) -> None:
-        """Follow until interrupted, or `once` until up to date. Raises like `Follower.step`."""
+        """Follow until interrupted, or `once` until up to date. Raises as the follower does."""
         while keys is not None:
             with contextlib.closing(self._open(keys)) as writer:
                 keys = self._follow(writer, interval_s, once=once)
@@ -55,7 +55,7 @@ class Following:
             reporter.damaged(writer.lost_manifest, "it was rebuilt")
         if conflict := self._nodes.compare_clusters(is_urgent=True):
             terminal.echo_warning(conflict)
-        follower = Follower(
+        follower = ArchiveFollower(
             self._nodes, writer, self._policy, now_s=time.monotonic, wall_ms=self._wall_ms
         )
         follower.on_progress = partial(self._report, reporter)
@@ -82,7 +82,7 @@ class Following:
         """Return the time from which the lag counts until the first progress."""
         return self._wall_ms() if writer.span is None else writer.span.until_ms
 
-    def _step(self, follower: Follower) -> Outcome:
+    def _step(self, follower: ArchiveFollower) -> Outcome:
         return follower.step()
 
     def _finish(self, reporter: Reporter) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.backup.archive_writer import SET_ASIDE_SUFFIX, ArchiveWriter
-from raftkv.backup.follow import NO_SPACE, BackedUp, Follower, Outcome, Stalled
+from raftkv.backup.follow import NO_SPACE, ArchiveFollower, BackedUp, Outcome, Stalled
 from raftkv.backup.records import BackupError
 from raftkv.backup.s3.bucket import OutageError, Prefix
 from raftkv.backup.s3.publisher import LOG_FILE_BYTES
@@ -103,7 +103,7 @@ class Uploading(Following):
     def _complete_ms(self, writer: ArchiveWriter) -> None:
         """The working copy may be far ahead of the store, so its age says nothing."""
 
-    def _step(self, follower: Follower) -> Outcome:
+    def _step(self, follower: ArchiveFollower) -> Outcome:
         start_s = time.monotonic()
         if self._uploader.is_freeing_log:
             self._free_log()

@@ -122,7 +122,7 @@ class Operator:
         committed = invariants.commit_index
         with contextlib.closing(ArchiveWriter(self.archive, NO_KEYS)) as writer:
             nodes = SimNodes(cluster) if cluster else self._nodes
-            step = follow.Follower(nodes, writer, now_s=float, wall_ms=int).step()
+            step = follow.ArchiveFollower(nodes, writer, now_s=float, wall_ms=int).step()
             span = writer.span
         if isinstance(step, follow.BackedUp) and cluster is None:
             self._judge_header(step.header, committed)

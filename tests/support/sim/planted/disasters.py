@@ -225,10 +225,10 @@ def _own_cluster_ids() -> AbstractContextManager[None]:
 
 _BACKUPS_INIT = Backups.__init__
 _READ_LOG = Backups._read_log
-_BACK_UP = follow.Follower._start_again
+_BACK_UP = follow.ArchiveFollower._start_again
 
 
-def _hide_gap(follower: follow.Follower, **options: Any) -> Any:
+def _hide_gap(follower: follow.ArchiveFollower, **options: Any) -> Any:
     outcome = _BACK_UP(follower, **options)
     return outcome._replace(overtaken=None) if isinstance(outcome, follow.BackedUp) else outcome
 
@@ -475,7 +475,7 @@ BUGS = {
     ),
     "follow hides a gap": Bug(
         "a `backup follow` that was overtaken says which span is missing",
-        replacing(follow.Follower, _start_again=_hide_gap),
+        replacing(follow.ArchiveFollower, _start_again=_hide_gap),
         _RESTORE, 0, "follow_names_every_gap",
     ),
 }  # fmt: skip

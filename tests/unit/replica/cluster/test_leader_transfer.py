@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftkv.replica.cluster.leader_transfer import LeaderTransfer
+from raftkv.replica.cluster.leader_transfer import TransferTracker
 from raftkv.seams import SHUTTING_DOWN
 from raftkv.types import NodeId
 from tests.support.engine.harness import SETTINGS, CoreCluster
@@ -11,8 +11,8 @@ from tests.support.replica.fakes import TestSlot
 PATIENCE_MS = 1000
 
 
-def begun(cluster: CoreCluster, target: str = "C") -> tuple[LeaderTransfer, TestSlot]:
-    leader_transfer, completion = LeaderTransfer(cluster["A"].core, PATIENCE_MS), TestSlot()
+def begun(cluster: CoreCluster, target: str = "C") -> tuple[TransferTracker, TestSlot]:
+    leader_transfer, completion = TransferTracker(cluster["A"].core, PATIENCE_MS), TestSlot()
     leader_transfer.begin(NodeId(target), completion)
     return leader_transfer, completion
 

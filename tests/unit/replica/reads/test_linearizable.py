@@ -6,19 +6,19 @@ from typing import Any
 
 from raftkv.engine.ready import ReadsReady
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
-from raftkv.replica.reads.linearizable import Read, Reads
+from raftkv.replica.reads.linearizable import Read, ReadQueue
 from raftkv.types import Index
 from tests.support.replica.fakes import TestSlot
 from tests.support.sim.cluster import SimSlot
 from tests.support.sim.healthy_cluster import healthy, leader_of
 
 
-def reads_with(count: int) -> tuple[Reads, list[TestSlot], list[Read]]:
-    reads = Reads(1000)
+def reads_with(count: int) -> tuple[ReadQueue, list[TestSlot], list[Read]]:
+    reads = ReadQueue(1000)
     return reads, [TestSlot() for _ in range(count)], []
 
 
-def add(reads: Reads, completion: TestSlot) -> None:
+def add(reads: ReadQueue, completion: TestSlot) -> None:
     reads.add(Read([(1, b"key")], completion, sliced=False))
 
 
