@@ -14,7 +14,6 @@ Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 from __future__ import annotations
 
 import sys
-import threading
 import time
 from collections import Counter
 from pathlib import Path
@@ -24,6 +23,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from raftkv import Client, DefiniteError, IndefiniteError, RequestError
 from tests.support.chaos.script import FINDS_THE_LEADER, Script
 from tests.support.cluster.processes import RealCluster
+from tests.support.threads import Threads
 
 DEADLINE_S = 30.0
 KEY = "counter"
@@ -35,7 +35,7 @@ FLOWING_CALLS = 100
 ASKED_S_MAX = 60.0
 
 
-class Incrementers:
+class Incrementers(Threads):
     """Threads that increment the counter, and the outcomes of their calls.
 
     Attributes:
@@ -50,46 +50,22 @@ class Incrementers:
         self.indefinite: list[IndefiniteError] = []
         self.slowest_s = 0.0
         self._client = client
-        self._failure: BaseException | None = None
-        self._stopping = threading.Event()
-        self._threads = [
-            threading.Thread(target=self._run, name=f"incrementer-{number}")
-            for number in range(threads)
-        ]
+        super().__init__([self._run] * threads, 2 * DEADLINE_S)
 
     @property
     def calls(self) -> int:
         return len(self.returned) + len(self.definite) + len(self.indefinite)
 
-    def start(self) -> None:
-        for thread in self._threads:
-            thread.start()
-
-    def stop(self) -> None:
-        """Stop all threads after their current calls."""
-        self._stopping.set()
-        for thread in self._threads:
-            thread.join(2 * DEADLINE_S)
-            assert not thread.is_alive()
-        self.check_alive()
-
-    def check_alive(self) -> None:
-        if self._failure is not None:
-            raise self._failure
-
     def _run(self) -> None:
-        try:
-            while not self._stopping.is_set():
-                began_s = time.monotonic()
-                try:
-                    self.returned.append(self._client.incr(KEY))
-                except DefiniteError as error:
-                    self.definite.append(error)
-                except IndefiniteError as error:
-                    self.indefinite.append(error)
-                self.slowest_s = max(self.slowest_s, time.monotonic() - began_s)
-        except BaseException as error:
-            self._failure = error
+        while not self.ended.is_set():
+            began_s = time.monotonic()
+            try:
+                self.returned.append(self._client.incr(KEY))
+            except DefiniteError as error:
+                self.definite.append(error)
+            except IndefiniteError as error:
+                self.indefinite.append(error)
+            self.slowest_s = max(self.slowest_s, time.monotonic() - began_s)
 
 
 def kill_leader(script: Script, cluster: RealCluster, work: Incrementers) -> None:
@@ -143,8 +119,7 @@ def run(script: Script) -> str:
         with Client(cluster.urls, deadline_s=DEADLINE_S) as client:
             work = Incrementers(client, arguments.threads)
             started_s, kills = time.monotonic(), 0
-            work.start()
-            try:
+            with work:
                 while not script.is_over or kills < arguments.kills or work.calls < arguments.calls:
                     if kills < arguments.kills or not script.is_over:
                         kill_leader(script, cluster, work)
@@ -152,8 +127,6 @@ def run(script: Script) -> str:
                         script.say(f"kill {kills}: {work.calls} calls")
                     work.check_alive()
                     time.sleep(0.05)
-            finally:
-                work.stop()
             took_s = time.monotonic() - started_s
             answers = [ask(client, error) for error in work.indefinite]
             applied = [answer for answer in answers if answer is not None]

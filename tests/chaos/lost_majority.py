@@ -11,9 +11,9 @@ from __future__ import annotations
 import itertools
 import json
 import sys
-import threading
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +31,7 @@ from tests.support.cluster.processes import (
 )
 from tests.support.cluster.wire import Wire
 from tests.support.cluster.writers import read_all
+from tests.support.threads import Threads
 
 WRITERS = 3
 PIPELINE = 5
@@ -46,7 +47,7 @@ SURVIVORS = (
 )
 
 
-class TimedLoad:
+class TimedLoad(Threads):
     """Writers of new keys.
 
     Attributes:
@@ -55,28 +56,17 @@ class TimedLoad:
 
     def __init__(self, addresses: list[str], prefix: str) -> None:
         self.acknowledged: dict[str, float] = {}
-        self._stopping = threading.Event()
-        self._threads = [
-            threading.Thread(target=self._write, args=(address, f"{prefix}:{number}"), daemon=True)
+        super().__init__(
+            partial(self._write, address, f"{prefix}:{number}")
             for number, address in zip(range(WRITERS), itertools.cycle(addresses))
-        ]
-
-    def __enter__(self) -> TimedLoad:
-        for thread in self._threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stopping.set()
-        for thread in self._threads:
-            thread.join(60)
+        )
 
     def _write(self, address: str, prefix: str) -> None:
         names = (f"{prefix}:{number}" for number in itertools.count())
-        while not self._stopping.wait(THINK_S):
+        while not self.ended.wait(THINK_S):
             try:
                 with Wire(address, timeout_s=2.0, connect_timeout_s=2.0) as wire:
-                    while not self._stopping.wait(THINK_S):
+                    while not self.ended.wait(THINK_S):
                         keys = list(itertools.islice(names, PIPELINE))
                         replies = wire.pipeline([("SET", key, key * 10) for key in keys])
                         now_ms = SystemClock().wall_ms()

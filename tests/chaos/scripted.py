@@ -19,6 +19,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
@@ -31,6 +32,7 @@ from redis.retry import Retry
 from tests.support.chaos.script import Script
 from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.wire import url_of
+from tests.support.threads import Threads
 
 _PERMITS = 200
 _GRANT = """
@@ -59,7 +61,6 @@ class Shared:
         self.unknown: Counter[int] = Counter()
         self.held = 0
         self.wrong = ""
-        self.ended = threading.Event()
         self.mutex = threading.Lock()
         self.holder: tuple[int, float] | None = None
 
@@ -103,11 +104,11 @@ class Shared:
                 self.holder = None
         lock.release()
 
-    def work(self, number: int, seed: int) -> None:
+    def work(self, number: int, seed: int, ended: threading.Event) -> None:
         """Work until the run ends, switching nodes after every failure."""
         dice = random.Random(seed)
         client = self.client(dice)
-        while not self.ended.is_set():
+        while not ended.is_set():
             try:
                 self.ask(client) if dice.random() < 0.8 else self.lock(client, number)
             except LockError:
@@ -134,20 +135,14 @@ def run(script: Script) -> str:
     with script.cluster("writes.on_follower=proxy") as cluster:
         cluster.start_upgraded()
         shared = Shared(cluster.entries)
-        threads = [
-            threading.Thread(target=shared.work, args=(number, script.random.getrandbits(32)))
-            for number in range(arguments.threads)
-        ]
-        for thread in threads:
-            thread.start()
-        try:
+        threads = Threads()
+        for number in range(arguments.threads):
+            seed = script.random.getrandbits(32)
+            threads.works.append(partial(shared.work, number, seed, threads.ended))
+        with threads:
             for _ in range(arguments.kills):
                 kill(script, cluster, shared)
             cluster.wait_until(lambda: shared.limit > arguments.kills, "more limits than kills")
-        finally:
-            shared.ended.set()
-            for thread in threads:
-                thread.join(30)
         cluster.wait_until_converged()
     check(shared)
     return (

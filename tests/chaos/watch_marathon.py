@@ -18,6 +18,7 @@ import contextlib
 import sys
 import threading
 import time
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
@@ -25,6 +26,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from raftkv import Change, Client, CompactedError, RequestError
 from tests.support.chaos.script import FINDS_THE_LEADER, Script
 from tests.support.cluster.processes import SMALL_SEGMENTS, ClusterNode, RealCluster
+from tests.support.threads import Threads
 
 HISTORY = ("limits.history_revisions=200000", "limits.history_bytes_max=268435456")
 PIPELINE = 50
@@ -32,29 +34,17 @@ WRITERS = 2
 WAIT_S = 600.0
 
 
-class Writers:
+class Writers(Threads):
     """Clients that set keys, one revision each, until they are stopped."""
 
     def __init__(self, addresses: list[str]) -> None:
         self._addresses = addresses
-        self._ended = threading.Event()
-        self._threads = [
-            threading.Thread(target=self._write, args=(number,), daemon=True)
-            for number in range(WRITERS)
-        ]
-        for thread in self._threads:
-            thread.start()
-
-    def stop(self) -> None:
-        self._ended.set()
-        for thread in self._threads:
-            thread.join(WAIT_S)
-            assert not thread.is_alive(), "a writer hangs"
+        super().__init__([partial(self._write, number) for number in range(WRITERS)], WAIT_S)
 
     def _write(self, number: int) -> None:
         count = 0
         with Client(self._addresses, deadline_s=WAIT_S) as client:
-            while not self._ended.is_set():
+            while not self.ended.is_set():
                 pipeline = client.pipeline()
                 for _ in range(PIPELINE):
                     count += 1
@@ -196,20 +186,19 @@ def run(script: Script) -> str:
 def _race(script: Script, cluster: RealCluster, marathon: Marathon) -> str:
     goal: int = script.arguments.events
     kills: int = script.arguments.kills
-    writers = Writers(cluster.urls)
     started_s = time.monotonic()
-    marathon.watch("anywhere", 1)
-    for number in range(1, kills + 1):
-        marathon.wait_for("anywhere", goal * number // (kills + 2))
-        marathon.kill_leader()
-        script.say(f"kill {number}: revision {marathon.spectators['anywhere'].last}")
-    fed = marathon.feed_by_snapshot()
-    middle = marathon.spectators["anywhere"].last // 2
-    marathon.watch("fed node, from 1", 1, fed)
-    marathon.watch("fed node, from the middle", middle, fed)
-    script.say(f"{fed.id} installed a snapshot; watching it from 1 and {middle}")
-    marathon.wait_for("anywhere", goal)
-    writers.stop()
+    with Writers(cluster.urls):
+        marathon.watch("anywhere", 1)
+        for number in range(1, kills + 1):
+            marathon.wait_for("anywhere", goal * number // (kills + 2))
+            marathon.kill_leader()
+            script.say(f"kill {number}: revision {marathon.spectators['anywhere'].last}")
+        fed = marathon.feed_by_snapshot()
+        middle = marathon.spectators["anywhere"].last // 2
+        marathon.watch("fed node, from 1", 1, fed)
+        marathon.watch("fed node, from the middle", middle, fed)
+        script.say(f"{fed.id} installed a snapshot; watching it from 1 and {middle}")
+        marathon.wait_for("anywhere", goal)
     took_s = time.monotonic() - started_s
     cluster.wait_until_converged()
     newest = revision_of(cluster)

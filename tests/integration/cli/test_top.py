@@ -8,7 +8,6 @@ import select
 import subprocess
 import sys
 import termios
-import threading
 
 import pytest
 
@@ -18,6 +17,7 @@ from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, WAIT_S, RealCluster, node_environment
 from tests.support.cluster.wire import Wire
 from tests.support.programs import require_release
+from tests.support.threads import Threads
 
 pytestmark = pytest.mark.slow
 
@@ -26,22 +26,17 @@ running = shared_cluster(*PATIENT, "writes.on_follower=proxy", upgraded=True)
 
 @contextlib.contextmanager
 def hammering(node, key):
-    stop = threading.Event()
 
     def hammer():
-        while not stop.wait(0.02):
+        while not threads.ended.wait(0.02):
             with contextlib.suppress(OSError), Wire(node.client) as wire:
                 wire.call("CLIENT", "SETNAME", "hammer")
                 for _ in range(20):
                     wire.call("GET", key)
 
-    thread = threading.Thread(target=hammer)
-    thread.start()
-    try:
+    threads = Threads([hammer])
+    with threads:
         yield
-    finally:
-        stop.set()
-        thread.join(WAIT_S)
 
 
 def top(node, *options, **environment):

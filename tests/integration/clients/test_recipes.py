@@ -13,6 +13,7 @@ import redis.cluster
 
 from raftkv import Client, LeaseLostError, RequestError
 from tests.support.cluster.processes import RealCluster, run_raftkv
+from tests.support.threads import Threads
 
 pytestmark = pytest.mark.slow
 
@@ -61,10 +62,9 @@ def test_locks_exclude_each_other_while_leaders_die(
     tokens: list[int] = []
     overlaps: list[bool] = []
     inside = threading.Semaphore(1)
-    ended = threading.Event()
 
     def work() -> None:
-        while not ended.is_set():
+        while not threads.ended.is_set():
             # Without a leader for long a request fails, and a lease may be lost.
             with suppress(RequestError, LeaseLostError), client.lock("l", ttl_s=30) as lock:
                 token = lock.check()
@@ -72,20 +72,14 @@ def test_locks_exclude_each_other_while_leaders_die(
                 tokens.append(token)
                 inside.release()
 
-    threads = [threading.Thread(target=work) for _ in range(3)]
-    for thread in threads:
-        thread.start()
-    try:
+    threads = Threads([work] * 3)
+    with threads:
         for _ in range(2):
             before = len(tokens)
             leader = cluster.wait_for_leader()
             leader.kill()
             cluster.wait_until(lambda: len(tokens) > before + 5, "the lock goes round")  # noqa: B023
             leader.start()
-    finally:
-        ended.set()
-    for thread in threads:
-        thread.join(60)
     assert not any(overlaps)
     assert tokens == sorted(set(tokens))
 

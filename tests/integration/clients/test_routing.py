@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import socket
-import threading
 import time
+from functools import partial
 
 import pytest
 
@@ -14,6 +14,7 @@ from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.proxied import proxied
 from tests.support.cluster.stalls import wait_until_linked
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
+from tests.support.threads import Threads
 
 LEADER_WAIT_S = 2.0
 # Common clients give up after 5 s, and some of them send again.
@@ -202,7 +203,7 @@ def test_a_leader_that_was_frozen_steps_down_and_serves_nothing_old(cluster: Rea
     cluster.wait_until_converged()
 
 
-class Counting:
+class Counting(Threads):
     """Plain clients that count, half of them by a script, until they are stopped.
 
     Attributes:
@@ -213,13 +214,10 @@ class Counting:
     def __init__(self, nodes: list[ClusterNode], name: str) -> None:
         self.counted = [0] * 12
         self.failures: list[object] = []
-        self._ended = threading.Event()
-        self._threads = [
-            threading.Thread(target=self._count, args=(nodes[place % len(nodes)], name, place))
+        super().__init__(
+            partial(self._count, nodes[place % len(nodes)], name, place)
             for place in range(len(self.counted))
-        ]
-        for thread in self._threads:
-            thread.start()
+        )
 
     def _count(self, node: ClusterNode, name: str, place: int) -> None:
         key = f"{name} {place}"
@@ -227,7 +225,7 @@ class Counting:
         request = script if place % 2 else ("INCR", key)
         try:
             with proxied(node) as wire:
-                while not self._ended.is_set():
+                while not self.ended.is_set():
                     asked_s = time.monotonic()
                     reply = wire.call(*request)
                     waited_s = time.monotonic() - asked_s
@@ -242,11 +240,6 @@ class Counting:
         except OSError as error:
             self.failures.append((place, error))
 
-    def stop(self) -> None:
-        self._ended.set()
-        for thread in self._threads:
-            thread.join()
-
 
 @pytest.mark.slow
 @pytest.mark.parametrize("dies", [True, False])
@@ -255,8 +248,7 @@ def test_plain_clients_notice_a_lost_leader_by_a_pause_only(
 ) -> None:
     """Also those of the leader itself: each write counts once, and none ends with an error."""
     old = cluster.wait_until_settled()
-    clients = Counting(cluster.others(old) if dies else cluster.nodes, f"dies={dies}")
-    try:
+    with Counting(cluster.others(old) if dies else cluster.nodes, f"dies={dies}") as clients:
         cluster.wait_until(lambda: min(clients.counted) > 10, "everybody counts")
         if dies:
             old.kill()
@@ -267,8 +259,6 @@ def test_plain_clients_notice_a_lost_leader_by_a_pause_only(
             old.resume()
         reached = sum(clients.counted)
         cluster.wait_until(lambda: sum(clients.counted) > reached + 200, "they go on counting")
-    finally:
-        clients.stop()
     assert clients.failures == []
 
 
@@ -296,17 +286,11 @@ def test_pipelines_through_a_change_of_leader_are_answered_or_closed(cluster: Re
         except AssertionError as error:
             outcomes.append(str(error))
 
-    threads = [
-        threading.Thread(target=client, args=(node, routing))
-        for node in cluster.nodes
-        for routing in ("redirect", "proxy")
-    ]
-    for thread in threads:
-        thread.start()
-    leader.kill()
-    for thread in threads:
-        thread.join()
-    assert len(outcomes) == len(threads)
+    routings = ("redirect", "proxy")
+    clients = [partial(client, node, routing) for node in cluster.nodes for routing in routings]
+    with Threads(clients):
+        leader.kill()
+    assert len(outcomes) == len(clients)
     assert set(outcomes) <= {"answered", "closed"}
 
 

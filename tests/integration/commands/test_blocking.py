@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -21,6 +21,7 @@ from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.proxied import proxied, proxied_redis
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import Wire
+from tests.support.threads import Threads
 
 pytestmark = pytest.mark.slow
 
@@ -162,60 +163,46 @@ def test_a_killed_leader_ends_the_waits_of_its_clients(cluster: RealCluster) -> 
 
 def test_a_queue_through_kills_hands_out_nothing_twice(quick: RealCluster) -> None:
     """What was pushed is popped once, or still there; an unknown pop may cost one element."""
-    stop = threading.Event()
     pushed: list[bytes] = []
     maybe_pushed: list[bytes] = []
     popped: list[bytes] = []
     unknown_pops: list[int] = []
-    failures: list[BaseException] = []
 
     def produce(name: str) -> None:
         number = 0
-        try:
-            with Client(quick.addresses, deadline_s=20) as client:
-                while not stop.is_set():
-                    number += 1
-                    element = f"{name}:{number}".encode()
-                    try:
-                        client.rpush("queue", element)
-                        pushed.append(element)
-                    except IndefiniteError:
-                        maybe_pushed.append(element)
-                    except DefiniteError:
-                        pass
-                    time.sleep(0.002)
-        except BaseException as error:
-            failures.append(error)
+        with Client(quick.addresses, deadline_s=20) as client:
+            while not threads.ended.is_set():
+                number += 1
+                element = f"{name}:{number}".encode()
+                try:
+                    client.rpush("queue", element)
+                    pushed.append(element)
+                except IndefiniteError:
+                    maybe_pushed.append(element)
+                except DefiniteError:
+                    pass
+                time.sleep(0.002)
 
     def consume() -> None:
-        try:
-            with Client(quick.addresses, deadline_s=20) as client:
-                while not stop.is_set():
-                    try:
-                        found = client.blpop("queue", timeout_s=0.5)
-                        if found is not None:
-                            popped.append(found[1])
-                    except IndefiniteError:
-                        unknown_pops.append(1)
-                    except DefiniteError:
-                        time.sleep(0.02)
-        except BaseException as error:
-            failures.append(error)
+        with Client(quick.addresses, deadline_s=20) as client:
+            while not threads.ended.is_set():
+                try:
+                    found = client.blpop("queue", timeout_s=0.5)
+                    if found is not None:
+                        popped.append(found[1])
+                except IndefiniteError:
+                    unknown_pops.append(1)
+                except DefiniteError:
+                    time.sleep(0.02)
 
-    threads = [threading.Thread(target=produce, args=(f"p{number}",)) for number in range(2)]
-    threads += [threading.Thread(target=consume) for _ in range(4)]
-    for thread in threads:
-        thread.start()
-    for _ in range(3):
-        victim = quick.wait_for_leader()
-        enough = len(popped) + 20
-        quick.wait_until(lambda enough=enough: len(popped) > enough, "pops")
-        quick.fail_over(victim)
-        quick.wait_until_settled()
-    stop.set()
-    for thread in threads:
-        thread.join(WORK_LIMIT_S)
-    assert not failures
+    threads = Threads([partial(produce, "p0"), partial(produce, "p1"), *[consume] * 4])
+    with threads:
+        for _ in range(3):
+            victim = quick.wait_for_leader()
+            enough = len(popped) + 20
+            quick.wait_until(lambda enough=enough: len(popped) > enough, "pops")
+            quick.fail_over(victim)
+            quick.wait_until_settled()
     left = ask_leader(quick, [("LRANGE", "queue", "0", "-1")])[0]
     seen = Counter(popped) + Counter(left)
     assert max(seen.values()) == 1

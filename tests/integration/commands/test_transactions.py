@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import subprocess
-import threading
 import time
+from functools import partial
 
 import pytest
 import redis
@@ -16,9 +16,9 @@ from raftkv.kv.algorithms.hash_slots import key_slot
 from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.proxied import proxied, proxied_redis
 from tests.support.cluster.wire import ReplyError, Wire
+from tests.support.threads import Threads, run_together
 
 TOOL_LIMIT_S = 60
-WORK_LIMIT_S = 60.0
 
 
 @pytest.fixture
@@ -76,7 +76,6 @@ def test_the_transaction_helper_of_redis_py_counts_from_all_nodes(steady: RealCl
     """Read, compute, write back, from several clients at once: no increment is lost."""
     with proxied_redis(steady.nodes[0]) as client:
         client.delete("counted")
-    failures: list[BaseException] = []
 
     def work(node: ClusterNode) -> None:
         def add(pipe: redis.client.Pipeline) -> None:
@@ -84,19 +83,11 @@ def test_the_transaction_helper_of_redis_py_counts_from_all_nodes(steady: RealCl
             pipe.multi()
             pipe.set("counted", value + 1)
 
-        try:
-            with proxied_redis(node) as client:
-                for _ in range(40):
-                    client.transaction(add, "counted", watch_delay=0.001)
-        except BaseException as error:
-            failures.append(error)
+        with proxied_redis(node) as client:
+            for _ in range(40):
+                client.transaction(add, "counted", watch_delay=0.001)
 
-    threads = [threading.Thread(target=work, args=(node,)) for node in steady.nodes * 2]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(WORK_LIMIT_S)
-    assert not failures
+    run_together(partial(work, node) for node in steady.nodes * 2)
     with proxied_redis(steady.nodes[0]) as client:
         assert client.get("counted") == b"240"
     steady.wait_until_converged()
@@ -211,43 +202,31 @@ def test_transfers_keep_the_total_balance_while_nodes_are_killed(
     accounts = [f"account:{number}" for number in range(4)]
     for account in accounts:
         assert leader.call("SET", account, 100) == b"OK"
-    stop = threading.Event()
     done = [0] * 4
-    failures: list[BaseException] = []
 
     def move(number: int) -> None:
-        try:
-            while not stop.is_set():
-                made = done[number]
-                node = cluster.nodes[(number + made) % 3]
-                source, target = accounts[number % 4], accounts[(number + made) % 3]
-                try:
-                    with Wire(node.client) as wire:
-                        reply = wire.pipeline(
-                            [
-                                *(("RAFT", "ROUTING", "proxy"), ("MULTI",)),
-                                *(("DECRBY", source, 7), ("INCRBY", target, 7), ("EXEC",)),
-                            ]
-                        )[-1]
-                        done[number] += not isinstance(reply, ReplyError)
-                except OSError:
-                    time.sleep(0.02)
-        except BaseException as error:
-            failures.append(error)
+        while not threads.ended.is_set():
+            made = done[number]
+            node = cluster.nodes[(number + made) % 3]
+            source, target = accounts[number % 4], accounts[(number + made) % 3]
+            try:
+                with Wire(node.client) as wire:
+                    reply = wire.pipeline(
+                        [
+                            *(("RAFT", "ROUTING", "proxy"), ("MULTI",)),
+                            *(("DECRBY", source, 7), ("INCRBY", target, 7), ("EXEC",)),
+                        ]
+                    )[-1]
+                    done[number] += not isinstance(reply, ReplyError)
+            except OSError:
+                time.sleep(0.02)
 
-    threads = [threading.Thread(target=move, args=(number,)) for number in range(4)]
-    for thread in threads:
-        thread.start()
-    try:
+    threads = Threads(partial(move, number) for number in range(4))
+    with threads:
         for _ in range(3):
             cluster.fail_over()
             cluster.wait_until_settled()
-        cluster.wait_until(lambda: failures or min(done) > 0, "everybody has moved money")
-    finally:
-        stop.set()
-    for thread in threads:
-        thread.join(WORK_LIMIT_S)
-    assert not failures
+        cluster.wait_until(lambda: threads.raised or min(done) > 0, "everybody has moved money")
     assert min(done) > 0
     total = sum(map(int, cluster.wait_for_leader().call("MGET", *accounts)))
     assert total == 400
@@ -258,41 +237,29 @@ def test_transfers_keep_the_total_balance_while_nodes_are_killed(
 def test_our_client_counts_through_kills_without_losing_or_doubling(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     leader.call("DEL", "ours")
-    stop = threading.Event()
     done: list[tuple[int, int]] = []
-    failures: list[BaseException] = []
 
     def work() -> None:
         succeeded = unknown = 0
-        try:
-            with Client(cluster.addresses, deadline_s=20) as client:
+        with Client(cluster.addresses, deadline_s=20) as client:
 
-                def add(transaction: Transaction) -> None:
-                    transaction.set("ours", int(client.get("ours") or 0) + 1)
+            def add(transaction: Transaction) -> None:
+                transaction.set("ours", int(client.get("ours") or 0) + 1)
 
-                while not stop.is_set():
-                    try:
-                        succeeded += client.transaction(add, "ours") == [True]
-                    except IndefiniteError:
-                        unknown += 1
-                    except DefiniteError:
-                        time.sleep(0.02)
-        except BaseException as error:
-            failures.append(error)
+            while not threads.ended.is_set():
+                try:
+                    succeeded += client.transaction(add, "ours") == [True]
+                except IndefiniteError:
+                    unknown += 1
+                except DefiniteError:
+                    time.sleep(0.02)
         done.append((succeeded, unknown))
 
-    threads = [threading.Thread(target=work) for _ in range(3)]
-    for thread in threads:
-        thread.start()
-    try:
+    threads = Threads([work] * 3)
+    with threads:
         for _ in range(3):
             cluster.fail_over()
             cluster.wait_until_settled()
-    finally:
-        stop.set()
-    for thread in threads:
-        thread.join(WORK_LIMIT_S)
-    assert not failures
     succeeded, unknown = (sum(column) for column in zip(*done, strict=True))
     value = int(cluster.wait_for_leader().call("GET", "ours"))
     assert succeeded > 0

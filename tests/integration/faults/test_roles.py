@@ -3,7 +3,6 @@
 import contextlib
 import os
 import random
-import threading
 
 import pytest
 
@@ -18,6 +17,7 @@ from tests.support.cluster.wire import ReplyError, Wire
 from tests.support.free_ports import claim_ports
 from tests.support.linearizability.checker import check
 from tests.support.linearizability.history import History
+from tests.support.threads import Threads
 
 pytestmark = pytest.mark.slow
 
@@ -86,22 +86,18 @@ def test_every_node_is_replaced_under_load(tmp_path):
 @contextlib.contextmanager
 def stale_reads(node, key):
     """Collect the distinct replies of a node to stale reads, which it proxies if it must."""
-    replies, stop = set(), threading.Event()
+    replies = set()
 
     def read():
-        while not stop.wait(0.005):
+        while not threads.ended.wait(0.005):
             with contextlib.suppress(OSError), Wire(node.client, timeout_s=0.2) as wire:
                 setup = [("RAFT", "ROUTING", "proxy"), ("RAFT", "READS", "stale")]
                 reply = wire.pipeline([*setup, ("GET", key)])[-1]
                 replies.add("error" if isinstance(reply, ReplyError) else reply)
 
-    thread = threading.Thread(target=read)
-    thread.start()
-    try:
+    threads = Threads([read])
+    with threads:
         yield replies
-    finally:
-        stop.set()
-        thread.join()
 
 
 def test_two_data_nodes_and_a_witness_survive_the_loss_of_any_disk(tmp_path):

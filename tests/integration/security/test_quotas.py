@@ -6,6 +6,7 @@ import contextlib
 import socket
 import threading
 from collections import Counter
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ import pytest
 from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import Wire, split_address
+from tests.support.threads import Threads
 
 RATE = 200
 CLIENTS_MAX = 4
@@ -48,25 +50,17 @@ def test_one_greedy_user_is_refused_and_the_others_go_on(tmp_path: Path) -> None
         with greedy.pop()[0] as refused:
             assert refused.read_to_end() == b""
 
-        done = threading.Event()
+        threads = Threads()
         seen = [Counter[str]() for _ in greedy]
-        threads = [
-            threading.Thread(target=take_all, args=(wire, done, counter))
-            for (wire, _), counter in zip(greedy, seen, strict=True)
-        ]
-        for thread in threads:
-            thread.start()
-        try:
+        for (wire, _), counter in zip(greedy, seen, strict=True):
+            threads.works.append(partial(take_all, wire, threads.ended, counter))
+        with threads:
             with Wire(leader.client) as other:
                 for number in range(CALLS):
                     assert other.call("INCR", "other") == number + 1
                 cluster.wait_until(
                     lambda: int(follower.info("stats")["requests_limited"]) > 0, "a refusal"
                 )
-        finally:
-            done.set()
-            for thread in threads:
-                thread.join()
         answers = sum(seen, Counter[str]())
         # What was refused had no effect, and there was no other error.
         assert int(leader.call("GET", "greedy")) == answers.pop("executed")

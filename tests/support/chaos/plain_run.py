@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import threading
 from collections.abc import Iterator
+from functools import partial
 
 from tests.support.chaos.plain_clients import TIMEOUT_S, IoRedis, RedisPy, running_ioredis
 from tests.support.chaos.plain_load import SHARING, WORKS, Ledger, Worker
@@ -13,6 +13,7 @@ from tests.support.cluster.production import ProductionCluster
 from tests.support.linearizability import timeline
 from tests.support.linearizability.checker import check
 from tests.support.linearizability.history import History
+from tests.support.threads import Threads
 
 CHECK_S_MAX = 120.0
 
@@ -20,27 +21,23 @@ CHECK_S_MAX = 120.0
 @contextlib.contextmanager
 def working(script: Script, url: str, ledger: Ledger) -> Iterator[list[Worker]]:
     """Run each work in four threads: two for each library."""
-    ended, workers = threading.Event(), []
-    with running_ioredis(url) as path, contextlib.ExitStack() as threads:
-        try:
-            for work in WORKS:
-                name = work.__name__
-                clients = [
-                    RedisPy(url, f"redis-py-resp2-{name}", 2),
-                    RedisPy(url, f"redis-py-resp3-{name}", 3),
-                    IoRedis(path, f"ioredis-{name}"),
-                    IoRedis(path, "ioredis-shared" if work in SHARING else f"ioredis-other-{name}"),
-                ]
-                for client in clients:
-                    seed = script.random.getrandbits(64)
-                    workers.append(Worker(f"{client.name}-{len(workers)}", client, ledger, seed))
-                    workers[-1].work = work
-                    thread = threading.Thread(target=workers[-1].repeat, args=(ended,))
-                    thread.start()
-                    threads.callback(thread.join)
+    threads, workers = Threads(limit_s=TIMEOUT_S + 10), []
+    with running_ioredis(url) as path:
+        for work in WORKS:
+            name = work.__name__
+            clients = [
+                RedisPy(url, f"redis-py-resp2-{name}", 2),
+                RedisPy(url, f"redis-py-resp3-{name}", 3),
+                IoRedis(path, f"ioredis-{name}"),
+                IoRedis(path, "ioredis-shared" if work in SHARING else f"ioredis-other-{name}"),
+            ]
+            for client in clients:
+                seed = script.random.getrandbits(64)
+                workers.append(Worker(f"{client.name}-{len(workers)}", client, ledger, seed))
+                workers[-1].work = work
+                threads.works.append(partial(workers[-1].repeat, threads.ended))
+        with threads:
             yield workers
-        finally:
-            ended.set()
 
 
 def wait_for_all(cluster: ProductionCluster, workers: list[Worker]) -> None:

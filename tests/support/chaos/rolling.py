@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import random
-import threading
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -15,6 +15,7 @@ from tests.support.chaos.retries import ask_leader
 from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import call
+from tests.support.threads import Threads
 
 # Enough to stop or load a store of gigabytes.
 PATIENCE_S = 600.0
@@ -54,7 +55,7 @@ def log_unions(cluster: RealCluster, count: int) -> None:
     cluster.wait_until_converged(PATIENCE_S)
 
 
-class Callers:
+class Callers(Threads):
     """Threads that each increment their own counter; a context manager.
 
     Args:
@@ -70,26 +71,12 @@ class Callers:
         self.errors: list[str] = []
         self._cluster = cluster
         self._increment = increment
-        self._ended = threading.Event()
         self._acknowledged_s: dict[str, list[float]] = {f"count:{n}": [] for n in range(count)}
         self._spans_s: list[tuple[float, float]] = []
-        self._threads = [
-            threading.Thread(target=self._call, args=(key,), daemon=True)
-            for key in self._acknowledged_s
-        ]
-
-    def __enter__(self) -> Callers:
-        for thread in self._threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._ended.set()
-        for thread in self._threads:
-            thread.join()
+        super().__init__(partial(self._call, key) for key in self._acknowledged_s)
 
     def _call(self, key: str) -> None:
-        while not self._ended.wait(random.uniform(0, 2 * len(self._threads) / _WRITES_PER_S)):
+        while not self.ended.wait(random.uniform(0, 2 * len(self.works) / _WRITES_PER_S)):
             begun_s = time.monotonic()
             try:
                 value = self._increment(key)

@@ -7,16 +7,18 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, Self
+from functools import partial
+from typing import Any
 
 from tests.support.chaos.retries import ask_leader
 from tests.support.cluster.processes import WAIT_S, RealCluster
 from tests.support.cluster.wire import Wire, encode
+from tests.support.threads import Threads
 
 _PAUSE_S = 0.05
 
 
-class StrictClients:
+class StrictClients(Threads):
     """Threads that run within a `with` block. After a closed connection, each opens another.
 
     Attributes:
@@ -31,29 +33,17 @@ class StrictClients:
         self._pushed: list[int] = []
         self._popped: list[int] = []
         self._commits = 0
-        self._lock, self._done = threading.Lock(), threading.Event()
+        self._lock = threading.Lock()
         steps = [self._push] * 2 + [self._pop] * 6 + [self._transact] * 2
         self._steps = [0] * len(steps)
-        self._threads = [
-            threading.Thread(target=self._repeat, args=one, daemon=True) for one in enumerate(steps)
-        ]
-
-    def __enter__(self) -> Self:
-        for thread in self._threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._done.set()
-        for thread in self._threads:
-            thread.join()
+        super().__init__([partial(self._repeat, *one) for one in enumerate(steps)], 2 * WAIT_S)
 
     def _repeat(self, index: int, step: Callable[[Wire], None]) -> None:
-        while not self._done.is_set():
+        while not self.ended.is_set():
             try:
                 with Wire(self._address, timeout_s=2 * WAIT_S) as wire:
                     assert wire.call("AUTH", "app", "APP_PASSWORD") == b"OK"
-                    while not self._done.is_set():
+                    while not self.ended.is_set():
                         step(wire)
                         self._steps[index] += 1
             except ConnectionError as error:

@@ -6,19 +6,19 @@ import contextlib
 import itertools
 import os
 import re
-import threading
 import time
 from pathlib import Path
 
 from tests.support.chaos.retries import ask_leader
 from tests.support.cluster.processes import ClusterNode, RealCluster
+from tests.support.threads import Threads
 
 # A leader survives such a stall, and an election takes half as long as with `PATIENT`.
 STEADY = ("timing.election_timeout_ms=[1100, 1500]",)
 _SAMPLE_S = 0.02
 
 
-class StallMonitor:
+class StallMonitor(Threads):
     """Measures the longest stall that the machine imposes on a cluster, as a context manager.
 
     It watches three causes that the nodes cannot influence: this process wakes up late (the
@@ -30,20 +30,7 @@ class StallMonitor:
     def __init__(self, cluster: RealCluster) -> None:
         self._cluster = cluster
         self._stalls_s = [0.0]
-        self._stopping = threading.Event()
-        self._threads = [
-            threading.Thread(target=watch) for watch in (self._watch_scheduler, self._watch_disk)
-        ]
-
-    def __enter__(self) -> StallMonitor:
-        for thread in self._threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stopping.set()
-        for thread in self._threads:
-            thread.join()
+        super().__init__([self._watch_scheduler, self._watch_disk])
 
     @property
     def longest_s(self) -> float:
@@ -53,7 +40,7 @@ class StallMonitor:
         sampled_s, before = time.monotonic(), self._run_queue_waits_s()
         stopping = False
         while not stopping:
-            stopping = self._stopping.wait(_SAMPLE_S)
+            stopping = self.ended.wait(_SAMPLE_S)
             now_s, waits = time.monotonic(), self._run_queue_waits_s()
             self._stalls_s.append(now_s - sampled_s - _SAMPLE_S)
             self._stalls_s.extend(waits[one] - before[one] for one in waits.keys() & before.keys())
@@ -70,7 +57,7 @@ class StallMonitor:
 
     def _watch_disk(self) -> None:
         with (self._cluster.directory / "sync-probe").open("wb", buffering=0) as probe:
-            while not self._stopping.wait(_SAMPLE_S):
+            while not self.ended.wait(_SAMPLE_S):
                 started_s = time.monotonic()
                 probe.write(b".")
                 os.fsync(probe.fileno())  # noqa: TID251

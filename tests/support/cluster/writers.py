@@ -25,9 +25,11 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from tests.support.cluster.wire import Endpoint, ReplyError, Wire, access_of, encode
+from tests.support.threads import Threads
 
 HOT_KEYS = 12
 PIPELINE_MAX = 12
@@ -100,7 +102,6 @@ class Writer:
         self.counter_acknowledged = 0
         self.counter_unknown = 0
         self.in_flight = False
-        self.failure: BaseException | None = None
         self.last_success_s = time.monotonic()
         self._addresses = addresses
         self._random = random_source
@@ -108,32 +109,17 @@ class Writer:
         self._wire: Wire | None = None
         self._number = 0
         self._counter_seen = 0
-        self._stopping = False
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     @property
     def counter_key(self) -> str:
         return f"{self.name}:counter"
 
-    def start(self) -> None:
-        self.last_success_s = time.monotonic()
-        self._thread.start()
-
-    def stop(self) -> None:
-        self._stopping = True
-
-    def join(self) -> None:
-        self._thread.join(60)
-        if self._thread.is_alive():
-            raise BrokenPromiseError(f"{self.name} waits for a reply longer than any deadline")
-        if self.failure is not None:
-            raise self.failure
-
     # ------------------------------------------------------------------ the loop
 
-    def _run(self) -> None:
+    def run(self, ended: threading.Event) -> None:
+        self.last_success_s = time.monotonic()
         try:
-            while not self._stopping:
+            while not ended.is_set():
                 if self._wire is None and not self._connect():
                     time.sleep(0.02)
                 elif self._random.random() < 0.1:
@@ -142,8 +128,6 @@ class Writer:
                     self._write_some()
                 if self._think_s:
                     time.sleep(self._think_s)
-        except BaseException as error:  # reported by join, in the test's thread
-            self.failure = error
         finally:
             self._disconnect()
 
@@ -304,7 +288,7 @@ class Writer:
                         self.check_value(key, value, address)
 
 
-class Load:
+class Load(Threads):
     """Several concurrent writers.
 
     Args:
@@ -324,6 +308,7 @@ class Load:
         prefix: str = "w",
         think_s: float = 0.0,
     ) -> None:
+        super().__init__()
         self.writers = [
             Writer(
                 f"{prefix}{number}",
@@ -335,33 +320,8 @@ class Load:
         ]
 
     def __enter__(self) -> Load:
-        for writer in self.writers:
-            writer.start()
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self.stop(quietly=kind is not None)
-
-    def stop(self, *, quietly: bool = False) -> None:
-        """Stop the writers.
-
-        Raises:
-            BrokenPromiseError: A writer found a violation, and `quietly` is not set.
-        """
-        for writer in self.writers:
-            writer.stop()
-        for writer in self.writers:
-            try:
-                writer.join()
-            except BaseException:
-                if not quietly:
-                    raise
-
-    def check_alive(self) -> None:
-        """Raise the error of a failed writer, if any."""
-        for writer in self.writers:
-            if writer.failure is not None:
-                raise writer.failure
+        self.works = [partial(writer.run, self.ended) for writer in self.writers]
+        return super().__enter__()
 
     @property
     def acknowledged(self) -> int:
@@ -422,18 +382,13 @@ def repeating(
     address: str, name: str, requests: list[tuple[str | bytes | int, ...]], pause_s: float = 0.01
 ) -> Iterator[None]:
     """Let a named client send the same pipeline until the block ends or its node goes away."""
-    ended = threading.Event()
 
     def repeat() -> None:
         with contextlib.suppress(OSError), Wire(address) as wire:
             wire.call("CLIENT", "SETNAME", name)
-            while not ended.wait(pause_s):
+            while not threads.ended.wait(pause_s):
                 wire.pipeline(requests)
 
-    thread = threading.Thread(target=repeat, daemon=True)
-    thread.start()
-    try:
+    threads = Threads([repeat])
+    with threads:
         yield
-    finally:
-        ended.set()
-        thread.join(30)

@@ -28,6 +28,7 @@ from raftkv.errors import (
 from raftkv.server.command_table import Kind
 from raftkv.server.commands.registry import standard_commands
 from tests.support.client.fake_cluster import FakeCluster
+from tests.support.threads import run_together
 from tests.support.waiting import until, wait_until
 
 Connect = Callable[..., Any]
@@ -387,11 +388,7 @@ class TestThreads:
                 for _ in range(25):
                     client.incr("n")
 
-            threads = [threading.Thread(target=write) for _ in range(8)]
-            for thread in threads:
-                thread.start()
-            for thread in threads:
-                thread.join(30)
+            run_together([write] * 8, limit_s=30)
             assert client.get("n") == b"200"
             opened = [words for words in cluster.sessions.asked if words[2] == b"OPEN"]
             assert len(opened) == 1

@@ -9,6 +9,7 @@ import pytest
 from raftkv import Client
 from raftkv.errors import ConnectFailedError, ConnectionLostError
 from tests.support.client.fake_cluster import FakeCluster
+from tests.support.threads import run_together
 
 
 def test_threads_share_a_client(cluster: FakeCluster) -> None:
@@ -19,11 +20,7 @@ def test_threads_share_a_client(cluster: FakeCluster) -> None:
             for _ in range(25):
                 results.append(client.incr("n"))
 
-        threads = [threading.Thread(target=work) for _ in range(8)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join(10)
+        run_together([work] * 8, limit_s=10)
     assert sorted(results) == list(range(1, 201))
     assert cluster.nodes[0].connections <= 4 + 8  # the first calls race for the leader
 
