@@ -30,11 +30,14 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from tests.support.chaos import timeline_page
 from tests.support.chaos.load import Load, now_us
 from tests.support.chaos.script import Script
-from tests.support.chaos.verdict import add_report_option, judge, require_ok, write_course
+from tests.support.chaos.verdict import (
+    add_report_option,
+    judge,
+    require_ok,
+    wait_for_writes,
+    write_course,
+)
 from tests.support.cluster.processes import RealCluster
-
-# Acknowledged writes before and after the kill that count as a steady flow.
-_FLOWING_WRITES = 50
 
 
 def gap_ms(acknowledged_us: Sequence[int], killed_us: int, end_us: int) -> float:
@@ -43,16 +46,6 @@ def gap_ms(acknowledged_us: Sequence[int], killed_us: int, end_us: int) -> float
     last = bisect_left(acknowledged_us, end_us)
     moments = [*acknowledged_us[first:last], end_us]
     return max(b - a for a, b in pairwise(moments)) / 1000
-
-
-def wait_for_writes(cluster: RealCluster, load: Load) -> None:
-    goal = load.acknowledged + _FLOWING_WRITES
-
-    def flowing() -> bool:
-        load.check()
-        return load.acknowledged >= goal
-
-    cluster.wait_until(flowing, "writes are acknowledged")
 
 
 def kill_leader(
@@ -92,7 +85,7 @@ def run(script: Script) -> str:
             while len(kills) < arguments.kills or not script.is_over:
                 kills.append(kill_leader(script, cluster, load))
         status = cluster.wait_until_converged()
-    result, verdict = judge(script, load)
+    result, verdict = judge(script, load.recorder)
     write_course(script, load, [fault for _, fault in kills], verdict)
     require_ok(script, result, verdict)
     gaps = [gap for gap, _ in kills]

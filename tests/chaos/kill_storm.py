@@ -22,13 +22,11 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.support.chaos.script import Script
-from tests.support.chaos.verdict import HistoryRecorder, add_report_option
+from tests.support.chaos.verdict import HistoryRecorder, add_report_option, wait_for_writes
 from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, ClusterNode, RealCluster
 from tests.support.cluster.writers import Load
 
 MODES = ("all at once", "majority", "leader", "in turn")
-# Writes that must succeed before the next round, so that every kill hits writes in flight.
-FLOWING_WRITES = 50
 
 
 class Storm:
@@ -50,13 +48,13 @@ class Storm:
 
     def round(self, mode: str) -> None:
         """Wait for writes to resume, kill at a random moment, and restart the killed nodes."""
-        self._let_writes_flow()
+        wait_for_writes(self._cluster, self._load)
         time.sleep(self._random.uniform(0.0, 1.5))
         if mode == "in turn":
             for node in self._random.sample(self._cluster.nodes, len(self._cluster.nodes)):
                 self._kill([node])
                 self._bring_back([node])
-                self._let_writes_flow()
+                wait_for_writes(self._cluster, self._load)
         else:
             victims = self._victims(mode)
             self._kill(victims)
@@ -88,15 +86,6 @@ class Storm:
             node.spawn()
         for node in victims:
             node.wait_until_serving()
-
-    def _let_writes_flow(self) -> None:
-        goal = self._load.acknowledged + FLOWING_WRITES
-
-        def flowing() -> bool:
-            self._load.check_alive()
-            return self._load.acknowledged >= goal
-
-        self._cluster.wait_until(flowing, "writes are acknowledged again")
 
 
 def run(script: Script) -> str:

@@ -26,6 +26,7 @@ from tests.support.chaos.plain_clients import RedisPy
 from tests.support.chaos.plain_load import WORKS, Ledger, Worker
 from tests.support.chaos.plain_run import judge, wait_for_all, working
 from tests.support.chaos.script import Script
+from tests.support.chaos.verdict import add_report_option
 
 FAULTS = ("kill", "stop", "freeze", "cut", "silence")
 # Restarted nodes then get the sessions from snapshots too.
@@ -47,11 +48,10 @@ def run(script: Script) -> str:
                 for fault in schedule(script, FAULTS):
                     strike(script, cluster, fault, lambda: wait_for_all(cluster, workers))
                     faults += 1
-                    script.say(
-                        f"{fault}: {len(ledger.operations)} operations, {len(ledger.errors)} errors"
-                    )
+                    errors = len(ledger.problems)
+                    script.say(f"{fault}: {len(ledger.operations)} operations, {errors} errors")
         finally:
-            for error in ledger.errors[:20]:
+            for error in ledger.problems[:20]:
                 script.say(error)
         with contextlib.closing(RedisPy(url, "last", 2)) as client:
             Worker(client.name, client, ledger, 0).finish()
@@ -67,6 +67,7 @@ def run(script: Script) -> str:
 def main() -> int:
     network.enter()
     script = Script(__doc__, default_duration_s=0.0)
+    add_report_option(script.parser)
     script.parser.set_defaults(via="resume")
     script.add_number("--faults", 30, f"minimum number; every {len(FAULTS)} include each kind")
     return script.main(run, None)

@@ -36,6 +36,7 @@ from tests.support.chaos.plain_clients import RedisPy
 from tests.support.chaos.plain_load import Ledger, Worker
 from tests.support.chaos.plain_run import judge, wait_for_all, working
 from tests.support.chaos.script import Script
+from tests.support.chaos.verdict import add_report_option
 from tests.support.cluster.processes import ClusterNode, run_raftkv
 from tests.support.waiting import wait_until
 
@@ -158,9 +159,9 @@ def run(script: Script) -> str:
                 sicken(script, cluster, workers, kind)
                 faults += 1
                 if kind == "memory":
-                    for error in [*filter(_OOM.search, ledger.errors)]:
-                        ledger.errors.remove(error)
-                assert not ledger.errors, "\n".join(ledger.errors[:20])
+                    for error in [*filter(_OOM.search, ledger.problems)]:
+                        ledger.problems.remove(error)
+                assert not ledger.problems, "\n".join(ledger.problems[:20])
         for node in cluster.nodes:
             node.kill()
         cluster.start()
@@ -175,6 +176,7 @@ def run(script: Script) -> str:
 def main() -> int:
     network.enter()
     script, kinds = Script(__doc__, default_duration_s=0.0), Illness.KINDS
+    add_report_option(script.parser)
     script.parser.set_defaults(via="resume")
     script.add_number("--faults", 30, f"minimum number; every {len(kinds)} include each kind")
     script.parser.add_argument(

@@ -23,7 +23,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from raftkv.kv.catalog import cluster_version
 from tests.support.chaos.script import Script
 from tests.support.chaos.script_writers import ScriptWriter, add_script_writers
-from tests.support.chaos.verdict import HistoryRecorder, add_report_option
+from tests.support.chaos.verdict import HistoryRecorder, add_report_option, wait_for_writes
 from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, ClusterNode, RealCluster
 from tests.support.cluster.stalls import fill_cluster
 from tests.support.cluster.writers import Load
@@ -39,7 +39,6 @@ WITH_SAME_FORMATS = [
     for release in RELEASES.values()
     if release.cluster_version == cluster_version.NEWEST
 ]
-FLOWING_WRITES = 50
 
 
 class Upgrade:
@@ -87,7 +86,7 @@ class Upgrade:
                 self._fail_over()
         with recorder.watching("use the new formats"):
             self._wait_for_switch()
-            self._let_writes_flow()
+            wait_for_writes(self._cluster, self._load)
             for node in (first, second, third):
                 self._lead(node)
             self._restart(second, upgraded=True, misses_log=True)
@@ -139,26 +138,17 @@ class Upgrade:
         leader = self._cluster.wait_for_leader()
         leader.kill()
         self._cluster.wait_for_leader(other_than=leader)
-        self._let_writes_flow()
+        wait_for_writes(self._cluster, self._load)
         leader.start()
         self._cluster.wait_until_caught_up(leader)
         self._done(f"{leader.id} was killed and is back")
 
     def _done(self, what: str) -> None:
-        self._let_writes_flow()
+        wait_for_writes(self._cluster, self._load)
         for node in self._cluster.nodes:
             assert node.is_running, f"{node.id} has ended: {node.log_tail()}"
         self.steps += 1
         self._script.say(f"{what}; {self._load.acknowledged} writes")
-
-    def _let_writes_flow(self) -> None:
-        goal = self._load.acknowledged + FLOWING_WRITES
-
-        def flowing() -> bool:
-            self._load.check_alive()
-            return self._load.acknowledged >= goal
-
-        self._cluster.wait_until(flowing, "writes are acknowledged")
 
     def _write_until_dropped(self, index: int) -> None:
         """Write until every running node has compacted its log past `index`."""

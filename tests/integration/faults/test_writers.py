@@ -53,10 +53,10 @@ def test_a_counter_is_bounded_on_both_sides(writer: Writer) -> None:
     writer._note("w:counter", 5, 1)
     writer._note("w:counter", 6, None)
     for value in (1, 2):
-        writer._check_counter(value)
+        writer.counter.check(value)
     for value in (0, 3):
         with pytest.raises(BrokenPromiseError):
-            writer._check_counter(value)
+            writer.counter.check(value)
 
 
 def test_the_replies_of_a_counter_grow() -> None:

@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from tests.support.cluster.wire import Wire, access_of, encode, split_address
+from tests.support.cluster.writers import CounterHistory
 
 _BLOCK_BYTES = 64 * 1024
 _ROUND_S = 0.01
@@ -273,10 +274,8 @@ class CountedLoad:
         if not isinstance(values, list):
             raise ConnectionError(f"{leader} replied {values}")
         for one, value in zip(self._all, values, strict=True):
-            most = one.done + one.unknown + one.sent - one.answered
-            assert one.done <= int(value or 0) <= most, (
-                f"{one.key} is {value}, but the replies allow only {one.done} to {most}"
-            )
+            unknown = one.unknown + one.sent - one.answered
+            CounterHistory(one.key, one.done, unknown).check(int(value or 0))
         return sum(one.done for one in self._all)
 
 

@@ -24,7 +24,6 @@ import time
 from collections import Counter, deque
 from collections.abc import Sequence
 from concurrent.futures import Future
-from types import TracebackType
 from typing import Any
 
 import hiredis
@@ -151,9 +150,10 @@ class Recorder:
         called_us: int,
         outcome: Outcome,
         result: Value = None,
+        returned_us: int = 0,
     ) -> None:
-        """Record an operation that ends now."""
-        returned_us = now_us()
+        """Record an operation; by default, it ends now."""
+        returned_us = returned_us or now_us()
         if outcome is Outcome.OK and kind not in READS:
             self.acknowledged_us.append(returned_us)
         keys: tuple[str, ...] = (key,)
@@ -329,7 +329,6 @@ class Load:
         self.planted = 0
         self.stopping = False
         self._plant = plant
-        self._plant_chances = 0
         self._older: dict[str, deque[Value]] = {}
         proxied = round(clients * proxied_share)
         self.clients = [
@@ -354,12 +353,10 @@ class Load:
         self._thread.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
-    ) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self.stop()
         if kind is None:
-            self.check()
+            self.check_alive()
 
     def stop(self) -> None:
         """Let every client finish its operation, then stop the thread."""
@@ -368,7 +365,7 @@ class Load:
             self._thread.join(max(PATIENCE_S) + 10)
         self.ended_us = self.ended_us or now_us()
 
-    def check(self) -> None:
+    def check_alive(self) -> None:
         """Fail if a client has hit an error."""
         if self._failure is not None:
             raise AssertionError("a client failed") from self._failure

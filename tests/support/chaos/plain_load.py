@@ -14,12 +14,11 @@ import random
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
 from typing import Any
 
-from tests.support.chaos.load import now_us
+from tests.support.chaos.load import Recorder, now_us
 from tests.support.chaos.plain_clients import ClientError, IoRedis, Method, RedisPy, Request
-from tests.support.linearizability.history import Operation, value_of
+from tests.support.linearizability.history import Outcome, value_of
 
 COUNTERS = ("counter", "scripted", "watched", "pipelined")
 _SCRIPT = "local n = (redis.call('GET', KEYS[1]) or 0) + 1 redis.call('SET', KEYS[1], n) return n"
@@ -33,14 +32,13 @@ _BACKLOG_MAX = 20
 _ADD_SHARE = 0.5
 
 
-@dataclass
-class Ledger:
+class Ledger(Recorder):
     """What all workers saw. Items are pairs of a key and an element or a counter's value."""
 
-    operations: list[Operation] = field(default_factory=list)
-    errors: list[str] = field(default_factory=list)
-    produced: list[tuple[str, Any]] = field(default_factory=list)
-    received: list[tuple[str, Any]] = field(default_factory=list)
+    def __init__(self) -> None:
+        super().__init__()
+        self.produced: list[tuple[str, Any]] = []
+        self.received: list[tuple[str, Any]] = []
 
     @property
     def lost(self) -> Counter[str]:
@@ -74,7 +72,7 @@ class Worker:
                     self.work(self)
                     self.rounds += 1
                 except Exception as error:
-                    self._ledger.errors.append(f"{self.name}: {error!r:.300}")
+                    self._ledger.problems.append(f"{self.name}: {error!r:.300}")
                     ended.wait(0.5)
 
     def _send(self, method: Method, *requests: Request) -> Any:
@@ -88,11 +86,8 @@ class Worker:
 
     def _record(self, kind: str, key: str, arguments: Any, result: Any) -> None:
         """Add an operation with the times of the last request."""
-        operation = Operation(
-            client=self.name, kind=kind, keys=(key,), arguments=value_of(arguments),
-            called_us=self._called_us, returned_us=self._returned_us, result=value_of(result),
-        )  # fmt: skip
-        self._ledger.operations.append(operation)
+        self._ledger.add(self.name, kind, key, value_of(arguments), self._called_us, Outcome.OK,
+                         value_of(result), self._returned_us)  # fmt: skip
 
     def _counted(self, key: str, value: int) -> None:
         self._record("incrby", key, [1], value)

@@ -6,13 +6,11 @@ import contextlib
 from collections.abc import Iterator
 from functools import partial
 
+from tests.support.chaos import verdict
 from tests.support.chaos.plain_clients import TIMEOUT_S, IoRedis, RedisPy, running_ioredis
 from tests.support.chaos.plain_load import SHARING, WORKS, Ledger, Worker
 from tests.support.chaos.script import Script
 from tests.support.cluster.production import ProductionCluster
-from tests.support.linearizability import timeline
-from tests.support.linearizability.checker import check
-from tests.support.linearizability.history import History
 from tests.support.threads import Threads
 
 CHECK_S_MAX = 120.0
@@ -51,18 +49,15 @@ def wait_for_all(cluster: ProductionCluster, workers: list[Worker]) -> None:
 
 
 def judge(script: Script, ledger: Ledger, faults: int) -> str:
-    history = History(operations=tuple(ledger.operations), comment=script.title)
-    history.save(script.directory / "history.jsonl")
-    result = check(history, seconds_a_part=CHECK_S_MAX)
-    if result.failing:
-        timeline.write(script.directory / "timeline.html", [result.failing], comment=script.title)
+    verdict.history_of(script, ledger).save(verdict.report_directory(script) / "history.jsonl")
+    result, _ = verdict.judge(script, ledger, CHECK_S_MAX)
     lost, repeated = ledger.lost, ledger.repeated
     slowest_s = max(one.returned_us - one.called_us for one in ledger.operations) / 1e6
     summary = (
-        f"{faults} faults, {len(ledger.errors)} errors; of {len(ledger.produced)} elements and "
+        f"{faults} faults, {len(ledger.problems)} errors; of {len(ledger.produced)} elements and "
         f"counts, {lost.total()} lost and {repeated.total()} repeated; slowest request "
         f"{slowest_s:.1f} s; history {result}"
     )
-    has_failed = ledger.errors or lost or repeated or not result.is_ok
+    has_failed = ledger.problems or lost or repeated or not result.is_ok
     assert not has_failed, f"{summary}\nlost: {dict(lost)}, repeated: {dict(repeated)}"
     return summary

@@ -246,7 +246,7 @@ class Trial:
                 if self._script.arguments.both_builds:
                     self._alternate_builds(cluster, load, rounds)
                 self._round(field)
-                load.check()
+                load.check_alive()
                 self._restore(cluster, load)
             self._wait_for_flow(cluster, load)
 
@@ -305,7 +305,7 @@ class Trial:
         goal = load.acknowledged + 10
 
         def flowing() -> bool:
-            load.check()
+            load.check_alive()
             self._keep_running(cluster)
             return load.acknowledged >= goal
 
@@ -393,14 +393,13 @@ class Trial:
         self.figures.facts = dict(field.facts + self._facts)
 
     def _judge(self, load: Load) -> None:
-        self.result, self.figures.verdict = judge(self._script, load)
+        self.result, self.figures.verdict = judge(self._script, load.recorder)
         self._report(load)
         require_ok(self._script, self.result, str(self.figures))
 
     def _report(self, load: Load) -> None:
         """Write the statistics, course and history; the checker writes the timeline."""
         directory = report_directory(self._script)
-        directory.mkdir(parents=True, exist_ok=True)
         text = json.dumps(vars(self.figures), indent=2)
         (directory / "figures.json").write_text(text + "\n", encoding="utf-8")
         (directory / "summary.txt").write_text(f"{self.figures}\n", encoding="utf-8")

@@ -12,18 +12,20 @@ import random
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from types import TracebackType
 
 from tests.support.chaos import timeline_page
-from tests.support.chaos.load import Load, now_us
+from tests.support.chaos.load import Load, Recorder, now_us
 from tests.support.chaos.retries import ask_leader
 from tests.support.chaos.script import Script
+from tests.support.cluster import writers
 from tests.support.cluster.processes import RealCluster
 from tests.support.linearizability import timeline
-from tests.support.linearizability.checker import CheckResult, check
+from tests.support.linearizability.checker import PART_SECONDS_MAX, CheckResult, check
 from tests.support.linearizability.history import History, Outcome, value_of
 
 _READ_AT_ONCE = 200
+# Acknowledged writes that count as a steady flow, so that the next fault hits writes in flight.
+_FLOWING_WRITES = 50
 
 
 def add_report_option(parser: argparse.ArgumentParser) -> None:
@@ -37,9 +39,10 @@ def add_report_option(parser: argparse.ArgumentParser) -> None:
 
 
 def report_directory(script: Script) -> Path:
-    """Return the report directory, which is deleted with the data of a successful run."""
-    directory: Path | None = script.arguments.report
-    return directory or script.directory / "report"
+    """Create the report directory, which is deleted with the data of a successful run."""
+    directory = script.arguments.report or script.directory / "report"
+    directory.mkdir(parents=True, exist_ok=True)
+    return directory
 
 
 def read_everything(cluster: RealCluster, load: Load) -> None:
@@ -51,10 +54,19 @@ def read_everything(cluster: RealCluster, load: Load) -> None:
         load.recorder.add("final", "get", key, (), called_us, Outcome.OK, value_of(reply))
 
 
-def history_of(script: Script, load: Load) -> History:
-    return History(
-        operations=tuple(load.recorder.operations), model="store", comment=script.title
-    )  # fmt: skip
+def wait_for_writes(cluster: RealCluster, load: Load | writers.Load) -> None:
+    """Wait for a steady flow of writes; fail at once if a client has found a violation."""
+    goal = load.acknowledged + _FLOWING_WRITES
+
+    def flowing() -> bool:
+        load.check_alive()
+        return load.acknowledged >= goal
+
+    cluster.wait_until(flowing, "writes are acknowledged")
+
+
+def history_of(script: Script, recorder: Recorder) -> History:
+    return History(operations=tuple(recorder.operations), comment=script.title)
 
 
 def write_course(
@@ -62,7 +74,6 @@ def write_course(
 ) -> None:
     """Write the history, and plot faults and acknowledged operations over time."""
     directory = report_directory(script)
-    directory.mkdir(parents=True, exist_ok=True)
     recorder = load.recorder
     timeline_page.write(
         directory / "course.html", title=script.title, summary=summary,
@@ -71,17 +82,19 @@ def write_course(
                      if one.outcome is Outcome.OK],
         written_us=recorder.acknowledged_us,
     )  # fmt: skip
-    history_of(script, load).save(directory / "history.jsonl")
+    history_of(script, recorder).save(directory / "history.jsonl")
 
 
-def judge(script: Script, load: Load) -> tuple[CheckResult, str]:
+def judge(
+    script: Script, recorder: Recorder, seconds_a_part: float = PART_SECONDS_MAX
+) -> tuple[CheckResult, str]:
     """Check the history for linearizability, and draw the smallest failing part.
 
     Returns:
         The result and a one-line summary.
     """
     started_s = time.monotonic()
-    result = check(history_of(script, load))
+    result = check(history_of(script, recorder), seconds_a_part=seconds_a_part)
     if result.failing is not None:
         html = report_directory(script) / "timeline.html"
         timeline.write(html, [result.failing], comment=script.title)
@@ -120,14 +133,9 @@ class HistoryRecorder:
         self._load.__enter__()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
-            self._load.__exit__(kind, error, trace)
+            self._load.__exit__(kind)
         finally:
             write_course(self._script, self._load, self._fault_spans, "not checked")
 
@@ -139,7 +147,7 @@ class HistoryRecorder:
             yield
         finally:
             self._fault_spans.append(timeline_page.FaultSpan(name, began_us, now_us()))
-        self._load.check()
+        self._load.check_alive()
 
     def judge(self) -> str:
         """Read every key once more, write the report, and check the history.
@@ -148,7 +156,7 @@ class HistoryRecorder:
             AssertionError: The history is not linearizable, or could not be decided.
         """
         read_everything(self._cluster, self._load)
-        result, verdict = judge(self._script, self._load)
+        result, verdict = judge(self._script, self._load.recorder)
         write_course(self._script, self._load, self._fault_spans, verdict)
         require_ok(self._script, result, verdict)
         return verdict

@@ -30,6 +30,7 @@ from pathlib import Path
 from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.python_clients import PYTHON_CLIENTS, SENTINEL_NAME
 from tests.support.cluster.tls import address_of, encrypt
+from tests.support.cluster.writers import CounterHistory
 from tests.support.programs import has_node_package, node_path
 from tests.support.repo import ROOT
 
@@ -97,12 +98,6 @@ class ClientRecord:
         self.read: str | None = None
         self.defect: str | None = None
 
-    def answer(self, number: int) -> None:
-        self.answers.append((time.monotonic(), number))
-
-    def fail(self, text: str) -> None:
-        self.failures.append((time.monotonic(), text))
-
     def answers_since(self, start_s: float) -> int:
         return sum(at_s >= start_s for at_s, _ in self.answers)
 
@@ -156,9 +151,9 @@ class Client:
         for line in self._process.stdout:
             word, _, rest = line.strip().partition(" ")
             if word == "ok":
-                record.answer(int(rest))
+                record.answers.append((time.monotonic(), int(rest)))
             elif word == "error":
-                record.fail(rest)
+                record.failures.append((time.monotonic(), rest))
             elif word == "types":
                 record.used_types = True
             elif word == "read":
@@ -303,12 +298,11 @@ class Run:
             )
         strange = [text for _, text in record.failures if not EXPECTED_ERROR.match(text)]
         assert not strange, strange[:3]
-        numbers = [number for _, number in record.answers]
-        assert numbers == sorted(set(numbers)), "the numbers do not grow"
-        counted = self.counters[kind]
-        assert len(numbers) <= counted <= len(numbers) + len(record.failures)
-        assert counted >= numbers[-1]
-        assert record.read == str(counted)
+        counter = CounterHistory(record.counter, unknown=len(record.failures))
+        for _, number in record.answers:
+            counter.acknowledge(number)
+        counter.check(self.counters[kind])
+        assert record.read == str(self.counters[kind])
 
 
 @contextmanager

@@ -44,13 +44,13 @@ Addresses = Sequence[tuple[str, int]]
 Opened = Callable[[AsyncExitStack, Addresses], Any]
 
 
-def secured() -> dict[str, Any]:
-    """Return the TLS and login settings for redis-py and valkey-py, if configured."""
-    authority = os.environ.get("CLIENT_CACERT")
-    if not authority:
-        return {}
-    user, _, password = os.environ["CLIENT_LOGIN"].partition(":")
-    return {"ssl": True, "ssl_ca_certs": authority, "username": user, "password": password}
+def connection() -> dict[str, Any]:
+    """Return the timeout for redis-py and valkey-py, and TLS and a login if configured."""
+    settings: dict[str, Any] = {"socket_timeout": SOCKET_TIMEOUT_S}
+    if authority := os.environ.get("CLIENT_CACERT"):
+        user, _, password = os.environ["CLIENT_LOGIN"].partition(":")
+        settings.update(ssl=True, ssl_ca_certs=authority, username=user, password=password)
+    return settings
 
 
 async def settle(value: Any) -> Any:
@@ -61,114 +61,46 @@ async def settle(value: Any) -> Any:
 # ------------------------------------------------------- redis-py and valkey-py
 
 
-def _once(family: str) -> Any:
-    """Return a retry policy for redis-py or valkey-py that never retries."""
-    retry = importlib.import_module(f"{family}.retry")
-    backoff = importlib.import_module(f"{family}.backoff")
-    return retry.Retry(backoff.NoBackoff(), 0)
+class Library:
+    """Opens the clients of a package: `redis`, `valkey`, or the `asyncio` package of either."""
 
+    def __init__(self, package: str) -> None:
+        self._package = package
+        self.family = package.removesuffix(".asyncio")
 
-def _once_async(family: str) -> Any:
-    retry = importlib.import_module(f"{family}.asyncio.retry")
-    backoff = importlib.import_module(f"{family}.backoff")
-    return retry.Retry(backoff.NoBackoff(), 0)
+    def _import(self, module: str = "") -> Any:
+        return importlib.import_module(self._package + module)
 
+    def _settings(self) -> dict[str, Any]:
+        """Return the settings of all modes; the retry policy never retries."""
+        backoff = importlib.import_module(f"{self.family}.backoff").NoBackoff()
+        return {"decode_responses": True, "retry": self._import(".retry").Retry(backoff, 0)}
 
-def _cluster_settings(family: str, retry: Any) -> dict[str, Any]:
-    # valkey-py configures cluster retries separately from connection retries.
-    if family == "redis":
-        return {"retry": retry}
-    return {"retry": retry, "cluster_error_retry_attempts": 0}
+    def _closing(self, stack: AsyncExitStack, client: Any) -> Any:
+        close = client.close if self._package == self.family else client.aclose
+        stack.push_async_callback(lambda: settle(close()))
+        return client
 
-
-def _client_class(family: str, *, cluster: bool) -> str:
-    return family.capitalize() + ("Cluster" if cluster else "")
-
-
-def plain(family: str) -> Opened:
-    def opened(stack: AsyncExitStack, addresses: Addresses) -> Any:
-        library = importlib.import_module(family)
+    def plain(self, stack: AsyncExitStack, addresses: Addresses) -> Any:
         host, port = addresses[0]
-        client = getattr(library, _client_class(family, cluster=False))(
-            host, port, socket_timeout=SOCKET_TIMEOUT_S, decode_responses=True,
-            retry=_once(family), **secured(),
-        )  # fmt: skip
-        stack.callback(client.close)
-        return client
+        kind = getattr(self._import(), self.family.capitalize())
+        return self._closing(stack, kind(host=host, port=port, **self._settings(), **connection()))
 
-    return opened
+    def cluster(self, stack: AsyncExitStack, addresses: Addresses) -> Any:
+        module, settings = self._import(".cluster"), self._settings() | connection()
+        if self.family == "valkey":
+            # It configures cluster retries separately from connection retries.
+            settings["cluster_error_retry_attempts"] = 0
+        nodes = [module.ClusterNode(*address) for address in addresses]
+        kind = getattr(module, f"{self.family.capitalize()}Cluster")
+        return self._closing(stack, kind(startup_nodes=nodes, **settings))
 
-
-def plain_async(family: str) -> Opened:
-    def opened(stack: AsyncExitStack, addresses: Addresses) -> Any:
-        library = importlib.import_module(f"{family}.asyncio")
-        host, port = addresses[0]
-        client = getattr(library, _client_class(family, cluster=False))(
-            host=host, port=port, socket_timeout=SOCKET_TIMEOUT_S, decode_responses=True,
-            retry=_once_async(family), **secured(),
-        )  # fmt: skip
-        stack.push_async_callback(client.aclose)
-        return client
-
-    return opened
-
-
-def over_cluster(family: str) -> Opened:
-    def opened(stack: AsyncExitStack, addresses: Addresses) -> Any:
-        library = importlib.import_module(f"{family}.cluster")
-        nodes = [library.ClusterNode(*address) for address in addresses]
-        client = getattr(library, _client_class(family, cluster=True))(
-            startup_nodes=nodes, socket_timeout=SOCKET_TIMEOUT_S, decode_responses=True,
-            **_cluster_settings(family, _once(family)), **secured(),
-        )  # fmt: skip
-        stack.callback(client.close)
-        return client
-
-    return opened
-
-
-def over_cluster_async(family: str) -> Opened:
-    def opened(stack: AsyncExitStack, addresses: Addresses) -> Any:
-        library = importlib.import_module(f"{family}.asyncio.cluster")
-        nodes = [library.ClusterNode(*address) for address in addresses]
-        client = getattr(library, _client_class(family, cluster=True))(
-            startup_nodes=nodes, socket_timeout=SOCKET_TIMEOUT_S, decode_responses=True,
-            **_cluster_settings(family, _once_async(family)), **secured(),
-        )  # fmt: skip
-        stack.push_async_callback(client.aclose)
-        return client
-
-    return opened
-
-
-def through_sentinel(family: str) -> Opened:
-    def opened(stack: AsyncExitStack, addresses: Addresses) -> Any:
-        library = importlib.import_module(f"{family}.sentinel")
-        settings = {"socket_timeout": SOCKET_TIMEOUT_S, **secured()}
-        sentinel = library.Sentinel(list(addresses), sentinel_kwargs=settings, **settings)
+    def sentinel(self, stack: AsyncExitStack, addresses: Addresses) -> Any:
+        kind = self._import(".sentinel").Sentinel
+        sentinel = kind(list(addresses), sentinel_kwargs=connection(), **connection())
         for one in sentinel.sentinels:
-            stack.callback(one.close)
-        client = sentinel.master_for(SENTINEL_NAME, decode_responses=True, retry=_once(family))
-        stack.callback(client.close)
-        return client
-
-    return opened
-
-
-def through_sentinel_async(family: str) -> Opened:
-    def opened(stack: AsyncExitStack, addresses: Addresses) -> Any:
-        library = importlib.import_module(f"{family}.asyncio.sentinel")
-        settings = {"socket_timeout": SOCKET_TIMEOUT_S, **secured()}
-        sentinel = library.Sentinel(list(addresses), sentinel_kwargs=settings, **settings)
-        for one in sentinel.sentinels:
-            stack.push_async_callback(one.aclose)
-        client = sentinel.master_for(
-            SENTINEL_NAME, decode_responses=True, retry=_once_async(family)
-        )
-        stack.push_async_callback(client.aclose)
-        return client
-
-    return opened
+            self._closing(stack, one)
+        return self._closing(stack, sentinel.master_for(SENTINEL_NAME, **self._settings()))
 
 
 # --------------------------------------------------------------------- coredis
@@ -216,18 +148,18 @@ def coredis_cluster(_stack: AsyncExitStack, addresses: Addresses) -> Any:
 
 # Kind of client -> its package and the function that opens it.
 PYTHON_CLIENTS: dict[str, tuple[str, Opened]] = {
-    "redis-py": ("redis", plain("redis")),
-    "redis-py asyncio": ("redis", plain_async("redis")),
-    "redis-py cluster": ("redis", over_cluster("redis")),
-    "redis-py asyncio cluster": ("redis", over_cluster_async("redis")),
-    "redis-py sentinel": ("redis", through_sentinel("redis")),
-    "redis-py asyncio sentinel": ("redis", through_sentinel_async("redis")),
-    "valkey-py": ("valkey", plain("valkey")),
-    "valkey-py asyncio": ("valkey", plain_async("valkey")),
-    "valkey-py cluster": ("valkey", over_cluster("valkey")),
-    "valkey-py asyncio cluster": ("valkey", over_cluster_async("valkey")),
-    "valkey-py sentinel": ("valkey", through_sentinel("valkey")),
-    "valkey-py asyncio sentinel": ("valkey", through_sentinel_async("valkey")),
+    "redis-py": ("redis", Library("redis").plain),
+    "redis-py asyncio": ("redis", Library("redis.asyncio").plain),
+    "redis-py cluster": ("redis", Library("redis").cluster),
+    "redis-py asyncio cluster": ("redis", Library("redis.asyncio").cluster),
+    "redis-py sentinel": ("redis", Library("redis").sentinel),
+    "redis-py asyncio sentinel": ("redis", Library("redis.asyncio").sentinel),
+    "valkey-py": ("valkey", Library("valkey").plain),
+    "valkey-py asyncio": ("valkey", Library("valkey.asyncio").plain),
+    "valkey-py cluster": ("valkey", Library("valkey").cluster),
+    "valkey-py asyncio cluster": ("valkey", Library("valkey.asyncio").cluster),
+    "valkey-py sentinel": ("valkey", Library("valkey").sentinel),
+    "valkey-py asyncio sentinel": ("valkey", Library("valkey.asyncio").sentinel),
     "coredis": ("coredis", coredis_plain),
     "coredis cluster": ("coredis", coredis_cluster),
 }

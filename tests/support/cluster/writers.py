@@ -59,6 +59,28 @@ class KeyHistory:
 
 
 @dataclass(slots=True)
+class CounterHistory:
+    """The numbers of acknowledged and unknown INCRs of one client, and its last reply."""
+
+    key: str
+    acknowledged: int = 0
+    unknown: int = 0
+    last: int = 0
+
+    def acknowledge(self, value: int) -> None:
+        if value <= self.last:
+            raise BrokenPromiseError(f"INCR {self.key} answered {value} after {self.last}")
+        self.acknowledged += 1
+        self.check(value)
+        self.last = value
+
+    def check(self, value: int) -> None:
+        least, most = max(self.acknowledged, self.last), self.acknowledged + self.unknown
+        if not least <= value <= most:
+            raise BrokenPromiseError(f"{self.key} is {value}; allowed: {least}..{most}")
+
+
+@dataclass(slots=True)
 class Totals:
     """Counters for all writers of one run."""
 
@@ -99,8 +121,7 @@ class Writer:
         self._think_s = think_s
         self.histories: dict[str, KeyHistory] = {}
         self.counted = Totals()
-        self.counter_acknowledged = 0
-        self.counter_unknown = 0
+        self.counter = CounterHistory(f"{name}:counter")
         self.in_flight = False
         self.last_success_s = time.monotonic()
         self._addresses = addresses
@@ -108,11 +129,6 @@ class Writer:
         self._target = random_source.choice(addresses)
         self._wire: Wire | None = None
         self._number = 0
-        self._counter_seen = 0
-
-    @property
-    def counter_key(self) -> str:
-        return f"{self.name}:counter"
 
     # ------------------------------------------------------------------ the loop
 
@@ -151,7 +167,7 @@ class Writer:
             self._number += 1
             key = self._choose_key()
             writes.append((key, self._number))
-            if key == self.counter_key:
+            if key == self.counter.key:
                 commands.append(("INCR", key))
             else:
                 padding = "x" * self._random.randint(0, 200)
@@ -165,7 +181,7 @@ class Writer:
     def _choose_key(self) -> str:
         chance = self._random.random()
         if chance < 0.05:
-            return self.counter_key
+            return self.counter.key
         if chance < 0.5:
             return f"{self.name}:hot:{self._random.randrange(HOT_KEYS)}"
         return f"{self.name}:new:{self._number}"
@@ -176,8 +192,9 @@ class Writer:
         replies: list[Any] = []
         self.in_flight = True
         try:
-            for reply in self._replies(commands):
-                replies.append(reply)
+            self._wire.send(b"".join(encode(*command) for command in commands))
+            for _ in commands:
+                replies.append(self._wire.read())
         except TimeoutError:
             raise BrokenPromiseError(f"{self._target} left {commands[0]!r} without reply") from None
         except OSError:
@@ -186,19 +203,13 @@ class Writer:
             self.in_flight = False
         return replies
 
-    def _replies(self, commands: list[tuple[str | bytes | int, ...]]) -> Any:
-        assert self._wire is not None
-        self._wire.send(b"".join(encode(*command) for command in commands))
-        for _ in commands:
-            yield self._wire.read()
-
     def _note(self, key: str, number: int, reply: Any) -> None:
         """Record the outcome of one write; None means no reply."""
         history = self.histories.setdefault(key, KeyHistory())
         if reply is None or (isinstance(reply, ReplyError) and str(reply).startswith("UNKNOWN")):
             self.counted.unknown += 1
-            if key == self.counter_key:
-                self.counter_unknown += 1
+            if key == self.counter.key:
+                self.counter.unknown += 1
             else:
                 history.unknown.append(number)
         elif isinstance(reply, ReplyError):
@@ -215,16 +226,12 @@ class Writer:
         now_s = time.monotonic()
         self.counted.longest_gap_s = max(self.counted.longest_gap_s, now_s - self.last_success_s)
         self.last_success_s = now_s
-        if key != self.counter_key:
-            if reply != b"OK":
-                raise BrokenPromiseError(f"SET {key} answered {reply!r}")
+        if key == self.counter.key:
+            self.counter.acknowledge(reply)
+        elif reply == b"OK":
             history.acknowledge(number)
-            return
-        self.counter_acknowledged += 1
-        self._check_counter(reply)
-        if reply <= self._counter_seen:
-            raise BrokenPromiseError(f"INCR {key} answered {reply} after {self._counter_seen}")
-        self._counter_seen = reply
+        else:
+            raise BrokenPromiseError(f"SET {key} answered {reply!r}")
 
     def _change_target(self, replies: list[Any]) -> None:
         """Follow a redirect, or else try any node."""
@@ -266,13 +273,6 @@ class Writer:
             )
         return number
 
-    def _check_counter(self, value: int) -> None:
-        most = self.counter_acknowledged + self.counter_unknown
-        if not self.counter_acknowledged <= value <= most:
-            raise BrokenPromiseError(
-                f"{self.counter_key} is {value}; allowed: {self.counter_acknowledged}..{most}"
-            )
-
     def check_node(self, address: str) -> None:
         """Compare every key with what one node has applied."""
         keys = list(self.histories)
@@ -282,8 +282,8 @@ class Writer:
             for first in range(0, len(keys), 500):
                 part = keys[first : first + 500]
                 for key, value in zip(part, wire.call("MGET", *part), strict=True):
-                    if key == self.counter_key:
-                        self._check_counter(int(value or 0))
+                    if key == self.counter.key:
+                        self.counter.check(int(value or 0))
                     else:
                         self.check_value(key, value, address)
 
