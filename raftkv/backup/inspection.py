@@ -83,7 +83,7 @@ def contents_of(store: KvStore) -> Contents:
     return Contents(
         keys=dict(sorted(keys.items())),
         expiring=expiring,
-        leases=store.lease_count,
+        leases=store.status.lease_count,
         users=sorted(store.users.by_name),
         scripts=len(store.scripts.loaded) + len(store.scripts.passing),
         libraries=sorted(store.scripts.libraries),

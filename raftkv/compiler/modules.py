@@ -18,7 +18,7 @@ COMPILED: Final = _names("""
     engine: core election engine failure_detector follower leader_transfer local_node log
     engine: log_on_disk membership messages proposals read_index ready replication rounds staleness
     gateway.resume: client conversation memory_limit node_link notices request_queue session_pool
-    kv: guard store
+    kv: guard status store
     kv.acl: checker legacy_checker requests
     kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map
     kv.apply: batch_codec exactly_once fast_path forward_markers gateway_sessions small_commands

@@ -95,7 +95,7 @@ class BusyWatch:
         watched.due_ms = now_ms + _INTERVAL_MS
         if not index and watched.request is None:
             watched.request, core = running_request(), self._context.core
-            if self._context.store.is_in_dry_run:
+            if self._context.store.status.is_in_dry_run:
                 self._tried = ((core.log.last_index + 1, core.term), watched)
         if now_ms - watched.begun_ms >= LOGGED_MS:
             self._report(watched, now_ms)

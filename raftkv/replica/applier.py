@@ -101,7 +101,7 @@ class Applier:
                 self._cluster.version_upgrade.raised(version, entry.index)
             self.applied_term = entry.term
             corruption_check.note_applied(entry.index, store.state_hash)
-            if store.at_checkpoint:
+            if store.status.at_checkpoint:
                 # A snapshot that starts here covers the time so far.
                 now_ms = self._clock.now_ms()
                 self._snapshot_schedule.note_apply_time(now_ms - begun_ms)
@@ -110,7 +110,7 @@ class Applier:
         now_ms = self._clock.now_ms()
         if now_ms != begun_ms:
             self._snapshot_schedule.note_apply_time(now_ms - begun_ms)
-        self._core.pace_applying(slowly=store.is_expiring)
+        self._core.pace_applying(slowly=store.status.is_expiring)
         if stamped:
             self._note_time(stamped, store.log_time_ms, now_ms)
         while self._in_flight.errors:

@@ -141,7 +141,7 @@ class CacheManager:
         store = self._context.store
         if not store.caches.headroom_bytes:
             return 0
-        return max(0, store.dataset_bytes - self._current_usage().other_bytes)
+        return max(0, store.dataset.used - self._current_usage().other_bytes)
 
     def statuses(self) -> tuple[CacheStatus, ...]:
         """Return each rule with its figures."""

@@ -115,7 +115,7 @@ class ReplicaContext:
 
     def replace_store(self, store: KvStore) -> None:
         """Continue with a store that was loaded from a snapshot."""
-        store.inherit_counts(self.store.counts)
+        store.inherit_counts(self.store.status.counts)
         store.event_queue = self.store.event_queue
         store.event_queue.skip_to(store.applied_index, store.settings)
         self.store = store

@@ -52,7 +52,7 @@ class IncrementalWork:
             GUARD.origin = None
         if self._retired:
             store = self._retired[0]
-            if not store.free_slice() and not store.is_viewed:
+            if not store.free_slice() and not store.status.is_viewed:
                 self._retired.popleft()
         self.pending = bool(self._reads or self._retired)
 

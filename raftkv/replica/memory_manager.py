@@ -79,13 +79,13 @@ class MemoryManager(LeaderProposal):
         """Call before `store` replaces the current one, whose memory can then be reused."""
         if (gauge := self._gauge) is not None:
             held = _held_bytes(store) + _held_bytes(self._context.store)
-            self.estimate.update(gauge(False), store.dataset_bytes, held)
+            self.estimate.update(gauge(False), store.dataset.used, held)
 
     @property
     def is_tight(self) -> bool:
         """Whether the dataset, with its caches, is near this node's capacity."""
         return _is_near(
-            self.estimate.capacity, self._context.store.dataset_bytes + CAPACITY_BYTES_MIN
+            self.estimate.capacity, self._context.store.dataset.used + CAPACITY_BYTES_MIN
         )
 
     def note_free_heap(self, free_bytes: int) -> None:
@@ -115,7 +115,7 @@ class MemoryManager(LeaderProposal):
         context, store = self._context, self._context.store
         gauge = self._gauge
         assert gauge is not None
-        dataset = store.dataset_bytes
+        dataset = store.dataset.used
         readings = gauge(self._measurements % _MEASUREMENTS_PER_REREAD == 0)
         self._measurements += 1
         self.estimate.update(readings, dataset, _held_bytes(store))
@@ -137,7 +137,7 @@ class MemoryManager(LeaderProposal):
         slack = margin_of(capacity) // 4 if self.shortage else 0
         # Caches do not shrink for a node that the quorum can do without.
         is_outgrown = self._own and self._roomier_voters() >= self._core.configuration.quorum
-        size = self._context.store.dataset_bytes if is_outgrown else self._kept_bytes
+        size = self._context.store.dataset.used if is_outgrown else self._kept_bytes
         if not (self.estimate.is_exhausted or _is_near(capacity, size + slack)):
             return ""
         return f"memory is nearly full ({self.estimate.limit_name})"
@@ -174,20 +174,20 @@ class MemoryManager(LeaderProposal):
     def warning(self) -> str:
         """A warning with advice if the cluster or this node is short of memory; otherwise empty."""
         store = self._context.store
-        if 0 < store.capacity_bytes < store.dataset_bytes and not store.caches.headroom_bytes:
+        if 0 < store.dataset.capacity < store.dataset.used and not store.caches.headroom_bytes:
             short = [
                 node
                 for node, size in self._peers.items()
-                if size and _is_near(size, store.dataset_bytes)
+                if size and _is_near(size, store.dataset.used)
             ]
             own = [f"this node ({self.estimate.limit_name})"] if self.shortage else []
             return (
                 "memory is full: writes that add data are refused; the dataset has "
-                f"{size_text(store.dataset_bytes)} of {size_text(store.capacity_bytes)}: delete "
+                f"{size_text(store.dataset.used)} of {size_text(store.dataset.capacity)}: delete "
                 f"keys, or give more memory to {', '.join(own + sorted(short)) or 'the nodes'}"
             )
         return self.shortage and (
-            f"{self.shortage}: this node holds {size_text(store.dataset_bytes)} of data, and has "
+            f"{self.shortage}: this node holds {size_text(store.dataset.used)} of data, and has "
             f"room for about {size_text(self.estimate.capacity)}; give it more, or delete keys"
         )
 
@@ -203,7 +203,7 @@ class MemoryManager(LeaderProposal):
         return sorted(capacities, reverse=True)
 
     def _wanted(self, store: KvStore, configuration: Configuration, now_ms: int) -> Command | None:
-        logged, dataset = store.capacity_bytes, store.dataset_bytes
+        logged, dataset = store.dataset.capacity, store.dataset.used
         self._writes.headroom.proposed_capacity = 0
         if store.cluster_version < cluster_version.MEMORY_CAPACITY or not (
             logged or self._own or any(self._peers.values())
@@ -240,7 +240,7 @@ class MemoryManager(LeaderProposal):
 
 
 def _held_bytes(store: KvStore) -> int:
-    return store.dataset_bytes + store.history.byte_count
+    return store.dataset.used + store.history.byte_count
 
 
 def _headroom_at(store: KvStore, capacity: int) -> int:
@@ -249,7 +249,11 @@ def _headroom_at(store: KvStore, capacity: int) -> int:
 
 def _is_new_ceiling(store: KvStore, ceiling: int) -> bool:
     """Whether a ceiling is worth logging; always if the last one cuts into the caches' headroom."""
-    logged, capacity, dataset = store.ceiling_bytes, store.capacity_bytes, store.dataset_bytes
+    logged, capacity, dataset = (
+        store.dataset.stored_ceiling,
+        store.dataset.capacity,
+        store.dataset.used,
+    )
     if logged < capacity + _headroom_at(store, capacity):
         return True
     # Apply does not lower it below the data.

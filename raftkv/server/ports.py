@@ -20,6 +20,7 @@ from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.state.history import History
 from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.state.settings import Settings
+from raftkv.kv.status import StoreStatus
 from raftkv.replica.node_warnings import Warnings
 from raftkv.replica.writes.logged_users import LoggedUsers
 from raftkv.seams import Completion, Network
@@ -87,6 +88,7 @@ class Store(Protocol):
     """The part of this node's applied state that the server reads directly."""
 
     event_queue: EventQueue
+    status: StoreStatus
 
     @property
     def applied_index(self) -> int:
@@ -116,15 +118,6 @@ class Store(Protocol):
     @property
     def present_ms(self) -> int:
         """The cluster's time, as this node estimates it."""
-        ...
-
-    @property
-    def session_count(self) -> int:
-        """Number of exactly-once sessions."""
-        ...
-
-    def gateway_session_ids(self) -> set[int]:
-        """Return the ids of the sessions that resuming gateways hold."""
         ...
 
     def take_denied(self) -> Sequence[tuple[bytes, AclRefusal]]:

@@ -20,7 +20,7 @@ def trespasses(tree: ast.AST) -> list[str]:
         f"line {node.lineno}: {ast.unparse(node)}"
         for node in ast.walk(tree)
         if isinstance(node, ast.Attribute)
-        and ast.unparse(node.value).endswith(("keyspace", "keyspace.dataset", "keyspace.undo"))
+        and ast.unparse(node.value).endswith(("keyspace", ".dataset", "keyspace.undo"))
         and (
             node.attr in Keyspace.INTERNAL
             or node.attr.startswith("_")

@@ -175,7 +175,9 @@ def test_a_waiting_read_does_not_wait_for_the_interval_between_empty_batches(clu
     leader = leader_of(cluster)
     call(cluster, leader.replica.writes.propose, [parsed("SET brief x PX 100")])
     clock, store = leader.replica.writes.clock, leader.replica.store
-    cluster.run(store.next_deadline_ms - clock.read(leader.clock.now_ms(), store).log_time_ms - 3)
+    cluster.run(
+        store.status.next_deadline_ms - clock.read(leader.clock.now_ms(), store).log_time_ms - 3
+    )
     submit(leader.replica.writes.propose, [set_to(b"the last entry before the deadline")])
     cluster.run(4)
     answers = submit(leader.replica.reads.read_leased, [parsed("GET brief")])

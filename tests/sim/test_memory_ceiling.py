@@ -24,7 +24,7 @@ def test_a_command_that_the_ceiling_undoes_has_no_effect(monkeypatch, seed):
         if store.cluster_version < cluster_version.MEMORY_CEILING:
             return None
         # With so high a capacity, no command is refused for its opcode.
-        return (int(Opcode.LIMIT_MEMORY), 1 << 30, store.dataset_bytes + dice.choice([1, 1, 600]))
+        return (int(Opcode.LIMIT_MEMORY), 1 << 30, store.dataset.used + dice.choice([1, 1, 600]))
 
     def counted(message):
         undone.append(message)

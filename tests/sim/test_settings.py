@@ -64,7 +64,7 @@ def wrong_limits(seed):
             node.start()
         settle(cluster)
         expected = leader_of(cluster).config.limits.maxmemory if value is None else int(value)
-        found = {node.replica.store.dataset_bytes_max for node in cluster.nodes.values()}
+        found = {node.replica.store.dataset.maxmemory for node in cluster.nodes.values()}
         wrong += found - {expected}
     return wrong
 

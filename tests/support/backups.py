@@ -80,7 +80,7 @@ class LoggedStore:
             log_time_ms=store.log_time_ms,
             lease_time_ms=store.lease_time_ms,
             revision=store.revision,
-            keys=store.key_count,
+            keys=store.status.key_count,
         )
         snapshots = SnapshotStore(CrashingDisk(), chunk_bytes=128)
         writer = snapshots.writer(meta)

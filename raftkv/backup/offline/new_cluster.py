@@ -166,7 +166,7 @@ def first_revision(store: KvStore, time_ms: int) -> int:
         RaftKvError: The time is too far in the future.
     """
     revision = time_ms * REVISIONS_PER_MS
-    issued = max(store.revision, store.last_session_id)
+    issued = max(store.revision, store.status.last_session_id)
     if revision <= issued:
         revision += ((issued - revision) // _CLOCK_STEP + 2) * _CLOCK_STEP
     if revision > FIRST_REVISION_MAX:

@@ -114,7 +114,7 @@ def _stop_within(store: KvStore, payload: memoryview, until: Moment) -> bool:
         return until.precedes(store.revision, log_time_of(payload))
     # Apart from the first, each revision belongs to a command or a key in the payload or in earlier
     # chunks, and none of these is encoded in less than a byte.
-    if store.revision + len(payload) < until.revision and not store.has_incomplete_command:
+    if store.revision + len(payload) < until.revision and not store.status.has_incomplete_command:
         return False
     batch = decode_batch(payload)
     count = store.commands_up_to(batch, until.revision)

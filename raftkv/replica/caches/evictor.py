@@ -81,7 +81,7 @@ class Evictor:
         """Propose what is due; return whether more work is ready."""
         store, index = self._store, self.index
         victims_max, written = _IN_FLIGHT_MAX, index.catch_up()
-        used_bytes = store.dataset_bytes
+        used_bytes = store.dataset.used
         if self._in_flight:
             self._collect_outcomes(now_ms)
             for proposal in self._in_flight:
@@ -89,7 +89,7 @@ class Evictor:
                 used_bytes -= proposal.size
         used = {cache: order.used_bytes for cache, order in index.orders.items()}
         other_bytes = max(0, used_bytes - sum(used.values()))
-        caches, maxmemory = store.caches, store.limit_bytes or UNLIMITED
+        caches, maxmemory = store.caches, store.dataset.limit or UNLIMITED
         if not index.is_scanning:
             self.other_bytes, index.room_bytes = other_bytes, max(0, maxmemory - other_bytes)
         if now_ms < self._retry_ms:

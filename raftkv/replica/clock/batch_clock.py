@@ -232,7 +232,7 @@ class BatchClock:
         if store.applied_index != self._deadlines_index:
             # Only applying an entry changes them.
             self._deadlines_index = store.applied_index
-            self._deadlines = (store.next_deadline_ms, store.next_lease_deadline_ms)
+            self._deadlines = (store.status.next_deadline_ms, store.status.next_lease_deadline_ms)
         deadline, lease_deadline = self._deadlines
         if (deadline is None and lease_deadline is None) or self._time is None:
             return None
@@ -246,7 +246,7 @@ class BatchClock:
             due.append(self._stamped_ms + FRESH_MS)
         if lease_deadline is not None:
             due.append(now_ms + max(0, lease_deadline - time.lease_time_ms))
-        if store.lease_count:
+        if store.status.lease_count:
             due.append(self._stamped_ms + LEASE_FRESH_MS)
         return max(min(due), self._stamped_ms + TICK_INTERVAL_MS)
 

@@ -21,8 +21,8 @@ _SEGMENTS_LEFT = 4
 
 def store_bytes(store: KvStore) -> int:
     """Return the accounted size of everything large that a snapshot of the store holds."""
-    data = store.dataset_bytes + store.history.byte_count + store.session_bytes
-    return data + _LEASE_BYTES * store.lease_count
+    data = store.dataset.used + store.history.byte_count + store.status.session_bytes
+    return data + _LEASE_BYTES * store.status.lease_count
 
 
 class ReserveSize:

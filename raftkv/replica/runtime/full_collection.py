@@ -89,7 +89,7 @@ class FullCollector:
             self._timer = self._loop.call_later(self._check_s, self._check)
 
     def _advance(self, slices: Iterator[bool]) -> None:
-        if self._store().holds_old_tables or next(slices, False):
+        if self._store().status.holds_old_tables or next(slices, False):
             self._timer = self._loop.call_later(SLICE_INTERVAL_S, self._advance, slices)
         else:
             self._collect()

@@ -33,12 +33,12 @@ class MemoryRelease:
 
     def check(self, store: KvStore) -> None:
         """Call this every `SIZE_POLL_S`, between the replica's turns."""
-        size = store.dataset_bytes + store.history.byte_count
+        size = store.dataset.used + store.history.byte_count
         if size <= min(self._peak_bytes // 2, self._peak_bytes - SHRUNK_BYTES_MIN):
             self._peak_bytes = size
             self._is_freeing = True
             self._on_shrunk()
         self._peak_bytes = max(self._peak_bytes, size)
-        if self._is_freeing and not store.is_viewed and not store.free_slice():
+        if self._is_freeing and not store.status.is_viewed and not store.free_slice():
             self._is_freeing = False
             self._on_freed()

@@ -235,7 +235,7 @@ class Snapshotter:
             return
         is_short = self._space.missing_bytes > 0 and self._compactor.frees_log_space(store, now_ms)
         # In the middle of a chunked command, a snapshot would add load and save half a value.
-        due_intervals = OVERDUE_SHARE if store.has_incomplete_command else 1
+        due_intervals = OVERDUE_SHARE if store.status.has_incomplete_command else 1
         is_due = self._requests or is_short or self._schedule.intervals >= due_intervals
         if not is_due:
             self._due_ms = None

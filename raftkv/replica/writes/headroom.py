@@ -104,7 +104,9 @@ class HeadroomQueue:
     def turn(self, store: KvStore, now_ms: int) -> None:
         """Pass on what fits now."""
         batches, unapplied, waiting = self._batches, self._unapplied, self._waiting
-        has_headroom = (store.limit_bytes or self.proposed_capacity) and store.caches.headroom_bytes
+        has_headroom = (
+            store.dataset.limit or self.proposed_capacity
+        ) and store.caches.headroom_bytes
         if not (self._core.serves and (has_headroom or self.is_paused)):
             if self.is_enabled:
                 self.disable()
@@ -114,11 +116,11 @@ class HeadroomQueue:
             self._note_logged()
         while unapplied and unapplied[0][0] <= store.applied_index:
             unapplied.popleft()
-        capacity = self.proposed_capacity or store.capacity_bytes or UNLIMITED
+        capacity = self.proposed_capacity or store.dataset.capacity or UNLIMITED
         headroom = headroom_above(capacity)
         self._reserved_bytes = min(_RESERVED_BYTES, headroom // 4)
-        limit = min(store.dataset_bytes_max or UNLIMITED, capacity)
-        self._room = limit + min(_SHARED_BYTES, headroom // 2) - store.dataset_bytes
+        limit = min(store.dataset.maxmemory or UNLIMITED, capacity)
+        self._room = limit + min(_SHARED_BYTES, headroom // 2) - store.dataset.used
         self._room -= self._unlogged_bytes + sum(growth for _, growth in unapplied)
         if waiting and not self.is_paused:
             for run, growth, arrived_ms in self._take_waiting():

@@ -40,8 +40,8 @@ class HistoryCompaction(LeaderProposal):
             revisions = limit_in_force(settings, HISTORY_REVISIONS, revisions)
             size = limit_in_force(settings, HISTORY_BYTES, size)
         allowed = size
-        if capacity := store.capacity_bytes:
-            allowed = min(size, max(capacity // 64, (capacity - store.dataset_bytes) // 2))
+        if capacity := store.dataset.capacity:
+            allowed = min(size, max(capacity // 64, (capacity - store.dataset.used) // 2))
         outgrown = (
             history.revision - history.compacted > revisions + revisions // 4 + SLACK_REVISIONS
             or history.byte_count > allowed + allowed // 4

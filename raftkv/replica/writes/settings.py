@@ -37,7 +37,7 @@ class MaxmemoryProposal(LeaderProposal):
         self, store: KvStore, _configuration: Configuration, _now_ms: int
     ) -> Command | None:
         overridden = store.settings.get(MAXMEMORY)
-        logged = store.dataset_bytes_max if overridden is None else int(overridden.configured)
+        logged = store.dataset.maxmemory if overridden is None else int(overridden.configured)
         if logged == self._bytes_max:
             return None
         return (int(Opcode.LIMIT_DATASET), self._bytes_max)

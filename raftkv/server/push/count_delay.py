@@ -56,8 +56,8 @@ class CountDelay:
             return False
         if replica.term != self._term:
             self._term, self._unreported = replica.term, None
-            if tracker.leads and replica.store.session_count < SHARED_SESSIONS_MAX:
-                self._unreported = replica.store.gateway_session_ids()
+            if tracker.leads and replica.store.status.session_count < SHARED_SESSIONS_MAX:
+                self._unreported = replica.store.status.gateway_session_ids()
             if context.table.logs_messages:
                 now_ms = context.clock.now_ms()
                 self._ends_ms_max = now_ms + DELAY_MS_MAX
@@ -79,7 +79,7 @@ class CountDelay:
         if now_ms >= self._ends_ms:
             return True
         if context.leader_tracker.leads:
-            return self.is_settled or not context.replica.store.session_count
+            return self.is_settled or not context.replica.store.status.session_count
         term, since_ms = self._announced
         # The former leader's counts may still be on their way here, or it has no own subscribers.
         is_complete = not any(self.missing.values()) or now_ms >= since_ms + _QUIET_MS

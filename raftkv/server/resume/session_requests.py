@@ -44,7 +44,7 @@ class GatewaySessions:
         self.trusted_cas: Callable[[], list[bytes]] = list
 
     def open(self, count: int, slot: Completion) -> None:
-        count = min(count, SHARED_SESSIONS_MAX - self._replica.store.session_count)
+        count = min(count, SHARED_SESSIONS_MAX - self._replica.store.status.session_count)
         command = (int(Opcode.SESSION_OPEN), SESSION_TTL_S * 1000, GATEWAY_OWNER)
         self._propose([command] * count, slot)
 

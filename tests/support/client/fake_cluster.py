@@ -270,7 +270,7 @@ class Keys(MutableMapping[bytes, bytes]):
         return iter(self.execute(b"KEYS", b"*"))
 
     def __len__(self) -> int:
-        return self._store.key_count
+        return self._store.status.key_count
 
 
 class FakeCluster:

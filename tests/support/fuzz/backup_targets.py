@@ -34,7 +34,7 @@ def run_backup(data: bytes) -> None:
         with contextlib.suppress(BackupError, DamagedDataError):
             store = BackupReader(BytesIO(content), "backup", sample_keys()).load()
             assert store.state_hash == _sample().store.state_hash
-            assert store.key_count == _sample().store.key_count
+            assert store.status.key_count == _sample().store.status.key_count
 
 
 def backup_seeds() -> list[bytes]:

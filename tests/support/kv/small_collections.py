@@ -95,7 +95,8 @@ def digest(version, seed, count, visit=lambda _store: None):
         queued = []
         results = store.apply(store.applied_index + 1, batch)
         assert INTERNAL_ERROR not in results, request
-        seen = [results, store.state_hash, store.dataset_bytes, store.history.byte_count]
+        # Also runs with the package of older commits, whose store has no `dataset`.
+        seen = [results, store.state_hash, store._keyspace.dataset.used, store.history.byte_count]
         if not chooser.randrange(100):
             revision = max(store.history.compacted, store.revision - 20)
             seen += [content(entry_at(store, key, revision)) for key in KEYS]

@@ -107,5 +107,5 @@ def _write_snapshot(disk, store, term, configuration):
 
 def terms_in(store):
     """Return the terms of the entries that a store has applied, in the form of `terms`."""
-    keys = (f"k{index}" for index in range(2, store.key_count + 2))
+    keys = (f"k{index}" for index in range(2, store.status.key_count + 2))
     return "1" + b"".join(store.execute(command("GET", key)) for key in keys).decode()

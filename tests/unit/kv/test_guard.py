@@ -100,7 +100,7 @@ def stop_everywhere(leader, request, seen):
         count = len(seen)
         with stopping(is_new):
             attempt()
-    assert not leader.store.is_viewed
+    assert not leader.store.status.is_viewed
     # These compare the store with that of a follower, which made no dry run.
     leader.take()
     leader.take(request)
@@ -176,7 +176,11 @@ def test_a_late_copy_of_a_refused_chunked_write_is_not_executed():
         logged = dry_run.perform((int(Opcode.WHOLE), 5)).command
     dry_run.close()
     assert apply(store, [logged, *dry_run.cleanup, once]) == [REFUSAL, INTERNAL_ERROR, REFUSAL]
-    assert (store.key_count, store.has_incomplete_command, store.alarms) == (0, False, [])
+    assert (store.status.key_count, store.status.has_incomplete_command, store.alarms) == (
+        0,
+        False,
+        [],
+    )
 
 
 def test_a_chunked_write_that_was_not_tried_at_maxmemory_is_not_applied():
@@ -190,7 +194,11 @@ def test_a_chunked_write_that_was_not_tried_at_maxmemory_is_not_applied():
     # Apply may expire more keys than the dry run did.
     results = apply(store, [command("DEL", "old"), logged, *dry_run.cleanup])
     assert results[1] == ErrorReply(OUT_OF_MEMORY)
-    assert (store.key_count, store.has_incomplete_command, store.alarms) == (0, False, [])
+    assert (store.status.key_count, store.status.has_incomplete_command, store.alarms) == (
+        0,
+        False,
+        [],
+    )
 
 
 def test_a_stopped_read_leaves_the_rest_of_its_pipeline_alone():
@@ -217,6 +225,6 @@ def test_a_dry_run_counts_no_lookup_and_no_denial():
     leader = leader_at()
     leader.take(grant(), leased_set(7, b"k", b"1"), (Opcode.ACL_SETUSER, b"u", b"on", b"+@all"))
     store, requests = leader.store, [command("BITCOUNT", "k"), (Opcode.LEASE_REVOKE, 7, b"u")]
-    before = store.counts
+    before = store.status.counts
     leader.take(*requests)
-    assert (store.counts, len(store.take_denied())) == (before, 1)
+    assert (store.status.counts, len(store.take_denied())) == (before, 1)

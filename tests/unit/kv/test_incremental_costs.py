@@ -69,7 +69,7 @@ def test_pieces_of_an_image_and_of_its_loading(store: KvStore) -> None:
     longest, total = measure(loader.feed(piece) for piece in pieces)
     assert longest < total * SHARE_MAX
     restored = loader.finish()
-    assert restored.key_count == KEYS
+    assert restored.status.key_count == KEYS
     restored.retire()
     _, whole = measure(frees(restored))
     assert whole > 0
@@ -99,20 +99,20 @@ def test_writes_under_an_open_image_cost_no_copies(store: KvStore) -> None:
 
 def test_expiry_and_flush_are_sliced(store: KvStore) -> None:
     def expiries() -> Iterator[None]:
-        while store.next_deadline_ms is not None:
+        while store.status.next_deadline_ms is not None:
             apply(store, [], at_ms=10**9)
             yield
 
     mortal_keys = len(store._keyspace.deadlines)
     assert mortal_keys > KEYS // 20
     longest, total = measure(expiries())
-    assert store.key_count == KEYS - mortal_keys
+    assert store.status.key_count == KEYS - mortal_keys
     # More than a hundred slices.
     assert longest < total / 20
     started = time.thread_time()
     apply(store, [(int(Opcode.FLUSH),)])
     flush = time.thread_time() - started
     longest, total = measure(frees(store))
-    assert store.key_count == 0
+    assert store.status.key_count == 0
     assert longest < total / 20
     assert flush < total / 20

@@ -103,7 +103,7 @@ def test_a_pipeline_stops_before_the_overdue_key_and_counts_each_lookup_once(sto
     assert store.execute(reads[1]) == b"v", "a read without the time sees the log's state"
     apply(store, [], at_ms=DEADLINE_MS)
     assert store.execute_all(reads, progress) == [b"v", None, b"v"]
-    assert (store.counts.hits, store.counts.misses) == (3, 1)
+    assert (store.status.counts.hits, store.status.counts.misses) == (3, 1)
 
 
 def test_time_to_live_is_counted_from_the_leaders_clock(store):

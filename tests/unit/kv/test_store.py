@@ -27,9 +27,9 @@ def set_until(key: bytes, value: bytes, deadline_ms: int) -> Command:
 
 def test_an_empty_store() -> None:
     store = KvStore()
-    assert (store.applied_index, store.revision, store.key_count) == (0, 0, 0)
+    assert (store.applied_index, store.revision, store.status.key_count) == (0, 0, 0)
     assert (store.log_time_ms, store.lease_time_ms) == (0, 0)
-    assert store.next_deadline_ms is None
+    assert store.status.next_deadline_ms is None
     assert store.state_hash == bytes(16)
     assert store.execute((GET, b"k")) is None
 
@@ -95,14 +95,14 @@ def test_the_idle_time_is_a_number_once_all_members_answer_it() -> None:
 def test_a_key_dies_exactly_at_its_deadline() -> None:
     store = KvStore()
     apply(store, [set_until(b"k", b"v", 1000)], at_ms=500)
-    assert store.next_deadline_ms == 1000
-    assert not store.is_expiring
+    assert store.status.next_deadline_ms == 1000
+    assert not store.status.is_expiring
     apply(store, [], at_ms=999)
     assert store.execute((GET, b"k")) == b"v"
     apply(store, [], at_ms=1000)
     assert store.execute((GET, b"k")) is None
-    assert store.key_count == 0
-    assert store.next_deadline_ms is None
+    assert store.status.key_count == 0
+    assert store.status.next_deadline_ms is None
     check_invariants(store)
 
 
@@ -113,14 +113,14 @@ def test_due_keys_are_removed_in_slices_in_the_order_of_their_deadlines() -> Non
     revision = store.revision
     apply(store, [], at_ms=10_000)
     assert store._keyspace.entry_count() == 100
-    assert store.key_count == 0
+    assert store.status.key_count == 0
     assert store.revision == revision + 1
     held = {key for bucket in store._keyspace.buckets for key in bucket}
     # Later keys have earlier deadlines, so the first keys remain.
     assert held == {b"%06d" % n for n in range(100)}
-    assert store.next_deadline_ms is not None
-    assert store.next_deadline_ms <= store.log_time_ms
-    assert store.is_expiring
+    assert store.status.next_deadline_ms is not None
+    assert store.status.next_deadline_ms <= store.log_time_ms
+    assert store.status.is_expiring
     apply(store, [], at_ms=10_000)
     assert store._keyspace.entry_count() == 0
     assert store.revision == revision + 2
@@ -541,8 +541,8 @@ def test_a_flush_frees_its_memory_in_slices() -> None:
     count = 20_000
     apply(store, [set_until(b"%d" % n, b"v", 10**6) for n in range(count)])
     apply(store, [(int(Opcode.FLUSH),), (SET, b"new", b"v")])
-    assert store.key_count == 1
-    assert store.next_deadline_ms is None
+    assert store.status.key_count == 1
+    assert store.status.next_deadline_ms is None
     steps = 1
     while store.free_slice():
         steps += 1
@@ -566,7 +566,7 @@ def test_a_retired_store_frees_all_and_takes_nothing_more() -> None:
     store.retire()
     while store.free_slice():
         pass
-    assert store.key_count == 0
+    assert store.status.key_count == 0
     with pytest.raises(AssertionError):
         apply(store, [])
 

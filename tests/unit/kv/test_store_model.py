@@ -209,7 +209,7 @@ class StoreMachine(RuleBasedStateMachine):
         assert self.store.revision == self.twin.revision
         check_invariants(self.store)
         check_invariants(self.twin)
-        assert self.store.key_count == len(self.model)
+        assert self.store.status.key_count == len(self.model)
         for name in NAMES:
             value, deadline_ms = self.model.get(name, (None, 0))
             assert self.store.execute((int(Opcode.GET), name)) == value

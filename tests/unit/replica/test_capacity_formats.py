@@ -70,7 +70,7 @@ def test_a_full_store_of_version_6_has_no_ceiling_until_one_is_logged():
 )
 def test_an_invalid_entry_changes_nothing(version, command):
     store = store_at(version)
-    assert (apply(store, [command]), store.capacity_bytes) == ([INTERNAL_ERROR], 0)
+    assert (apply(store, [command]), store.dataset.capacity) == ([INTERNAL_ERROR], 0)
 
 
 def test_the_lower_of_maxmemory_and_the_capacity_holds():
@@ -84,6 +84,6 @@ def test_a_dry_run_and_a_witness_keep_it_but_a_new_cluster_does_not():
     savepoint = Savepoint(store._keyspace, (0, 0, 0))
     store._keyspace.dataset.set_capacity(0)
     savepoint.roll_back()
-    assert store.limit_bytes == WitnessStore.of(store).limit_bytes == 100
+    assert store.dataset.limit == WitnessStore.of(store).dataset.limit == 100
     store.begin_again(1000, 6)
     assert apply(store, [SET]) == [OK]

@@ -30,7 +30,7 @@ class Memory:
         node.replica.memory.watch(self.read)
 
     def read(self, _reread):
-        self._peak = max(self._peak, self._replica.store.dataset_bytes)
+        self._peak = max(self._peak, self._replica.store.dataset.used)
         return [("the cgroup's memory limit", self.limit, self._peak + self.buffers)]
 
 
@@ -88,7 +88,7 @@ def test_a_leader_whose_limit_drops_hands_over_without_logging_it():
     cluster, nodes, (memory,) = started(0, limit=1 << 40)
     fill(cluster)
     logged = set()
-    cluster.invariants.apply_listeners.append(lambda store: logged.add(store.capacity_bytes))
+    cluster.invariants.apply_listeners.append(lambda store: logged.add(store.dataset.capacity))
     memory.limit = 200_000
     cluster.run(2000)
     assert leader_of(cluster) is not nodes[0]
@@ -102,7 +102,7 @@ def test_a_leader_that_alone_is_short_hands_over_before_caches_shrink():
     memory.limit = 200_000
     cluster.run(2000)
     assert leader_of(cluster) is not nodes[0]
-    assert nodes[0].replica.store.key_count == 18
+    assert nodes[0].replica.store.status.key_count == 18
     assert "nearly full" in nodes[0].replica.status().memory_warning
 
 
@@ -150,13 +150,13 @@ def test_a_raised_limit_lets_writes_resume():
     fill(cluster)
     memories[0].limit = 1 << 40
     cluster.run(300)
-    assert (fill(cluster, count=1), nodes[0].replica.store.capacity_bytes) == (1, 0)
+    assert (fill(cluster, count=1), nodes[0].replica.store.dataset.capacity) == (1, 0)
 
 
 @pytest.mark.parametrize("settings", [{"limit": 1 << 31}, {"memory_guard": False}])
 def test_no_limit_is_logged_with_plenty_of_memory_or_without_the_guard(settings):
     cluster, nodes, _ = started(0, 1, 2, **settings)
-    assert (fill(cluster), nodes[0].replica.store.capacity_bytes) == (18, 0)
+    assert (fill(cluster), nodes[0].replica.store.dataset.capacity) == (18, 0)
 
 
 def test_nothing_is_sent_or_logged_before_the_cluster_version_has_it(monkeypatch):
@@ -176,14 +176,14 @@ def test_the_ceiling_holds_under_the_next_leader_and_goes_with_the_shortage():
     cluster, nodes, memories = started(0, 1, 2)
     fill(cluster)
     assert renames_accepted(cluster)
-    assert nodes[0].replica.store.dataset_bytes < memories[0].limit - 10_000
+    assert nodes[0].replica.store.dataset.used < memories[0].limit - 10_000
     nodes[0].crash(power_cut=False)
     cluster.run(2000)
     assert renames_accepted(cluster) == 0
     for memory in memories:
         memory.limit = 1 << 40
     cluster.run(300)
-    assert leader_of(cluster).replica.store.ceiling_bytes == 0
+    assert leader_of(cluster).replica.store.dataset.stored_ceiling == 0
 
 
 def test_the_ceiling_is_logged_only_once_the_cluster_version_has_it(monkeypatch):
@@ -192,7 +192,7 @@ def test_the_ceiling_is_logged_only_once_the_cluster_version_has_it(monkeypatch)
         cluster, nodes, _ = started(0, 1, 2)
         assert (fill(cluster), renames_accepted(cluster)) == (15, 15)
     cluster.run(300)
-    assert nodes[0].replica.store.ceiling_bytes == nodes[0].replica.store.dataset_bytes
+    assert nodes[0].replica.store.dataset.stored_ceiling == nodes[0].replica.store.dataset.used
     last_index = nodes[0].replica.store.applied_index
     cluster.run(1000)
     assert nodes[0].replica.store.applied_index < last_index + 3
@@ -218,7 +218,7 @@ def test_only_a_lasting_shortage_evicts(lasts_ms, keys):
     for limit, duration_ms in ((66_000, lasts_ms), (200_000, 500)):
         memories[1].limit = memories[2].limit = limit
         cluster.run(duration_ms)
-    assert nodes[0].replica.store.key_count == keys
+    assert nodes[0].replica.store.status.key_count == keys
 
 
 def test_caches_that_had_to_shrink_leave_room_but_other_data_may_use_it():
@@ -227,7 +227,7 @@ def test_caches_that_had_to_shrink_leave_room_but_other_data_may_use_it():
     for memory in memories:
         memory.limit = 200_000
     fill(cluster, b"c", 11)
-    assert nodes[0].replica.store.key_count < 11
+    assert nodes[0].replica.store.status.key_count < 11
     assert fill(cluster) >= 15
 
 

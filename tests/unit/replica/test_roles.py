@@ -90,7 +90,7 @@ def test_a_witness_has_users_but_no_keys():
     witness.start()
     settle(cluster)
     replica, get = witness.replica, (int(Opcode.GET), b"key0")
-    assert (replica.store.key_count, replica.status().state_hash) == (0, "")
+    assert (replica.store.status.key_count, replica.status().state_hash) == (0, "")
     reads = [(int(Opcode.ACL_USERS),), get]
     assert call(cluster, replica.reads.read_by_index, reads) == [[b"ann", b"default"], NO_DATA]
     assert call(cluster, replica.writes.propose, [get]) == NOT_LEADER
@@ -142,7 +142,7 @@ def test_writes_that_one_data_voter_held_survive_the_loss_of_its_disk():
         node.start()
     settle(cluster)
     cluster.run(1000)
-    assert [node.replica.store.key_count for node in (leader, other, witness)] == [80, 80, 0]
+    assert [node.replica.store.status.key_count for node in (leader, other, witness)] == [80, 80, 0]
     assert witness.replica.status().first_index > 60
     assert len(witness.disk.names("wal")) < segments
 
@@ -161,7 +161,7 @@ def test_a_full_witness_stops_writes_until_the_data_voter_is_back():
     assert witness.replica.status().first_index < 10
     other.start()
     settle(cluster)
-    assert other.replica.store.key_count >= acknowledged
+    assert other.replica.store.status.key_count >= acknowledged
     cluster.run_until(lambda: not witness.replica.status().disk_full)
     cluster.run(100)  # The leader learns of it with a heartbeat.
     other.crash(power_cut=True)

@@ -244,7 +244,7 @@ def _plan_facts(path: str, rebuilt: Rebuilt) -> dict[str, Any]:
     return {
         "path": path,
         "node": plan.best.identity.node_id,
-        "keys": rebuilt.store.key_count,
+        "keys": rebuilt.store.status.key_count,
         "revision": rebuilt.store.revision,
         "added_entries": plan.log.last_index - common,
         "unconfirmed_entries": plan.log.last_index - plan.committed_index,

@@ -411,13 +411,13 @@ def _begin(
         token = new_token(store, members, wall_ms=now_ms, random=source, options=options)
     else:
         token = parse_token(given_token, store, members, wall_ms=now_ms, options=options)
-    key_count = store.key_count
+    key_count = store.status.key_count
     cluster = restored_cluster(state, members, token, changes)
     users = sorted(store.users.by_name.items())
     facts = _moment_of(state) | {
-        "keys": store.key_count,
-        "expired": key_count - store.key_count,
-        "leases": store.lease_count,
+        "keys": store.status.key_count,
+        "expired": key_count - store.status.key_count,
+        "leases": store.status.lease_count,
         "cluster_id": cluster.configuration.cluster_id,
         "first_revision": store.revision,
         "old_passwords": [

@@ -61,7 +61,7 @@ class Audit:
     # ------------------------------------------------------------------ nodes
 
     def _expected(self) -> tuple[Rules, int, bytes]:
-        maxmemory = self._store.dataset_bytes_max
+        maxmemory = self._store.dataset.maxmemory
         has_headroom = any(self._rules.sizes.values()) and not self._is_full
         bound = maxmemory + self._headroom_bytes * has_headroom if maxmemory else UNLIMITED
         return self._rules, bound, self._store.state_hash
@@ -189,7 +189,7 @@ class Audit:
         (used, keys), sizes = self._usage(), self._rules.sizes
         for name in used:
             self._require(used[name] <= sizes[name], "caches_end_within_their_size", used, sizes)
-        excess = self._store.dataset_bytes - (self._store.dataset_bytes_max or UNLIMITED)
+        excess = self._store.dataset.used - (self._store.dataset.maxmemory or UNLIMITED)
         self._require(excess <= 0 or not used, "caches_yield_to_other_data", used, excess)
         if any(sizes.values()):
             self._require(self._is_full == (excess > 0), "headroom_is_for_caches", excess)

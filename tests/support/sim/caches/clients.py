@@ -135,7 +135,11 @@ class CacheClients:
     def _forge_during_expiry(self, node: SimNode) -> None:
         """Try to evict keys that expiry has not reached yet."""
         store = node.replica.store
-        if node.replica.is_leader and store.is_expiring and store.revision != self._forged_at:
+        if (
+            node.replica.is_leader
+            and store.status.is_expiring
+            and store.revision != self._forged_at
+        ):
             self._forged_at = store.revision
             due = [*store._keyspace.due_keys(store.log_time_ms, with_fields=True)]
             if len(due) > 2:

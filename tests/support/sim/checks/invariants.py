@@ -569,7 +569,7 @@ class Invariants:
         if not self._check_hashes or node.is_witness:
             return
         self.checks["applied_sequences_are_equal"] += 1
-        shown = (state_hash, node.replica.store.dataset_bytes)
+        shown = (state_hash, node.replica.store.dataset.used)
         known, first = self._hashes.setdefault(index, (shown, node.name))
         if known != shown:
             raise self._broken(

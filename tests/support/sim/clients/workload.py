@@ -409,7 +409,7 @@ class Workload:
         first = _contents(insiders[0].replica.store)
         for node in insiders:
             store = node.replica.store
-            if store.dataset_bytes != _counted_bytes(store):
+            if store.dataset.used != _counted_bytes(store):
                 raise Violation(
                     f"{node.name} has lost count of its keys", invariant="dataset_bytes_are_exact"
                 )

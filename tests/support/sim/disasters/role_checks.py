@@ -227,6 +227,6 @@ class RoleChecks:
 
         def has_dropped() -> bool:
             is_short = kept_bytes > 0 or replica._core.log.base_index >= index
-            return is_short and not replica.store.key_count
+            return is_short and not replica.store.status.key_count
 
         cluster.run_until(has_dropped, 3000, invariant="a_witness_drops_what_data_voters_hold")

@@ -186,7 +186,7 @@ def _keep_sessions(store: KvStore, revision: int, *rest: Any) -> None:
 
 
 def _keep_last_session_id(store: KvStore, revision: int, *rest: Any) -> None:
-    last_id = store.last_session_id
+    last_id = store.status.last_session_id
     _BEGIN_AGAIN(store, revision, *rest)
     store._keyspace.system.sessions.last_id = last_id
 

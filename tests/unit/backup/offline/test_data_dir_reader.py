@@ -13,7 +13,11 @@ def test_a_log_without_anything_readable_gives_no_keys_and_stays(tmp_path):
     (segment,) = (tmp_path / "wal").iterdir()
     segment.write_bytes(b"x" * 100)
     found = read_data_dir(str(tmp_path))
-    assert (found.node_id, found.damage, found.store.key_count) == ("a", "the file is truncated", 0)
+    assert (found.node_id, found.damage, found.store.status.key_count) == (
+        "a",
+        "the file is truncated",
+        0,
+    )
     assert segment.read_bytes() == b"x" * 100
 
 

@@ -61,13 +61,13 @@ def start(disk, node_id="n1", members=MEMBERS):
 
 def test_keys_and_leases_stay_and_sessions_chunks_and_history_go():
     old = old_store()
-    assert old.has_incomplete_command
+    assert old.status.has_incomplete_command
     store = reload(begun(old).store)
     check_invariants(store)
-    assert store.revision == store.last_session_id == (NOW_MS + 1000) * 1000
+    assert store.revision == store.status.last_session_id == (NOW_MS + 1000) * 1000
     assert store.execute(command("MGET", "a", "lock")) == [b"a secret", b"me"]
-    assert store.lease_count == 1
-    assert not store.has_incomplete_command
+    assert store.status.lease_count == 1
+    assert not store.status.has_incomplete_command
     for revision in (0, 2, store.revision - 1):
         with pytest.raises(CompactedError):
             store.history.events(revision, 10)
@@ -150,14 +150,14 @@ def test_a_store_of_any_version_starts_a_node(name):
     store = KvStore()
     if name:
         store = load_snapshot((GOLDEN / "kv" / name).read_bytes())
-    keys, version = store.key_count, store.cluster_version
+    keys, version = store.status.key_count, store.cluster_version
     cluster, disk = begun(store), CrashingDisk()
     write_node(disk, cluster, "n2", limits=LIMITS)
     node = start(disk.crash(), "n2")
     assert node.core.admitted
     assert node.core.configuration == cluster.configuration
-    assert (node.store.key_count, node.store.cluster_version) == (keys, max(2, version))
-    assert node.store.revision == node.store.last_session_id == store.revision > 10**15
+    assert (node.store.status.key_count, node.store.cluster_version) == (keys, max(2, version))
+    assert node.store.revision == node.store.status.last_session_id == store.revision > 10**15
 
 
 def test_the_directory_is_encrypted_with_the_keys_of_the_disk():
@@ -181,7 +181,7 @@ def test_an_interrupted_directory_is_empty_or_refused_or_complete():
             pass
         try:
             node = start(disk.crash())
-            outcomes.add((node.core.admitted, node.store.key_count))
+            outcomes.add((node.core.admitted, node.store.status.key_count))
         except DamagedDataError:
             outcomes.add("refused")
     assert outcomes == {(False, 0), "refused", (True, 2)}
@@ -202,7 +202,7 @@ def test_a_witness_gets_no_keys_and_the_cluster_starts_at_the_version_that_has_r
     token = new_token(store, members, wall_ms=NOW_MS, random=random.Random(1))
     write_node(disk, begin_cluster(store, members, token), "n3", limits=LIMITS)
     node = start(disk.crash(), "n3", members)
-    assert (node.snapshots.newest().keys, store.key_count) == (0, 2)
+    assert (node.snapshots.newest().keys, store.status.key_count) == (0, 2)
     assert node.store.cluster_version == store.cluster_version == 4
 
 

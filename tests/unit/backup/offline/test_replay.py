@@ -69,7 +69,7 @@ def test_expiry_is_split_into_revisions_as_it_was_in_the_cluster():
         (1, [multi(*(command("SET", key, "old", "PX", 5) for key in keys))]),
         (10, [*writes, command("SET", "last", 1)]),
     )
-    counts = [replayed(log, revision=revision).key_count for revision in range(1, 7)]
+    counts = [replayed(log, revision=revision).status.key_count for revision in range(1, 7)]
     assert counts == [len(keys), 0, 1, 1, 2, 3]
 
 

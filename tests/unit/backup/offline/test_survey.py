@@ -78,7 +78,7 @@ def test_a_snapshot_without_a_wal_is_still_read():
         disk.remove(name)
     found = survey(disk)
     assert "missing" in found.damage[0].detail
-    assert (found.load_snapshot().key_count, found.log.commit_index) == (19, 20)
+    assert (found.load_snapshot().status.key_count, found.log.commit_index) == (19, 20)
 
 
 def test_a_file_of_a_later_version_is_not_passed_over(monkeypatch):

@@ -155,7 +155,11 @@ def test_a_command_that_lacks_a_chunk_is_refused_in_a_dry_run_and_in_apply(membe
     commands = [(*whole(7), 3), parsed("EVAL \"return redis.call('EXISTS', 's')\" 0")]
     refusal, exists = apply_scripts(node.store, scripting(), (1000, 1000, 0), commands)
     assert refusal in (ErrorReply(INCOMPLETE), ErrorReply(TOO_LATE))
-    assert (exists, node.store.key_count, node.store.has_incomplete_command) == (0, 0, False)
+    assert (exists, node.store.status.key_count, node.store.status.has_incomplete_command) == (
+        0,
+        0,
+        False,
+    )
 
 
 @pytest.mark.parametrize("sent", [2, 3])

@@ -72,7 +72,7 @@ def test_recording_changes_neither_the_state_hash_nor_the_counters():
     lines = ("SET a 1", "SET b 1", "RENAME a c", "DEL x", "LPUSH b x", "GET c")
     sides = [listening(), listening(""), listening(has_subscribers=False), listening("A")]
     assert [len(run(ours, *lines)) for ours in sides] == [4, 0, 0, 0]
-    assert len({(ours.store.state_hash, ours.store.counts) for ours in sides}) == 1
+    assert len({(ours.store.state_hash, ours.store.status.counts) for ours in sides}) == 1
 
 
 def test_events_beyond_the_limit_are_dropped_and_counted(monkeypatch):

@@ -60,7 +60,7 @@ def check_sessions(store: KvStore) -> None:
         assert session.size_bytes == sum(size for _, size in session.answers.values())
         assert all(number >= session.lowest for number in session.answers)
     deadlines = [session.deadline_ms for session in held.by_id.values()]
-    assert store.next_lease_deadline_ms == min(deadlines, default=None)
+    assert store.status.next_lease_deadline_ms == min(deadlines, default=None)
 
 
 def once_of(session: int, number: int, command: Command, lowest: int = 1) -> Command:
@@ -300,7 +300,7 @@ class TestLife:
     def test_what_a_client_does_keeps_its_session_alive(self, command: Command) -> None:
         store, session = opened()
         one(store, command, at_ms=9000)
-        assert store.next_lease_deadline_ms == 9000 + TTL_MS
+        assert store.status.next_lease_deadline_ms == 9000 + TTL_MS
         assert one(store, (Opcode.SESSION_KEEPALIVE, session), at_ms=18_999) == 1
         assert one(store, (Opcode.SESSION_KEEPALIVE, session), at_ms=28_999) == 0
 
@@ -343,7 +343,7 @@ class TestLife:
         check_sessions(store)
         assert len(store._keyspace.system.sessions._due) < 100
         assert one(store, (Opcode.SESSION_KEEPALIVE, first), at_ms=TTL_MS - 1) == 1
-        assert store.next_lease_deadline_ms == 2 * TTL_MS - 1
+        assert store.status.next_lease_deadline_ms == 2 * TTL_MS - 1
 
     def test_what_was_dropped_is_in_the_state_hash(self) -> None:
         store, twin = KvStore(), KvStore()

@@ -112,7 +112,7 @@ def test_a_run_takes_away_a_deadline() -> None:
     store.apply(1, encode_batch(5, 5, 0, [(2, b"b", b"1", 0, 30, None, b"set")]))
     store.apply(2, encode_batch(6, 6, 0, [(1, b"a", b"1"), (1, b"b", b"2"), (1, b"c", b"3")]))
     check_invariants(store)
-    assert store.next_deadline_ms is None
+    assert store.status.next_deadline_ms is None
     store.apply(3, encode_batch(90, 90, 0, []))
     assert store.execute_all([(3, b"b"), (3, b"c")]) == [b"2", b"3"]
 
@@ -154,5 +154,7 @@ def test_numbered_sets_are_executed_and_kept_as_one_by_one(numbered):
     for store in (KvStore(), OneByOne()):
         results = store.apply(1, encode_batch(1, 1, 0, entry))
         kept = [one.answers for one in store._keyspace.system.sessions.by_id.values()]
-        outcomes.append((results, store.state_hash, contents(store), store.session_bytes, kept))
+        outcomes.append(
+            (results, store.state_hash, contents(store), store.status.session_bytes, kept)
+        )
     assert outcomes[0] == outcomes[1]

@@ -40,14 +40,17 @@ def test_a_large_result_is_kept_from_version_7_and_survives_a_snapshot(version, 
     for one in (store, loaded):
         executed, *results = apply(one, [fence(1, 2), *batch])
         assert (executed, results) == ([0, 1], [[JOB], JOB] if kept else [RESULT_LOST] * 2)
-    assert (loaded.state_hash, loaded.session_bytes) == (store.state_hash, store.session_bytes)
+    assert (loaded.state_hash, loaded.status.session_bytes) == (
+        store.state_hash,
+        store.status.session_bytes,
+    )
 
 
 def test_large_results_share_a_budget_and_leave_room_for_small_ones():
     store, read = with_sessions(VERSION_7, 3), command("GET", "k")
     apply(store, [command("SET", "k", JOB), command("SET", "small", JOB[:1000])])
     apply(store, [numbered(1, number, read) for number in range(1, 201)])
-    assert 0 <= LARGE_RESULTS_BYTES_MAX - store.session_bytes < len(JOB)
+    assert 0 <= LARGE_RESULTS_BYTES_MAX - store.status.session_bytes < len(JOB)
     batch = [read, command("GETSET", "k", JOB), command("GETDEL", "small")]
     batch = [numbered(2, number, one) for number, one in enumerate(batch, 1)]
     assert apply(store, batch) == [JOB, JOB, JOB[:1000]]

@@ -21,7 +21,7 @@ DATA = (
 def at_ceiling(*commands, capacity=1, room=0):
     leader = leader_at()
     leader.take(*map(parsed, DATA), *commands)
-    assert leader.take((LIMIT, capacity, leader.store.dataset_bytes + room)) == [OK]
+    assert leader.take((LIMIT, capacity, leader.store.dataset.used + room)) == [OK]
     return leader
 
 
@@ -60,11 +60,11 @@ NOT_GROWING = (
 @pytest.mark.parametrize("form", FORMS)
 def test_what_adds_data_is_undone(form):
     leader = at_ceiling()
-    before = leader.store.dataset_bytes, leader.store.revision
+    before = leader.store.dataset.used, leader.store.revision
     requests = [FORMS[form](leader, line) for line in GROWING]
     for line, result in zip(GROWING, leader.take(*requests), strict=True):
         assert "OOM command not allowed" in str(result), line
-    assert (leader.store.dataset_bytes, leader.store.revision) == before
+    assert (leader.store.dataset.used, leader.store.revision) == before
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -94,7 +94,7 @@ def test_below_the_capacity_a_value_must_still_fit(key):
     assert apply(store, [small, large, small, small]) == [OK, FULL, OK, OK]
     part = (int(Opcode.PART), 1, 0, *large)
     assert apply(store, [part, (int(Opcode.WHOLE), 1, 1)])[1] == FULL
-    assert (store.has_incomplete_command, store.execute(parsed("GET k"))) == (False, b"w")
+    assert (store.status.has_incomplete_command, store.execute(parsed("GET k"))) == (False, b"w")
 
 
 def test_a_transaction_counts_as_a_whole():
@@ -120,7 +120,7 @@ def test_a_worker_may_note_the_job_that_it_takes(wrap):
     take = "redis.call('sadd', 'active', redis.call('lpop', 'q')) return 7"
     leader = at_ceiling()
     assert leader.take(wrap(command("EVAL", take, 0))) in ([7], [[7]])
-    assert leader.store.dataset_bytes > leader.store.ceiling_bytes
+    assert leader.store.dataset.used > leader.store.dataset.stored_ceiling
     greedy = "redis.call('lpop', 'q') redis.call('setrange', 'big', 3000000, 'x')"
     assert "OOM" in str(leader.take(wrap(command("EVAL", greedy, 0))))
     assert leader.take(parsed("LLEN q")) == [2]
@@ -178,9 +178,9 @@ def test_a_transaction_does_not_hide_reads_without_acknowledgements():
 
 def test_a_falling_ceiling_stops_at_the_data_and_never_follows_it_up():
     leader = at_ceiling(room=MIB)
-    used = leader.store.dataset_bytes
+    used = leader.store.dataset.used
     leader.take((LIMIT, 1, 1), parsed("XREADGROUP GROUP g c STREAMS s >"), (LIMIT, 1, 1))
-    assert leader.store.dataset_bytes > leader.store.ceiling_bytes == used
+    assert leader.store.dataset.used > leader.store.dataset.stored_ceiling == used
 
 
 def test_no_script_follows_a_command_that_only_an_expired_key_has_made_room_for():

@@ -67,9 +67,9 @@ def test_listed_commands_are_cheap_on_huge_values(name):
         apply(store, [command(*request) for request in RESET])
         if not are_light([one] * 100, [], store.held):
             continue
-        before = store.dataset_bytes
+        before = store.dataset.used
         calls, peak = calls_and_bytes(store, one)
-        removed = max(0, before - store.dataset_bytes)
+        removed = max(0, before - store.dataset.used)
         joined = 5 * LONG * (one[0] in JOINING and name == "string in pieces")
         if calls > MANY // 4 + removed // 8 or peak > LONG // 8 + 4 * removed + joined:
             costly.append((Opcode(one[0]).name, one[1:], calls, peak))

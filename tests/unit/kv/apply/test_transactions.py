@@ -138,7 +138,7 @@ class TestExec:
     def test_what_no_leader_sends_fails_as_a_whole(self, command: Command) -> None:
         store = KvStore()
         assert one(store, command) == INTERNAL_ERROR
-        assert (store.revision, store.key_count) == (0, 0)
+        assert (store.revision, store.status.key_count) == (0, 0)
 
     def test_an_opcode_of_another_version_inside_stops_the_node(self) -> None:
         store = KvStore()
@@ -285,7 +285,7 @@ class TestTxn:
         result = one(store, branch([compare], [(DEL, b"s")], [(DEL, b"s")]))
         assert isinstance(result, ErrorReply)
         assert result.message.startswith("WRONGTYPE")
-        assert store.key_count == 1
+        assert store.status.key_count == 1
 
 
 class TestConditions:

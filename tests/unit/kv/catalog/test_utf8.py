@@ -80,7 +80,7 @@ def test_a_retry_is_the_same_on_a_node_that_loaded_a_snapshot(wrap, name, shown)
     store, command = filled(), once(wrap(parsed(CLAIM, name)))
     (first,) = apply(store, [command])
     restored = reload(store)
-    assert restored.session_bytes == store.session_bytes
+    assert restored.status.session_bytes == store.status.session_bytes
     for node in (store, restored):
         retry, outcome = apply(node, [command, (int(Opcode.OUTCOME), SESSION, 1)])
         assert (retry, outcome) == (first, ["applied", first])

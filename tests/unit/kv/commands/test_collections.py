@@ -101,7 +101,7 @@ def test_the_bytes_are_counted(kind: str) -> None:
 def test_a_collection_without_elements_is_no_key(kind: str) -> None:
     store = filled(kind, 700)
     apply(store, [REMOVE[kind](b"k", names(700))])
-    assert store.key_count == 0
+    assert store.status.key_count == 0
     assert store.execute((int(Opcode.TYPE), b"k")) == "none"
 
 
@@ -135,7 +135,7 @@ def test_a_copy_and_a_new_name_share_and_do_not_disturb(kind: str) -> None:
     apply(store, [(int(Opcode.RENAME), b"copy", b"k"), (int(Opcode.FLUSH),)])
     while store.free_slice():
         pass
-    assert store.key_count == 0
+    assert store.status.key_count == 0
 
 
 @every_type

@@ -196,9 +196,13 @@ def test_a_field_that_is_over_is_invisible(look: str, *, is_removed: bool) -> No
 def test_a_hash_is_gone_with_its_last_field(store: KvStore) -> None:
     ask(store, "HPEXPIRE h 5 FIELDS 2 a b | HPEXPIRE h 9 FIELDS 1 c")
     revision = store.revision
-    assert store.next_deadline_ms == 1005
+    assert store.status.next_deadline_ms == 1005
     ask(store, "HGETALL h", at_ms=1005)
-    assert (store.revision, store.key_count, store.next_deadline_ms) == (revision + 1, 1, 1009)
+    assert (store.revision, store.status.key_count, store.status.next_deadline_ms) == (
+        revision + 1,
+        1,
+        1009,
+    )
     assert ask(store, "EXISTS h | TYPE h | LPUSH h x", at_ms=1009) == [0, "none", 1]
     changes = [change[:3] for chunk in store.history.freeze() for change in chunk]
     assert changes[-3:] == [
@@ -232,13 +236,13 @@ def test_fields_are_removed_in_slices() -> None:
     # An image has each former state as a whole.
     apply(store, [(int(Opcode.COMPACT), store.revision, 1, 1)])
     sizes, revisions = [], []
-    while store.next_deadline_ms is not None:
+    while store.status.next_deadline_ms is not None:
         apply(store, [], at_ms=100)
         check_invariants(store)
         sizes.append(store._keyspace.find(b"h")[0].size)
         revisions.append(store.revision)
         assert store.execute(parsed("HLEN h")) == 1
-        assert store.key_count == 1
+        assert store.status.key_count == 1
         assert snapshot_slices(reload(store)) == snapshot_slices(store)
     assert sizes == [max(1, 4001 - EXPIRE_SLICE_KEYS * n) for n in range(1, len(sizes) + 1)]
     assert revisions == list(range(revisions[0], revisions[0] + len(sizes)))
@@ -443,7 +447,7 @@ def test_against_a_model(seed: int) -> None:
             assert store.execute(parsed(f"HPEXPIRETIME {key} FIELDS 5 a b c d e")) == times
             deadline = model.deadlines.get(key, 0) or -1 if fields else -2
             assert store.execute(parsed(f"PEXPIRETIME {key}")) == deadline
-        assert store.key_count == len(model.hashes)
+        assert store.status.key_count == len(model.hashes)
         if number % 20 == 0:
             again = reload(store)
             check_invariants(again)

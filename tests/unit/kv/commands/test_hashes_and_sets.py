@@ -181,7 +181,7 @@ def test_packing_changes_no_result_or_snapshot(seed, monkeypatch):
             ]
             results = apply(store, [random_write(chooser, 6), *reads], at_ms=now_ms)
             assert INTERNAL_ERROR not in results
-            trace.append((results, store.dataset_bytes, store.history.byte_count))
+            trace.append((results, store.dataset.used, store.history.byte_count))
             packed += type(store.find(b"h")[VALUE].root) is bytes
         return packed, (trace, store.state_hash, snapshot_bytes(store))
 

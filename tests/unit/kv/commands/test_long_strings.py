@@ -107,7 +107,7 @@ def observe(store, scripts, scene, one, *, in_pieces):
     # A second command lets a SET take the fast path, which counts written bytes differently.
     seen += apply_scripts(store, scripts, (now_ms, now_ms, 7), [one, command("SET", "last", "v")])
     batch = store._keyspace.batch
-    seen += (batch.copied_bytes, batch.usage.save(), store.dataset_bytes, store.counts)
+    seen += (batch.copied_bytes, batch.usage.save(), store.dataset.used, store.status.counts)
     seen += apply(store, [], at_ms=now_ms + 5)
     for key in keys:
         seen += store.execute_all([command("GET", key), (int(Opcode.KV_GET_AT), key, revision)])

@@ -73,7 +73,7 @@ def test_a_stream_without_entries_stays_until_it_is_deleted() -> None:
     assert store.execute(parsed("EXISTS s")) == 1
     apply(store, [parsed("DEL s")])
     assert store.execute(parsed("EXISTS s")) == 0
-    assert store.dataset_bytes == 0
+    assert store.dataset.used == 0
 
 
 def test_random_order_of_numbers() -> None:

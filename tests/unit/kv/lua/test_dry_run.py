@@ -56,7 +56,7 @@ def test_a_rehearsal_whose_entry_is_lost_expires_no_session(monkeypatch):
         for store in (leader.store, leader.follower):
             apply(store, [], at_ms=at_ms)
         assert snapshot_bytes(leader.store) == snapshot_bytes(leader.follower)
-    assert leader.store.session_bytes == 0
+    assert leader.store.status.session_bytes == 0
 
 
 def test_a_script_does_not_see_a_large_command_whose_parts_have_expired():
@@ -69,7 +69,7 @@ def test_a_script_does_not_see_a_large_command_whose_parts_have_expired():
 def test_a_script_in_a_session_that_ends_far_too_late_answers_an_error():
     def now_ms():
         """The script's last command takes ten times its limit."""
-        return 1000 if leader.store.key_count else 0
+        return 1000 if leader.store.status.key_count else 0
 
     leader = Leader(Scripting(LIMITS, ScriptClock(now_ms, 100)))
     script = command("EVAL", "return redis.call('incr','k')", 0)

@@ -294,7 +294,7 @@ def test_a_script_that_changes_too_much_is_undone() -> None:
     leader = Leader(scripting(limits))
     error = leader.run("for i = 1, 1000 do redis.call('SET', i, string.rep('x', 1000)) end")
     assert "changes more than 100000 bytes" in error.message
-    assert leader.store.key_count == 0
+    assert leader.store.status.key_count == 0
 
 
 def test_a_full_store_refuses_what_makes_it_larger(leader: Leader) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from operator import attrgetter
 
 import pytest
 from hypothesis import given
@@ -40,6 +41,7 @@ GOLDEN_FILE = GOLDEN_KV / "image-2.bin"
 # Attributes that `reload` restores from the snapshot, and those that are derived.
 STORE_IN_IMAGE = {"_keyspace", "applied_index", "state_hash"}
 STORE_DERIVED = {
+    *("dataset", "status"),  # views of the keyspace
     "_failed",  # a failed store takes no snapshot
     "_handlers",  # the program
     "_readers",  # the program
@@ -146,8 +148,8 @@ def test_every_attribute_is_in_the_image_or_derived() -> None:
     assert set(Keyspace.__slots__) == KEYSPACE_IN_IMAGE | KEYSPACE_DERIVED
     store = big_store()
     restored = reload(store)
-    for name in ("applied_index", "state_hash", "key_count", "next_deadline_ms"):
-        assert getattr(store, name) == getattr(restored, name)
+    for name in ("applied_index", "state_hash", "status.key_count", "status.next_deadline_ms"):
+        assert attrgetter(name)(store) == attrgetter(name)(restored)
     for name in store._keyspace.dataset.__slots__:
         assert getattr(store._keyspace.dataset, name) == getattr(restored._keyspace.dataset, name)
     for name in KEYSPACE_IN_IMAGE - {"dataset", "history", "leases", "system", "tombstones"}:
@@ -198,8 +200,8 @@ def loaded(golden: bytes) -> KvStore:
     assert store._keyspace.find(b"key") == (b"value 2", 0, 1, 3, 2)
     assert store._keyspace.find(b"mortal") == (b"7", 1_700_000_060_000, 4, 4, 1)
     # Format 1 lacks these fields: the size follows from the keys, and there was no limit.
-    assert store.dataset_bytes == golden_store().dataset_bytes
-    assert store.dataset_bytes_max == 0
+    assert store.dataset.used == golden_store().dataset.used
+    assert store.dataset.maxmemory == 0
     check_invariants(store)
     return store
 

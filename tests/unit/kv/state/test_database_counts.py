@@ -276,11 +276,11 @@ def test_a_small_database_is_counted_while_a_large_one_expires():
     apply(store, [parsed(b"SET", name, b"v", b"PX", b"1") for name in names])
     apply(store, [parsed(b"PEXPIRE", b"0", b"2")])
     assert apply(store, [(DBSIZE, 0), (DBSIZE, 1), (DBSIZE, 2)], at_ms=5) == [2, 0, 0]
-    assert store.is_expiring
+    assert store.status.is_expiring
 
 
 def test_the_sample_of_randomkey_counts_as_no_use_of_its_keys():
     store = store_of({1: 50})
-    before = store.counts
+    before = store.status.counts
     assert store.execute((Opcode.RANDOMKEY, 7, 1))
-    assert store.counts == before
+    assert store.status.counts == before

@@ -58,7 +58,7 @@ def test_keys_that_expire_together_pay_two_references_for_it(is_loaded):
                 pass
             store = reload(store) if is_loaded else store
             gc.collect()
-            return tracemalloc.get_traced_memory()[0] / store.key_count
+            return tracemalloc.get_traced_memory()[0] / store.status.key_count
         finally:
             tracemalloc.stop()
 

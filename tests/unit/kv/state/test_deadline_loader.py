@@ -54,7 +54,7 @@ def test_a_loaded_store_expires_keys_and_fields_like_the_original():
     loaded = reload(store)
     check_invariants(loaded)
     assert len(loaded._keyspace.field_deadlines) == 100
-    while store.next_deadline_ms is not None:
+    while store.status.next_deadline_ms is not None:
         for one in (store, loaded):
             apply(one, [], at_ms=2000)
         assert loaded.state_hash == store.state_hash

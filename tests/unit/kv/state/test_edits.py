@@ -484,7 +484,7 @@ def test_the_history_lets_go_of_a_string_once_it_is_edited(between, at_once, len
         taken, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert taken < 1.3 * (store.dataset_bytes + store.history.byte_count)
+    assert taken < 1.3 * (store.dataset.used + store.history.byte_count)
     assert bytes(entry_at(store, b"k7", revision)[0]) == b"v" * length
     check_invariants(store)
 

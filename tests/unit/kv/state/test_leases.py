@@ -92,15 +92,15 @@ def error(message: str) -> ErrorReply:
 
 def test_a_lease_expires_one_ttl_after_its_last_renewal() -> None:
     store = with_lease(b"k")
-    assert store.next_lease_deadline_ms == TTL_MS
+    assert store.status.next_lease_deadline_ms == TTL_MS
     assert run(store, (Opcode.LEASE_KEEPALIVE, 7), at_ms=TTL_MS - 1) == TTL_MS
     assert run(store, get(b"k"), at_ms=2 * TTL_MS - 2) == b"v"
     assert run(store, get(b"k"), (Opcode.LEASE_KEEPALIVE, 7), at_ms=2 * TTL_MS - 1) == [
         None,
         error(NO_LEASE),
     ]
-    assert store.lease_count == 0
-    assert store.next_lease_deadline_ms is None
+    assert store.status.lease_count == 0
+    assert store.status.next_lease_deadline_ms is None
 
 
 def test_lease_time_alone_ends_a_lease() -> None:
@@ -149,10 +149,14 @@ def test_a_revoked_lease_takes_its_keys_at_once_and_removes_them_in_the_next_bat
         0,
         None,
     ]
-    assert (store.key_count, store.is_expiring, store.next_lease_deadline_ms) == (0, True, 0)
+    assert (
+        store.status.key_count,
+        store.status.is_expiring,
+        store.status.next_lease_deadline_ms,
+    ) == (0, True, 0)
     revision = store.revision
     run(store)
-    assert (store.lease_count, store.revision) == (0, revision + 1)
+    assert (store.status.lease_count, store.revision) == (0, revision + 1)
     assert run(store, grant(7)) == 7
 
 
@@ -295,17 +299,17 @@ def test_what_is_lost_is_seen_by_nobody_while_it_is_removed_in_slices() -> None:
     )
     assert seen == [1, [None, b"v"], [b"kept"], b"kept", 0]
     assert scanned(store) == [b"kept"]
-    assert store.expiring_count == 0
+    assert store.status.expiring_count == 0
     assert store.revision == revision + 1  # one slice
     assert 0 < store._keyspace.entry_count() - 1 < 1500
     assert run(store, (Opcode.LEASE_KEEPALIVE, 7), grant(7), at_ms=TTL_MS) == [
         error(NO_LEASE),
         error(LEASE_EXISTS),
     ]
-    while store.is_expiring:
+    while store.status.is_expiring:
         run(store, at_ms=TTL_MS)
     assert store._keyspace.entry_count() == 1
-    assert store.lease_count == 0
+    assert store.status.lease_count == 0
 
 
 @pytest.mark.slow
@@ -332,7 +336,7 @@ def test_a_slice_is_bounded_and_counts_leases() -> None:
         run(store, *((Opcode.LEASE_GRANT, 100, first + one + 1, 5000) for one in range(500)))
     revision = store.revision
     run(store, at_ms=100)
-    assert store.lease_count == 2000 - EXPIRE_SLICE_KEYS
+    assert store.status.lease_count == 2000 - EXPIRE_SLICE_KEYS
     assert store.revision == revision  # expiring a lease without keys changes no key
 
 
@@ -430,7 +434,7 @@ def test_a_grant_that_is_sent_twice_is_one_lease() -> None:
     once = (Opcode.ONCE, session, 1, 1, int(Opcode.LEASE_GRANT), TTL_MS, None, LEASES_MAX)
     lease_id = run(store, once)
     assert run(store, once) == lease_id
-    assert store.lease_count == 1
+    assert store.status.lease_count == 1
 
 
 def test_a_result_too_large_for_a_session_takes_back_bindings_too() -> None:
@@ -456,11 +460,11 @@ def test_a_full_dataset_takes_no_more_values_but_keeps_its_leases() -> None:
 def test_the_next_deadline_in_lease_time_is_the_earlier_of_leases_and_sessions() -> None:
     store = KvStore()
     run(store, (Opcode.SESSION_OPEN, 5000))
-    assert store.next_lease_deadline_ms == 5000
+    assert store.status.next_lease_deadline_ms == 5000
     run(store, grant(7, 1000))
-    assert store.next_lease_deadline_ms == 1000
+    assert store.status.next_lease_deadline_ms == 1000
     run(store, (Opcode.LEASE_REVOKE, 7))
-    assert store.next_lease_deadline_ms == 0
+    assert store.status.next_lease_deadline_ms == 0
 
 
 def test_a_failure_takes_everything_back() -> None:
@@ -476,7 +480,7 @@ def test_a_failure_takes_everything_back() -> None:
     assert store.state_hash == twin.state_hash
     assert store.alarms
     assert facts(store)[b"keys"] == [b"k"]
-    assert store.lease_count == 1
+    assert store.status.lease_count == 1
     assert store._keyspace.buckets == fresh._keyspace.buckets
 
 
@@ -503,7 +507,7 @@ def test_the_bytes_are_those_of_the_golden_file() -> None:
         (9, (1000, 0)),
         (2**53 - 1, (500, 1_000_500)),
     ]
-    assert store.key_count == 3
+    assert store.status.key_count == 3
     assert snapshot_bytes(store) == golden
 
 
@@ -693,7 +697,7 @@ class LeaseMachine(RuleBasedStateMachine):
     def keys_are_those_of_the_model(self) -> None:
         found: Any = self.store.execute((int(Opcode.KEYS), b"*"))
         assert sorted(found) == sorted(self.owners)
-        assert self.store.key_count == len(self.owners)
+        assert self.store.status.key_count == len(self.owners)
 
 
 TestLeaseMachine = LeaseMachine.TestCase

@@ -38,7 +38,7 @@ def full_store(bytes_over: int = 1) -> KvStore:
     store = KvStore()
     push = (int(Opcode.LIST_PUSH), b"list", 1, 0, b"element")
     apply(store, [(SET, b"key", b"value"), push])
-    limit(store, store.dataset_bytes - bytes_over)
+    limit(store, store.dataset.used - bytes_over)
     return store
 
 
@@ -65,7 +65,7 @@ def test_what_a_key_counts_for(commands: list[Command], size: int) -> None:
         apply(one_by_one, [command])
     apply(together, commands)
     for store in (one_by_one, together, reload(together)):
-        assert store.dataset_bytes == size
+        assert store.dataset.used == size
         check_invariants(store)
 
 
@@ -73,7 +73,7 @@ def test_memory_usage_says_what_a_key_counts_for() -> None:
     store = full_store()
     sizes = [store.execute((int(Opcode.MEMORY_USAGE), key)) for key in (b"key", b"list")]
     assert sizes == [bytes_of(b"key", b"value", 0), 4 + 7 + 42 + 290]
-    assert sum(sizes) == store.dataset_bytes  # type: ignore[arg-type]
+    assert sum(sizes) == store.dataset.used  # type: ignore[arg-type]
 
 
 def test_expiry_and_what_is_undone_are_counted() -> None:
@@ -84,9 +84,9 @@ def test_expiry_and_what_is_undone_are_counted() -> None:
     broken = multi((SET, b"new", b"v"), (int(Opcode.FLUSH),), (SET, b"x", 5), (DEL, b"other"))
     assert apply(store, [broken], at_ms=100) == [INTERNAL_ERROR]
     check_invariants(store)
-    assert store.dataset_bytes == 2 * 290 + 112 + 7 + 6
+    assert store.dataset.used == 2 * 290 + 112 + 7 + 6
     apply(store, [], at_ms=150)
-    assert store.dataset_bytes == 290 + 6
+    assert store.dataset.used == 290 + 6
     check_invariants(store)
 
 
@@ -95,7 +95,7 @@ def test_expiry_and_what_is_undone_are_counted() -> None:
 
 def test_what_may_grow_is_refused_and_changes_nothing() -> None:
     store = full_store()
-    revision, before = store.revision, store.dataset_bytes
+    revision, before = store.revision, store.dataset.used
     commands: list[Command] = [
         (SET, b"key", b"v"),
         (SET, b"new", b"v"),
@@ -104,7 +104,7 @@ def test_what_may_grow_is_refused_and_changes_nothing() -> None:
         (int(Opcode.LMOVE), b"list", b"other", 0, 0),
     ]
     assert apply(store, commands) == [FULL] * 5
-    assert (store.revision, store.dataset_bytes) == (revision, before)
+    assert (store.revision, store.dataset.used) == (revision, before)
     check_invariants(store)
 
 
@@ -163,13 +163,13 @@ def test_a_transaction_that_watches_in_vain_says_so() -> None:
 def test_a_limit_that_is_none_is_undone(bytes_max: object) -> None:
     store = KvStore()
     assert apply(store, [(int(Opcode.LIMIT_DATASET), bytes_max)]) == [INTERNAL_ERROR]
-    assert store.dataset_bytes_max == 0
+    assert store.dataset.maxmemory == 0
 
 
 def test_the_limit_is_in_the_image_and_in_force_behind_it() -> None:
     store = full_store()
     restored = reload(store)
-    assert restored.dataset_bytes_max == store.dataset_bytes_max
+    assert restored.dataset.maxmemory == store.dataset.maxmemory
     for each in (store, restored):
         assert apply(each, [(SET, b"a", b"1")]) == [FULL]
     assert restored.state_hash == store.state_hash

@@ -24,6 +24,7 @@ class FakeStore:
     next_deadline_ms: int | None = None
     next_lease_deadline_ms: int | None = None
     lease_count = 0
+    status = property(lambda self: self)
 
     @property
     def applied_index(self) -> int:
@@ -109,7 +110,7 @@ def test_without_a_deadline_time_stands_still_in_the_log() -> None:
 def test_a_deadline_is_met_when_it_is_due() -> None:
     clockwork, clock, store = leading()
     clockwork.stamp(store)
-    store.next_deadline_ms = clock.wall + 300
+    store.status.next_deadline_ms = clock.wall + 300
     assert clockwork.next_tick_ms(store) == clock.now + 300
     clock.advance(300)
     assert clockwork.tick_due(clock.now, store)
@@ -118,26 +119,26 @@ def test_a_deadline_is_met_when_it_is_due() -> None:
 def test_a_far_deadline_still_keeps_time_fresh() -> None:
     clockwork, clock, store = leading()
     clockwork.stamp(store)
-    store.next_deadline_ms = clock.wall + 10**9
+    store.status.next_deadline_ms = clock.wall + 10**9
     assert clockwork.next_tick_ms(store) == clock.now + FRESH_MS
 
 
 def test_a_lease_is_over_when_it_is_due_and_keeps_lease_time_fresh() -> None:
     clockwork, clock, store = leading()
     clockwork.stamp(store)
-    store.lease_count = 1
-    store.next_lease_deadline_ms = 150
+    store.status.lease_count = 1
+    store.status.next_lease_deadline_ms = 150
     assert clockwork.next_tick_ms(store) == clock.now + 150
-    store.next_lease_deadline_ms = 10**9
+    store.status.next_lease_deadline_ms = 10**9
     assert clockwork.next_tick_ms(store) == clock.now + LEASE_FRESH_MS
-    store.next_lease_deadline_ms = 0  # revoked
+    store.status.next_lease_deadline_ms = 0  # revoked
     assert clockwork.next_tick_ms(store) == clock.now + TICK_INTERVAL_MS
 
 
 def test_ticks_come_at_a_bounded_rate() -> None:
     clockwork, clock, store = leading()
     clockwork.stamp(store)
-    store.next_deadline_ms = 1
+    store.status.next_deadline_ms = 1
     assert clockwork.next_tick_ms(store) == clock.now + TICK_INTERVAL_MS
 
 
@@ -159,7 +160,7 @@ def test_a_deadline_in_lease_time_is_met_when_it_is_due_and_asks_for_nothing_bef
     store.lease_time_ms = 500
     clockwork.lead(Term(2), clock.wall, store)
     clockwork.stamp(store)
-    store.next_lease_deadline_ms = 500 + 60_000
+    store.status.next_lease_deadline_ms = 500 + 60_000
     assert clockwork.next_tick_ms(store) == clock.now + 60_000
     clock.advance(59_999)
     assert not clockwork.tick_due(clock.now, store)
@@ -170,8 +171,8 @@ def test_a_deadline_in_lease_time_is_met_when_it_is_due_and_asks_for_nothing_bef
 def test_the_earlier_of_two_deadlines_counts() -> None:
     clockwork, clock, store = leading()
     clockwork.stamp(store)
-    store.next_deadline_ms = clock.wall + 300
-    store.next_lease_deadline_ms = 200
+    store.status.next_deadline_ms = clock.wall + 300
+    store.status.next_lease_deadline_ms = 200
     assert clockwork.next_tick_ms(store) == clock.now + 200
-    store.next_lease_deadline_ms = 400
+    store.status.next_lease_deadline_ms = 400
     assert clockwork.next_tick_ms(store) == clock.now + 300

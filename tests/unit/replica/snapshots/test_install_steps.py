@@ -31,4 +31,4 @@ def test_a_follower_indexes_deadlines_in_separate_callbacks(monkeypatch):
     follower.start()
     cluster.run_until(cluster.converged)
     assert len(moments) >= 3
-    assert follower.replica.store.expiring_count == 9 * BIN_ITEMS_MAX // 4
+    assert follower.replica.store.status.expiring_count == 9 * BIN_ITEMS_MAX // 4

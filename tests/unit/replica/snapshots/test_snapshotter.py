@@ -329,7 +329,7 @@ def test_a_snapshot_that_one_of_the_leader_overtakes_is_given_up_at_once() -> No
     leader.replica.snapshots.schedule.snapshot_index = Index(attempt.index + 1)
     cluster.run_until(lambda: bool(answers), limit_ms=100)
     assert answers == [[attempt.index + 1]]
-    assert not leader.replica.store.is_viewed
+    assert not leader.replica.store.status.is_viewed
     cluster.run_until(lambda: not leader.disk.names("snapshots"), limit_ms=100)
 
 

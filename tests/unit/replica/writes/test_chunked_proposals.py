@@ -207,7 +207,7 @@ def test_a_snapshot_that_falls_due_waits_for_the_last_part() -> None:
     leader = leader_of(cluster).replica
     Asker(cluster).ask(set_to(LARGE * 10))
     cluster.run_until(lambda: leader.status().saving.in_progress)
-    assert leader.store.key_count == 1
+    assert leader.store.status.key_count == 1
 
 
 def test_a_script_in_the_same_pipeline_as_a_large_value_runs() -> None:

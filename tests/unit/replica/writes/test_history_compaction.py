@@ -9,6 +9,7 @@ from typing import Any
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.history import BYTES_KEPT, CHANGE_BYTES, PUT, REVISIONS_KEPT, History
+from raftkv.kv.state.memory_accounting import DatasetSize
 from raftkv.replica.writes.history_compaction import SLACK_REVISIONS, HistoryCompaction
 from raftkv.types import Configuration
 from tests.support.sim.cluster import SimCluster, SimNode
@@ -23,7 +24,7 @@ def grown(history: History, revisions: int) -> None:
 
 
 def proposed(limits: Limits, history: History) -> Command | None:
-    store: Any = SimpleNamespace(capacity_bytes=0, history=history, settings={})
+    store: Any = SimpleNamespace(dataset=DatasetSize(), history=history, settings={})
     return HistoryCompaction(limits).take(store, Configuration("", ()), 0)
 
 

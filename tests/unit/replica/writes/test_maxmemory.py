@@ -18,7 +18,7 @@ def test_the_leader_proposes_its_maxmemory_if_the_store_has_another() -> None:
     command = proposed(1000, store)
     assert command == (int(Opcode.LIMIT_DATASET), 1000)
     apply(store, [command])
-    assert store.dataset_bytes_max == 1000
+    assert store.dataset.maxmemory == 1000
     assert proposed(1000, store) is None
 
 
@@ -29,4 +29,4 @@ def test_a_leader_without_maxmemory_lifts_the_limit_of_an_earlier_leader() -> No
     command = proposed(0, store)
     assert command is not None
     apply(store, [command])
-    assert store.dataset_bytes_max == 0
+    assert store.dataset.maxmemory == 0

@@ -108,10 +108,10 @@ def test_maxmemory_outlasts_the_file_of_a_new_leader_until_it_is_reset(restarted
     assert propose(store, MaxmemoryProposal(100)) is None
     assert propose(store, MaxmemoryProposal(200)) == ["OK"]
     store = restarted(store)
-    assert (store.dataset_bytes_max, propose(store, MaxmemoryProposal(200))) == (0, None)
+    assert (store.dataset.maxmemory, propose(store, MaxmemoryProposal(200))) == (0, None)
     set_limits(store, MAXMEMORY, b"5000")
     set_limits(store, MAXMEMORY, None)
-    assert (store.dataset_bytes_max, store.settings) == (200, {})
+    assert (store.dataset.maxmemory, store.settings) == (200, {})
 
 
 def test_the_limits_of_the_history_override_the_file_until_they_are_reset():
@@ -130,7 +130,7 @@ def test_the_limits_of_the_history_override_the_file_until_they_are_reset():
 def test_an_entry_with_one_invalid_setting_changes_none(rest):
     store = upgraded()
     assert set_limits(store, MAXMEMORY, b"9", *rest) == [INTERNAL_ERROR]
-    assert (store.dataset_bytes_max, store.settings) == (0, {})
+    assert (store.dataset.maxmemory, store.settings) == (0, {})
 
 
 def with_limits():
@@ -143,7 +143,7 @@ def with_limits():
 def test_limits_are_stored_as_in_the_golden_file():
     assert snapshot_bytes(with_limits()) == (GOLDEN / "kv" / "image-4-limits.bin").read_bytes()
     store = loaded("image-4-limits.bin")
-    assert (store.dataset_bytes_max, store.settings) == (2000, with_limits().settings)
+    assert (store.dataset.maxmemory, store.settings) == (2000, with_limits().settings)
 
 
 def test_a_cluster_that_is_restored_from_a_backup_keeps_the_limits():
@@ -154,13 +154,13 @@ def test_a_cluster_that_is_restored_from_a_backup_keeps_the_limits():
 
 def test_the_limit_in_a_snapshot_of_an_earlier_version_is_what_a_reset_returns_to():
     store = loaded("image-3.bin")
-    before = store.dataset_bytes_max
+    before = store.dataset.maxmemory
     apply(store, [(int(Opcode.SET_LEVEL), 4)])
     set_limits(store, MAXMEMORY, b"123456789")
     store = reload(store)
-    assert store.dataset_bytes_max == 123_456_789
+    assert store.dataset.maxmemory == 123_456_789
     set_limits(store, MAXMEMORY, None)
-    assert store.dataset_bytes_max == before
+    assert store.dataset.maxmemory == before
 
 
 def config_with(name, value, role=MemberRole.VOTER):

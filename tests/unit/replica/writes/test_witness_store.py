@@ -34,7 +34,7 @@ def through_snapshot(store):
 
 def kept(store):
     return (
-        *(store.users, store.settings, store.cluster_version, store.dataset_bytes_max),
+        *(store.users, store.settings, store.cluster_version, store.dataset.maxmemory),
         *(store.applied_index, store.log_time_ms),
     )
 
@@ -54,7 +54,7 @@ def test_it_keeps_all_but_the_keys_also_through_a_snapshot():
     assert sorted(witness.users.by_name) == [b"ann", b"default"]
     for one in (witness, through_snapshot(data), through_snapshot(witness)):
         assert kept(one) == kept(data)
-        assert (one.key_count, one.dataset_bytes, one.at_checkpoint) == (0, 0, False)
+        assert (one.status.key_count, one.dataset.used, one.status.at_checkpoint) == (0, 0, False)
 
 
 def test_a_chunked_change_of_a_user_survives_a_snapshot_between_any_two_chunks():
@@ -85,7 +85,7 @@ def test_a_later_chunk_of_another_command_is_neither_kept_nor_executed():
     assert b"secret" not in b"".join(witness.start_snapshot().slices())
     apply([witness], (int(Opcode.WHOLE), 7))
     assert list(witness.users.by_name) == [b"default"]
-    assert not witness.has_incomplete_command
+    assert not witness.status.has_incomplete_command
 
 
 def test_it_reads_users_and_refuses_to_read_keys():

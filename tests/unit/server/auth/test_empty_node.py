@@ -99,7 +99,7 @@ def test_no_moment_of_the_replay_is_open(restarts):
                 replica, InitialPassword(SecurityConfig(), replica, replica.context.observer)
             ).admit(session)
             assert session.acl_checker is not None
-            if replica.store.key_count:
+            if replica.store.status.key_count:
                 refusals.append(session.acl_checker.refusal([b"GET", b"key"]))
             if restarts and len(refusals) == 5:
                 cluster.network.stall(around(cluster, {node.name}))

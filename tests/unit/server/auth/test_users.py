@@ -330,7 +330,7 @@ def test_a_new_leader_waits_until_it_has_applied_its_log() -> None:
     client.send("SET a 1")
     node.replica.turn()
     assert client.replies() == []
-    assert store.key_count == 0
+    assert store.status.key_count == 0
     node.shared.apply([(340, b"default", b"resetkeys")])
     node.replica.turn()
     node.replica.turn()

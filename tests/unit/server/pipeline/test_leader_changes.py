@@ -33,7 +33,7 @@ def depose(cluster: FrontEnds, successor: str | None = "n3") -> None:
 
 
 def keys(cluster: FrontEnds) -> int:
-    return cluster["n1"].shared.store.key_count
+    return cluster["n1"].shared.store.status.key_count
 
 
 @pytest.mark.parametrize("via", ["n1", "n2"])

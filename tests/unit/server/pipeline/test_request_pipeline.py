@@ -71,7 +71,7 @@ class TestRuns:
         ]
         spec = node.service.context.table.by_command[b"SET"]
         assert (spec.calls, spec.failed) == (6, 1)
-        assert node.shared.store.key_count == 5
+        assert node.shared.store.status.key_count == 5
 
     def test_a_run_of_plain_commands_is_no_longer_than_a_pipeline_may_be(self) -> None:
         node = Node(limits=Limits(pipeline_commands_max=3))
@@ -459,7 +459,7 @@ class TestFailures:
         refused = "NOTAPPLIED earlier command unknown"
         assert client.replies() == [text, text, refused, refused]
         assert client.transport.closed
-        assert node.shared.store.key_count == 0
+        assert node.shared.store.status.key_count == 0
 
     def test_runs_already_proposed_behind_an_unknown_one_get_their_own_outcome(self, node, client):
         client.send("SET a 1")
@@ -534,7 +534,7 @@ class TestClosing:
         node.replica.turn()
         assert client.replies() == [b"OK", b"OK"]
         assert client.transport.closed
-        assert node.shared.store.key_count == 1
+        assert node.shared.store.status.key_count == 1
 
     def test_half_closed_is_answered_first(self, node, client):
         client.send(pipeline("GET a", "SET a 1", *["GET a"] * 2))
@@ -597,7 +597,7 @@ class TestClosing:
         assert client.replies() == [[b"a"], b"1", "ERR Protocol error: expected '$', got ':'"]
         assert client.transport.closed
         assert node.service.statistics.protocol_errors == 1
-        assert node.shared.store.key_count == 1
+        assert node.shared.store.status.key_count == 1
 
     def test_protocol_error_alone(self) -> None:
         client = Node().client()

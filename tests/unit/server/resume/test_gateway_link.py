@@ -163,7 +163,7 @@ class TestLargeResults:
     def test_a_transaction_that_only_reads_runs_again(self, cluster, client, no_room, before):
         client.ask(["SET", "v", b"x" * 12_000])
         client.lose_answer(*before, *["MULTI", *["GET v"] * 100, "PING", "EXEC"] * 2)
-        assert cluster.server("leader").replica.store.session_bytes < 1000
+        assert cluster.server("leader").replica.store.status.session_bytes < 1000
         assert client.replies()[-1] == [*[b"x" * 12_000] * 100, b"PONG"]
         assert client.ask("INCR n") == [1 + len(before)]
 
@@ -177,7 +177,7 @@ class TestLargeResults:
         script = ["EVAL", "return redis.call('GET', 'v')", "0"]
         client.ask(script, ["SET", "v", JOB])
         client.lose_answer(script)
-        assert cluster.server("leader").replica.store.session_bytes < 1000
+        assert cluster.server("leader").replica.store.status.session_bytes < 1000
         assert client.replies() == [JOB]
 
     @pytest.mark.pure

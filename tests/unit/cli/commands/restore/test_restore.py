@@ -108,7 +108,7 @@ def test_a_summary_that_cannot_be_printed_does_not_deny_the_restore(monkeypatch)
     write_cluster(".")
     monkeypatch.setattr(terminal, "echo_json", fail)
     result = run_command(["restore", "file", "--config", "node1.toml", "--json"], env=SMALL)
-    assert read_data_dir("data/n1").store.key_count == 4
+    assert read_data_dir("data/n1").store.status.key_count == 4
     assert result.exit_code == 1
     assert "nothing was restored" not in result.stderr
 
