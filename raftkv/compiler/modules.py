@@ -56,7 +56,7 @@ COMPILED: Final = _names("""
     server.cluster: leader_tracker
     server.commands: kv
     server.diagnostics: slowlog slowlog_sampler
-    server.net: connection tls_connection websocket_connection
+    server.net: connection intake tls_connection websocket_connection
     server.pipeline: acl_check audit backlog dispatch forward_frames forward_groups forward_recovery
     server.pipeline: forwarding multi_exec numbering relay request_pipeline router run_builder
     server.push: delivery

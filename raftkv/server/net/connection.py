@@ -2,14 +2,9 @@
 
 `ClientConnection` is an asyncio protocol, and the only part of a connection that touches the
 socket. It parses everything that a read returns, and writes the replies of one replica turn
-with one call. Reading pauses while requests are waiting, while the client is not reading its
-replies, and while the node is overloaded (`clients.throttle`). Large replies are written
-incrementally as the client reads them; a client that reads nothing while its output exceeds the
-limit is disconnected.
-
-A client that reads nothing at all may be unable to before it has sent its whole pipeline. So its
-input is *read ahead*: kept unparsed, within limits, until it reads. One that still has more to send
-is disconnected in the end, because it would wait for ever.
+with one call; `intake` decides when the socket is read. Large replies are written incrementally as
+the client reads them; a client that reads nothing while its output exceeds the limit is
+disconnected. So, in the end, is one that still has more to send, because it would wait for ever.
 
 A half-closed connection (`printf ... | nc`) gets its replies before it is closed, but requests
 waiting for a leader are dropped.
@@ -23,17 +18,17 @@ from typing import Any, Final, TypeAlias, cast
 
 from raftkv.kv.catalog.databases import MARK
 from raftkv.resp.encoder import encode_error
-from raftkv.resp.parser import TLS_PROBLEM, Request, RequestParser, cut_position
-from raftkv.server.auth.accounts import UNAUTHENTICATED
+from raftkv.resp.parser import TLS_PROBLEM, Request, RequestParser
 from raftkv.server.auth.rate_limiter import Quota
 from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.request_hooks import HookOrder, Hooks, RequestHook, with_hook
 from raftkv.server.clients.select_db import SEAM_BYTES, SelectedDatabase, may_hold_prefix
 from raftkv.server.clients.session import ConnectionSession
-from raftkv.server.clients.throttle import SINGLE_REQUESTS_MAX, THROTTLED_BYTES_MIN
+from raftkv.server.clients.throttle import SINGLE_REQUESTS_MAX
 from raftkv.server.clients.usage import ClientUsage
 from raftkv.server.diagnostics.client_info import Buffers
 from raftkv.server.diagnostics.traces import Trace
+from raftkv.server.net.intake import THROTTLED, Intake
 from raftkv.server.pipeline.dispatch import SHUTTING_DOWN_REPLY
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.resume.gateway_link import GatewayLink
@@ -42,7 +37,6 @@ from raftkv.server.service import Service
 from raftkv.transport.fd_limit import Port, is_reserved
 from raftkv.transport.keepalive import keep_alive
 from raftkv.transport.output_stall import DEADLOCKED_MS, STALLED_MS, OutputStall, close_or_reset
-from raftkv.transport.read_ahead import ReadAhead, leaves_room
 from raftkv.transport.unread_input import has_unread_input
 
 CLIENTS_MAX_REPLY: Final = encode_error("ERR max number of clients reached")
@@ -50,9 +44,6 @@ _EVICTED: Final = (
     "ERR client evicted: client buffers exceed {}; the incomplete request was not executed"
 )
 
-# While requests wait for a leader or a key, reading continues so that a disconnect is noticed, but
-# only up to this much input.
-_HELD_BYTES_MAX: Final = 256 * 1024
 # Bytes of the last command name kept for CLIENT LIST.
 _SHOWN_BYTES: Final = 64
 # Once an incomplete request reaches this size, the replica is warned of it.
@@ -82,7 +73,6 @@ class ClientConnection(asyncio.Protocol):
         local_address: The server's `host:port`.
         usage: Its totals of bytes and requests.
         writable: The client is reading its replies.
-        is_paused: Reading is paused by CLIENT PAUSE.
         quotas: The user and address quotas that it is charged to, if any.
         trace: The RAFT TRACE in progress or last completed, if any.
         certificate_name: Common name in the client's certificate, if any.
@@ -91,22 +81,15 @@ class ClientConnection(asyncio.Protocol):
     certificate_name = ""
 
     __slots__ = (
-        "_ahead",
-        "_has_input_ended",
-        "_held_bytes",
         "_hooks",
-        "_is_delayed",
+        "_intake",
         "_link",
         "_output_max",
         "_parser",
         "_previous_tail",
-        "_reading",
-        "_throttled_from",
         "_transport",
         "_unchecked_max",
-        "_waiting_input",
         "client_address",
-        "is_paused",
         "local_address",
         "mailbox",
         "number",
@@ -140,16 +123,9 @@ class ClientConnection(asyncio.Protocol):
         self._unchecked_max = self._output_max - _HIGH_WATER_BYTES
         self._transport: asyncio.Transport | None = None
         self._previous_tail = b""  # end of the previous input, for a prefix split across reads
-        self._reading = True
         self.writable = True
-        self._waiting_input = bytearray()  # read but not parsed, because of the throttle or a stall
-        self._ahead = ReadAhead(self._waiting_input)
-        self._has_input_ended = False  # EOF has arrived behind what was read ahead
-        # Input of this size or more goes through the throttle; all of it while some waits.
-        self._throttled_from = THROTTLED_BYTES_MIN
-        self.is_paused = self._is_delayed = False
+        self._intake = Intake(service, self.pipeline)
         self.quotas: tuple[Quota, ...] = ()
-        self._held_bytes = 0
         self.trace: Trace | None = None
         self.number = 0
         self.client_address = self.local_address = ""
@@ -205,8 +181,8 @@ class ClientConnection(asyncio.Protocol):
         service = self.service
         pipeline, usage = self.pipeline, self.usage
         size = len(data)
-        if size >= self._throttled_from or pipeline.replies.queue:
-            if pipeline.ending or (not is_admitted and not self._admit(data)):
+        if size >= self._intake.throttled_from or pipeline.replies.queue:
+            if pipeline.ending or (not is_admitted and not self._intake.admit(self, data)):
                 return
             if self._parser.carried and self._parser.held_bytes >= _LARGE_REQUEST_BYTES:
                 service.replica.writes.expect_large()
@@ -217,7 +193,7 @@ class ClientConnection(asyncio.Protocol):
         usage.bytes_received += size
         usage.active_second = service.clients.seconds
         if pipeline.backlog.is_stopped and pipeline.backlog.waits_long:
-            self._held_bytes += size
+            self._intake.held_bytes += size
         try:
             if _MARK_START in data or _BACKSLASH in data or self._parser.carried:
                 self._look_for_prefix(data)
@@ -240,7 +216,7 @@ class ClientConnection(asyncio.Protocol):
             pipeline.break_off(error)
             return
         if pipeline.backlog.is_stopped and pipeline.backlog.waits_long:
-            self.update_reading()
+            self._intake.update(self, self._transport)
             service.clients.memory.note_input(self, size)
         if self._parser.carried:
             self._handle_incomplete(size)
@@ -255,46 +231,23 @@ class ClientConnection(asyncio.Protocol):
             numbering.admit(requests)
         return requests
 
-    def _admit(self, data: bytes) -> bool:
-        """Return whether input may be executed now; if not, keep it for this client's turn."""
-        clients = self.service.clients
-        stall = None if self.writable else clients.stalled.get(self)
-        if stall is not None and stall.is_stuck:
-            stall.note_input()
-            for quota in self.quotas:
-                quota.held_bytes += len(data)
-        elif not self._waiting_input and clients.throttle.admits(self, len(data)):
-            self._throttled_from = THROTTLED_BYTES_MIN
-            return True
-        else:
-            self.service.statistics.reads_throttled += 1
-        self._ahead.add(data)
-        self._throttled_from = 0
-        clients.memory.note_input(self, len(data))
-        self.update_reading()
-        return False
-
     def take_waiting_input(self, bytes_max: int) -> int:
         """Execute some of the input that the throttle delayed; return the number of bytes."""
-        if self.pipeline.backlog.is_held or not self._wants_input():
+        if self._intake.state(self) != THROTTLED:
             return 0  # `update_reading` asks for another turn when that changes.
         size = self._execute_waiting_input(bytes_max)
         self.update_reading()
         return size
 
     def _execute_waiting_input(self, bytes_max: int) -> int:
-        size = cut_position(self._waiting_input, bytes_max)
-        data = bytes(self._waiting_input[:size])
-        del self._waiting_input[:size]
-        self._ahead.refill()
+        data = self._intake.take(bytes_max)
         self.data_received(data, is_admitted=True)
-        if not self._waiting_input:
-            self._throttled_from = THROTTLED_BYTES_MIN
-        return size
+        self._intake.note_executed()
+        return len(data)
 
     @property
     def has_single_request(self) -> bool:
-        return self.pipeline.is_idle and self._waiting_input.count(b"\r\n*") < SINGLE_REQUESTS_MAX
+        return self.pipeline.is_idle and self._intake.waiting.count(b"\r\n*") < SINGLE_REQUESTS_MAX
 
     @property
     def awaits_writes(self) -> bool:
@@ -357,12 +310,12 @@ class ClientConnection(asyncio.Protocol):
         is_early = not (self.writable or pipeline.ending or pipeline.backlog.waits_long)
         if is_early and not self.session.is_tls:
             # It was read ahead. The transport reports it again when reading resumes.
-            self._has_input_ended = True
+            self._intake.has_ended = True
             self.update_reading()
             return True
-        if self._waiting_input and not pipeline.ending:
+        if self._intake.waiting and not pipeline.ending:
             # TLS may report the end although reading is paused.
-            self._execute_waiting_input(len(self._waiting_input))
+            self._execute_waiting_input(len(self._intake.waiting))
         pipeline.ending = True
         if pipeline.backlog.waits_long:
             pipeline.quit()
@@ -408,7 +361,7 @@ class ClientConnection(asyncio.Protocol):
             return
         if self.mailbox.is_too_slow:
             self._disconnect_slow()
-        elif self._reading or not stall.may_wait_to_send:
+        elif self._intake.is_reading or not stall.may_wait_to_send:
             unsent = transport.get_write_buffer_size() + pipeline.replies.finished_bytes()
             if unsent > self._output_max:
                 self._disconnect_slow()
@@ -419,70 +372,15 @@ class ClientConnection(asyncio.Protocol):
 
     # ---------------------------------------------------- flow control
 
-    def _wants_input(self) -> bool:
-        pipeline = self.pipeline
-        return (
-            self.writable
-            and not self.is_paused
-            and not self._is_delayed
-            # A blocked client may wait for ever, so its disconnect must be noticed.
-            and (
-                not pipeline.ending
-                or (pipeline.backlog.blocked is not None and not pipeline.quitting)
-            )
-            and self.service.replica.accepting
-            and (
-                not pipeline.backlog.is_stopped
-                or (pipeline.backlog.waits_long and self._held_bytes <= _HELD_BYTES_MAX)
-            )
-        )
-
-    def _reads_ahead(self) -> bool:
-        """Whether input is read now, although the client does not read its replies."""
-        stall = self.service.clients.stalled.get(self)
-        if stall is None or not stall.is_stuck or self.pipeline.ending or self._has_input_ended:
-            return False
-        return not self._read_ahead_obstacle()
-
-    def _read_ahead_obstacle(self) -> str:
-        """Return why no more input may be read ahead, or ""."""
-        if self.session.acl_checker is UNAUTHENTICATED:
-            return "not logged in"
-        kept = len(self._waiting_input) + self._ahead.size
-        if kept >= self.service.config.limits.read_ahead_bytes_max:
-            return "limits.read_ahead_bytes_max"
-        for quota in self.quotas:
-            if not leaves_room(quota.held_bytes, quota.caps.buffer_bytes_max):
-                return f"limits.{quota.owner}_buffer_bytes_max"
-        return "" if self.service.clients.memory.has_room else "limits.maxmemory_clients"
-
     def update_reading(self) -> None:
         """Pause or resume reading from the socket, depending on whether more input is wanted."""
-        pipeline = self.pipeline
-        wanted = self._wants_input()
-        if not pipeline.backlog.waits_long:
-            self._held_bytes = 0
-        if self._waiting_input:
-            # While there is no leader, parsing more would only use memory.
-            if wanted and not pipeline.backlog.is_held:
-                self.service.clients.throttle.enqueue(self)
-            # As for any half-closed client, the end of its input ends a long wait.
-            wanted = self._has_input_ended and pipeline.backlog.waits_long
-        if not (self.writable or wanted) and self._reads_ahead():
-            wanted, self._throttled_from = True, 0
-        transport = self._transport
-        if wanted != self._reading and transport is not None and not transport.is_closing():
-            self._reading = wanted
-            if wanted:
-                transport.resume_reading()
-            else:
-                transport.pause_reading()
+        self._intake.update(self, self._transport)
 
     def intake_changed(self) -> None:
         """Pause or resume reading as the pipeline requires; track a blocked client's memory."""
         if self.pipeline.backlog.blocked is not None:
             self.service.clients.memory.holders.add(self)
-        self.update_reading()
+        self._intake.update(self, self._transport)
 
     def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:
         """Install a hook that sees requests before they are executed; None removes it."""
@@ -493,7 +391,7 @@ class ClientConnection(asyncio.Protocol):
         transport = self._transport
         if transport is None or self.pipeline.ending:
             return False
-        is_kept = bool(self._waiting_input) or self._parser.carried or self.is_paused
+        is_kept = bool(self._intake.waiting) or self._parser.carried or self._intake.is_paused
         return is_kept or has_unread_input(transport)
 
     def opened_socket(self) -> Any:
@@ -507,12 +405,12 @@ class ClientConnection(asyncio.Protocol):
 
     def set_paused(self, paused: bool) -> None:
         """Pause or resume reading for CLIENT PAUSE."""
-        self.is_paused = paused
+        self._intake.is_paused = paused
         self.update_reading()
 
     def set_delayed(self, delayed: bool) -> None:
         """Pause or resume reading for a rate limit."""
-        self._is_delayed = delayed
+        self._intake.is_delayed = delayed
         self.update_reading()
 
     @property
@@ -523,7 +421,7 @@ class ClientConnection(asyncio.Protocol):
     @property
     def is_unused(self) -> bool:
         """Whether the client has no pending requests and expects no push messages."""
-        return self.pipeline.is_idle and not self._waiting_input and not self._receives_pushes
+        return self.pipeline.is_idle and not self._intake.waiting and not self._receives_pushes
 
     def close_if_redirected(self) -> None:
         """Close the connection after its last reply if its requests would get MOVED here.
@@ -617,10 +515,10 @@ class ClientConnection(asyncio.Protocol):
         unsent = 0 if transport is None else transport.get_write_buffer_size()
         return Buffers(
             -1 if opened is None else opened.fileno(),
-            self._parser.held_bytes + len(self._waiting_input) + self._ahead.size,
+            self._parser.held_bytes + self._intake.kept_bytes,
             self.pipeline.replies.waiting_bytes,
             unsent,
-            is_read=self._reading,
+            is_read=self._intake.is_reading,
         )
 
     @property
@@ -634,8 +532,8 @@ class ClientConnection(asyncio.Protocol):
         if transport is None:
             return 0
         session, pipeline = self.session, self.pipeline
-        held = self._parser.held_bytes + self._held_bytes + pipeline.replies.waiting_bytes
-        held += len(self._waiting_input) + self._ahead.size
+        held = self._parser.held_bytes + pipeline.replies.waiting_bytes
+        held += self._intake.kept_bytes + self._intake.held_bytes
         if not self.writable:
             held += pipeline.replies.results_bytes()
         held += len(session.name) + len(session.library_name) + len(session.library_version)
@@ -690,7 +588,7 @@ class ClientConnection(asyncio.Protocol):
         service = self.service
         service.statistics.connections_closed_slow += 1
         service.context.observer.event(
-            "client_stuck", client=self.client_address, limit=self._read_ahead_obstacle()
+            "client_stuck", client=self.client_address, limit=self._intake.read_ahead_obstacle(self)
         )
         self.abort()
         # Others may be stuck only for lack of the memory that this has freed.
@@ -734,7 +632,7 @@ class ClientConnection(asyncio.Protocol):
 
     def _forget_input(self) -> None:
         self._parser.forget()
-        self._ahead.clear()
+        self._intake.ahead.clear()
 
     def _release(self) -> None:
         """Release everything that only a connected client needs."""
