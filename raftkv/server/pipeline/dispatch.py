@@ -1,11 +1,10 @@
 """Executes the requests that cannot be batched with their neighbors, as `router` directs.
 
-The dispatcher calls the replica, forwards or blocks the request, makes it wait for a leader, or
-replies itself. It keeps no per-client state: that is in the pipeline. The requests between MULTI
-and EXEC go to `multi_exec`.
+The dispatcher parses a request, and calls the replica, blocks the request, makes it wait for a
+leader, or replies itself. It keeps no per-client state: that is in the pipeline. The requests
+between MULTI and EXEC go to `multi_exec`, and those that need another node to `follower_routes`.
 
-A request rejected here was never proposed or forwarded. `forwarding` handles everything after a
-request has been forwarded.
+A request rejected here was never proposed or forwarded.
 
 Runs only on the event loop thread.
 """
@@ -17,53 +16,42 @@ from functools import partial
 from typing import Final, Protocol
 
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms.hash_slots import key_slot
-from raftkv.kv.catalog.databases import client_name
-from raftkv.kv.catalog.key_specs import key_positions
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, ErrorReply, InfoKind, Opcode
 from raftkv.kv.catalog.result_keys import client_result
 from raftkv.kv.commands.acl import UnpreparedError
 from raftkv.kv.guard import GUARD
 from raftkv.kv.lua.dry_run import as_user, has_script
 from raftkv.resp.encoder import Push, Series, encode, encode_error
-from raftkv.seams import NOT_LEADER
 from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.auth.provisional import UNCONFIRMED
-from raftkv.server.blocking.blocked_clients import BlockedClients, BlockedRun
-from raftkv.server.blocking.requests import blocking_pop, with_last_ids
+from raftkv.server.blocking.blocked_clients import BlockedClients
+from raftkv.server.blocking.requests import with_last_ids
 from raftkv.server.clients.deferred_publishes import DeferredPublishes
 from raftkv.server.clients.flush_queue import Flushable
 from raftkv.server.clients.leader_refusals import NO_LEADER_REPLY, NOT_LEADER_REPLY
-from raftkv.server.clients.memory_budget import OVERLOADED
-from raftkv.server.clients.multi import AnsweredRequest, AuditedRequest, WatchRun, publishes
+from raftkv.server.clients.multi import AnsweredRequest
 from raftkv.server.clients.redirect_close import RedirectedClients
 from raftkv.server.clients.reply_queue import is_large
 from raftkv.server.clients.reply_sink import ReplySink
-from raftkv.server.clients.runs import AclCheckedRun, DeferredResult, Run, SlicedRun
-from raftkv.server.cluster.topology import redis_address
+from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.command_table import ArgumentError, CommandSpec, Kind
 from raftkv.server.pipeline.acl_check import AclCheck, changes_users
 from raftkv.server.pipeline.acl_setuser import UserChanges
 from raftkv.server.pipeline.audit import AuditedRun, note_for
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.forward_groups import ForwardGroup, user_of
+from raftkv.server.pipeline.follower_routes import FollowerRoutes, note_refusal, refuse
 from raftkv.server.pipeline.forwarding import Forwarder
 from raftkv.server.pipeline.multi_exec import MultiExec
 from raftkv.server.pipeline.pubsub_waits import PubSubWaits
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
-from raftkv.server.pipeline.router import RequestRoute, reads_locally, route
-from raftkv.types import Member, NodeId
+from raftkv.server.pipeline.router import RequestRoute, route
+from raftkv.server.pipeline.run_builder import blocked_run, run_of
 
 _LOCAL: Final = int(Kind.LOCAL)
-_READ: Final = int(Kind.READ)
 _SLICED: Final = int(Kind.SLICED)
 _ALONE: Final = int(Kind.ALONE)
-_WATCH: Final = int(Kind.WATCH)
 _BLOCKING: Final = int(Kind.BLOCKING)
-# Commands whose result affects all later requests are forwarded alone.
-_FORWARDED_ALONE: Final = (_WATCH, _BLOCKING)
-_NEVER_APPENDED: Final = (_LOCAL, _WATCH)
 # Local commands after which an earlier request would be executed or answered differently.
 _CHANGING_SETTINGS: Final = frozenset(
     (
@@ -71,10 +59,8 @@ _CHANGING_SETTINGS: Final = frozenset(
         *("raft|routing", "raft|reads", "client|tracking"),
     )
 )
-_MOVED: Final = b"-MOVED "
 
 SHUTTING_DOWN_REPLY: Final = encode_error("NOTAPPLIED shutting down")
-OVERLOADED_REPLY: Final = encode_error(OVERLOADED)
 # Commands that a RESP2 connection may send while it has subscriptions.
 _SUBSCRIBER_COMMANDS: Final = frozenset(
     (
@@ -136,11 +122,8 @@ class RequestDispatcher:
         self._replica = context.replica
         self._leader_tracker = context.leader_tracker
         self._limits = context.config.limits
-        self._forwards = forwards
-        # The pipelines that are in `execute_all`, each with its unsent forward.
-        self._unsent: dict[RequestPipeline, ForwardGroup | None] = {}
+        self._follower = FollowerRoutes(context, forwards, blocked, redirected_clients, self._parse)
         self._blocked = blocked
-        self._redirected_clients = redirected_clients
         self._publish = publish
         self._user_changes = user_changes
         self._slow_requests = slow_requests
@@ -153,16 +136,16 @@ class RequestDispatcher:
             self._pubsub_waits,
             command_context,
             self._execute_local,
-            self._reply_moved,
+            self._follower.reply_moved,
         )
         self._route_handlers: dict[int, Callable[[RequestPipeline, Single], int]] = {
             RequestRoute.HERE: self._execute_local,
             RequestRoute.PROPOSE: self._propose,
             RequestRoute.READ: self._read,
             RequestRoute.READ_LOCAL: self._read_local,
-            RequestRoute.READ_BY_INDEX: self._read_by_index,
-            RequestRoute.FORWARD: self._forward,
-            RequestRoute.REDIRECT: self._redirect,
+            RequestRoute.READ_BY_INDEX: self._follower.read_by_index,
+            RequestRoute.FORWARD: self._follower.forward,
+            RequestRoute.REDIRECT: self._follower.redirect,
             RequestRoute.WAIT: self._wait,
             RequestRoute.DEFER: self._defer,
             RequestRoute.AWAIT_LEADER: self._await_leader,
@@ -211,60 +194,26 @@ class RequestDispatcher:
                 return 0
             self._acl_check.note(pipeline, error, "toplevel")
             if isinstance(error, DeniedError) and error.refusal is UNCONFIRMED:
-                _note_refusal(pipeline, arguments, encode_error(error.message))
+                note_refusal(pipeline, arguments, encode_error(error.message))
             return int(pipeline.refuse(error, arguments))
         way = route(spec, pipeline, self._leader_tracker)
-        if pipeline.refusal and (refusal := self._refusal_behind(pipeline, spec, arguments, way)):
-            return _refuse(pipeline, arguments, refusal)
+        if pipeline.refusal and (
+            refusal := self._follower.refusal_behind(pipeline, spec, arguments, way)
+        ):
+            return refuse(pipeline, arguments, refusal)
         return self._route_handlers[way](pipeline, (requests, position, spec, command))
-
-    def _refusal_behind(
-        self,
-        pipeline: RequestPipeline,
-        spec: CommandSpec,
-        arguments: list[bytes],
-        way: RequestRoute,
-    ) -> bytes:
-        """Return the error for a request that was pipelined behind a refused one, if it gets one.
-
-        Local commands are executed, or the client would be wrong about its connection's state.
-        """
-        refusal = pipeline.refusal
-        if refusal.startswith(_MOVED):
-            # The client resends only what was redirected, or asks this node to forward it.
-            if spec.kind == _LOCAL or spec.is_message or pipeline.session.proxied:
-                return b""
-            refusal = NOT_LEADER_REPLY
-        if spec.kind == _LOCAL and publishes(arguments) and not pipeline.session.is_relayed:
-            return refusal
-        if (
-            spec.kind == _LOCAL
-            or way is RequestRoute.REDIRECT
-            or reads_locally(spec, pipeline, self._leader_tracker)
-        ):
-            return b""
-        node, timeout_ms = self._leader_tracker, self._context.config.timing.request_timeout_ms
-        if pipeline.clock.now_ms() >= pipeline.refusing_since_ms + timeout_ms and (
-            node.leads or node.leader is not None
-        ):
-            # A client that never pauses would be refused for ever. Make it reconnect.
-            pipeline.finish_soon()
-        return refusal
 
     def execute_all(self, pipeline: RequestPipeline, requests: list[list[bytes]]) -> None:
         """Execute requests on a node that is not the leader, and then send their one forward."""
-        is_outermost = pipeline not in self._unsent
-        self._unsent.setdefault(pipeline)
+        is_outermost = self._follower.begin_group(pipeline)
         position = 0
         try:
             while position < len(requests) and (done := self.execute(pipeline, requests, position)):
                 position += done
         finally:
             pipeline.shared_route = None
-            if is_outermost and (group := self._unsent.pop(pipeline)) is not None:
-                run = group.as_run()
-                if not self._forwards.forward(run, group.node, group.user):
-                    run.fail(NOT_LEADER)
+            if is_outermost:
+                self._follower.send_group(pipeline)
 
     def _parse(
         self, pipeline: RequestPipeline, arguments: list[bytes]
@@ -327,7 +276,7 @@ class RequestDispatcher:
             way = self._pubsub_waits.delay(pipeline, spec, requests, position)
             if way is not RequestRoute.HERE:
                 return (
-                    0 if way is RequestRoute.WAIT else _refuse(pipeline, arguments, NO_LEADER_REPLY)
+                    0 if way is RequestRoute.WAIT else refuse(pipeline, arguments, NO_LEADER_REPLY)
                 )
         spec.calls += 1
         selected = pipeline.session.selected
@@ -392,7 +341,7 @@ class RequestDispatcher:
             args = with_last_ids(arguments, command, last_id)
             if args is not arguments:
                 command = spec.parse(args, self._limits)
-            blocked = self._blocked_run(pipeline, args, command)
+            blocked = blocked_run(pipeline, args, command, self._blocked)
             if blocked is not None:
                 if numbering is not None:
                     numbering.number_attempts(blocked, arguments)
@@ -401,7 +350,7 @@ class RequestDispatcher:
                 self._blocked.begin(blocked, command)
                 pipeline.wait(requests, position + 1)
                 return 0
-        run = _run_of(pipeline, single)
+        run = run_of(pipeline, single)
         run.logged = True
         if changes_users(command):
             pipeline.backlog.wait_for(run)
@@ -414,7 +363,7 @@ class RequestDispatcher:
         requests, position, spec, command = single
         spec.calls += 1
         reads, is_sliced = self._replica.reads, spec.kind == _SLICED
-        pipeline.begin_alone(run := _run_of(pipeline, single))
+        pipeline.begin_alone(run := run_of(pipeline, single))
         if pipeline.backlog.is_covered:
             reads.read_covered([command], pipeline.timed(run), sliced=is_sliced)
         else:
@@ -443,7 +392,7 @@ class RequestDispatcher:
             if is_bound:
                 value = replica.reads.local_refusal(session.bound_ms, session.floor_index)
             if value is None:
-                pipeline.begin_alone(run := _run_of(pipeline, single))
+                pipeline.begin_alone(run := run_of(pipeline, single))
                 replica.reads.read_in_turn(
                     command, pipeline.timed(run), session.bound_ms, sliced=spec.kind == _SLICED
                 )
@@ -481,114 +430,6 @@ class RequestDispatcher:
         pipeline.replies.add(encode_error(f"ERR '{spec.name}' cannot be proxied"))
         return 1
 
-    # --------------------------------------------------- through the leader
-
-    def _redirect(self, pipeline: RequestPipeline, single: Single) -> int:
-        requests, position, _, _ = single
-        leader = self._replica.leader
-        assert leader is not None
-        self._reply_moved(pipeline, requests[position], leader)
-        return 1
-
-    def _reply_moved(
-        self, pipeline: RequestPipeline, arguments: list[bytes], leader: Member
-    ) -> None:
-        positions = key_positions(arguments)
-        slot = key_slot(client_name(arguments[positions[0]])) if positions else 0
-        address = self._leader_tracker.addresses.of(leader, tls=pipeline.session.is_tls)
-        reply = encode_error(f"MOVED {slot} {redis_address(address)}")
-        _refuse(pipeline, arguments, reply)
-        if self._leader_tracker.is_settling and not pipeline.session.readonly:
-            self._redirected_clients.redirected(pipeline)
-
-    def _read_by_index(self, pipeline: RequestPipeline, single: Single) -> int:
-        """Serve consecutive reads locally once the leader's read index is applied."""
-        requests, position, spec, command = single
-        spec.calls += 1
-        commands = [command]
-        end = position + (1 if spec.kind == _ALONE else pipeline.replies.room)
-        for arguments in requests[position + 1 : end]:
-            try:
-                spec, command = self._parse(pipeline, arguments)
-            except CommandError:
-                break
-            if spec.kind != _READ:
-                break
-            spec.calls += 1
-            commands.append(command)
-        run = AclCheckedRun(pipeline, requests, position, position + len(commands))
-        run.forwarded = True
-        if pipeline in self._unsent:
-            pipeline.shared_route = RequestRoute.READ_BY_INDEX
-        self._replica.reads.read_by_index(commands, pipeline.begin(run))
-        return len(commands)
-
-    def _forward(self, pipeline: RequestPipeline, single: Single) -> int:
-        """Forward consecutive requests to the leader, one group at a time to preserve order."""
-        leader = self._replica.leader
-        assert leader is not None
-        requests, position, spec, command = single
-        if pipeline in self._unsent:
-            if count := self._join_forward(pipeline, single, leader.id):
-                return count
-            if pipeline.awaits_answers:
-                return self._wait(pipeline, single)
-        blocked = None
-        if spec.kind == _BLOCKING:
-            blocked = self._blocked_run(pipeline, requests[position], command)
-        run = blocked or _run_of(pipeline, single)
-        pipeline.replies.expect(run)
-        if self._forwards.forward(run, leader.id, user_of(pipeline.session)):
-            pipeline.was_forwarded = True
-            if changes_users(command):
-                pipeline.has_stale_user = pipeline.session.user in requests[position]
-            elif spec.kind not in _FORWARDED_ALONE:
-                return 1
-            # The result of a WATCH decides a later EXEC, and no request may overtake a blocked one.
-            pipeline.backlog.wait_for(run)
-            pipeline.wait(requests, position + 1)
-            return 0
-        pipeline.replies.withdraw(run)
-        pipeline.backlog.blocked = None
-        if not pipeline.is_patient:
-            return _refuse(pipeline, requests[position], OVERLOADED_REPLY)
-        pipeline.hold(requests, position)
-        return 0
-
-    def _join_forward(self, pipeline: RequestPipeline, single: Single, node: NodeId) -> int:
-        """Add consecutive requests to the pipeline's unsent forward; return how many."""
-        requests, first, spec, command = single
-        group, session = self._unsent[pipeline], pipeline.session
-        if group is None:
-            version, room = self._replica.store.cluster_version, self._forwards.room_bytes(node)
-            group = ForwardGroup(node, session, self._limits, version, room)
-        elif not group.accepts(session):
-            return 0
-        end, end_max = first, min(len(requests), first + pipeline.replies.room)
-        only_messages = spec.is_message and not session.proxied
-        while not (
-            spec.kind in _NEVER_APPENDED
-            or (only_messages and not spec.is_message)
-            or spec.may_block(requests[end])
-            or pipeline.overtakes_messages(requests[end])
-            or _is_audited(spec, requests[end])
-            or reads_locally(spec, pipeline, self._leader_tracker)
-        ) and group.count(requests[end], command):
-            end += 1
-            if end >= end_max:
-                break
-            try:
-                spec, command = self._parse(pipeline, requests[end])
-            except CommandError:
-                break
-        if end > first:
-            run = Run(pipeline, requests, first, end)
-            run.forwarded = pipeline.was_forwarded = True
-            pipeline.replies.expect(run)
-            group.runs.append(run)
-            self._unsent[pipeline], pipeline.shared_route = group, RequestRoute.FORWARD
-        return end - first
-
     def _wait(self, pipeline: RequestPipeline, single: Single) -> int:
         requests, position, _, _ = single
         pipeline.wait(requests, position)
@@ -599,17 +440,6 @@ class RequestDispatcher:
         pipeline.hold(requests, position)
         return 0
 
-    def _blocked_run(
-        self, pipeline: RequestPipeline, arguments: list[bytes], command: Command
-    ) -> BlockedRun | None:
-        """Return the `BlockedRun` for a blocking request; None if this request does not block."""
-        pop = blocking_pop(arguments, command)
-        if pop is None:
-            return None
-        run = BlockedRun(pipeline, arguments, pop, self._blocked)
-        pipeline.backlog.blocked = run
-        return run
-
     def _last_id(self, key: bytes) -> bytes:
         """Return the id of a stream's last entry, as read from the leader's own store."""
         found = self._replica.reads.read_stale(
@@ -618,43 +448,11 @@ class RequestDispatcher:
         return found if isinstance(found, bytes) else b"0-0"
 
 
-def _is_audited(spec: CommandSpec, arguments: list[bytes]) -> bool:
-    return spec.is_audited or type(arguments) is AuditedRequest
-
-
-def _run_of(pipeline: RequestPipeline, single: Single) -> Run:
-    """Create the object that awaits one request's result, of the class that it needs.
-
-    Audited commands, incremental reads and WATCH need a subclass of `Run`.
-    """
-    requests, position, spec, _ = single
-    if _is_audited(spec, requests[position]):
-        note = note_for(pipeline.context.observer, pipeline, requests[position])
-        return AuditedRun(pipeline, requests, position, note)
-    if spec.kind == _WATCH and pipeline.transaction is not None:
-        return WatchRun(pipeline, requests, position, pipeline.transaction)
-    return (SlicedRun if spec.kind == _SLICED else Run)(pipeline, requests, position, position + 1)
-
-
 def _refuse_with(reply: bytes) -> Callable[[RequestPipeline, Single], int]:
     """Return a route handler that replies with a fixed error."""
 
-    def refuse(pipeline: RequestPipeline, single: Single) -> int:
+    def handle(pipeline: RequestPipeline, single: Single) -> int:
         requests, position, _, _ = single
-        return _refuse(pipeline, requests[position], reply)
+        return refuse(pipeline, requests[position], reply)
 
-    return refuse
-
-
-def _refuse(pipeline: RequestPipeline, arguments: list[bytes], reply: bytes) -> int:
-    """Refuse a request that cannot reach the leader, and those that were pipelined behind it."""
-    _note_refusal(pipeline, arguments, reply)
-    pipeline.replies.add(reply)
-    return 1
-
-
-def _note_refusal(pipeline: RequestPipeline, arguments: list[bytes], reply: bytes) -> None:
-    pipeline.refuse_rest(reply)
-    transaction = pipeline.transaction
-    if transaction is not None and arguments[0].lower() == b"watch":
-        transaction.has_refused_watch = True
+    return handle

@@ -2,7 +2,8 @@
 
 Consecutive reads, or consecutive writes with the reads among them, form one `Run`, which needs one
 replica call and one completion. The only per-command object is the command tuple. A run ends before
-a request that is invalid or that the user may not send; `dispatch` rejects it.
+a request that is invalid or that the user may not send; `dispatch` rejects it. The functions
+at the end build the run of a request that is executed alone.
 """
 
 from __future__ import annotations
@@ -14,16 +15,21 @@ from raftkv.errors import CommandError
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.seams import Completion
-from raftkv.server.clients.multi import AuditedRequest
-from raftkv.server.clients.runs import Run
+from raftkv.server.blocking.blocked_clients import BlockedClients, BlockedRun
+from raftkv.server.blocking.requests import blocking_pop
+from raftkv.server.clients.multi import AuditedRequest, WatchRun
+from raftkv.server.clients.runs import Run, SlicedRun
 from raftkv.server.command_table import INVALID_SPEC, CommandSpec, Kind
+from raftkv.server.pipeline.audit import AuditedRun, note_for
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.ownership import restrict_scripts
-from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
 
 _READ: Final = int(Kind.READ)
 _WRITE: Final = int(Kind.WRITE)
 _ALONE: Final = int(Kind.ALONE)
+_SLICED: Final = int(Kind.SLICED)
+_WATCH: Final = int(Kind.WATCH)
 _BLOCKING: Final = int(Kind.BLOCKING)
 
 # Command groups in which some commands need their user recorded in the log.
@@ -177,3 +183,33 @@ class RunBuilder:
         except CommandError:
             return INVALID_SPEC
         return INVALID_SPEC if spec.is_audited or type(arguments) is AuditedRequest else spec
+
+
+def is_audited(spec: CommandSpec, arguments: list[bytes]) -> bool:
+    return spec.is_audited or type(arguments) is AuditedRequest
+
+
+def run_of(pipeline: RequestPipeline, single: Single) -> Run:
+    """Create the object that awaits one request's result, of the class that it needs.
+
+    Audited commands, incremental reads and WATCH need a subclass of `Run`.
+    """
+    requests, position, spec, _ = single
+    if is_audited(spec, requests[position]):
+        note = note_for(pipeline.context.observer, pipeline, requests[position])
+        return AuditedRun(pipeline, requests, position, note)
+    if spec.kind == _WATCH and pipeline.transaction is not None:
+        return WatchRun(pipeline, requests, position, pipeline.transaction)
+    return (SlicedRun if spec.kind == _SLICED else Run)(pipeline, requests, position, position + 1)
+
+
+def blocked_run(
+    pipeline: RequestPipeline, arguments: list[bytes], command: Command, clients: BlockedClients
+) -> BlockedRun | None:
+    """Return the `BlockedRun` for a blocking request; None if this request does not block."""
+    pop = blocking_pop(arguments, command)
+    if pop is None:
+        return None
+    run = BlockedRun(pipeline, arguments, pop, clients)
+    pipeline.backlog.blocked = run
+    return run
