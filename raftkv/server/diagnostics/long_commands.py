@@ -18,6 +18,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.acl.users import Users
 from raftkv.resp.busy_probe import Busy
 from raftkv.seams import Completion, Observer
+from raftkv.server.cluster.peer_requests import PeerRequests
 from raftkv.server.diagnostics.running_request import Description, sender_of
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.forwarding import Forwarder
@@ -109,8 +110,7 @@ class LongCommands:
         self._forwarder = forwarder
         # Each with the time of its arrival.
         self._reports: dict[NodeId, tuple[LongCommand, int]] = {}
-        # By node and id: the deadline, and who waits for the outcome.
-        self._stopping: dict[tuple[NodeId, str], tuple[int, list[Completion]]] = {}
+        self._stopping: PeerRequests[list[Completion]] = PeerRequests()
 
     def current(self) -> dict[NodeId, LongCommand]:
         """Return the report of each busy peer."""
@@ -147,7 +147,7 @@ class LongCommands:
             self._reports[node] = (report, self._context.clock.now_ms())
         if report.state != "running":
             outcome = "OK" if report.state == "stopped" else CommandError(HAS_ENDED)
-            self._answer(node, report.id, outcome)
+            self._answer(self._stopping.take_answered(node, report.id) or [], outcome)
 
     def _with_own_client(self, node: NodeId, report: LongCommand) -> LongCommand:
         """Add and log the client of a request that this node has forwarded."""
@@ -167,11 +167,11 @@ class LongCommands:
                 continue
             if report.state != "running":
                 completion.resolve([CommandError(IS_APPLYING)])
-            elif (node, report.id) in self._stopping:
-                self._stopping[node, report.id][1].append(completion)
-            else:
-                deadline_ms = self._context.clock.now_ms() + STOP_WAIT_MS
-                self._stopping[node, report.id] = (deadline_ms, [completion])
+                return
+            deadline_ms = self._context.clock.now_ms() + STOP_WAIT_MS
+            waiting = self._stopping.add(node, report.id, deadline_ms, [])
+            waiting.append(completion)
+            if len(waiting) == 1:
                 self.send_urgent(member.peer, STOP_PREFIX + report.token)
             return
         text = "ERR not stopped: no other node reports a command with this id; it may have ended"
@@ -182,15 +182,14 @@ class LongCommands:
 
     def tick(self, now_ms: int) -> None:
         """Give up on the requests to stop that no report has answered."""
-        for (node, command_id), (deadline_ms, _) in [*self._stopping.items()]:
-            if now_ms >= deadline_ms:
-                text = (
-                    f"UNKNOWN {node} has not confirmed the stop; check that "
-                    f"{self._context.replica.node_id} can connect to its peer address"
-                )
-                self._answer(node, command_id, CommandError(text))
+        for node, waiting in self._stopping.take_overdue(now_ms):
+            text = (
+                f"UNKNOWN {node} has not confirmed the stop; check that "
+                f"{self._context.replica.node_id} can connect to its peer address"
+            )
+            self._answer(waiting, CommandError(text))
 
-    def _answer(self, node: NodeId, command_id: str, outcome: object) -> None:
-        for completion in self._stopping.pop((node, command_id), (0, []))[1]:
+    def _answer(self, waiting: list[Completion], outcome: object) -> None:
+        for completion in waiting:
             completion.resolve([outcome])
             self._context.flush_queue.flush_soon()

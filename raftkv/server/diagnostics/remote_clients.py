@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from raftkv.kv.catalog import cluster_version
+from raftkv.server.cluster.peer_requests import PeerRequests
 from raftkv.server.diagnostics.listings import SLICE_CLIENTS, Listings
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
@@ -23,7 +24,7 @@ from raftkv.types.peer_frames import PEER_CLIENTS
 
 # A client's id, whether it has subscriptions, and its CLIENT LIST line.
 Row = tuple[int, bool, bytes]
-Waiter = Callable[[list[Row]], None]
+OnRows = Callable[[list[Row]], None]
 
 # Body of a frame: the query number, then nil in a query or the rows in a response.
 _BODY: Final = msgspec.msgpack.Decoder(tuple[int, list[Row] | None])
@@ -47,11 +48,10 @@ class RemoteClients:
         self._named = named
         # Differs after a restart, so that a response to an earlier process is ignored.
         self._number = context.clock.now_ms()
-        self._deadline_ms = 0
-        self._awaited: dict[NodeId, int] = {}  # with the offset of their ids
+        self._awaited: PeerRequests[int] = PeerRequests()  # with the offset of each peer's ids
         self._rows: list[Row] = []
-        self._current: list[Waiter] = []
-        self._next: list[Waiter] = []
+        self._current: list[OnRows] = []
+        self._next: list[OnRows] = []
         # Not shared with this node's clients, whose listings could outlast a peer's timeout.
         self._answers = Listings(context.flush_queue)
         self._latest_query: dict[NodeId, int] = {}
@@ -63,19 +63,18 @@ class RemoteClients:
         is_known = context.replica.store.cluster_version >= cluster_version.REMOTE_CLIENTS
         return is_known and bool(context.leader_tracker.linked)
 
-    def ask(self, waiter: Waiter) -> None:
+    def ask(self, waiter: OnRows) -> None:
         """Call `waiter` with the other nodes' named clients, after at most 2 * `TIMEOUT_MS`."""
         self._next.append(waiter)
         self._advance()
 
     def peer_down(self, node: NodeId) -> None:
-        if self._awaited.pop(node, None) is not None:
+        if list(self._awaited.take_sent_to(node)):
             self._advance()
 
     def tick(self, now_ms: int) -> None:
         self._answers.tick()
-        if self._awaited and now_ms >= self._deadline_ms:
-            self._awaited = {}
+        if list(self._awaited.take_overdue(now_ms)):
             self._advance()
 
     def _advance(self) -> None:
@@ -94,13 +93,12 @@ class RemoteClients:
         context = self._context
         self._current, self._next = self._next, []
         self._number += 1
-        self._deadline_ms = context.clock.now_ms() + TIMEOUT_MS
-        self._awaited = {
-            member.id: position * _ID_STEP
-            for position, member in enumerate(context.replica.configuration.members, 1)
-            if member.id in context.leader_tracker.linked and self._room(member.id) > 0
-        }
-        for node in self._awaited:
+        deadline_ms, asked = context.clock.now_ms() + TIMEOUT_MS, []
+        for position, member in enumerate(context.replica.configuration.members, 1):
+            if member.id in context.leader_tracker.linked and self._room(member.id) > 0:
+                self._awaited.add(member.id, self._number, deadline_ms, position * _ID_STEP)
+                asked.append(member.id)
+        for node in asked:
             self._network.send(node, PEER_CLIENTS, msgspec.msgpack.encode((self._number, None)))
         self._network.flush()
 
@@ -118,8 +116,7 @@ class RemoteClients:
         if rows is None:
             self._latest_query[node] = number
             self._answers.start(self._answer(node, number))
-        elif number == self._number and node in self._awaited:
-            offset = self._awaited.pop(node)
+        elif (offset := self._awaited.take_answered(node, number)) is not None:
             for client_id, is_subscribed, line in rows:
                 fields = line.partition(b" ")[2].rstrip(b"\n")
                 shown = b"id=%d %b node=%b\n" % (offset + client_id, fields, node.encode())

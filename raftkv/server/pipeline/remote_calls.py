@@ -19,6 +19,7 @@ from raftkv.kv.catalog.key_specs import name_of
 from raftkv.kv.catalog.remote_commands import changes_nothing
 from raftkv.resp.encoder import encode_error
 from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.cluster.peer_requests import PeerRequests
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.forward_frames import ANONYMOUS
 from raftkv.server.pipeline.remote_execution import RemoteExecution
@@ -58,12 +59,14 @@ class Caller(NamedTuple):
     quit: Callable[[], None]
 
 
-class _Pending(NamedTuple):
-    node: NodeId
+class _SentCommand(NamedTuple):
     is_read: bool
-    sent_ms: int
     timeout_ms: int
     on_reply: OnReply
+
+    def give_up(self, reason: str) -> None:
+        code = "NOTAPPLIED" if self.is_read else "UNKNOWN"
+        self.on_reply(encode_error(f"{code} {reason}"))
 
 
 class RemoteCalls:
@@ -75,7 +78,7 @@ class RemoteCalls:
         self._context = context
         self._network = network
         self._execution = execution
-        self._pending: dict[int, _Pending] = {}
+        self._pending: PeerRequests[_SentCommand] = PeerRequests()
         # Differs after a restart, so that a reply to an earlier process is ignored.
         self._number: int | None = None
 
@@ -100,13 +103,8 @@ class RemoteCalls:
         elif refusal := self._refusal(node):
             on_reply(encode_error(refusal))
         else:
-            self._pending[command.number] = _Pending(
-                node,
-                changes_nothing(args),
-                context.clock.now_ms(),
-                self._timeout_ms(args),
-                on_reply,
-            )
+            sent = _SentCommand(changes_nothing(args), self._timeout_ms(args), on_reply)
+            self._pending.add(node, command.number, context.clock.now_ms() + sent.timeout_ms, sent)
             self._send(node, command)
 
     def _deliver(self, on_reply: OnReply, reply: bytes) -> None:
@@ -152,9 +150,8 @@ class RemoteCalls:
         if isinstance(message, RemoteCommand):
             answer = partial(self._answer, node, message.number)
             self._execution.run(message, f"{message.address} via {node}", answer)
-        elif (pending := self._pending.get(message.number)) is not None and pending.node == node:
-            del self._pending[message.number]
-            pending.on_reply(message.data)
+        elif (sent := self._pending.take_answered(node, message.number)) is not None:
+            sent.on_reply(message.data)
 
     def _answer(self, node: NodeId, number: int, reply: bytes) -> None:
         """Send a reply back. Only reads have large replies, so an error may take its place."""
@@ -170,17 +167,9 @@ class RemoteCalls:
         self._send(node, RemoteReply(number, reply))
 
     def peer_down(self, node: NodeId) -> None:
-        for number, pending in list(self._pending.items()):
-            if pending.node == node:
-                self._give_up(number, f"the link to {node} broke before it answered")
+        for sent in self._pending.take_sent_to(node):
+            sent.give_up(f"the link to {node} broke before it answered")
 
     def tick(self, now_ms: int) -> None:
-        for number, pending in list(self._pending.items()):
-            if now_ms >= pending.sent_ms + pending.timeout_ms:
-                seconds = pending.timeout_ms / 1000
-                self._give_up(number, f"{pending.node} did not answer within {seconds:g} s")
-
-    def _give_up(self, number: int, reason: str) -> None:
-        pending = self._pending.pop(number)
-        code = "NOTAPPLIED" if pending.is_read else "UNKNOWN"
-        pending.on_reply(encode_error(f"{code} {reason}"))
+        for node, sent in self._pending.take_overdue(now_ms):
+            sent.give_up(f"{node} did not answer within {sent.timeout_ms / 1000:g} s")
