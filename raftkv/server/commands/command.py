@@ -6,14 +6,20 @@ DOCS.
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from typing import Final
+
 from raftkv.errors import CommandError
+from raftkv.kv.acl.key_flags import key_uses
+from raftkv.kv.acl.requests import requests_in
+from raftkv.kv.acl.selectors import Use
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.key_specs import key_positions, name_of, takes_keys
 from raftkv.kv.catalog.syntax import Argument, arguments_of
+from raftkv.kv.catalog.table import ROWS
 from raftkv.resp.encoder import NULL_ARRAY
 from raftkv.server.command_table import CommandSpec
-from raftkv.server.commands.command_keys import keys_with_flags
 from raftkv.server.commands.context import CommandContext
 from raftkv.types import Members
 
@@ -38,6 +44,46 @@ HELP
 _NAMES_MAX = 4096
 # Command groups in which only some forms have keys.
 _KEYS_OPTIONAL = ("kv", "sessions")
+
+Flags = tuple[str, ...]
+
+# A row of the command table has the flags of the first key. Those of the others follow from the
+# access that the ACL check requires for them.
+_OF_FIRST_KEY: Final[dict[bytes, Flags]] = {
+    **{row.name.encode(): row.key_flags for row in ROWS},
+    # COMMAND INFO keeps the released flags, which are those of Redis 7.0.
+    b"SINTERSTORE": ("OW", "update"),
+}
+_BY_USE: Final[dict[int, Flags]] = {
+    0: ("RO",),
+    Use.READ: ("RO", "access"),
+    Use.WRITE: ("OW", "update"),
+    Use.READ | Use.WRITE: ("RW", "access", "update"),
+}
+# The destinations that are not overwritten.
+_OF_SECOND_KEY: Final[dict[bytes, Flags]] = {
+    **dict.fromkeys((b"LMOVE", b"BLMOVE", b"RPOPLPUSH", b"BRPOPLPUSH", b"SMOVE"), ("RW", "insert")),
+    b"RENAMENX": ("OW", "insert"),
+}
+
+
+def _keys_with_flags(request: Sequence[bytes]) -> Iterator[tuple[bytes, Flags]]:
+    """Yield the keys of a request, including those of the commands that it wraps."""
+    for name, args in requests_in(name_of(request), request):
+        listed = _OF_FIRST_KEY.get(name)
+        if listed is None:
+            continue
+        keys = list(key_uses(name, args))
+        for number, (position, uses) in enumerate(keys):
+            if number and name in _OF_SECOND_KEY:
+                flags = _OF_SECOND_KEY[name]
+            elif name == b"DELEX":
+                flags = ("RW", "access", "delete") if uses & Use.READ else ("RM", "delete")
+            elif not listed or "variable_flags" in listed or uses != keys[0].uses:
+                flags = _BY_USE[uses]
+            else:
+                flags = listed
+            yield args[position], flags
 
 
 def _key_specs(spec: CommandSpec) -> list[object]:
@@ -165,7 +211,7 @@ def handle_getkeysandflags(context: CommandContext, arguments: list[bytes]) -> o
     args = arguments[2:]
     if not _keys_of(context, args):
         return []
-    return [[key, Members(flags)] for key, flags in keys_with_flags(args)]
+    return [[key, Members(flags)] for key, flags in _keys_with_flags(args)]
 
 
 def _keys_of(context: CommandContext, args: list[bytes]) -> list[bytes]:

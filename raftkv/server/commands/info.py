@@ -1,6 +1,6 @@
-"""INFO, ROLE and TIME: this node's state and counters in Redis' formats.
+"""INFO, ROLE, TIME, MODULE LIST and LOLWUT: this node's identity and state in Redis' formats.
 
-Each section is a function that returns its fields in order. A Redis field appears only if raftkv
+A function per INFO section returns its fields in order. A Redis field appears only if raftkv
 has an equivalent, or if monitoring tools require it (`loading`, `maxmemory`, ...), and its value is
 always truthful. `INFO raft` holds raftkv's own fields.
 """
@@ -338,4 +338,35 @@ def handle_time(context: CommandContext, arguments: list[bytes]) -> object:
     return [b"%d" % (now_ms // 1000), b"%d" % (now_ms % 1000 * 1000)]
 
 
-HANDLERS = {"info": handle_info, "role": handle_role, "time": handle_time}
+MODULE_HELP = """MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+LIST
+    Return an empty list; modules are not supported.
+HELP
+    Print this help."""
+
+
+def handle_module_list(context: CommandContext, arguments: list[bytes]) -> object:
+    """MODULE LIST"""
+    return []
+
+
+def handle_module_help(context: CommandContext, arguments: list[bytes]) -> object:
+    """MODULE HELP"""
+    return MODULE_HELP.split("\n")
+
+
+def handle_lolwut(context: CommandContext, arguments: list[bytes]) -> object:
+    """LOLWUT [VERSION version]; returns only the version line, without Redis' artwork."""
+    from raftkv import __version__
+
+    return Verbatim(f"Redis ver. {REDIS_VERSION}, raftkv {__version__}\n".encode())
+
+
+HANDLERS = {
+    "info": handle_info,
+    "role": handle_role,
+    "time": handle_time,
+    "module|list": handle_module_list,
+    "module|help": handle_module_help,
+    "lolwut": handle_lolwut,
+}

@@ -32,7 +32,6 @@ from raftkv.server.commands import (
     kv_watch,
     latency,
     memory,
-    module_lolwut,
     monitor_pause,
     multi,
     pubsub,
@@ -87,7 +86,6 @@ HANDLERS: dict[str, Handler] = {
     **latency.HANDLERS,
     **monitor_pause.HANDLERS,
     **tracking.HANDLERS,
-    **module_lolwut.HANDLERS,
     **acl.HANDLERS,
 }
 

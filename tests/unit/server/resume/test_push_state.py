@@ -9,7 +9,7 @@ import pytest
 from raftkv.config.schema import NotificationsConfig
 from raftkv.kv.state import event_queue, recent_messages
 from raftkv.resp import gateway_frames as frames
-from raftkv.server.push import replay_index
+from raftkv.server.push import event_delivery
 from raftkv.server.push.absent_subscribers import ABSENCE_MS_MAX
 from raftkv.server.push.count_delay import DELAY_MS_MAX, DELAY_MS_MIN
 from tests.support.repo import GOLDEN
@@ -290,9 +290,9 @@ class TestRestoring:
 
     @pytest.mark.pure
     def test_replays_examine_the_messages_of_others_once(self, cluster, monkeypatch):
-        clients, examined, group = [], [], replay_index._grouped
+        clients, examined, group = [], [], event_delivery._grouped
         monkeypatch.setattr(
-            replay_index,
+            event_delivery,
             "_grouped",
             lambda events: group(examined.append(one) or one for one in events),
         )
