@@ -39,6 +39,7 @@ from tests.support.chaos.counted_load import (
 from tests.support.chaos.script import Script
 from tests.support.cluster.processes import ClusterNode, RealCluster, run_raftkv
 from tests.support.cluster.wire import encode, url_of
+from tests.tools.bench.harness.usage import processor_s
 
 _MB = 1_000_000
 _PEAK_CONNECTIONS = 50
@@ -126,11 +127,6 @@ def term_of(cluster: RealCluster) -> int:
     return cluster.wait_until(lambda: cluster.wait_for_leader().status(), "a status")["term"]
 
 
-def processor_s(node: ClusterNode) -> float:
-    fields = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 class Trial:
     """The three phases of one shape."""
 
@@ -162,9 +158,11 @@ class Trial:
     def _measure(self, offer: Callable[[], Figures]) -> Figures:
         """Run a phase, and note the nodes' processor time, which tells if they were starved."""
         nodes = self._cluster.nodes
-        before_s = [processor_s(node) for node in nodes]
+        before_s = [processor_s(node.pid) for node in nodes]
         figures = offer()
-        used_s = [processor_s(node) - one_s for node, one_s in zip(nodes, before_s, strict=True)]
+        used_s = [
+            processor_s(node.pid) - one_s for node, one_s in zip(nodes, before_s, strict=True)
+        ]
         shares = "/".join(f"{one_s / figures.seconds:.0%}" for one_s in used_s)
         each_us = sum(used_s) / (figures.done or 1) * 1e6
         self._processor = f"processor {shares}, {each_us:,.0f} us each"

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.support.cluster import fork_server
 from tests.support.cluster.browser import DESK, QUIET, WAIT_MS, check_is_local
+from tests.support.cluster.fixtures import forked_nodes as forked_nodes
 from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.production import ProductionCluster
@@ -40,13 +40,6 @@ def pytest_runtest_makereport(
                 for node in cluster.nodes:
                     report.sections.append((f"last lines of {node.log}", node.log_tail()))
     return report
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _nodes_from_a_fork_server() -> Iterator[None]:
-    """Processes of nodes are forked, with everything imported."""
-    with fork_server.in_use():
-        yield
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from raftkv.replica.clock import batch_clock
 from raftkv.replica.clock.time_keeper import TimeKeeper
 from tests.support.cases import first_short, long
 from tests.support.sim.cluster import SimCluster
-from tests.support.sim.healthy_cluster import leader_of
+from tests.support.sim.healthy_cluster import call, leader_of
 from tests.support.sim.node import SimSlot
 
 HOUR_MS = 3_600_000
@@ -38,14 +38,8 @@ def started(wall_errors_ms: list[int]) -> SimCluster:
 
 
 def ask(cluster: SimCluster, command: Any) -> Any:
-    answers: list[Any] = []
-
-    def answered(results: Any, failure: Any) -> None:
-        answers.append(results[0] if failure is None else failure)
-
-    leader_of(cluster).replica.writes.propose([command], SimSlot(answered))
-    cluster.run_until(lambda: bool(answers))
-    return answers[0]
+    answer = call(cluster, leader_of(cluster).replica.writes.propose, [command])
+    return answer[0] if isinstance(answer, list) else answer
 
 
 def change_leader(cluster: SimCluster, *, by_crash: bool) -> None:

@@ -10,9 +10,9 @@ from raftkv.config.schema import TimingConfig
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.runtime.stalls import HOLD_MS_MAX, OTHER_MS_MAX, TIMEOUT_FACTOR
 from raftkv.seams import TIMEOUT
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.faults.stalls import stall
-from tests.support.sim.healthy_cluster import healthy, leader_of, write
+from tests.support.sim.healthy_cluster import followers_of, healthy, leader_of, submit, write
 
 # The longest election timeout, and the messages of an election.
 ELECTION_MS = 600 + 50
@@ -28,20 +28,10 @@ def cluster() -> SimCluster:
     return started
 
 
-def ask(request, *arguments: Any) -> list[Any]:
-    answers: list[Any] = []
-    request(*arguments, SimSlot(lambda results, failure: answers.append(failure or results)))
-    return answers
-
-
 def until_replaced_ms(cluster: SimCluster, leader: SimNode) -> float:
     began_ms = cluster.world.now_ms
     cluster.run_until(lambda: cluster.leader() not in (leader, None), 2 * COMMAND_BOUND_MS)
     return cluster.world.now_ms - began_ms
-
-
-def followers_of(cluster: SimCluster) -> list[SimNode]:
-    return [node for node in cluster.nodes.values() if node is not leader_of(cluster)]
 
 
 @pytest.mark.parametrize("who", ["leader", "followers", "all"])
@@ -91,7 +81,10 @@ def test_a_leader_whose_frames_are_lost_is_replaced_and_follows(cluster: SimClus
 def under_way(cluster: SimCluster) -> list[list[Any]]:
     """Let the leader begin a write and a read, and stall for longer than their timeout."""
     leader = leader_of(cluster)
-    answers = [ask(leader.replica.writes.propose, [SET]), ask(leader.replica.reads.read, [GET])]
+    answers = [
+        submit(leader.replica.writes.propose, [SET]),
+        submit(leader.replica.reads.read, [GET]),
+    ]
     leader.replica.turn()
     stall(leader, 6000)
     return answers

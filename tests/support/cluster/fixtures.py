@@ -1,7 +1,8 @@
-"""Builds the fixture of a cluster that the tests of one module share."""
+"""Fixtures for tests on real nodes."""
 
 import pytest
 
+from tests.support.cluster import fork_server
 from tests.support.cluster.processes import RealCluster
 
 
@@ -18,3 +19,10 @@ def shared_cluster(*overrides: str, started: bool = False, upgraded: bool = Fals
             yield cluster
 
     return fixture
+
+
+@pytest.fixture(scope="module", autouse=True)
+def forked_nodes():
+    """Fork nodes from a process that has imported everything, so that they start quickly."""
+    with fork_server.in_use():
+        yield

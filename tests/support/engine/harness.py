@@ -467,6 +467,14 @@ class CoreCluster:
         cluster.beat(n=2)
         return cluster
 
+    @classmethod
+    def alone(cls) -> CoreCluster:
+        cluster = cls("A")
+        cluster.step("A")
+        cluster.elect("A")
+        cluster.settle()
+        return cluster
+
     def leaders(self) -> list[str]:
         return [name for name in self.names if self.nodes[name].core.is_leader]
 

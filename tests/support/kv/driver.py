@@ -229,3 +229,12 @@ def take_events(store):
     """Return the key and name of each queued keyspace event, or the channel and message."""
     queue = store.event_queue
     return [queue.take()[:2] for _ in range(len(queue.events))]
+
+
+def free_all(store: KvStore) -> None:
+    while store.free_slice():
+        pass
+
+
+def entries_of(store: KvStore) -> dict[bytes, Any]:
+    return {key: entry for bucket in store._keyspace.buckets for key, entry in bucket.items()}

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Sequence
-from typing import Any, TypeVar
+from collections.abc import Iterable, Sequence
+from typing import Any
 
 from raftkv.kv.algorithms import persistent_map
 from raftkv.kv.catalog.opcodes import Command
@@ -12,24 +12,12 @@ from raftkv.kv.state.edits import Edits, type_name
 from raftkv.kv.state.entries import Entry, value_bytes
 from raftkv.kv.state.history import Change
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply
-
-T = TypeVar("T")
-
-
-def finished(steps: Generator[None, None, T]) -> T:
-    """Run an incremental read to its end."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as stop:
-            result: T = stop.value
-            return result
+from tests.support.kv.driver import apply, finish
 
 
 def entry_at(store: KvStore, key: bytes, revision: int) -> Entry | None:
     """Return a key's entry as it was right after a revision."""
-    return finished(mvcc_reads.entry_at(store._keyspace, key, revision))
+    return finish(mvcc_reads.entry_at(store._keyspace, key, revision))
 
 
 def entry_after(store: KvStore, change: Change) -> Entry | None:

@@ -1,7 +1,7 @@
 """Client connections without sockets: bytes in, replies and flow control out.
 
 `Node` is a server on a fake replica whose turns the test triggers. `Client` is a `ClientConnection`
-on a recording transport. The nodes of a `FrontEnds` share a store and forward to each other.
+on a recording transport. The nodes of `FrontEnds` share a store and forward to each other.
 """
 
 from __future__ import annotations
@@ -140,6 +140,13 @@ class Client:
         (reply,) = self.replies()
         return reply
 
+    def ask_all(self, *lines: str, turns: int = 4) -> list[Any]:
+        """Send requests in one chunk, take some turns, and return all replies."""
+        self.send(pipeline(*lines))
+        for _ in range(turns):
+            self.node.replica.turn()
+        return self.replies()
+
     def lose(self) -> None:
         """Simulate a lost connection."""
         self.transport.closed = True
@@ -202,6 +209,13 @@ class Node:
     def client(self, address: str = "127.0.0.1") -> Client:
         return Client(self, address)
 
+    def client_after(self, *lines: bytes | str) -> Client:
+        """Return a new client that has made these requests, one at a time."""
+        client = self.client()
+        for line in lines:
+            client.ask(line)
+        return client
+
     def wait(self, milliseconds: int) -> None:
         """Let time pass and the listener's timer fire."""
         self.clock.advance(milliseconds)
@@ -230,6 +244,13 @@ class FrontEnds:
         for node in self.nodes.values():
             node.replica.lead(leader)
 
-    def turn(self) -> None:
-        for node in self.nodes.values():
+    def turn(self, times: int = 1) -> None:
+        for node in [*self.nodes.values()] * times:
             node.replica.turn()
+
+    def ask(self, client: Client, line: str) -> Any:
+        """Send one request that may be forwarded, and return its reply."""
+        client.send(line)
+        self.turn(3)
+        (reply,) = client.replies()
+        return reply

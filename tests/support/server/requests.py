@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.server.harness import Client, Node, pipeline
+from tests.support.server.harness import Client, Node
 
 
 def audit_lines(node: Node) -> list[tuple[Any, ...]]:
@@ -37,10 +37,7 @@ def settle(*nodes: Node) -> None:
 
 
 def ask(node: Node, *lines: str) -> list[Any]:
-    client = node.client()
-    client.send(pipeline(*lines))
-    settle(node)
-    return client.replies()
+    return node.client().ask_all(*lines)
 
 
 def ask_slowly(client: Client, data: bytes | str, taken_ms: int) -> Any:

@@ -25,10 +25,12 @@ def leader_of(cluster: SimCluster) -> SimNode:
     return leader
 
 
+def followers_of(cluster: SimCluster) -> list[SimNode]:
+    return [node for node in cluster.nodes.values() if node is not leader_of(cluster)]
+
+
 def follower_of(cluster: SimCluster) -> SimNode:
-    """Return the first node that does not lead."""
-    leader = leader_of(cluster)
-    return next(node for node in cluster.nodes.values() if node is not leader)
+    return followers_of(cluster)[0]
 
 
 def submit(method: Callable[..., None], *arguments: Any) -> list[Any]:

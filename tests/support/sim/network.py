@@ -55,9 +55,8 @@ Frame = tuple[int, bytes]
 
 
 class _Link:
-    def __init__(self, generation: int, one: str, other: str) -> None:
+    def __init__(self, one: str, other: str) -> None:
         directions = ((one, other), (other, one))
-        self.generation = generation
         self.announced: set[Direction] = set()
         self.queues: dict[Direction, deque[Frame]] = {way: deque() for way in directions}
         self.recent: dict[Direction, deque[Frame]] = {
@@ -98,7 +97,6 @@ class SimNetwork:
         self.firewalls: Counter[frozenset[str]] = Counter()
         self.happened: Counter[str] = Counter()
         self._links: dict[frozenset[str], _Link] = {}
-        self._generation = 0
         self.delivered_ms: dict[Direction, float] = {}
         self.held_ms: dict[Direction, float] = {}
         self._side_dice = random.Random(f"side links of seed {world.seed}")
@@ -130,8 +128,7 @@ class SimNetwork:
                 self.world.random.uniform(200, 1000), lambda: self._connect(one, other)
             )
             return
-        self._generation += 1
-        link = _Link(self._generation, one, other)
+        link = _Link(one, other)
         self._links[pair] = link
         first_hello, second_hello = first.replica.cluster.hello(), second.replica.cluster.hello()
         self._announce(link, one, other, second_hello)

@@ -27,6 +27,11 @@ def recover(
     )
 
 
+def new_wal() -> tuple[CrashingDisk, Wal]:
+    disk = CrashingDisk()
+    return disk, recover(disk)[0]
+
+
 def entry(index: int, size: int = 100, term: int = 1) -> EntryRecord:
     """An entry whose payload encodes its index and term."""
     command = (b"%d/%d " % (index, term) * size)[:size]
@@ -77,8 +82,7 @@ def segments(disk: CrashingDisk) -> list[str]:
 
 def three_segments() -> tuple[CrashingDisk, int]:
     """Return a synced disk with three segments, and the position of its last sync mark."""
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append(wal, hard_state(1, "n1"))
     while wal._segments[-1].number < 3 or wal._segments[-1].end < 1500:
         append_entries(wal, 1)

@@ -19,14 +19,10 @@ from pathlib import Path
 from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.stalls import set_all
 from tests.support.cluster.wire import Wire
+from tests.tools.bench.harness.usage import processor_s
 
 INTERVALS_S = {"between passes": 31_536_000, "during a pass": 0}
 ROUND_S = 2
-
-
-def processor_s(pid: int) -> float:
-    threads = Path(f"/proc/{pid}/task").glob("*/schedstat")
-    return sum(int(one.read_text().split()[0]) for one in threads) / 1e9
 
 
 def write_times_s(address: str) -> list[float]:

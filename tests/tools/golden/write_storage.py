@@ -43,6 +43,7 @@ from raftkv.types import (
     Term,
     WriteSequence,
 )
+from tests.support.storage.wal_steps import sync
 
 CLUSTER_ID = "0123456789abcdef0123456789abcdef"
 DISK_ID = "fedcba9876543210fedcba9876543210"
@@ -134,17 +135,10 @@ def write_wal(disk: Disk) -> None:
     )
     for number, records in enumerate(steps(), start=1):
         wal.append(WriteSequence(number * 10), records, Index(min(number, 7)))
-        _sync(wal)
+        sync(wal)
     wal.mark(WriteSequence(1000))
-    _sync(wal)
+    sync(wal)
     wal.close()
-
-
-def _sync(wal: Wal) -> None:
-    job = wal.sync_job()
-    assert job is not None
-    job.run()
-    wal.finished(job)
 
 
 def write_all(disk: Disk) -> None:

@@ -24,8 +24,7 @@ from raftkv.replica.snapshots.compactor import PINNED_SHARE
 from raftkv.storage.encryption_keys import NO_KEYS
 from raftkv.types import ChangeKind, MembershipChange
 from tests.support.replica.backups import SimulatedNodes
-from tests.support.sim.cluster import SimCluster
-from tests.support.sim.healthy_cluster import call
+from tests.support.sim.healthy_cluster import call, healthy
 from tests.support.sim.node import SimSlot
 
 LOG_BYTES = 64 * 1024
@@ -38,9 +37,7 @@ LIMITS = Limits(
 
 
 def started(seed=5, **limits):
-    cluster = SimCluster(seed, limits=dataclasses.replace(LIMITS, **limits))
-    cluster.start()
-    cluster.run_until(cluster.converged)
+    cluster = healthy(seed, limits=dataclasses.replace(LIMITS, **limits))
     write(cluster)
     return cluster
 

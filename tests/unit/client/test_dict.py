@@ -25,7 +25,6 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_stat
 from raftkv import AsyncClient, Client, CommandError, DecodeError, StaleMirrorError
 from raftkv.client.recipes import mirrors
 from tests.support.repo import ROOT
-from tests.support.server.serving import serving
 from tests.support.waiting import wait_until
 
 KEYS = st.sampled_from(["a", "b", "", "é", "self", "other", "\udcff"]) | st.text(max_size=2)
@@ -37,19 +36,6 @@ VALUES = st.recursive(
     max_leaves=4,
 )
 DEFAULTS = st.lists(VALUES, max_size=1)
-
-
-@pytest.fixture(scope="module")
-def address():
-    with serving() as given:
-        yield given
-
-
-@pytest.fixture
-def client(address):
-    with Client(address) as made:
-        made.flushall()
-        yield made
 
 
 eventually = partial(wait_until, limit_s=20)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -17,8 +17,6 @@ from raftkv.errors import ConnectionLostError, NotAppliedError, NotLeaderError, 
 NODES = ("n1:1", "n2:2", "n3:3")
 GET = (b"GET", b"k")
 SET = (b"SET", b"k", b"v")
-
-Answer = Callable[[str, list[bytes]], ExchangeResult]
 
 
 def led_by(leader: str = "n1:1") -> Route:

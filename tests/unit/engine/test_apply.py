@@ -193,10 +193,7 @@ def test_one_step_hands_out_one_entry_and_more_up_to_a_number_of_bytes(
 
 def handed_out(*, slowly: bool, count: int = 300) -> int:
     """Commit short entries at once on a single node; return how many one step hands out."""
-    cluster = CoreCluster("A")
-    cluster.step("A")
-    cluster.elect("A")
-    cluster.settle()
+    cluster = CoreCluster.alone()
     cluster["A"].auto_sync = False
     for number in range(count):
         cluster.propose("A", b"%d" % number, number)

@@ -119,12 +119,18 @@ def test_a_follower_gets_from_the_disk_what_is_no_longer_in_memory() -> None:
     assert cluster["C"].core.log.last_index == cluster["A"].core.log.last_index
 
 
-def test_a_read_is_asked_for_once_and_meanwhile_there_are_signs_of_life() -> None:
+def reading_for_c():
+    """C is back, and A has asked its disk for the entries that C lacks."""
     cluster = behind()
     leader = cluster["A"]
     leader.auto_read = False
     cluster.connect("A", "C")
     cluster.settle()
+    return cluster, leader
+
+
+def test_a_read_is_asked_for_once_and_meanwhile_there_are_signs_of_life() -> None:
+    cluster, leader = reading_for_c()
     assert [(wanted.first, wanted.last) for wanted in leader.wanted] == [(3, 12)]
     assert not leader.core.has_backlog()
     for _ in range(20):
@@ -206,11 +212,7 @@ def test_a_full_follower_is_not_read_for() -> None:
 
 
 def test_what_was_read_for_an_ended_term_is_left_aside() -> None:
-    cluster = behind()
-    leader = cluster["A"]
-    leader.auto_read = False
-    cluster.connect("A", "C")
-    cluster.settle()
+    cluster, leader = reading_for_c()
     cluster.isolate("A")
     cluster.advance(2 * SETTINGS.election_timeout_max_ms)
     cluster.step("A")
@@ -222,11 +224,7 @@ def test_what_was_read_for_an_ended_term_is_left_aside() -> None:
 
 
 def test_what_a_snapshot_covers_meanwhile_is_not_sent() -> None:
-    cluster = behind()
-    leader = cluster["A"]
-    leader.auto_read = False
-    cluster.connect("A", "C")
-    cluster.settle()
+    cluster, leader = reading_for_c()
     meta = snapshot_meta(12, 1, named("ABC"))
     cluster.step("A", [SnapshotTaken(meta, Index(8))])
     assert leader.core.log.base_index == 7
@@ -239,11 +237,7 @@ def test_what_a_snapshot_covers_meanwhile_is_not_sent() -> None:
 
 
 def test_of_what_a_snapshot_covers_in_part_the_rest_is_of_use() -> None:
-    cluster = behind()
-    leader = cluster["A"]
-    leader.auto_read = False
-    cluster.connect("A", "C")
-    cluster.settle()
+    cluster, leader = reading_for_c()
     meta = snapshot_meta(12, 1, named("ABC"))
     cluster.step("A", [SnapshotTaken(meta, Index(8))])
     leader.engine.raft.next_indexes[leader.engine.members.peers[C].node] = 9
@@ -254,11 +248,7 @@ def test_of_what_a_snapshot_covers_in_part_the_rest_is_of_use() -> None:
 
 
 def test_a_read_that_found_nothing_is_repeated_by_the_next_heartbeat() -> None:
-    cluster = behind()
-    leader = cluster["A"]
-    leader.auto_read = False
-    cluster.connect("A", "C")
-    cluster.settle()
+    cluster, leader = reading_for_c()
     leader.wanted = []
     cluster.step("A", [EntriesRead(Index(3), [])])
     cluster.beat()

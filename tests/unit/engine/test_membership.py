@@ -58,10 +58,7 @@ def test_the_first_configuration_names_the_cluster_and_every_disk() -> None:
 
 
 def test_a_cluster_of_one_founds_itself() -> None:
-    cluster = CoreCluster("A")
-    cluster.step("A")
-    cluster.elect("A")
-    cluster.settle()
+    cluster = CoreCluster.alone()
     assert cluster["A"].core.commit_index == 2
     assert disk_of(cluster, "A", "A") == "disk-A"
 

@@ -123,10 +123,7 @@ def test_a_follower_refuses_reads_at_once() -> None:
 
 
 def test_a_leader_of_one_confirms_itself_in_the_same_step() -> None:
-    cluster = CoreCluster("A")
-    cluster.step("A")
-    cluster.elect("A")
-    cluster.settle()
+    cluster = CoreCluster.alone()
     ready = cluster.step("A", reads=True)
     assert ready.reads == ReadsReady(ready.read_ticket, Index(2))
 

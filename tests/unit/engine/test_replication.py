@@ -25,10 +25,7 @@ def append(round_: int = 50, **changes: object) -> Append:
 
 
 def test_a_leader_of_one_commits_only_what_is_durable() -> None:
-    cluster = CoreCluster("A")
-    cluster.step("A")
-    cluster.elect("A")
-    cluster.settle()
+    cluster = CoreCluster.alone()
     cluster["A"].auto_sync = False
     cluster.propose("A", b"x", "token")
     cluster.step("A")

@@ -15,7 +15,7 @@ import pytest
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply
+from tests.support.kv.driver import apply, free_all
 from tests.support.kv.incremental_work import KEYS, batches_of_sets, frees, scan_pages
 
 pytestmark = pytest.mark.slow
@@ -40,8 +40,7 @@ def store() -> Iterator[KvStore]:
             apply(store, commands)
         yield store
         store.retire()
-        while store.free_slice():
-            pass
+        free_all(store)
     finally:
         gc.enable()
 

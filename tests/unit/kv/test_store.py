@@ -16,7 +16,7 @@ from raftkv.kv.commands.strings import TOO_MUCH_COPIED
 from raftkv.kv.state.flushing import flush_all
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.store import ALARMS_MAX, EXPIRE_SLICE_KEYS, KvStore
-from tests.support.kv.driver import apply, check_invariants, reload
+from tests.support.kv.driver import apply, check_invariants, entries_of, free_all, reload
 
 SET, GET, DEL = int(Opcode.SET), int(Opcode.GET), int(Opcode.DEL)
 
@@ -297,10 +297,6 @@ def filled_store() -> KvStore:
     return store
 
 
-def content(store: KvStore) -> dict[bytes, Any]:
-    return {key: entry for bucket in store._keyspace.buckets for key, entry in bucket.items()}
-
-
 def test_a_command_that_fails_unexpectedly_is_undone() -> None:
     store, untouched = filled_store(), filled_store()
     store._handlers[int(Opcode.PERSIST)] = failing(lambda: KeyError("surprise"))
@@ -310,7 +306,7 @@ def test_a_command_that_fails_unexpectedly_is_undone() -> None:
     assert results == [OK, INTERNAL_ERROR, OK]
     assert INTERNAL_ERROR.message == "ERR internal error"
     apply(untouched, [(SET, b"x", b"1"), (SET, b"y", b"2")], at_ms=10_000)
-    assert content(store) == content(untouched)
+    assert entries_of(store) == entries_of(untouched)
     assert store.revision == untouched.revision
     assert not store.free_slice()
     check_invariants(store)
@@ -329,9 +325,9 @@ def test_a_failing_command_gives_back_the_dead_key_it_removed() -> None:
         raise ValueError
 
     store._handlers[int(Opcode.PERSIST)] = handler
-    before, revision = content(store), store.revision
+    before, revision = entries_of(store), store.revision
     assert store._run(1, [(int(Opcode.PERSIST), b"z")]) == [INTERNAL_ERROR]
-    assert content(store) == before
+    assert entries_of(store) == before
     assert store.revision == revision
     check_invariants(store)
 
@@ -389,9 +385,9 @@ def test_bytes_that_are_no_batch_change_nothing() -> None:
 
 def test_a_command_with_missing_fields_is_an_internal_error() -> None:
     store = filled_store()
-    before = content(store)
+    before = entries_of(store)
     assert apply(store, [(int(Opcode.EXPIRE), b"plain")]) == [INTERNAL_ERROR]
-    assert content(store) == before
+    assert entries_of(store) == before
 
 
 def test_alarms_are_bounded() -> None:
@@ -416,10 +412,10 @@ def test_reads_come_back_in_order() -> None:
 @pytest.mark.parametrize("command", [(SET, b"k", b"v"), (int(Opcode.FLUSH),), (999,)])
 def test_only_reads_are_executed_outside_the_log(command: Command) -> None:
     store = filled_store()
-    before = content(store)
+    before = entries_of(store)
     with pytest.raises(AssertionError):
         store.execute(command)
-    assert content(store) == before
+    assert entries_of(store) == before
 
 
 def test_a_read_that_fails_unexpectedly_raises_an_alarm() -> None:
@@ -530,7 +526,7 @@ def test_a_restored_store_goes_on_with_the_same_hashes() -> None:
         for each in (store, restored):
             run_log(each)
         assert store.state_hash == restored.state_hash
-        assert content(store) == content(restored)
+        assert entries_of(store) == entries_of(restored)
 
 
 # -------------------------------------------------------------------- memory
@@ -556,16 +552,14 @@ def test_a_flush_does_not_disturb_an_open_image() -> None:
     before = list(store.start_snapshot().slices())
     image = store.start_snapshot()
     apply(store, [(int(Opcode.FLUSH),), (SET, b"plain", b"new")], at_ms=10_000)
-    while store.free_slice():
-        pass
+    free_all(store)
     assert list(image.slices()) == before
 
 
 def test_a_retired_store_frees_all_and_takes_nothing_more() -> None:
     store = filled_store()
     store.retire()
-    while store.free_slice():
-        pass
+    free_all(store)
     assert store.status.key_count == 0
     with pytest.raises(AssertionError):
         apply(store, [])

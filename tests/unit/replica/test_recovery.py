@@ -15,7 +15,7 @@ from raftkv.replica.recovery import Recovered, engine_settings, recover
 from raftkv.storage.identity import load_identity
 from tests.support.fakes import FakeClock, FakeObserver
 from tests.support.sim.cluster import SimCluster, SimNode
-from tests.support.sim.healthy_cluster import call, leader_of
+from tests.support.sim.healthy_cluster import call, healthy, leader_of
 
 LIMIT = 1 << 20
 
@@ -40,9 +40,7 @@ def start(node: SimNode) -> Recovered:
 
 def written(count: int = 60, *, seed: int = 21, size: int = 400) -> tuple[SimCluster, SimNode]:
     """A cluster in which one follower has written and compacted, and is stopped."""
-    cluster = SimCluster(seed)
-    cluster.start()
-    cluster.run_until(cluster.converged)
+    cluster = healthy(seed)
     leader = leader_of(cluster)
     for number in range(count):
         command = (Opcode.APPEND, b"key%d" % (number % 5), b"x" * size, LIMIT)

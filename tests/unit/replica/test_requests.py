@@ -8,7 +8,7 @@ from raftkv.kv.apply.registry import SLICED_HANDLERS
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import Failure
 from tests.support.replica.fakes import TestSlot
-from tests.support.sim.cluster import SimCluster
+from tests.support.sim.healthy_cluster import healthy
 
 SLICED = {
     Opcode.KEYS: (b"*",),
@@ -20,9 +20,7 @@ SLICED = {
 
 @pytest.mark.parametrize("opcode", SLICED_HANDLERS, ids=lambda opcode: opcode.name)
 def test_a_leader_that_is_cut_off_answers_no_read_of_the_whole_store(opcode):
-    cluster = SimCluster(11)
-    cluster.start()
-    cluster.run_until(cluster.converged)
+    cluster = healthy(11)
     leader = cluster.leader()
 
     def read():

@@ -19,6 +19,7 @@ from tests.support.storage.wal_steps import (
     hard_state,
     indexes,
     mark,
+    new_wal,
     recover,
     segments,
     sync,
@@ -41,8 +42,7 @@ def test_a_new_directory_holds_an_empty_log() -> None:
 
 
 def test_every_kind_of_record_comes_back() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     wal.append(WriteSequence(5), [hard_state(1, "n1"), entry(1), entry(2, 0)], Index(0))
     wal.append(WriteSequence(6), [TruncateRecord(Index(2)), entry(2, 7), entry(3)], Index(1))
     wal.append(WriteSequence(9), [], Index(2))
@@ -59,15 +59,13 @@ def test_every_kind_of_record_comes_back() -> None:
 
 def test_a_vote_for_nobody_differs_from_a_vote_for_an_empty_name() -> None:
     for vote in (None, "", "n1", "ü" * 100):
-        disk = CrashingDisk()
-        wal, _ = recover(disk)
+        disk, wal = new_wal()
         append(wal, hard_state(2, vote))
         assert recover(disk.kill())[1].hard_state == (2, vote)
 
 
 def test_a_snapshot_record_restarts_the_log() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, 5)
     append(wal, SnapshotRecord(Index(40), Term(3)), entry(41, term=3))
     assert wal.retained_from() == 41
@@ -78,8 +76,7 @@ def test_a_snapshot_record_restarts_the_log() -> None:
 
 
 def test_one_step_is_one_write_in_one_frame() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     disk.steps = 0
     append(wal, hard_state(1, "n1"), entry(1), entry(2), entry(3))
     assert disk.steps == 1
@@ -97,8 +94,7 @@ def test_one_step_is_one_write_in_one_frame() -> None:
     ],
 )
 def test_records_that_break_the_log_are_refused_unwritten(records: list, complaint: str) -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append(wal, hard_state(5, "n1"), entry(1))
     with pytest.raises(ValueError, match=complaint):
         append(wal, *records)
@@ -124,8 +120,7 @@ def test_a_segment_too_small_is_refused() -> None:
 
 
 def test_segments_follow_each_other_with_and_without_preparation() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     for prepared in (True, False, True, False):
         number = wal._segments[-1].number
         if prepared:
@@ -145,8 +140,7 @@ def test_segments_follow_each_other_with_and_without_preparation() -> None:
 
 def test_a_frame_larger_than_a_segment_gets_a_larger_one() -> None:
     for prepared in (False, True):
-        disk = CrashingDisk()
-        wal, _ = recover(disk)
+        disk, wal = new_wal()
         append_entries(wal, 1)
         if prepared:
             wal.prepare_segment()
@@ -159,8 +153,7 @@ def test_a_frame_larger_than_a_segment_gets_a_larger_one() -> None:
 
 
 def test_a_changed_segment_size_concerns_new_segments_only() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, 3)
     wal, _ = recover(disk.kill(), segment_bytes=5 * SEGMENT_BYTES)
     append_entries(wal, 60)
@@ -183,8 +176,7 @@ def test_a_cluster_that_gets_its_id_later_names_it_in_new_segments() -> None:
 
 
 def test_a_job_covers_what_was_written_before_it() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     assert wal.sync_job() is None
     append_entries(wal, 2)
     job = wal.sync_job()
@@ -210,8 +202,7 @@ def test_a_job_covers_what_was_written_before_it() -> None:
 
 
 def test_a_failed_sync_is_handed_on_and_nothing_counts_as_durable() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, 1)
     job = wal.sync_job()
     assert job is not None
@@ -223,8 +214,7 @@ def test_a_failed_sync_is_handed_on_and_nothing_counts_as_durable() -> None:
 
 
 def test_a_mark_is_written_once_when_all_is_synced() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     assert not wal.mark(WriteSequence(1))  # Nothing to speak of.
     append_entries(wal, 1)
     assert not wal.mark(WriteSequence(2))  # Not synced.
@@ -245,8 +235,7 @@ def test_a_mark_is_written_once_when_all_is_synced() -> None:
 
 
 def test_recovery_marks_what_it_found_unmarked() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, 1)
     again, log = recover(disk.kill())
     assert again._segments[-1].end == wal._segments[-1].end + MARK_SIZE
@@ -296,8 +285,7 @@ def test_room_is_what_can_be_written_without_taking_space() -> None:
 
 
 def test_a_file_system_without_space_at_the_sync_is_full_while_nothing_was_promised() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, 1)
     sync(wal)
     disk.is_full_at_syncs = True
@@ -315,8 +303,7 @@ def test_a_file_system_without_space_at_the_sync_is_full_while_nothing_was_promi
 
 
 def test_the_same_in_the_log_itself_is_a_failed_disk() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, 1)
     disk.is_full_at_syncs = True
     job = wal.sync_job()
@@ -389,8 +376,7 @@ def test_the_first_segment_needs_space() -> None:
 
 
 def test_compaction_removes_whole_covered_segments_oldest_first() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append(wal, hard_state(4, "n3"))
     while len(wal._segments) < 5:
         append_entries(wal, 1)
@@ -411,8 +397,7 @@ def test_compaction_removes_whole_covered_segments_oldest_first() -> None:
 
 
 def test_what_is_not_synced_keeps_the_segments_before_it() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    _, wal = new_wal()
     while len(wal._segments) < 3:
         append_entries(wal, 1)
     assert wal.compact(Index(1000)) == []
@@ -423,8 +408,7 @@ def test_what_is_not_synced_keeps_the_segments_before_it() -> None:
 
 
 def test_a_restart_of_the_log_frees_everything_before_it_once_it_is_durable() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     while len(wal._segments) < 3:
         append_entries(wal, 1)
         sync(wal)
@@ -470,8 +454,7 @@ def test_entries_are_read_back_within_the_limit() -> None:
 
 
 def test_reading_what_was_compacted_is_an_error_and_removed_files_end_a_read() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    _, wal = new_wal()
     while len(wal._segments) < 4:
         append_entries(wal, 1)
         sync(wal)
@@ -485,8 +468,7 @@ def test_reading_what_was_compacted_is_an_error_and_removed_files_end_a_read() -
 
 
 def test_a_read_finds_the_entry_that_replaced_a_truncated_one() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, 50)
     for first in (40, 45, 20, 21):
         append(wal, TruncateRecord(Index(first)))
@@ -500,8 +482,7 @@ def test_a_read_finds_the_entry_that_replaced_a_truncated_one() -> None:
 
 
 def test_a_closed_wal_is_not_written() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     while len(wal._segments) < 3:
         append_entries(wal, 1)
     wal.prepare_segment()

@@ -9,8 +9,14 @@ from raftkv.errors import DamagedDataError
 from raftkv.storage.wal_format import segment_name
 from raftkv.storage.wal_reader import SAMPLE_BYTES, EntryIndex
 from raftkv.types import Index, Term
-from tests.support.storage.crashing_disk import CrashingDisk
-from tests.support.storage.wal_steps import append, append_entries, entry, hard_state, recover, sync
+from tests.support.storage.wal_steps import (
+    append,
+    append_entries,
+    entry,
+    hard_state,
+    new_wal,
+    sync,
+)
 
 ENDS = {1: 10 * SAMPLE_BYTES, 2: 9_000}
 TAGS = {1: b"tag-one.", 2: b"tag-two."}
@@ -75,8 +81,7 @@ def test_frames_without_entries_leave_no_trace() -> None:
 
 
 def test_damage_found_while_reading_names_the_frame() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, 3)
     position = wal._segments[-1].end
     append(wal, entry(4))

@@ -35,6 +35,7 @@ from tests.support.storage.wal_steps import (
     hard_state,
     indexes,
     mark,
+    new_wal,
     recover,
     segments,
     sync,
@@ -77,8 +78,7 @@ def refused(disk: CrashingDisk) -> DamagedDataError:
 def test_a_cut_at_every_byte_keeps_the_whole_frames_before_it(
     synced: int, sizes: tuple[int, ...]
 ) -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, synced)
     sync(wal)
     for size in sizes:
@@ -116,8 +116,7 @@ def test_a_cut_at_every_byte_keeps_the_whole_frames_before_it(
 
 
 def test_what_a_killed_process_wrote_is_kept_without_any_sync() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append(wal, hard_state(3, "n2"))
     append_entries(wal, 60)
     observer = FakeObserver()
@@ -132,8 +131,7 @@ def test_what_a_killed_process_wrote_is_kept_without_any_sync() -> None:
 def test_a_kill_within_a_sync_leaves_nothing_for_a_later_power_cut() -> None:
     """What a killed process wrote can be read; recovery relies on it, so it must be durable."""
     for steps in range(20):
-        disk = CrashingDisk()
-        wal, _ = recover(disk)
+        disk, wal = new_wal()
         append_entries(wal, 5, 300)
         sync(wal)
         while len(wal._segments) == 1:
@@ -154,8 +152,7 @@ def test_a_kill_within_a_sync_leaves_nothing_for_a_later_power_cut() -> None:
 
 def test_bytes_behind_a_tear_do_not_come_back_to_life() -> None:
     """A frame behind the tear must not follow a new frame that ends where it starts."""
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append(wal, entry(1))
     sync(wal)
     append(wal, entry(2, 200))
@@ -172,8 +169,7 @@ def test_bytes_behind_a_tear_do_not_come_back_to_life() -> None:
 
 
 def test_a_dropped_tail_is_reported() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, 1)
     sync(wal)
     start = wal._segments[-1].end
@@ -191,8 +187,7 @@ def test_a_dropped_tail_is_reported() -> None:
 
 
 def test_a_new_segment_that_was_never_synced_may_be_torn() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, 5, 300)
     sync(wal)
     last = wal.last_index
@@ -365,8 +360,7 @@ def test_a_segment_of_another_history_is_damage() -> None:
     """Same node, same numbers, but the log took another way: only the digest tells."""
     disks = []
     for letter in (b"a", b"b"):
-        disk = CrashingDisk()
-        wal, _ = recover(disk)
+        disk, wal = new_wal()
         for index in range(1, 40):
             append(wal, replace(entry(index), command=letter * 100))
             sync(wal)
@@ -419,8 +413,7 @@ def test_a_later_version_is_refused_with_other_advice() -> None:
 
 def torn_with(forge: Callable[[int, bytes], bytes]) -> CrashingDisk:
     """A torn tail in which a client's value holds what `forge` makes of position and tag."""
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, 2)
     sync(wal)
     segment = wal._segments[-1]
@@ -450,8 +443,7 @@ def test_a_frame_inside_a_value_proves_nothing() -> None:
 
 
 def test_an_intact_frame_that_does_not_continue_the_log_is_damage() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, 2)
     position = wal._segments[-1].end
     wal._state.last_index = 6  # Only a fault in the program writes such a log.
@@ -465,8 +457,7 @@ def test_an_intact_frame_that_does_not_continue_the_log_is_damage() -> None:
 
 
 def test_files_that_were_being_prepared_are_removed() -> None:
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     append_entries(wal, 2)
     wal.prepare_segment()
     disk.open("wal/urgent", create=True).write(b"x" * 10, 0)
@@ -478,8 +469,7 @@ def test_files_that_were_being_prepared_are_removed() -> None:
 
 def test_a_truncation_below_the_oldest_segment_starts_the_log_there() -> None:
     """Compaction removed the segment that held the entry before the truncation."""
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     while len(wal._segments) == 1:
         append_entries(wal, 1)
     base = wal._segments[-1].base_index

@@ -21,6 +21,7 @@ from tests.support.storage.wal_steps import (
     entry,
     indexes,
     mark,
+    new_wal,
     recover,
     segments,
     sync,
@@ -29,8 +30,7 @@ from tests.support.storage.wal_steps import (
 
 def committed_log(count: int, hint: int) -> CrashingDisk:
     """A disk with entries in several segments, of which the first are known to be committed."""
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     for index in range(1, count + 1):
         term = 1 + index // 20
         wal.append(
@@ -83,8 +83,7 @@ def test_a_truncation_of_what_was_committed_is_no_log_of_ours() -> None:
 
 def test_entries_before_the_oldest_segment_that_were_written_again_can_be_read() -> None:
     """The oldest segment began behind them, before they were truncated."""
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     while len(segments(disk)) < 2:
         append_entries(wal, 1)
     base = wal.last_index - 1
@@ -103,8 +102,7 @@ def test_entries_before_the_oldest_segment_that_were_written_again_can_be_read()
 
 
 def test_a_log_of_many_segments_needs_few_open_files(monkeypatch):
-    disk = CrashingDisk()
-    wal, _ = recover(disk)
+    disk, wal = new_wal()
     for index in range(1, 201):
         wal.append(WriteSequence(wal.last_sequence + 1), [entry(index)], Index(index))
         sync(wal)

@@ -33,7 +33,14 @@ from raftkv.kv.state import sessions
 from raftkv.kv.state.sessions import FENCED, RESULT_BYTES_MAX, WINDOW_NUMBERS_MAX
 from raftkv.kv.store import KvStore
 from raftkv.types import NullArray, Pairs
-from tests.support.kv.driver import apply, check_invariants, load_snapshot, reload, snapshot_bytes
+from tests.support.kv.driver import (
+    apply,
+    check_invariants,
+    free_all,
+    load_snapshot,
+    reload,
+    snapshot_bytes,
+)
 from tests.support.repo import GOLDEN_KV
 
 EXPIRED = ErrorReply("UNKNOWN session expired")
@@ -465,8 +472,7 @@ class TestImage:
         image = store.start_snapshot()
         moment = snapshot_bytes(store)
         store.retire()
-        while store.free_slice():
-            pass
+        free_all(store)
         assert b"".join(image.slices()) == moment
 
     @pytest.mark.parametrize(

@@ -14,9 +14,8 @@ from raftkv.kv.apply.small_commands import LINEAR, SMALL, UNKNOWN, are_light, co
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.operation import NO_KEYS
-from raftkv.kv.store import KvStore
 from tests.support.kv.commands import command, multi
-from tests.support.kv.driver import apply, words
+from tests.support.kv.driver import apply, store_at, words
 from tests.support.sweep.large_states import LONG, MANY, RESET, STATES, requests_for
 
 # They return a string in pieces as one copy, which all results share.
@@ -28,8 +27,7 @@ def parsed(*lines):
 
 
 def store_with(requests):
-    store = KvStore()
-    apply(store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
+    store = store_at(cluster_version.NEWEST)
     assert ErrorReply not in map(type, apply(store, [command(*one) for one in requests]))
     return store
 

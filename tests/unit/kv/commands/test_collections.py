@@ -17,7 +17,14 @@ from raftkv.kv.snapshot.writer import CONTINUED, TYPE_STRING
 from raftkv.kv.state.collection import PART_BYTES, PART_ELEMENTS, WRONG_TYPE, parts_of
 from raftkv.kv.store import KvStore
 from tests.support.kv.collection_commands import ADD, READ, REMOVE, TYPES, names
-from tests.support.kv.driver import apply, check_invariants, load_snapshot, reload, snapshot_slices
+from tests.support.kv.driver import (
+    apply,
+    check_invariants,
+    free_all,
+    load_snapshot,
+    reload,
+    snapshot_slices,
+)
 from tests.support.repo import ROOT
 
 FORMATS = (ROOT / "docs" / "reference" / "store-formats.md").read_text()
@@ -118,11 +125,9 @@ def test_an_open_image_shows_its_moment(kind: str) -> None:
         if step % 10 == 5:
             pieces += [piece for piece in [next(slices, None)] if piece]
     apply(store, [(int(Opcode.DEL), b"k")])
-    while store.free_slice():
-        pass
+    free_all(store)
     assert pieces + list(slices) == moment
-    while store.free_slice():
-        pass
+    free_all(store)
     assert not store._keyspace.lazy_free.nodes
 
 
@@ -133,8 +138,7 @@ def test_a_copy_and_a_new_name_share_and_do_not_disturb(kind: str) -> None:
     apply(store, [(int(Opcode.COPY), b"k", b"copy", 0), REMOVE[kind](b"k", names(2000))])
     assert store.execute(READ[kind](b"copy")) == before
     apply(store, [(int(Opcode.RENAME), b"copy", b"k"), (int(Opcode.FLUSH),)])
-    while store.free_slice():
-        pass
+    free_all(store)
     assert store.status.key_count == 0
 
 

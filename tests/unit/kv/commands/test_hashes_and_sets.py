@@ -7,10 +7,8 @@ import tracemalloc
 
 import pytest
 
-from raftkv.config.schema import Limits
 from raftkv.kv.algorithms import packed_map
 from raftkv.kv.algorithms.persistent_map import LEAF_MAX
-from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
 from raftkv.kv.commands import past_values
@@ -19,17 +17,19 @@ from raftkv.kv.state.entries import VALUE
 from raftkv.kv.state.history import BEFORE
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
-from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes
-from tests.support.kv.edits import entry_at, finished, whole_versions
+from tests.support.kv.commands import command
+from tests.support.kv.driver import (
+    apply,
+    check_invariants,
+    finish,
+    free_all,
+    reload,
+    snapshot_bytes,
+)
+from tests.support.kv.edits import entry_at, whole_versions
 
-LIMITS = Limits()
 # Ordinary, empty, too long to be packed, and with the markers of a packed map.
 VALUES = [*[b"1", b"22", b"text"] * 8, b"", b"v" * 1100, b"\xf5", b"\xf5\xc0"]
-
-
-def parsed(*words):
-    words = [word if type(word) is bytes else str(word).encode() for word in words]
-    return PARSERS[words[0]](words, LIMITS)
 
 
 def new_store():
@@ -41,7 +41,7 @@ def new_store():
 def filled(store, size):
     names = [b"%d" % (number * 7 % size) for number in range(size)]
     pairs = [word for name in names for word in (name, b"1")]
-    apply(store, [parsed("HSET", "h", *pairs), *(parsed("SADD", key, *names) for key in "st")])
+    apply(store, [command("HSET", "h", *pairs), *(command("SADD", key, *names) for key in "st")])
     return store
 
 
@@ -69,7 +69,7 @@ def random_write(chooser, size):
         ["SPOP", "s", *chooser.choice([[], [3]])],
         ["SMOVE", *chooser.sample("st", 2), names[0]],
     ]
-    return parsed(*chooser.choice(requests))
+    return command(*chooser.choice(requests))
 
 
 def content(entry):
@@ -87,7 +87,7 @@ def check_past(store, seen):
     """Check that the history keeps only edits, and that they lead to the values in `seen`."""
     assert all(after is None for *_, after in whole_versions(store, 3))
     for key in (b"h", b"s", b"t"):
-        trail = finished(past_values.trail_of(store.history, store._keyspace.held, key, 3))
+        trail = finish(past_values.trail_of(store.history, store._keyspace.held, key, 3))
         for entry in filter(None, past_values.versions(trail)):
             assert content(entry) == content(seen[key, entry[3]])
         assert trail.edited or key == b"t"
@@ -121,10 +121,10 @@ def test_every_write_records_an_edit_that_restores_the_value(size, seed):
 )
 def test_the_order_survives_a_write_that_splits_a_packed_hash(request_):
     store = new_store()
-    apply(store, [parsed("HSET", "h", *(w for n in range(200) for w in (bytes([199 - n]), b"")))])
+    apply(store, [command("HSET", "h", *(w for n in range(200) for w in (bytes([199 - n]), b"")))])
     before = store.find(b"h")
     assert type(before[VALUE].root) is bytes
-    apply(store, [parsed(*request_)])
+    apply(store, [command(*request_)])
     assert not whole_versions(store, 1)
     assert content(entry_at(store, b"h", 1)) == content(before)
 
@@ -132,10 +132,10 @@ def test_the_order_survives_a_write_that_splits_a_packed_hash(request_):
 def test_a_write_to_a_field_that_has_expired_but_is_still_stored_is_taken_back(monkeypatch):
     monkeypatch.setattr("raftkv.kv.store.EXPIRE_SLICE_KEYS", -1)
     store = filled(new_store(), 12)
-    apply(store, [parsed("HPEXPIRE", "h", 5, "FIELDS", 2, 0, 1)])
+    apply(store, [command("HPEXPIRE", "h", 5, "FIELDS", 2, 0, 1)])
     before, revision = store.find(b"h"), store.revision
     for request in (["HSET", "h", 0, "new"], ["HINCRBY", "h", 1, 1]):
-        assert apply(store, [parsed(*request)], at_ms=10) == [1]
+        assert apply(store, [command(*request)], at_ms=10) == [1]
     assert store.revision == revision + 2
     assert not whole_versions(store, revision)
     assert content(entry_at(store, b"h", revision)) == content(before)
@@ -155,7 +155,7 @@ def test_setting_one_field_is_setting_several(size, field):
 def test_removing_most_of_a_value_keeps_it_whole():
     store = filled(new_store(), 1000)
     before = store.find(b"s")[VALUE]
-    apply(store, [parsed("SPOP", "s", 900), parsed("SPOP", "t", 400)])
+    apply(store, [command("SPOP", "s", 900), command("SPOP", "t", 400)])
     most, some = (change[BEFORE][VALUE] for change in store.history.changes_after(3, 2))
     assert most is before
     assert isinstance(some, Edits)
@@ -169,11 +169,11 @@ def test_packing_changes_no_result_or_snapshot(seed, monkeypatch):
         for now_ms in range(0, 1200, 10):
             name = b"%d" % chooser.randrange(9)
             reads = [
-                *(parsed(read, "h") for read in ("HGETALL", "HKEYS", "HVALS", "HLEN", "DUMP")),
-                *(parsed(read, "h", name) for read in ("HGET", "HMGET", "HEXISTS", "HSTRLEN")),
-                parsed("HMGET", "h", *range(9)),
-                parsed("HSCAN", "h", 0),
-                parsed("OBJECT", "ENCODING", "h"),
+                *(command(read, "h") for read in ("HGETALL", "HKEYS", "HVALS", "HLEN", "DUMP")),
+                *(command(read, "h", name) for read in ("HGET", "HMGET", "HEXISTS", "HSTRLEN")),
+                command("HMGET", "h", *range(9)),
+                command("HSCAN", "h", 0),
+                command("OBJECT", "ENCODING", "h"),
                 (int(Opcode.HRANDFIELD), b"h", 3, 1, now_ms),
                 # Only a faulty leader logs these.
                 (int(Opcode.HDEL), b"h", 7, None),
@@ -196,8 +196,7 @@ def test_a_small_hash_takes_little_memory_also_after_loading(fields_per_command)
     def value_bytes(store):
         """Return what is freed, for each key, when only the values go."""
         store.history.cut(store.revision)
-        while store.free_slice():
-            pass
+        free_all(store)
         held = [entry[VALUE] for _, entry, _ in store.entries()]
         for bucket in store._keyspace.buckets:
             bucket.clear()
@@ -210,7 +209,7 @@ def test_a_small_hash_takes_little_memory_also_after_loading(fields_per_command)
     parts = [pairs[first : first + step] for first in range(0, 20, step)]
     tracemalloc.start()
     try:
-        apply(store, [parsed("HSET", key, *part) for key in range(20) for part in parts])
+        apply(store, [command("HSET", key, *part) for key in range(20) for part in parts])
         loaded = reload(store)
         assert 200 < value_bytes(store) < 350
         assert 200 < value_bytes(loaded) < 350

@@ -11,7 +11,7 @@ from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode, RangeReadFlag
 from raftkv.kv.commands import ranges
 from raftkv.kv.state import key_order, sorted_keys
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply, check_invariants
+from tests.support.kv.driver import apply, check_invariants, entries_of, free_all
 
 SET = int(Opcode.SET)
 RANGE = int(Opcode.KV_RANGE)
@@ -133,10 +133,6 @@ def random_batch(chooser: random.Random, keys: int) -> list[Command]:
     return commands
 
 
-def state(store: KvStore) -> dict[bytes, Any]:
-    return {key: entry for bucket in store._keyspace.buckets for key, entry in bucket.items()}
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_any_range_under_writes_is_that_of_its_revision(
@@ -157,7 +153,7 @@ def test_any_range_under_writes_is_that_of_its_revision(
     checked = 0
     for _ in range(80):
         apply(store, random_batch(chooser, chooser.choice([30, 400])))
-        past[store.revision] = state(store)
+        past[store.revision] = entries_of(store)
         if chooser.random() < 0.2:
             store._keyspace.key_order = None
         if chooser.random() < 0.3:
@@ -180,7 +176,7 @@ def test_any_range_under_writes_is_that_of_its_revision(
             if between < 15 and chooser.random() < 0.5:
                 between += 1
                 apply(store, random_batch(chooser, 100))
-                past[store.revision] = state(store)
+                past[store.revision] = entries_of(store)
         if isinstance(answer, ErrorReply):
             assert "compacted" in answer.message
             continue
@@ -230,7 +226,7 @@ def test_keys_are_not_sorted_again_after_writes_have_left_the_history(frees: boo
     while frees and store.free_slice():
         pass
     assert bool(store.history.dropped_keys) != frees
-    assert read(store)[b"items"] == sorted(state(store))
+    assert read(store)[b"items"] == sorted(entries_of(store))
     assert store._keyspace.key_order is order
 
 
@@ -239,8 +235,7 @@ def test_a_flush_frees_the_order() -> None:
     apply(store, [(SET, b"%d" % n, b"v") for n in range(20)])
     assert read(store, flags=COUNT) == 20
     apply(store, [(int(Opcode.FLUSH),), (SET, b"new", b"v")])
-    while store.free_slice():
-        pass
+    free_all(store)
     assert store._keyspace.key_order is None
     assert read(store)[b"items"] == [b"new"]
 
@@ -255,8 +250,7 @@ def test_an_order_that_nobody_reads_is_given_back(monkeypatch: pytest.MonkeyPatc
         assert store._keyspace.key_order is not None or first > 750
         apply(store, [(SET, b"%d" % n, b"v") for n in range(first, first + 250)])
         forget_history(store)
-        while store.free_slice():
-            pass
+        free_all(store)
     assert store._keyspace.key_order is None
     assert store.history.dropped_keys is None
     assert not store._keyspace.lazy_free.nodes

@@ -15,7 +15,7 @@ from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.keyspace import SCAN_ORDERS_MAX
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
-from tests.support.kv.driver import apply, check_invariants, finish, reload
+from tests.support.kv.driver import apply, check_invariants, finish, free_all, reload
 
 SET, DEL, SCAN = int(Opcode.SET), int(Opcode.DEL), int(Opcode.SCAN)
 
@@ -215,8 +215,7 @@ def test_a_read_is_not_disturbed_by_what_comes_before_its_first_step() -> None:
     reads = [store.sliced((int(Opcode.KEYS), b"*")) for _ in range(2)]
     apply(store, [(SET, b"new", b"v"), (DEL, keys[0])])
     store.retire()
-    while store.free_slice():
-        pass
+    free_all(store)
     for steps in reads:
         assert sorted(finish(steps)) == sorted(keys)
 

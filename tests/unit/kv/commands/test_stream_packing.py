@@ -13,7 +13,7 @@ from raftkv.kv.commands.streams import packing
 from raftkv.kv.commands.streams.packing import PACKED_BYTES_MAX, bound_after, prefix_of
 from raftkv.kv.store import KvStore
 from tests.support.kv.commands import parsed
-from tests.support.kv.driver import apply, reload
+from tests.support.kv.driver import apply, free_all, reload
 
 # Both sides of each length at which MessagePack writes an integer differently.
 EDGES = [0, *((1 << bits) + step for bits in (7, 8, 16, 32, 63) for step in (-1, 0)), (1 << 64) - 1]
@@ -59,8 +59,7 @@ def test_an_entry_of_two_short_fields_takes_about_a_hundred_bytes(is_loaded):
         apply(store, [(int(Opcode.COMPACT), store.revision, 0, 0)])
         if is_loaded:
             store = reload(store)
-        while store.free_slice():
-            pass
+        free_all(store)
         before, _ = tracemalloc.get_traced_memory()
         store._keyspace.held(b"s")[0].root = []
         after, _ = tracemalloc.get_traced_memory()

@@ -31,7 +31,7 @@ from raftkv.kv.state.sessions import Sessions
 from raftkv.kv.state.system import SystemState
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
-from tests.support.kv.driver import apply, check_invariants, load_snapshot, reload
+from tests.support.kv.driver import apply, check_invariants, free_all, load_snapshot, reload
 from tests.support.repo import GOLDEN_KV
 
 SET = int(Opcode.SET)
@@ -388,8 +388,7 @@ def test_an_image_is_pressed_by_entries_by_bytes_and_by_collections_until_its_en
         apply(store, [(HSET, b"hash", 0, *fields, b"f", b"v%d" % number)])
     assert not image.retains_too_much
     store.history.compact(store.revision - 5)
-    while store.free_slice():
-        pass
+    free_all(store)
     assert image._view.noted == 1
     assert image.retains_too_much
     image.close()

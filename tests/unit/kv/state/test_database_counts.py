@@ -8,7 +8,6 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.chunked_commands import cut
-from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import MARK, prefix_of
 from raftkv.kv.catalog.opcodes import Opcode, ScriptKind
@@ -16,7 +15,7 @@ from raftkv.kv.commands import exec_reads
 from raftkv.kv.state import database_index, flushing
 from raftkv.kv.store import KvStore
 from raftkv.server.commands.kv_lease import parse_lease
-from tests.support.kv.commands import counted
+from tests.support.kv.commands import command, counted
 from tests.support.kv.driver import (
     apply,
     apply_scripts,
@@ -24,6 +23,7 @@ from tests.support.kv.driver import (
     rehearsed,
     reload,
     scripting,
+    store_at,
 )
 
 SET, WHOLE = int(Opcode.SET), int(Opcode.WHOLE)
@@ -156,8 +156,7 @@ PAIRS = pytest.mark.parametrize(("small", "large"), [(1, 0), (0, 1), (2, 1)])
 
 
 def store_of(counts, version=cluster_version.NEWEST):
-    store = KvStore()
-    apply(store, [(int(Opcode.SET_LEVEL), version)])
+    store = store_at(version)
     for database, count in counts.items():
         fill(store, database, count)
     return store
@@ -165,10 +164,6 @@ def store_of(counts, version=cluster_version.NEWEST):
 
 def forbid_walks(store):
     store._keyspace.buckets = [Unwalkable(bucket) for bucket in store._keyspace.buckets]
-
-
-def parsed(*args):
-    return PARSERS[args[0]](list(args), Limits())
 
 
 def logged_listings(database):
@@ -248,9 +243,9 @@ def test_a_flush_beside_a_database_of_another_size_walks_nothing(small, large, f
     for prefix in map(prefix_of, (small, large)):
         fields = (b"%d" % number for number in range(400))
         commands = [
-            parsed(b"EXPIRE", prefix + b"0", b"9"),
-            parsed(b"HSET", prefix + b"h", *fields),
-            parsed(b"HEXPIRE", prefix + b"h", b"9", b"FIELDS", b"1", b"0"),
+            command(b"EXPIRE", prefix + b"0", b"9"),
+            command(b"HSET", prefix + b"h", *fields),
+            command(b"HEXPIRE", prefix + b"h", b"9", b"FIELDS", b"1", b"0"),
             parse_lease([b"KV", b"LEASE", b"GRANT", b"9000"], Limits()),
         ]
         lease = b"%d" % apply(store, commands)[-1]
@@ -267,14 +262,14 @@ def test_a_flush_beside_a_database_of_another_size_walks_nothing(small, large, f
         pass
     check_invariants(store)
     assert keyspace.leases.bound == 1
-    assert len(store.execute(parsed(b"HKEYS", prefix_of(stays) + b"h"))) == 200
+    assert len(store.execute(command(b"HKEYS", prefix_of(stays) + b"h"))) == 200
 
 
 def test_a_small_database_is_counted_while_a_large_one_expires():
     store = store_of({0: 3})
     names = [prefix_of(1) + b"%d" % number for number in range(600)]
-    apply(store, [parsed(b"SET", name, b"v", b"PX", b"1") for name in names])
-    apply(store, [parsed(b"PEXPIRE", b"0", b"2")])
+    apply(store, [command(b"SET", name, b"v", b"PX", b"1") for name in names])
+    apply(store, [command(b"PEXPIRE", b"0", b"2")])
     assert apply(store, [(DBSIZE, 0), (DBSIZE, 1), (DBSIZE, 2)], at_ms=5) == [2, 0, 0]
     assert store.status.is_expiring
 

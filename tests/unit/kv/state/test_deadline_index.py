@@ -13,7 +13,7 @@ from raftkv.kv.state.deadline_index import NEVER, DeadlineIndex
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.commands import command
-from tests.support.kv.driver import apply, reload
+from tests.support.kv.driver import apply, free_all, reload
 
 
 @pytest.mark.parametrize("seed", first_short(range(10)))
@@ -54,8 +54,7 @@ def test_keys_that_expire_together_pay_two_references_for_it(is_loaded):
         try:
             apply(store, commands, at_ms=1 << 40)
             store.history.cut(store.revision)
-            while store.free_slice():
-                pass
+            free_all(store)
             store = reload(store) if is_loaded else store
             gc.collect()
             return tracemalloc.get_traced_memory()[0] / store.status.key_count

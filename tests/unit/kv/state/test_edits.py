@@ -27,6 +27,8 @@ from tests.support.kv.commands import command, grant, multi
 from tests.support.kv.driver import (
     apply,
     check_invariants,
+    finish,
+    free_all,
     load_snapshot,
     reload,
     snapshot_bytes,
@@ -37,7 +39,6 @@ from tests.support.kv.edits import (
     comparable,
     content,
     entry_at,
-    finished,
     whole_versions,
 )
 from tests.support.kv.leader import leader_at
@@ -180,7 +181,7 @@ class Modelled(Log):
                 state = self.states[revision]
                 for key in state.keys() | self.states[store.revision].keys():
                     assert content(entry_at(store, key, revision)) == state.get(key, (None,))[0]
-                page = finished(store.sliced((RANGE, b"", b"", 1000, revision, 0)))
+                page = finish(store.sliced((RANGE, b"", b"", 1000, revision, 0)))
                 assert [item[0] for item in page[7]] == sorted(state)[: len(page[7])]
                 assert len(page[7]) == len(state) or page[3]
                 for key, value, *revisions in page[7]:
@@ -386,7 +387,7 @@ def test_a_range_follows_a_value_that_has_left_it():
     store = large(key=b"a")
     revision = store.revision
     apply(store, [command("LPOP", "a"), command("RENAME", "a", "z"), command("LPOP", "z")])
-    page = finished(store.sliced((RANGE, b"a", b"b", 10, revision, 0)))
+    page = finish(store.sliced((RANGE, b"a", b"b", 10, revision, 0)))
     assert page[7] == [[b"a", names(LARGE), revision, revision, 1]]
 
 
@@ -396,7 +397,7 @@ def test_an_expired_value_is_the_base_of_the_edits_before():
     apply(store, [command("LPOP", "k"), command("PEXPIRE", "k", 5)])
     apply(store, [command("RPUSH", "k", "new")], at_ms=10)
     for one in (store, reload(store)):
-        assert finished(one.sliced((GET_AT, b"k", revision)))[1] == names(LARGE)
+        assert finish(one.sliced((GET_AT, b"k", revision)))[1] == names(LARGE)
 
 
 # ---------------------------------------------------------------- reading
@@ -432,9 +433,8 @@ def test_a_read_that_has_found_its_edits_survives_a_flush():
     steps = store.sliced((GET_AT, b"k", 1))
     next(steps)
     apply(store, [command("FLUSHALL")])
-    while store.free_slice():
-        pass
-    assert finished(steps)[1] == names(LARGE)
+    free_all(store)
+    assert finish(steps)[1] == names(LARGE)
 
 
 # ---------------------------------------------------------------- bounds
@@ -515,7 +515,7 @@ def test_whole_versions_of_version_3_stay_and_count_until_they_are_compacted():
         apply(one, [switch, pop, pop])
         assert len(whole_versions(one, 0)) == 3
         assert size < one.history.byte_count < size + 1000
-        assert finished(reload(one).sliced((GET_AT, b"k", 1)))[1] == names(LARGE)
+        assert finish(reload(one).sliced((GET_AT, b"k", 1)))[1] == names(LARGE)
     assert snapshot_bytes(old) == snapshot_bytes(store)
 
 
@@ -635,5 +635,5 @@ def test_an_edit_that_does_not_fit_fails_the_read_and_changes_the_snapshot_hash(
     edit = next(one for at in range(9) if len(one := edits.pack([[0, b"x" * at]])) == size)
     damaged = load_snapshot(with_changes(image, setting(TYPE_EDITS, edit)))
     assert snapshot_bytes(damaged) != image
-    assert finished(damaged.sliced((GET_AT, b"k", 1))) == INTERNAL_ERROR
+    assert finish(damaged.sliced((GET_AT, b"k", 1))) == INTERNAL_ERROR
     assert damaged.alarms

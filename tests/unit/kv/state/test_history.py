@@ -23,7 +23,7 @@ from raftkv.kv.state.history import (
 )
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from tests.support.kv.commands import multi
-from tests.support.kv.driver import apply, check_invariants
+from tests.support.kv.driver import apply, check_invariants, free_all
 from tests.support.repo import GOLDEN_KV
 
 SET = int(Opcode.SET)
@@ -247,8 +247,7 @@ def test_a_frozen_history_does_not_change() -> None:
     before = [list(chunk) for chunk in frozen]
     store.history.compact(700)
     apply(store, [(SET, b"k1", b"new"), (int(Opcode.FLUSH),)])
-    while store.free_slice():
-        pass
+    free_all(store)
     assert frozen == before
 
 

@@ -37,6 +37,7 @@ from tests.support.kv.driver import (
     apply,
     check_invariants,
     finish,
+    free_all,
     load_snapshot,
     reload,
     snapshot_bytes,
@@ -605,8 +606,7 @@ def test_an_image_shows_its_moment_while_leases_change(
         pieces.extend(slices)
         assert b"".join(pieces) == moment
     assert store._keyspace.leases.views == []
-    while store.free_slice():
-        pass
+    free_all(store)
 
 
 names = st.sampled_from([b"a", b"b", b"c", b"1619"])

@@ -14,7 +14,6 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.caches import parse_raft_cache
 from raftkv.kv.state import flushing, tombstones
-from raftkv.kv.store import KvStore
 from tests.support.kv.commands import multi
 from tests.support.kv.driver import (
     apply,
@@ -25,6 +24,7 @@ from tests.support.kv.driver import (
     reload,
     scripting,
     snapshot_bytes,
+    store_at,
 )
 from tests.support.repo import GOLDEN
 from tests.support.server.databases import P1, request
@@ -34,12 +34,6 @@ SCRIPTS = scripting()
 
 def commands(text):
     return [PARSERS[args[0]](args, Limits()) for args in map(request, text.split(";"))]
-
-
-def store_at(version=cluster_version.TOMBSTONES):
-    store = KvStore()
-    apply(store, [(Opcode.SET_LEVEL, version)])
-    return store
 
 
 def watch(store, key=b"w"):
@@ -76,7 +70,7 @@ def test_a_key_that_came_and_went_is_noticed_from_version_5(version, removal):
 
 
 def test_an_evicted_key_is_noticed():
-    store = store_at()
+    store = store_at(cluster_version.TOMBSTONES)
     watched = watch(store, P1 + b"w")
     rule = parse_raft_cache(request("RAFT CACHE ADD 1 w 1mb"), Limits())
     assert apply(store, [rule, *commands("SET <1>w 1"), (Opcode.EVICT, P1 + b"w", 1)])[-1] == 1
@@ -84,7 +78,7 @@ def test_an_evicted_key_is_noticed():
 
 
 def test_an_expired_key_that_awaits_removal_counts_only_if_it_was_written_since():
-    store = store_at()
+    store = store_at(cluster_version.TOMBSTONES)
     before = watch(store)
     apply(store, commands(";".join(f"SET {key} 1 PX 1" for key in (*range(1600), "w"))))
     apply(store, [], at_ms=5)
@@ -96,7 +90,7 @@ def test_an_expired_key_that_awaits_removal_counts_only_if_it_was_written_since(
 
 @pytest.mark.usefixtures("low_limits")
 def test_only_many_new_keys_of_its_own_database_exhaust_a_watch():
-    store, keys = store_at(), [b"%d" % number for number in range(30)]
+    store, keys = store_at(cluster_version.TOMBSTONES), [b"%d" % number for number in range(30)]
     apply(store, [(Opcode.SET, key, b"old") for key in keys])
     watched = watch(store)
     apply(store, [(Opcode.DEL, *keys)])
@@ -113,7 +107,7 @@ def test_only_many_new_keys_of_its_own_database_exhaust_a_watch():
 
 @pytest.mark.slow
 def test_a_watch_outlasts_100_000_keys_that_come_and_go():
-    store = store_at()
+    store = store_at(cluster_version.TOMBSTONES)
     watched = {b"w%d" % number: MISSING_SINCE for number in range(3000)}
     for first in range(0, 100_000, 1000):
         churn(store, [b"job:%d" % number for number in range(first, first + 1000)])
@@ -121,7 +115,7 @@ def test_a_watch_outlasts_100_000_keys_that_come_and_go():
 
 
 def test_a_script_that_is_undone_leaves_no_tombstone_and_hides_none():
-    store = store_at()
+    store = store_at(cluster_version.TOMBSTONES)
     undone = "redis.call('SET', 'w', 1) redis.call('DEL', 'w') return ('x'):rep(2^21)"
     (probe,) = commands("EVAL 'return 7' 0")
     entry = [
@@ -134,7 +128,7 @@ def test_a_script_that_is_undone_leaves_no_tombstone_and_hides_none():
 
 
 def test_a_script_behind_a_write_of_its_transaction_leaves_its_tombstones():
-    store = store_at()
+    store = store_at(cluster_version.TOMBSTONES)
     script = "redis.call('SET', 'w', 1) redis.call('DEL', 'w')"
     entry = [
         multi(*commands(f'SET v 1; EVAL "{script}" 0')),
@@ -145,7 +139,7 @@ def test_a_script_behind_a_write_of_its_transaction_leaves_its_tombstones():
 
 
 def test_a_token_from_the_future_or_from_before_a_restore_fails():
-    store = store_at()
+    store = store_at(cluster_version.TOMBSTONES)
     assert not commits(store, {b"w": MISSING_SINCE + 1})
     watched = watch(store)
     store.begin_again(1000, cluster_version.TOMBSTONES)
@@ -157,7 +151,11 @@ def test_a_token_from_the_future_or_from_before_a_restore_fails():
     "seed", [pytest.param(seed, marks=[pytest.mark.long] if seed else []) for seed in range(50)]
 )
 def test_no_creation_is_missed_and_nodes_agree_despite_dry_runs_and_restarts(seed):
-    dice, leader, follower = random.Random(seed), store_at(), store_at()
+    dice, leader, follower = (
+        random.Random(seed),
+        store_at(cluster_version.TOMBSTONES),
+        store_at(cluster_version.TOMBSTONES),
+    )
     names = [f"{prefix}{number}" for prefix in ("", "<1>") for number in range(7)]
     forms = ["SET {0} 1", "SET {0} 1 PX 2", "SET {0} 1; DEL {0}", "DEL {0}"] * 5
     tokens, written = {}, set()
@@ -180,7 +178,7 @@ def test_no_creation_is_missed_and_nodes_agree_despite_dry_runs_and_restarts(see
 
 
 def golden_store():
-    store = store_at()
+    store = store_at(cluster_version.TOMBSTONES)
     apply(store, [(Opcode.SET, P1 + b"%d" % number, b"") for number in range(1025)])
     apply(store, commands("SET w 1; SET <3>w 1; FLUSHALL"))
     return store

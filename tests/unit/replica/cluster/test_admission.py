@@ -11,8 +11,8 @@ from raftkv.replica.cluster.admission import Admission
 from raftkv.storage.identity import Identity, load_identity
 from raftkv.types import Configuration, Member, NodeId, WriteSequence
 from tests.support.fakes import FakeObserver
-from tests.support.sim.cluster import SimCluster
 from tests.support.sim.disk import SimDisk
+from tests.support.sim.healthy_cluster import healthy
 from tests.support.sim.world import World
 
 MINE = Identity(cluster_id="", node_id="n1", disk_id="d1")
@@ -78,9 +78,7 @@ def test_another_cluster_is_refused() -> None:
 
 def test_a_node_that_is_admitted_remembers_it_after_the_log_that_says_so() -> None:
     """Otherwise a power failure leaves an admitted disk that has forgotten its term."""
-    cluster = SimCluster(3)
-    cluster.start()
-    cluster.run_until(cluster.converged)
+    cluster = healthy(3)
     node = cluster.nodes["n2"]
     node.crash(power_cut=False)
     node.disk.wipe()

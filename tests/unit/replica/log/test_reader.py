@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from raftkv.config.schema import Limits
@@ -15,8 +13,8 @@ from raftkv.storage.wal_format import segment_name
 from raftkv.types import Index
 from tests.support.replica.fakes import StepWorker
 from tests.support.sim.cluster import SimCluster
-from tests.support.sim.healthy_cluster import append, leader_of
-from tests.support.sim.node import SimNode, SimSlot
+from tests.support.sim.healthy_cluster import append, healthy, leader_of, submit
+from tests.support.sim.node import SimNode
 from tests.support.storage.crashing_disk import CrashingDisk
 from tests.support.storage.wal_steps import append_entries, mark, recover, sync
 
@@ -113,9 +111,7 @@ def test_rot_found_by_a_read_is_damage_with_file_and_position() -> None:
 
 def led(limits: Limits = NOTHING_IN_MEMORY, seed: int = 5) -> tuple[SimCluster, SimNode, SimNode]:
     """A cluster, its leader, and a follower."""
-    cluster = SimCluster(seed, limits=limits)
-    cluster.start()
-    cluster.run_until(cluster.converged)
+    cluster = healthy(seed, limits=limits)
     leader = leader_of(cluster)
     return cluster, leader, next(node for node in cluster.nodes.values() if node is not leader)
 
@@ -204,10 +200,7 @@ def test_a_read_for_entries_that_a_snapshot_covers_meanwhile_is_harmless() -> No
     follower.start()
     engine = leader.replica._core._engine
     cluster.run_until(lambda: engine.members.peers[follower.name].reading > 0)
-    answers: list[Any] = []
-    leader.replica.snapshots.take(
-        SimSlot(lambda results, failure: answers.append(results or failure))
-    )
+    answers = submit(leader.replica.snapshots.take)
     leader.slow_disk = 1.0
     cluster.run_until(lambda: bool(answers))
     cluster.run_until(cluster.converged)

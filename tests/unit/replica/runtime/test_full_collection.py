@@ -10,8 +10,6 @@ from functools import partial
 import pytest
 
 from raftkv.kv.catalog.cluster_version import NEWEST
-from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.store import KvStore
 from raftkv.replica.runtime import full_collection
 from raftkv.replica.runtime.full_collection import (
     CHECK_S_MAX,
@@ -23,7 +21,7 @@ from raftkv.replica.runtime.full_collection import (
     FullCollector,
 )
 from tests.support.kv.commands import command
-from tests.support.kv.driver import apply, check_invariants, snapshot_bytes
+from tests.support.kv.driver import apply, check_invariants, snapshot_bytes, store_at
 
 pytestmark = pytest.mark.slow
 
@@ -37,8 +35,7 @@ class Process:
     """The loop, observer and peers of a collector."""
 
     def __init__(self) -> None:
-        self.store = KvStore()
-        apply(self.store, [(int(Opcode.SET_LEVEL), NEWEST)])
+        self.store = store_at(NEWEST)
         self.size = 0
         self.scanned: list[int] = []
         gc.unfreeze()

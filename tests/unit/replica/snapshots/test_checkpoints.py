@@ -16,7 +16,7 @@ from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
 from raftkv.replica.snapshots.snapshotter import CHECKPOINT_WAIT_MS, Snapshotter
 from tests.support.kv.driver import apply
 from tests.support.sim.cluster import SimCluster, SimNode
-from tests.support.sim.healthy_cluster import append, leader_of, submit
+from tests.support.sim.healthy_cluster import append, followers_of, leader_of, submit
 
 
 def led(*, interval_ms: int = 600_000, size: int = 3) -> tuple[SimCluster, SimNode]:
@@ -28,10 +28,6 @@ def led(*, interval_ms: int = 600_000, size: int = 3) -> tuple[SimCluster, SimNo
     cluster.run_until(lambda: cluster.converged() and cluster.leader() is not None)
     leader = leader_of(cluster)
     return cluster, leader
-
-
-def followers(cluster: SimCluster, leader: SimNode) -> list[SimNode]:
-    return [node for node in cluster.nodes.values() if node is not leader]
 
 
 def images(node: SimNode) -> dict[int, bytes]:
@@ -77,7 +73,7 @@ def test_nodes_that_are_due_take_the_same_snapshot() -> None:
 def test_a_follower_asks_the_leader() -> None:
     cluster, leader = led()
     append(cluster, leader, 5)
-    follower = followers(cluster, leader)[0]
+    follower = followers_of(cluster)[0]
     began_ms = cluster.world.now_ms
     answers = submit(follower.replica.snapshots.take)
     cluster.run_until(lambda: bool(answers))
@@ -93,7 +89,7 @@ def test_a_follower_asks_the_leader() -> None:
 def test_a_snapshot_is_not_named_before_a_quorum_has_the_same_data() -> None:
     cluster, leader = led()
     append(cluster, leader, 5)
-    for node in followers(cluster, leader):
+    for node in followers_of(cluster):
         # They apply the checkpoint, but never hash.
         node.replica.snapshots.checkpoints._slice_ms = 1 << 60
         node.replica.snapshots.checkpoints.turn = lambda now_ms, leads: False  # type: ignore[method-assign]
@@ -108,7 +104,7 @@ def test_a_snapshot_is_not_named_before_a_quorum_has_the_same_data() -> None:
 def test_one_that_missed_the_checkpoint_is_asked_for_another() -> None:
     cluster, leader = led()
     append(cluster, leader, 5)
-    away = followers(cluster, leader)
+    away = followers_of(cluster)
     answers = submit(leader.replica.snapshots.take)
     cluster.run_until(lambda: leader.replica.snapshots.snapshotter._attempt is not None)
     for node in away:
@@ -142,7 +138,7 @@ def test_the_store_takes_writes_during_a_walk_and_the_hash_is_of_the_checkpoint(
 @pytest.mark.slow
 def test_a_node_that_waits_for_a_snapshot_knows_how_far_it_is_behind() -> None:
     cluster, leader = led()
-    away = followers(cluster, leader)[0]
+    away = followers_of(cluster)[0]
     away.crash(power_cut=False)
     away.disk.wipe()
     append(cluster, leader, 400, size=200)

@@ -21,7 +21,7 @@ from raftkv.replica.snapshots.schedule import MEASURE_MS
 from raftkv.storage.snapshots import SnapshotWriter
 from raftkv.types import Index, MemberRole
 from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
-from tests.support.sim.healthy_cluster import leader_of
+from tests.support.sim.healthy_cluster import call, leader_of
 
 KIB = 1 << 10
 GIB = 1 << 30
@@ -93,9 +93,7 @@ class Filled:
             self.cluster.run(MEASURE_MS // 2)
 
     def snapshot(self) -> None:
-        done: list[Any] = []
-        self.leader.replica.snapshots.take(SimSlot(lambda results, _: done.append(results)))
-        self.cluster.run_until(lambda: bool(done))
+        call(self.cluster, self.leader.replica.snapshots.take)
 
     def writes_until_snapshot(self) -> int:
         before, writes = self.snapshot_index(), self.writes

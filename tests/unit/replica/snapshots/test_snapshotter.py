@@ -24,9 +24,7 @@ from tests.support.sim.healthy_cluster import append, call, healthy, leader_of
 
 
 def led(limits: Limits | None = None) -> tuple[SimCluster, SimNode]:
-    cluster = SimCluster(11, limits=limits)
-    cluster.start()
-    cluster.run_until(cluster.converged)
+    cluster = healthy(11, limits=limits)
     leader = leader_of(cluster)
     return cluster, leader
 
@@ -371,9 +369,7 @@ def fill_disk(node: SimNode) -> None:
 @pytest.mark.slow
 def test_a_full_disk_is_relieved_by_a_snapshot_into_the_reserve() -> None:
     limits = Limits(wal_segment_bytes=64 * 1024, snapshot_log_bytes=1 << 30)
-    cluster = SimCluster(11, limits=limits, keeps_reserve=True)
-    cluster.start()
-    cluster.run_until(cluster.converged)
+    cluster = healthy(11, limits=limits, keeps_reserve=True)
     leader = leader_of(cluster)
     append(cluster, leader, 200, size=1000)
     assert leader.disk.exists("snapshots/reserve")

@@ -16,8 +16,8 @@ from raftkv.replica.writes.proposals import SCRIPTS_MS, Batches
 from tests.support.kv.commands import command, multi
 from tests.support.kv.driver import apply, scripting
 from tests.support.replica.fakes import TestSlot
-from tests.support.sim.cluster import SimCluster, SimSlot
-from tests.support.sim.healthy_cluster import healthy, leader_of
+from tests.support.sim.cluster import SimCluster
+from tests.support.sim.healthy_cluster import healthy, leader_of, submit
 
 INCR = b"return redis.call('INCR', KEYS[1])"
 
@@ -200,10 +200,7 @@ def test_a_large_write_behind_a_queue_of_scripts_is_still_chunked() -> None:
 
 def ask(cluster: SimCluster, *commands: tuple[Any, ...], node: Any = None) -> list[Any]:
     """Propose one run, and return the list that receives its reply."""
-    answers: list[Any] = []
-    completion = SimSlot(lambda results, failure: answers.append(results or failure))
-    (node or leader_of(cluster)).replica.writes.propose(list(commands), completion)
-    return answers
+    return submit((node or leader_of(cluster)).replica.writes.propose, list(commands))
 
 
 def test_scripts_and_writes_of_many_clients_are_one_history() -> None:

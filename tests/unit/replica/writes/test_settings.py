@@ -19,7 +19,6 @@ from raftkv.kv.state.settings import (
     MAXMEMORY,
     logs_messages,
 )
-from raftkv.kv.store import KvStore
 from raftkv.replica.writes.history_compaction import HistoryCompaction
 from raftkv.replica.writes.settings import (
     BaselineProposal,
@@ -30,14 +29,8 @@ from raftkv.replica.writes.settings import (
 )
 from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.types import Configuration, Member, MemberRole
-from tests.support.kv.driver import apply, load_snapshot, reload, snapshot_bytes
+from tests.support.kv.driver import apply, load_snapshot, reload, snapshot_bytes, store_at
 from tests.support.repo import GOLDEN
-
-
-def upgraded(version=4):
-    store = KvStore()
-    apply(store, [(int(Opcode.SET_LEVEL), version)])
-    return store
 
 
 def lead(store, configured):
@@ -54,7 +47,7 @@ def in_force(store):
 
 
 def test_every_leader_proposes_its_file_and_an_override_holds_until_it_is_reset():
-    store = upgraded()
+    store = store_at(4)
     assert lead(store, "") is None
     assert lead(store, "KEA") == ["OK"]
     assert lead(store, "AEK") is None
@@ -70,17 +63,17 @@ def test_every_leader_proposes_its_file_and_an_override_holds_until_it_is_reset(
 
 
 def test_nothing_is_proposed_before_cluster_version_4():
-    assert lead(upgraded(3), "KEA") is None
+    assert lead(store_at(3), "KEA") is None
 
 
 def test_an_invalid_value_changes_nothing():
-    store = upgraded()
+    store = store_at(4)
     assert override(store, b"Q") == override(store, 5) == [INTERNAL_ERROR]
     assert not store.settings
 
 
 def test_the_snapshot_is_that_of_the_golden_file():
-    store = upgraded()
+    store = store_at(4)
     lead(store, "Ex")
     override(store, b"KEA")
     assert snapshot_bytes(store) == (GOLDEN / "kv" / "image-4-settings.bin").read_bytes()
@@ -102,7 +95,7 @@ def loaded(name):
 
 @pytest.mark.parametrize("restarted", [reload, lambda store: reload(WitnessStore.of(store))])
 def test_maxmemory_outlasts_the_file_of_a_new_leader_until_it_is_reset(restarted):
-    store = upgraded()
+    store = store_at(4)
     propose(store, MaxmemoryProposal(100))
     set_limits(store, MAXMEMORY, b"0")
     assert propose(store, MaxmemoryProposal(100)) is None
@@ -115,7 +108,7 @@ def test_maxmemory_outlasts_the_file_of_a_new_leader_until_it_is_reset(restarted
 
 
 def test_the_limits_of_the_history_override_the_file_until_they_are_reset():
-    store, limits = upgraded(), Limits(history_revisions=50)
+    store, limits = store_at(4), Limits(history_revisions=50)
     set_limits(store, HISTORY_REVISIONS, b"7", HISTORY_BYTES, b"70000")
     propose(store, HistoryCompaction(limits))
     assert (store.history.revisions_kept, store.history.bytes_kept) == (7, 70_000)
@@ -128,13 +121,13 @@ def test_the_limits_of_the_history_override_the_file_until_they_are_reset():
     "rest", [(b"other", b"1"), (HISTORY_BYTES, b"-1"), (HISTORY_BYTES, 1), (HISTORY_BYTES,)]
 )
 def test_an_entry_with_one_invalid_setting_changes_none(rest):
-    store = upgraded()
+    store = store_at(4)
     assert set_limits(store, MAXMEMORY, b"9", *rest) == [INTERNAL_ERROR]
     assert (store.dataset.maxmemory, store.settings) == (0, {})
 
 
 def with_limits():
-    store = upgraded()
+    store = store_at(4)
     propose(store, MaxmemoryProposal(100))
     set_limits(store, MAXMEMORY, b"2000", HISTORY_REVISIONS, b"7", HISTORY_BYTES, b"70000")
     return store
@@ -185,7 +178,7 @@ def test_a_leaders_file_turns_durable_pubsub_on_from_version_6_and_never_off():
         propose(store, DurablePubSubProposal(config_with("durable-pubsub", value)))
         return logs_messages(reload(store).settings)
 
-    store = upgraded(5)
+    store = store_at(5)
     assert not lead(store, True)
     apply(store, [(int(Opcode.SET_LEVEL), 6)])
     assert [lead(store, value) for value in (False, True, False)] == [False, True, True]
@@ -198,7 +191,7 @@ def test_a_leaders_file_turns_durable_pubsub_on_from_version_6_and_never_off():
 # A switch has no third value.
 @pytest.mark.parametrize("name", [name for name in CLUSTER_WIDE if name != "durable-pubsub"])
 def test_a_file_that_changes_under_an_override_earns_a_warning(name):
-    store, is_limit = upgraded(6 if "timeout" in name else 5), name.encode() != KEYSPACE_EVENTS
+    store, is_limit = store_at(6 if "timeout" in name else 5), name.encode() != KEYSPACE_EVENTS
     first, in_force, later = (70_000, 80_000, 90_000) if is_limit else ("", "KEA", "Ex")
     warning = partial(warning_of_leader, store, name)
     config_set = partial(set_limits, store, name.encode(), str(in_force).encode())
@@ -222,6 +215,6 @@ def test_an_override_from_version_4_gets_its_baseline_at_the_switch():
 
 
 def test_a_baseline_that_a_reset_overtakes_is_dropped():
-    store = upgraded(5)
+    store = store_at(5)
     assert apply(store, [(int(Opcode.CONFIGURE), 2, MAXMEMORY, b"1")]) == ["OK"]
     assert not store.settings

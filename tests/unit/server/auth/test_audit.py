@@ -13,8 +13,7 @@ from tests.support.server.requests import audit_lines
 
 def ask(cluster: FrontEnds, client: Client, line: str) -> None:
     client.send(line)
-    for _ in "123":
-        cluster.turn()
+    cluster.turn(3)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.server.net.websocket_connection import WebSocketConnection
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Client, FakeTransport, FrontEnds, Node, pipeline
+from tests.support.server.harness import Client, FakeTransport, FrontEnds, Node
 
 GREEDY = "10.0.0.9"
 
@@ -21,9 +21,7 @@ def counters(node: Node) -> tuple[int, int, int]:
 
 
 def answers(client: Client, lines: list[str]) -> list[Any]:
-    client.send(pipeline(*lines))
-    client.node.replica.turn()
-    return client.replies()
+    return client.ask_all(*lines, turns=1)
 
 
 def test_without_limits_nobody_has_a_quota(client):

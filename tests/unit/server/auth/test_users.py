@@ -522,8 +522,7 @@ def test_no_secret_is_shown_or_sent_anywhere() -> None:
     watcher = leader.client()
     assert watcher.ask("MONITOR") == b"OK"
     for node in (leader, other):
-        client = node.client()
-        client.ask("CONFIG SET slowlog-log-slower-than 0")
+        client = node.client_after("CONFIG SET slowlog-log-slower-than 0")
         for line in (
             f"ACL SETUSER ann on >{secret} ~* +@all",
             f"ACL SETUSER ann <{secret}x",

@@ -447,8 +447,7 @@ class TestProxied:
         cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send(pipeline("SET before 1", "BLPOP l 60"))
-        for _ in range(4):
-            cluster.turn()
+        cluster.turn(4)
         assert client.replies() == [b"OK"]
         assert len(cluster["n1"].service.blocked) == 1
         return cluster, client
@@ -458,8 +457,7 @@ class TestProxied:
         cluster["n2"].wait(30_000)
         client.send("GET before")
         ask(cluster["n1"], "RPUSH l 1")
-        for _ in range(4):
-            cluster.turn()
+        cluster.turn(4)
         assert client.replies() == [[b"l", b"1"], b"1"]
 
     def test_the_leader_answers_the_timeout(self) -> None:
@@ -505,11 +503,9 @@ class TestProxied:
         cluster, client = self.cluster()
         cluster["n1"].clock.advance(10_000)
         cluster.lead("n3")
-        for _ in range(4):
-            cluster.turn()
+        cluster.turn(4)
         cluster["n2"].wait(50)
-        for _ in range(4):
-            cluster.turn()
+        cluster.turn(4)
         assert len(cluster["n1"].service.blocked) == 0
         assert len(cluster["n3"].service.blocked) == 1
         (run,) = cluster["n3"].service.blocked._waits

@@ -77,11 +77,9 @@ def test_a_wait_goes_on_at_the_next_leader_from_where_it_began() -> None:
     reader = wait(cluster["n1"], "XREAD BLOCK 60000 STREAMS s $")
     cluster.lead("n3")
     ask(cluster["n3"], "XADD s 2-0 f new")
-    for _ in range(4):
-        cluster.turn()
+    cluster.turn(4)
     cluster["n1"].wait(50)
-    for _ in range(4):
-        cluster.turn()
+    cluster.turn(4)
     assert reader.replies() == [NEW]
 
 

@@ -17,11 +17,7 @@ def ask_all(client: Client, *lines: str) -> list[Any]:
 
 
 def send_all(client: Client, *lines: str) -> list[Any]:
-    """Send requests in one piece and return all replies."""
-    client.send(pipeline(*lines))
-    for _ in lines:
-        client.node.replica.turn()
-    return client.replies()
+    return client.ask_all(*lines, turns=len(lines))
 
 
 def selected(node: Node, database: int) -> Client:
@@ -65,8 +61,7 @@ def test_a_flush_takes_the_keys_of_one_database(node: Node) -> None:
 
 @pytest.mark.parametrize("call", ["'MOVE','k',1", "'COPY','k','k','DB',1", "'SWAPDB',0,1"])
 def test_a_script_counts_the_first_key_of_another_database_there(node: Node, call: str) -> None:
-    client = node.client()
-    client.ask("SET k v")
+    client = node.client_after("SET k v")
     script = f"redis.call({call}) redis.call('DEL','k') return redis.call('DBSIZE')"
     assert client.ask(encode("EVAL", script, "0")) == 0
     assert selected(node, 1).ask("GET k") == b"v"
@@ -163,16 +158,13 @@ def test_through_a_node_that_does_not_lead() -> None:
     client = cluster["n2"].client()
     assert client.ask("SELECT 3") == b"OK"
     client.send(pipeline("SET k v", "KEYS *"))
-    for _ in range(6):
-        cluster.turn()
+    cluster.turn(6)
     assert client.replies() == [b"OK", [b"k"]]
     assert cluster["n1"].client().ask("KEYS *") == []
 
 
 def test_changes_are_told_by_database(node: Node) -> None:
-    listener = node.client()
-    listener.ask("CONFIG SET notify-keyspace-events KEA")
-    listener.ask("PSUBSCRIBE __key*")
+    listener = node.client_after("CONFIG SET notify-keyspace-events KEA", "PSUBSCRIBE __key*")
     selected(node, 3).ask("SET k v")
     told = [message[2:] for message in listener.replies() if message[0] == b"pmessage"]
     assert [b"__keyspace@3__:k", b"set"] in told

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from raftkv.config.schema import Limits
@@ -15,28 +13,15 @@ from raftkv.server.command_table import Kind
 from raftkv.server.commands.kv import _ANSWERS
 from raftkv.server.commands.registry import standard_commands
 from tests.support.cluster.wire import encode
-from tests.support.server.harness import Client, FrontEnds, Node, pipeline
+from tests.support.server.harness import FrontEnds, Node, pipeline
 
 NOT_INSIDE = "ERR Command not allowed inside a transaction"
 QUEUED = b"QUEUED"
 
 
-def ask(client: Client, *lines: str, turns: int = 4) -> list[Any]:
-    """Send lines in one chunk and return all replies."""
-    client.send(pipeline(*lines))
-    for _ in range(turns):
-        client.node.replica.turn()
-    return client.replies()
-
-
-def settle(cluster: FrontEnds) -> None:
-    for _ in range(4):
-        cluster.turn()
-
-
 class TestQueueing:
     def test_a_transaction_is_one_command_of_the_log(self, node, client):
-        assert ask(client, "MULTI", "SET a 1", "INCR a", "GET a", "EXEC") == [
+        assert client.ask_all("MULTI", "SET a 1", "INCR a", "GET a", "EXEC") == [
             *(b"OK", QUEUED, QUEUED, QUEUED),
             [b"OK", 2, b"2"],
         ]
@@ -44,9 +29,9 @@ class TestQueueing:
         assert node.shared.store.revision == 1
 
     def test_nothing_is_executed_before_exec(self, node, client):
-        assert ask(client, "MULTI", "SET a 1") == [b"OK", QUEUED]
+        assert client.ask_all("MULTI", "SET a 1") == [b"OK", QUEUED]
         assert node.client().ask("GET a") is None
-        assert ask(client, "DISCARD", "GET a") == [b"OK", None]
+        assert client.ask_all("DISCARD", "GET a") == [b"OK", None]
 
     @pytest.mark.parametrize("byte_by_byte", [False, True])
     def test_commands_before_and_behind_keep_their_order(self, byte_by_byte, node, client):
@@ -59,7 +44,7 @@ class TestQueueing:
         assert client.replies() == [*(b"OK", b"OK", QUEUED, [2], 3, b"3", b"OK", QUEUED, [b"3"])]
 
     def test_many_queued_commands_take_one_pass(self, client):
-        replies = ask(client, "MULTI", *["INCR n"] * 3000, "EXEC", turns=12)
+        replies = client.ask_all("MULTI", *["INCR n"] * 3000, "EXEC", turns=12)
         assert replies[-1] == list(range(1, 3001))
 
     @pytest.mark.parametrize(
@@ -78,15 +63,17 @@ class TestQueueing:
         ],
     )
     def test_what_is_refused_at_once_aborts_exec(self, line, reply, node, client):
-        assert ask(client, "MULTI", "SET a 1", line, "SET b 1", "EXEC", "GET a") == [
+        assert client.ask_all("MULTI", "SET a 1", line, "SET b 1", "EXEC", "GET a") == [
             *(b"OK", QUEUED, reply, QUEUED, ABORTED, None)
         ]
-        assert ask(client, "MULTI", "SET a 1", "EXEC") == [b"OK", QUEUED, [b"OK"]]
+        assert client.ask_all("MULTI", "SET a 1", "EXEC") == [b"OK", QUEUED, [b"OK"]]
         assert node.service.memory_budget.used_bytes == 0
 
     def test_other_errors_are_replies_among_the_others(self) -> None:
         client = Node().client()
-        assert ask(client, "MULTI", "SET k v foo", "INCRBY k x", "SET k v", "INCR k", "EXEC") == [
+        assert client.ask_all(
+            "MULTI", "SET k v foo", "INCRBY k x", "SET k v", "INCR k", "EXEC"
+        ) == [
             *(b"OK", QUEUED, QUEUED, QUEUED, QUEUED),
             [
                 "ERR syntax error",
@@ -98,7 +85,9 @@ class TestQueueing:
 
     def test_errors_of_order(self) -> None:
         client = Node().client()
-        assert ask(client, "EXEC", "DISCARD", "MULTI", "MULTI", "WATCH a", "SET a 1", "EXEC") == [
+        assert client.ask_all(
+            "EXEC", "DISCARD", "MULTI", "MULTI", "WATCH a", "SET a 1", "EXEC"
+        ) == [
             "ERR EXEC without MULTI",
             "ERR DISCARD without MULTI",
             b"OK",
@@ -110,19 +99,19 @@ class TestQueueing:
 
     def test_a_malformed_exec_ends_the_transaction(self) -> None:
         client = Node().client()
-        (_, _, refused, outside) = ask(client, "MULTI", "SET a 1", "EXEC x", "EXEC")
+        (_, _, refused, outside) = client.ask_all("MULTI", "SET a 1", "EXEC x", "EXEC")
         assert refused.startswith("EXECABORT Transaction discarded because of: wrong number")
         assert outside == "ERR EXEC without MULTI"
 
     def test_an_empty_transaction(self) -> None:
         node = Node()
-        assert ask(node.client(), "MULTI", "EXEC") == [b"OK", []]
+        assert node.client().ask_all("MULTI", "EXEC") == [b"OK", []]
         assert node.shared.store.applied_index == 0
 
     def test_own_commands_that_depend_on_nothing(self) -> None:
         client = Node().client()
         lines = ("PING", "PING x", "PING a b", "ECHO hi", "SELECT 0", "UNWATCH")
-        *_, results = ask(client, "MULTI", *lines, "EXEC")
+        *_, results = client.ask_all("MULTI", *lines, "EXEC")
         assert results == [
             b"PONG",
             b"x",
@@ -133,10 +122,10 @@ class TestQueueing:
         ]
 
     def test_quit_and_reset_are_carried_out_at_once(self, node, client):
-        assert ask(client, "MULTI", "SET a 1", "RESET", "EXEC") == [
+        assert client.ask_all("MULTI", "SET a 1", "RESET", "EXEC") == [
             *(b"OK", QUEUED, b"RESET", "ERR EXEC without MULTI")
         ]
-        assert ask(client, "MULTI", "SET a 1", "QUIT", "EXEC") == [b"OK", QUEUED, b"OK"]
+        assert client.ask_all("MULTI", "SET a 1", "QUIT", "EXEC") == [b"OK", QUEUED, b"OK"]
         assert client.transport.closed
         client.lose()
         assert node.service.memory_budget.used_bytes == 0
@@ -158,7 +147,7 @@ class TestQueueing:
     def test_the_queue_is_shown_by_client_list(self) -> None:
         client = Node().client()
         watcher = client.node.client()
-        ask(client, "MULTI", "SET a 1", "SET b 1")
+        client.ask_all("MULTI", "SET a 1", "SET b 1")
         line = watcher.ask("CLIENT LIST").split(b"\n")[0]
         assert b" multi=2 " in line
         assert b" multi-mem=0 " not in line
@@ -169,7 +158,7 @@ class TestQueueing:
         for hello, null in (("PING", b"*-1\r\n"), ("HELLO 3", b"_\r\n")):
             node = Node()
             client = node.client()
-            ask(client, hello, "WATCH a")
+            client.ask_all(hello, "WATCH a")
             node.client().ask("SET a 1")
             client.send(pipeline("MULTI", "EXEC"))
             node.replica.turn()
@@ -179,7 +168,7 @@ class TestQueueing:
 class TestLimits:
     def test_the_number_of_commands(self) -> None:
         client = Node(limits=Limits(transaction_commands_max=3)).client()
-        replies = ask(client, "MULTI", *["SET a 1"] * 4, "EXEC")
+        replies = client.ask_all("MULTI", *["SET a 1"] * 4, "EXEC")
         assert replies[1:4] == [QUEUED] * 3
         assert replies[4] == "ERR transaction exceeds limits.transaction_commands_max (3)"
         assert replies[5] == ABORTED
@@ -203,28 +192,28 @@ class TestLimits:
                 count += 1
             assert f"limits.{name}" in reply
             client.send(pipeline("EXEC", "MULTI", *[line] * count, "EXEC"))
-            settle(cluster)
+            cluster.turn(4)
             *_, results = client.replies()
             assert len(results) == count
 
     def test_watched_keys(self) -> None:
         node = Node(limits=Limits(request_arguments_max=20))
         client = node.client()
-        assert ask(client, "WATCH a b c", "WATCH a b c") == [b"OK", b"OK"]
-        (refused,) = ask(client, "WATCH d e f g h i")
+        assert client.ask_all("WATCH a b c", "WATCH a b c") == [b"OK", b"OK"]
+        (refused,) = client.ask_all("WATCH d e f g h i")
         assert refused == "ERR transaction exceeds limits.request_arguments_max (20)"
-        assert ask(client, "UNWATCH", "WATCH d e f g h i") == [b"OK", b"OK"]
+        assert client.ask_all("UNWATCH", "WATCH d e f g h i") == [b"OK", b"OK"]
 
     def test_all_connections_together(self) -> None:
         limits = Limits(uncommitted_bytes_max=64 * 1024)
         node = Node(limits=limits)
         clients = [node.client() for _ in range(4)]
         for client in clients:
-            ask(client, "MULTI", "SET a " + "x" * 20_000)
+            client.ask_all("MULTI", "SET a " + "x" * 20_000)
         assert node.service.memory_budget.used_bytes <= limits.uncommitted_bytes_max
-        (refused,) = ask(clients[0], "SET a " + "x" * 20_000)
+        (refused,) = clients[0].ask_all("SET a " + "x" * 20_000)
         assert refused == "NOTAPPLIED overloaded"
-        assert ask(clients[0], "EXEC") == [ABORTED]
+        assert clients[0].ask_all("EXEC") == [ABORTED]
         for client in clients:
             client.lose()
         assert node.service.memory_budget.used_bytes == 0
@@ -235,7 +224,7 @@ class TestLimits:
         client = cluster[name].client()
         client.send("WATCH a b")
         client.lose()
-        settle(cluster)
+        cluster.turn(4)
         assert client.connection.transaction.watched == {}
         assert cluster[name].service.memory_budget.used_bytes == 0
 
@@ -244,25 +233,25 @@ class TestWatch:
     def test_a_change_by_another_client(self) -> None:
         node = Node()
         client, other = node.client(), node.client()
-        assert ask(client, "WATCH a b", "GET a") == [b"OK", None]
+        assert client.ask_all("WATCH a b", "GET a") == [b"OK", None]
         other.ask("SET b 1")
-        assert ask(client, "MULTI", "SET a 1", "EXEC", "GET a") == [b"OK", QUEUED, None, None]
-        assert ask(client, "MULTI", "SET a 1", "EXEC") == [b"OK", QUEUED, [b"OK"]]
+        assert client.ask_all("MULTI", "SET a 1", "EXEC", "GET a") == [b"OK", QUEUED, None, None]
+        assert client.ask_all("MULTI", "SET a 1", "EXEC") == [b"OK", QUEUED, [b"OK"]]
 
     def test_a_change_of_its_own_counts_too(self) -> None:
         client = Node().client()
-        assert ask(client, "WATCH a", "SET a 1", "MULTI", "EXEC", turns=8)[-1] is None
+        assert client.ask_all("WATCH a", "SET a 1", "MULTI", "EXEC", turns=8)[-1] is None
 
     def test_the_first_watch_of_a_key_counts(self, node, client):
-        ask(client, "WATCH a")
+        client.ask_all("WATCH a")
         node.client().ask("SET a 1")
-        assert ask(client, "WATCH a", "MULTI", "EXEC")[-1] is None
+        assert client.ask_all("WATCH a", "MULTI", "EXEC")[-1] is None
 
     @pytest.mark.parametrize("ends", [("UNWATCH",), ("MULTI", "DISCARD"), ("RESET",)])
     def test_what_ends_watching(self, ends, node, client):
-        ask(client, "WATCH a")
+        client.ask_all("WATCH a")
         node.client().ask("SET a 1")
-        assert ask(client, *ends, "MULTI", "GET a", "EXEC")[-1] == [b"1"]
+        assert client.ask_all(*ends, "MULTI", "GET a", "EXEC")[-1] == [b"1"]
         assert node.service.memory_budget.used_bytes == 0
 
     def test_it_waits_for_writes_before_it_and_all_behind_waits_for_it(self, node, client):
@@ -272,21 +261,21 @@ class TestWatch:
         assert client.replies() == [b"OK", b"OK", b"OK", QUEUED, [2]]
 
     def test_an_expired_key_has_changed(self, node, client):
-        ask(client, "SET a 1 PX 1000", "WATCH a")
+        client.ask_all("SET a 1 PX 1000", "WATCH a")
         node.clock.advance(1001)
-        assert ask(client, "MULTI", "SET b 1", "EXEC")[-1] is None
+        assert client.ask_all("MULTI", "SET b 1", "EXEC")[-1] is None
 
     def test_reads_between_are_linearizable_whatever_the_level(self) -> None:
         node = Node(level="stale")
         client = node.client()
         client.send("GET a")
         assert client.replies() == [None]
-        ask(client, "WATCH a")
+        client.ask_all("WATCH a")
         client.send("GET a")
         assert client.replies() == []
         node.replica.turn()
         assert client.replies() == [None]
-        ask(client, "UNWATCH")
+        client.ask_all("UNWATCH")
         client.send("GET a")
         assert client.replies() == [None]
 
@@ -299,23 +288,23 @@ class TestWatch:
 class TestFollower:
     def test_redirect_answers_moved_inside_multi_and_aborts(self) -> None:
         client = Node("n2").client()
-        assert ask(client, "MULTI", "PING", "SET a 1", "GET a", "EXEC") == [
+        assert client.ask_all("MULTI", "PING", "SET a 1", "GET a", "EXEC") == [
             b"OK",
             QUEUED,
             "MOVED 15495 127.0.0.1:7001",
             "MOVED 15495 127.0.0.1:7001",
             ABORTED,
         ]
-        assert ask(client, "WATCH a") == ["MOVED 15495 127.0.0.1:7001"]
+        assert client.ask_all("WATCH a") == ["MOVED 15495 127.0.0.1:7001"]
 
     def test_exec_is_redirected_when_the_leader_became_known_later(self) -> None:
         node = Node("n2", leader=None)
         client = node.client()
-        assert ask(client, "MULTI", "SET a 1") == [b"OK", QUEUED]
+        assert client.ask_all("MULTI", "SET a 1") == [b"OK", QUEUED]
         node.replica.lead("n3")
-        (reply,) = ask(client, "EXEC")
+        (reply,) = client.ask_all("EXEC")
         assert reply == "MOVED 15495 127.0.0.1:7003"
-        assert ask(client, "EXEC") == ["ERR EXEC without MULTI"]
+        assert client.ask_all("EXEC") == ["ERR EXEC without MULTI"]
 
     def test_without_a_leader_exec_is_held_with_what_is_behind_it(self) -> None:
         cluster = FrontEnds(leader=None, on_follower="proxy")
@@ -323,7 +312,7 @@ class TestFollower:
         client.send(pipeline("MULTI", "SET a 1", "EXEC", "GET a"))
         assert client.replies() == [b"OK", QUEUED]
         cluster.lead("n1")
-        settle(cluster)
+        cluster.turn(4)
         assert client.replies() == [[b"OK"], b"1"]
 
     def test_without_a_leader_exec_is_refused_definitely_in_the_end(self) -> None:
@@ -338,7 +327,7 @@ class TestFollower:
         cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send(pipeline("SET a 1", "MULTI", "INCR a", "GET a", "EXEC", "GET a"))
-        settle(cluster)
+        cluster.turn(4)
         assert client.replies() == [b"OK", b"OK", QUEUED, QUEUED, [2, b"2"], b"2"]
         assert cluster["n2"].service.statistics.forwards_sent == 1
 
@@ -348,38 +337,38 @@ class TestFollower:
         cluster = FrontEnds(on_follower="proxy")
         client, other = cluster["n2"].client(), cluster["n3"].client()
         client.send(pipeline(hello, "SET a 1", "WATCH a b", "GET a"))
-        settle(cluster)
+        cluster.turn(4)
         assert client.replies()[1:] == [b"OK", b"OK", b"1"]
         assert client.connection.transaction.watched == {b"a": 1, b"b": MISSING_SINCE + 1}
         if changes:
             other.send(pipeline("SET b 1", "DEL b"))
-            settle(cluster)
+            cluster.turn(4)
         client.send(pipeline("MULTI", "INCR a", "EXEC"))
-        settle(cluster)
+        cluster.turn(4)
         assert client.replies()[-1] == (None if changes else [2])
 
     def test_a_pipeline_with_watch_waits_for_what_it_finds(self) -> None:
         cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send(pipeline("SET a 1", "WATCH a", "MULTI", "INCR a", "EXEC", "GET a"))
-        settle(cluster)
-        settle(cluster)
+        cluster.turn(4)
+        cluster.turn(4)
         assert client.replies() == [b"OK", b"OK", b"OK", QUEUED, [2], b"2"]
 
     def test_a_change_of_the_leader_between_watch_and_exec_does_no_harm(self) -> None:
         cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send("WATCH a")
-        settle(cluster)
+        cluster.turn(4)
         cluster.lead("n3")
         client.send(pipeline("MULTI", "SET a 1", "EXEC"))
-        settle(cluster)
+        cluster.turn(4)
         assert client.replies() == [b"OK", b"OK", QUEUED, [b"OK"]]
         client.send("WATCH a")
-        settle(cluster)
+        cluster.turn(4)
         cluster.lead("n2")
         client.send(pipeline("SET a 2", "MULTI", "SET a 3", "EXEC"))
-        settle(cluster)
+        cluster.turn(4)
         assert client.replies() == [b"OK", b"OK", b"OK", QUEUED, None]
 
     def test_readonly_serves_no_reads_inside_multi_and_none_while_watching(self) -> None:
@@ -388,10 +377,10 @@ class TestFollower:
         client.send(pipeline("READONLY", "GET a"))
         assert client.replies() == [b"OK", None]
         client.send("WATCH a")
-        settle(cluster)
+        cluster.turn(4)
         client.send("GET a")
         assert client.replies() == [b"OK"]
-        settle(cluster)
+        cluster.turn(4)
         assert client.replies() == [None]
 
     def test_a_lost_forward_is_unknown_and_ends_the_pipeline(self) -> None:
@@ -427,7 +416,7 @@ class TestOutcomes:
         client.send(pipeline("MULTI", "SET a 1", "EXEC"))
         cluster.lead("n3")
         cluster["n1"].replica.fail_all(NOT_LEADER)
-        settle(cluster)
+        cluster.turn(4)
         assert client.replies() == [b"OK", QUEUED, [b"OK"]]
         assert cluster["n3"].client().ask("GET a") == b"1"
 
@@ -437,8 +426,8 @@ class TestOutcomes:
         client.send(pipeline("WATCH a", "MULTI", "SET a 1", "EXEC"))
         cluster.lead("n3")
         cluster["n1"].replica.fail_all(NOT_LEADER)
-        settle(cluster)
-        settle(cluster)
+        cluster.turn(4)
+        cluster.turn(4)
         assert client.replies() == [b"OK", b"OK", QUEUED, [b"OK"]]
 
 
@@ -520,14 +509,14 @@ def test_kv_commands() -> None:
         *(b"type", b"string"),
     ]
     assert client.ask("KV GET none") is None
-    ask(client, "SADD s m")
+    client.ask_all("SADD s m")
     assert client.ask("KV GET s")[1] == [b"m"]
 
 
 def test_kv_reads_of_the_past() -> None:
     client = Node().client()
     for line in ("SET a/1 x", "SET a/2 y", "SET b z", "DEL a/2"):
-        ask(client, line)
+        client.ask_all(line)
     assert client.ask("KV GET a/2 REV 2")[1] == b"y"
     assert client.ask("kv get a/2 rev 4") is None
     assert client.ask("KV RANGE PREFIX a/ REV 3 KEYSONLY") == [

@@ -8,10 +8,9 @@ from raftkv.config.schema import Limits
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands import exec_reads
-from raftkv.kv.store import KvStore
 from raftkv.server.clients.multi import ABORTED, REPORTS_MAX
 from tests.support.kv.commands import multi, parsed
-from tests.support.kv.driver import apply, reload, scripting
+from tests.support.kv.driver import apply, reload, scripting, store_at
 from tests.support.server.databases import Session, cluster_at
 from tests.support.server.harness import FrontEnds, Node, pipeline
 
@@ -24,8 +23,7 @@ def executed(client, *lines):
 
 
 def store_with(count):
-    store = KvStore()
-    apply(store, [(int(Opcode.SET_LEVEL), cluster_version.VERSION_4)])
+    store = store_at(cluster_version.VERSION_4)
     apply(store, [(int(Opcode.SET), b"k%d" % number, b"") for number in range(count)])
     return store
 

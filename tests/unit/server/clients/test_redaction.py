@@ -44,8 +44,7 @@ def test_a_mistyped_password_is_not_audited(line):
 )
 def test_a_monitor_sees_no_password(line):
     node = Node()
-    monitor = node.client()
-    monitor.ask("MONITOR")
+    monitor = node.client_after("MONITOR")
     ask_slowly(node.client(), line, 0)
     (shown,) = monitor.replies()
     assert b"(redacted)" in shown

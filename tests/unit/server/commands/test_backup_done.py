@@ -10,20 +10,12 @@ from tests.support.server.harness import FrontEnds, Node
 REPORT = "raft backup done archive 1"
 
 
-def ask(cluster, client, line):
-    client.send(line)
-    for _ in range(3):
-        cluster.turn()
-    (reply,) = client.replies()
-    return reply
-
-
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_any_node_records_it_without_a_redirect_even_at_maxmemory(name):
     cluster = FrontEnds()
     shared = cluster["n1"].shared
     shared.apply([(int(Opcode.SET), b"k", b"v"), (int(Opcode.LIMIT_DATASET), 1)])
-    assert ask(cluster, cluster[name].client(), REPORT) == b"OK"
+    assert cluster.ask(cluster[name].client(), REPORT) == b"OK"
     assert (shared.store.backup_times, shared.store.revision) == ((0, 1), 1)
 
 
@@ -33,9 +25,8 @@ def test_any_node_records_it_without_a_redirect_even_at_maxmemory(name):
 )
 def test_it_needs_an_enabled_user_with_the_permission_and_nothing_else(rules, is_allowed):
     cluster = FrontEnds()
-    client = cluster["n1"].client()
-    client.ask(f"ACL SETUSER default {rules}")
-    assert (ask(cluster, client, REPORT) == b"OK") is is_allowed
+    client = cluster["n1"].client_after(f"ACL SETUSER default {rules}")
+    assert (cluster.ask(client, REPORT) == b"OK") is is_allowed
     assert any(cluster["n1"].shared.store.backup_times) is is_allowed
 
 
@@ -53,6 +44,6 @@ def test_nothing_is_proposed_or_forwarded_before_cluster_version_5(name):
     cluster = FrontEnds()
     leader = cluster["n1"]
     leader.shared.store._keyspace.cluster_version = 4
-    assert "have been upgraded" in ask(cluster, cluster[name].client(), REPORT)
+    assert "have been upgraded" in cluster.ask(cluster[name].client(), REPORT)
     assert not leader.replica.asked
     assert not leader.service.statistics.forwards_received

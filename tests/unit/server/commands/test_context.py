@@ -30,8 +30,7 @@ def test_a_handler_gets_its_caller_and_the_shared_node_context() -> None:
 def test_the_context_exposes_no_connection_pipeline_or_service() -> None:
     node = Node()
     contexts = received_contexts(node)
-    client = node.client()
-    client.ask("ECHO x")
+    client = node.client_after("ECHO x")
     (context,) = contexts
     hidden = (ClientConnection, Service, type(client.connection.pipeline))
     for part in (context, context.client, context.node, context.node.clients):

@@ -13,7 +13,7 @@ from raftkv.config.schema import Limits
 from raftkv.kv.scripts.eval import NO_SCRIPT
 from tests.support.cluster.wire import encode
 from tests.support.differential.redis_process import Failed, RedisConnection
-from tests.support.server.harness import Client, FrontEnds, Node, pipeline
+from tests.support.server.harness import Client, FrontEnds, Node
 
 ID_RANGE = "ERR lease id must be from 1 to 9007199254740991, got '{}'"
 TTL_RANGE = "ERR a lease lives for 100 to 31536000000 milliseconds"
@@ -67,9 +67,7 @@ def ask(client: Client, *words: str) -> Any:
 
 def ask_all(client: Client, *lines: str) -> Any:
     """Send requests together and return the last reply."""
-    client.send(pipeline(*lines))
-    client.node.replica.turn()
-    return client.replies()[-1]
+    return client.ask_all(*lines, turns=1)[-1]
 
 
 @pytest.mark.parametrize(("line", "reply"), WRONG, ids=[line for line, _ in WRONG])

@@ -216,9 +216,7 @@ def test_session_commands() -> None:
 
 
 def test_a_script_is_executed_once_by_its_text_and_by_its_digest() -> None:
-    client = Node().client()
-    client.ask("KV SESSION OPEN")
-    client.ask("SET k token")
+    client = Node().client_after("KV SESSION OPEN", "SET k token")
     script = ["EVAL", Lock.LUA_RELEASE_SCRIPT, "1", "k", "token"]
     for _ in range(2):
         assert client.ask(encode("KV", "ONCE", "1", "1", "1", *script)) == 1
@@ -305,8 +303,7 @@ class TestRouting:
 
     def test_an_unproposed_write_is_rerouted(self) -> None:
         cluster = FrontEnds(on_follower="proxy")
-        client = cluster["n1"].client()
-        client.ask("KV SESSION OPEN")
+        client = cluster["n1"].client_after("KV SESSION OPEN")
         client.send("KV ONCE 1 1 1 INCR n")
         cluster.lead("n3")
         cluster["n1"].replica.fail_all(NOT_LEADER)

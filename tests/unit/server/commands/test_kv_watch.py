@@ -13,12 +13,6 @@ from tests.support.cluster.wire import encode
 from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 
 
-def resp3(node: Node) -> Client:
-    client = node.client()
-    client.ask("HELLO 3")
-    return client
-
-
 def settle(node: Node) -> None:
     """Run turns and event loop passes until nothing more happens."""
     for _ in range(20):
@@ -26,9 +20,7 @@ def settle(node: Node) -> None:
 
 
 def put(node: Node, *lines: str) -> None:
-    writer = node.client()
-    for line in lines:
-        writer.ask(line)
+    node.client_after(*lines)
 
 
 def told_of(client: Client) -> list[Any]:
@@ -44,7 +36,7 @@ def pushed(client: Client) -> list[Any]:
 class TestWatching:
     def test_changes_come_as_pushes_in_resp3(self) -> None:
         node = Node()
-        client = resp3(node)
+        client = node.client_after("HELLO 3")
         assert client.ask("KV WATCH PREFIX user: PREV") == {b"watch": 1, b"revision": 0}
         put(node, "SET user:1 ada", "SET other x", "SET user:1 eve PX 5000", "DEL user:1")
         deadline_ms = node.clock.wall_ms() + 5000
@@ -68,7 +60,7 @@ class TestWatching:
 
     def test_a_transaction_is_one_message(self) -> None:
         node = Node()
-        client = resp3(node)
+        client = node.client_after("HELLO 3")
         client.ask("KV WATCH PREFIX a")
         writer = node.client()
         writer.send(pipeline("MULTI", "SET a1 x", "SET b x", "SET a2 x", "SET a1 y", "EXEC"))
@@ -79,7 +71,7 @@ class TestWatching:
 
     def test_expiry_is_an_event_of_its_own(self) -> None:
         node = Node()
-        client = resp3(node)
+        client = node.client_after("HELLO 3")
         client.ask("KV WATCH KEY k")
         put(node, "SET k v PX 100")
         node.wait(200)
@@ -89,7 +81,7 @@ class TestWatching:
     def test_from_a_revision_of_the_past_on_any_node(self) -> None:
         cluster = FrontEnds()
         put(cluster["n1"], *[f"SET k {number}" for number in range(10)])
-        client = resp3(cluster["n3"])
+        client = cluster["n3"].client_after("HELLO 3")
         client.send("KV WATCH KEY k FROM 4")
         reply, *messages = told_of(client)
         assert reply == {b"watch": 1, b"revision": 3}
@@ -98,7 +90,7 @@ class TestWatching:
 
     def test_watch_ids_are_per_connection(self) -> None:
         node = Node()
-        client = resp3(node)
+        client = node.client_after("HELLO 3")
         for number, line in enumerate(("KEY a", "KEY a", "PREFIX b"), 1):
             assert client.ask(f"KV WATCH {line}")[b"watch"] == number
         assert client.ask("KV UNWATCH 1 3 3 9") == 2
@@ -110,7 +102,7 @@ class TestWatching:
 
     def test_progress_comes_before_its_reply(self) -> None:
         node = Node()
-        client = resp3(node)
+        client = node.client_after("HELLO 3")
         client.ask("KV WATCH KEY mine")
         client.ask("KV WATCH KEY other")
         put(node, "SET x 1", "SET x 2")
@@ -125,7 +117,7 @@ class TestWatching:
 
     def test_progress_is_sent_unprompted(self) -> None:
         node = Node()
-        client = resp3(node)
+        client = node.client_after("HELLO 3")
         client.ask("KV WATCH KEY mine")
         put(node, "SET x 1")
         for _ in range(101):
@@ -134,14 +126,14 @@ class TestWatching:
 
     def test_a_watch_starts_after_its_connections_writes(self) -> None:
         node = Node()
-        client = resp3(node)
+        client = node.client_after("HELLO 3")
         client.send(pipeline("SET k 1", "KV WATCH KEY k"))
         settle(node)
         assert client.replies() == [b"OK", {b"watch": 1, b"revision": 1}]
 
     def test_reset_and_the_end_of_the_connection_end_watches(self) -> None:
         node = Node()
-        client, other = resp3(node), resp3(node)
+        client, other = node.client_after("HELLO 3"), node.client_after("HELLO 3")
         client.ask("KV WATCH KEY k")
         other.ask("KV WATCH KEY k")
         assert client.ask("RESET") == b"RESET"
@@ -171,19 +163,19 @@ class TestWatching:
         ],
     )
     def test_bad_requests(self, line: str, error: str) -> None:
-        client = resp3(Node())
+        client = Node().client_after("HELLO 3")
         assert client.ask(line) == error
         assert not client.connection.session.is_subscribed
 
     def test_the_memory_of_all_watches_has_a_limit(self) -> None:
         node = Node(limits=Limits(uncommitted_bytes_max=2000))
-        client = resp3(node)
+        client = node.client_after("HELLO 3")
         replies = [client.ask("KV WATCH KEY k") for _ in range(4)]
         assert replies[3] == "NOTAPPLIED overloaded"
         assert node.service.push.watches.count == 3
 
     def test_no_watch_inside_multi(self) -> None:
-        client = resp3(Node())
+        client = Node().client_after("HELLO 3")
         client.send(pipeline("MULTI", "KV WATCH KEY k", "EXEC"))
         assert client.replies()[1] == "ERR Command not allowed inside a transaction"
 
@@ -191,7 +183,7 @@ class TestWatching:
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         node = Node()
-        client, other = resp3(node), node.client()
+        client, other = node.client_after("HELLO 3"), node.client()
         client.ask("KV WATCH KEY k")
 
         def fail(*_: object) -> None:
@@ -206,7 +198,7 @@ class TestWatching:
         assert (event, fields["error"]) == ("watches_failed", "KeyError('planted')")
         assert fields["traceback"].endswith("KeyError")
         assert (node.service.push.watches.count, node.service.memory_budget.used_bytes) == (0, 0)
-        again = resp3(node)
+        again = node.client_after("HELLO 3")
         again.ask("KV WATCH KEY k")
         assert other.ask("SET k 2") == b"OK"
         assert [message[3] for message in pushed(again)] == [2]
@@ -215,7 +207,7 @@ class TestWatching:
 class TestCompaction:
     def test_a_compacted_revision_is_reported(self) -> None:
         node = Node()
-        client = resp3(node)
+        client = node.client_after("HELLO 3")
         put(node, *[f"SET k {number}" for number in range(5)])
         node.shared.store.history.compact(3)
         error = "ERR revision 3 is compacted; the oldest available is 4"
@@ -225,7 +217,7 @@ class TestCompaction:
 
     def test_a_slow_client_costs_no_memory_and_is_told_what_it_missed(self) -> None:
         node = Node()
-        client, writer = resp3(node), node.client()
+        client, writer = node.client_after("HELLO 3"), node.client()
         client.ask("KV WATCH KEY k")
         client.transport.narrow(client.connection)
         for number in range(200):
@@ -241,7 +233,7 @@ class TestCompaction:
 
     def test_a_slow_client_resumes_where_it_was(self) -> None:
         node = Node()
-        client, writer = resp3(node), node.client()
+        client, writer = node.client_after("HELLO 3"), node.client()
         client.ask("KV WATCH KEY k")
         client.transport.narrow(client.connection)
         for number in range(200):
@@ -256,7 +248,7 @@ class TestCompaction:
 
     def test_flushall_ends_lagging_watches(self) -> None:
         node = Node()
-        client = resp3(node)
+        client = node.client_after("HELLO 3")
         client.ask("KV WATCH KEY k")
         put(node, "SET k 1", "FLUSHALL", "SET k 2")
         assert pushed(client)[-1] == [b"kv-watch", 1, b"compacted", 3, 1]

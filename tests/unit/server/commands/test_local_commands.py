@@ -169,8 +169,7 @@ class TestCommand:
         assert len(client.ask("COMMAND INFO")) == client.ask("COMMAND COUNT")
 
     def test_docs(self) -> None:
-        client = Node().client()
-        client.ask("HELLO 3")
+        client = Node().client_after("HELLO 3")
         docs = client.ask("COMMAND DOCS set nope client")
         assert set(docs) == {b"set", b"client"}
         assert docs[b"set"][b"group"] == b"string"
@@ -413,8 +412,7 @@ class TestCluster:
         assert nodes[0][1] == 7003
 
     def test_shards(self) -> None:
-        client = Node().client()
-        client.ask("HELLO 3")
+        client = Node().client_after("HELLO 3")
         (shard,) = client.ask("CLUSTER SHARDS")
         assert shard[b"slots"] == [0, 16383]
         assert [node[b"role"] for node in shard[b"nodes"]] == [b"master", b"replica", b"replica"]
@@ -471,8 +469,7 @@ class TestRaft:
         assert status[b"raft_term"] == int(fields["raft_term"])
 
     def test_members(self) -> None:
-        client = Node().client()
-        client.ask("HELLO 3")
+        client = Node().client_after("HELLO 3")
         first, second, _ = client.ask("RAFT MEMBERS")
         assert first == {
             b"id": b"n1",
@@ -489,8 +486,7 @@ class TestRaft:
     def test_a_follower_omits_match_indexes(self) -> None:
         node = Node()
         node.replica.lead("n2")
-        client = node.client()
-        client.ask("HELLO 3")
+        client = node.client_after("HELLO 3")
         _, second, third = client.ask("RAFT MEMBERS")
         assert b"match_index" not in {**second, **third}
 
@@ -547,8 +543,7 @@ class TestRaft:
         assert client.ask("RAFT READS") == b"stale"
 
     def test_snapshot(self) -> None:
-        client = Node().client()
-        client.ask("SET a 1")
+        client = Node().client_after("SET a 1")
         assert client.ask("RAFT SNAPSHOT") == 1
 
 

@@ -198,8 +198,7 @@ class TestReply:
         cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send(pipeline("CLIENT REPLY SKIP", "SET a 1", "GET a"))
-        for _ in range(3):
-            cluster.turn()
+        cluster.turn(3)
         assert client.replies() == [b"1"]
 
 

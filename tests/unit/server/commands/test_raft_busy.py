@@ -79,8 +79,7 @@ def test_an_entry_or_the_next_command_is_not_stopped(node, change):
 
 
 def test_a_transaction_cannot_stop_a_command(node):
-    client = node.client()
-    client.ask("MULTI")
+    client = node.client_after("MULTI")
     assert client.ask(KILL).startswith("ERR")
 
 

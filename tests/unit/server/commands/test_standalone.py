@@ -71,8 +71,7 @@ def test_a_follower_forwards_although_the_node_would_redirect():
     client = cluster["n2"].client()
     for line in ("RESET", "MULTI", "MSET a 1 b 2", "INFO cluster", "EXEC"):
         client.send(line)
-    for _ in range(3):
-        cluster.turn()
+    cluster.turn(3)
     assert client.replies()[-1] == [b"OK", b"# Cluster\r\ncluster_enabled:0\r\n"]
 
 

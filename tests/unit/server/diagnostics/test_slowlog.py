@@ -13,8 +13,7 @@ from tests.support.server.requests import ask_slowly
 
 
 def test_a_request_that_took_long_is_logged_with_its_client() -> None:
-    client = Node().client()
-    client.ask("CLIENT SETNAME me")
+    client = Node().client_after("CLIENT SETNAME me")
     ask_slowly(client, "SET a 1", 9)
     ask_slowly(client, "GET a", 10)
     ask_slowly(client, "SET b 2", 25)
@@ -83,8 +82,7 @@ def test_kv_once_is_shown_as_the_wrapped_write() -> None:
 
 
 def test_the_settings_take_effect() -> None:
-    client = Node().client()
-    client.ask("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3")
+    client = Node().client_after("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3")
     for _ in range(5):
         ask_slowly(client, "GET a", 0)
     assert client.ask("SLOWLOG LEN") == 3
@@ -221,8 +219,7 @@ def test_a_client_that_takes_large_replies_slowly_is_no_trouble() -> None:
 
 
 def test_a_threshold_of_zero_logs_every_command():
-    client = Node().client()
-    client.ask("SELECT 3")
+    client = Node().client_after("SELECT 3")
     lines = ["CONFIG SET slowlog-log-slower-than 0", "PING", "SET a 1", "RPUSH l x", "BLPOP l 0"]
     client.ask(lines[0])
     ask_slowly(client, pipeline(*lines[1:4]), 0)

@@ -9,8 +9,7 @@ from tests.support.server.harness import pipeline
 @pytest.fixture
 def client(node):
     """A client whose traced request waits for a key."""
-    client = node.client()
-    client.ask("RAFT TRACE NEXT")
+    client = node.client_after("RAFT TRACE NEXT")
     client.send(pipeline("BLPOP jobs 0"))
     return client
 

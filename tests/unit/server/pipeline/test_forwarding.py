@@ -82,8 +82,7 @@ class TestRelay:
         client = cluster["n2"].client()
         client.send(pipeline(*["INCR n"] * 2000))
         assert len(cluster["n1"].replica.asked[0][1]) == 1024
-        for _ in range(4):
-            cluster.turn()
+        cluster.turn(4)
         assert client.replies() == list(range(1, 2001))
 
     def test_large_requests_travel_alone(self) -> None:
@@ -214,8 +213,7 @@ class TestRefused:
         cluster["n1"].replica.fail_all(NOT_LEADER)
         assert client.replies() == [b"OK", [b"a"]]
         cluster.lead("n2")
-        for _ in range(3):
-            cluster.turn()
+        cluster.turn(3)
         written, keys, value = client.replies()
         assert (written, sorted(keys), value) == (b"OK", [b"a", b"b"], b"1")
         assert not client.transport.closed
@@ -477,8 +475,7 @@ class TestLost:
         cluster.lead("n3")
         for one in cluster.nodes.values():
             one.replica.applied_term = one.replica.term
-        for _ in range(3):
-            cluster.turn()
+        cluster.turn(3)
         assert client.replies() == [1]
         assert cluster["n3"].client().ask("GET n") == b"1"
 
@@ -494,8 +491,7 @@ class TestLost:
         assert client.replies() == [], "the log may still hold it"
         for one in cluster.nodes.values():
             one.replica.applied_term = one.replica.term
-        for _ in range(3):
-            cluster.turn()
+        cluster.turn(3)
         assert client.replies() == [1, 2]
 
     def test_the_log_knows_what_a_deposed_leader_does_not(self) -> None:
@@ -507,8 +503,7 @@ class TestLost:
         cluster.lead("n3")
         for one in cluster.nodes.values():
             one.replica.applied_term = one.replica.term
-        for _ in range(3):
-            cluster.turn()
+        cluster.turn(3)
         assert client.replies() == [1]
 
     def test_a_leader_refuses_what_was_meant_for_an_earlier_term(self) -> None:

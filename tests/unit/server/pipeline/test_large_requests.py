@@ -43,8 +43,7 @@ def test_a_transaction_that_can_never_be_queued_names_the_setting():
 def test_a_leader_of_0_2_0_is_sent_no_request_that_it_would_drop():
     cluster = FrontEnds()
     cluster["n2"].replica.store._keyspace.cluster_version = cluster_version.VERSION_3
-    client = cluster["n2"].client()
-    client.ask("RAFT ROUTING proxy")
+    client = cluster["n2"].client_after("RAFT ROUTING proxy")
     client.send(encode("DEL", *["k"] * 70_000))
     cluster.turn()
     (reply,) = client.replies()
@@ -81,8 +80,7 @@ def test_the_scripts_of_a_transaction_share_a_time_limit():
 
 def test_a_forward_outlasts_a_long_command_and_then_times_out():
     follower = FrontEnds()["n2"]
-    client = follower.client()
-    client.ask("RAFT ROUTING proxy")
+    client = follower.client_after("RAFT ROUTING proxy")
     client.send("SET k v")
     follower.replica.busy_ms += 5000
     follower.wait(8000)

@@ -78,8 +78,7 @@ def test_a_forwarded_request_is_refused_by_the_leader() -> None:
     cluster["n1"].shared.apply([(int(Opcode.LIMIT_DATASET), 5)])
     client = cluster["n2"].client()
     client.send(pipeline("SET a 1", "GET key"))
-    for _ in range(4):
-        cluster.turn()
+    cluster.turn(4)
     assert client.replies() == [OUT_OF_MEMORY, b"value"]
 
 

@@ -198,7 +198,6 @@ def test_the_forwarded_script_of_a_restricted_user_runs_once_though_its_leader_d
     cluster.lead("n3")
     for node in cluster.nodes.values():
         node.replica.applied_term = node.replica.term
-    for _ in range(3):
-        cluster.turn()
+    cluster.turn(3)
     assert app.told() == [1]
     assert app.ask("GET app:n") == b"1"

@@ -51,8 +51,7 @@ class TestLevels:
         assert client.ask("RAFT READS") == b"linearizable"
 
     def test_default_is_the_level_of_the_config(self) -> None:
-        client = Node(level="lease").client()
-        client.ask("RAFT READS stale")
+        client = Node(level="lease").client_after("RAFT READS stale")
         assert client.ask("RAFT READS default") == b"OK"
         assert client.ask("RAFT READS") == b"lease"
 
@@ -66,8 +65,7 @@ class TestLease:
     def test_a_leased_read_is_answered_without_a_turn(self) -> None:
         node = Node(level="lease")
         node.replica.leased = True
-        client = node.client()
-        client.ask("SET a 1")
+        client = node.client_after("SET a 1")
         client.send("GET a")
         assert client.replies() == [b"1"]
 
@@ -110,8 +108,7 @@ class TestBounded:
 
     def test_the_leader_keeps_the_bound_too(self) -> None:
         node = Node()
-        client = node.client()
-        client.ask("RAFT READS bounded 10")
+        client = node.client_after("RAFT READS bounded 10")
         node.replica.stale_ms = 11
         assert client.ask("GET a") == "NOTAPPLIED stale 11"
         assert client.ask("KEYS *") == "NOTAPPLIED stale 11"
@@ -164,8 +161,7 @@ class TestTokens:
     def test_a_token_asks_the_leader_once_another_node_has_answered(self) -> None:
         cluster = FrontEnds(on_follower="proxy")
         follower = cluster["n2"]
-        client = follower.client()
-        client.ask("RAFT TOKEN")
+        client = follower.client_after("RAFT TOKEN")
         client.send("SET a 1")
         follower.network.deliver()
         cluster.turn()

@@ -134,8 +134,7 @@ def test_another_node_hides_the_keys_that_the_user_may_not_read():
 
 
 def test_replies_have_the_protocol_of_the_client():
-    client = FrontEnds()["n2"].client()
-    client.ask("HELLO 3")
+    client = FrontEnds()["n2"].client_after("HELLO 3")
     assert client.ask("RAFT ON * RAFT STATUS")[b"n3"][b"raft_node_id"] == b"n3"
     assert client.ask("RAFT ON n3 ACL LOG") == []
 

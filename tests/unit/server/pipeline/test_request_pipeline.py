@@ -373,8 +373,7 @@ class TestBackPressure:
     @pytest.mark.parametrize("at_once", [True, False], ids=["one run", "many runs"])
     def test_replies_beyond_the_limit_go_out_as_the_client_takes_them(self, at_once: bool) -> None:
         node = Node(limits=Limits(output_buffer_bytes_max=5_000_000))
-        client = node.client()
-        client.ask("SETRANGE k 1999999 x")
+        client = node.client_after("SETRANGE k 1999999 x")
         client.transport.narrow(client.connection)
         requests = [encode("GET", "k"), encode("INCR", "n")] * 20
         for request in [b"".join(requests)] if at_once else requests:

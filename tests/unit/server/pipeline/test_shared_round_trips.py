@@ -21,9 +21,7 @@ PUBLISHER = "return(redis.call('PUBLISH','c',ARGV[1]))"
 
 
 def subscriber_of(node):
-    subscriber = node.client()
-    subscriber.ask("SUBSCRIBE c")
-    return subscriber
+    return node.client_after("SUBSCRIBE c")
 
 
 def messages(subscriber):
@@ -168,8 +166,7 @@ def test_slow_reads_stay_out_of_the_log_of_older_members():
 def depose(cluster):
     cluster.lead("n2")
     cluster["n1"].replica.fail_all(NOT_LEADER)
-    for _ in range(5):
-        cluster.turn()
+    cluster.turn(5)
 
 
 def test_transactions_and_messages_follow_a_new_leader():

@@ -12,21 +12,13 @@ from tests.support.server.requests import audit_lines
 NAME = "notify-keyspace-events"
 
 
-def ask(cluster, client, line):
-    client.send(line)
-    for _ in range(3):
-        cluster.turn()
-    (reply,) = client.replies()
-    return reply
-
-
 def values(cluster, name=NAME):
     return [node.client().ask(f"CONFIG GET {name}")[1] for node in cluster.nodes.values()]
 
 
 def test_a_follower_that_redirects_sets_it_for_the_cluster():
     cluster = FrontEnds()
-    assert ask(cluster, cluster["n2"].client(), f"CONFIG SET timeout 9 {NAME} KEA") == b"OK"
+    assert cluster.ask(cluster["n2"].client(), f"CONFIG SET timeout 9 {NAME} KEA") == b"OK"
     assert values(cluster) == [b"AKE"] * 3
     assert values(cluster, "timeout") == [b"0", b"9", b"0"]
     assert cluster["n1"].client().ask(f"RAFT CONFIG RESET {NAME}") == b"OK"
@@ -38,14 +30,14 @@ def test_it_needs_the_permission_for_config_set_and_no_other():
     client = cluster["n1"].client()
     client.ask("ACL SETUSER u on nopass +config|set")
     client.ask("ACL SETUSER default -@admin")
-    assert ask(cluster, client, f"CONFIG SET {NAME} KEA").startswith("NOPERM")
-    assert ask(cluster, client, f"RAFT CONFIG SET {NAME} KEA").startswith("NOPERM")
+    assert cluster.ask(client, f"CONFIG SET {NAME} KEA").startswith("NOPERM")
+    assert cluster.ask(client, f"RAFT CONFIG SET {NAME} KEA").startswith("NOPERM")
     assert not cluster["n1"].shared.store.settings
     other = cluster["n2"].client()
     cluster["n2"].service.accounts.log_in(
         other.connection.session, b"u", cluster["n1"].shared.store.users.by_name[b"u"].number
     )
-    assert ask(cluster, other, f"CONFIG SET {NAME} KEA") == b"OK"
+    assert cluster.ask(other, f"CONFIG SET {NAME} KEA") == b"OK"
 
 
 def test_no_parameter_changes_if_the_entry_fails(node, client):
@@ -75,7 +67,7 @@ def test_before_cluster_version_4_it_holds_for_one_node():
     assert not cluster["n1"].replica.asked
     keyspace.cluster_version = 4
     assert values(cluster) == [b"", b"xE", b""]
-    ask(cluster, cluster["n3"].client(), f"CONFIG SET {NAME} Kg")
+    cluster.ask(cluster["n3"].client(), f"CONFIG SET {NAME} Kg")
     assert values(cluster) == [b"gK"] * 3
 
 
@@ -107,7 +99,7 @@ def test_maxmemory_is_raised_through_a_follower_while_the_store_is_full():
     leader.shared.apply([(int(Opcode.LIMIT_DATASET), 5)])
     assert writer.ask("SET b 1") == OUT_OF_MEMORY
     assert described(follower, "maxmemory") == "5 / cluster / config / 5"
-    assert ask(cluster, follower.client(), "CONFIG SET maxmemory 2gb") == b"OK"
+    assert cluster.ask(follower.client(), "CONFIG SET maxmemory 2gb") == b"OK"
     assert ("default", "CONFIG SET maxmemory 2gb", "OK") in audit_lines(follower)
     assert values(cluster, "maxmemory") == [b"2147483648"] * 3
     assert described(follower, "maxmemory") == "2147483648 / cluster / run time / 5"
@@ -120,7 +112,7 @@ def test_maxmemory_is_raised_through_a_follower_while_the_store_is_full():
 def test_several_settings_of_the_cluster_are_one_command_in_the_log():
     cluster = FrontEnds()
     line = f"CONFIG SET maxmemory 1k history-revisions 7 history-bytes-max 1mb {NAME} Ex"
-    assert ask(cluster, cluster["n1"].client(), line) == b"OK"
+    assert cluster.ask(cluster["n1"].client(), line) == b"OK"
     assert [
         len(commands) for kind, commands in cluster["n1"].replica.asked if kind == "propose"
     ] == [1]

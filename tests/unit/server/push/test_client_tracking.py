@@ -18,8 +18,7 @@ from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 
 def tracked(node: Node, options: str = "") -> Client:
     """A client in RESP3 with tracking on."""
-    client = node.client()
-    client.ask("HELLO 3")
+    client = node.client_after("HELLO 3")
     assert client.ask(f"CLIENT TRACKING ON {options}") == b"OK"
     return client
 

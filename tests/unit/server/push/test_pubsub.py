@@ -495,13 +495,11 @@ class TestInsideMulti:
     def test_through_a_proxy_and_among_others(self, protocol: int) -> None:
         cluster = FrontEnds(on_follower="proxy")
         listener = listening(cluster["n3"], "SUBSCRIBE a")
-        client = cluster["n2"].client()
-        client.ask(f"HELLO {protocol}")
+        client = cluster["n2"].client_after(f"HELLO {protocol}")
         client.send(
             pipeline("SET x 1", "MULTI", "SET k v", "PUBLISH a 0", "HGETALL h", "EXEC", "GET x")
         )
-        for _ in range(5):
-            cluster.turn()
+        cluster.turn(5)
         empty: Any = {} if protocol == 3 else []
         replies = client.replies()
         assert replies[0] == b"OK"

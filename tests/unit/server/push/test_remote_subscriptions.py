@@ -15,13 +15,6 @@ from tests.support.repo import GOLDEN
 from tests.support.server.harness import FrontEnds
 
 
-def client_of(node, *lines):
-    client = node.client()
-    for line in lines:
-        client.ask(line)
-    return client
-
-
 def listed(client, line="CLIENT LIST"):
     return [
         dict(f.split("=") for f in one.split()) for one in client.ask(line).decode().splitlines()
@@ -31,8 +24,8 @@ def listed(client, line="CLIENT LIST"):
 def test_counts_cover_all_nodes():
     cluster = FrontEnds()
     for node in cluster.nodes.values():
-        client_of(node, "SUBSCRIBE news", "PSUBSCRIBE n*")
-    leaving = client_of(cluster["n3"], "SUBSCRIBE news", "SUBSCRIBE other", "SSUBSCRIBE news")
+        node.client_after("SUBSCRIBE news", "PSUBSCRIBE n*")
+    leaving = cluster["n3"].client_after("SUBSCRIBE news", "SUBSCRIBE other", "SSUBSCRIBE news")
     client = cluster["n2"].client()
     assert client.ask("PUBSUB NUMSUB news other none") == [b"news", 4, b"other", 1, b"none", 0]
     assert client.ask("PUBSUB CHANNELS") == [b"news", b"other"]
@@ -48,7 +41,7 @@ def test_a_script_gets_the_count_of_all_nodes():
     cluster = FrontEnds()
     cluster.lead("n3")
     for node in cluster.nodes.values():
-        client_of(node, "SUBSCRIBE news", "PSUBSCRIBE n*")
+        node.client_after("SUBSCRIBE news", "PSUBSCRIBE n*")
     script = "return {redis.call('publish','news','x'),redis.call('spublish','news','x')}"
     assert cluster["n3"].client().ask(encode("EVAL", script, "0")) == [6, 0]
 
@@ -56,14 +49,14 @@ def test_a_script_gets_the_count_of_all_nodes():
 def test_the_counts_that_a_cluster_client_adds_up_give_the_total():
     cluster = FrontEnds()
     for node in cluster.nodes.values():
-        client_of(node, "SUBSCRIBE news")
-    clients = [client_of(node, "READONLY") for node in cluster.nodes.values()]
+        node.client_after("SUBSCRIBE news")
+    clients = [node.client_after("READONLY") for node in cluster.nodes.values()]
     assert [client.ask("PUBSUB NUMSUB news")[1] for client in clients] == [3, 0, 0]
 
 
 def test_a_peer_counts_only_while_it_is_linked():
     cluster = FrontEnds()
-    client_of(cluster["n2"], "PSUBSCRIBE *")
+    cluster["n2"].client_after("PSUBSCRIBE *")
     client = cluster["n1"].client()
     cluster["n1"].listener.peer_down("n2")
     assert client.ask("PUBLISH news x") == 0
@@ -77,7 +70,7 @@ def test_nothing_is_sent_before_cluster_version_4():
     keyspace = cluster["n1"].shared.store._keyspace
     keyspace.cluster_version = 3
     cluster["n2"].network.is_holding = True
-    client_of(cluster["n2"], "CLIENT LIST", "SUBSCRIBE news")
+    cluster["n2"].client_after("CLIENT LIST", "SUBSCRIBE news")
     cluster["n2"].wait(1)
     assert not cluster["n2"].network.frames
     keyspace.cluster_version, cluster["n2"].network.is_holding = 4, False
@@ -88,9 +81,9 @@ def test_nothing_is_sent_before_cluster_version_4():
 def test_changes_for_a_stalled_peer_are_bounded_and_then_replaced():
     cluster = FrontEnds(limits=Limits(peer_queue_bytes_max=4))
     node = cluster["n2"]
-    client = client_of(node, "SUBSCRIBE old")
+    client = node.client_after("SUBSCRIBE old")
     node.network.is_holding = True
-    client_of(node, "SUBSCRIBE kept")
+    node.client_after("SUBSCRIBE kept")
     names = " ".join(f"c{number}" for number in range(4500))
     client.send(f"SUBSCRIBE {names}")
     client.send("UNSUBSCRIBE")
@@ -137,7 +130,7 @@ def test_a_malformed_frame_is_logged(kind, body):
 def test_a_frame_with_invalid_fields_changes_nothing(kind, fields):
     cluster = FrontEnds()
     node = cluster["n1"]
-    client_of(cluster["n2"], "SUBSCRIBE news")
+    cluster["n2"].client_after("SUBSCRIBE news")
     node.listener.received("n2", kind, msgspec.msgpack.encode(fields))
     assert len(node.observer.events) == 1
     assert node.service.peers.remote_subscriptions.totals == ({b"news": 1}, {}, {})
@@ -154,7 +147,7 @@ def sent_frames(node, peer):
 def test_the_bytes_of_subscriber_counts_never_change():
     node = FrontEnds()["n1"]
     node.network.is_holding = True
-    client_of(node, "SUBSCRIBE news", "SSUBSCRIBE shard", "PSUBSCRIBE n*", "UNSUBSCRIBE news")
+    node.client_after("SUBSCRIBE news", "SSUBSCRIBE shard", "PSUBSCRIBE n*", "UNSUBSCRIBE news")
     node.wait(1)
     assert sent_frames(node, "n2") == golden_frames("peer-subscriptions-v5.txt")
 
@@ -170,9 +163,9 @@ def test_the_bytes_of_a_question_for_clients_and_its_answer_never_change():
 
 def test_client_list_adds_the_named_clients_of_other_nodes():
     cluster = FrontEnds()
-    client_of(cluster["n2"], "CLIENT SETNAME worker")
-    client_of(cluster["n2"], "PING")
-    client_of(cluster["n3"], "CLIENT SETNAME listener", "SUBSCRIBE news")
+    cluster["n2"].client_after("CLIENT SETNAME worker")
+    cluster["n2"].client_after("PING")
+    cluster["n3"].client_after("CLIENT SETNAME listener", "SUBSCRIBE news")
     bystander, client = cluster["n1"].client(), cluster["n1"].client()
     rows = listed(client)
     assert [(row["name"], row.get("node")) for row in rows] == [
@@ -186,7 +179,7 @@ def test_client_list_adds_the_named_clients_of_other_nodes():
 def test_client_list_leaves_out_a_peer_that_is_silent_or_goes_down():
     cluster = FrontEnds()
     node = cluster["n1"]
-    client_of(cluster["n2"], "CLIENT SETNAME worker")
+    cluster["n2"].client_after("CLIENT SETNAME worker")
     cluster["n3"].network.is_holding = True
     first, second = node.client(), node.client()
     first.send("CLIENT LIST")
@@ -205,7 +198,7 @@ def test_client_list_leaves_out_a_peer_that_is_silent_or_goes_down():
 def test_others_are_served_during_a_long_client_list(crowded):
     cluster = FrontEnds()
     first, second = cluster["n1"].client(), cluster["n1"].client()
-    crowd = [client_of(cluster[crowded], "CLIENT SETNAME w") for _ in range(SLICE_CLIENTS + 9)]
+    crowd = [cluster[crowded].client_after("CLIENT SETNAME w") for _ in range(SLICE_CLIENTS + 9)]
     first.send("CLIENT LIST")
     first.send("PING")
     second.send("CLIENT LIST TYPE pubsub")

@@ -15,10 +15,7 @@ BYTES_KEPT = 100_000
 
 
 def connected(node: Node, database: int) -> Client:
-    client = node.client()
-    client.ask("HELLO 3")
-    client.ask(f"SELECT {database}")
-    return client
+    return node.client_after("HELLO 3", f"SELECT {database}")
 
 
 def fill(client: Client, count: int = 1100) -> None:
