@@ -8,7 +8,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.acl.command_sets import CATEGORIES, CATEGORIES_OF
 from raftkv.kv.catalog.arguments import integer_argument
-from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.context import CommandContext, help_handler
 from raftkv.types import Pairs
 
 _BITS: Final = 256
@@ -119,11 +119,6 @@ def handle_load(context: CommandContext, arguments: list[bytes]) -> object:
     raise CommandError("ERR ACL LOAD is not supported: users are stored in the Raft log")
 
 
-def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """ACL HELP"""
-    return HELP.split("\n")
-
-
 HANDLERS = {
     "acl|whoami": handle_whoami,
     "acl|cat": handle_cat,
@@ -131,5 +126,5 @@ HANDLERS = {
     "acl|log": handle_log,
     "acl|save": handle_save,
     "acl|load": handle_load,
-    "acl|help": handle_help,
+    "acl|help": help_handler(HELP),
 }

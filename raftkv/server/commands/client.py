@@ -14,7 +14,7 @@ from raftkv.resp.encoder import Verbatim
 from raftkv.seams import Completion
 from raftkv.server.client_control import ClientHandle
 from raftkv.server.clients.runs import DeferredResult, Run
-from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.context import CommandContext, help_handler
 from raftkv.server.diagnostics.listings import SLICE_CLIENTS
 from raftkv.server.diagnostics.remote_clients import Row
 from raftkv.types import NullArray
@@ -266,11 +266,6 @@ def _kill(other: ClientHandle, caller: ClientHandle) -> None:
         other.kill()
 
 
-def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """CLIENT HELP"""
-    return HELP.split("\n")
-
-
 HANDLERS = {
     "client|id": handle_id,
     "client|getname": handle_getname,
@@ -282,5 +277,5 @@ HANDLERS = {
     "client|unblock": handle_unblock,
     "client|no-evict": handle_ignored_switch,
     "client|no-touch": handle_ignored_switch,
-    "client|help": handle_help,
+    "client|help": help_handler(HELP),
 }

@@ -16,7 +16,7 @@ from raftkv.server.clients.runs import DeferredResult
 from raftkv.server.cluster.topology import ShardNode, cluster_node_id, slot_map
 from raftkv.server.command_table import Handler
 from raftkv.server.commands.connection import parse_integer
-from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.context import CommandContext, help_handler
 
 _LAST_SLOT = SLOT_COUNT - 1
 
@@ -137,11 +137,6 @@ def handle_countkeysinslot(context: CommandContext, arguments: list[bytes]) -> o
     return DeferredResult(lambda slot: replica.reads.read_sliced(command, slot, linearizable=False))
 
 
-def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """CLUSTER HELP"""
-    return HELP.split("\n")
-
-
 def handle_readonly(context: CommandContext, arguments: list[bytes]) -> object:
     """READONLY"""
     context.client.session.readonly = True
@@ -178,7 +173,7 @@ _HANDLERS = {
     "cluster|myshardid": handle_myshardid,
     "cluster|keyslot": handle_keyslot,
     "cluster|countkeysinslot": handle_countkeysinslot,
-    "cluster|help": handle_help,
+    "cluster|help": help_handler(HELP),
     "readonly": handle_readonly,
     "readwrite": handle_readwrite,
     "asking": handle_asking,

@@ -20,7 +20,7 @@ from raftkv.kv.catalog.syntax import Argument, arguments_of
 from raftkv.kv.catalog.table import ROWS
 from raftkv.resp.encoder import NULL_ARRAY
 from raftkv.server.command_table import CommandSpec
-from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.context import CommandContext, help_handler
 from raftkv.types import Members
 
 HELP = """COMMAND <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
@@ -252,11 +252,6 @@ def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
     raise CommandError("ERR syntax error")
 
 
-def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """COMMAND HELP"""
-    return HELP.split("\n")
-
-
 HANDLERS = {
     "command": handle_command,
     "command|count": handle_count,
@@ -265,5 +260,5 @@ HANDLERS = {
     "command|getkeys": handle_getkeys,
     "command|getkeysandflags": handle_getkeysandflags,
     "command|list": handle_list,
-    "command|help": handle_help,
+    "command|help": help_handler(HELP),
 }

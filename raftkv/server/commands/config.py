@@ -14,7 +14,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.commands.config_parameters import SETTINGS, Change
-from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.context import CommandContext, help_handler
 
 HELP = """CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 GET <pattern> [<pattern> ...]
@@ -124,16 +124,11 @@ def handle_resetstat(context: CommandContext, arguments: list[bytes]) -> object:
     return "OK"
 
 
-def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """CONFIG HELP"""
-    return HELP.split("\n")
-
-
 HANDLERS = {
     "config|get": handle_get,
     "config|set": handle_set,
     "config|resetstat": handle_resetstat,
-    "config|help": handle_help,
+    "config|help": help_handler(HELP),
     "raft|settings": handle_settings,
     "raft|caches": handle_caches,
 }

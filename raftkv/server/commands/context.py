@@ -17,7 +17,7 @@ from raftkv.server.client_control import ClientControl, ClientHandle
 from raftkv.server.cluster.bgsave import SaveTracker
 from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.server.cluster.topology import ShardNode, shard_nodes
-from raftkv.server.command_table import CommandTable
+from raftkv.server.command_table import CommandTable, Handler
 from raftkv.server.commands.config_parameters import ConfigParameters
 from raftkv.server.diagnostics.activity import Activity
 from raftkv.server.diagnostics.client_info import without_extra_fields
@@ -153,3 +153,8 @@ class CommandContext:
     def address_of(self, member: Member) -> str:
         """Return the member's TLS or plain address, whichever the caller uses; empty if none."""
         return self.node.leader_tracker.addresses.of(member, tls=self.client.session.is_tls)
+
+
+def help_handler(text: str) -> Handler:
+    """Return the handler of a HELP subcommand, which replies with the lines of `text`."""
+    return lambda _context, _arguments: text.split("\n")

@@ -18,7 +18,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.resp.encoder import Verbatim
 from raftkv.server.cluster.topology import cluster_node_id, shard_nodes, split_host_port
 from raftkv.server.commands.connection import REDIS_VERSION
-from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.context import CommandContext, help_handler
 from raftkv.server.commands.raft import status_of
 from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, peak_bytes, resident_bytes
 from raftkv.server.push.sentinel_events import MASTER_NAME
@@ -350,11 +350,6 @@ def handle_module_list(context: CommandContext, arguments: list[bytes]) -> objec
     return []
 
 
-def handle_module_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """MODULE HELP"""
-    return MODULE_HELP.split("\n")
-
-
 def handle_lolwut(context: CommandContext, arguments: list[bytes]) -> object:
     """LOLWUT [VERSION version]; returns only the version line, without Redis' artwork."""
     from raftkv import __version__
@@ -367,6 +362,6 @@ HANDLERS = {
     "role": handle_role,
     "time": handle_time,
     "module|list": handle_module_list,
-    "module|help": handle_module_help,
+    "module|help": help_handler(MODULE_HELP),
     "lolwut": handle_lolwut,
 }

@@ -33,7 +33,7 @@ from raftkv.kv.catalog.opcodes import (
 from raftkv.kv.commands.scan import scan_operands
 from raftkv.kv.scripts.eval import SCRIPT_COMMANDS, SCRIPT_KIND_BITS
 from raftkv.server.command_table import CommandTable, check_allowed_in_transaction, printable
-from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.context import help_handler
 from raftkv.server.commands.kv_lease import HELP as LEASE_HELP
 from raftkv.server.commands.kv_lease import parse_lease, parse_leased_set
 from raftkv.server.commands.kv_session import parse_once, parse_outcome, parse_session
@@ -410,9 +410,4 @@ def _finish(args: _ArgumentReader, command: list[object], limits: Limits) -> Com
     return tuple(command)
 
 
-def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """KV HELP"""
-    return HELP.split("\n")
-
-
-HANDLERS: Final = {"kv|help": handle_help}
+HANDLERS: Final = {"kv|help": help_handler(HELP)}

@@ -12,7 +12,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.resp.encoder import Verbatim
-from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.context import CommandContext, help_handler
 from raftkv.server.ports import WriteTimes
 
 SLOWLOG_HELP = """SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
@@ -68,11 +68,6 @@ def handle_slowlog_reset(context: CommandContext, arguments: list[bytes]) -> obj
     """SLOWLOG RESET"""
     context.node.slow_requests.log.clear()
     return "OK"
-
-
-def handle_slowlog_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """SLOWLOG HELP"""
-    return SLOWLOG_HELP.split("\n")
 
 
 def handle_latest(context: CommandContext, arguments: list[bytes]) -> object:
@@ -151,20 +146,15 @@ def _bound_of(times: WriteTimes, wanted: float) -> str:
     return "more than " + f"{times.bounds_ms[-1]:g} ms"
 
 
-def handle_latency_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """LATENCY HELP"""
-    return LATENCY_HELP.split("\n")
-
-
 HANDLERS = {
     "slowlog|get": handle_slowlog_get,
     "slowlog|len": handle_slowlog_len,
     "slowlog|reset": handle_slowlog_reset,
-    "slowlog|help": handle_slowlog_help,
+    "slowlog|help": help_handler(SLOWLOG_HELP),
     "latency|latest": handle_latest,
     "latency|history": handle_history,
     "latency|reset": handle_reset,
     "latency|histogram": handle_histogram,
     "latency|doctor": handle_doctor,
-    "latency|help": handle_latency_help,
+    "latency|help": help_handler(LATENCY_HELP),
 }

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from raftkv.replica.runtime.malloc import trim_heap
 from raftkv.resp.encoder import Verbatim
-from raftkv.server.commands.context import CommandContext, NodeContext
+from raftkv.server.commands.context import CommandContext, NodeContext, help_handler
 from raftkv.server.diagnostics.process_memory import peak_bytes, resident_bytes
 
 HELP = """MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
@@ -123,15 +123,10 @@ def handle_malloc_stats(context: CommandContext, arguments: list[bytes]) -> obje
     return Verbatim(b"Allocator statistics are not available; see MEMORY STATS.\n")
 
 
-def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """MEMORY HELP"""
-    return HELP.split("\n")
-
-
 HANDLERS = {
     "memory|stats": handle_stats,
     "memory|doctor": handle_doctor,
     "memory|purge": handle_purge,
     "memory|malloc-stats": handle_malloc_stats,
-    "memory|help": handle_help,
+    "memory|help": help_handler(HELP),
 }

@@ -11,7 +11,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.resp.encoder import Push, Series
 from raftkv.server.command_table import Handler
-from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.context import CommandContext, help_handler
 from raftkv.server.pipeline.pubsub_waits import is_for_sentinel
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.push.pubsub import CHANNELS, PATTERNS, SHARD_CHANNELS, Subscriptions
@@ -145,11 +145,6 @@ def handle_numpat(context: CommandContext, arguments: list[bytes]) -> object:
     return len(_counted(context).names(PATTERNS))
 
 
-def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """PUBSUB HELP"""
-    return HELP.split("\n")
-
-
 HANDLERS: dict[str, Handler] = {
     "subscribe": _subscribing("channels"),
     "psubscribe": _subscribing("patterns"),
@@ -164,5 +159,5 @@ HANDLERS: dict[str, Handler] = {
     "pubsub|numpat": handle_numpat,
     "pubsub|shardchannels": _listing(SHARD_CHANNELS),
     "pubsub|shardnumsub": _counting(SHARD_CHANNELS),
-    "pubsub|help": handle_help,
+    "pubsub|help": help_handler(HELP),
 }

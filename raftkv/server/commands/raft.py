@@ -12,7 +12,7 @@ from raftkv.errors import CommandError
 from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.command_table import printable
-from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.context import CommandContext, help_handler
 from raftkv.server.commands.raft_member import NO_LEADER
 from raftkv.types import (
     Index,
@@ -296,11 +296,6 @@ def handle_resetuser(context: CommandContext, arguments: list[bytes]) -> object:
     )
 
 
-def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """RAFT HELP"""
-    return HELP.split("\n")
-
-
 HANDLERS = {
     "raft|status": handle_status,
     "raft|routing": handle_routing,
@@ -311,5 +306,5 @@ HANDLERS = {
     "raft|after": handle_after,
     "raft|snapshot": handle_snapshot,
     "raft|resetuser": handle_resetuser,
-    "raft|help": handle_help,
+    "raft|help": help_handler(HELP),
 }

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.context import CommandContext, help_handler
 
 HELP: Final = """SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 DEBUG (YES|SYNC|NO)
@@ -55,20 +55,10 @@ def handle_debug(context: CommandContext, arguments: list[bytes]) -> object:
     raise CommandError("ERR script debugging is not supported")
 
 
-def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """SCRIPT HELP"""
-    return HELP.split("\n")
-
-
-def handle_functions_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """FUNCTION HELP"""
-    return FUNCTION_HELP.split("\n")
-
-
 HANDLERS = {
     "function|kill": handle_kill,
-    "function|help": handle_functions_help,
+    "function|help": help_handler(FUNCTION_HELP),
     "script|debug": handle_debug,
     "script|kill": handle_kill,
-    "script|help": handle_help,
+    "script|help": help_handler(HELP),
 }

@@ -15,7 +15,7 @@ from raftkv.errors import CommandError
 from raftkv.resp.encoder import NULL_ARRAY
 from raftkv.server.cluster.topology import ShardNode
 from raftkv.server.command_table import Handler, unknown_command
-from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.context import CommandContext, help_handler
 from raftkv.server.push.sentinel_events import MASTER_NAME
 from raftkv.types import MemberRole
 
@@ -132,11 +132,6 @@ def handle_ckquorum(context: CommandContext, arguments: list[bytes]) -> object:
     return f"OK {count} usable Sentinels. Quorum and failover authorization can be reached"
 
 
-def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
-    """SENTINEL HELP"""
-    return HELP.split("\n")
-
-
 def _unless_standalone(handler: Handler) -> Handler:
     @wraps(handler)
     def handle(context: CommandContext, arguments: list[bytes]) -> object:
@@ -154,7 +149,7 @@ _DISCOVERY = {
     "sentinel|replicas": handle_replicas,
     "sentinel|slaves": handle_replicas,
     "sentinel|sentinels": handle_sentinels,
-    "sentinel|help": handle_help,
+    "sentinel|help": help_handler(HELP),
 }
 HANDLERS = {
     **{name: _unless_standalone(handler) for name, handler in _DISCOVERY.items()},
