@@ -9,11 +9,12 @@ time.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Any, Protocol
+from typing import Protocol
 
 from raftkv.config.limits import Limits
 from raftkv.kv.acl.checker import AclRefusal
 from raftkv.kv.acl.users import Users
+from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.lua.host import ScriptHost
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.event_queue import EventQueue
@@ -22,12 +23,10 @@ from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.state.settings import Settings
 from raftkv.kv.status import StoreStatus
 from raftkv.replica.node_warnings import Warnings
+from raftkv.replica.ports import ReplicaListener
 from raftkv.replica.writes.logged_users import LoggedUsers
 from raftkv.seams import Completion, Network
 from raftkv.types import Configuration, Index, Member, MembershipChange, NodeId, Status, Term
-
-# A store command as defined in `kv.catalog.opcodes`: (opcode, *arguments).
-Command = tuple[Any, ...]
 
 
 class WriteTimes(Protocol):
@@ -57,30 +56,6 @@ class PeerLinks(Network, Protocol):
 
     def verify_signature(self, text: bytes, proof: bytes) -> bool:
         """Whether `proof` is a valid signature of `text` under a peer secret."""
-        ...
-
-
-class ReplicaListener(Protocol):
-    """Callbacks from the replica, called on the event loop thread."""
-
-    def leader_changed(self) -> None:
-        """Called when this node's role or the known leader changes."""
-        ...
-
-    def accepting_changed(self) -> None:
-        """Called when `Replica.accepting` changes, to pause or resume reading from clients."""
-        ...
-
-    def turn_ended(self) -> None:
-        """Called after a replica turn with results, to flush each connection once."""
-        ...
-
-    def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
-        """Called on applying another node's log entry that contains forwarded requests."""
-        ...
-
-    def publish(self, messages: Sequence[list[bytes]]) -> None:
-        """Deliver the messages that applied scripts sent with PUBLISH or SPUBLISH."""
         ...
 
 

@@ -2,7 +2,7 @@
 
 Only `Service` knows all components. Each gets just what it needs: request pipelines get a
 `PipelineContext`, and command handlers a `CommandContext`. The replica reports here
-(`ports.ReplicaListener`) once per turn, not once per command. This module does no I/O;
+(`replica.ports.ReplicaListener`) once per turn, not once per command. This module does no I/O;
 `listener` owns the sockets and the timer.
 
 Called only on the event loop thread.
@@ -68,7 +68,7 @@ C = TypeVar("C", bound=ManagedConnection)
 
 
 class Service(Generic[C]):
-    """State shared by all client connections of a node; implements `ports.ReplicaListener`.
+    """State shared by all client connections of a node; implements `ReplicaListener`.
 
     Attributes:
         context: What all pipelines share. Its most used members are also attributes here.

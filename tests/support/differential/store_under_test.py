@@ -12,6 +12,7 @@ from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.cluster_version import NEWEST
+from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.catalog.request_keys import qualify
 from raftkv.kv.catalog.result_keys import client_result
 from raftkv.kv.catalog.table import Opcode
@@ -21,7 +22,6 @@ from raftkv.resp.encoder import encode
 from raftkv.server.clients.multi import ABORTED
 from raftkv.server.command_table import Kind, check_allowed_in_transaction
 from raftkv.server.commands.registry import standard_commands
-from raftkv.server.ports import Command
 from raftkv.types import NullArray
 from tests.support.cluster import wire
 from tests.support.differential.replies import Failed, Simple, read_reply

@@ -14,14 +14,14 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.history import History
 from raftkv.kv.store import KvStore
 from raftkv.replica.node_warnings import Warnings
+from raftkv.replica.ports import ReplicaListener
 from raftkv.seams import NOT_LEADER, Completion, Failure
-from raftkv.server.ports import Command, ReplicaListener
 from raftkv.transport.peer_secret import sign
 from raftkv.types import (
     Configuration,

@@ -16,10 +16,9 @@ from collections.abc import Sequence
 import uvloop
 
 from raftkv.config.schema import WritesConfig
-from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.seams import Completion
 from raftkv.server.listener import ClientListener
-from raftkv.server.ports import Command
 from raftkv.types import Configuration
 from tests.support.fakes import FakeObserver, RunningClock
 from tests.support.server.fake_replica import (

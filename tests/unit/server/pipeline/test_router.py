@@ -48,6 +48,7 @@ class FakePipeline:
 
 
 LEADER = {"leads": True}
+FULL = {**LEADER, "is_full": True}
 FOLLOWER = {"leader": MEMBERS[1]}
 ALONE: dict[str, object] = {}
 
@@ -71,22 +72,10 @@ DECISIONS: list[tuple[str, dict[str, object], str, dict[str, bool], RequestRoute
     ("GET a", LEADER, "stale", {"has_watched": True}, RequestRoute.READ),
     ("GET a", LEADER, "readonly", {}, RequestRoute.READ),
     ("WATCH a", LEADER, "stale", {}, RequestRoute.READ),
-    ("SET a 1", {**LEADER, "is_full": True}, "", {}, RequestRoute.REFUSE_GROWTH),
-    (
-        "SET a 1",
-        {**LEADER, "is_full": True},
-        "",
-        {"awaits_answers": True},
-        RequestRoute.REFUSE_GROWTH,
-    ),
-    (
-        "SET a 1",
-        {**LEADER, "is_full": True},
-        "",
-        {"awaits_answers": True, "awaits_writes": True},
-        RequestRoute.WAIT,
-    ),
-    ("DEL a", {**LEADER, "is_full": True}, "", {}, RequestRoute.PROPOSE),
+    ("SET a 1", FULL, "", {}, RequestRoute.REFUSE_GROWTH),
+    ("SET a 1", FULL, "", {"awaits_answers": True}, RequestRoute.REFUSE_GROWTH),
+    ("SET a 1", FULL, "", {"awaits_answers": True, "awaits_writes": True}, RequestRoute.WAIT),
+    ("DEL a", FULL, "", {}, RequestRoute.PROPOSE),
     # Another node leads.
     ("GET a", FOLLOWER, "", {}, RequestRoute.REDIRECT),
     ("SET a 1", FOLLOWER, "", {"awaits_answers": True}, RequestRoute.REDIRECT),
