@@ -6,8 +6,6 @@ import contextlib
 import json
 import shutil
 import signal
-import subprocess
-import sys
 
 import pytest
 
@@ -25,7 +23,7 @@ from raftkv.testing import LocalCluster
 from tests.support.backups import sample
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
-from tests.support.cluster.processes import WAIT_S, RealCluster, node_environment
+from tests.support.cluster.processes import WAIT_S, RealCluster, node_environment, running_raftkv
 from tests.support.cluster.wire import Wire
 from tests.support.kv.commands import parsed
 from tests.support.programs import require_release
@@ -61,21 +59,13 @@ def backup(*words, nodes, **environment):
 
 @contextlib.contextmanager
 def following(directory, nodes, *words, **environment):
-    command = [sys.executable, "-m", "raftkv", "backup", "follow", str(directory), *words]
+    command = ["backup", "follow", directory, *words, "--nodes", nodes, "--interval", "0.02"]
+    options = {"env": node_environment() | environment, "cwd": directory.parent}
     with (
         directory.with_suffix(".log").open("ab") as log,
-        subprocess.Popen(
-            [*command, "--nodes", nodes, "--interval", "0.02"],
-            env={**node_environment(), **environment},
-            cwd=directory.parent,
-            stdout=log,
-            stderr=log,
-        ) as process,
+        running_raftkv(*command, stdout=log, stderr=log, **options) as process,
     ):
-        try:
-            yield process
-        finally:
-            process.kill()
+        yield process
 
 
 def wait_for_archive(cluster, directory):

@@ -10,7 +10,6 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 import threading
 from collections import Counter
 from functools import partial
@@ -35,7 +34,7 @@ from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from tests.support.backups import LoggedStore, StoreNodes, flip_bit, sample, sample_keys
 from tests.support.cases import rest_long
 from tests.support.cli.runner import run_command
-from tests.support.cluster.processes import WAIT_S, node_environment
+from tests.support.cluster.processes import WAIT_S, running_raftkv
 from tests.support.cluster.tmpfs import mount
 from tests.support.object_store import (
     BUCKET,
@@ -558,15 +557,11 @@ class TestCommands:
     @contextlib.contextmanager
     def following(self, url, *options):
         words = ["backup", "follow", url, "--json", "--interval", "0.1", "--keep", "14d"]
-        command = [sys.executable, "-m", "raftkv", *words, *options, *self.user]
         with (
             self.log.open("wb") as log,
-            subprocess.Popen(command, env=node_environment(), stdout=log, stderr=log) as process,
+            running_raftkv(*words, *options, *self.user, stdout=log, stderr=log) as process,
         ):
-            try:
-                yield process
-            finally:
-                process.kill()
+            yield process
 
     def events(self, name, revision=0):
         found = map(json.loads, self.log.read_text().split("\n")[:-1])

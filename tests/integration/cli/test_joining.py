@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import sys
 from functools import partial
 
 import pytest
@@ -10,7 +9,12 @@ import pytest
 from raftkv import Client
 from raftkv.testing import LocalCluster
 from tests.support.cli.runner import run_command
-from tests.support.cluster.processes import WAIT_S, ClusterNode, RealCluster, node_environment
+from tests.support.cluster.processes import (
+    WAIT_S,
+    ClusterNode,
+    RealCluster,
+    running_raftkv,
+)
 from tests.support.cluster.wire import Wire
 
 pytestmark = pytest.mark.slow
@@ -60,17 +64,11 @@ def test_a_node_joins_in_one_step(alone, tmp_path):
     node.fork_server = 1
     words = ("member", "add", "n2", node.client, node.peer, "--promote", "--json")
     options = ("--write-config", str(node.config), "--nodes", alone.nodes[0].client)
-    with subprocess.Popen(
-        [sys.executable, "-m", "raftkv", *words, *options],
-        env=node_environment(), stdout=subprocess.PIPE,
-    ) as command:  # fmt: skip
-        try:
-            alone.wait_until(lambda: node.config.exists() and node.config.read_text(), "a config")
-            alone.nodes.append(node)
-            node.start()
-            said = json.loads(command.communicate(timeout=WAIT_S)[0])
-        finally:
-            command.kill()
+    with running_raftkv(*words, *options, stdout=subprocess.PIPE) as command:
+        alone.wait_until(lambda: node.config.exists() and node.config.read_text(), "a config")
+        alone.nodes.append(node)
+        node.start()
+        said = json.loads(command.communicate(timeout=WAIT_S)[0])
     assert (said["promoted"], said["config"]) == (True, node.config.read_text())
     listed = json.loads(member(alone, "list", "--json").stdout)
     assert [(one["id"], one["role"]) for one in listed] == [("n1", "voter"), ("n2", "voter")]

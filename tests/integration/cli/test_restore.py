@@ -6,8 +6,6 @@ import os
 import random
 import re
 import shutil
-import subprocess
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -27,7 +25,7 @@ from tests.support.cluster.processes import (
     PATIENT,
     WAIT_S,
     RealCluster,
-    node_environment,
+    running_raftkv,
 )
 from tests.support.cluster.wire import ReplyError
 from tests.support.free_ports import claim_ports
@@ -69,18 +67,6 @@ def contents(addresses):
 
 
 @contextlib.contextmanager
-def running(*arguments):
-    with subprocess.Popen(
-        [sys.executable, "-m", "raftkv", *map(str, arguments)],
-        env=node_environment(), stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL,
-    ) as process:  # fmt: skip
-        try:
-            yield process
-        finally:
-            process.kill()
-
-
-@contextlib.contextmanager
 def following(cluster, archive):
     """Archive everything that the cluster does within the block."""
 
@@ -89,7 +75,7 @@ def following(cluster, archive):
         with contextlib.suppress(RaftKvError):
             return open_backups(str(archive), NO_KEYS)[-1].until_ms > time_ms
 
-    with running("backup", "follow", archive, nodes_of(cluster)) as process:
+    with running_raftkv("backup", "follow", archive, nodes_of(cluster)) as process:
         cluster.wait_until(lambda: covers(0), "the first backup")
         yield
         end_ms = time_of(cluster)
@@ -341,7 +327,7 @@ def test_clients_from_before_a_restore_are_told_the_truth(tmp_path):
         overrides = (*PATIENT, "writes.on_follower=proxy")
         cluster = stack.enter_context(RealCluster(tmp_path, overrides=overrides))
         cluster.start_upgraded()
-        stack.enter_context(running("gateway", nodes_of(cluster), "--listen", path))
+        stack.enter_context(running_raftkv("gateway", nodes_of(cluster), "--listen", path))
         client = stack.enter_context(client_of(cluster.addresses))
         kept, lost, session = (
             client.lock("kept", ttl_s=3600),
@@ -539,7 +525,7 @@ def test_a_node_does_not_start_after_a_restore_that_was_killed_while_it_read(tmp
             with contextlib.suppress(OSError):
                 return os.open(file, os.O_WRONLY | os.O_NONBLOCK)
 
-        with running(*command):
+        with running_raftkv(*command):
             pipe = cluster.wait_until(open_pipe, "the restore reads")
         os.close(pipe)
         file.unlink()

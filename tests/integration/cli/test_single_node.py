@@ -1,16 +1,13 @@
 """`raftkv start` without a config file, as a real process."""
 
 import contextlib
-import os
-import subprocess
-import sys
 
 import pytest
 
 from raftkv import Client
 from tests.support.cli.process import WAIT_S
+from tests.support.cluster.processes import running_raftkv
 from tests.support.free_ports import free_base_port
-from tests.support.repo import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -19,18 +16,9 @@ pytestmark = pytest.mark.slow
 def started(directory, *settings):
     """Run a node until the block ends, then kill it; yield the file with its output."""
     log = directory / "output"
-    with (
-        log.open("wb") as output,
-        subprocess.Popen(
-            [sys.executable, "-m", "raftkv", "start", *(f"--set={one}" for one in settings)],
-            cwd=directory, env={**os.environ, "PYTHONPATH": str(ROOT)},
-            stdin=subprocess.DEVNULL, stderr=output,
-        ) as process,
-    ):  # fmt: skip
-        try:
-            yield log
-        finally:
-            process.kill()
+    words = ["start", *(f"--set={one}" for one in settings)]
+    with log.open("wb") as output, running_raftkv(*words, cwd=directory, stderr=output):
+        yield log
 
 
 def test_a_single_node_says_so_and_keeps_its_data(tmp_path):

@@ -2,14 +2,13 @@
 
 import json
 import subprocess
-import sys
 
 import pytest
 
 from raftkv import Client
 from tests.support.cli.runner import run_command
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import node_environment
+from tests.support.cluster.processes import running_raftkv
 from tests.support.cluster.stalls import STEADY
 
 pytestmark = pytest.mark.slow
@@ -36,21 +35,16 @@ def test_the_commands_reach_every_node(cluster, tmp_path):
 def test_the_client_and_the_commands_stay_with_a_resuming_gateway(cluster, tmp_path):
     nodes = ",".join(cluster.addresses)
     arguments = ["--json", "gateway", "--resume", "--nodes", nodes, "--listen", "127.0.0.1:0"]
-    with subprocess.Popen(
-        [sys.executable, "-m", "raftkv", *arguments], env=node_environment(), stdout=subprocess.PIPE
-    ) as gateway:
-        try:
-            address = json.loads(gateway.stdout.readline())["url"].removeprefix("redis://")
-            with Client(address) as client:
-                assert client.incr("visits") == 1
-                for _ in range(2):
-                    client.execute("RAFT", "TRANSFER")
-                assert client.incr("visits") == 2
-                assert client.addresses == (address,)
-            command(address, "backup", "create", str(tmp_path / "backup"))
-            assert len(json.loads(command(address, "top", "--json"))["nodes"]) == 3
-        finally:
-            gateway.kill()
+    with running_raftkv(*arguments, stdout=subprocess.PIPE) as gateway:
+        address = json.loads(gateway.stdout.readline())["url"].removeprefix("redis://")
+        with Client(address) as client:
+            assert client.incr("visits") == 1
+            for _ in range(2):
+                client.execute("RAFT", "TRANSFER")
+            assert client.incr("visits") == 2
+            assert client.addresses == (address,)
+        command(address, "backup", "create", str(tmp_path / "backup"))
+        assert len(json.loads(command(address, "top", "--json"))["nodes"]) == 3
 
 
 def test_a_script_sees_one_redis(cluster):

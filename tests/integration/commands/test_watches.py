@@ -7,7 +7,6 @@ import contextlib
 import json
 import signal
 import subprocess
-import sys
 import threading
 from pathlib import Path
 
@@ -21,8 +20,8 @@ from tests.support.cluster.processes import (
     SMALL_SEGMENTS,
     ClusterNode,
     RealCluster,
-    node_environment,
     run_raftkv,
+    running_raftkv,
 )
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import Wire, encode, split_address
@@ -264,12 +263,8 @@ def test_the_command_line_tells_of_a_flush_and_goes_on(
 ) -> None:
     node = cluster.wait_for_leader()
     node.call("FLUSHALL")
-    watching = subprocess.Popen(
-        [sys.executable, "-m", "raftkv", "watch", "", "--prefix", "--nodes", node.client],
-        cwd=tmp_path, env=node_environment(), stdout=subprocess.PIPE, text=True,
-    )  # fmt: skip
-    assert watching.stdout is not None
-    try:
+    words = ["watch", "", "--prefix", "--nodes", node.client]
+    with running_raftkv(*words, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as watching:
         lines: list[str] = []
         reader = threading.Thread(target=lambda: lines.extend(watching.stdout or ()))
         reader.start()
@@ -282,10 +277,6 @@ def test_the_command_line_tells_of_a_flush_and_goes_on(
         watching.send_signal(signal.SIGINT)
         assert watching.wait(10) == 0
         reader.join(10)
-    finally:
-        watching.kill()
-        watching.wait()
-        watching.stdout.close()
 
 
 def _seen(node: ClusterNode, lines: list[str]) -> bool:

@@ -18,7 +18,12 @@ from click.testing import CliRunner
 from raftkv.admin.gateway_port import GATEWAY_METRICS
 from raftkv.cli.main import command
 from tests.support.cluster.one_url import Manual
-from tests.support.cluster.processes import WAIT_S, RealCluster, node_environment, run_raftkv
+from tests.support.cluster.processes import (
+    WAIT_S,
+    RealCluster,
+    run_raftkv,
+    running_raftkv,
+)
 from tests.support.deploy.systemd import NotifySocket, commands, values
 from tests.support.free_ports import free_port
 
@@ -28,19 +33,13 @@ def test_it_starts_before_the_nodes_warns_of_redirects_and_stops_cleanly(tmp_pat
     path = tmp_path / "s"
     with RealCluster(tmp_path, size=1, overrides=["writes.on_follower=redirect"]) as cluster:
         arguments = ["--json", "gateway", "--nodes", cluster.addresses[0], "--listen", str(path)]
-        with subprocess.Popen(
-            [sys.executable, "-m", "raftkv", *arguments], env=node_environment(),
-            stdout=subprocess.PIPE, stderr=subprocess.PIPE,
-        ) as gateway:  # fmt: skip
-            try:
-                url = json.loads(gateway.stdout.readline())["url"]
-                cluster.start()
-                with redis.Redis.from_url(f"{url}?db=3") as store:
-                    assert store.incr("visits") == 1
-                    gateway.terminate()
-                    _, log = gateway.communicate(timeout=WAIT_S)
-            finally:
-                gateway.kill()
+        with running_raftkv(*arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as gateway:
+            url = json.loads(gateway.stdout.readline())["url"]
+            cluster.start()
+            with redis.Redis.from_url(f"{url}?db=3") as store:
+                assert store.incr("visits") == 1
+                gateway.terminate()
+                _, log = gateway.communicate(timeout=WAIT_S)
     assert gateway.returncode == 0
     assert not path.exists()
     messages = [json.loads(line)["message"] for line in log.splitlines()]

@@ -14,7 +14,7 @@ import subprocess
 import sys
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -485,3 +485,15 @@ def run_raftkv(*arguments: str, directory: Path) -> subprocess.CompletedProcess[
         cwd=directory, env=node_environment(), stdin=subprocess.DEVNULL,
         capture_output=True, text=True, timeout=WAIT_S, check=False,
     )  # fmt: skip
+
+
+@contextlib.contextmanager
+def running_raftkv(*arguments: object, **options: Any) -> Iterator[subprocess.Popen[Any]]:
+    """Run a `raftkv` command, and kill it when the block ends; the options are those of `Popen`."""
+    command = [sys.executable, "-m", "raftkv", *map(str, arguments)]
+    defaults = {"env": node_environment(), "stdin": subprocess.DEVNULL}
+    with subprocess.Popen(command, **(defaults | options)) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
