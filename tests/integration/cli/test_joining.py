@@ -9,12 +9,7 @@ import pytest
 from raftkv import Client
 from raftkv.testing import LocalCluster
 from tests.support.cli.runner import run_command
-from tests.support.cluster.processes import (
-    WAIT_S,
-    ClusterNode,
-    RealCluster,
-    running_raftkv,
-)
+from tests.support.cluster.processes import WAIT_S, ClusterNode, RealCluster, running_raftkv
 from tests.support.cluster.wire import Wire
 
 pytestmark = pytest.mark.slow

@@ -21,12 +21,7 @@ from raftkv.storage.encryption_keys import NO_KEYS
 from tests.support.backups import sample
 from tests.support.cli.process import raftkv
 from tests.support.cli.runner import run_command
-from tests.support.cluster.processes import (
-    PATIENT,
-    WAIT_S,
-    RealCluster,
-    running_raftkv,
-)
+from tests.support.cluster.processes import PATIENT, WAIT_S, RealCluster, running_raftkv
 from tests.support.cluster.wire import ReplyError
 from tests.support.free_ports import claim_ports
 

@@ -18,12 +18,7 @@ from click.testing import CliRunner
 from raftkv.admin.gateway_port import GATEWAY_METRICS
 from raftkv.cli.main import command
 from tests.support.cluster.one_url import Manual
-from tests.support.cluster.processes import (
-    WAIT_S,
-    RealCluster,
-    run_raftkv,
-    running_raftkv,
-)
+from tests.support.cluster.processes import WAIT_S, RealCluster, run_raftkv, running_raftkv
 from tests.support.deploy.systemd import NotifySocket, commands, values
 from tests.support.free_ports import free_port
 

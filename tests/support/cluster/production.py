@@ -29,12 +29,7 @@ from pathlib import Path
 
 from tests.support.chaos.network import PacketLinks, node_address
 from tests.support.cluster.one_url import PAGE
-from tests.support.cluster.processes import (
-    WAIT_S,
-    ClusterNode,
-    RealCluster,
-    node_environment,
-)
+from tests.support.cluster.processes import WAIT_S, ClusterNode, RealCluster, node_environment
 from tests.support.cluster.wire import Access, Endpoint
 from tests.support.free_ports import claim_ports, free_port
 from tests.support.releases import RELEASES, check_out

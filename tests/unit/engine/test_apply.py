@@ -130,7 +130,7 @@ def test_what_another_terms_entry_replaced_is_discarded_definitely() -> None:
     assert answers(cluster, "A") == [("token", "definite: entry discarded")]
 
 
-def test_committed_and_not_yet_handed_out_survives_losing_leadership() -> None:
+def with_four_committed_at_once() -> CoreCluster:
     settings = type(SETTINGS)(apply_bytes_max=0)
     cluster = CoreCluster.led_by_first(settings=settings)
     for number in range(4):
@@ -140,6 +140,11 @@ def test_committed_and_not_yet_handed_out_survives_losing_leadership() -> None:
     cluster.queues["B", "A"].clear()
     cluster.queues["B", "A"].append(reply)
     cluster.deliver("B", "A")
+    return cluster
+
+
+def test_committed_and_not_yet_handed_out_survives_losing_leadership() -> None:
+    cluster = with_four_committed_at_once()
     assert cluster["A"].core.has_backlog()
     cluster.inject("B", "A", Heartbeat(term=2, round=1))
     cluster.settle()
@@ -148,15 +153,7 @@ def test_committed_and_not_yet_handed_out_survives_losing_leadership() -> None:
 
 def test_a_snapshot_over_pending_proposals_answers_them_as_unknown() -> None:
     """The snapshot may contain them, so they must not be reported as discarded."""
-    settings = type(SETTINGS)(apply_bytes_max=0)
-    cluster = CoreCluster.led_by_first(settings=settings)
-    for number in range(4):
-        cluster.propose("A", b"%d" % number, number)
-    cluster.deliver("A", "B")
-    reply = cluster.queues["B", "A"][-1]
-    cluster.queues["B", "A"].clear()
-    cluster.queues["B", "A"].append(reply)
-    cluster.deliver("B", "A")
+    cluster = with_four_committed_at_once()
     done = len(answers(cluster, "A"))
     assert done < 4
     meta = snapshot_meta(20, 2, named("ABC"))

@@ -9,14 +9,7 @@ from raftkv.errors import DamagedDataError
 from raftkv.storage.wal_format import segment_name
 from raftkv.storage.wal_reader import SAMPLE_BYTES, EntryIndex
 from raftkv.types import Index, Term
-from tests.support.storage.wal_steps import (
-    append,
-    append_entries,
-    entry,
-    hard_state,
-    new_wal,
-    sync,
-)
+from tests.support.storage.wal_steps import append, append_entries, entry, hard_state, new_wal, sync
 
 ENDS = {1: 10 * SAMPLE_BYTES, 2: 9_000}
 TAGS = {1: b"tag-one.", 2: b"tag-two."}

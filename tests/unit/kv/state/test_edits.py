@@ -34,13 +34,7 @@ from tests.support.kv.driver import (
     snapshot_bytes,
     store_at,
 )
-from tests.support.kv.edits import (
-    check_edits,
-    comparable,
-    content,
-    entry_at,
-    whole_versions,
-)
+from tests.support.kv.edits import check_edits, comparable, content, entry_at, whole_versions
 from tests.support.kv.leader import leader_at
 from tests.support.repo import GOLDEN_KV
 from tests.support.sweep.examples import FIXTURES, examples, type_of
