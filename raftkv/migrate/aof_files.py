@@ -13,11 +13,12 @@ from typing import BinaryIO, Final
 
 from raftkv.errors import RaftKvError
 from raftkv.migrate.aof_replay import AofReplay
-from raftkv.migrate.jsonl import Command, read_command
+from raftkv.migrate.jsonl import read_command
 from raftkv.migrate.rdb_file import RdbFile, is_rdb, peek
 from raftkv.migrate.redis_records import (
     BATCH_BYTES,
     BATCH_KEYS,
+    Command,
     LeftOut,
     Record,
     wanted_databases,

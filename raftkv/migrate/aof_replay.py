@@ -26,13 +26,17 @@ from raftkv.kv.catalog.key_specs import key_positions, name_of, sort_patterns, t
 from raftkv.kv.catalog.redis_modules import with_module_hint
 from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.rdb.dump_restore import VERSION_OF_IMPORTS, is_of_valkey, seal, unseal
-from raftkv.kv.rdb.reader import EXPIRING_HASHES, RdbReader, read_expiring_hash
+from raftkv.kv.rdb.reader import (
+    EXPIRING_HASHES,
+    open_value,
+    read_items,
+)
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.scripts import functions
 from raftkv.kv.store import KvStore
 from raftkv.migrate.deadlines import replaced_keys, timed
-from raftkv.migrate.jsonl import LINE_BYTES_MAX, Command
-from raftkv.migrate.redis_records import PRODUCERS, UNREADABLE, LeftOut, Record
+from raftkv.migrate.jsonl import LINE_BYTES_MAX
+from raftkv.migrate.redis_records import PRODUCERS, UNREADABLE, Command, LeftOut, Record
 
 _ANY: Final = 1 << 62
 # The cluster applies its own limits to the result.
@@ -326,8 +330,7 @@ def _with_deadlines(record: Record, change: Callable[[int], int]) -> tuple[bytes
     """Return a key's value and deadline, with `change` applied to all deadlines."""
     value = record.value
     if value[0] in EXPIRING_HASHES:
-        reader = RdbReader(value, bytes_max=_ANY, items_max=_ANY)
-        items = read_expiring_hash(reader.take(1)[0], reader)
+        items = list(read_items(*open_value(value)))
         items[2::3] = map(change, items[2::3])
         if any(items[2::3]):
             value = write_value(ExpiringHash.empty().extended(items))

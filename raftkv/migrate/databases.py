@@ -11,7 +11,7 @@ from typing import TypeAlias
 from raftkv import Client
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
 from raftkv.kv.catalog.key_specs import key_positions
-from raftkv.migrate.jsonl import Command
+from raftkv.migrate.redis_records import Command
 
 # Returns the client of a database.
 Clients: TypeAlias = Callable[[int], Client[bytes]]

@@ -12,7 +12,7 @@ from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.key_specs import key_positions
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.commands.hash_expire import with_options_first
-from raftkv.migrate.jsonl import Command
+from raftkv.migrate.redis_records import Command
 
 # For each way to give a time: its unit in milliseconds, and whether it is a Unix time.
 _OPTIONS: Final = {b"EX": (1000, False), b"PX": (1, False), b"EXAT": (1000, True),

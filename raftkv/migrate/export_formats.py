@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from hashlib import blake2b
-from itertools import chain, pairwise
-from typing import Any, BinaryIO, Final
+from itertools import chain
+from typing import BinaryIO, Final
 
 from raftkv.backup.records import FileKind, RecordReader, RecordWriter
 from raftkv.kv.algorithms.crc64 import crc64
@@ -19,19 +19,20 @@ from raftkv.kv.rdb.writer import (
     write_valkey_hash,
     write_value,
 )
-from raftkv.kv.state.entries import Value, is_string
+from raftkv.kv.state.entries import Value
 from raftkv.migrate.exporter import ExportReport
 from raftkv.migrate.jsonl import (
-    PART_BYTES,
-    PART_ELEMENTS,
     Part,
     encode_command,
-    flat_commands,
     line_of,
+    parts_of_value,
     replay_commands,
 )
 from raftkv.migrate.rdb_server import RdbServer, top_level_globals
-from raftkv.migrate.streams import commands_of, has_ambiguous_item, has_pending_after_end
+from raftkv.migrate.streams import (
+    has_ambiguous_item,
+    has_pending_after_end,
+)
 from raftkv.migrate.whole_values import WholeKey
 from raftkv.seams import DataKeys
 from raftkv.storage.encryption_keys import KeyRing, make_key
@@ -79,7 +80,7 @@ class TextWriter:
         if one.database != self._selected and not self._is_json:
             self._selected = one.database
             self._write(encode_command((b"SELECT", b"%d" % one.database)))
-        for part in _parts_of(one):
+        for part in parts_of_value(*one):
             self._put(part)
         self._report.keys += 1
 
@@ -97,44 +98,6 @@ class TextWriter:
 
 def _has_consumers(value: Value) -> bool:
     return type(value) is Stream and any(group.consumers for group in value.groups.values())
-
-
-def _parts_of(one: WholeKey) -> Iterator[Part]:
-    key, value, expires_at_ms, database = one
-    if is_string(value):
-        yield Part(key, "string", [bytes(value)], expires_at_ms, database=database)
-        return
-    kind = value.type_name
-    elements = commands_of(value) if kind == "stream" else _elements_of(value)
-    for number, (chunk, following) in enumerate(pairwise(chain(_chunks(elements), [[]]))):
-        deadlines: tuple[tuple[bytes, int], ...] = ()
-        if kind == "stream":
-            items = flat_commands(chunk)
-        elif kind == "zset":
-            items = [item for member, score in chunk for item in (member, b"%r" % score)]
-        else:
-            items = [item for element in chunk for item in element[:2]]
-            if type(value) is ExpiringHash:
-                deadlines = tuple((field, ms) for field, _, ms in chunk if ms)
-        deadline = 0 if following else expires_at_ms
-        yield Part(key, kind, items, deadline, number, bool(following), deadlines, database)
-
-
-def _elements_of(value: Value) -> Iterator[tuple[Any, ...]]:
-    return zip(*[chain.from_iterable(value.elements())] * value.width, strict=True)
-
-
-def _chunks(elements: Iterable[Sequence[Any]]) -> Iterator[list[Any]]:
-    chunk: list[Any] = []
-    size = 0
-    for element in elements:
-        element_size = sum([len(item) for item in element if type(item) is bytes])
-        if chunk and (len(chunk) == PART_ELEMENTS or size + element_size > PART_BYTES):
-            yield chunk
-            chunk, size = [], 0
-        chunk.append(element)
-        size += element_size
-    yield chunk
 
 
 class RdbWriter:

@@ -16,7 +16,8 @@ from raftkv.errors import CommandError, NotAppliedError
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.catalog.databases import DATABASES, client_name, database_of, prefix_in
 from raftkv.kv.snapshot.key_reader import KeyReader
-from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, is_string, own_deadline
+from raftkv.kv.state.edits import type_name
+from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline
 from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.store import KvStore
 from raftkv.migrate.databases import Clients
@@ -134,7 +135,7 @@ class State(NamedTuple):
 
         for key, entry in self.entries(is_wanted):
             value = entry[VALUE]
-            kind = "string" if is_string(value) else value.type_name
+            kind = type_name(value).lower()
             if 0 < entry[DEADLINE] <= self.time_ms or (wanted.kind or kind).lower() != kind:
                 continue
             if key in self.leased:

@@ -32,14 +32,13 @@ from raftkv.migrate.databases import Clients, located_command, located_key
 from raftkv.migrate.deadlines import ExpiryWatch
 from raftkv.migrate.jsonl import (
     LINE_BYTES_MAX,
-    SINGLE_LINE,
-    Command,
+    LINE_TYPES,
     Part,
     part_of,
     read_command,
     staging_key,
 )
-from raftkv.migrate.redis_records import LeftOut
+from raftkv.migrate.redis_records import Command, LeftOut
 from raftkv.migrate.staging import (
     LOST,
     KeyWrite,
@@ -404,7 +403,7 @@ def checked_parts(lines: Iterable[InputLine]) -> Iterator[tuple[Part, InputLine]
                     f"{line.begin}: the parts of a key that spans several lines are missing or "
                     "out of order"
                 )
-        if part.more and part.kind in SINGLE_LINE:
+        if part.more and LINE_TYPES[part.kind].is_text:
             raise RaftKvError(
                 f"{line.begin}: a {part.kind} is split over several lines; only collections can be"
             )

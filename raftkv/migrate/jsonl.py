@@ -12,29 +12,28 @@ A key is one `Part`, or several if it is a large collection. Each JSON line hold
   have `"more": true`.
 * The type `library` is not a key: it has the name and the source code of a function library.
 
-This module also builds the commands that recreate a key.
+This module also splits values into parts, and builds the commands that recreate a key.
 """
 
 from __future__ import annotations
 
-import base64
-import binascii
 import hashlib
 import json
-from collections.abc import Sequence
-from math import isnan
-from typing import Annotated, Any, BinaryIO, Literal, NamedTuple, cast, get_args
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, pairwise
+from typing import Annotated, Any, BinaryIO, NamedTuple
 
 import msgspec
 
 from raftkv.encoding.text import as_json
 from raftkv.errors import RaftKvError
-from raftkv.kv.algorithms.numbers import parse_double
 from raftkv.kv.catalog.databases import DATABASES
-
-Kind = Literal["string", "hash", "list", "set", "zset", "stream", "library"]
-_KINDS: tuple[str, ...] = get_args(Kind)
-Command = tuple[bytes, ...]
+from raftkv.kv.rdb.reader import EXPIRING_HASHES, kind_of, open_value, read_items
+from raftkv.kv.rdb.streams import read_stream
+from raftkv.kv.state.entries import Value, is_string
+from raftkv.migrate.data_types import TYPES, Base64, bytes_of, grouped
+from raftkv.migrate.redis_records import Command, Record
+from raftkv.migrate.streams import commands_of_stored
 
 # Maximum elements and bytes per part.
 PART_ELEMENTS = 1000
@@ -44,15 +43,9 @@ LINE_BYTES_MAX = 1024 * 1024 * 1024
 # Maximum size of a line between the commands of an append-only file.
 _ANNOTATION_BYTES_MAX = 1024
 
-# The command that adds elements to each collection type.
-_ADD: dict[str, bytes] = {"hash": b"HSET", "list": b"RPUSH", "set": b"SADD", "zset": b"ZADD"}
-# Commands allowed in a stream's value; a file must not be able to run any others.
-_STREAM_COMMANDS = frozenset(
-    (b"XADD", b"XSETID", b"XGROUP", b"XCLAIM", b"XNACK", b"XDEL", b"XTRIM")
-)
-# The types whose value is one string.
-SINGLE_LINE = frozenset({"string", "library"})
-_PAIRED = frozenset({"hash", "zset"})
+# The types that a line may have. The code of a library is written like a string.
+LINE_TYPES = {**TYPES, "library": TYPES["string"]}
+_BY_LOWER_NAME = {name.lower(): name for name in LINE_TYPES}
 # Prefix of the key in which a value is assembled before it is renamed. Deterministic, so the next
 # import replaces the leftovers of an interrupted one.
 _STAGE_PREFIX = b"raftkv:import:"
@@ -77,7 +70,7 @@ class Part(NamedTuple):
     """
 
     key: bytes
-    kind: Kind
+    kind: str
     items: list[bytes]
     expires_at_ms: int = 0
     number: int = 0
@@ -86,25 +79,68 @@ class Part(NamedTuple):
     database: int = 0
 
 
+def parts_of_value(key: bytes, value: Value, expires_at_ms: int, database: int) -> Iterable[Part]:
+    """Split a value of the store, for an export."""
+    if is_string(value):
+        return [Part(key, "string", [bytes(value)], expires_at_ms, database=database)]
+    kind = value.type_name
+    return _split(key, kind, TYPES[kind].elements(value), expires_at_ms, database)
+
+
+def parts_of(record: Record) -> Iterator[Part]:
+    """Split an RDB value that is too large for one RESTORE; one without elements has no parts.
+
+    Raises:
+        ProtocolError: The value is malformed.
+    """
+    code, reader = open_value(record.value)
+    kind = kind_of(record.value)
+    if kind == "stream":
+        elements = commands_of_stored(read_stream(code, reader))
+    else:
+        width = 3 if code in EXPIRING_HASHES else TYPES[kind].width
+        elements = grouped(read_items(code, reader), width)
+    return (one for one in _split(record.key, kind, elements, record.expires_at_ms, 0) if one.items)
+
+
+def _split(
+    key: bytes, kind: str, elements: Iterable[Sequence[Any]], expires_at_ms: int, database: int
+) -> Iterator[Part]:
+    for number, (chunk, following) in enumerate(pairwise(chain(_chunks(elements), [[]]))):
+        is_timed = kind == "hash" and chunk and len(chunk[0]) == 3
+        deadlines = tuple((field, ms) for field, _, ms in chunk if ms) if is_timed else ()
+        items, deadline = TYPES[kind].flatten(chunk), 0 if following else expires_at_ms
+        yield Part(key, kind, items, deadline, number, bool(following), deadlines, database)
+
+
+def _chunks(elements: Iterable[Sequence[Any]]) -> Iterator[list[Any]]:
+    chunk: list[Any] = []
+    size = 0
+    for element in elements:
+        element_size = sum([len(item) for item in element if type(item) is bytes])
+        if chunk and (len(chunk) == PART_ELEMENTS or size + element_size > PART_BYTES):
+            yield chunk
+            chunk, size = [], 0
+        chunk.append(element)
+        size += element_size
+    yield chunk
+
+
 # ------------------------------------------------------------------ JSON
 
 
-class _Base64(msgspec.Struct, forbid_unknown_fields=True):
-    base64: str
-
-
-_Text = str | _Base64
+_Text = str | Base64
 
 
 class _Line(msgspec.Struct, forbid_unknown_fields=True):
     key: _Text
     type: str
-    value: str | _Base64 | list[str | _Base64 | list[str | _Base64 | float]]
+    value: str | Base64 | list[str | Base64 | list[str | Base64 | float]]
     # Other tools write null for absent fields.
     expires_at_ms: int | None = 0
     part: int | None = 0
     more: bool | None = False
-    fields_expire_at_ms: list[tuple[str | _Base64, int]] | None = None
+    fields_expire_at_ms: list[tuple[str | Base64, int]] | None = None
     db: Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)] | None = 0
 
 
@@ -114,24 +150,7 @@ _DECODER = msgspec.json.Decoder(_Line, strict=False)
 
 def line_of(part: Part) -> bytes:
     """Encode a key, or one chunk of a large key, as a JSON line."""
-    items = part.items
-    value: Any
-    if part.kind in SINGLE_LINE:
-        value = as_json(items[0])
-    elif part.kind == "hash":
-        value = [
-            [as_json(field), as_json(item)]
-            for field, item in zip(items[::2], items[1::2], strict=True)
-        ]
-    elif part.kind == "zset":
-        value = [
-            [as_json(member), _score_json(score)]
-            for member, score in zip(items[::2], items[1::2], strict=True)
-        ]
-    elif part.kind == "stream":
-        value = [as_json(list(command)) for command in commands_in(items)]
-    else:
-        value = as_json(items)
+    value = LINE_TYPES[part.kind].to_json(part.items)
     line = {"key": as_json(part.key), "type": part.kind, "value": value}
     if part.database:
         line["db"] = part.database
@@ -146,11 +165,6 @@ def line_of(part: Part) -> bytes:
     return json.dumps(line, ensure_ascii=False).encode() + b"\n"
 
 
-def _score_json(score: bytes) -> float | str:
-    # JSON has no infinity.
-    return score.decode() if score in (b"inf", b"-inf") else float(score)
-
-
 def part_of(line: bytes) -> Part:
     """Parse one JSON line.
 
@@ -160,91 +174,33 @@ def part_of(line: bytes) -> Part:
     try:
         read = _DECODER.decode(line)
         # Accept type names in any case.
-        read.type = read.type.lower()
-        if read.type not in _KINDS:
-            raise ValueError(f"type must be one of {', '.join(_KINDS)}, got {read.type!r}")
+        name = read.type.lower()
+        if (kind := _BY_LOWER_NAME.get(name)) is None:
+            raise ValueError(f"type must be one of {', '.join(LINE_TYPES)}, got {name!r}")
         return Part(
-            _bytes_of(read.key),
-            cast(Kind, read.type),
-            _items_of(read),
+            bytes_of(read.key),
+            kind,
+            _items_of(kind, read.value),
             read.expires_at_ms or 0,
             read.part or 0,
             bool(read.more),
-            tuple((_bytes_of(field), ms) for field, ms in read.fields_expire_at_ms or ()),
+            tuple((bytes_of(field), ms) for field, ms in read.fields_expire_at_ms or ()),
             read.db or 0,
         )
     except (msgspec.MsgspecError, UnicodeDecodeError, ValueError) as error:
         raise RaftKvError(f"invalid key record: {error}") from None
 
 
-def _bytes_of(text: object) -> bytes:
-    if isinstance(text, str):
-        return text.encode()
-    if isinstance(text, _Base64):
-        try:
-            return base64.b64decode(text.base64, validate=True)
-        except binascii.Error as error:
-            raise ValueError(f"invalid base64: {error}") from None
-    raise ValueError("a string was expected")
-
-
-def _items_of(line: _Line) -> list[bytes]:
-    value = line.value
-    if line.type in SINGLE_LINE:
-        return [_bytes_of(value)]
+def _items_of(kind: str, value: object) -> list[bytes]:
+    row = LINE_TYPES[kind]
+    if row.is_text:
+        return [bytes_of(value)]
     if not isinstance(value, list):
-        raise ValueError(f"the value of a {line.type} must be a list")
-    if line.type == "stream":
-        commands = [tuple(map(_bytes_of, one)) for one in value if isinstance(one, list) and one]
-        if len(commands) < len(value) or not {one[0] for one in commands} <= _STREAM_COMMANDS:
-            names = b", ".join(sorted(_STREAM_COMMANDS)).decode()
-            raise ValueError(f"the value of a stream must be a list of the commands {names}")
-        return flat_commands(commands)
-    if line.type not in _PAIRED:
-        return [_bytes_of(item) for item in value]
-    items: list[bytes] = []
-    for pair in value:
-        if not isinstance(pair, list) or len(pair) != 2:
-            raise ValueError(f"the value of a {line.type} must be a list of pairs")
-        items.append(_bytes_of(pair[0]))
-        last = pair[1]
-        if line.type == "hash":
-            items.append(_bytes_of(last))
-        else:
-            items.append(_score(last))
-    return items
-
-
-def _score(score: str | _Base64 | float) -> bytes:
-    number = parse_double(score.encode()) if isinstance(score, str) else score
-    if not isinstance(number, float) or isnan(number):
-        raise ValueError("a score must be a number, or the string inf or -inf")
-    return repr(number).encode()
+        raise ValueError(f"the value of a {kind} must be a list")
+    return row.from_json(value)
 
 
 # -------------------------------------------------------------- commands
-
-
-def flat_commands(commands: Sequence[Command]) -> list[bytes]:
-    """Flatten a stream's commands (without the key), prefixing each with its length."""
-    return [arg for command in commands for arg in (b"%d" % len(command), *command)]
-
-
-def commands_in(items: list[bytes]) -> list[Command]:
-    """Split the output of `flat_commands` back into commands."""
-    commands: list[Command] = []
-    position = 0
-    while position < len(items):
-        end = position + 1 + int(items[position])
-        commands.append(tuple(items[position + 1 : end]))
-        position = end
-    return commands
-
-
-def _with_key(command: Command, key: bytes) -> Command:
-    """Insert the key into a command, after the subcommand if there is one."""
-    index = 2 if command[0].upper() == b"XGROUP" else 1
-    return (*command[:index], key, *command[index:])
 
 
 def staging_key(key: bytes, *, beside: bool = False) -> bytes:
@@ -284,7 +240,7 @@ def library_command(part: Part, *, replace: bool) -> Command:
 
 def set_command(part: Part) -> Command:
     """Return the command that writes a string, with its deadline."""
-    command = (b"SET", part.key, part.items[0])
+    (command,) = TYPES["string"].add(part.key, part.items)
     return (*command, b"PXAT", b"%d" % part.expires_at_ms) if part.expires_at_ms else command
 
 
@@ -292,14 +248,7 @@ def fill_commands(key: bytes, part: Part) -> list[Command]:
     """Return the commands that add a part to `key`, without the deadline of a collection."""
     if part.kind == "string":
         return [set_command(part._replace(key=key))]
-    commands: list[Command] = []
-    if part.kind == "stream":
-        commands += (_with_key(command, key) for command in commands_in(part.items))
-    elif part.items:
-        items = part.items
-        if part.kind == "zset":
-            items = [item for pair in zip(items[1::2], items[::2], strict=True) for item in pair]
-        commands.append((_ADD[part.kind], key, *items))
+    commands = TYPES[part.kind].add(key, part.items) if part.items else []
     commands += (
         (b"HPEXPIREAT", key, b"%d" % expires_at_ms, b"FIELDS", b"1", field)
         for field, expires_at_ms in part.field_deadlines

@@ -27,15 +27,15 @@ from raftkv.kv.rdb.reader import (
     STRING,
     TOO_LARGE,
     TOO_MANY,
-    RdbReader,
-    read_expiring_hash,
+    kind_of,
+    open_value,
+    read_items,
     read_string,
 )
 from raftkv.migrate.databases import Clients
 from raftkv.migrate.importer import TRIES, Counts, is_denied
-from raftkv.migrate.jsonl import Command
-from raftkv.migrate.redis_chunks import parts_of
-from raftkv.migrate.redis_records import UNREADABLE, ImportSource, Record, kind_of
+from raftkv.migrate.jsonl import parts_of
+from raftkv.migrate.redis_records import UNREADABLE, Command, ImportSource, Record
 from raftkv.migrate.staging import (
     LOST,
     KeyWrite,
@@ -179,7 +179,7 @@ class RedisImporter:
 
     @staticmethod
     def _is_small(record: Record) -> bool:
-        kind = kind_of(record.value[0]) or ""
+        kind = kind_of(record.value)
         most = _WHOLE_BYTES_MAX.get(kind, _WHOLE_BYTES_MAX_DEFAULT)
         return kind == "string" or len(record.value) <= most
 
@@ -188,8 +188,7 @@ class RedisImporter:
         deadline = b"%d" % record.expires_at_ms
         if record.value[0] == STRING:
             # Strings are the most common type, and SET avoids computing a checksum.
-            reader = RdbReader(record.value, bytes_max=1 << 62, items_max=1)
-            reader.take(1)
+            _, reader = open_value(record.value)
             times = (b"PXAT", deadline) if record.expires_at_ms else ()
             only = (b"NX",) if self._keep_existing else ()
             return b"SET", record.key, read_string(reader), *times, *only
@@ -243,7 +242,7 @@ class RedisImporter:
             return "expired"
         if is_written:
             self.counts.keys += 1
-            self.kinds[kind_of(record.value[0]) or ""] += 1
+            self.kinds[kind_of(record.value)] += 1
             return "copied"
         reason = next((why for begin, why in _REASONS.items() if text.startswith(begin)), None)
         if reason is None:
@@ -262,12 +261,9 @@ def _needs_parts(record: Record, reply: object) -> bool:
 
 def _all_fields_expired(record: Record, now_ms: int) -> bool:
     """Whether a value is a hash whose fields have all expired."""
-    code = record.value[0]
-    if code not in EXPIRING_HASHES:
+    if record.value[0] not in EXPIRING_HASHES:
         return False
-    reader = RdbReader(record.value, bytes_max=1 << 62, items_max=1 << 62)
-    reader.take(1)
-    return all(0 < one <= now_ms for one in read_expiring_hash(code, reader)[2::3])
+    return all(0 < one <= now_ms for one in list(read_items(*open_value(record.value)))[2::3])
 
 
 def repeated(ask: Callable[[], Any]) -> Any:

@@ -1,4 +1,4 @@
-"""Types shared by the import sources: key records, and the report of what was skipped."""
+"""Types shared by imports and exports: commands, key records, and the report of skipped data."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ from raftkv.encoding.text import count_of, printable
 from raftkv.errors import ProtocolError
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.kv.rdb.convert import has_producers, to_supported_encoding
-from raftkv.kv.rdb.reader import EXPIRING_HASHES, KINDS, MODULE
+from raftkv.kv.rdb.reader import MODULE, kind_of
 from raftkv.kv.rdb.skip import ARRAY
+
+Command = tuple[bytes, ...]
 
 # Limits of one batch of small keys.
 BATCH_KEYS = 500
@@ -86,9 +88,8 @@ class LeftOut:
         except ProtocolError:
             self.skip(record.database, record.key, UNREADABLE)
             return None
-        reason = skip_reason(value[0])
-        if reason is not None:
-            self.skip(record.database, record.key, reason)
+        if not kind_of(value):
+            self.skip(record.database, record.key, _skip_reason(value[0]))
             return None
         if loses_producers:
             self.add(record.key, PRODUCERS)
@@ -147,15 +148,8 @@ def wanted_databases(database: int | None) -> Sequence[int]:
     return range(DATABASES) if database is None else (database,)
 
 
-def kind_of(code: int) -> str | None:
-    """Return the TYPE name for an RDB type code; None if it cannot be imported."""
-    return "hash" if code in EXPIRING_HASHES else KINDS.get(code)
-
-
-def skip_reason(code: int) -> str | None:
-    """Return why values with this type code cannot be imported; None if they can."""
-    if kind_of(code) is not None:
-        return None
+def _skip_reason(code: int) -> str:
+    """Return why values with this unsupported type code cannot be imported."""
     if code == MODULE:
         return "values of Redis modules"
     if code == ARRAY:

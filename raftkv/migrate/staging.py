@@ -22,15 +22,9 @@ from raftkv import Client
 from raftkv.client.sessions import FENCED
 from raftkv.errors import CommandError, IndefiniteError, NotAppliedError, RaftKvError, RequestError
 from raftkv.kv.commands.generic import NO_SUCH_KEY
-from raftkv.migrate.jsonl import (
-    Command,
-    Part,
-    fill_commands,
-    flat_commands,
-    library_command,
-    set_command,
-    staging_key,
-)
+from raftkv.migrate.jsonl import Part, fill_commands, library_command, set_command, staging_key
+from raftkv.migrate.redis_records import Command
+from raftkv.migrate.streams import flat_commands
 
 _T = TypeVar("_T")
 # Yields the commands for one round trip, and is sent their replies and errors.

@@ -1,20 +1,22 @@
-"""Streams in an export: built from a cluster's replies, and written as commands."""
+"""Streams in exports and imports: built from a cluster's replies, and written as commands."""
 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Any
 
 from raftkv import Client
 from raftkv.kv.algorithms.persistent_list import leaves
 from raftkv.kv.commands.streams.group_value import FIRST_RELEASED, Delivery, Group
-from raftkv.kv.commands.streams.packing import Id, StreamEntry, unpack_all
+from raftkv.kv.commands.streams.packing import LOWEST, Id, StreamEntry, unpack_all
 from raftkv.kv.commands.streams.value import Stream
+from raftkv.kv.rdb.dump_restore import VERSION_OF_IMPORTS, seal
 from raftkv.kv.rdb.listpack import AMBIGUOUS_LENGTHS
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream, build_stream
-from raftkv.migrate.jsonl import Command
+from raftkv.kv.rdb.writer import write_value
+from raftkv.migrate.redis_records import Command
 
 
 def stream_of(info: dict[bytes, Any]) -> Stream:
@@ -137,6 +139,43 @@ def commands_of(stream: Stream) -> Iterator[Command]:
         yield from ((b"XDEL", b"%d-%d" % id_) for id_ in inner)
         yield (b"XTRIM", b"MAXLEN", b"%d" % stream.length)
         yield _set_id(stream, stream.added)
+
+
+def commands_of_stored(stream: StoredStream) -> Iterator[Command]:
+    """Yield the commands that recreate a stream of an RDB source, without its key.
+
+    The consumer groups come first, as a RESTORE: they are small, and only a dump captures all their
+    state.
+    """
+    empty = StoredStream(LOWEST, 0, LOWEST, [], stream.groups)
+    payload = seal(write_value(build_stream(empty)), VERSION_OF_IMPORTS)
+    yield b"RESTORE", b"0", payload, b"REPLACE"
+    for ms, number, args in stream.entries:
+        yield b"XADD", b"%d-%d" % (ms, number), *args
+    added, removed = b"%d" % stream.added, b"%d-%d" % stream.removed
+    yield b"XSETID", b"%d-%d" % stream.last, b"ENTRIESADDED", added, b"MAXDELETEDID", removed
+
+
+def flat_commands(commands: Sequence[Command]) -> list[bytes]:
+    """Flatten a stream's commands (without the key), prefixing each with its length."""
+    return [arg for command in commands for arg in (b"%d" % len(command), *command)]
+
+
+def commands_in(items: list[bytes]) -> list[Command]:
+    """Split the output of `flat_commands` back into commands."""
+    commands: list[Command] = []
+    position = 0
+    while position < len(items):
+        end = position + 1 + int(items[position])
+        commands.append(tuple(items[position + 1 : end]))
+        position = end
+    return commands
+
+
+def with_key(command: Command, key: bytes) -> Command:
+    """Insert the key into a command, after the subcommand if there is one."""
+    index = 2 if command[0].upper() == b"XGROUP" else 1
+    return (*command[:index], key, *command[index:])
 
 
 def _set_id(stream: Stream, added: int) -> Command:

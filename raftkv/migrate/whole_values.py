@@ -15,16 +15,18 @@ from typing import Any, Final, NamedTuple
 
 from raftkv import Client
 from raftkv.errors import CommandError, RaftKvError
-from raftkv.kv.commands.hash_value import ExpiringHash, Hash
-from raftkv.kv.commands.lists import List
-from raftkv.kv.commands.sets import Set
-from raftkv.kv.commands.sorted_set_value import SortedSet
+from raftkv.kv.commands.hash_value import Hash
 from raftkv.kv.rdb.dump_restore import unseal
-from raftkv.kv.rdb.reader import EXPIRING_HASH, HASH, RdbReader, groups_of, read_expiring_hash
+from raftkv.kv.rdb.reader import (
+    EXPIRING_HASH,
+    HASH,
+    RdbReader,
+    read_items,
+)
 from raftkv.kv.state.entries import Value
+from raftkv.migrate.data_types import TYPES, hash_of
 from raftkv.migrate.jsonl import PART_ELEMENTS
 from raftkv.migrate.redis_records import LeftOut
-from raftkv.migrate.streams import stream_of, stream_pages
 
 KEEPS_CHANGING: Final = (
     "it keeps changing, and cannot be read in one reply; stop its writers, or use --consistency "
@@ -46,21 +48,6 @@ _DUMP_FIELD_BYTES: Final = 16
 # The deadline of a missing key or field.
 _GONE: Final = -2
 _TRIES: Final = 5
-
-_SIZES: Final = {
-    "string": "STRLEN", "hash": "HLEN", "list": "LLEN", "set": "SCARD", "zset": "ZCARD",
-    "stream": "XLEN",
-}  # fmt: skip
-# The arguments before and after the key that read a whole value.
-_WHOLE: Final[dict[str, tuple[tuple[str, ...], tuple[str, ...]]]] = {
-    "string": (("GET",), ()),
-    "hash": (("HGETALL",), ()),
-    "list": (("LRANGE",), ("0", "-1")),
-    "set": (("SMEMBERS",), ()),
-    "zset": (("ZRANGE",), ("0", "-1", "WITHSCORES")),
-    "stream": (("XINFO", "STREAM"), ("FULL", "COUNT", "0")),
-    "dump": (("DUMP",), ()),
-}
 
 
 class WholeKey(NamedTuple):
@@ -85,7 +72,7 @@ def read_keys(
     single: list[bytes] = []
     weight = 0
     for key, kind, size, key_weight in _sizes(client, keys):
-        if kind != "string" and (size > PART_ELEMENTS or key_weight > _PAGE_BYTES):
+        if not TYPES[kind].is_text and (size > PART_ELEMENTS or key_weight > _PAGE_BYTES):
             single.append(key)
             continue
         if weight + key_weight > _BATCH_BYTES:
@@ -112,8 +99,8 @@ def _sizes(client: Client[bytes], keys: Sequence[bytes]) -> Iterator[tuple[bytes
         pipeline.type(key)
     kinds = [pair for pair in zip(keys, pipeline.execute(), strict=True) if pair[1] != "none"]
     for key, kind in kinds:
-        pipeline.command(_SIZES[kind], key)
-        if kind != "string":
+        pipeline.command(*TYPES[kind].length.split(), key)
+        if not TYPES[kind].is_text:
             pipeline.command("MEMORY", "USAGE", key)
     replies = iter(pipeline.execute(raise_first=False))
     for key, kind in kinds:
@@ -122,7 +109,7 @@ def _sizes(client: Client[bytes], keys: Sequence[bytes]) -> Iterator[tuple[bytes
             if not _is_replaced(size):
                 raise size
             size = 0
-        weight = size if kind == "string" else next(replies)
+        weight = size if TYPES[kind].is_text else next(replies)
         yield key, kind, size, weight if isinstance(weight, int) else size * _ELEMENT_BYTES
 
 
@@ -190,8 +177,8 @@ def _read_whole(
         return {}
     pipeline = client.pipeline()
     for key, kind in kinds.items():
-        before, after = _WHOLE[kind]
-        pipeline.pexpiretime(key).command(*before, key, *after).pexpiretime(key)
+        read = ("DUMP", key) if kind == "dump" else TYPES[kind].read(key)
+        pipeline.pexpiretime(key).command(*read).pexpiretime(key)
     replies = iter(pipeline.execute(raise_first=False))
     found: _Found = {}
     hashes: dict[bytes, tuple[list[bytes], int]] = {}
@@ -213,7 +200,8 @@ def _read_whole(
             if size <= dump_bytes_max:
                 hashes[key] = [*chain.from_iterable(reply.items())], max(deadline, 0)
         elif kind != "dump" or reply[0] in (HASH, EXPIRING_HASH):
-            found[key] = WholeKey(key, _value_of(kind, reply, warn), max(deadline, 0))
+            value = _dumped_hash(reply) if kind == "dump" else _value_of(kind, reply, warn)
+            found[key] = WholeKey(key, value, max(deadline, 0))
     return found | _read_hashes(client, hashes, warn)
 
 
@@ -241,34 +229,15 @@ def _read_hashes(
 
 
 def _value_of(kind: str, reply: Any, warn: _Warn) -> Value:
-    """Build a value from a reply of `_WHOLE`; a hash, from field, value and deadline triples."""
-    match kind:
-        case "list":
-            return List.empty().extended(reply)
-        case "set":
-            return Set.empty().extended(list(dict.fromkeys(reply)))
-        case "zset":
-            ranked = sorted((float(score), member) for member, score in dict(reply).items())
-            return SortedSet.empty().extended([item for pair in ranked for item in pair[::-1]])
-        case "stream":
-            if any(group.get(b"nacked-count", 0) > 1 for group in reply[b"groups"]):
-                warn("released stream entries will be claimed in the order of their ids")
-            return stream_of(reply)
-        case "hash":
-            return _hash_of([*chain.from_iterable({one[0]: one for one in reply}.values())])
-        case "dump":
-            reader = RdbReader(unseal(reply), bytes_max=0, items_max=len(reply))
-            if reader.take(1)[0] == HASH:
-                return Hash.empty().extended([*chain.from_iterable(groups_of(HASH, reader))])
-            return _hash_of(read_expiring_hash(EXPIRING_HASH, reader))
-    return reply
+    if kind == "stream" and any(group.get(b"nacked-count", 0) > 1 for group in reply[b"groups"]):
+        warn("released stream entries will be claimed in the order of their ids")
+    return TYPES[kind].build(reply)
 
 
-def _hash_of(items: list[Any]) -> Value:
-    if any(items[2::3]):
-        return ExpiringHash.empty().extended(items).with_deadline(0)[0]
-    del items[2::3]
-    return Hash.empty().extended(items)
+def _dumped_hash(payload: bytes) -> Value:
+    reader = RdbReader(unseal(payload), bytes_max=0, items_max=len(payload))
+    items = list(read_items(reader.take(1)[0], reader))
+    return Hash.empty().extended(items) if payload[0] == HASH else hash_of(items)
 
 
 # ------------------------------------------------------------ in pages
@@ -276,7 +245,7 @@ def _hash_of(items: list[Any]) -> Value:
 
 def _read_in_pages(client: Client[bytes], key: bytes, kind: str, most: int, warn: _Warn) -> _Found:
     """Read a collection in pages of `most` elements, or fewer if need be, unless it changes."""
-    if kind == "string":
+    if TYPES[kind].is_text:
         return {}
     for count in (most, 1 + most // 32, 1):
         try:
@@ -326,35 +295,10 @@ def _revision(client: Client[bytes], key: bytes) -> int | None:
 def _pages(
     client: Client[bytes], key: bytes, kind: str, count: int, warn: _Warn
 ) -> Iterator[list[Any]]:
-    position = 0
-    if kind == "stream":
-        yield from stream_pages(client, key, count)
-    elif kind == "list" or (kind == "zset" and _may_run(client, "ZRANGE", key, 1, 0)):
-        (name,), (_, _, *options) = _WHOLE[kind]
-        while page := client.execute(name, key, position, position + count - 1, *options):
-            yield page
-            position += count
-    elif kind == "hash" and count == 1 and _may_run(client, "HGET", key, ""):
-        # HSCAN may return many more fields than it is asked for.
-        for field in client.execute("HKEYS", key):
-            page = [field, client.execute("HGET", key, field)]
-            yield _with_deadlines(client, {key: page}, warn)[key]
-    else:
-        name = {"hash": "HSCAN", "set": "SSCAN", "zset": "ZSCAN"}[kind]
-        while True:
-            position, page = client.execute(name, key, position, "COUNT", count)
-            if kind == "zset":
-                page = [*zip(page[::2], page[1::2], strict=True)]
-            elif kind == "hash" and page:
-                page = _with_deadlines(client, {key: page}, warn)[key]
-            yield page
-            if not int(position):
-                return
-
-
-def _may_run(client: Client[bytes], *command: str | bytes | int) -> bool:
-    (reply,) = client.pipeline().command(*command).execute(raise_first=False)
-    return not (isinstance(reply, CommandError) and reply.code == "NOPERM")
+    pages = TYPES[kind].pages
+    assert pages is not None
+    for page in pages(client, key, count):
+        yield _with_deadlines(client, {key: page}, warn)[key] if kind == "hash" and page else page
 
 
 def _with_deadlines(

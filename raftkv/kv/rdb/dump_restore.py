@@ -27,25 +27,22 @@ from raftkv.kv.catalog.arguments import (
 from raftkv.kv.catalog.opcodes import OK, Command, CopyFlag, Opcode
 from raftkv.kv.commands.events import Effect, Events, key_events
 from raftkv.kv.commands.hash_value import ExpiringHash, Hash
-from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.operation import ONE_KEY, Operation
-from raftkv.kv.commands.sets import Set
-from raftkv.kv.commands.sorted_set_value import SortedSet
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.commands.strings import deadline_after
 from raftkv.kv.rdb.convert import VERSION_OF_VALKEY_MIN, to_supported_encoding
 from raftkv.kv.rdb.reader import (
+    CODES,
     EXPIRING_HASHES,
-    KINDS,
     STREAM_5,
     TOO_LARGE,
     RdbReader,
-    groups_of,
-    read_expiring_hash,
+    kind_of,
+    read_items,
 )
 from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
 from raftkv.kv.rdb.writer import write_value
-from raftkv.kv.state.collection import Collection, charge
+from raftkv.kv.state.collection import charge
 from raftkv.kv.state.entries import VALUE, Value, value_bytes, with_deadline
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -76,9 +73,7 @@ _VERSIONS: Final[dict[type, int]] = {
 
 # The snapshot type code of strings, and the collection classes by type name.
 TYPE_STRING: Final = 1
-_FAMILIES: Final[dict[str, type[Collection]]] = {
-    family.type_name: family for family in (List, Set, Hash, SortedSet, Stream)
-}
+_FAMILIES: Final = {family.type_name: family for family in CODES}
 # The maximum value and error text of the IDLETIME and FREQ options.
 _USAGE_OPTIONS: Final = {b"IDLETIME": (INT64_MAX, BAD_IDLE_TIME), b"FREQ": (255, BAD_FREQUENCY)}
 
@@ -134,8 +129,7 @@ def _read(payload: bytes, limits: Limits) -> tuple[Opcode, int, bytes]:
         body = to_supported_encoding(body, of_valkey=is_of_valkey(payload), items_max=items_max)
         reader = RdbReader(body, bytes_max=limits.request_bytes_max, items_max=items_max)
         code = reader.take(1)[0]
-        kind = "hash" if code in EXPIRING_HASHES else KINDS.get(code)
-        if kind is None:
+        if not (kind := kind_of(body)):
             raise ProtocolError("unknown value type")
         if kind == "stream":
             stored = read_stream(code, reader)
@@ -145,9 +139,9 @@ def _read(payload: bytes, limits: Limits) -> tuple[Opcode, int, bytes]:
                 opcode = Opcode.RESTORE_RELEASED
             value: Any = stored
         elif code in EXPIRING_HASHES:
-            texts, value = _checked_fields(read_expiring_hash(code, reader))
+            texts, value = _checked_fields(list(read_items(code, reader)))
         else:
-            value = [item for group in groups_of(code, reader) for item in group]
+            value = list(read_items(code, reader))
             texts = value[::2] if kind == "zset" else value
             value = _checked(kind, value)
         if reader.position != len(body):

@@ -1,7 +1,7 @@
 """Reads values in Redis' RDB format, as in DUMP payloads and RDB files.
 
 This module handles lengths, strings and value type codes. `listpack` decodes the compact encodings,
-and `streams` the streams. Items are yielded in groups, so that the caller need not hold a whole
+and `streams` the streams. Items are decoded in groups, so that the caller need not hold a whole
 value.
 
 The input is untrusted: memory and time are bounded by its size and by the `RdbReader`'s limits.
@@ -17,6 +17,11 @@ from typing import Any, Final
 
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.algorithms.numbers import INT64_MAX, parse_double, parse_integer
+from raftkv.kv.commands.hash_value import Hash
+from raftkv.kv.commands.lists import List
+from raftkv.kv.commands.sets import Set
+from raftkv.kv.commands.sorted_set_value import SortedSet
+from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.listpack import (
     GROUP_ITEMS_MAX,
     decompress,
@@ -25,6 +30,7 @@ from raftkv.kv.rdb.listpack import (
     ziplist,
     zipmap,
 )
+from raftkv.kv.state.collection import Collection
 
 TOO_LARGE: Final = "ERR value exceeds limits.request_bytes_max when unpacked"
 TOO_MANY: Final = "ERR value has more elements than limits.request_arguments_max"
@@ -53,13 +59,15 @@ EXPIRING_HASHES: Final = frozenset((EXPIRING_HASH, PACKED_EXPIRING_HASH))
 # Size of the earliest deadline, which precedes the fields.
 TIME_BYTES: Final = 8
 
-# The type of each value code, as TYPE reports it.
-KINDS: Final = {
-    STRING: "string", LIST: "list", SET: "set", ZSET_OF_TEXT: "zset", HASH: "hash", ZSET: "zset",
-    9: "hash", 10: "list", 11: "set", 12: "zset", 13: "hash", QUICKLIST: "list",
-    STREAM_1: "stream", 16: "hash", 17: "zset", QUICKLIST_2: "list", STREAM_2: "stream",
-    20: "set", STREAM_3: "stream", STREAM_4: "stream", STREAM_5: "stream",
-}  # fmt: skip
+# The codes of each type of collection. The first is its plain encoding, which `writer` prefers.
+CODES: Final[dict[type[Collection], tuple[int, ...]]] = {
+    List: (LIST, 10, QUICKLIST, QUICKLIST_2),
+    Set: (SET, 11, 20),
+    Hash: (HASH, 9, 13, 16, *EXPIRING_HASHES),
+    SortedSet: (ZSET, ZSET_OF_TEXT, 12, 17),
+    Stream: (STREAM_2, STREAM_1, STREAM_3, STREAM_4, STREAM_5),
+}
+_KINDS: Final = {STRING: "string"} | {code: one.type_name for one in CODES for code in CODES[one]}
 # Encodings that pack the whole value into one string, and their decoders.
 PACKED: Final[dict[int, Callable[[bytes], Iterator[list[bytes]]]]] = {
     9: zipmap, 10: ziplist, 11: intset, 12: ziplist, 13: ziplist, 16: listpack, 17: listpack,
@@ -172,22 +180,35 @@ def read_string(reader: RdbReader) -> bytes:
     return decompress(data, size)
 
 
-def groups_of(code: int, reader: RdbReader) -> Iterator[list[Any]]:
-    """Read a value of any type except stream.
+def kind_of(value: bytes) -> str:
+    """Return the TYPE name of a value that begins with its code; empty if the store lacks it."""
+    return _KINDS.get(value[0], "")
 
-    Args:
-        code: The value's type code, one of `KINDS`.
-        reader: Positioned after the code.
 
-    Yields:
-        Groups of items: the string; elements of a list or set; alternating fields and values; or
-        alternating members and scores.
+def open_value(value: bytes) -> tuple[int, RdbReader]:
+    """Return a value's type code, and a reader without limits for the rest; not for requests."""
+    reader = RdbReader(value, bytes_max=1 << 62, items_max=1 << 62)
+    return reader.take(1)[0], reader
+
+
+def read_items(code: int, reader: RdbReader) -> Iterator[Any]:
+    """Read the value that follows a type code, of any of the store's types except stream.
+
+    Returns:
+        The string; elements of a list or set; alternating fields and values; alternating members
+        and scores; or for `EXPIRING_HASHES` each field, its value and its deadline (0 for none).
 
     Raises:
         ProtocolError: The value is malformed.
     """
+    if code in EXPIRING_HASHES:
+        return iter(_expiring_hash(code, reader))
+    return chain.from_iterable(_groups(code, reader))
+
+
+def _groups(code: int, reader: RdbReader) -> Iterator[list[Any]]:
     groups = _packed_groups(code, reader) if code in PACKED else _plain_groups(code, reader)
-    is_ranked = KINDS[code] == "zset"
+    is_ranked = _KINDS[code] == "zset"
     for group in groups:
         reader.claim(len(group), 0)
         if is_ranked:
@@ -196,7 +217,7 @@ def groups_of(code: int, reader: RdbReader) -> Iterator[list[Any]]:
 
 
 def _packed_groups(code: int, reader: RdbReader) -> Iterator[list[Any]]:
-    is_paired = KINDS[code] in ("hash", "zset")
+    is_paired = _KINDS[code] in ("hash", "zset")
     for group in PACKED[code](read_string(reader)):
         if is_paired and len(group) % 2:
             raise ProtocolError("the last field or member has no value")
@@ -256,19 +277,7 @@ def _checked_score(score: float | bytes) -> float:
     return number + 0.0
 
 
-def read_expiring_hash(code: int, reader: RdbReader) -> list[Any]:
-    """Read a hash with field deadlines.
-
-    Args:
-        code: The value's type code, one of `EXPIRING_HASHES`.
-        reader: Positioned after the code.
-
-    Returns:
-        A flat list of field, value and deadline (0 for none) for each field.
-
-    Raises:
-        ProtocolError: The value is malformed.
-    """
+def _expiring_hash(code: int, reader: RdbReader) -> list[Any]:
     first_ms = int.from_bytes(reader.take(TIME_BYTES), "little")
     items: list[Any] = []
     if code == PACKED_EXPIRING_HASH:

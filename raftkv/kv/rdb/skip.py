@@ -26,6 +26,7 @@ from raftkv.kv.rdb.reader import (
     STREAM_4,
     STREAM_5,
     STRING,
+    TIME_BYTES,
     ZSET,
     ZSET_OF_TEXT,
     RdbReader,
@@ -42,7 +43,6 @@ ARRAY: Final = 28
 VALKEY_HASH: Final = 22
 UNKNOWN_TYPE: Final = "unknown RDB value type"
 _ID_BYTES: Final = 16
-_TIME_BYTES: Final = 8
 _DOUBLE_BYTES: Final = 8
 # Lengths from here on encode the score itself (NaN or an infinity).
 _SCORE_CODES: Final = 253
@@ -78,21 +78,17 @@ def _skip_score(reader: RdbReader) -> None:
     reader.take(size if size < _SCORE_CODES else 0)
 
 
-def _skip_length(reader: RdbReader) -> None:
-    read_length(reader)
-
-
 # Layout of one element, for the encodings that start with an element count.
-_ELEMENTS: Final[dict[int, tuple[Callable[[RdbReader], None], ...]]] = {
+_ELEMENTS: Final[dict[int, tuple[Callable[[RdbReader], object], ...]]] = {
     LIST: (skip_string,),
     SET: (skip_string,),
     HASH: (skip_string, skip_string),
     ZSET: (skip_string, _skip_double),
     ZSET_OF_TEXT: (skip_string, _skip_score),
     QUICKLIST: (skip_string,),
-    QUICKLIST_2: (_skip_length, skip_string),
-    22: (_skip_length, skip_string, skip_string),
-    24: (_skip_length, skip_string, skip_string),
+    QUICKLIST_2: (read_length, skip_string),
+    22: (read_length, skip_string, skip_string),
+    24: (read_length, skip_string, skip_string),
 }
 _ELEMENTS_OF_VALKEY: Final = {**_ELEMENTS, VALKEY_HASH: (skip_string, skip_string, _skip_double)}
 # The elements of an array by their tag: string, integer, float and short string.
@@ -113,7 +109,7 @@ def skip_value(code: int, reader: RdbReader, *, of_valkey: bool = False) -> None
     if of_valkey and code > VALKEY_HASH:
         raise ProtocolError(f"{UNKNOWN_TYPE} {code}")
     if code in (24, 25):
-        reader.take(_TIME_BYTES)
+        reader.take(TIME_BYTES)
     if code in PACKED or code in (STRING, 23, 25):
         skip_string(reader)
     elif code in _ELEMENTS:
@@ -152,11 +148,11 @@ def _skip_group(code: int, reader: RdbReader) -> None:
     for _ in range(2 if code == STREAM_1 else 3):
         read_length(reader)
     for _ in counted(reader):
-        reader.take(_ID_BYTES + _TIME_BYTES)
+        reader.take(_ID_BYTES + TIME_BYTES)
         read_length(reader)
     for _ in counted(reader):
         skip_string(reader)
-        reader.take(2 * _TIME_BYTES if code >= STREAM_3 else _TIME_BYTES)
+        reader.take(2 * TIME_BYTES if code >= STREAM_3 else TIME_BYTES)
         reader.take(read_length(reader) * _ID_BYTES)
     if code == STREAM_5:
         reader.take(read_length(reader) * _ID_BYTES)
@@ -192,7 +188,7 @@ def _skip_array(reader: RdbReader) -> None:
 
 def skip_module_data(reader: RdbReader) -> None:
     """Skip module data up to its end marker."""
-    skippers = {1: _skip_length, 2: _skip_length, 4: _skip_double, 5: skip_string}
+    skippers = {1: read_length, 2: read_length, 4: _skip_double, 5: skip_string}
     while kind := read_length(reader):
         if kind == 3:
             reader.take(4)

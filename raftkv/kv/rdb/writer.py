@@ -17,23 +17,21 @@ from raftkv.kv.commands.streams.packing import LOWEST, StreamEntry, unpack_all
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.listpack import pack_items
 from raftkv.kv.rdb.reader import (
+    CODES,
     EXPIRING_HASH,
     HASH,
-    LIST,
     LONG,
-    SET,
     STREAM_2,
     STREAM_5,
     STRING,
     TIME_BYTES,
     VERY_LONG,
-    ZSET,
 )
 from raftkv.kv.rdb.skip import VALKEY_HASH
 from raftkv.kv.state.entries import Value, is_string
 
 # The RDB type code, by type name.
-_CODES: Final = {"list": LIST, "set": SET, "hash": HASH, "zset": ZSET}
+_CODES: Final = {family.type_name: codes[0] for family, codes in CODES.items()}
 _ID: Final = struct.Struct(">QQ")
 _TIME: Final = struct.Struct("<q")
 _DOUBLE: Final = struct.Struct("<d")

@@ -1,7 +1,8 @@
 """Reads the cluster's side of a comparison, with commands of `@read` only.
 
 Small values are dumped in batches. Large collections are read in pages, because their dump would
-stall the node and might not fit its output buffer.
+stall the node and might not fit its output buffer. The exporter's paged reads are not used, because
+a comparison is what checks them.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from raftkv.kv.commands.streams.group_value import FIRST_RELEASED, Delivery
 from raftkv.kv.commands.streams.packing import HIGHEST
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream
 from raftkv.migrate.compare.values import DecodedKey, decoded
+from raftkv.migrate.data_types import TYPES
 from raftkv.migrate.redis_records import Record
 from raftkv.migrate.streams import id_of
 
@@ -25,13 +27,6 @@ _PAGE_ELEMENTS_MAX: Final = 1000
 _FOOTER_BYTES: Final = 10
 # PEXPIRETIME's reply for a missing key.
 GONE: Final = -2
-_LENGTHS: Final = {
-    "hash": "HLEN",
-    "list": "LLEN",
-    "set": "SCARD",
-    "zset": "ZCARD",
-    "stream": "XLEN",
-}
 _SCANS: Final = {"hash": "HSCAN", "set": "SSCAN", "zset": "ZSCAN"}
 
 # A key's value, None if it does not exist, or the reason why it cannot be read.
@@ -90,8 +85,8 @@ def _reading(key: bytes, payload: Any, deadline: Any) -> Reading:
 def _large(client: Client[bytes], key: bytes, size: int) -> Reading:
     try:
         kind = client.type(key)
-        if kind in _LENGTHS:
-            count = client.execute(_LENGTHS[kind], key) * _PAGE_BYTES // size
+        if kind in TYPES and not TYPES[kind].is_text:
+            count = client.execute(*TYPES[kind].length.split(), key) * _PAGE_BYTES // size
             value = _collection(client, key, kind, min(max(count, 1), _PAGE_ELEMENTS_MAX))
         else:
             value = DecodedKey("string", client.get(key))

@@ -9,8 +9,14 @@ from typing import Any, Final, Literal, NamedTuple
 from raftkv.encoding.text import count_of
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.hyperloglog import registers_of
-from raftkv.kv.rdb.reader import EXPIRING_HASHES, KINDS, RdbReader, groups_of, read_expiring_hash
+from raftkv.kv.rdb.reader import (
+    EXPIRING_HASHES,
+    kind_of,
+    open_value,
+    read_items,
+)
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream, read_stream
+from raftkv.migrate.data_types import TYPES
 from raftkv.migrate.redis_records import EXAMPLE_BYTES_MAX, Record
 
 _ANY: Final = 1 << 62
@@ -88,24 +94,24 @@ def decoded(record: Record) -> DecodedKey:
     Raises:
         ProtocolError: The value is malformed.
     """
-    reader = RdbReader(record.value, bytes_max=_ANY, items_max=_ANY)
-    code = reader.take(1)[0]
-    if code in EXPIRING_HASHES:
-        items = read_expiring_hash(code, reader)
-        deadlines = {name: ms for name, ms in zip(items[::3], items[2::3], strict=True) if ms}
-        fields = dict(zip(items[::3], items[1::3], strict=True))
-        return DecodedKey("hash", fields, record.expires_at_ms, deadlines)
-    kind = KINDS[code]
+    code, reader = open_value(record.value)
+    kind = kind_of(record.value)
     if kind == "stream":
         return DecodedKey(kind, read_stream(code, reader), record.expires_at_ms)
-    content: Any = [item for group in groups_of(code, reader) for item in group]
-    if kind == "string":
-        (content,) = content
+    items = list(read_items(code, reader))
+    key = DecodedKey(kind, items, record.expires_at_ms)
+    if code in EXPIRING_HASHES:
+        key.content = dict(zip(items[::3], items[1::3], strict=True))
+        key.field_deadlines = {
+            one: ms for one, ms in zip(items[::3], items[2::3], strict=True) if ms
+        }
+    elif TYPES[kind].is_text:
+        (key.content,) = items
+    elif TYPES[kind].width == 2:
+        key.content = dict(zip(items[::2], items[1::2], strict=True))
     elif kind == "set":
-        content = dict.fromkeys(content)
-    elif kind != "list":
-        content = dict(zip(content[::2], content[1::2], strict=True))
-    return DecodedKey(kind, content, record.expires_at_ms)
+        key.content = dict.fromkeys(items)
+    return key
 
 
 def compare(source: DecodedKey, cluster: DecodedKey | None, timing: Timing) -> KeyFinding:
@@ -157,7 +163,7 @@ def _content_difference(kind: str, source: Any, cluster: Any) -> str:
         return _entries_difference(source, cluster)
     if isinstance(source, dict):
         return _named_difference("field" if kind == "hash" else "member", source, cluster)
-    unit = "byte" if kind == "string" else "element"
+    unit = "byte" if TYPES[kind].is_text else "element"
     if len(source) != len(cluster):
         return _both(count_of(len(source), unit), len(cluster))
     index = next(index for index, item in enumerate(source) if item != cluster[index])

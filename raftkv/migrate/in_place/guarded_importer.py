@@ -19,9 +19,8 @@ from raftkv.migrate.compare.values import quoted
 from raftkv.migrate.databases import Clients
 from raftkv.migrate.in_place.differences import PastKeys
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
-from raftkv.migrate.jsonl import Command
 from raftkv.migrate.redis_importer import RedisImporter, repeated
-from raftkv.migrate.redis_records import ImportSource, Record
+from raftkv.migrate.redis_records import Command, ImportSource, Record
 from raftkv.migrate.staging import WriteGuard, transaction
 
 _T = TypeVar("_T")

@@ -22,8 +22,8 @@ from raftkv.errors import (
 )
 from raftkv.migrate.aof_files import AppendOnlyLog
 from raftkv.migrate.etcd_consul import DumpFile, Maker
+from raftkv.migrate.jsonl import parts_of
 from raftkv.migrate.rdb_file import RdbFile
-from raftkv.migrate.redis_chunks import parts_of
 from raftkv.storage.encrypted_file import EncryptedFile
 from raftkv.storage.encryption_keys import KeyRing, make_key, parse_keys
 from raftkv.storage.identity import IDENTITY_NAME, Identity, load_identity, save_identity

@@ -11,8 +11,7 @@ from raftkv.kv.commands.streams.group_value import FIRST_RELEASED
 from raftkv.kv.rdb.reader import RdbReader
 from raftkv.kv.rdb.streams import read_stream
 from raftkv.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at
-from raftkv.migrate.jsonl import encode_command
-from raftkv.migrate.redis_chunks import parts_of
+from raftkv.migrate.jsonl import encode_command, parts_of
 from tests.support.cli.rdb import (
     FUNCTION,
     LIBRARY,

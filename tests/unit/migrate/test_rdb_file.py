@@ -10,8 +10,8 @@ from raftkv.errors import RaftKvError
 from raftkv.kv.rdb.dump_restore import unseal
 from raftkv.migrate import rdb_file
 from raftkv.migrate.compare.values import decoded
+from raftkv.migrate.jsonl import parts_of
 from raftkv.migrate.rdb_file import RdbFile
-from raftkv.migrate.redis_chunks import parts_of
 from raftkv.migrate.redis_records import Record
 from tests.support.cli.rdb import (
     DEADLINE_MS,

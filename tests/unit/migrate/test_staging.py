@@ -11,7 +11,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.errors import RaftKvError
-from raftkv.migrate import redis_chunks, redis_importer
+from raftkv.migrate import jsonl, redis_importer
 from raftkv.migrate.importer import Importer
 from raftkv.migrate.jsonl import staging_key
 from raftkv.migrate.redis_records import LeftOut, Record
@@ -137,7 +137,7 @@ def test_a_string_with_a_deadline_survives_the_loss_of_the_staging_key(client, u
 def test_records_survive_the_loss_of_the_staging_key(client, user, kind, monkeypatch):
     monkeypatch.setattr(redis_importer, "_WHOLE_BYTES_MAX", {})
     monkeypatch.setattr(redis_importer, "_WHOLE_BYTES_MAX_DEFAULT", 0)
-    monkeypatch.setattr(redis_chunks, "PART_ELEMENTS", 2)
+    monkeypatch.setattr(jsonl, "PART_ELEMENTS", 2)
     client.execute("ACL", "SETUSER", "u", "+restore")
     imported(client, lines_of(kind))
     record = Record(b"k", client.execute("DUMP", "k")[:-10], 0)
