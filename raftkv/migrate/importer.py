@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from itertools import groupby
 from operator import itemgetter
 from typing import BinaryIO, NamedTuple
@@ -41,11 +41,13 @@ from raftkv.migrate.jsonl import (
 from raftkv.migrate.redis_records import Command, LeftOut
 from raftkv.migrate.staging import (
     LOST,
+    Counts,
     KeyWrite,
     Outcome,
     Staging,
+    is_denied,
     is_staged,
-    is_unsettled,
+    may_retry,
     run_steps,
 )
 from raftkv.migrate.text_lines import InputLine, LinePosition, TextLines, encoding_of
@@ -55,10 +57,6 @@ _BATCH_COMMANDS = 512
 _BATCH_BYTES = 512 * 1024
 # Bytes examined to detect the format.
 _HEAD_BYTES = 64
-# Consecutive attempts for a batch of keys whose outcome is unknown.
-TRIES = 5
-# Maximum number of failed commands that are shown, not only counted.
-FAILURES_SHOWN = 5
 _CONNECTION_COMMANDS = frozenset(
     {b"WATCH", b"UNWATCH", b"QUIT", b"MONITOR"} | {b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"}
 )
@@ -82,29 +80,6 @@ class UnimportableError(RaftKvError):
 
 class _ReadAgainError(Exception):
     """The keys from the offset on have to be written again."""
-
-
-@dataclass
-class Counts:
-    """Counters of an import.
-
-    Attributes:
-        keys: Keys imported, or RESP commands executed.
-        kept: Keys skipped because they already exist.
-        expired: Keys skipped because they had expired.
-        empty: Keys skipped because they had no elements.
-        libraries: Function libraries loaded from JSON lines.
-        failed: Commands that the cluster rejected.
-        failures: The first few of their errors.
-    """
-
-    keys: int = 0
-    kept: int = 0
-    expired: int = 0
-    empty: int = 0
-    libraries: int = 0
-    failed: int = 0
-    failures: list[str] = field(default_factory=list)
 
 
 class _FileRequest(NamedTuple):
@@ -205,10 +180,8 @@ class Importer:
             except _ReadAgainError:
                 self._stream.seek(self.offset)
             except RequestError as error:
-                if not is_unsettled(error):
-                    raise
                 tries = 1 if self.offset > before else tries + 1
-                if tries >= TRIES or not self._stream.seekable():
+                if not (may_retry(error, tries) and self._stream.seekable()):
                     raise
                 # Each key is replaced as a whole, so resending is safe.
                 self._stream.seek(self.offset)
@@ -278,7 +251,12 @@ class Importer:
         """Count the keys up to `end`, unless they are to be sent again."""
         counts = replace(self.counts)
         for part, outcome in outcomes:
-            (_count_library if part.kind == "library" else _count_key)(part, outcome, counts)
+            if part.kind == "library":
+                _count_library(part, outcome, counts)
+            elif isinstance(outcome, RaftKvError):
+                raise RaftKvError(f"cannot import key {part.key!r:.200}: {outcome}")
+            else:
+                counts.add(outcome)
         lost = [(part.key, part.database) for part, outcome in outcomes if outcome == "lost"]
         if self._stream.seekable() and not self._lost.issuperset(lost):
             self._lost.update(lost)
@@ -377,12 +355,10 @@ class Importer:
             raise stopped_by
 
     def _count(self, reply: object) -> None:
-        if not isinstance(reply, RaftKvError):
+        if isinstance(reply, RaftKvError):
+            self.counts.add_failure(str(reply))
+        else:
             self.counts.keys += 1
-            return
-        self.counts.failed += 1
-        if len(self.counts.failures) < FAILURES_SHOWN:
-            self.counts.failures.append(str(reply))
 
 
 def checked_parts(lines: Iterable[InputLine]) -> Iterator[tuple[Part, InputLine]]:
@@ -442,16 +418,6 @@ def _arguments(request: _FileRequest) -> Command:
     return (b"KV", b"EXEC", b"0", b"%d" % len(request.commands), *args)
 
 
-def _count_key(part: Part, outcome: Outcome, counts: Counts) -> None:
-    """Count the outcome of a key; raises if that is an error."""
-    if isinstance(outcome, RaftKvError):
-        raise RaftKvError(f"cannot import key {part.key!r:.200}: {outcome}")
-    counts.keys += outcome == "copied"
-    counts.kept += outcome == "kept"
-    counts.expired += outcome == "expired"
-    counts.empty += outcome == "empty"
-
-
 def _count_library(part: Part, reply: object, counts: Counts) -> None:
     """Count the result of loading a library; raises unless it was executed or refused."""
     if not isinstance(reply, RaftKvError):
@@ -459,14 +425,7 @@ def _count_library(part: Part, reply: object, counts: Counts) -> None:
     elif not isinstance(reply, CommandError):
         raise reply
     elif not (str(reply).startswith("ERR Library") and str(reply).endswith("already exists")):
-        counts.failed += 1
-        failure = f"cannot import library {part.key!r:.200}: {reply}"
-        counts.failures = [*counts.failures, failure][:FAILURES_SHOWN]
-
-
-def is_denied(reply: object) -> bool:
-    """Whether a reply says that the user lacks a permission."""
-    return isinstance(reply, CommandError) and reply.code == "NOPERM"
+        counts.add_failure(f"cannot import library {part.key!r:.200}: {reply}")
 
 
 def selected_by(command: Command) -> int | None:

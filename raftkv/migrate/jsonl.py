@@ -225,7 +225,7 @@ def replay_commands(part: Part) -> list[Command]:
     if part.kind == "string":
         return [set_command(part)]
     if part.kind == "library":
-        return [library_command(part, replace=True)]
+        return [library_command(part.items[0], replace=True)]
     commands: list[Command] = [] if part.number else [(b"DEL", part.key)]
     commands += fill_commands(part.key, part)
     if not part.more and part.expires_at_ms:
@@ -233,9 +233,9 @@ def replay_commands(part: Part) -> list[Command]:
     return commands
 
 
-def library_command(part: Part, *, replace: bool) -> Command:
+def library_command(code: bytes, *, replace: bool) -> Command:
     """Return the command that loads a function library."""
-    return (b"FUNCTION", b"LOAD", *[b"REPLACE"] * replace, part.items[0])
+    return (b"FUNCTION", b"LOAD", *[b"REPLACE"] * replace, code)
 
 
 def set_command(part: Part) -> Command:

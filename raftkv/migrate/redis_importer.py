@@ -19,7 +19,7 @@ from re import compile as regex
 from typing import Any, Final
 
 from raftkv.encoding.text import printable
-from raftkv.errors import CommandError, ProtocolError, RaftKvError, RequestError
+from raftkv.errors import CommandError, ProtocolError, RaftKvError
 from raftkv.kv.catalog.databases import RESERVED_NAME
 from raftkv.kv.rdb.dump_restore import BAD_DATA, BUSY_KEY, VERSION_OF_IMPORTS, seal
 from raftkv.kv.rdb.reader import (
@@ -33,17 +33,18 @@ from raftkv.kv.rdb.reader import (
     read_string,
 )
 from raftkv.migrate.databases import Clients
-from raftkv.migrate.importer import TRIES, Counts, is_denied
-from raftkv.migrate.jsonl import parts_of
+from raftkv.migrate.jsonl import library_command, parts_of
 from raftkv.migrate.redis_records import UNREADABLE, Command, ImportSource, Record
 from raftkv.migrate.staging import (
     LOST,
+    Counts,
     KeyWrite,
     Outcome,
     Staging,
     WriteGuard,
     execute,
-    is_unsettled,
+    is_denied,
+    repeated,
     run_steps,
 )
 
@@ -74,7 +75,6 @@ class RedisImporter:
     Attributes:
         counts: Progress so far.
         kinds: Number of imported keys per type.
-        libraries: Number of function libraries loaded.
         left_out: What was not imported, and why.
         offset: Offset to resume from.
     """
@@ -117,7 +117,6 @@ class RedisImporter:
         self.counts = Counts()
         self.left_out = source.left_out
         self.kinds: Counter[str] = Counter()
-        self.libraries = 0
         self.offset = offset
 
     def run(self) -> None:
@@ -142,20 +141,18 @@ class RedisImporter:
 
     def _send_libraries(self) -> None:
         """Load the function libraries; each replaces only the one with the same name."""
-        replace = () if self._keep_existing else (b"REPLACE",)
-        commands = [(b"FUNCTION", b"LOAD", *replace, code) for code in self._source.libraries]
+        replace = not self._keep_existing
+        commands = [library_command(code, replace=replace) for code in self._source.libraries]
         replies = repeated(partial(self._execute, commands))
         for code, reply in zip(self._source.libraries, replies, strict=True):
             if not isinstance(reply, RaftKvError):
-                self.libraries += 1
+                self.counts.libraries += 1
             elif not (self._keep_existing and _LIBRARY_EXISTS.fullmatch(str(reply))):
                 first_line = printable(code.partition(b"\n")[0])
                 self.left_out.refused.append(f"the library of functions {first_line}: {reply}")
 
     def _send(self, records: Sequence[Record]) -> None:
         """Write keys, retrying if the outcome is unknown."""
-        if not records:
-            return
         small = [record for record in records if self._is_small(record)]
         replies = repeated(partial(self._send_whole, small))
         now_ms = int(replies[0][0]) * 1000 + int(replies[0][1]) // 1000
@@ -164,10 +161,10 @@ class RedisImporter:
             if _needs_parts(record, reply):
                 large.append(record)
             else:
-                self._on_key(record, self._count(record, reply, now_ms))
+                self._count(record, reply, now_ms)
         for record in large:
             reply = repeated(partial(self._send_large, record))
-            self._on_key(record, self._count(record, reply, now_ms))
+            self._count(record, reply, now_ms)
 
     def _send_whole(self, records: Sequence[Record]) -> list[Any]:
         """Write each key with one command; return the reply to TIME, and then theirs."""
@@ -225,23 +222,25 @@ class RedisImporter:
             run_steps(self._client, [write.discard()])
         return CommandError(BAD_DATA)  # It is malformed, or has no elements.
 
-    def _count(self, record: Record, reply: object, now_ms: int) -> str:
-        """Count the result for one key, and return its name.
+    def _count(self, record: Record, reply: object, now_ms: int) -> None:
+        outcome = self._outcome(record, reply, now_ms)
+        self.counts.add(outcome)
+        self._on_key(record, outcome)
+
+    def _outcome(self, record: Record, reply: object, now_ms: int) -> str:
+        """Name the result for one key, and note its type or why it was refused.
 
         Raises:
             RaftKvError: The error is not specific to this key.
         """
         text = str(reply)
         if reply in (None, "kept") or text == BUSY_KEY:
-            self.counts.kept += 1
             return "kept"
         is_written = not isinstance(reply, RaftKvError) and reply != "lost"
         is_overdue = 0 < record.expires_at_ms <= now_ms or reply == "expired"
         if is_overdue or (is_written and _all_fields_expired(record, now_ms)):
-            self.counts.expired += 1
             return "expired"
         if is_written:
-            self.counts.keys += 1
             self.kinds[kind_of(record.value)] += 1
             return "copied"
         reason = next((why for begin, why in _REASONS.items() if text.startswith(begin)), None)
@@ -264,14 +263,3 @@ def _all_fields_expired(record: Record, now_ms: int) -> bool:
     if record.value[0] not in EXPIRING_HASHES:
         return False
     return all(0 < one <= now_ms for one in list(read_items(*open_value(record.value)))[2::3])
-
-
-def repeated(ask: Callable[[], Any]) -> Any:
-    """Call the idempotent function `ask`, retrying while its outcome is unknown."""
-    for _ in range(TRIES - 1):
-        try:
-            return ask()
-        except RequestError as error:
-            if not is_unsettled(error):
-                raise
-    return ask()

@@ -1,4 +1,4 @@
-"""Writes the keys of an import. A value that takes several commands is staged, then renamed.
+"""Writes, retries and counts imported keys. A value of several commands is staged, then renamed.
 
 Invariant: a staged value is renamed only if all its commands succeeded, on one staging key that
 existed throughout. A cache may evict that key at any moment, and the next command would create it
@@ -13,7 +13,8 @@ eviction makes the rename fail.
 from __future__ import annotations
 
 import time
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
+from dataclasses import dataclass, field
 from itertools import chain
 from math import inf
 from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypeVar
@@ -39,6 +40,10 @@ LOST: Final = (
 # Limits of one step, unless it is a single command.
 _STEP_ARGUMENTS: Final = 8192
 _STEP_BYTES: Final = 512 * 1024
+# Consecutive attempts for a batch of keys whose outcome is unknown.
+_TRIES: Final = 5
+# Maximum number of failed commands that are shown, not only counted.
+_FAILURES_SHOWN: Final = 5
 # A deadline in the year 3084.
 _MARK: Final = b"%d" % (1 << 45)
 
@@ -61,6 +66,41 @@ class WriteGuard(NamedTuple):
     conditions: list[Command]
     commands: list[Command]
     probes: list[Command]
+
+
+@dataclass
+class Counts:
+    """Counters of an import.
+
+    Attributes:
+        keys: Keys imported, or RESP commands executed.
+        kept: Keys skipped because they already exist.
+        expired: Keys skipped because they had expired.
+        empty: Keys skipped because they had no elements.
+        libraries: Function libraries loaded.
+        failed: Commands that the cluster rejected.
+        failures: The first few of their errors.
+    """
+
+    keys: int = 0
+    kept: int = 0
+    expired: int = 0
+    empty: int = 0
+    libraries: int = 0
+    failed: int = 0
+    failures: list[str] = field(default_factory=list)
+
+    def add(self, outcome: str) -> None:
+        """Count a key, unless it was left out."""
+        self.keys += outcome == "copied"
+        self.kept += outcome == "kept"
+        self.expired += outcome == "expired"
+        self.empty += outcome == "empty"
+
+    def add_failure(self, text: str) -> None:
+        self.failed += 1
+        # A new list, because a copy of the counters shares the old one.
+        self.failures = [*self.failures, text][:_FAILURES_SHOWN]
 
 
 class Staging:
@@ -103,7 +143,7 @@ class KeyWrite:
         keeps = self._staging.keep_existing
         if not is_staged(part):
             command = (
-                library_command(part, replace=not keeps)
+                library_command(part.items[0], replace=not keeps)
                 if part.kind == "library"
                 else (*set_command(part), *[b"NX"] * keeps)
             )
@@ -280,12 +320,32 @@ def execute(client: Client[bytes], commands: Sequence[Command]) -> list[Any]:
         pipeline.command(*command)
     replies: list[Any] = pipeline.execute(raise_first=False)
     for reply in replies:
-        if isinstance(reply, RequestError) and is_unsettled(reply):
+        if isinstance(reply, RequestError) and _is_unsettled(reply):
             raise reply
     return replies
 
 
-def is_unsettled(error: RequestError) -> bool:
+def repeated(ask: Callable[[], _T], tries: int = 1) -> _T:
+    """Call the idempotent function `ask`, retrying while its outcome is unknown."""
+    try:
+        return ask()
+    except RequestError as error:
+        if not may_retry(error, tries):
+            raise
+    return repeated(ask, tries + 1)
+
+
+def may_retry(error: RequestError, tries: int) -> bool:
+    """Whether to resend idempotent writes after so many consecutive failed attempts."""
+    return _is_unsettled(error) and tries < _TRIES
+
+
+def is_denied(reply: object) -> bool:
+    """Whether a reply says that the user lacks a permission."""
+    return isinstance(reply, CommandError) and reply.code == "NOPERM"
+
+
+def _is_unsettled(error: RequestError) -> bool:
     """Whether a command's outcome is unknown, or the client cancelled it after a lost reply."""
     is_fenced = isinstance(error, NotAppliedError) and str(error) == FENCED
     return is_fenced or isinstance(error, IndefiniteError)
@@ -302,8 +362,8 @@ def _check_expired(deadline_ms: float) -> Steps[None]:
     now_ms = 0.0
     if deadline_ms < inf:
         (reply,) = yield [(b"TIME",)]
-        is_denied = isinstance(reply, RaftKvError)
-        now_ms = time.time_ns() / 1e6 if is_denied else int(reply[0]) * 1000 + int(reply[1]) / 1000
+        is_error = isinstance(reply, RaftKvError)
+        now_ms = time.time_ns() / 1e6 if is_error else int(reply[0]) * 1000 + int(reply[1]) / 1000
     if deadline_ms > now_ms:
         raise _LostError
 
@@ -313,7 +373,7 @@ def _latest_deadline(part: Part) -> float:
     if not part.field_deadlines:
         return inf if part.items else 0
     deadlines = dict(part.field_deadlines)
-    return max((max(deadlines.get(field, inf), 1) for field in part.items[::2]), default=0)
+    return max((max(deadlines.get(name, inf), 1) for name in part.items[::2]), default=0)
 
 
 def _groups(commands: list[Command]) -> Iterator[list[Command]]:

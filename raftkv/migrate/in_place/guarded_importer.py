@@ -19,9 +19,9 @@ from raftkv.migrate.compare.values import quoted
 from raftkv.migrate.databases import Clients
 from raftkv.migrate.in_place.differences import PastKeys
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
-from raftkv.migrate.redis_importer import RedisImporter, repeated
+from raftkv.migrate.redis_importer import RedisImporter
 from raftkv.migrate.redis_records import Command, ImportSource, Record
-from raftkv.migrate.staging import WriteGuard, transaction
+from raftkv.migrate.staging import WriteGuard, repeated, transaction
 
 _T = TypeVar("_T")
 # A transaction for each key would take eight times as long. One may exceed `maxmemory` by its size.

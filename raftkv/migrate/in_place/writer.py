@@ -24,9 +24,8 @@ from raftkv.migrate.in_place.guarded_importer import (
     lease_probe,
 )
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
-from raftkv.migrate.redis_importer import repeated
 from raftkv.migrate.redis_records import BATCH_KEYS, Command, LeftOut, Record
-from raftkv.migrate.staging import execute, transaction
+from raftkv.migrate.staging import execute, repeated, transaction
 
 
 class PlanWriter:

@@ -136,17 +136,15 @@ def _report(importer: Importer | RedisImporter, seconds: float, target: Target) 
         "empty": counts.empty, "failed": counts.failed,
     }  # fmt: skip
     text = ", ".join(phrases)
-    if counts.libraries:
-        text += f", function libraries: {counts.libraries}"
-        shown["libraries"] = counts.libraries
     if isinstance(importer, RedisImporter):
         if counts.keys:
             kinds = ", ".join(f"{kind} {count:,}" for kind, count in importer.kinds.most_common())
             rate = counts.keys / max(seconds, 0.001)
             text += f" ({kinds}) in {seconds:,.1f} s, {rate:,.0f} per second"
-        if importer.libraries:
-            text += f", function libraries: {importer.libraries}"
-        shown |= {"types": importer.kinds, "libraries": importer.libraries}
+        shown |= {"types": importer.kinds, "libraries": 0}
+    if counts.libraries:
+        text += f", function libraries: {counts.libraries}"
+        shown["libraries"] = counts.libraries
     if isinstance(importer, RedisImporter) or importer.left_out.is_incomplete:
         shown |= importer.left_out.as_json()
     summarise(shown, target, text, err=False)
