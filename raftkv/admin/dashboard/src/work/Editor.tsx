@@ -5,7 +5,7 @@ import { useEffect, useState } from "react";
 import type { Channel } from "./channel";
 import { describeFailure } from "./Confirm";
 import { change } from "./edit";
-import type { Part } from "./itemCommands";
+import type { Part } from "./dataTypes";
 import { binaryOf, lineEndOf, show, utf8 } from "./text";
 
 interface Props {

@@ -9,7 +9,7 @@ import { writeAt } from "./edit";
 import { Expiry } from "./Expiry";
 import { useQuery } from "./hooks";
 import { TtlEditor } from "./TtlEditor";
-import { NOUNS } from "./itemCommands";
+import { TYPES } from "./dataTypes";
 import { KeyHistory } from "./KeyHistory";
 import { type Found, PAGE, type Value, readKey } from "./read";
 import { StreamGroups } from "./StreamGroups";
@@ -68,11 +68,7 @@ export function KeyCard({ channel, name, isLed, leave }: Props) {
         </button>
         <h2 id="key">{show(key) || "(empty name)"}</h2>
         {readable(key) === null && <span className="badge">binary name</span>}
-        {found && (
-          <span className="badge">
-            {found.value.kind === "zset" ? "sorted set" : found.value.kind}
-          </span>
-        )}
+        {found && <span className="badge">{TYPES[found.value.kind].label ?? found.value.kind}</span>}
         <small role="status" className={isNew && isLed ? "fresh-news" : ""}>
           {done || (found ? freshness : "")}
         </small>
@@ -169,7 +165,7 @@ function useFresh(revision: number): boolean {
 
 function Facts({ channel, name, found }: { channel: Channel; name: Binary; found: Found }) {
   const { value, size, endsAt_ms, revision } = found;
-  const [one, many] = NOUNS[value.kind];
+  const [one, many] = TYPES[value.kind].nouns;
   return (
     <dl className="about">
       <div>
@@ -198,7 +194,7 @@ function Facts({ channel, name, found }: { channel: Channel; name: Binary; found
 
 function deletion(channel: Channel, name: Binary, found: Found): Plan {
   const key = bytesOf(name);
-  const [one, many] = NOUNS[found.value.kind];
+  const [one, many] = TYPES[found.value.kind].nouns;
   const amount = `${count(found.value.length)} ${found.value.length === 1 ? one : many}`;
   return {
     title: `Delete ${show(key)}?`,

@@ -5,6 +5,7 @@ import { useState } from "react";
 import { count, plural } from "../format";
 import { type Channel, Failure } from "./channel";
 import type { Plan } from "./Confirm";
+import { TYPES } from "./dataTypes";
 import { writeAt } from "./edit";
 import { useQuery } from "./hooks";
 import { type Found, type Past, readEnd, readPast } from "./read";
@@ -101,57 +102,27 @@ function argumentsOf(past: Past): Uint8Array[] {
 function summaryOf(past: Past): string {
   if (past.kind === "stream") return plural(itemsOf(past.value).length, "entry", "entries");
   const args = argumentsOf(past).slice(0, LETTERS_MAX).map(show);
-  const isPaired = past.kind === "hash" || past.kind === "zset";
-  const parts = isPaired
+  const parts = TYPES[past.kind].isPaired
     ? args.flatMap((word, place) =>
         place % 2 === 0 ? [`${word}: ${args[place + 1] ?? ""}`] : [],
       )
     : args;
-  const text = parts.join(past.kind === "string" ? "" : "\n");
+  const text = parts.join(TYPES[past.kind].text ? "" : "\n");
   return text.length > LETTERS_MAX ? `${text.slice(0, LETTERS_MAX)} …` : text || "(empty)";
 }
 
 /** Return the commands that restore a revision; null if its type cannot be restored. */
 function writesOf(key: Uint8Array, past: Past): Argument[][] | null {
-  const args = argumentsOf(past);
-  switch (past.kind) {
-    case "string":
-      return [["SET", key, ...args, "KEEPTTL"]];
-    case "hash":
-      return [
-        ["DEL", key],
-        ["HSET", key, ...args],
-      ];
-    case "list":
-      return [
-        ["DEL", key],
-        ["RPUSH", key, ...args],
-      ];
-    case "set":
-      return [
-        ["DEL", key],
-        ["SADD", key, ...args],
-      ];
-    case "zset": {
-      const pairs = args.flatMap((word, place) =>
-        place % 2 === 0 ? [args[place + 1] as Uint8Array, word] : [],
-      );
-      return [
-        ["DEL", key],
-        ["ZADD", key, ...pairs],
-      ];
-    }
-    default:
-      return null;
-  }
+  const write = TYPES[past.kind].restore?.(key, argumentsOf(past));
+  if (!write) return null;
+  return TYPES[past.kind].text ? [write] : [["DEL", key], write];
 }
 
 function restoration(channel: Channel, key: Uint8Array, revision: number, past: Past): Plan {
-  const isString = past.kind === "string";
   return {
     title: `Restore ${show(key)}?`,
     meaning: `The key is set to its value at revision ${count(past.revision)}. The current value stays in the history.${
-      isString ? "" : " Its TTL is removed."
+      TYPES[past.kind].text ? "" : " Its TTL is removed."
     } If another client changes the key first, nothing is written.`,
     action: "Restore",
     done: "Restored",

@@ -7,8 +7,8 @@ import { type Channel, Failure } from "./channel";
 import { type Plan, describeFailure } from "./Confirm";
 import { Editor } from "./Editor";
 import { change } from "./edit";
-import { COLUMNS, NOUNS, additionOf, contentOf, removalOf, wholeString } from "./itemCommands";
-import { type Item, STRING_BYTES_MAX, type Value } from "./read";
+import { type Item, STRING_BYTES_MAX, TYPES, contentOf, removalOf } from "./dataTypes";
+import type { Value } from "./read";
 import { type Binary, binaryOf, bytesOf, dump, indented, isEditable, readable, show } from "./text";
 
 // Maximum bytes shown of a binary string.
@@ -31,7 +31,7 @@ interface Props {
 }
 
 export function ValueView(props: Props) {
-  return props.value.kind === "string" ? <Text {...props} /> : <Table {...props} />;
+  return TYPES[props.value.kind].text ? <Text {...props} /> : <Table {...props} />;
 }
 
 function Text({ channel, name, value, isGone, edited, children }: Props) {
@@ -45,13 +45,9 @@ function Text({ channel, name, value, isGone, edited, children }: Props) {
   const pretty = text !== null && isWhole ? indented(text) : null;
   const [isRaw, setRaw] = useState(false);
   if (isEdited) {
-    return (
-      <Editor
-        channel={channel}
-        part={wholeString(bytesOf(name), isGone ? null : value.text)}
-        close={() => edit(false)}
-      />
-    );
+    const whole = { name: new Uint8Array(), values: isGone ? [] : [value.text] };
+    const part = contentOf(value.kind, bytesOf(name), whole);
+    return part && <Editor channel={channel} part={part} close={() => edit(false)} />;
   }
   if (isGone) {
     return (
@@ -118,8 +114,8 @@ function Table({ channel, name, value, more, plan, edited: inform, children }: P
   // Keep the row being edited, even if the item was deleted.
   const isLost = edited !== null && !value.items.some((item) => binaryOf(item.name) === edited);
   const items = isLost ? [...value.items, { name: bytesOf(edited), values: [] }] : value.items;
-  const columns = COLUMNS[kind];
-  const [one, many] = NOUNS[kind];
+  const { columns = [] } = TYPES[kind];
+  const [one, many] = TYPES[kind].nouns;
   const key = bytesOf(name);
   return (
     <>
@@ -222,7 +218,7 @@ function Part({ bytes: content = new Uint8Array() }: { bytes?: Uint8Array }) {
 }
 
 function removal(channel: Channel, value: Value, key: Uint8Array, item: Item): Plan {
-  const [one] = NOUNS[value.kind];
+  const [one] = TYPES[value.kind].nouns;
   const isLast = value.length === 1 && value.kind !== "stream";
   const which = value.kind === "list" ? `at position ${show(item.name)}` : show(item.name);
   return {
@@ -249,7 +245,7 @@ function Addition(props: { channel: Channel; value: Value; keyName: Uint8Array; 
   const [content, setContent] = useState("");
   const [problem, setProblem] = useState("");
   const { kind } = value;
-  const labels: string[] = kind === "stream" ? ["Field", "Value"] : COLUMNS[kind];
+  const labels: string[] = kind === "stream" ? ["Field", "Value"] : (TYPES[kind].columns ?? []);
   if (!isOpen) {
     return (
       <button type="button" onClick={() => setOpen(true)}>
@@ -259,7 +255,7 @@ function Addition(props: { channel: Channel; value: Value; keyName: Uint8Array; 
   }
   const add = async () => {
     try {
-      const reply = await channel.ask(...additionOf(kind, keyName, name, content));
+      const reply = await channel.ask(...(TYPES[kind].add?.(keyName, name, content) ?? []));
       if (reply.kind === "integer" && reply.value === 0n) {
         setProblem(`Failed: that ${noun} already exists.`);
         return;

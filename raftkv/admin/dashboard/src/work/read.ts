@@ -1,24 +1,12 @@
 // Reads a key's value and history, limited to what the page shows.
 
 import type { Channel } from "./channel";
-import type { Reply, Argument } from "./resp";
-import { binaryOf, fieldsOf, itemsOf, numberOf, rawOf, textOf } from "./text";
+import { type Item, type Kind, TYPES } from "./dataTypes";
+import type { Reply } from "./resp";
+import { fieldsOf, itemsOf, numberOf, textOf } from "./text";
 
-// Longer strings are truncated for display and cannot be edited.
-export const STRING_BYTES_MAX = 65_536;
 export const PAGE = 100;
-const SCAN_COUNT = 200;
 const SLICE_MS = 20;
-
-export type Kind = "string" | "hash" | "list" | "set" | "zset" | "stream";
-
-/** One item of a collection; its fields depend on the key's type. */
-export interface Item {
-  /** Field, position, member or id. */
-  name: Uint8Array;
-  /** Value of a field or an element, score of a member; field, value, ... of an entry. */
-  values: Uint8Array[];
-}
 
 export interface Value {
   kind: Kind;
@@ -50,101 +38,20 @@ export async function readKey(
     channel.ask("MEMORY", "USAGE", key),
     channel.ask("KV", "REVISIONS", key),
   ]);
-  const kind = textOf(type);
+  const kind = textOf(type) as Kind | "none";
   if (kind === "none") return null;
-  const value = await readValue(channel, key, kind as Kind, most);
+  const [length, text, items] = await Promise.all([
+    channel.ask(...TYPES[kind].length, key),
+    TYPES[kind].text?.(channel, key) ?? new Uint8Array(),
+    TYPES[kind].items?.(channel, key, most) ?? [],
+  ]);
   const left_ms = numberOf(left);
   return {
-    value,
+    value: { kind, length: numberOf(length), text, items },
     size: numberOf(size),
     endsAt_ms: left_ms < 0 ? null : Date.now() + left_ms,
     revision: numberOf(itemsOf(revisions)[0]),
   };
-}
-
-async function readValue(
-  channel: Channel,
-  key: Uint8Array,
-  kind: Kind,
-  most: number,
-): Promise<Value> {
-  const part = async (length: Argument[], items: Promise<Item[]>): Promise<Value> => {
-    const [count, read] = await Promise.all([channel.ask(...length), items]);
-    return { kind, length: numberOf(count), text: new Uint8Array(), items: read };
-  };
-  switch (kind) {
-    case "string": {
-      const [length, text] = await Promise.all([
-        channel.ask("STRLEN", key),
-        channel.ask("GETRANGE", key, 0, STRING_BYTES_MAX - 1),
-      ]);
-      return { kind, length: numberOf(length), text: rawOf(text), items: [] };
-    }
-    case "hash":
-      return part(["HLEN", key], scan(channel, "HSCAN", key, most, 2));
-    case "set":
-      return part(["SCARD", key], scan(channel, "SSCAN", key, most, 1));
-    case "list":
-      return part(
-        ["LLEN", key],
-        channel
-          .ask("LRANGE", key, 0, most - 1)
-          .then((reply) =>
-            itemsOf(reply).map((one, place) => ({ name: numbered(place), values: [rawOf(one)] })),
-          ),
-      );
-    case "zset":
-      return part(
-        ["ZCARD", key],
-        channel.ask("ZRANGE", key, 0, most - 1, "WITHSCORES").then((reply) =>
-          itemsOf(reply).map((pair) => {
-            const [member, score] = itemsOf(pair);
-            return { name: rawOf(member), values: [rawOf(score)] };
-          }),
-        ),
-      );
-    case "stream":
-      return part(
-        ["XLEN", key],
-        channel.ask("XREVRANGE", key, "+", "-", "COUNT", most).then((reply) =>
-          itemsOf(reply).map((entry) => {
-            const [id, fields] = itemsOf(entry);
-            return { name: rawOf(id), values: itemsOf(fields).map(rawOf) };
-          }),
-        ),
-      );
-  }
-}
-
-function numbered(place: number): Uint8Array {
-  return new TextEncoder().encode(String(place));
-}
-
-/** Scan a hash or set, dropping the duplicates that a scan can return. */
-async function scan(
-  channel: Channel,
-  command: string,
-  key: Uint8Array,
-  most: number,
-  width: 1 | 2,
-): Promise<Item[]> {
-  const found = new Map<string, Item>();
-  let cursor = "0";
-  do {
-    const [next, page] = itemsOf(await channel.ask(command, key, cursor, "COUNT", SCAN_COUNT));
-    const args = itemsOf(page).map(rawOf);
-    for (let place = 0; place < args.length; place += width) {
-      const name = args[place] as Uint8Array;
-      found.set(binaryOf(name), {
-        name,
-        values: width === 2 ? [args[place + 1] as Uint8Array] : [],
-      });
-    }
-    cursor = textOf(next);
-  } while (cursor !== "0" && found.size < most);
-  const items = [...found.entries()].slice(0, most);
-  items.sort(([a], [b]) => (a < b ? -1 : 1));
-  return items.map(([, item]) => item);
 }
 
 /** One earlier revision of a key. */

@@ -1,0 +1,180 @@
+// How the page names, reads and safely changes each data type: one row of `TYPES`.
+
+import type { Channel } from "./channel";
+import type { Change } from "./edit";
+import type { Argument } from "./resp";
+import { binaryOf, itemsOf, rawOf, textOf, utf8 } from "./text";
+
+// Longer strings are truncated for display and cannot be edited.
+export const STRING_BYTES_MAX = 65_536;
+const SCAN_COUNT = 200;
+
+export type Kind = "string" | "hash" | "list" | "set" | "zset" | "stream";
+
+/** One item of a collection; its fields depend on the key's type. */
+export interface Item {
+  /** Field, position, member or id. */
+  name: Uint8Array;
+  /** Value of a field or an element, score of a member; field, value, ... of an entry. */
+  values: Uint8Array[];
+}
+
+export interface Part extends Omit<Change, "writes"> {
+  /** Name shown to the user, such as `the field`. */
+  title: string;
+  /** Returns the commands that write a new value. */
+  write(content: Uint8Array): Argument[][];
+}
+
+/** A type has either `text`, or `items` with `columns`, `remove` and `add`. */
+interface DataType {
+  /** Name shown to the user, if not that of TYPE. */
+  label?: string;
+  /** What `length` counts. */
+  nouns: [one: string, many: string];
+  /** The command that returns a key's length. */
+  length: string[];
+  text?(channel: Channel, key: Uint8Array): Promise<Uint8Array>;
+  items?(channel: Channel, key: Uint8Array, most: number): Promise<Item[]>;
+  columns?: string[];
+  /** Whether a past value alternates names and contents. */
+  isPaired?: boolean;
+  /** What an edit changes; absent if items have no editable content. */
+  edit?: { title: string; write(key: Argument, name: Argument, content: Argument): Argument[] };
+  /** The read that shows an item unchanged: it returns the editable content, or else 1. */
+  check(key: Argument, name: Argument): Argument[];
+  remove?(key: Argument, name: Argument): Argument[][];
+  /** Adds an item without overwriting an existing one. */
+  add?(key: Argument, name: string, content: string): Argument[];
+  /** Writes a past value, after DEL if it has items; absent if that is not possible. */
+  restore?(key: Argument, args: Uint8Array[]): Argument[];
+}
+
+export const TYPES: Record<Kind, DataType> = {
+  string: {
+    nouns: ["byte", "bytes"],
+    length: ["STRLEN"],
+    text: (channel, key) => channel.ask("GETRANGE", key, 0, STRING_BYTES_MAX - 1).then(rawOf),
+    edit: { title: "the value", write: (key, _, content) => ["SET", key, content, "KEEPTTL"] },
+    check: (key) => ["GET", key],
+    restore: (key, args) => ["SET", key, ...args, "KEEPTTL"],
+  },
+  hash: {
+    nouns: ["field", "fields"],
+    length: ["HLEN"],
+    items: (channel, key, most) => scan(channel, "HSCAN", key, most, 2),
+    columns: ["Field", "Value"],
+    isPaired: true,
+    edit: { title: "the field", write: (key, name, content) => ["HSET", key, name, content] },
+    check: (key, name) => ["HGET", key, name],
+    remove: (key, name) => [["HDEL", key, name]],
+    add: (key, name, content) => ["HSETNX", key, name, content],
+    restore: (key, args) => ["HSET", key, ...args],
+  },
+  list: {
+    nouns: ["element", "elements"],
+    length: ["LLEN"],
+    items: async (channel, key, most) => {
+      const elements = itemsOf(await channel.ask("LRANGE", key, 0, most - 1));
+      return elements.map((one, place) => ({ name: utf8(String(place)), values: [rawOf(one)] }));
+    },
+    columns: ["Position", "Value"],
+    edit: { title: "the element", write: (key, name, content) => ["LSET", key, name, content] },
+    check: (key, name) => ["LINDEX", key, name],
+    remove: (key, name) => {
+      // LREM removes by value, so first replace the element with a unique marker.
+      const mark = utf8(`to be removed ${crypto.getRandomValues(new Uint32Array(4)).join(" ")}`);
+      return [
+        ["LSET", key, name, mark],
+        ["LREM", key, 1, mark],
+      ];
+    },
+    add: (key, _, content) => ["RPUSH", key, content],
+    restore: (key, args) => ["RPUSH", key, ...args],
+  },
+  set: {
+    nouns: ["member", "members"],
+    length: ["SCARD"],
+    items: (channel, key, most) => scan(channel, "SSCAN", key, most, 1),
+    columns: ["Member"],
+    check: (key, name) => ["SISMEMBER", key, name],
+    remove: (key, name) => [["SREM", key, name]],
+    add: (key, name) => ["SADD", key, name],
+    restore: (key, args) => ["SADD", key, ...args],
+  },
+  zset: {
+    label: "sorted set",
+    nouns: ["member", "members"],
+    length: ["ZCARD"],
+    items: async (channel, key, most) =>
+      itemsOf(await channel.ask("ZRANGE", key, 0, most - 1, "WITHSCORES"))
+        .map(itemsOf)
+        .map(([member, score]) => ({ name: rawOf(member), values: [rawOf(score)] })),
+    columns: ["Member", "Score"],
+    isPaired: true,
+    edit: { title: "the score", write: (key, name, score) => ["ZADD", key, "XX", score, name] },
+    check: (key, name) => ["ZSCORE", key, name],
+    remove: (key, name) => [["ZREM", key, name]],
+    add: (key, name, score) => ["ZADD", key, "NX", score, name],
+    restore: (key, args) => {
+      const pairs = args.flatMap((word, place) =>
+        place % 2 === 0 ? [args[place + 1] as Uint8Array, word] : [],
+      );
+      return ["ZADD", key, ...pairs];
+    },
+  },
+  stream: {
+    nouns: ["entry", "entries"],
+    length: ["XLEN"],
+    items: async (channel, key, most) =>
+      itemsOf(await channel.ask("XREVRANGE", key, "+", "-", "COUNT", most))
+        .map(itemsOf)
+        .map(([id, fields]) => ({ name: rawOf(id), values: itemsOf(fields).map(rawOf) })),
+    columns: ["Entry", "Fields"],
+    check: (key) => ["EXISTS", key],
+    remove: (key, name) => [["XDEL", key, name]],
+    add: (key, name, content) => ["XADD", key, "*", name, content],
+  },
+};
+
+/** Scan a hash or set, dropping the duplicates that a scan can return. */
+async function scan(
+  channel: Channel,
+  command: string,
+  key: Uint8Array,
+  most: number,
+  width: 1 | 2,
+): Promise<Item[]> {
+  const found = new Map<string, Item>();
+  let cursor = "0";
+  do {
+    const [next, page] = itemsOf(await channel.ask(command, key, cursor, "COUNT", SCAN_COUNT));
+    const args = itemsOf(page).map(rawOf);
+    for (let place = 0; place < args.length; place += width) {
+      const name = args[place] as Uint8Array;
+      found.set(binaryOf(name), {
+        name,
+        values: width === 2 ? [args[place + 1] as Uint8Array] : [],
+      });
+    }
+    cursor = textOf(next);
+  } while (cursor !== "0" && found.size < most);
+  const items = [...found.entries()].slice(0, most);
+  items.sort(([a], [b]) => (a < b ? -1 : 1));
+  return items.map(([, item]) => item);
+}
+
+/** Return how an item, or a text as one without a name, is changed; null if it cannot be. */
+export function contentOf(kind: Kind, key: Uint8Array, { name, values }: Item): Part | null {
+  const { edit, check } = TYPES[kind];
+  if (!edit) return null;
+  const write = (content: Uint8Array) => [edit.write(key, name, content)];
+  return { key, title: edit.title, read: check(key, name), seen: values[0] ?? null, write };
+}
+
+/** Return the change that removes an item, provided it is unchanged. */
+export function removalOf(kind: Kind, key: Uint8Array, { name, values }: Item): Change {
+  const { edit, check, remove } = TYPES[kind];
+  const seen = edit ? (values[0] ?? null) : utf8("1");
+  return { key, read: check(key, name), seen, writes: remove?.(key, name) ?? [] };
+}
