@@ -16,11 +16,10 @@ from raftkv.migrate.aof_replay import AofReplay
 from raftkv.migrate.jsonl import read_command
 from raftkv.migrate.rdb_file import RdbFile, is_rdb, peek
 from raftkv.migrate.redis_records import (
-    BATCH_BYTES,
-    BATCH_KEYS,
     Command,
     LeftOut,
     Record,
+    batches_of,
     wanted_databases,
 )
 from raftkv.migrate.text_lines import encoding_of
@@ -177,12 +176,4 @@ class AppendOnlyLog:
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         """Yield batches of keys; the resume offset is always 0, as an AOF is replayed whole."""
-        group: list[Record] = []
-        size = 0
-        for record in self._replay.records(self._wanted.__contains__):
-            group.append(record)
-            size += len(record.key) + len(record.value)
-            if len(group) >= BATCH_KEYS or size >= BATCH_BYTES:
-                yield 0, group
-                group, size = [], 0
-        yield 0, group
+        return ((0, one) for one in batches_of(self._replay.records(self._wanted.__contains__)))

@@ -25,7 +25,7 @@ from raftkv.kv.catalog import cluster_version, opcodes
 from raftkv.kv.catalog.key_specs import key_positions, name_of, sort_patterns, takes_keys
 from raftkv.kv.catalog.redis_modules import with_module_hint
 from raftkv.kv.commands.hash_value import ExpiringHash
-from raftkv.kv.rdb.dump_restore import VERSION_OF_IMPORTS, is_of_valkey, seal, unseal
+from raftkv.kv.rdb.dump_restore import FOOTER_BYTES, VERSION_OF_IMPORTS, is_of_valkey, seal, unseal
 from raftkv.kv.rdb.reader import (
     EXPIRING_HASHES,
     open_value,
@@ -46,8 +46,6 @@ _LIMITS: Final = Limits(
 )  # fmt: skip
 # Deadlines beyond this (after the year 3900) are not shifted, because they might overflow.
 _FAR_MS: Final = (1 << 46) - (1 << 43)
-# Size of the version and checksum that end a DUMP payload.
-_FOOTER_BYTES: Final = 10
 _SCRIPTS: Final = frozenset((b"EVAL", b"EVALSHA", b"FCALL"))
 _REWRITE: Final = "run BGREWRITEAOF on the source first"
 # These change no key. The last two concern only idempotent producers.
@@ -282,7 +280,7 @@ class AofReplay:
         payload, deadline_ms = database.apply(_parse(b"DUMP", key), _parse(b"PEXPIRETIME", key))
         if payload is None:
             return None
-        stored = Record(key, payload[:-_FOOTER_BYTES], max(deadline_ms, 0))
+        stored = Record(key, payload[:-FOOTER_BYTES], max(deadline_ms, 0))
         return Record(key, *_with_deadlines(stored, self._restored))
 
     def _deadline(self, time_ms: int, is_absolute: bool) -> int:

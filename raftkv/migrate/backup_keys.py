@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from raftkv.backup.restore import PastState, settle_deadlines
@@ -11,7 +11,7 @@ from raftkv.kv.algorithms.glob_match import Matcher
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.state.entries import VALUE, Entry, own_deadline
-from raftkv.migrate.redis_records import BATCH_BYTES, BATCH_KEYS, LeftOut, Record
+from raftkv.migrate.redis_records import LeftOut, Record, batches_of
 
 
 class TargetKey(NamedTuple):
@@ -89,16 +89,3 @@ class BackupKeys:
                 for key, entry in entries
             )
             yield from ((0, batch) for batch in batches_of(records))
-
-
-def batches_of(records: Iterable[Record]) -> Iterator[list[Record]]:
-    """Group records for the importer; the last batch may be empty."""
-    batch: list[Record] = []
-    size = 0
-    for record in records:
-        batch.append(record)
-        size += len(record.key) + len(record.value)
-        if len(batch) >= BATCH_KEYS or size >= BATCH_BYTES:
-            yield batch
-            batch, size = [], 0
-    yield batch

@@ -67,7 +67,7 @@ class DataType(NamedTuple):
     pages: Callable[[Client[bytes], bytes, int], _Pages] | None
     width: int = 1
     elements: Callable[[Value], Iterator[tuple[Any, ...]]] = _elements_of
-    flatten: Callable[[list[Any]], list[bytes]] = lambda elements: [item for (item,) in elements]
+    flatten: Callable[[list[Any]], list[bytes]] = lambda elements: list(chain(*elements))
     to_json: Callable[[list[bytes]], object] = as_json
     from_json: Callable[[list[Any]], list[bytes]] = lambda value: list(map(bytes_of, value))
 

@@ -9,6 +9,7 @@ from itertools import chain
 from typing import BinaryIO, Final
 
 from raftkv.backup.records import FileKind, RecordReader, RecordWriter
+from raftkv.client.protocol import encode_request
 from raftkv.kv.algorithms.crc64 import crc64
 from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.commands.streams.value import Stream
@@ -21,13 +22,7 @@ from raftkv.kv.rdb.writer import (
 )
 from raftkv.kv.state.entries import Value
 from raftkv.migrate.exporter import ExportReport
-from raftkv.migrate.jsonl import (
-    Part,
-    encode_command,
-    line_of,
-    parts_of_value,
-    replay_commands,
-)
+from raftkv.migrate.jsonl import Part, line_of, parts_of_value, replay_commands
 from raftkv.migrate.rdb_server import RdbServer, top_level_globals
 from raftkv.migrate.streams import (
     has_ambiguous_item,
@@ -79,7 +74,7 @@ class TextWriter:
                 self._report.left_out.add(one.key, reason)
         if one.database != self._selected and not self._is_json:
             self._selected = one.database
-            self._write(encode_command((b"SELECT", b"%d" % one.database)))
+            self._write(encode_request((b"SELECT", b"%d" % one.database)))
         for part in parts_of_value(*one):
             self._put(part)
         self._report.keys += 1
@@ -93,7 +88,7 @@ class TextWriter:
         if self._is_json:
             self._write(line_of(part))
         else:
-            self._write(b"".join(map(encode_command, replay_commands(part))))
+            self._write(b"".join(map(encode_request, replay_commands(part))))
 
 
 def _has_consumers(value: Value) -> bool:

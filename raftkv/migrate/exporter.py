@@ -20,9 +20,8 @@ from raftkv.kv.state.edits import type_name
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline
 from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.store import KvStore
-from raftkv.migrate.databases import Clients
 from raftkv.migrate.jsonl import staging_key
-from raftkv.migrate.redis_records import LeftOut
+from raftkv.migrate.redis_records import Clients, LeftOut
 from raftkv.migrate.whole_values import WholeKey, at_leader, read_keys
 
 # An export cursor is database * _DATABASE + SCAN cursor.

@@ -27,8 +27,14 @@ from raftkv.errors import (
     RaftKvError,
     RequestError,
 )
-from raftkv.kv.catalog.databases import DATABASES, parse_database
-from raftkv.migrate.databases import Clients, located_command, located_key
+from raftkv.kv.catalog.databases import (
+    DATABASES,
+    client_name,
+    database_of,
+    parse_database,
+    prefix_in,
+)
+from raftkv.kv.catalog.key_specs import key_positions
 from raftkv.migrate.deadlines import ExpiryWatch
 from raftkv.migrate.jsonl import (
     LINE_BYTES_MAX,
@@ -38,7 +44,7 @@ from raftkv.migrate.jsonl import (
     read_command,
     staging_key,
 )
-from raftkv.migrate.redis_records import Command, LeftOut
+from raftkv.migrate.redis_records import Clients, Command, LeftOut
 from raftkv.migrate.staging import (
     LOST,
     Counts,
@@ -50,6 +56,7 @@ from raftkv.migrate.staging import (
     may_retry,
     run_steps,
 )
+from raftkv.migrate.streams import flat_commands
 from raftkv.migrate.text_lines import InputLine, LinePosition, TextLines, encoding_of
 
 # Limits of one pipeline. A batch in the cluster holds one megabyte.
@@ -307,7 +314,7 @@ class Importer:
             request = _FileRequest([], selected, size, selected)
             if chosen is None and name not in (b"MULTI", b"EXEC", b"DISCARD"):
                 _check(command, position - size, None if queued else position)
-                command, database = located_command(command, selected)
+                command, database = _located_command(command, selected)
                 request = _FileRequest([command], database, size, selected)
                 key = watch.expired_key(command, database, time.time_ns() // 1_000_000)
                 if key is not None:
@@ -369,7 +376,7 @@ def checked_parts(lines: Iterable[InputLine]) -> Iterator[tuple[Part, InputLine]
             part = part_of(line.text)
         except RaftKvError as error:
             raise RaftKvError(f"{line.begin}: {error}") from None
-        location = located_key(part.key, part.database)
+        location = _located_key(part.key, part.database)
         part = part._replace(key=location[0], database=location[1])
         if part.number or expected is not None:
             # A key that was replaced during the export starts over at part 0.
@@ -385,6 +392,25 @@ def checked_parts(lines: Iterable[InputLine]) -> Iterator[tuple[Part, InputLine]
             )
         expected = (location, part.kind, part.number + 1) if part.more else None
         yield part, line
+
+
+def _located_key(key: bytes, database: int) -> tuple[bytes, int]:
+    """Return a key's name and database; 0.2.0 exported databases 1 to 15 under prefixed names."""
+    return (key, database) if database else (client_name(key), database_of(prefix_in(key)))
+
+
+def _located_command(command: Command, database: int) -> tuple[Command, int]:
+    """Apply `_located_key` to a command's keys; a command that spans databases is unchanged."""
+    if database or not any(map(prefix_in, command)):
+        return command, database
+    positions = set(key_positions(command))
+    databases = {_located_key(command[position], 0)[1] for position in positions}
+    if len(databases) != 1:
+        return command, 0
+    args = (
+        client_name(arg) if position in positions else arg for position, arg in enumerate(command)
+    )
+    return tuple(args), databases.pop()
 
 
 def holds_commands(head: bytes) -> bool:
@@ -414,8 +440,7 @@ def _transactions(queued: list[_FileRequest], *, is_discarded: bool) -> Iterator
 def _arguments(request: _FileRequest) -> Command:
     if not request.is_transaction:
         return request.commands[0]
-    args = (arg for command in request.commands for arg in (b"%d" % len(command), *command))
-    return (b"KV", b"EXEC", b"0", b"%d" % len(request.commands), *args)
+    return (b"KV", b"EXEC", b"0", b"%d" % len(request.commands), *flat_commands(request.commands))
 
 
 def _count_library(part: Part, reply: object, counts: Counts) -> None:

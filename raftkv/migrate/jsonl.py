@@ -256,13 +256,6 @@ def fill_commands(key: bytes, part: Part) -> list[Command]:
     return commands
 
 
-def encode_command(command: Command) -> bytes:
-    """Encode a command as RESP."""
-    args = [b"*%d\r\n" % len(command)]
-    args += [b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in command]
-    return b"".join(args)
-
-
 def read_command(stream: BinaryIO) -> tuple[Command, int] | None:
     """Read the next RESP command from a file.
 

@@ -32,9 +32,8 @@ from raftkv.kv.rdb.reader import (
     read_items,
     read_string,
 )
-from raftkv.migrate.databases import Clients
 from raftkv.migrate.jsonl import library_command, parts_of
-from raftkv.migrate.redis_records import UNREADABLE, Command, ImportSource, Record
+from raftkv.migrate.redis_records import UNREADABLE, Clients, Command, ImportSource, Record
 from raftkv.migrate.staging import (
     LOST,
     Counts,

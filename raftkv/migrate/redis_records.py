@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
+from raftkv import Client
 from raftkv.encoding.text import count_of, printable
 from raftkv.errors import ProtocolError
 from raftkv.kv.catalog.databases import DATABASES
@@ -15,6 +16,8 @@ from raftkv.kv.rdb.reader import MODULE, kind_of
 from raftkv.kv.rdb.skip import ARRAY
 
 Command = tuple[bytes, ...]
+# Returns the client of a database.
+Clients = Callable[[int], Client[bytes]]
 
 # Limits of one batch of small keys.
 BATCH_KEYS = 500
@@ -141,6 +144,19 @@ class ImportSource(Protocol):
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         """Yield batches of records, each with the offset to resume from after it."""
         ...
+
+
+def batches_of(records: Iterable[Record]) -> Iterator[list[Record]]:
+    """Group records for the importer; the last batch may be empty."""
+    batch: list[Record] = []
+    size = 0
+    for record in records:
+        batch.append(record)
+        size += len(record.key) + len(record.value)
+        if len(batch) >= BATCH_KEYS or size >= BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+    yield batch
 
 
 def wanted_databases(database: int | None) -> Sequence[int]:

@@ -28,7 +28,7 @@ from raftkv.client.protocol import (
 )
 from raftkv.client.retry_policy import ExchangeStatus
 from raftkv.errors import RaftKvError, RequestError
-from raftkv.kv.rdb.dump_restore import is_of_valkey
+from raftkv.kv.rdb.dump_restore import FOOTER_BYTES, is_of_valkey
 from raftkv.kv.rdb.reader import RdbReader, read_string
 from raftkv.migrate.redis_records import (
     BATCH_BYTES,
@@ -46,8 +46,6 @@ _CONNECT_S_MAX: Final = 10.0
 _REPLY_S_MAX: Final = 120.0
 # Assumed size of a key if MEMORY USAGE fails.
 _UNKNOWN_BYTES: Final = 64 * 1024
-# A DUMP payload ends with the RDB version and a checksum.
-_FOOTER_BYTES: Final = 10
 # PTTL's reply for a key without expiry.
 _NO_DEADLINE: Final = -1
 # A resume offset is the SCAN cursor, followed by this many bits that identify server and database.
@@ -291,9 +289,9 @@ class RedisSource:
                 self.left_out.hides_libraries = True
                 self.left_out.refused.append(f"libraries of functions, if there are any: {payload}")
             return []
-        reader = RdbReader(payload[:-_FOOTER_BYTES], bytes_max=1 << 62, items_max=1)
+        reader = RdbReader(payload[:-FOOTER_BYTES], bytes_max=1 << 62, items_max=1)
         libraries: list[bytes] = []
-        while reader.position < len(payload) - _FOOTER_BYTES:
+        while reader.position < len(payload) - FOOTER_BYTES:
             reader.take(1)
             libraries.append(read_string(reader))
         return libraries
@@ -387,7 +385,7 @@ class RedisSource:
             if payload is None:
                 continue
             expires_at_ms = 0 if ttl_ms == _NO_DEADLINE else now_ms + max(ttl_ms, 0)
-            found = Record(key, payload[:-_FOOTER_BYTES], expires_at_ms, database)
+            found = Record(key, payload[:-FOOTER_BYTES], expires_at_ms, database)
             if record := self.left_out.supported(found, of_valkey=is_of_valkey(payload)):
                 records.append(record)
         return records

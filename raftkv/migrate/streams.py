@@ -157,7 +157,7 @@ def commands_of_stored(stream: StoredStream) -> Iterator[Command]:
 
 
 def flat_commands(commands: Sequence[Command]) -> list[bytes]:
-    """Flatten a stream's commands (without the key), prefixing each with its length."""
+    """Flatten commands, as of a stream or a transaction, prefixing each with its length."""
     return [arg for command in commands for arg in (b"%d" % len(command), *command)]
 
 

@@ -64,7 +64,8 @@ _VERSION_OF_STREAMS: Final = 10
 _VERSION_OF_EXPIRING_HASHES: Final = 12
 _VERSION_OF_RELEASED_ENTRIES: Final = 14
 _CHECKSUM_BYTES: Final = 8
-_FOOTER_BYTES: Final = 2 + _CHECKSUM_BYTES
+# A payload ends with the RDB version and a checksum.
+FOOTER_BYTES: Final = 2 + _CHECKSUM_BYTES
 
 _VERSIONS: Final[dict[type, int]] = {
     Stream: _VERSION_OF_STREAMS,
@@ -100,7 +101,7 @@ def unseal(payload: bytes) -> bytes:
     """
     body, checksum = payload[:-_CHECKSUM_BYTES], payload[-_CHECKSUM_BYTES:]
     if (
-        len(payload) < _FOOTER_BYTES
+        len(payload) < FOOTER_BYTES
         or _version_of(payload) not in _VERSIONS_READ
         or crc64(body) != int.from_bytes(checksum, "little")
     ):
@@ -109,7 +110,7 @@ def unseal(payload: bytes) -> bytes:
 
 
 def _version_of(payload: bytes) -> int:
-    return int.from_bytes(payload[-_FOOTER_BYTES:-_CHECKSUM_BYTES], "little")
+    return int.from_bytes(payload[-FOOTER_BYTES:-_CHECKSUM_BYTES], "little")
 
 
 def is_of_valkey(payload: bytes) -> bool:

@@ -14,6 +14,7 @@ from raftkv import Client
 from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.commands.streams.group_value import FIRST_RELEASED, Delivery
 from raftkv.kv.commands.streams.packing import HIGHEST
+from raftkv.kv.rdb.dump_restore import FOOTER_BYTES
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream
 from raftkv.migrate.compare.values import DecodedKey, decoded
 from raftkv.migrate.data_types import TYPES
@@ -23,8 +24,6 @@ from raftkv.migrate.streams import id_of
 # The usual size of the replies that are requested at once.
 _PAGE_BYTES: Final = 1024 * 1024
 _PAGE_ELEMENTS_MAX: Final = 1000
-# A DUMP payload ends with the RDB version and a checksum.
-_FOOTER_BYTES: Final = 10
 # PEXPIRETIME's reply for a missing key.
 GONE: Final = -2
 _SCANS: Final = {"hash": "HSCAN", "set": "SSCAN", "zset": "ZSCAN"}
@@ -79,7 +78,7 @@ def _reading(key: bytes, payload: Any, deadline: Any) -> Reading:
             return reply
     if payload is None or deadline == GONE:
         return None
-    return decoded(Record(key, payload[:-_FOOTER_BYTES], max(deadline, 0)))
+    return decoded(Record(key, payload[:-FOOTER_BYTES], max(deadline, 0)))
 
 
 def _large(client: Client[bytes], key: bytes, size: int) -> Reading:

@@ -31,11 +31,11 @@ from raftkv.migrate.compare.values import (
     compare,
     decoded,
 )
-from raftkv.migrate.databases import Clients
 from raftkv.migrate.redis_records import (
     BATCH_KEYS,
     PRODUCERS,
     UNREADABLE,
+    Clients,
     ImportSource,
     Record,
     wanted_databases,

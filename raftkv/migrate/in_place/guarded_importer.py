@@ -16,11 +16,10 @@ from typing import Any, Final, TypeVar
 from raftkv.errors import RaftKvError
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.migrate.compare.values import quoted
-from raftkv.migrate.databases import Clients
 from raftkv.migrate.in_place.differences import PastKeys
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
 from raftkv.migrate.redis_importer import RedisImporter
-from raftkv.migrate.redis_records import Command, ImportSource, Record
+from raftkv.migrate.redis_records import Clients, Command, ImportSource, Record
 from raftkv.migrate.staging import WriteGuard, repeated, transaction
 
 _T = TypeVar("_T")

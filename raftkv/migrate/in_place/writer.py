@@ -13,9 +13,7 @@ from operator import attrgetter
 
 from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.catalog.databases import UNFINISHED_RESTORE, prefix_in, prefix_of
-from raftkv.migrate.backup_keys import batches_of
 from raftkv.migrate.compare.values import quoted
-from raftkv.migrate.databases import Clients
 from raftkv.migrate.in_place.differences import Differences, PastKeys, located
 from raftkv.migrate.in_place.guarded_importer import (
     GuardedImporter,
@@ -24,7 +22,7 @@ from raftkv.migrate.in_place.guarded_importer import (
     lease_probe,
 )
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
-from raftkv.migrate.redis_records import BATCH_KEYS, Command, LeftOut, Record
+from raftkv.migrate.redis_records import BATCH_KEYS, Clients, Command, LeftOut, Record, batches_of
 from raftkv.migrate.staging import execute, repeated, transaction
 
 

@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 from raftkv import Client
-from raftkv.migrate.jsonl import PART_ELEMENTS, encode_command
+from raftkv.client.protocol import encode_request
+from raftkv.migrate.jsonl import PART_ELEMENTS
 from tests.support.cli.process import raftkv
 from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, RealCluster
@@ -235,7 +236,7 @@ def test_a_key_whose_time_is_over_is_not_brought_back(
 def test_a_pipe_of_commands(cluster: RealCluster, client: Client[bytes], tmp_path: Path) -> None:
     file = tmp_path / "counts.resp"
     file.write_bytes(
-        encode_command((b"INCR", b"n")) * 2000 + encode_command((b"APPEND", b"t", b"x"))
+        encode_request((b"INCR", b"n")) * 2000 + encode_request((b"APPEND", b"t", b"x"))
     )
     code, output, _ = raftkv("import", str(file), nodes=",".join(cluster.addresses))
     assert (code, output) == (0, "imported 2,001 commands\n")
@@ -247,7 +248,7 @@ def test_commands_take_effect_once_when_the_leader_is_killed(
 ) -> None:
     count = 20_000
     file = tmp_path / "counts.resp"
-    file.write_bytes(encode_command((b"INCR", b"n")) * count)
+    file.write_bytes(encode_request((b"INCR", b"n")) * count)
     nodes = ",".join(cluster.addresses)
     leader = cluster.wait_for_leader()
     program = [sys.executable, "-m", "raftkv", "import", str(file), "-n", nodes, "--deadline", "60"]

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from raftkv.client.protocol import encode_request
 from raftkv.kv.algorithms.crc64 import crc64
 from raftkv.kv.rdb.listpack import pack_items
-from raftkv.migrate.jsonl import encode_command
 from tests.support.kv.redis_payloads import PAYLOADS
 
 
@@ -56,7 +56,7 @@ def string(data: bytes) -> bytes:
 def log_of(*lines: str) -> bytes:
     """Return a file with one command, or one annotation, for each line."""
     return b"".join(
-        line + b"\r\n" if line.startswith(b"#") else encode_command(tuple(line.split()))
+        line + b"\r\n" if line.startswith(b"#") else encode_request(tuple(line.split()))
         for line in map(str.encode, lines)
     )
 

@@ -6,12 +6,13 @@ from io import BufferedReader, BytesIO
 
 import pytest
 
+from raftkv.client.protocol import encode_request
 from raftkv.errors import RaftKvError
 from raftkv.kv.commands.streams.group_value import FIRST_RELEASED
 from raftkv.kv.rdb.reader import RdbReader
 from raftkv.kv.rdb.streams import read_stream
 from raftkv.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at
-from raftkv.migrate.jsonl import encode_command, parts_of
+from raftkv.migrate.jsonl import parts_of
 from tests.support.cli.rdb import (
     FUNCTION,
     LIBRARY,
@@ -62,7 +63,7 @@ def test_nothing_expires_while_a_log_is_replayed(lines, expected):
 
 def test_expired_keys_of_the_saved_part_and_of_restore_can_be_revived():
     saved = file_of(database(0, entry(b"k", string(b"1"), PAST)))
-    restore = encode_command((b"RESTORE", b"r", b"%d" % PAST, STRING_OF_REDIS, b"ABSTTL"))
+    restore = encode_request((b"RESTORE", b"r", b"%d" % PAST, STRING_OF_REDIS, b"ABSTTL"))
     data = saved + restore + log_of("INCR k", "PERSIST k", f"PEXPIREAT r {LATER}")
     assert strings(data) == {(0, b"k"): (b"2", 0), (0, b"r"): (b"text", LATER)}
 
@@ -126,7 +127,7 @@ def test_stream_commands_of_newer_servers_are_replayed():
 
 def test_function_libraries_are_those_at_the_end():
     other = LIBRARY.replace(b"name=lib", b"name=other")
-    data = file_of(FUNCTION) + encode_command((b"FUNCTION", b"LOAD", other))
+    data = file_of(FUNCTION) + encode_request((b"FUNCTION", b"LOAD", other))
     assert replay(data)[0].libraries == [LIBRARY, other]
     assert replay(data + log_of("FUNCTION DELETE lib"))[0].libraries == [other]
 

@@ -11,8 +11,8 @@ import pytest
 from click.testing import Result
 
 from raftkv import Client
+from raftkv.client.protocol import encode_request
 from raftkv.config.schema import Limits
-from raftkv.migrate.jsonl import encode_command
 from tests.support.cli.rdb import database, entry, file_of, log_of, string
 from tests.support.cli.runner import run_command
 
@@ -115,7 +115,7 @@ def test_a_command_whose_result_is_too_large_to_be_kept_fails_by_itself(
 ) -> None:
     words = [(b"SET", b"k", b"x" * 1_500_000), (b"GETDEL", b"k"), (b"INCR", b"n")]
     file = tmp_path / "commands.resp"
-    file.write_bytes(b"".join(map(encode_command, words)))
+    file.write_bytes(b"".join(map(encode_request, words)))
     result = run_command(["import", str(file), "-n", address])
     assert (result.stdout, result.exit_code) == ("imported 2 commands, 1 failed\n", 1)
     assert "result exceeds" in result.stderr
@@ -158,7 +158,7 @@ def test_a_file_of_commands_may_have_a_mark_and_empty_lines(
     address: str, client: Client[bytes], tmp_path: Path
 ) -> None:
     file = tmp_path / "commands"
-    commands = encode_command((b"INCR", b"n")) * 3
+    commands = encode_request((b"INCR", b"n")) * 3
     file.write_bytes(b"\xef\xbb\xbf" + commands + b"\r\n\r\n")
     assert run_command(["import", str(file), "-n", address]).stdout == "imported 3 commands\n"
     place = str(3 + len(commands) // 3)

@@ -9,16 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftkv.client.protocol import encode_request
 from raftkv.errors import RaftKvError
-from raftkv.migrate.jsonl import (
-    Part,
-    encode_command,
-    line_of,
-    part_of,
-    read_command,
-    replay_commands,
-    staging_key,
-)
+from raftkv.migrate.jsonl import Part, line_of, part_of, read_command, replay_commands, staging_key
 
 texts = st.binary(max_size=12) | st.text(max_size=6).map(str.encode)
 scores = st.floats(allow_nan=False).map(lambda score: repr(score).encode())
@@ -95,7 +88,7 @@ def test_a_line_that_is_no_key_says_why(line: bytes, reason: str) -> None:
 
 @given(st.lists(st.lists(texts, min_size=1, max_size=4).map(tuple), max_size=4))
 def test_commands_are_read_back_with_their_sizes(commands: list[tuple[bytes, ...]]) -> None:
-    data = b"".join(map(encode_command, commands))
+    data = b"".join(map(encode_request, commands))
     stream = io.BytesIO(data)
     found = []
     size = 0

@@ -13,8 +13,8 @@ import pytest
 from click.testing import Result
 
 from raftkv import Client
+from raftkv.client.protocol import encode_request
 from raftkv.migrate import rdb_file, redis_importer
-from raftkv.migrate.jsonl import encode_command
 from tests.support.cli.rdb import (
     DEADLINE_MS,
     EVERYTHING,
@@ -205,7 +205,7 @@ def test_commands_behind_the_saved_part_can_be_taken(
 ) -> None:
     file = tmp_path / "saved"
     saved = file_of(database(0, entry(b"n", string(b"5"))))
-    file.write_bytes(saved + encode_command((b"SELECT", b"0")) + encode_command((b"INCR", b"n")))
+    file.write_bytes(saved + encode_request((b"SELECT", b"0")) + encode_request((b"INCR", b"n")))
     result = run_command(["import", str(file), "-n", address])
     assert result.exit_code == 1
     assert f"commands after the RDB data; --offset {len(saved)} imports them" in result.stderr

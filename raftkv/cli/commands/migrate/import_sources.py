@@ -26,14 +26,13 @@ from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at
 from raftkv.migrate.compare.jsonl_source import JsonlSource
-from raftkv.migrate.databases import Clients
 from raftkv.migrate.deadlines import ExpiryWatch
 from raftkv.migrate.etcd_consul import DumpFile, detect_format
 from raftkv.migrate.importer import Importer, holds_commands, selected_by
 from raftkv.migrate.jsonl import read_command
 from raftkv.migrate.rdb_file import RdbFile, begins_with, is_rdb, peek
 from raftkv.migrate.redis_importer import RedisImporter
-from raftkv.migrate.redis_records import ImportSource
+from raftkv.migrate.redis_records import Clients, ImportSource
 from raftkv.migrate.redis_source import RedisSource, is_address, parse_address
 from raftkv.migrate.text_lines import encoding_of
 

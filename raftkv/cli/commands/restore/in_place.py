@@ -26,12 +26,12 @@ from raftkv.cli.target import Target, open_clients
 from raftkv.cli.transfers import counted, file_errors, shown_progress
 from raftkv.errors import IndefiniteError, RaftKvError
 from raftkv.migrate.compare.values import quoted
-from raftkv.migrate.databases import Clients
 from raftkv.migrate.export_formats import temporary_keys
 from raftkv.migrate.in_place.differences import Differences, PastKeys
 from raftkv.migrate.in_place.markers import Marker
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
 from raftkv.migrate.in_place.writer import PlanWriter, remove_markers
+from raftkv.migrate.redis_records import Clients
 from raftkv.seams import DataKeys
 
 _UNCHANGED: Final = "this run has changed nothing"

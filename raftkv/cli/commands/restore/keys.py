@@ -12,9 +12,8 @@ from raftkv.cli.transfers import shown_progress
 from raftkv.encoding.text import count_of, printable
 from raftkv.errors import IndefiniteError, RaftKvError
 from raftkv.migrate.backup_keys import BackupKeys, TargetKey
-from raftkv.migrate.databases import Clients
 from raftkv.migrate.redis_importer import RedisImporter
-from raftkv.migrate.redis_records import BATCH_KEYS
+from raftkv.migrate.redis_records import BATCH_KEYS, Clients
 
 _NAMES_SHOWN: Final = 20
 _OUTCOMES: Final = {

@@ -8,9 +8,10 @@ import json
 import pytest
 
 from raftkv import Client
+from raftkv.client.protocol import encode_request
 from raftkv.kv.catalog.databases import MARK, prefix_of
-from raftkv.migrate.jsonl import Part, encode_command, line_of, replay_commands
-from tests.support.cli.rdb import database, entry, file_of, string
+from raftkv.migrate.jsonl import Part, line_of, replay_commands
+from tests.support.cli.rdb import database, entry, file_of, log_of, string
 from tests.support.cli.runner import run_command
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
@@ -37,10 +38,6 @@ def contents(clients):
     }
 
 
-def commands(*lines):
-    return b"".join(encode_command(tuple(line.encode().split())) for line in lines)
-
-
 def test_a_file_names_the_database_of_each_key(clients, run):
     clients[0].set("k", "zero")
     clients[3].set("k", "three")
@@ -49,7 +46,7 @@ def test_a_file_names_the_database_of_each_key(clients, run):
         {"key": "k", "type": "string", "value": "three", "db": 3},
     ]
     written = run("export", "--format", "resp").stdout_bytes
-    assert written == commands("SET k zero", "SELECT 3", "SET k three")
+    assert written == log_of("SET k zero", "SELECT 3", "SET k three")
 
 
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
@@ -68,7 +65,7 @@ def test_every_key_returns_to_its_database(clients, run, tmp_path, ending):
 
 
 @pytest.mark.parametrize(
-    "write", [line_of, lambda part: b"".join(map(encode_command, replay_commands(part)))]
+    "write", [line_of, lambda part: b"".join(map(encode_request, replay_commands(part)))]
 )
 def test_a_file_of_release_0_2_0_imports_into_the_right_databases(clients, run, write):
     parts = [
@@ -84,9 +81,9 @@ def test_a_file_of_release_0_2_0_imports_into_the_right_databases(clients, run, 
 
 @pytest.mark.parametrize("head", [b"", file_of(database(1, entry(b"n", string(b"5"))))])
 def test_a_resumed_import_is_in_the_database_that_was_selected(clients, run, tmp_path, head):
-    done = head + commands("SELECT 1", "SELECT 3", "SET a 1")
+    done = head + log_of("SELECT 1", "SELECT 3", "SET a 1")
     file = tmp_path / "commands"
-    file.write_bytes(done + commands("SET b 2"))
+    file.write_bytes(done + log_of("SET b 2"))
     assert run("import", file, "--offset", len(done)).stdout == "imported 1 command\n"
     assert list(contents(clients)) == [(3, b"b")]
 

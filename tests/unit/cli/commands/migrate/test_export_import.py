@@ -12,8 +12,8 @@ import pytest
 
 from raftkv import Client
 from raftkv.cli.commands.migrate import export
+from raftkv.client.protocol import encode_request
 from raftkv.migrate import importer
-from raftkv.migrate.jsonl import encode_command
 from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import FakeCluster
 
@@ -79,7 +79,7 @@ def test_an_import_sets_the_keys(run: Run, cluster: FakeCluster, tmp_path: Path)
 def test_resp_files_hold_commands(run: Run, cluster: FakeCluster, tmp_path: Path) -> None:
     file = tmp_path / "keys.resp"
     run("export", str(file))
-    assert file.read_bytes().startswith(encode_command((b"SET", b"a", b"1")))
+    assert file.read_bytes().startswith(encode_request((b"SET", b"a", b"1")))
     cluster.keys.clear()
     assert run("import", str(file)).stdout == "imported 3 commands\n"
     assert cluster.keys == {b"a": b"1", b"b": b"\xff", b"c": b"text"}
@@ -166,7 +166,7 @@ def test_commands_are_sent_until_they_have_taken_effect_once(
     run: Run, cluster: FakeCluster, tmp_path: Path
 ) -> None:
     file = tmp_path / "counts.resp"
-    file.write_bytes(encode_command((b"INCR", b"n")) * 5)
+    file.write_bytes(encode_request((b"INCR", b"n")) * 5)
     cluster.nodes[0].acts += ["", "drop after", "UNKNOWN timeout", "drop before"]
     assert run("import", str(file)).output == "imported 5 commands\n"
     assert cluster.keys[b"n"] == b"5"
@@ -177,7 +177,7 @@ def test_commands_without_a_number_are_never_sent_twice(
 ) -> None:
     cluster.sessions.is_known = False
     file = tmp_path / "counts.resp"
-    incr = encode_command((b"INCR", b"n"))
+    incr = encode_request((b"INCR", b"n"))
     file.write_bytes(incr * 3)
     cluster.nodes[0].acts += ["", "drop after"]
     result = run("import", str(file))
@@ -188,7 +188,7 @@ def test_commands_without_a_number_are_never_sent_twice(
 
 def test_failed_commands_are_counted_and_shown(run: Run, tmp_path: Path) -> None:
     file = tmp_path / "wrong.resp"
-    file.write_bytes(encode_command((b"INCR", b"c")) * 7 + encode_command((b"SET", b"d", b"1")))
+    file.write_bytes(encode_request((b"INCR", b"c")) * 7 + encode_request((b"SET", b"d", b"1")))
     result = run("import", str(file))
     assert result.exit_code == 1
     assert result.stdout == "imported 1 command, 7 failed\n"
