@@ -43,7 +43,7 @@ _STEP_BYTES: Final = 512 * 1024
 # Consecutive attempts for a batch of keys whose outcome is unknown.
 _TRIES: Final = 5
 # Maximum number of failed commands that are shown, not only counted.
-_FAILURES_SHOWN: Final = 5
+FAILURES_SHOWN: Final = 5
 # A deadline in the year 3084.
 _MARK: Final = b"%d" % (1 << 45)
 
@@ -100,7 +100,7 @@ class Counts:
     def add_failure(self, text: str) -> None:
         self.failed += 1
         # A new list, because a copy of the counters shares the old one.
-        self.failures = [*self.failures, text][:_FAILURES_SHOWN]
+        self.failures = [*self.failures, text][:FAILURES_SHOWN]
 
 
 class Staging:

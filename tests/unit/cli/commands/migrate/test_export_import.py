@@ -13,7 +13,7 @@ import pytest
 from raftkv import Client
 from raftkv.cli.commands.migrate import export
 from raftkv.client.protocol import encode_request
-from raftkv.migrate import importer
+from raftkv.migrate import importer, staging
 from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import FakeCluster
 
@@ -192,7 +192,7 @@ def test_failed_commands_are_counted_and_shown(run: Run, tmp_path: Path) -> None
     result = run("import", str(file))
     assert result.exit_code == 1
     assert result.stdout == "imported 1 command, 7 failed\n"
-    assert result.stderr.count("not an integer") == importer.FAILURES_SHOWN
+    assert result.stderr.count("not an integer") == staging.FAILURES_SHOWN
 
 
 WRONG_FILES = [
