@@ -10,7 +10,7 @@ from tests.support.repo import PACKAGE
 
 def test_export_rdb_and_live_page_have_a_row_for_every_type_of_the_store() -> None:
     stored = {"string", *(family.type_name for family in COLLECTIONS.values())}
-    page = (PACKAGE / "admin/dashboard/src/work/dataTypes.ts").read_text(encoding="utf-8")
+    page = (PACKAGE / "admin/dashboard/src" / "work/dataTypes.ts").read_text(encoding="utf-8")
     assert set(TYPES) == stored
     assert {"string", *(family.type_name for family in CODES)} == stored
     assert set(re.findall(r'^  "?([\w-]+)"?: \{$', page, re.MULTILINE)) == stored
