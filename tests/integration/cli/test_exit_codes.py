@@ -118,27 +118,6 @@ def test_a_write_that_the_disk_refuses_is_6_and_loses_nothing(cluster: RealClust
         assert read_all(node.client, list(written)) == written
 
 
-def test_a_node_without_memory_is_6_and_loses_nothing(cluster: RealCluster) -> None:
-    if sys.platform != "linux":
-        pytest.skip("the limit of another process can only be set on Linux")
-    written = fill_cluster(cluster, prefix="safe", count=100, value_bytes=1000)
-    leader = cluster.wait_for_leader()
-    size = int(Path(f"/proc/{leader.pid}/statm").read_text().split()[0]) * resource.getpagesize()
-    resource.prlimit(leader.pid, resource.RLIMIT_AS, (size + (48 << 20), resource.RLIM_INFINITY))
-    for _ in range(5):
-        # Before it ends it may be too slow to stay the leader; then it is filled by another.
-        if leader.is_running:
-            with contextlib.suppress(OSError, AssertionError):
-                address = cluster.wait_for_leader().client
-                fill(address, prefix="much", count=2_000, value_bytes=100_000)
-    assert leader.wait_for_exit() == DISK_FAILED, leader.log_tail()
-    assert "no more memory" in leader.log_tail()
-    leader.start()
-    cluster.wait_until_converged()
-    for node in cluster.nodes:
-        assert read_all(node.client, list(written)) == written
-
-
 def test_the_directory_of_another_node_is_7(cluster: RealCluster) -> None:
     first, second = cluster.followers()[:2]
     first.stop()
@@ -179,3 +158,25 @@ def test_the_directory_of_another_cluster_is_7(cluster: RealCluster) -> None:
     cluster.wait_until_converged()
     assert stray.call("RAFT", "READS", "stale") == b"OK"
     assert read_all(stray.client, ["foreign:1"]) == {"foreign:1": None}
+
+
+# Last, because it leaves hundreds of megabytes in the shared cluster.
+def test_a_node_without_memory_is_6_and_loses_nothing(cluster: RealCluster) -> None:
+    if sys.platform != "linux":
+        pytest.skip("the limit of another process can only be set on Linux")
+    written = fill_cluster(cluster, prefix="safe", count=100, value_bytes=1000)
+    leader = cluster.wait_for_leader()
+    size = int(Path(f"/proc/{leader.pid}/statm").read_text().split()[0]) * resource.getpagesize()
+    resource.prlimit(leader.pid, resource.RLIMIT_AS, (size + (48 << 20), resource.RLIM_INFINITY))
+    for _ in range(5):
+        # Before it ends it may be too slow to stay the leader; then it is filled by another.
+        if leader.is_running:
+            with contextlib.suppress(OSError, AssertionError):
+                address = cluster.wait_for_leader().client
+                fill(address, prefix="much", count=2_000, value_bytes=100_000)
+    assert leader.wait_for_exit() == DISK_FAILED, leader.log_tail()
+    assert "no more memory" in leader.log_tail()
+    leader.start()
+    cluster.wait_until_converged()
+    for node in cluster.nodes:
+        assert read_all(node.client, list(written)) == written

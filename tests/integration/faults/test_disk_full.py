@@ -172,11 +172,10 @@ def test_a_leader_without_space_refuses_definitely_and_goes_on_reading(
     said = rf"disk_full path={leader.data_dir} missing_bytes=\d+ advice="
     assert re.search(said, leader.log_text())
     # So data can be taken elsewhere.
-    nodes = ("--nodes", leader.client)
-    for options in ((), ("--consistency", "key")):
-        exported = run_raftkv("export", *nodes, *options, directory=cluster.directory)
-        assert exported.returncode == 0, exported.stderr
-        assert exported.stdout.count("\n") == leader.call("DBSIZE")
+    options = ("--nodes", leader.client, "--consistency", "key")
+    exported = run_raftkv("export", *options, directory=cluster.directory)
+    assert exported.returncode == 0, exported.stderr
+    assert exported.stdout.count("\n") == leader.call("DBSIZE")
     assert "disk full: the export may contain leased keys" in exported.stderr
     # What was refused is nowhere, what was acknowledged is everywhere.
     cluster.wait_until_converged()

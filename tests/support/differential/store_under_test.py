@@ -21,11 +21,11 @@ from raftkv.kv.store import KvStore
 from raftkv.resp.encoder import encode
 from raftkv.server.clients.multi import ABORTED
 from raftkv.server.command_table import Kind, check_allowed_in_transaction
-from raftkv.server.commands.registry import standard_commands
 from raftkv.types import NullArray
 from tests.support.cluster import wire
 from tests.support.differential.replies import Failed, Simple, read_reply
 from tests.support.kv.driver import apply, apply_scripts, scripting
+from tests.support.server.command_table import TABLE
 from tests.support.server.harness import Node
 
 
@@ -35,7 +35,7 @@ class StoreUnderTest:
     def __init__(self, limits: Limits | None = None) -> None:
         self.store = KvStore()
         self.limits = limits or Limits()
-        self.table = standard_commands()
+        self.table = TABLE
         self.protocol = 2
         self.database = 0
         self.seeds = Random(1)
