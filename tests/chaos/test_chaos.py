@@ -52,6 +52,7 @@ def test_kill_storm(assert_passes) -> None:
     assert_passes(kill_storm, "--duration 10 --rounds 4")
 
 
+@pytest.mark.long  # repeats tests/integration/faults/test_durability.py
 def test_kill_storm_of_five_nodes_that_take_snapshots(assert_passes) -> None:
     assert_passes(kill_storm, "--duration 8 --rounds 3 --nodes 5 --small-log --clients 4")
 
@@ -64,14 +65,17 @@ def test_rolling_restart(assert_passes) -> None:
     assert_passes(rolling_restart, "--store-mb 1 --unions 10 --clients 4")
 
 
+@pytest.mark.long  # repeats tests/integration/cli/test_backup.py
 def test_year(assert_passes) -> None:
     assert_passes(year, f"--steps {len(year.STEPS)} --seed 1")
 
 
+@pytest.mark.long  # repeats tests/integration/faults/test_damage.py
 def test_bit_rot(assert_passes) -> None:
     assert_passes(bit_rot, "--flips 6 --snapshot-flips 2 --identity-flips 0 --repairs 1")
 
 
+@pytest.mark.long  # repeats tests/integration/clients/test_exactly_once.py
 def test_exactly_once(assert_passes) -> None:
     # So few calls that none may raise.
     assert_passes(exactly_once, "--duration 8 --calls 500 --kills 3")
@@ -113,6 +117,7 @@ def test_locks(assert_passes) -> None:
     assert_passes(locks, "--duration 12 --seed 5")
 
 
+@pytest.mark.long
 def test_locks_finds_a_holder_that_believes_too_long(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -127,11 +132,13 @@ def test_upgrade(earlier: str, assert_passes) -> None:
     assert_passes(upgrade, f"--from {earlier} --seed 1")
 
 
+@pytest.mark.long  # repeats tests/sim/test_clocks.py
 def test_wrong_clocks(assert_passes) -> None:
     # Real processes can stall, so this only shows that the clocks' error of 30 s does not reach
     # the TTL. tests/sim/test_clocks.py checks the promised 0.5 % on a simulated clock.
     assert_passes(wrong_clocks, "--duration 30 --seed 1 --allowed 5")
 
 
+@pytest.mark.long  # repeats tests/integration/commands/test_functions.py
 def test_scripted_limits_and_locks(assert_passes) -> None:
     assert_passes(scripted, "--kills 2 --threads 8 --seed 1")

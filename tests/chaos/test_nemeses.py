@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 
 from tests.chaos import failover
-from tests.support.cases import rest_long
 from tests.support.chaos import network
 from tests.support.chaos.load import PLANTS
 from tests.support.deploy.hosts import Hosts
@@ -46,6 +45,7 @@ def run(name: str, tmp_path: Path, *options: str, limit_s: float = LIMIT_S) -> t
     return done.returncode, lines[-1] if lines else done.stderr
 
 
+@pytest.mark.long_except("partitions-*", "power_cut-*", "clock_jumps-*")
 @pytest.mark.parametrize(
     ("name", "duration_s"),
     [
@@ -65,6 +65,7 @@ def test_promises_hold(name: str, duration_s: int, tmp_path: Path) -> None:
     assert last.startswith(f"ok {name}")
 
 
+@pytest.mark.long  # repeats tests/integration/faults/test_durability.py
 def test_promises_hold_in_restarts_on_the_production_profile(tmp_path: Path) -> None:
     profile = "--delay-ms 2 --mbit 100 --via gateway"
     code, last = run("restarts", tmp_path, "--duration", "8", *profile.split())
@@ -85,7 +86,8 @@ def test_all_at_once(tmp_path: Path) -> None:
     assert sum(figures["strikes_in_flight"].values()) > 0
 
 
-@pytest.mark.parametrize("plant", rest_long(PLANTS))
+@pytest.mark.long
+@pytest.mark.parametrize("plant", PLANTS)
 def test_a_lie_is_found(plant: str, tmp_path: Path) -> None:
     report = tmp_path / "report"
     options = f"--duration 6 --nodes 3 --only bridge --plant {plant} --report {report}".split()
@@ -95,6 +97,7 @@ def test_a_lie_is_found(plant: str, tmp_path: Path) -> None:
     assert "<svg" in (report / "timeline.html").read_text()
 
 
+@pytest.mark.long
 def test_failover(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     # The machine may be busy: the gaps are measured here, and judged when asked for.
     options = f"--dir {tmp_path} --kills 3 --median-max 30 --gap-max 30"
@@ -104,6 +107,7 @@ def test_failover(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert "3 times kill -9" in last
 
 
+@pytest.mark.long
 def test_a_power_cut_finds_what_a_weaker_sync_loses(tmp_path: Path) -> None:
     """Acknowledged before it is synced, a write is lost: the history or a node says so."""
     weaker = ("durability.sync=interval", "durability.sync_interval_ms=150")
@@ -122,10 +126,8 @@ def test_clients_of_a_resuming_gateway_notice_no_fault(faults: int, tmp_path: Pa
     assert code == 0, last
 
 
-@pytest.mark.parametrize(
-    "options",
-    ["--faults 3 --only full flip hang", pytest.param("--faults 30", marks=pytest.mark.long)],
-)
+@pytest.mark.long  # repeats tests/integration/faults/test_disk_full.py
+@pytest.mark.parametrize("options", ["--faults 3 --only full flip hang", "--faults 30"])
 def test_one_sick_machine_does_not_stop_the_cluster(options: str, tmp_path: Path) -> None:
     require_node_package("ioredis")
     limit_s = LIMIT_S + 40 * int(options.split()[1])

@@ -13,6 +13,7 @@ from tests.support.programs import report_absence, require_tool
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long_except("connections")
 @pytest.mark.parametrize("shape", ["connections", "scripts"])
 def test_five_times_the_peak_load(shape: str, tmp_path: Path, capsys) -> None:
     code = overload.main(f"--dir {tmp_path} --duration 1.5 --shapes {shape}".split())
@@ -24,6 +25,7 @@ def test_a_leader_whose_sync_hangs_hands_over(tmp_path: Path, capsys) -> None:
     assert code == 0, capsys.readouterr()
 
 
+@pytest.mark.long
 def test_a_leader_whose_file_system_is_frozen_hands_over(tmp_path: Path, capsys) -> None:
     for tool in ("unshare", "mkfs.ext4", "fsfreeze"):
         require_tool(tool)

@@ -10,7 +10,6 @@ import re
 import pytest
 
 from raftkv.config.schema import Limits
-from tests.support.cases import first_short
 from tests.support.differential.oracles import SHARED, Oracle, oracle_of, rows_of
 from tests.support.differential.pair import Pair, words
 from tests.support.differential.replies import Failed
@@ -45,7 +44,8 @@ def test_a_wrong_number_of_words(pair_of, name: str) -> None:
         assert reply == Failed(f"ERR wrong number of arguments for '{name}' command")
 
 
-@pytest.mark.parametrize("kind", first_short(FILLED, 2))
+@pytest.mark.long_except("*-string", "*-hash")
+@pytest.mark.parametrize("kind", FILLED)
 @pytest.mark.parametrize("name", NAMES)
 def test_a_key_of_each_type_and_none(pair_of, name: str, kind: str) -> None:
     for request in request_for(ALL[name]):

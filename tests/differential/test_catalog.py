@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.cases import rest_long
 from tests.support.differential.catalog import NOT_DRAWN, PLACES, catalog_of
 from tests.support.differential.oracles import SHARED, Oracle
 from tests.support.differential.run import EVERYWHERE, both_protocols, compare
@@ -42,8 +41,8 @@ def test_a_sample_of_random_requests_gets_the_replies_of_redis() -> None:
     assert outcome.numbered > 0
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", rest_long(range(3)))
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(3))
 def test_random_requests_get_the_replies_of_redis(seed: int) -> None:
     with both_protocols(Oracle.REDIS_7_0) as sides:
         outcome = compare(sides, 7000, seed)

@@ -125,6 +125,7 @@ def test_every_option_of_every_write_has_the_events_of_its_server(oracle):
 
 
 @pytest.mark.slow
+@pytest.mark.long_except("*_7_0", "*_8")
 @pytest.mark.parametrize("oracle", Oracle)
 def test_random_requests_alone_and_in_transactions(oracle):
     rounds, kinds_min = (2000, 40) if oracle is Oracle.REDIS_7_0 else (600, 8)

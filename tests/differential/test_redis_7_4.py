@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.cases import first_short, rest_long
+from tests.support.cases import first_short
 from tests.support.differential.draw import Draw
 from tests.support.differential.oracles import SHARED, Oracle, oracle_of
 from tests.support.differential.pair import words
@@ -58,7 +58,8 @@ def without_times(reply, name=None):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", rest_long(range(3), 2))
+@pytest.mark.long_except("2-0", "3-1")
+@pytest.mark.parametrize("seed", range(3))
 def test_random_requests_on_streams(check, seed):
     draw = Draw(seed, lambda _: "stream")
     failures = 0

@@ -32,6 +32,7 @@ def without_times(request: Words, reply: Any) -> Any:
 
 
 @pytest.mark.slow
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("seed", range(3))
 def test_replies_are_those_of_redis(pair: Pair, seed: int) -> None:
     draw = Draw(seed, lambda _: "stream")

@@ -105,6 +105,7 @@ class Stream:
 
 
 @pytest.mark.slow
+@pytest.mark.long_except("0", "1")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_random_stream_gets_the_same_replies(pair: Pair, seed: int) -> None:
     stream = Stream(seed)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.cases import long
 from tests.support.differential.draw import Draw
 from tests.support.differential.pair import words
 from tests.support.differential.replies import Failed, Map
@@ -65,7 +64,8 @@ def unsplit_pair(redis_8_pair):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, 3, *long([1, 2])])
+@pytest.mark.long_except("0")
+@pytest.mark.parametrize("seed", range(4))
 def test_random_requests_have_the_replies_and_effects_of_redis(unsplit_pair, seed):
     pair, draw = unsplit_pair, Draw(seed, lambda _: "stream")
     pair.ours.protocol, pair.ours.database = 2 + seed % 2, 3 * (seed // 2 % 2)

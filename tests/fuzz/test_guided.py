@@ -31,7 +31,7 @@ def test_the_list_names_every_target(capsys: pytest.CaptureFixture[str]) -> None
     assert capsys.readouterr().out.splitlines() == list(TARGETS)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_second_of_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("atheris", reason="atheris is not installed")
     code = guided.main(["identity", "--seconds", "1", "--seed", "1", "--output", str(tmp_path)])

@@ -72,6 +72,7 @@ def run_pytest(directory, source, *options, in_ci=True):
 
 
 @pytest.mark.slow
+@pytest.mark.long_except("call-1", "mark-0", "module-0")
 @pytest.mark.parametrize("workers", ["0", "1"])
 @pytest.mark.parametrize(
     "source",
@@ -118,3 +119,13 @@ def test_only_a_file_with_a_failure_keeps_its_directories(tmp_path, passes, kept
     run = run_pytest(tmp_path, source, "-p", "tests.support.disk_space", f"--basetemp={base}")
     assert (run.returncode == 0) == passes, run.stdout
     assert sorted(path.name for path in base.glob("*0/*")) == kept
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("pattern", "said"), [("a*", "1 deselected"), ("c", "has no case c")])
+def test_long_except_moves_the_other_cases_and_must_match_one(tmp_path, pattern, said):
+    source = (
+        f"@pytest.mark.long_except({pattern!r})\n"
+        "@pytest.mark.parametrize('x', ['a', 'ab', 'b'])\ndef test_it(x): pass"
+    )
+    assert said in run_pytest(tmp_path, source, "-m", "not long").stdout

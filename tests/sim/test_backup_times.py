@@ -70,6 +70,7 @@ def play(seed):
             assert max(status.backup_age_ms, status.archive_lag_ms) > 4000
 
 
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("seed", range(4))
 def test_every_member_knows_the_times_after_each_fault(seed):
     play(seed)

@@ -17,7 +17,7 @@ from tests.tools.sim.mutants import seed_that_finds
 MORE_SEEDS = 30
 
 
-@pytest.mark.parametrize("seed", [*slow(range(2)), *long(range(2, 4))])
+@pytest.mark.parametrize("seed", [*slow([0]), *long(range(1, 4))])
 def test_only_keys_that_may_be_evicted_go(seed: int) -> None:
     run = Run(seed)
     changing_caches(run)

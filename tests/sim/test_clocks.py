@@ -9,7 +9,7 @@ import pytest
 from raftkv.kv.catalog.opcodes import Opcode, SetFlag
 from raftkv.replica.clock import batch_clock
 from raftkv.replica.clock.time_keeper import TimeKeeper
-from tests.support.cases import first_short, long
+from tests.support.cases import first_short
 from tests.support.sim.cluster import SimCluster
 from tests.support.sim.healthy_cluster import call, leader_of
 from tests.support.sim.node import SimSlot
@@ -131,8 +131,8 @@ def test_a_node_that_was_refilled_does_not_take_old_stamps_for_the_present() -> 
     assert_accurate(cluster, 20_000, 2)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("wrong", [WRONG, *long([[-HOUR_MS, 0, 0, 0, HOUR_MS]])])
+@pytest.mark.long
+@pytest.mark.parametrize("wrong", [WRONG, [-HOUR_MS, 0, 0, 0, HOUR_MS]])
 def test_two_wrong_clocks_of_five_and_ten_leaders_change_no_time_to_live(wrong: list[int]) -> None:
     assert_accurate(started(wrong), 600_000, 10)
 

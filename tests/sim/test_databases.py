@@ -14,7 +14,6 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.request_keys import qualify
 from raftkv.server.commands.registry import standard_commands
-from tests.support.cases import long
 from tests.support.sim.cluster import SimCluster, SimSlot
 from tests.support.sim.faults.nemesis import Nemesis
 from tests.support.sim.mix import draw
@@ -58,7 +57,8 @@ def answer(cluster, words):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(3), *long(range(3, 10))])
+@pytest.mark.long_except("0")
+@pytest.mark.parametrize("seed", range(10))
 def test_a_wandering_counter_loses_nothing(seed):
     cluster = SimCluster(seed, size=3, limits=draw(seed).limits)
     cluster.start()

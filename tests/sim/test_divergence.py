@@ -197,7 +197,7 @@ def test_a_key_flipped_in_memory_before_a_snapshot_ends_the_node(leads: bool, as
     check_refilled(cluster, victim)
 
 
-@pytest.mark.slow
+@pytest.mark.long  # repeats tests/integration/faults/test_divergence.py
 def test_a_key_flipped_in_memory_is_found_although_nobody_writes() -> None:
     cluster = healthy(9, check_hashes=False)
     append(cluster)

@@ -117,6 +117,6 @@ def test_most_runs_notice_it(invariant: str) -> None:
     assert [broken_invariant(seed) for seed in SEEDS].count(invariant) > len(SEEDS) / 2
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_none_of_these_runs_fails_without_a_fault() -> None:
     assert not any(map(broken_invariant, SEEDS))

@@ -11,7 +11,7 @@ from tests.support.cases import long, slow
 from tests.support.sim.disasters.run import outcome_of
 
 
-@pytest.mark.parametrize("seed", [*slow(range(2)), *long(range(2, 20))])
+@pytest.mark.parametrize("seed", [*slow([0]), *long(range(1, 20))])
 def test_subscribers_get_each_message_once_or_are_closed(seed):
     outcome = outcome_of(seed, family="messages")
     assert not outcome.failure

@@ -65,7 +65,7 @@ def test_proofs_hold_under_the_schemes_that_aim_at_them(scheme: Scheme, seed: in
     play(seed, scheme)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(AIMED_AT))
 def test_planted_bugs_of_reads_are_found_by_their_scheme(name: str) -> None:
     with all_mutants()[name].plant() as core_class:

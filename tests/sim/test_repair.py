@@ -377,7 +377,7 @@ def test_after_a_crash_at_any_step_a_node_has_everything_or_refuses_to_start(dam
 
 
 # With the last seed, a witness drops entries that the leader has synced only in a snapshot.
-@pytest.mark.parametrize("seed", [*slow([0, 3]), *long([*range(4, 20), 6009003])])
+@pytest.mark.parametrize("seed", [*slow([0]), *long([*range(3, 20), 6009003])])
 def test_damage_among_other_faults_loses_nothing(seed):
     run = Run(seed)
     with_damage(run)

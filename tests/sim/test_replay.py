@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cases import rest_long
 from tests.support.repo import ROOT
 from tests.support.sim.cluster import SimCluster
 
@@ -85,11 +86,11 @@ def equipped(python: str, directory: Path) -> str:
 
 
 @pytest.mark.slow
-def test_a_seed_gives_one_trace_on_every_python(tmp_path: Path) -> None:
-    """On every `python3.1x` of PATH; one of them alone would show nothing."""
+@pytest.mark.parametrize("count", rest_long([1, None]), ids=["newest", "all"])
+def test_a_seed_gives_one_trace_on_other_pythons(tmp_path, count):
     here = traces(sys.executable, "0")
     compared, left_out = [], []
-    for version, python in other_interpreters().items():
+    for version, python in list(other_interpreters().items())[:count]:
         try:
             environment = equipped(python, tmp_path / version)
         except (OSError, subprocess.TimeoutExpired) as error:

@@ -13,9 +13,9 @@ from tests.tools.sim.sweep import Goals, Totals, sweep
 
 QUICK = range(1)
 # In seed 243, the leader is cut off while hundreds of replies still wait for their turn.
-SLOW = [range(1, 4), range(243, 244)]
+SLOW = [range(1, 2), range(243, 244)]
 # In pieces, so that none takes so long that it looks like one that hangs.
-LONG = [range(4, 20), range(20, 36), range(36, 52), range(52, 68)]
+LONG = [range(2, 4), range(4, 20), range(20, 36), range(36, 52), range(52, 68)]
 
 
 class Sweeps:

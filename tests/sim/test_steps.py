@@ -174,6 +174,7 @@ def test_most_runs_notice_it(notices: Callable[[str, int], bool], family: str) -
 
 
 @pytest.mark.slow
+@pytest.mark.long_except("hash")
 @pytest.mark.parametrize("family", WRONG)
 def test_none_of_these_runs_fails_without_a_fault(family: str) -> None:
     for seed in SEEDS:

@@ -50,6 +50,7 @@ def _answers_null_behind_the_deed(keyspace: Keyspace, command: Command) -> objec
 
 
 @pytest.mark.slow
+@pytest.mark.long_except("_is_done_by_half")
 @pytest.mark.parametrize(
     "wrong", [_watches_nothing, _is_done_by_half, _answers_null_behind_the_deed]
 )

@@ -48,6 +48,7 @@ def _doubles(commands: list[Command]) -> list[Command]:
 
 
 @pytest.mark.slow
+@pytest.mark.long_except("_doubles")
 @pytest.mark.parametrize("err", [_loses, _doubles])
 def test_a_store_that_errs_on_all_nodes_is_noticed(
     err: Callable[[list[Command]], list[Command]], monkeypatch: pytest.MonkeyPatch

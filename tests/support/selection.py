@@ -1,4 +1,4 @@
-"""Pytest plugin that reports tests which did not run, or do not belong in the default run.
+"""Pytest plugin that applies `long_except`, and reports skipped tests and slow unmarked ones.
 
 With `RAFTKV_REQUIRE_TOOLS=1`, which `.ci/run` sets, a skip fails unless its reason is listed here.
 A missing program or a shallow clone can then not look like success.
@@ -12,6 +12,7 @@ import shutil
 import sys
 import time
 from collections.abc import Generator
+from fnmatch import fnmatchcase
 from typing import TypeVar
 
 import pytest
@@ -64,6 +65,21 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
     return _fail_unexpected_skip((yield))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem():
+    """Mark as `long` the cases whose id matches no pattern of the test's `long_except`."""
+    cases = yield
+    if cases and isinstance(cases, list) and (mark := cases[0].get_closest_marker("long_except")):
+        kept = set()
+        for pattern in mark.args:
+            matches = [case for case in cases if fnmatchcase(case.callspec.id, pattern)]
+            assert matches, f"{cases[0].originalname} has no case {pattern}"
+            kept.update(matches)
+        for case in set(cases) - kept:
+            case.add_marker("long")
+    return cases
 
 
 @pytest.hookimpl(wrapper=True)

@@ -332,6 +332,7 @@ def test_follow_takes_up_a_new_key_and_stops_if_its_key_is_removed(cluster, clie
     assert "is encrypted with key" in archive.with_suffix(".log").read_text()
 
 
+@pytest.mark.long  # repeats tests/unit/backup/test_upkeep.py
 def test_files_of_0_3_0_are_continued_and_its_nodes_are_followed(tmp_path):
     source, archive = require_release("0.3.0", tmp_path / "source"), tmp_path / "archive"
     with RealCluster(tmp_path, size=1) as old:

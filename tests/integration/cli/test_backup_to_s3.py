@@ -179,9 +179,8 @@ def machine(prefix, nodes, tmp_path, monkeypatch):
 
 
 class TestArchive:
-    @pytest.mark.parametrize(
-        "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 7))]
-    )
+    @pytest.mark.long
+    @pytest.mark.parametrize("seed", range(7))
     def test_it_keeps_what_was_published_whichever_request_fails(
         self, machine, prefix, proxy, nodes, seed
     ):

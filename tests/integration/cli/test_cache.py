@@ -156,6 +156,7 @@ def test_a_cache_that_fills_maxmemory_is_healthy(cluster, run):
     write(cluster, "SET other 1")
 
 
+@pytest.mark.long_except("None")
 @pytest.mark.parametrize("user", [None, "plain"])
 def test_a_kept_hash_that_exceeds_the_cache_is_imported_whole(cluster, run, tmp_path, user):
     fields = [(f"{number:020}", "v" * 40) for number in range(8000)]

@@ -150,6 +150,7 @@ def test_data_is_kept_between_runs(start: Start) -> None:
     assert up.stop() == 0
 
 
+@pytest.mark.long
 def test_a_second_up_says_that_the_cluster_runs(start: Start) -> None:
     up = start()
     up.wait_for("Ready:")
@@ -457,6 +458,7 @@ def test_a_start_that_fails_shows_exit_code_and_log(tmp_path: Path) -> None:
     assert not list(directory.glob("*.pid"))
 
 
+@pytest.mark.long
 def test_the_client_follows_the_leader_through_its_end(start: Start) -> None:
     up = start()
     up.wait_for("Ready:")

@@ -55,8 +55,8 @@ def fill(client: Client[bytes]) -> None:
 
 def fill_streams(client: Client[bytes]) -> None:
     """Write streams with groups, of which one is empty and one large."""
-    for number in range(1, 1300):
-        client.execute("XADD", "stream", f"{number}-0", "field", number, b"\xff", b"\xfe")
+    add = "for n = 1, 1299 do redis.call('XADD', KEYS[1], n, 'field', n, unpack(ARGV)) end"
+    client.execute("EVAL", add, 1, "stream", b"\xff", b"\xfe")
     client.execute("XGROUP", "CREATE", "stream", "group", "0")
     client.execute("XREADGROUP", "GROUP", "group", "one", "COUNT", 700, "STREAMS", "stream", ">")
     client.execute("XREADGROUP", "GROUP", "group", "two", "COUNT", 2, "STREAMS", "stream", ">")
@@ -81,6 +81,7 @@ def whole_streams(client: Client[bytes]) -> list[Any]:
     ]
 
 
+@pytest.mark.long_except("resp")
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
 def test_streams_come_back_with_their_groups(
     cluster: RealCluster, client: Client[bytes], tmp_path: Path, ending: str
@@ -122,6 +123,7 @@ def whole(client: Client[bytes]) -> dict[bytes, Any]:
     }
 
 
+@pytest.mark.long_except("jsonl")
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
 def test_everything_comes_back(
     cluster: RealCluster, client: Client[bytes], tmp_path: Path, ending: str
@@ -166,9 +168,8 @@ def test_the_keys_of_all_databases_come_back(
     file = str(tmp_path / "all.jsonl")
     address = cluster.wait_for_leader().client
     with Client(f"redis://{address}/3") as third:
-        for number in range(700):
-            client.set(f"k{number}", "0")
-            third.set(f"k{number}", "3")
+        client.mset({f"k{number}": "0" for number in range(700)})
+        third.mset({f"k{number}": "3" for number in range(700)})
         nodes = ",".join(cluster.addresses)
         assert raftkv("export", file, nodes=nodes)[0] == 0
         client.flushall()
@@ -178,6 +179,7 @@ def test_the_keys_of_all_databases_come_back(
         assert (client.get("k5"), third.get("k5")) == (b"0", b"3")
 
 
+@pytest.mark.long  # repeats tests/integration/cli/test_export.py
 def test_redis_cli_takes_an_export(
     cluster: RealCluster, client: Client[bytes], tmp_path: Path
 ) -> None:

@@ -29,6 +29,7 @@ WRITES = [
 ]
 
 
+@pytest.mark.long  # repeats tests/unit/cli/commands/migrate/test_export_databases.py
 def test_the_old_export_is_complete_and_the_old_import_fails_openly(tmp_path):
     environment = {
         **node_environment(),

@@ -153,10 +153,8 @@ def record_history(cluster, count):
     return history
 
 
-@pytest.mark.parametrize(
-    ("writes", "restores"),
-    [(30, 3), pytest.param(400, 20, marks=pytest.mark.long)],
-)
+@pytest.mark.long  # repeats tests/unit/backup/test_restore.py
+@pytest.mark.parametrize(("writes", "restores"), [(30, 3), (400, 20)])
 def test_random_revisions_of_a_history_under_load_have_the_models_state(tmp_path, writes, restores):
     archive = tmp_path / "archive"
     with RealCluster(tmp_path / "old") as cluster:
@@ -422,6 +420,7 @@ def test_a_directory_that_is_restored_again_counts_as_a_replaced_disk(tmp_path, 
             assert client.rpush("acknowledged", "more") == 501
 
 
+@pytest.mark.long
 def test_edited_values_are_restored_from_a_backup_and_the_log_after_it(tmp_path):
     archive, file = tmp_path / "archive", tmp_path / "backup"
 

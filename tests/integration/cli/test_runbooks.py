@@ -99,6 +99,7 @@ def add_node(machines, name):
     wait_until_ready(machines, name)
 
 
+@pytest.mark.long  # repeats tests/integration/deploy/test_life_of_a_cluster.py
 def test_back_up_and_restore_to_the_moment_before_a_flush(machines):
     find, fetch, keys, first, others, stop, restore, new_archive = released_blocks(
         "Restore to a moment"
@@ -142,6 +143,7 @@ def test_back_up_and_restore_to_the_moment_before_a_flush(machines):
     wait_for_archive(machines)
 
 
+@pytest.mark.long  # repeats tests/integration/deploy/test_install.py
 def test_recover_from_a_lost_majority(machines):
     look, recover, start = released_blocks("Recover from a lost majority")
     wait_until_held(machines, DATA, "r3")
@@ -160,6 +162,7 @@ def test_recover_from_a_lost_majority(machines):
     wait_until_held(machines, DATA, *FOUNDERS)
 
 
+@pytest.mark.long  # repeats tests/integration/deploy/test_install.py
 def test_replace_a_node(machines):
     clear, rejoin = released_blocks("Replace a node")
     machines["r2"].type(clear)

@@ -16,6 +16,7 @@ def read(key, idle_ms):
     return f"XREADGROUP GROUP g c BLOCK 0 CLAIM {idle_ms} STREAMS {key} >".split()
 
 
+@pytest.mark.long_except("resume")
 @pytest.mark.parametrize("via", ["leader", "follower", "resume"])
 def test_a_blocked_reader_gets_an_entry_once_it_can_be_claimed(production, via):
     with Wire(production.entry(via)) as reader, Wire(production.entry(via)) as other:

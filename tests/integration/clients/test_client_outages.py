@@ -20,6 +20,7 @@ DEADLINE_S = 30.0
 cluster = shared_cluster(started=True)
 
 
+@pytest.mark.long_except("sync-leader", "async-follower")
 @pytest.mark.parametrize("survivor", ["leader", "follower"])
 def test_without_a_majority(
     cluster: RealCluster, connect: Callable[..., Any], survivor: str
@@ -51,6 +52,7 @@ def test_without_a_majority(
     assert client.incr("n") > 0
 
 
+@pytest.mark.long_except("sync-lock", "sync-get", "async-set")
 @pytest.mark.parametrize("call", ["get", "set", "lock"])
 def test_a_majority_that_comes_back_is_waited_for(
     cluster: RealCluster, connect: Callable[..., Any], call: str

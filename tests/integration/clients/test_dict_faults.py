@@ -14,6 +14,7 @@ import pytest
 
 from raftkv import Client, CommandError, StaleMirrorError
 from raftkv.testing import LocalCluster
+from tests.support.cases import rest_long
 from tests.support.cluster.processes import RealCluster, run_raftkv
 from tests.support.programs import require_release
 from tests.support.waiting import wait_until
@@ -33,35 +34,36 @@ def wait_for(mirror, wanted):
     wait_until(lambda: content(mirror) == wanted, limit_s=30, details=mirror.copy)
 
 
-def test_ten_clients_count_to_2000_through_three_leader_kills(tmp_path):
+@pytest.mark.parametrize("each", rest_long([20, 200]))
+def test_ten_clients_count_exactly_through_three_leader_kills(tmp_path, each):
     # Released in parts, so that the clients cannot finish before the last kill.
     permits = threading.Semaphore(0)
     results = []
 
     def count(mirror):
-        for _ in range(200):
+        for _ in range(each):
             assert permits.acquire(timeout=120)
             results.append(result := mirror.modify("n", lambda n: n + 1, default=0))
             assert mirror["n"] >= result
 
     with RealCluster(tmp_path) as cluster, ThreadPoolExecutor(10) as pool, ExitStack() as stack:
         cluster.start()
-        stack.callback(permits.release, 2000)
+        stack.callback(permits.release, 10 * each)
         clients = [stack.enter_context(Client(cluster.addresses, deadline_s=60)) for _ in range(10)]
         mirrors = [client.dict("d").mirror() for client in clients]
         workers = [pool.submit(count, mirror) for mirror in mirrors]
-        for goal in (200, 800, 1400):
+        for goal in (each, 4 * each, 7 * each):
             leader = cluster.wait_for_leader()
-            permits.release(600)
+            permits.release(3 * each)
             cluster.wait_until(lambda goal=goal: len(results) >= goal, f"{goal} increments", 300)
             cluster.fail_over(leader)
-        permits.release(200)
+        permits.release(each)
         for worker in workers:
             worker.result()
-        assert sorted(results) == list(range(1, 2001))
-        assert clients[0].dict("d") == {"n": 2000}
+        assert sorted(results) == list(range(1, 10 * each + 1))
+        assert clients[0].dict("d") == {"n": 10 * each}
         for mirror in mirrors:
-            wait_for(mirror, {"n": 2000})
+            wait_for(mirror, {"n": 10 * each})
 
 
 @pytest.fixture(scope="module")
@@ -70,6 +72,7 @@ def stale_by_default():
         yield cluster
 
 
+@pytest.mark.long_except("leader-partition", "follower-pause")
 @pytest.mark.parametrize("fault", ["partition", "pause"])
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_a_mirror_raises_or_moves_when_its_node_is_cut_off(stale_by_default, role, fault):

@@ -151,7 +151,7 @@ def require_uwsgi():
     require_tool(f"{PREFIX}/bin/uwsgi")
 
 
-def check_load(cluster, store, ask, count=REQUESTS):
+def check_load(cluster, store, ask, count):
     """Send mixed requests through a leader kill; `ask` returns a process id and result for each."""
     requests = [(ACTIONS[n % len(ACTIONS)], user) for n, user in enumerate(USERS[:count])]
     workers = set()
@@ -189,8 +189,10 @@ def check_load(cluster, store, ask, count=REQUESTS):
     assert len(workers) == WORKERS
 
 
-@pytest.mark.parametrize("server", [*list(SERVERS)[:2], *long(list(SERVERS)[2:])])
-def test_web_workers_lose_no_write_and_see_no_foreign_value(killable, store, start, server):
+@pytest.mark.long_except("400-uwsgi", "400-gunicorn-gevent-preload")
+@pytest.mark.parametrize("server", SERVERS)
+@pytest.mark.parametrize("count", [400, REQUESTS])
+def test_web_workers_lose_no_write_and_see_no_foreign_value(killable, store, start, server, count):
     require_application("gunicorn, gevent")
     require_uwsgi()
     port = free_port()
@@ -208,7 +210,7 @@ def test_web_workers_lose_no_write_and_see_no_foreign_value(killable, store, sta
 
     wait_until(listens, "the server listens", WAIT_S)
     with ThreadPoolExecutor(8) as users:
-        check_load(killable, store, lambda requests: list(users.map(get, requests)))
+        check_load(killable, store, lambda requests: list(users.map(get, requests)), count)
 
 
 BUSY_AT_IMPORT = """

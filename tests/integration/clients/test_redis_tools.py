@@ -183,7 +183,8 @@ def requests_a_second(output: str) -> dict[str, float]:
     return {row[0]: float(row[1]) for row in rows if row[0] in ("SET", "GET")}
 
 
-@pytest.mark.parametrize("depth", rest_long(["1", "16"]))
+@pytest.mark.long
+@pytest.mark.parametrize("depth", ["1", "16"])
 def test_redis_benchmark_runs_to_the_end_against_the_leader(
     cluster: RealCluster, redis_benchmark: str, depth: str
 ) -> None:

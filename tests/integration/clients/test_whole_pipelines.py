@@ -29,6 +29,7 @@ def plain_redis_py(entry):
         yield client
 
 
+@pytest.mark.long_except("leader", "resume")
 def test_redis_py_sends_large_reads_and_writes_and_each_runs_once(entry):
     with plain_redis_py(entry) as client:
         client.set("large", VALUE)
@@ -40,6 +41,7 @@ def test_redis_py_sends_large_reads_and_writes_and_each_runs_once(entry):
         assert client.llen("list") == 300
 
 
+@pytest.mark.long_except("follower", "gateway")
 def test_redis_py_sends_many_small_reads(entry):
     # The name is long, so that the requests exceed the buffers of the sockets.
     key, value = "k" * 200, VALUE[:500]
@@ -78,6 +80,7 @@ def filler(mebibytes):
     return encode("EXISTS", *[b"k" * 32_700] * 32) * mebibytes
 
 
+@pytest.mark.long_except("leader", "resume")
 def test_a_long_answer_waits_while_the_rest_of_the_pipeline_arrives(entry):
     large = b"v" * 2_000_000
     with Wire(entry) as wire, Wire(entry) as other:
@@ -91,6 +94,7 @@ def test_a_long_answer_waits_while_the_rest_of_the_pipeline_arrives(entry):
         assert [wire.read() for _ in range(49)] == [*[0] * 48, 2]
 
 
+@pytest.mark.long_except("follower", "resume")
 def test_a_transaction_and_a_blocking_command_may_be_part_of_it(entry):
     with Wire(entry) as wire:
         assert wire.call("SET", "large", VALUE) == b"OK"

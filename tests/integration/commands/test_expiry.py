@@ -22,6 +22,7 @@ def wait_for(deadline_s):
     time.sleep(max(0, deadline_s - time.monotonic()))
 
 
+@pytest.mark.long_except("leader", "resume")
 @pytest.mark.parametrize("via", VIAS)
 def test_a_read_right_after_the_deadline_finds_nothing(production, via):
     reads = [("GET", "token"), ("HGET", "session", "code")]

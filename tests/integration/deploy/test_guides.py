@@ -152,6 +152,7 @@ def test_tls_from_the_start_and_every_renewal(hosts):
     add_a_fourth_node(hosts)
 
 
+@pytest.mark.long  # repeats tests/integration/security/test_peer_tls.py
 def test_tls_turned_on_later_in_a_cluster_deployed_by_hand(hosts):
     admin = hosts.admin
     deploy_by_hand(hosts)

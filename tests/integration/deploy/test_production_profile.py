@@ -43,6 +43,7 @@ def test_the_operator_reaches_both_ports(production):
         assert node.http("/livez")[0] == 200
 
 
+@pytest.mark.long
 @network.private
 def test_the_baseline_delay_outlasts_the_end_of_faults(tmp_path):
     with ProductionCluster(tmp_path, Profile(delay_ms=2, mbit=100, via="leader")) as cluster:

@@ -110,6 +110,7 @@ def test_a_slow_recovery_extends_the_start_timeout(tmp_path):
             manager.wait_for("READY", "1")
 
 
+@pytest.mark.long  # repeats tests/unit/deploy/test_nightly_backup.py
 def test_the_backup_service_keeps_the_newest_good_backups_of_each_cluster(tmp_path):
     unit = "raftkv-backup.service"
     etc, backups = tmp_path / "etc", tmp_path / "backups"

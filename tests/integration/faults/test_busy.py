@@ -41,6 +41,7 @@ def successor(cluster: RealCluster, leader: ClusterNode) -> ClusterNode:
     return cluster.wait_until(elected, "another node leads")
 
 
+@pytest.mark.long_except("True")
 @pytest.mark.parametrize("tls", [False, True])
 def test_long_commands_keep_the_term_and_the_links(tmp_path: Path, tls: bool) -> None:
     timeouts = ["timing.request_timeout_ms=2000", "timing.leader_wait_ms=1000"]

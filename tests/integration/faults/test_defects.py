@@ -180,6 +180,7 @@ def skip(cluster, node, arguments):
 PATCHED = ["decode", "expire_keys", "expire_sessions", "set_run", "roll_back", "enforce", "hash"]
 
 
+@pytest.mark.long_except("decode")
 @pytest.mark.parametrize(
     "defect",
     [

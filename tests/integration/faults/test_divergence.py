@@ -99,6 +99,7 @@ def test_three_opinions_are_an_alarm_on_every_node_and_nobody_ends(tmp_path: Pat
 
 
 @pytest.mark.slow
+@pytest.mark.long_except("snapshot-follower", "interval-leader")
 @pytest.mark.parametrize("leads", [False, True], ids=["follower", "leader"])
 @pytest.mark.parametrize("how", ["snapshot", "interval"])
 def test_a_key_that_flips_in_memory(tmp_path: Path, how: str, leads: bool) -> None:

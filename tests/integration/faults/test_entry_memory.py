@@ -64,7 +64,8 @@ CASES = {
     "messages": [SET_LONG, *script(LONG + "for i=1,100 do redis.call('publish','c',long) end")],
     "MGET": [("SET", "k", "x" * 2000), ("MGET", *["k"] * 600_000)],
     "MGET in a transaction": [("SET", "k", "x" * 2000), *multi([("MGET", *["k"] * 600_000)])],
-    "SRANDMEMBER": [("SADD", "s", "x" * 2000), ("SRANDMEMBER", "s", -600_000)],
+    "SRANDMEMBER": [("SADD", "s", "x" * 200_000), ("SRANDMEMBER", "s", -6000)],
+    "SRANDMEMBER of a short member": [("SADD", "s", "x" * 2000), ("SRANDMEMBER", "s", -600_000)],
     "SORT GET": [MEMBERS, ("SORT", "s", "BY", "nosort", *("GET", "#") * 10_000)],
     "MGET in a script": [
         ("SET", "k", "x" * MB),
@@ -96,7 +97,10 @@ CASES = {
     ],
 }
 # Costly cases that resemble another.
-VARIANTS = ("SETBIT and FLUSHDB", "SETBIT and DEL", "MGET in a transaction", "ZSCAN")
+VARIANTS = (
+    *(f"SETBIT and {name}" for name in ("FLUSHALL", "FLUSHDB", "DEL", "GETDEL")),
+    *("MGET in a transaction", "ZSCAN", "SRANDMEMBER of a short member"),
+)
 
 
 @pytest.fixture(scope="module")
@@ -145,7 +149,8 @@ def test_a_follower_catches_up_with_removals_in_separate_entries(cluster, remova
     cluster.check_hashes()
 
 
-@pytest.mark.parametrize("crowd", rest_long(["consumers", "groups"]))
+@pytest.mark.long  # repeats tests/unit/kv/commands/test_stream_edits.py
+@pytest.mark.parametrize("crowd", ["consumers", "groups"])
 def test_thousands_of_acknowledgements_succeed_in_a_crowded_stream(cluster, crowd):
     cluster.heal()
     joins = {

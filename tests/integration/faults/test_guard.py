@@ -3,6 +3,7 @@
 import pytest
 
 from tests.chaos import amplification
+from tests.support.cases import rest_long
 from tests.support.cluster.node_with_long_commands import RUNAWAYS
 from tests.support.cluster.processes import WAIT_S, RealCluster
 from tests.support.cluster.tls import encrypt, make_certificates
@@ -46,6 +47,7 @@ def leader(shared):
     shared.check_hashes()
 
 
+@pytest.mark.long_except("loop-plain", "loop-script", "*object*")
 @pytest.mark.parametrize("context", CONTEXTS, ids=lambda context: context.name)
 @pytest.mark.parametrize("key", RUNAWAYS)
 def test_a_handler_without_end_is_refused(shared, leader, key, context):
@@ -105,10 +107,11 @@ def test_a_pipeline_of_slow_writes_yields_to_others(leader):
         assert len({wire.read() for _ in range(80)} - {None}) > 1
 
 
-def test_a_sample_of_the_amplification_sweep():
+@pytest.mark.parametrize("step", rest_long([32, 8]))
+def test_a_sample_of_the_amplification_sweep(step):
     with amplification.started(*amplification.SMALL_LIMITS) as target:
         for name in ("long values", "many consumers"):
-            for forms in list(requests_for(STATES[name]).values())[::8]:
+            for forms in list(requests_for(STATES[name]).values())[::step]:
                 assert not any(one.failure for one in amplification.sweep(target, name, forms))
         target.snapshot_and_restart()
 

@@ -270,6 +270,7 @@ def use_and_end(site: Site, node: ClusterNode, connect, use: str, *, as_app: boo
             client.close()
 
 
+@pytest.mark.long_except("tls-*", "gateway-*", "websocket-*")
 @pytest.mark.parametrize(
     ("route", "role", "user"),
     [

@@ -98,6 +98,7 @@ def test_a_node_joins_votes_and_the_leader_leaves(tmp_path: Path) -> None:
         assert re.search(r"removed from the cluster.*move its data directory away", said, re.S)
 
 
+@pytest.mark.long_except("n1")
 @pytest.mark.parametrize("node_id", ["n1", "n3"])
 def test_a_node_that_was_removed_while_it_was_down_hears_of_it(
     tmp_path: Path, node_id: str

@@ -154,6 +154,7 @@ def full_bytes(running):
     return sizes[first_refused - 1]
 
 
+@pytest.mark.long_except("redis.call(...)", "cjson.null()", "return {map*", "*resume(waiting, ...)")
 @pytest.mark.parametrize("statement", STATEMENTS)
 def test_a_statement_near_the_limit_gives_its_result_or_the_error(wire, full_bytes, statement):
     expected = execute_when_holding(wire, full_bytes - 2 * MB, statement)

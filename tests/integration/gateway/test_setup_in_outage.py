@@ -39,6 +39,7 @@ def count_with_asyncio(url, key):
     return asyncio.run(count())
 
 
+@pytest.mark.long_except("kill")
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_pools_with_defaults_open_connections_and_count_once(served, fault):
     cluster, gateway = served

@@ -155,6 +155,7 @@ def test_every_view_of_the_lab_can_be_used_by_everybody(lab_page: Page, page: Pa
     headline(page, "All is well")
 
 
+@pytest.mark.long
 def test_a_saved_run_can_be_used_by_everybody(
     lab_page: Page, page: Page, served: tuple[Lab, str], tmp_path: Path
 ) -> None:

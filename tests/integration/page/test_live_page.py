@@ -28,6 +28,7 @@ SILENT = r"had been silent for [\d,]+ ms"
 running = shared_cluster(*STEADY)
 
 
+@pytest.mark.long_except("the leader")
 @pytest.mark.parametrize("opened_at", ["the leader", "a follower"])
 def test_the_death_of_a_leader_is_seen_without_a_reload(
     cluster: RealCluster, page: Page, opened_at: str

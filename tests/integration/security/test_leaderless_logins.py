@@ -181,6 +181,7 @@ def test_a_client_that_fails_fast_gets_the_delayed_refusal_of_a_wrong_password(t
             client.get("key")
 
 
+@pytest.mark.long  # repeats tests/unit/server/auth/test_provisional.py
 def test_every_role_answers_over_tls_and_a_certificate_is_provisional_without_a_leader(tmp_path):
     certificates = tls.make_certificates(tmp_path / "certificates")
     context = tls.client_context(certificates, name=tls.CLIENT)

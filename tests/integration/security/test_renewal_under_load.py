@@ -102,6 +102,7 @@ def replace(path: Path, content: bytes) -> None:
     draft.replace(path)
 
 
+@pytest.mark.long  # repeats tests/integration/deploy/test_guides.py
 def test_nobody_notices_that_every_secret_is_another_one(tmp_path: Path) -> None:
     old, new = make_certificates(tmp_path / "old"), make_certificates(tmp_path / "new")
     authorities = [(one / "ca.pem").read_bytes() for one in (old, new)]

@@ -188,6 +188,7 @@ def test_a_short_run_of_caches() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long_except("list*", "set*", "*10 B-*")
 @pytest.mark.pure
 @pytest.mark.parametrize(
     ("name", "bytes_max"),

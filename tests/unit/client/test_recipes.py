@@ -73,6 +73,7 @@ class Contender:
         self.world.after(self.world.random.uniform(0, 0.5), self.go_on)
 
 
+@pytest.mark.long_except("*-0", "*-1")
 @pytest.mark.parametrize("seed", first_short(range(4)))
 @pytest.mark.parametrize("keys", [["lock"], ["s/0", "s/1", "s/2"]], ids=["lock", "semaphore"])
 def test_lock_holders_never_overlap_and_fencing_tokens_grow(seed: int, keys: list[str]) -> None:

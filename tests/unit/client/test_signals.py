@@ -14,6 +14,7 @@ WAIT_S = 120.0
 
 
 @pytest.mark.slow
+@pytest.mark.long_except("1-*")
 @pytest.mark.parametrize("handler", ["calls", "raises"])
 @pytest.mark.parametrize("seconds", [1, 3])
 def test_a_signal_handler_may_do_anything(handler: str, seconds: int) -> None:

@@ -428,6 +428,7 @@ def step(dice: random.Random, model: Model) -> str:
     return request
 
 
+@pytest.mark.long_except("0", "1", "2")
 @pytest.mark.parametrize("seed", first_short(range(8)))
 def test_against_a_model(seed: int) -> None:
     dice, model, store = random.Random(seed), Model(), KvStore()

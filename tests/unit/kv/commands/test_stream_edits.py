@@ -51,6 +51,7 @@ def last_edit(store):
     return edits.unpack(packed)
 
 
+@pytest.mark.long_except("*-0", "*-1")
 @pytest.mark.parametrize("seed", first_short(range(6)))
 @pytest.mark.parametrize("leaf_max", [1, persistent_map.LEAF_MAX])
 @pytest.mark.parametrize("is_newer", first_short([False, True]))

@@ -73,6 +73,7 @@ def reset(cluster, client) -> dict[bytes, bytes]:
 
 
 @pytest.mark.slow
+@pytest.mark.long_except("follower-*")
 @pytest.mark.parametrize("group", sorted({row.group for row in DATA_ROWS}))
 @pytest.mark.parametrize("via", VIAS)
 def test_every_data_command_shares_its_round_trips(cluster, via, group):
@@ -138,6 +139,7 @@ def test_alternating_requests_share_their_round_trips(cluster, via, names):
 
 
 @pytest.mark.slow
+@pytest.mark.long_except("default-3-leader", "app-0-follower", "tenant-3-follower")
 @pytest.mark.parametrize("via", VIAS)
 @pytest.mark.parametrize(("user", "database"), [("default", 3), ("app", 0), ("tenant", 3)])
 def test_a_mixture_gets_the_replies_of_single_requests(cluster, via, user, database):

@@ -9,7 +9,6 @@ import pytest
 
 from raftkv.kv.catalog.cluster_version import VERSION_4
 from raftkv.seams import NOT_LEADER, OVERLOADED, TIMEOUT
-from tests.support.cases import rest_long
 from tests.support.cluster.wire import encode
 from tests.support.replica.fakes import TestSlot
 from tests.support.server.harness import FrontEnds, Node, pipeline
@@ -199,7 +198,8 @@ def appending(dice, number):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", rest_long(range(6), 2))
+@pytest.mark.long_except("*-0")
+@pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize(
     ("via", "fault"),
     [*((via, fault) for via in VIAS for fault in ("transfer", "partition")), ("follower", "crash")],

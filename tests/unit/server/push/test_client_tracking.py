@@ -311,6 +311,7 @@ def settle(cluster: FrontEnds) -> None:
         assert node.service.push.tracking._bytes == counted_bytes(node.service.push.tracking)
 
 
+@pytest.mark.long_except("?", "1?")
 @pytest.mark.parametrize("seed", first_short(range(60), 10))
 def test_nothing_is_kept_that_has_changed(seed: int) -> None:
     dice = random.Random(seed)
