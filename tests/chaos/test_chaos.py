@@ -48,49 +48,49 @@ def assert_passes(tmp_path, capsys):
 
 
 @pytest.mark.long
-def test_kill_storm(assert_passes) -> None:
+def test_a_kill_storm_loses_no_write(assert_passes) -> None:
     assert_passes(kill_storm, "--duration 10 --rounds 4")
 
 
 @pytest.mark.long  # repeats tests/integration/faults/test_durability.py
-def test_kill_storm_of_five_nodes_that_take_snapshots(assert_passes) -> None:
+def test_a_kill_storm_of_five_nodes_that_take_snapshots_loses_no_write(assert_passes) -> None:
     assert_passes(kill_storm, "--duration 8 --rounds 3 --nodes 5 --small-log --clients 4")
 
 
-def test_lost_majority(assert_passes) -> None:
+def test_a_lost_majority_is_recovered(assert_passes) -> None:
     assert_passes(lost_majority, "--rounds 2")
 
 
-def test_rolling_restart(assert_passes) -> None:
+def test_the_rolling_restart_scenario_passes(assert_passes) -> None:
     assert_passes(rolling_restart, "--store-mb 1 --unions 10 --clients 4")
 
 
 @pytest.mark.long  # repeats tests/integration/cli/test_backup.py
-def test_year(assert_passes) -> None:
+def test_a_year_of_operations_passes_its_checks(assert_passes) -> None:
     assert_passes(year, f"--steps {len(year.STEPS)} --seed 1")
 
 
 @pytest.mark.long  # repeats tests/integration/faults/test_damage.py
-def test_bit_rot(assert_passes) -> None:
+def test_bit_rot_is_detected(assert_passes) -> None:
     assert_passes(bit_rot, "--flips 6 --snapshot-flips 2 --identity-flips 0 --repairs 1")
 
 
 @pytest.mark.long  # repeats tests/integration/clients/test_exactly_once.py
-def test_exactly_once(assert_passes) -> None:
+def test_writes_execute_once_through_kills(assert_passes) -> None:
     # So few calls that none may raise.
     assert_passes(exactly_once, "--duration 8 --calls 500 --kills 3")
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("library", job_queues.LIBRARIES)
-def test_job_queues(library: str, assert_passes) -> None:
+def test_job_queues_lose_no_job(library: str, assert_passes) -> None:
     require = {"sidekiq": require_tool, "rq": require_application, "bullmq": require_node_package}
     require[library](library)
     assert_passes(job_queues, f"--only {library} --seed 4500000")
 
 
 @pytest.mark.long
-def test_cache_flood(assert_passes) -> None:
+def test_the_cache_flood_scenario_passes(assert_passes) -> None:
     require_application("django_redis")
     assert_passes(cache_flood, "--seed 1")
 
@@ -105,20 +105,20 @@ def test_cache_flood_does_harm_without_the_rules(
     assert harm in capsys.readouterr().out
 
 
-def test_snapshot_catchup(assert_passes) -> None:
+def test_a_follower_catches_up_from_a_snapshot(assert_passes) -> None:
     assert_passes(snapshot_catchup, "--duration 8")
 
 
-def test_watch_marathon(assert_passes) -> None:
+def test_watches_miss_no_event_through_kills(assert_passes) -> None:
     assert_passes(watch_marathon, "--events 6000 --kills 2")
 
 
-def test_locks(assert_passes) -> None:
+def test_locks_stay_exclusive_under_faults(assert_passes) -> None:
     assert_passes(locks, "--duration 12 --seed 5")
 
 
 @pytest.mark.long
-def test_locks_finds_a_holder_that_believes_too_long(
+def test_the_lock_scenario_detects_a_holder_that_outstays_its_lease(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     code = locks.main(f"--dir {tmp_path} --duration 8 --seed 5 --plant belief".split())
@@ -127,18 +127,18 @@ def test_locks_finds_a_holder_that_believes_too_long(
 
 
 @pytest.mark.parametrize("earlier", [upgrade.EARLIER[0], *long(upgrade.EARLIER[1:])])
-def test_upgrade(earlier: str, assert_passes) -> None:
+def test_an_upgrade_succeeds(earlier: str, assert_passes) -> None:
     require_commit(earlier)
     assert_passes(upgrade, f"--from {earlier} --seed 1")
 
 
 @pytest.mark.long  # repeats tests/sim/test_clocks.py
-def test_wrong_clocks(assert_passes) -> None:
+def test_the_cluster_tolerates_wrong_clocks(assert_passes) -> None:
     # Real processes can stall, so this only shows that the clocks' error of 30 s does not reach
     # the TTL. tests/sim/test_clocks.py checks the promised 0.5 % on a simulated clock.
     assert_passes(wrong_clocks, "--duration 30 --seed 1 --allowed 5")
 
 
 @pytest.mark.long  # repeats tests/integration/commands/test_functions.py
-def test_scripted_limits_and_locks(assert_passes) -> None:
+def test_lua_limits_and_locks_survive_kills(assert_passes) -> None:
     assert_passes(scripted, "--kills 2 --threads 8 --seed 1")

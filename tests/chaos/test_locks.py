@@ -22,7 +22,7 @@ WRITES = [
 ]
 
 
-def test_what_is_right_passes() -> None:
+def test_a_valid_lock_history_passes() -> None:
     judge(PERIODS, WRITES)
     judge([], [])
 
@@ -35,7 +35,7 @@ def test_what_is_right_passes() -> None:
         (Period(4.5, 5.0, 30, "c"), "one token"),
     ],
 )
-def test_a_wrong_period_is_found(period: Period, reason: str) -> None:
+def test_overlapping_holders_and_bad_tokens_are_detected(period: Period, reason: str) -> None:
     with pytest.raises(AssertionError, match=reason):
         judge(sorted([*PERIODS, period]), WRITES)
 
@@ -53,7 +53,7 @@ def test_a_wrong_write_is_found(write: Write, reason: str) -> None:
         judge(PERIODS, [*WRITES, write])
 
 
-def test_the_resource_refuses_what_is_lower_than_the_highest() -> None:
+def test_the_fenced_resource_refuses_an_older_token() -> None:
     log = io.StringIO()
     resource = FencedResource(log)
     assert [resource.write(token, "a") for token in (5, 5, 4, 9, 8)] == [

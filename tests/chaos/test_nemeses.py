@@ -59,7 +59,7 @@ def run(name: str, tmp_path: Path, *options: str, limit_s: float = LIMIT_S) -> t
         ("snapshots", 8),
     ],
 )
-def test_promises_hold(name: str, duration_s: int, tmp_path: Path) -> None:
+def test_guarantees_hold_under_each_kind_of_fault(name: str, duration_s: int, tmp_path: Path):
     code, last = run(name, tmp_path, "--duration", str(duration_s))
     assert code == 0, last
     assert last.startswith(f"ok {name}")
@@ -73,7 +73,7 @@ def test_promises_hold_in_restarts_on_the_production_profile(tmp_path: Path) -> 
     assert last.startswith(f"ok restarts --seed 1 {profile}")
 
 
-def test_all_at_once(tmp_path: Path) -> None:
+def test_guarantees_hold_under_mixed_faults(tmp_path: Path) -> None:
     report = tmp_path / "report"
     # The machine may be busy: how much is judged when the script runs for long.
     thresholds = "--progress-min 0.1 --acknowledged-min 100"
@@ -88,7 +88,7 @@ def test_all_at_once(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("plant", PLANTS)
-def test_a_lie_is_found(plant: str, tmp_path: Path) -> None:
+def test_a_planted_bug_makes_the_history_illegal(plant: str, tmp_path: Path) -> None:
     report = tmp_path / "report"
     options = f"--duration 6 --nodes 3 --only bridge --plant {plant} --report {report}".split()
     code, last = run("mixed", tmp_path, *options)
@@ -98,7 +98,7 @@ def test_a_lie_is_found(plant: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_failover(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_cluster_fails_over_after_each_kill(tmp_path: Path, capsys: pytest.CaptureFixture[str]):
     # The machine may be busy: the gaps are measured here, and judged when asked for.
     options = f"--dir {tmp_path} --kills 3 --median-max 30 --gap-max 30"
     code = failover.main(options.split())

@@ -51,7 +51,7 @@ def machine(tmp_path: Path) -> Machine:
     return Machine(tmp_path)
 
 
-def test_what_was_synced_survives_a_power_cut(machine: Machine) -> None:
+def test_synced_data_survives_a_power_cut(machine: Machine) -> None:
     machine.write("file", b"kept", sync=True)
     machine.disk.sync_directory("")
     machine.write("file", b"lost", sync=False)
@@ -75,7 +75,7 @@ def test_a_power_cut_loses_the_apply_marker(machine):
     assert not machine.disk.exists(MARKER_NAME)
 
 
-def test_a_kill_while_the_platter_is_made_loses_nothing(machine: Machine) -> None:
+def test_a_kill_while_the_durable_copy_is_created_loses_nothing(machine: Machine) -> None:
     machine.write("file", b"kept", sync=True)
     machine.disk.sync_directory("")
     assert machine.cut_power() == 0
@@ -89,7 +89,7 @@ def test_a_kill_while_the_platter_is_made_loses_nothing(machine: Machine) -> Non
     assert machine.read("file") == b"kept"
 
 
-def test_a_name_survives_only_with_its_directory(machine: Machine) -> None:
+def test_a_new_file_is_lost_unless_its_directory_was_synced(machine: Machine) -> None:
     machine.write("file", b"kept", sync=True)
     machine.cut_power()
     assert not (machine.data_dir / "file").exists()
@@ -128,7 +128,7 @@ def test_a_removed_file_is_back_unless_that_was_synced(machine: Machine) -> None
     assert machine.read("file") == b"kept"
 
 
-def test_what_a_killed_process_left_unsynced_is_lost_later(machine: Machine) -> None:
+def test_unsynced_data_survives_a_kill_but_not_a_power_cut(machine: Machine) -> None:
     machine.write("file", b"kept", sync=True)
     machine.disk.sync_directory("")
     machine.write("file", b"read", sync=False)
@@ -160,7 +160,7 @@ def test_a_torn_file_has_whole_sectors_of_both(machine: Machine) -> None:
     assert sectors == {b"a" * SECTOR_BYTES, b"b" * SECTOR_BYTES}
 
 
-def test_what_a_failed_sync_was_to_save_is_not_on_the_platter(machine: Machine) -> None:
+def test_the_data_of_a_failed_sync_is_lost_in_a_power_cut(machine: Machine) -> None:
     machine.write("file", b"kept", sync=True)
     machine.disk.sync_directory("")
     machine.page.sync_fails = 1
@@ -177,7 +177,7 @@ def test_a_write_fails_on_demand(machine: Machine) -> None:
         machine.write("file", b"x", sync=False)
 
 
-def test_two_processes_see_one_page(tmp_path: Path) -> None:
+def test_fault_flags_are_shared_through_their_file(tmp_path: Path) -> None:
     script, node = FaultFlags(tmp_path / "page"), FaultFlags(tmp_path / "page")
     script.wall_offset_ms = -5000
     clock = FaultyClock(node)
@@ -203,18 +203,18 @@ def test_two_processes_see_one_page(tmp_path: Path) -> None:
         (hiredis.ReplyError("ERR internal error"), None),
     ],
 )
-def test_an_answer_is_what_the_manual_says(reply: object, outcome: Outcome | None) -> None:
+def test_replies_map_to_their_documented_outcomes(reply: object, outcome: Outcome | None) -> None:
     assert judge(reply) is outcome
 
 
-def test_a_conditional_set_is_told_as_the_models_know_it() -> None:
+def test_the_reply_of_set_xx_is_converted_for_the_model() -> None:
     assert request("setxx", "k", ("v",)).endswith(b"$2\r\nXX\r\n")
     assert result_of("setxx", b"OK") == 1
     assert result_of("setxx", None) == 0
     assert result_of("get", b"v") == "v"
 
 
-def test_a_couple_of_keys_is_written_and_read_as_one() -> None:
+def test_a_pair_of_keys_is_checked_for_atomicity() -> None:
     assert request("pairmove", "k", ("v",)) == bytes(hiredis.pack_command(
         ("KV", "EXEC", "0", "2", "2", "GETDEL", "k", "3", "SET", "k'", "v")
     ))  # fmt: skip

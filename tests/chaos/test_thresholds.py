@@ -27,11 +27,11 @@ def figures(**others: Any) -> Figures:
     return Figures(**enough)
 
 
-def test_enough_is_enough() -> None:
+def test_a_run_that_meets_all_thresholds_passes() -> None:
     assert shortcomings(figures(), ["bridge", "kill"], asked(1800.0)) == []
 
 
-def test_every_shortcoming_is_named() -> None:
+def test_every_missed_threshold_is_reported() -> None:
     few = figures(
         progress=0.59, writers_a_key=4.0, acknowledged=199_999,
         strikes_in_flight={"bridge": 19, "kill": 20},
@@ -48,7 +48,7 @@ def test_every_shortcoming_is_named() -> None:
     ("duration_s", "strikes", "acknowledged"),
     [(15.0, 0, 1666), (90.0, 1, 10_000), (900.0, 10, 100_000), (3600.0, 20, 200_000)],
 )
-def test_shorter_runs_are_asked_for_less(
+def test_thresholds_scale_down_for_shorter_runs(
     duration_s: float, strikes: int, acknowledged: int
 ) -> None:
     assert in_proportion(20, duration_s) == strikes

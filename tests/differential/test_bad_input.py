@@ -36,7 +36,7 @@ FILLED = {
 
 
 @pytest.mark.parametrize("name", sorted({*NAMES, *NEWER}))
-def test_a_wrong_number_of_words(pair_of, name: str) -> None:
+def test_arity_errors_match_redis(pair_of, name: str) -> None:
     spec, pair = ALL[name], pair_of(oracle_of(SHARED[name]))
     counts = {*range(1, spec.low), *([] if spec.arity < 0 else [spec.high + 1])}
     for count in sorted(counts):
@@ -47,7 +47,7 @@ def test_a_wrong_number_of_words(pair_of, name: str) -> None:
 @pytest.mark.long_except("*-string", "*-hash")
 @pytest.mark.parametrize("kind", FILLED)
 @pytest.mark.parametrize("name", NAMES)
-def test_a_key_of_each_type_and_none(pair_of, name: str, kind: str) -> None:
+def test_commands_match_redis_on_every_key_type_and_on_missing_keys(pair_of, name: str, kind: str):
     for request in request_for(ALL[name]):
         pair = pair_of(oracle_of(SHARED[name], request))
         # The filled key in the place of each key in turn, and of none.
@@ -63,7 +63,7 @@ def test_a_key_of_each_type_and_none(pair_of, name: str, kind: str) -> None:
 
 
 @pytest.mark.parametrize("name", NEWER)
-def test_each_newer_option_on_a_key_of_another_type_and_none(pair_of, name: str) -> None:
+def test_newer_options_match_redis_on_wrong_types_and_missing_keys(pair_of, name: str) -> None:
     for example in cases_of(NEWER[name], varied=False):
         pair = pair_of(example.oracle)
         *others, (key, own) = example.keys

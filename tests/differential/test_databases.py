@@ -24,7 +24,7 @@ CHOICES = {"k": ("a", "b", "c", "e"), "d": ("0", "1", "15")}
 @pytest.mark.slow
 @pytest.mark.long_except("0")
 @pytest.mark.parametrize("seed", range(3))
-def test_random_requests(redis_connection, seed):
+def test_random_requests_across_databases_match_redis(redis_connection, seed):
     redis_connection.call(b"FLUSHALL")
     chance, call = random.Random(seed), NodeUnderTest().connect()
     with RedisConnection(redis_connection.address) as redis:

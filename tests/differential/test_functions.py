@@ -108,17 +108,17 @@ def both(redis: RedisConnection) -> Both:
 
 
 @pytest.mark.parametrize("text", [*SOURCES, *(f"#!lua name=a\n{code}" for code in CODES)])
-def test_what_is_a_library(text: str, both: Both) -> None:
+def test_function_load_validates_libraries_as_redis_does(text: str, both: Both) -> None:
     both.ask("FUNCTION", "LOAD", text)
 
 
-def test_functions_and_their_errors(both: Both) -> None:
+def test_function_replies_and_errors_match_redis(both: Both) -> None:
     assert both.ask("FUNCTION", "LOAD", LIBRARY) == b"lib"
     for line in CALLS:
         both.ask(*line.split())
 
 
-def test_names_that_are_taken(both: Both) -> None:
+def test_duplicate_library_and_function_names_are_handled_as_in_redis(both: Both) -> None:
     both.ask("FUNCTION", "LOAD", "#!lua name=a\n" + F)
     both.ask("FUNCTION", "LOAD", "#!lua name=a\n" + F)
     both.ask("FUNCTION", "LOAD", "#!lua name=b\n" + F)
@@ -126,7 +126,7 @@ def test_names_that_are_taken(both: Both) -> None:
     both.ask("FUNCTION", "LIST", "WITHCODE")
 
 
-def test_payloads_go_both_ways(both: Both) -> None:
+def test_function_dumps_are_interchangeable_with_redis(both: Both) -> None:
     both.ask("FUNCTION", "LOAD", "#!lua name=a\n" + F)
     theirs, ours = both.redis.call(b"FUNCTION", b"DUMP"), both.ours.call(b"FUNCTION", b"DUMP")
     for payload in (theirs, ours):

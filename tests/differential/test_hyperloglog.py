@@ -26,7 +26,7 @@ def test_counts_are_those_of_redis(pair: Pair) -> None:
         pair.check(b"PFCOUNT", *source.choices(KEYS, k=source.randint(1, 3)))
 
 
-def test_sketches_move_there_and_back(pair: Pair) -> None:
+def test_hyperloglogs_are_interchangeable_with_redis(pair: Pair) -> None:
     for size in (0, 1, 40, 2000, 50_000):
         elements = [b"%d" % number for number in range(size)]
         pair.check(b"PFADD", b"k", *elements)
@@ -41,7 +41,7 @@ def test_sketches_move_there_and_back(pair: Pair) -> None:
         pair.check(b"PFCOUNT", b"both")
 
 
-def test_what_is_no_sketch_is_refused(pair: Pair) -> None:
+def test_an_invalid_hyperloglog_is_refused_as_in_redis(pair: Pair) -> None:
     pair.check(b"RPUSH", b"list", b"x")
     for text in (b"", b"x", b"HYLL", b"HYLL\x02" + bytes(11), b"HYLL\0" + bytes(11)):
         pair.check(b"SET", b"k", text)

@@ -100,7 +100,7 @@ FIELDS = (
 _UNCERTAIN = frozenset((b"SPOP", b"BYLEX", b"ZREMRANGEBYLEX", b"EXAT", b"PXAT", b"ABSTTL"))
 
 
-def test_chosen_requests():
+def test_selected_requests_emit_the_same_events_as_redis():
     with listening(Oracle.REDIS_7_0) as sides:
         sides.run(*CHOSEN)
         assert {"incrby", "xtrim", "georadiusstore", "move_to", "spop"} <= sides.seen
@@ -127,7 +127,7 @@ def test_every_option_of_every_write_has_the_events_of_its_server(oracle):
 @pytest.mark.slow
 @pytest.mark.long_except("*_7_0", "*_8")
 @pytest.mark.parametrize("oracle", Oracle)
-def test_random_requests_alone_and_in_transactions(oracle):
+def test_random_requests_and_transactions_emit_the_same_events_as_redis(oracle):
     rounds, kinds_min = (2000, 40) if oracle is Oracle.REDIS_7_0 else (600, 8)
     with listening(oracle) as sides:
         stream = Stream(1, sides, catalog_of(oracle))

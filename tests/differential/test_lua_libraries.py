@@ -199,7 +199,7 @@ def test_numbers_are_packed_alike(sides: Sides, source: random.Random) -> None:
 
 
 @pytest.mark.slow
-def test_messagepack_goes_there_and_back(sides: Sides, source: random.Random) -> None:
+def test_cmsgpack_round_trips_match_redis(sides: Sides, source: random.Random) -> None:
     sides.check(
         b"local text = cmsgpack.pack(cjson.decode(a), a) return text, cmsgpack.unpack(text)",
         [document(source) for _ in range(300)],

@@ -188,7 +188,7 @@ SET_OPTIONS = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("before", ["set k old EX 500", "set k old", ""])
-def test_all_combinations_of_up_to_three_options_of_set(pair: Pair, before: str) -> None:
+def test_set_matches_redis_with_any_combination_of_up_to_three_options(pair: Pair, before: str):
     for count in (1, 2, 3):
         for options in itertools.product(SET_OPTIONS, repeat=count):
             pair.redis.call(b"DEL", b"k")
@@ -211,7 +211,7 @@ EXPIRE_TIMES = {
 @pytest.mark.slow
 @pytest.mark.parametrize("name", list(EXPIRE_TIMES))
 @pytest.mark.parametrize("before", ["", "set k v", "set k v EX 500", "set k v EXAT 99999999999"])
-def test_all_conditions_of_the_expire_commands(pair: Pair, name: bytes, before: str) -> None:
+def test_all_expire_conditions_match_redis(pair: Pair, name: bytes, before: str) -> None:
     flags = (b"NX", b"XX", b"GT", b"LT")
     for count in range(4):
         for options in itertools.product(flags, repeat=count):
@@ -225,7 +225,7 @@ def test_all_conditions_of_the_expire_commands(pair: Pair, name: bytes, before: 
                 pair.check(b"PTTL", b"k")
 
 
-def test_the_size_limit_of_a_string_has_the_words_of_redis(pair: Pair) -> None:
+def test_the_string_size_error_is_worded_as_in_redis(pair: Pair) -> None:
     theirs = pair.redis.call(b"SETRANGE", b"k", b"536870912", b"x")
     ours = pair.ours.call(b"SETRANGE", b"k", b"536870912", b"x")
     assert isinstance(theirs, Failed)

@@ -60,7 +60,7 @@ def without_times(reply, name=None):
 @pytest.mark.slow
 @pytest.mark.long_except("2-0", "3-1")
 @pytest.mark.parametrize("seed", range(3))
-def test_random_requests_on_streams(check, seed):
+def test_random_stream_requests_match_redis_7_4(check, seed):
     draw = Draw(seed, lambda _: "stream")
     failures = 0
     for number in range(2500 if seed else 300):
@@ -82,7 +82,7 @@ class WithLaxBitRanges(SideBySide):
 
 
 @pytest.mark.slow
-def test_random_requests_on_the_other_types():
+def test_random_requests_on_other_types_match_redis_7_4():
     with both_protocols(Oracle.REDIS_7_4) as sides:
         outcome = compare(WithLaxBitRanges(sides.redis, sides.oracle), 3000, 1)
     assert outcome.transactions > 0
@@ -112,7 +112,7 @@ LINES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("subject", LINES)
-def test_what_came_after_redis_7_0(check, subject):
+def test_features_added_after_redis_7_0_match_redis_7_4(check, subject):
     for line in LINES[subject].split(";"):
         check(*words(line))
 

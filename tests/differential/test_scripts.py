@@ -179,12 +179,12 @@ def test_requests_about_scripts_answer_as_in_redis(line: str, redis: RedisConnec
 
 
 @pytest.mark.parametrize("text", SHEBANGS)
-def test_what_scripts_say_of_themselves(text: str, redis: RedisConnection) -> None:
+def test_script_shebangs_are_handled_as_in_redis(text: str, redis: RedisConnection) -> None:
     theirs, our = told(redis, StoreUnderTest(), "EVAL", text, "0")
     assert theirs == our
 
 
 @pytest.mark.parametrize("name", [b"ACL", b"object", b"XGROUP", b"Client", b"SCRIPT"])
-def test_a_container_without_a_subcommand_lacks_a_word(pair, name):
+def test_a_missing_subcommand_is_an_arity_error_in_a_script(pair, name):
     reply = pair.check(b"EVAL", b"return redis.pcall(ARGV[1]).err", b"0", name)
     assert b"Wrong number of args" in reply

@@ -62,7 +62,7 @@ multi; set a 1; 2 get a; exec; 2 get a; 2 multi; set a 2; 2 get a; set a 3; 2 ex
 
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("script", SCRIPTS.strip().split("\n"))
-def test_connections_see_what_they_see_in_redis(
+def test_interleaved_transactions_match_redis(
     redis_connection: RedisConnection, script: str, protocol: int
 ) -> None:
     redis_connection.call(b"FLUSHALL")

@@ -11,7 +11,7 @@ from tests.support.fuzz import guided
 from tests.support.fuzz.targets import TARGETS
 
 
-def test_without_atheris_it_skips_by_name(
+def test_fuzzing_is_skipped_with_a_message_without_atheris(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setitem(sys.modules, "atheris", None)
@@ -19,7 +19,7 @@ def test_without_atheris_it_skips_by_name(
     assert "skipped: atheris is not installed" in capsys.readouterr().out
 
 
-def test_a_target_that_is_not_there_is_wrong_usage(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unknown_target_is_a_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         guided.main(["identities"])
     assert ended.value.code == 2
@@ -32,7 +32,7 @@ def test_the_list_names_every_target(capsys: pytest.CaptureFixture[str]) -> None
 
 
 @pytest.mark.long
-def test_a_second_of_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_one_second_of_fuzzing_passes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("atheris", reason="atheris is not installed")
     code = guided.main(["identity", "--seconds", "1", "--seed", "1", "--output", str(tmp_path)])
     assert code == 0, capsys.readouterr().out

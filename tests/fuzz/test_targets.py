@@ -58,7 +58,7 @@ def _seeds(name: str) -> list[bytes]:
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_seeds_and_what_was_found(name: str) -> None:
+def test_each_target_handles_its_seeds_and_past_findings(name: str) -> None:
     found = sorted((FOUND / name).glob("*"))
     for data in [*_seeds(name), *(path.read_bytes() for path in found)]:
         TARGETS[name].run(data)
@@ -71,7 +71,7 @@ def test_every_type_of_message_is_a_seed(seeds: Callable[[], list[Message]]) -> 
 
 @pytest.mark.parametrize("name", TARGETS)
 @given(data=st.data())
-def test_any_input(name: str, data: st.DataObject) -> None:
+def test_each_target_handles_arbitrary_input(name: str, data: st.DataObject) -> None:
     TARGETS[name].run(data.draw(inputs(name)))
 
 

@@ -21,7 +21,7 @@ def test_a_file_loads_without_a_warning(path: Path) -> None:
     assert load_config(path).warnings == ()
 
 
-def test_nothing_else_lies_there() -> None:
+def test_the_config_directory_has_no_untested_files() -> None:
     """The directories that are left out here have tests of their own."""
     others = {"container", "kubernetes", "monitoring", "systemd"}
     found = {path for path in CONFIGS.rglob("*") if path.is_file()} - set(FILES)
@@ -57,7 +57,7 @@ def test_one_production_file_serves_every_node(node_id: str) -> None:
     assert config.durability.sync == "always"
 
 
-def test_what_is_commented_out_in_production_shows_the_defaults() -> None:
+def test_commented_out_production_limits_show_the_defaults() -> None:
     text = (CONFIGS / "production" / "node.toml").read_text()
     limits = text.split("[limits]")[1]
     shown = tomllib.loads(

@@ -41,7 +41,7 @@ def test_other_modules_keep_out_of_the_keyspace() -> None:
 @pytest.mark.parametrize(
     "code", ["keyspace.buckets[0]", "self._keyspace.dataset.used += 1", "keyspace._remove(key, 0)"]
 )
-def test_a_trespass_is_found(code: str) -> None:
+def test_access_to_keyspace_internals_is_detected(code: str) -> None:
     assert trespasses(ast.parse(code))
 
 

@@ -47,7 +47,7 @@ def test_imports_point_down() -> None:
     assert not wrong
 
 
-def test_pure_modules_do_not_touch_the_world() -> None:
+def test_pure_modules_import_no_io_modules() -> None:
     pure = [
         name for name in modules() if any(name == one or name.startswith(f"{one}.") for one in PURE)
     ]

@@ -42,7 +42,7 @@ def has_only_another_cursor(words, before, after):
 
 
 @pytest.mark.parametrize("released", RELEASED, ids=lambda path: path.stem)
-def test_every_option_means_what_it_meant(released, monkeypatch):
+def test_commands_reply_as_in_earlier_releases(released, monkeypatch):
     # The choices of SRANDMEMBER and the like go by the number of those before.
     monkeypatch.setattr(arguments, "_seeds", count(1))
     monkeypatch.setattr(scan, "_random_key_seeds", count(1))

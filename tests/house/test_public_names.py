@@ -61,13 +61,13 @@ PUBLIC_NAMES = {
 }
 
 
-def test_the_list_is_the_pinned_one() -> None:
+def test_the_exported_names_match_the_pinned_list() -> None:
     assert set(raftkv.__all__) == PUBLIC_NAMES
     assert len(raftkv.__all__) == len(PUBLIC_NAMES)
 
 
 @pytest.mark.parametrize("name", sorted(PUBLIC_NAMES))
-def test_each_name_can_be_had_and_is_itself(name: str) -> None:
+def test_each_public_name_resolves_to_the_object_of_that_name(name: str) -> None:
     value = getattr(raftkv, name)
     assert name == "__version__" or value.__name__ == name
     assert name in dir(raftkv)

@@ -20,7 +20,7 @@ def test_nothing_that_was_released_is_lost(released: Path) -> None:
     assert not list(losses(json.loads(released.read_text(encoding="utf-8")), surface()))
 
 
-def test_what_is_written_is_what_there_is() -> None:
+def test_the_api_surface_round_trips_through_json() -> None:
     now = surface()
     assert json.loads(written(now)) == now
 
@@ -53,7 +53,7 @@ def test_what_is_written_is_what_there_is() -> None:
         ("commands", "get", "keys", [2, 2, 1], "was [1, 1, 1]"),
     ],
 )  # fmt: skip
-def test_a_loss_is_found(
+def test_a_breaking_change_is_detected(
     group: str, name: str, key: str | None, value: object, problem: str
 ) -> None:
     now = copy.deepcopy(THEN)
@@ -64,7 +64,7 @@ def test_a_loss_is_found(
     assert any(problem in one for one in losses(THEN, now))
 
 
-def test_what_is_new_is_no_loss() -> None:
+def test_an_addition_is_not_a_breaking_change() -> None:
     now = copy.deepcopy(THEN)
     now["python"]["Client.get"]["parameters"].append(["new", "KEYWORD_ONLY", "None"])
     now["python"]["Client.brand_new"] = {"parameters": []}

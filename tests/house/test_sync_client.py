@@ -18,13 +18,13 @@ def test_the_blocking_client_is_the_asyncio_one_without_its_tasks() -> None:
     assert not differing, "run: python -m tests.tools.sync_client"
 
 
-def test_what_is_written_by_hand_exists_twice_and_nothing_else_is_there() -> None:
+def test_the_sync_and_async_packages_have_the_same_modules() -> None:
     written = {path.name for path in SOURCE.glob("*.py")}
     assert written == {path.name for path in TARGET.glob("*.py")}
     assert written > BY_HAND
 
 
-def test_what_makes_it_asynchronous_is_taken_away() -> None:
+def test_the_conversion_removes_async_syntax() -> None:
     source = (
         "async def f(self: AsyncThing, g: Callable[[int], Awaitable[list[int]]]) -> int:\n"
         "    async with self as one:  # in a task\n"

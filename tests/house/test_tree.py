@@ -43,7 +43,7 @@ def test_no_file_names_a_place_on_one_machine() -> None:
     assert not found, "\n".join(found)
 
 
-def test_nothing_is_left_for_later() -> None:
+def test_no_file_has_a_marker_of_unfinished_work() -> None:
     found = [
         f"{path.relative_to(ROOT)}:{number}: {line.strip()[:80]}"
         for path in text_files()
@@ -53,7 +53,7 @@ def test_nothing_is_left_for_later() -> None:
     assert not found, "\n".join(found)
 
 
-def test_every_module_says_what_it_is() -> None:
+def test_every_module_has_a_docstring() -> None:
     assert not [name for name, path in modules().items() if not ast.get_docstring(parsed(path))]
 
 

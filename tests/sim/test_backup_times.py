@@ -76,7 +76,7 @@ def test_every_member_knows_the_times_after_each_fault(seed):
     play(seed)
 
 
-def test_a_snapshot_that_forgets_them_is_noticed(monkeypatch):
+def test_a_snapshot_that_drops_the_backup_times_is_detected(monkeypatch):
     monkeypatch.setattr(SnapshotLoader, "_take_backup_times", lambda *_: None)
     with pytest.raises((AssertionError, Violation)):
         play(0)

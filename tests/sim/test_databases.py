@@ -59,7 +59,7 @@ def answer(cluster, words):
 @pytest.mark.slow
 @pytest.mark.long_except("0")
 @pytest.mark.parametrize("seed", range(10))
-def test_a_wandering_counter_loses_nothing(seed):
+def test_a_counter_moved_between_databases_loses_no_increment(seed):
     cluster = SimCluster(seed, size=3, limits=draw(seed).limits)
     cluster.start()
     cluster.versions.upgrade_all(cluster.nodes.values())

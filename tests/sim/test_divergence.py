@@ -148,7 +148,7 @@ def usual_order(keyspace: Keyspace, command: Command) -> object:
 
 @pytest.mark.parametrize("leads", [False, True], ids=["follower", "leader"])
 @pytest.mark.parametrize("defect", [local_clock, swallowed_early, swallowed_late, hashed_order])
-def test_a_defect_on_one_node_ends_it(defect: Callable[[SimNode], Handler], leads: bool) -> None:
+def test_a_node_with_a_divergent_handler_stops(defect: Callable[[SimNode], Handler], leads: bool):
     cluster = healthy(7, check_hashes=False)
     append(cluster)
     victim = leader_of(cluster) if leads else follower_of(cluster)

@@ -65,7 +65,7 @@ def test_nodes_with_different_illnesses_keep_their_leader() -> None:
     assert cluster.leader() is leader
 
 
-def test_lua_that_is_missing_everywhere_is_no_illness() -> None:
+def test_lua_missing_on_all_nodes_causes_no_warning_or_handover() -> None:
     cluster, leader, *others = started()
     report(cluster, "lua", *others)
     assert leader.name in others[0].replica.status().lua_warning

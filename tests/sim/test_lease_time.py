@@ -49,7 +49,7 @@ def test_time_that_passes_under_one_leader_is_counted() -> None:
     assert "lost" in stores.apply(8000, 6000)
 
 
-def test_the_gap_between_two_leaders_is_not() -> None:
+def test_the_election_gap_is_not_counted() -> None:
     stores = Stores()
     assert stores.apply(1000, 500) == ""
     assert stores.apply(4000, 500, term=2) == ""
@@ -57,7 +57,7 @@ def test_the_gap_between_two_leaders_is_not() -> None:
     assert stores.apply(5000, 1500, term=2) == ""
 
 
-def test_what_the_next_leader_stamps_alike_is_told_apart() -> None:
+def test_equal_timestamps_of_different_leaders_are_distinguished() -> None:
     """It begins where its store is, which has not applied all of its log yet."""
     stores = Stores()
     assert stores.apply(1000, 500) == ""
@@ -68,7 +68,7 @@ def test_what_the_next_leader_stamps_alike_is_told_apart() -> None:
     assert stores.watch.gaps_ms == 0
 
 
-def test_it_never_gains_more_than_clocks_drift() -> None:
+def test_lease_time_that_gains_more_than_clock_drift_is_detected() -> None:
     stores = Stores()
     assert stores.apply(1000, 500) == ""
     assert stores.apply(2000, 1520) == ""
@@ -108,15 +108,15 @@ def invariant(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
     return broken
 
 
-def test_a_leader_that_counts_wrongly_is_noticed(invariant: str) -> None:
+def test_a_planted_lease_time_bug_is_detected(invariant: str) -> None:
     assert next(filter(None, map(broken_invariant, SEEDS)), None) == invariant
 
 
 @pytest.mark.long
-def test_most_runs_notice_it(invariant: str) -> None:
+def test_most_seeds_detect_a_planted_lease_time_bug(invariant: str) -> None:
     assert [broken_invariant(seed) for seed in SEEDS].count(invariant) > len(SEEDS) / 2
 
 
 @pytest.mark.long
-def test_none_of_these_runs_fails_without_a_fault() -> None:
+def test_all_seeds_pass_without_a_planted_bug() -> None:
     assert not any(map(broken_invariant, SEEDS))

@@ -21,7 +21,7 @@ from tests.support.sim.world import SimClock, World
 # --------------------------------------------------------------------- answers
 
 
-def test_a_process_owes_an_answer_for_as_long_as_it_lives() -> None:
+def test_a_request_stays_pending_until_its_reply_or_a_crash() -> None:
     cluster = healthy()
     node = leader_of(cluster)
     slot = SimSlot(lambda results, failure: None, asked=node)
@@ -36,7 +36,7 @@ def test_a_process_owes_an_answer_for_as_long_as_it_lives() -> None:
 
 
 @pytest.mark.slow
-def test_what_recovery_applies_is_shown_too() -> None:
+def test_entries_applied_during_recovery_reach_the_apply_listeners() -> None:
     """Maybe nobody has applied it before: seed 1676."""
     cluster = healthy(limits=Limits(log_memory_bytes_max=1024))
     node = leader_of(cluster)
@@ -53,7 +53,7 @@ def test_what_recovery_applies_is_shown_too() -> None:
 # ------------------------------------------------------------------------ disk
 
 
-def test_a_job_of_a_slow_disk_ends_slowly_after_it_is_quick_again() -> None:
+def test_a_sync_begun_on_a_slow_disk_stays_slow_after_the_disk_recovers() -> None:
     """However short it was slow: seed 1570."""
     cluster = healthy()
     node = follower_of(cluster)
@@ -66,7 +66,7 @@ def test_a_job_of_a_slow_disk_ends_slowly_after_it_is_quick_again() -> None:
     assert 0 <= cluster.world.now_ms - node.slow_until_ms < 50
 
 
-def test_a_write_that_a_failed_sync_left_is_read_and_not_saved_by_another_sync() -> None:
+def test_data_of_a_failed_sync_can_stay_readable_without_becoming_durable() -> None:
     left = 0
     for seed in range(20):
         disk = SimDisk(World(seed), "n1")
@@ -161,7 +161,7 @@ def test_a_node_whose_sync_fails_stops_and_comes_back() -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_rot_is_refused_and_the_advice_followed(seed: int) -> None:
+def test_a_node_with_bit_rot_refuses_to_start_and_rejoins_with_a_new_disk(seed: int) -> None:
     cluster = healthy(seed)
     for number in range(5):
         write(cluster, b"%d" % number)

@@ -34,7 +34,7 @@ def _recorded(*entries: list[Command]) -> PastRecord:
     return readers.record
 
 
-def test_a_key_is_known_as_it_was() -> None:
+def test_the_model_returns_a_key_as_of_each_revision() -> None:
     record = _recorded(
         [(Opcode.SET, b"a", b"1"), (Opcode.LIST_PUSH, b"l", 1, 0, b"x"), (Opcode.SET, b"a", b"2")],
         [(Opcode.LIST_PUSH, b"l", 1, 0, b"y"), (Opcode.DEL, b"a")],
@@ -56,7 +56,7 @@ def test_a_key_is_known_as_it_was() -> None:
     assert record.index_of(6) is None
 
 
-def test_a_flush_ends_what_was_before_it_and_nothing_else() -> None:
+def test_a_flush_removes_only_earlier_keys_from_the_model() -> None:
     record = _recorded(
         [(Opcode.SET, b"a", b"1")],
         [
@@ -74,7 +74,7 @@ def test_a_flush_ends_what_was_before_it_and_nothing_else() -> None:
 
 
 @pytest.mark.parametrize("revisions_kept", first_short([0, 10_000]))
-def test_the_past_is_read_in_all_ways(revisions_kept: int) -> None:
+def test_the_workload_covers_every_kind_of_historical_read(revisions_kept: int) -> None:
     cluster, readers = _started(Limits(history_revisions=revisions_kept))
     workload = Workload(cluster)
     expected = {"linearizable", "local", "pages", "unanswered", "future"}

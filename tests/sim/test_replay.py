@@ -119,7 +119,7 @@ def test_the_trace_tells_messages_apart() -> None:
     assert first_second(b"one") != first_second(b"two")
 
 
-def test_two_seeds_are_two_runs() -> None:
+def test_different_seeds_give_different_traces() -> None:
     hashes = set()
     for seed in (1, 2):
         cluster = SimCluster(seed)

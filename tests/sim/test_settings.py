@@ -76,7 +76,7 @@ def test_a_value_set_at_run_time_holds_until_it_is_reset(seed):
 
 
 @pytest.mark.slow
-def test_a_new_leader_whose_file_overrides_it_is_noticed(monkeypatch):
+def test_a_leader_whose_file_overrides_a_runtime_setting_is_detected(monkeypatch):
     def ignoring_the_override(keyspace, command):
         keyspace.dataset.set_limit(command[1])
         return limit_dataset(keyspace, command)

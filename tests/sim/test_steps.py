@@ -103,7 +103,7 @@ def test_a_watch_that_misses_a_removed_key_is_noticed(forgets, monkeypatch) -> N
 
 
 @pytest.mark.slow
-def test_every_command_of_the_store_is_asked() -> None:
+def test_the_workload_covers_every_store_command() -> None:
     asked = {
         Opcode(step.command[0])
         for family in dict.fromkeys(FAMILIES)
@@ -169,14 +169,14 @@ def test_a_fault_of_the_store_is_noticed(notices: Callable[[str, int], bool], fa
 
 @pytest.mark.long
 @pytest.mark.parametrize(("notices", "family"), FAULTS)
-def test_most_runs_notice_it(notices: Callable[[str, int], bool], family: str) -> None:
+def test_most_seeds_detect_a_planted_store_bug(notices: Callable[[str, int], bool], family: str):
     assert sum(notices(family, seed) for seed in SEEDS) > len(SEEDS) / 2
 
 
 @pytest.mark.slow
 @pytest.mark.long_except("hash")
 @pytest.mark.parametrize("family", WRONG)
-def test_none_of_these_runs_fails_without_a_fault(family: str) -> None:
+def test_all_seeds_pass_without_a_planted_bug(family: str) -> None:
     for seed in SEEDS:
         for count in (120, 200):
             assert check(play(family, seed, count)[0]).is_ok, (seed, count)

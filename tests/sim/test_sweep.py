@@ -19,11 +19,11 @@ def totals() -> Totals:
     )  # fmt: skip
 
 
-def test_enough_for_so_many_seeds() -> None:
+def test_a_sweep_that_meets_its_goals_passes() -> None:
     assert totals().shortcomings(["kill", "wipe"], Goals(), 200) == []
 
 
-def test_every_shortcoming_is_named() -> None:
+def test_every_missed_goal_is_reported() -> None:
     few = totals()
     few.elections, few.acknowledged = 99, 40
     del few.faults["wipe"]
@@ -34,13 +34,13 @@ def test_every_shortcoming_is_named() -> None:
     ]
 
 
-def test_a_fault_that_never_fires_is_missed_in_a_short_sweep_too() -> None:
+def test_a_fault_that_never_fires_is_reported_even_in_a_short_sweep() -> None:
     assert totals().shortcomings(["rot"], Goals(), 5) == [
         "fault rot: fired 0 times, at least 1 expected"
     ]
 
 
-def test_what_becomes_of_frames_and_writes_is_asked_for() -> None:
+def test_the_required_faults_include_frame_faults_and_torn_writes() -> None:
     asked = {"frame_late", "frame_copied", "frame_of_dead", "torn_write"}
     assert asked <= set(fault_kinds())
 
@@ -54,7 +54,7 @@ def test_a_command_that_is_seldom_acknowledged_is_named() -> None:
 
 
 @pytest.mark.slow
-def test_what_is_given_up_begins_nothing_more() -> None:
+def test_a_cancelled_sweep_starts_no_more_jobs() -> None:
     hours = spread(time.sleep, [0.1] * 5_000, 2)
     next(hours)
     hours.close()  # Ctrl-C has to return, too.

@@ -24,7 +24,7 @@ def use_loop(node: SimNode, share: float) -> None:
 # ------------------------------------------------------------------ where a sync runs
 
 
-def test_syncs_run_on_the_loop_in_some_lives_and_on_the_thread_in_others() -> None:
+def test_the_seeds_cover_syncs_on_the_loop_and_on_the_thread() -> None:
     shares, on_loop = set(), 0
     for seed in range(6):
         cluster = healthy(seed)
@@ -37,7 +37,7 @@ def test_syncs_run_on_the_loop_in_some_lives_and_on_the_thread_in_others() -> No
     assert on_loop > 0
 
 
-def test_a_sync_on_the_loop_is_over_when_it_was_asked_for() -> None:
+def test_a_sync_on_the_loop_completes_before_submit_returns() -> None:
     cluster = healthy()
     node = leader_of(cluster)
     use_loop(node, 1.0)
@@ -134,7 +134,7 @@ def test_nothing_follows_a_sync_that_failed(leads: bool, quiet: bool) -> None:
 
 
 @pytest.mark.slow
-def test_a_sync_that_hangs_holds_back_no_more_the_longer_it_takes() -> None:
+def test_the_outbox_stays_bounded_while_a_sync_hangs() -> None:
     """The leader goes on with heartbeats and rounds of reads, and each is answered."""
     cluster = healthy()
     leader = leader_of(cluster)
@@ -211,7 +211,7 @@ def test_a_node_that_cannot_save_a_segments_name_stops_and_comes_back(seed: int)
     cluster.run_until(cluster.converged)
 
 
-def test_a_node_tells_how_far_its_own_disk_is() -> None:
+def test_status_reports_the_durable_index_of_the_local_disk() -> None:
     cluster = healthy()
     node = follower_of(cluster)
     use_loop(node, 0.0)

@@ -70,7 +70,7 @@ def test_a_change_is_noted_although_a_flush_follows_in_the_same_turn() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["watch gap", "watch early"])
-def test_clients_that_miss_it_or_hear_of_it_too_early_are_noticed(name: str) -> None:
+def test_a_missed_or_premature_watch_event_is_detected(name: str) -> None:
     with all_mutants()[name].plant() as core_class, pytest.raises(Violation) as caught:
         flush_behind_a_change(core_class)
     assert caught.value.invariant == "watches_tell_everything_once_in_order"

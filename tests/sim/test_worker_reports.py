@@ -33,7 +33,7 @@ def comes_back_after_a_stop(
     write(cluster)
 
 
-def test_while_a_snapshot_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_memory_error_while_taking_a_snapshot_stops_the_node(monkeypatch: pytest.MonkeyPatch):
     cluster = healthy()
     write(cluster)
     node = leader_of(cluster)
@@ -60,7 +60,7 @@ def test_while_a_snapshot_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     comes_back_after_a_stop(cluster, node, monkeypatch)
 
 
-def test_while_a_snapshot_is_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_memory_error_while_loading_a_snapshot_stops_the_node(monkeypatch: pytest.MonkeyPatch):
     cluster = healthy()
     node = follower_of(cluster)
     node.crash(power_cut=False)
@@ -72,7 +72,7 @@ def test_while_a_snapshot_is_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("on_loop", [True, False])
-def test_while_a_sync_is_noted(monkeypatch: pytest.MonkeyPatch, on_loop: bool) -> None:
+def test_a_memory_error_after_a_sync_stops_the_node(monkeypatch: pytest.MonkeyPatch, on_loop: bool):
     cluster = healthy()
     node = follower_of(cluster)
     node.syncer.share_on_loop = float(on_loop)
@@ -89,7 +89,7 @@ def test_while_a_sync_is_noted(monkeypatch: pytest.MonkeyPatch, on_loop: bool) -
     comes_back_after_a_stop(cluster, node, monkeypatch)
 
 
-def test_while_old_entries_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_memory_error_while_reading_old_entries_stops_the_node(monkeypatch: pytest.MonkeyPatch):
     cluster = healthy()
     leader = leader_of(cluster)
     monkeypatch.setattr(leader.replica.log.reader, "_deliver", no_memory)
@@ -97,7 +97,7 @@ def test_while_old_entries_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
     comes_back_after_a_stop(cluster, leader, monkeypatch)
 
 
-def test_a_stop_that_cannot_be_reported_is_a_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_stops_even_if_logging_the_failure_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = healthy()
     node = leader_of(cluster)
     monkeypatch.setattr(node.replica.context.observer, "event", no_memory)

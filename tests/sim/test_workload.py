@@ -20,7 +20,7 @@ EVERY = 23
 
 
 @pytest.mark.slow
-def test_everything_that_clients_can_ask_is_asked_and_judged() -> None:
+def test_the_workload_records_many_kinds_of_commands_from_many_clients() -> None:
     workload = run_workload(duration_ms=60_000)
     kinds = workload.kinds()
     # Which commands there are to ask is looked at in `test_steps`.

@@ -43,7 +43,7 @@ def test_a_request_error_is_definite_or_indefinite_never_both(name: str) -> None
 
 
 @pytest.mark.parametrize("name", sorted(CLASSES))
-def test_names_and_docstrings(name: str) -> None:
+def test_every_error_class_has_the_error_suffix_and_a_docstring(name: str) -> None:
     assert name.endswith("Error")
     assert CLASSES[name].__doc__
 

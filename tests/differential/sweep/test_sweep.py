@@ -9,7 +9,7 @@ from tests.support.sweep.run import running_sweep
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("redis_server")]
 
 
-def test_a_sample_of_every_command(tmp_path):
+def test_a_sample_of_every_command_matches_redis(tmp_path):
     with running_sweep(tmp_path) as sweep:
         assert sweep.gaps() == ["nothing was compared"]
         sweep.run(short_plan())
@@ -31,7 +31,7 @@ def test_a_seventh_of_the_odd_arguments_agree(tmp_path):
 
 
 @pytest.mark.long
-def test_every_odd_argument_of_every_command(tmp_path):
+def test_every_odd_argument_of_every_command_matches_redis(tmp_path):
     with running_sweep(tmp_path) as sweep:
         sweep.run(full_plan())
         sweep.restart(everything=True)

@@ -13,7 +13,7 @@ from tests.support.cluster.tls import address_of, encrypt, make_certificates
 pytestmark = pytest.mark.slow
 
 
-def test_it_keeps_the_key_and_the_users_and_adds_what_is_missing(tmp_path):
+def test_adopt_keeps_the_key_and_the_users_and_adds_missing_files(tmp_path):
     old = make_certificates(tmp_path / "old")
 
     def adopt():

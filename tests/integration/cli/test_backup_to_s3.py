@@ -181,9 +181,7 @@ def machine(prefix, nodes, tmp_path, monkeypatch):
 class TestArchive:
     @pytest.mark.long
     @pytest.mark.parametrize("seed", range(7))
-    def test_it_keeps_what_was_published_whichever_request_fails(
-        self, machine, prefix, proxy, nodes, seed
-    ):
+    def test_published_data_survives_any_failed_request(self, machine, prefix, proxy, nodes, seed):
         dice, name, failures = random.Random(seed), "a", 0
         one = machine()
         one.write()
@@ -276,7 +274,7 @@ class TestArchive:
         machine().tidy()
         assert restored(prefix).state_hash == nodes.logged.store.state_hash
 
-    def test_an_old_copy_of_the_disk_does_not_shorten_it(self, machine, tmp_path):
+    def test_a_writer_with_a_stale_copy_of_the_disk_is_refused(self, machine, tmp_path):
         one = machine()
         one.write(2)
         shutil.copytree(tmp_path / "a", tmp_path / "old")
@@ -341,7 +339,7 @@ class TestArchive:
         one.tidy()
         assert restored(prefix).state_hash == nodes.logged.store.state_hash
 
-    def test_without_its_index_it_is_restored_with_a_warning_but_not_continued(
+    def test_an_archive_without_its_index_is_restored_with_a_warning_but_not_continued(
         self, machine, prefix, nodes
     ):
         machine().write(4)
@@ -427,7 +425,7 @@ class TestSingleBackups:
         monkeypatch.setattr(prefix._client, "list_objects_v2", short)
         assert [name for name, _ in prefix.objects()] == [*"abc"]
 
-    def test_an_object_that_is_replaced_is_not_read_on(self, prefix):
+    def test_reading_a_replaced_object_fails(self, prefix):
         self.upload(prefix, b"old")
         found = locate(prefix.url)
         self.upload(prefix, b"new", replace=True)

@@ -31,7 +31,7 @@ def bench(cluster: RealCluster, *arguments: str) -> dict[str, Any]:
     return said
 
 
-def test_what_it_counts_is_what_the_cluster_holds(cluster: RealCluster) -> None:
+def test_bench_counts_match_the_keys_in_the_cluster(cluster: RealCluster) -> None:
     said = bench(cluster, "set", "--keys", "500", "--requests", "500", "--in-order", "-c", "5")
     assert (said["succeeded"], said["failed"]) == (500, 0)
     assert said["server"] == cluster.wait_for_leader().client
@@ -42,7 +42,7 @@ def test_what_it_counts_is_what_the_cluster_holds(cluster: RealCluster) -> None:
     assert cluster.wait_for_leader().call("DBSIZE") == 0
 
 
-def test_it_goes_on_with_the_next_leader(cluster: RealCluster) -> None:
+def test_bench_continues_after_a_failover(cluster: RealCluster) -> None:
     command = [
         sys.executable,
         "-m",

@@ -72,7 +72,7 @@ def test_add_shows_exactly_the_keys_of_the_rule_and_needs_consent(cluster, run):
 
 
 @pytest.mark.parametrize(("answer", "code"), [(b"\n", 1), (b"y\n", 0)])
-def test_a_terminal_is_asked(cluster, run, answer, code):
+def test_cache_add_asks_for_confirmation_on_a_terminal(cluster, run, answer, code):
     ours, theirs = pty.openpty()
     with open(ours, "wb", buffering=0) as keyboard, open(theirs, "rb") as stdin:
         keyboard.write(answer)

@@ -364,7 +364,7 @@ def test_up_refuses_nodes_with_only_a_tls_port(tmp_path):
     assert raftkv("down", "--dir", str(tmp_path))[0] == 0
 
 
-def test_detach_and_down(tmp_path: Path) -> None:
+def test_a_detached_cluster_serves_until_down_stops_it(tmp_path: Path) -> None:
     directory = str(tmp_path / "cluster")
     base_port = free_base_port()
     nodes = f"127.0.0.1:{base_port}"

@@ -91,7 +91,7 @@ def test_each_failure_to_reach_a_node_has_its_own_cause(tmp_path: Path) -> None:
         ("127.0.0.1", -30, "certificate_not_yet_valid"),
     ],
 )
-def test_faults_of_a_certificate(
+def test_status_names_the_cause_of_a_certificate_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, host: str, age_days: int, cause: str
 ) -> None:
     loopback = socket.getaddrinfo("127.0.0.1", None, type=socket.SOCK_STREAM)

@@ -27,7 +27,7 @@ DONE, BAD_CONFIG, IN_USE, DISK_FAILED, REFUSED = 0, 2, 4, 6, 7
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_asked_to_stop_is_0_within_five_seconds(
+def test_a_stop_signal_exits_0_within_five_seconds(
     cluster: RealCluster, number: signal.Signals
 ) -> None:
     node = cluster.followers()[0]
@@ -40,7 +40,7 @@ def test_asked_to_stop_is_0_within_five_seconds(
         assert time.monotonic() - started_s < 5.0
 
 
-def test_every_problem_of_a_bad_config_is_told_with_its_range_and_is_2(
+def test_a_bad_config_lists_every_problem_with_its_range_and_exits_2(
     cluster: RealCluster,
 ) -> None:
     node = cluster.nodes[0]
@@ -60,7 +60,7 @@ def test_every_problem_of_a_bad_config_is_told_with_its_range_and_is_2(
     assert "Traceback" not in output
 
 
-def test_a_config_that_is_not_there_is_2(cluster: RealCluster) -> None:
+def test_a_missing_config_exits_2(cluster: RealCluster) -> None:
     node = cluster.nodes[0]
     node.stop()
     config, node.config = node.config, node.config.with_name("absent.toml")
@@ -73,7 +73,7 @@ def test_a_config_that_is_not_there_is_2(cluster: RealCluster) -> None:
 
 
 @pytest.mark.parametrize("which", ["client", "peer", "admin"])
-def test_a_port_in_use_is_4(cluster: RealCluster, which: str) -> None:
+def test_a_port_in_use_exits_4(cluster: RealCluster, which: str) -> None:
     node = cluster.followers()[0]
     node.stop()
     with socket.socket() as occupier:
@@ -86,7 +86,7 @@ def test_a_port_in_use_is_4(cluster: RealCluster, which: str) -> None:
     assert "Traceback" not in output
 
 
-def test_a_data_directory_in_use_is_4_and_its_holder_goes_on(cluster: RealCluster) -> None:
+def test_a_data_directory_in_use_exits_4_and_its_owner_keeps_running(cluster: RealCluster) -> None:
     holder, other = cluster.followers()
     other.stop()
     code, output = other.run_to_exit(f"node.data_dir=data/{holder.id}")
@@ -95,7 +95,7 @@ def test_a_data_directory_in_use_is_4_and_its_holder_goes_on(cluster: RealCluste
     assert holder.status() is not None
 
 
-def test_a_write_that_the_disk_refuses_is_6_and_loses_nothing(cluster: RealCluster) -> None:
+def test_a_failed_disk_write_exits_6_and_loses_nothing(cluster: RealCluster) -> None:
     if sys.platform != "linux":
         pytest.skip("the limit of another process can only be set on Linux")
     written = fill_cluster(cluster, prefix="before", count=400, value_bytes=1000)
@@ -118,7 +118,7 @@ def test_a_write_that_the_disk_refuses_is_6_and_loses_nothing(cluster: RealClust
         assert read_all(node.client, list(written)) == written
 
 
-def test_the_directory_of_another_node_is_7(cluster: RealCluster) -> None:
+def test_a_node_exits_7_on_the_directory_of_another_node(cluster: RealCluster) -> None:
     first, second = cluster.followers()[:2]
     first.stop()
     second.stop()
@@ -128,7 +128,7 @@ def test_the_directory_of_another_node_is_7(cluster: RealCluster) -> None:
     assert second.id in output
 
 
-def test_the_directory_of_another_cluster_is_7(cluster: RealCluster) -> None:
+def test_a_node_exits_7_on_the_directory_of_another_cluster(cluster: RealCluster) -> None:
     data = cluster.nodes[0].data_dir.parent
     own, foreign = data.with_name("own"), data.with_name("foreign")
     for node in cluster.nodes:
@@ -161,7 +161,7 @@ def test_the_directory_of_another_cluster_is_7(cluster: RealCluster) -> None:
 
 
 # Last, because it leaves hundreds of megabytes in the shared cluster.
-def test_a_node_without_memory_is_6_and_loses_nothing(cluster: RealCluster) -> None:
+def test_running_out_of_memory_exits_6_and_loses_nothing(cluster: RealCluster) -> None:
     if sys.platform != "linux":
         pytest.skip("the limit of another process can only be set on Linux")
     written = fill_cluster(cluster, prefix="safe", count=100, value_bytes=1000)

@@ -334,7 +334,7 @@ def test_a_group_that_reads_meanwhile_agrees_with_its_pending_entries(client, ru
     assert group[3] == commands[-1][4] != "1-0"
 
 
-def test_values_larger_than_a_reply_are_read_while_they_rest(client, run):
+def test_unchanging_values_larger_than_a_reply_are_exported(client, run):
     for number in range(1, 6):
         client.hset("hash", {number: b"x" * 500_000})
         client.rpush("list", *[b"x" * 3000] * 180)

@@ -125,7 +125,7 @@ def whole(client: Client[bytes]) -> dict[bytes, Any]:
 
 @pytest.mark.long_except("jsonl")
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
-def test_everything_comes_back(
+def test_all_keys_survive_an_export_and_import(
     cluster: RealCluster, client: Client[bytes], tmp_path: Path, ending: str
 ) -> None:
     fill(client)
@@ -221,7 +221,7 @@ def test_existing_keys_can_be_kept(
     assert client.dbsize() == 3
 
 
-def test_a_key_whose_time_is_over_is_not_brought_back(
+def test_an_expired_key_is_not_imported(
     cluster: RealCluster, client: Client[bytes], tmp_path: Path
 ) -> None:
     file = tmp_path / "keys.jsonl"
@@ -235,7 +235,7 @@ def test_a_key_whose_time_is_over_is_not_brought_back(
     assert client.keys() == []
 
 
-def test_a_pipe_of_commands(cluster: RealCluster, client: Client[bytes], tmp_path: Path) -> None:
+def test_a_resp_file_is_imported(cluster: RealCluster, client: Client[bytes], tmp_path: Path):
     file = tmp_path / "counts.resp"
     file.write_bytes(
         encode_request((b"INCR", b"n")) * 2000 + encode_request((b"APPEND", b"t", b"x"))

@@ -102,7 +102,7 @@ def pair(servers: Pair) -> Pair:
 
 
 @pytest.mark.parametrize("in_pages", [False, True])
-def test_each_difference(pair: Pair, in_pages: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_difference_is_reported(pair: Pair, in_pages: bool, monkeypatch: pytest.MonkeyPatch):
     if in_pages:
         monkeypatch.setattr(cluster_reader, "_PAGE_BYTES", 1)
     for number, (commands, _, _) in enumerate(CHANGES):
@@ -154,7 +154,7 @@ def test_the_text_names_keys_and_libraries(pair: Pair) -> None:
     ]
 
 
-def test_one_database(pair: Pair) -> None:
+def test_compare_can_be_limited_to_one_database(pair: Pair) -> None:
     send(pair.redis, "SET a 1; SELECT 3; SET k v")
     send(pair.ours, "SET k v; SELECT 3; SET b 1")
     pair.ours.call("FUNCTION", "LOAD", rdb.LIBRARY)
@@ -172,7 +172,7 @@ def test_one_database(pair: Pair) -> None:
         ("%R~a +@all", {"b": "unchecked"}, "may not read"),
     ],
 )
-def test_restricted_users(pair: Pair, rules: str, listed: dict[str, str], gap: str) -> None:
+def test_compare_reports_gaps_due_to_acls(pair: Pair, rules: str, listed: dict[str, str], gap: str):
     for server in (pair.redis, pair.ours):
         send(server, f"SET a 1; SELECT 1; SET b 1; ACL SETUSER ann reset on >pw {rules}")
     found, summary = pair.compare(pair.url, "--user", "ann", env={"RAFTKV_PASSWORD": "pw"})
@@ -180,7 +180,7 @@ def test_restricted_users(pair: Pair, rules: str, listed: dict[str, str], gap: s
     assert gap in "".join(summary["not_compared"])
 
 
-def test_what_the_source_withholds_is_not_extra(pair: Pair) -> None:
+def test_keys_that_the_source_acl_hides_are_not_reported_as_extra(pair: Pair) -> None:
     for server in (pair.redis, pair.ours):
         send(server, "MSET a 1 b 1; ACL SETUSER ann reset on >pw ~a +@read +info")
         server.call(b"FUNCTION", b"LOAD", rdb.LIBRARY)
@@ -219,7 +219,7 @@ FILES = {
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_files(pair: Pair, tmp_path: Path, name: str) -> None:
+def test_a_file_is_compared_without_being_imported(pair: Pair, tmp_path: Path, name: str) -> None:
     path = tmp_path / name
     path.write_bytes(FILES[name])
     send(pair.ours, "SET b 1")
@@ -243,7 +243,7 @@ def test_files(pair: Pair, tmp_path: Path, name: str) -> None:
     ],
     ids=["cut", "tail", "module", "database", "transaction", "command", "part", "lease"],
 )
-def test_what_was_not_compared_is_not_equal(pair: Pair, data: bytes) -> None:
+def test_an_incomplete_comparison_exits_1(pair: Pair, data: bytes) -> None:
     send(pair.ours, "SET k v")
     result = pair.run("import", "--compare", input=data)
     assert result.exit_code == 1
@@ -253,7 +253,7 @@ def test_what_was_not_compared_is_not_equal(pair: Pair, data: bytes) -> None:
 @pytest.mark.parametrize(
     "words", ["--compare --offset 1", "--tolerance-ms 1", "--compare a.incr.aof"]
 )
-def test_wrong_usage(pair: Pair, words: str) -> None:
+def test_invalid_compare_options_exit_2(pair: Pair, words: str) -> None:
     assert pair.run("import", *words.split()).exit_code == 2
 
 

@@ -117,7 +117,7 @@ def test_functions_come_with_all_databases(
         filled.call(b"FUNCTION", b"FLUSH")
 
 
-def test_one_database_is_taken(
+def test_only_the_selected_database_is_imported(
     filled: RedisConnection, port: int, address: str, ours: Wire
 ) -> None:
     for words, path in ((["--db", "5"], ""), ([], "/5"), (["--db", "5"], "/5")):

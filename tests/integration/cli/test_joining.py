@@ -69,7 +69,7 @@ def test_a_node_joins_in_one_step(alone, tmp_path):
     assert [(one["id"], one["role"]) for one in listed] == [("n1", "voter"), ("n2", "voter")]
 
 
-def test_what_an_observer_and_a_witness_serve(alone):
+def test_an_observer_and_a_witness_serve_clients_according_to_their_roles(alone):
     with (
         LocalCluster(4, observers=1, witnesses=1, password="first") as cluster,
         Client(cluster.addresses["n1"], password="first", deadline_s=WAIT_S) as client,

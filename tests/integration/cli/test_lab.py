@@ -67,7 +67,7 @@ def test_a_node_that_ends_by_itself_fails_the_lab_and_keeps_its_data(tmp_path: P
         assert all(not load_record(path).is_alive() for path in lab.records())  # type: ignore[union-attr]
 
 
-def test_ctrl_c_heals_and_judges(tmp_path: Path) -> None:
+def test_ctrl_c_ends_the_lab_after_running_its_checks(tmp_path: Path) -> None:
     with running_lab(tmp_path, "partition", "--hold", "60") as lab:
         lab.wait_for("flow")
         lab.process.send_signal(signal.SIGINT)
@@ -77,7 +77,7 @@ def test_ctrl_c_heals_and_judges(tmp_path: Path) -> None:
         assert not lab.directories
 
 
-def test_sigterm_ends_it_at_once_and_leaves_nothing(tmp_path: Path) -> None:
+def test_sigterm_stops_the_lab_and_leaves_no_files_or_processes(tmp_path: Path) -> None:
     with running_lab(tmp_path, "slow-links", "--hold", "60") as lab:
         lab.wait_for("load")
         records = [load_record(path) for path in lab.records()]
@@ -89,7 +89,7 @@ def test_sigterm_ends_it_at_once_and_leaves_nothing(tmp_path: Path) -> None:
         assert (tmp_path / "errors.txt").read_text() == ""
 
 
-def test_what_a_killed_lab_leaves_the_next_one_cleans_up(tmp_path: Path) -> None:
+def test_the_next_lab_cleans_up_after_a_killed_one(tmp_path: Path) -> None:
     with running_lab(tmp_path, "slow-links", "--hold", "60") as lab:
         lab.wait_for("start")
         lab.wait_for("start")
@@ -151,7 +151,7 @@ def test_a_page_without_a_port_leaves_nothing(tmp_path: Path) -> None:
         assert not lab.directories
 
 
-def test_links_disks_and_clocks_can_be_hurt_by_hand(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_manual_link_disk_and_clock_faults_reach_the_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     """What a page could do, for as long as a visitor likes: each thing reaches the nodes."""
     monkeypatch.delenv("RAFTKV_NODES", raising=False)
 

@@ -205,7 +205,7 @@ def test_a_limit_set_at_run_time_outlasts_recover_and_restore(tmp_path):
         assert (node.info("memory")["maxmemory"], node.call("SET", "more", "1")) == ("30000", b"OK")
 
 
-def test_back_to_the_second_before_a_flushall(tmp_path):
+def test_an_archive_is_restored_to_the_second_before_a_flushall(tmp_path):
     archive, restored = tmp_path / "archive", tmp_path / "restored"
     with RealCluster(tmp_path / "old", size=1) as cluster:
         cluster.start()
@@ -314,7 +314,7 @@ def test_keys_of_every_type_and_database_are_copied_and_overwrite_only_on_reques
             assert client.pexpiretime("large set") > FAR_MS
 
 
-def test_clients_from_before_a_restore_are_told_the_truth(tmp_path):
+def test_clients_from_before_a_restore_detect_their_stale_state(tmp_path):
     file, path = tmp_path / "backup", tmp_path / "s"
     with contextlib.ExitStack() as stack:
         overrides = (*PATIENT, "writes.on_follower=proxy")

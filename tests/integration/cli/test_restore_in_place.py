@@ -394,7 +394,7 @@ def writing_after_the_backup(cluster, monkeypatch, requests, database=0):
         yield
 
 
-def test_what_is_written_after_the_undo_backup_is_left_until_a_further_one(cluster, monkeypatch):
+def test_keys_written_after_the_undo_backup_are_left_until_the_next_restore(cluster, monkeypatch):
     large = [("RPUSH", "large", bytes(100_000)) for _ in range(15)]
     send(cluster, [*requests_of("RPUSH list old; RPUSH missing old; SET other old"), *large], 3)
     back_up(cluster)
@@ -425,7 +425,7 @@ def change_keys_of_each_size(cluster):
     return past
 
 
-def test_what_is_removed_after_the_undo_backup_is_left_until_a_further_one(cluster, monkeypatch):
+def test_keys_deleted_after_the_undo_backup_are_left_until_the_next_restore(cluster, monkeypatch):
     past = change_keys_of_each_size(cluster)
 
     with writing_after_the_backup(cluster, monkeypatch, "DEL plain large extra; LPOP jobs", 3):

@@ -22,7 +22,7 @@ cluster = shared_cluster(started=True)
 
 @pytest.mark.long_except("sync-leader", "async-follower")
 @pytest.mark.parametrize("survivor", ["leader", "follower"])
-def test_without_a_majority(
+def test_calls_fail_without_a_quorum(
     cluster: RealCluster, connect: Callable[..., Any], survivor: str
 ) -> None:
     cluster.heal()

@@ -102,7 +102,7 @@ class Once:
 
 
 @pytest.mark.slow
-def test_redis_py_with_retries(cluster: RealCluster) -> None:
+def test_redis_py_retries_execute_each_write_once(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
     asked = next(node for node in cluster.nodes if node is not leader)
     host, port = split_address(asked.client)
@@ -128,7 +128,7 @@ def kill_leader_but(cluster: RealCluster, spared: ClusterNode) -> None:
 
 
 @pytest.mark.slow
-def test_pipelines_of_our_client_through_kills(cluster: RealCluster) -> None:
+def test_pipelined_writes_execute_once_through_leader_kills(cluster: RealCluster) -> None:
     with Client(cluster.addresses, deadline_s=30) as client:
         stopping = threading.Event()
         rounds = 0
@@ -155,7 +155,7 @@ def test_pipelines_of_our_client_through_kills(cluster: RealCluster) -> None:
 
 
 @pytest.mark.slow
-def test_the_asynchronous_client_through_a_kill(cluster: RealCluster) -> None:
+def test_async_client_writes_execute_once_through_a_leader_kill(cluster: RealCluster) -> None:
     async def work() -> list[int]:
         async with AsyncClient(cluster.addresses, deadline_s=30) as client:
 
@@ -185,7 +185,7 @@ def test_a_closed_client_leaves_no_session(cluster: RealCluster) -> None:
 
 
 @pytest.mark.slow
-def test_bad_input_disturbs_nobody(cluster: RealCluster) -> None:
+def test_invalid_session_commands_fail_and_leave_the_session_usable(cluster: RealCluster) -> None:
     node = cluster.wait_for_leader()
     with Wire(node.client) as wire:
         session = wire.call("KV", "SESSION", "OPEN")

@@ -110,7 +110,7 @@ def test_the_command_line_runs_a_command_under_a_lock(
         assert run_raftkv("lease", *words, *nodes, directory=directory).stdout == told
 
 
-def test_the_lock_of_redis_cluster(cluster: RealCluster, client: Client[bytes]) -> None:
+def test_the_redis_py_lock_works_in_cluster_mode(cluster: RealCluster, client: Client[bytes]):
     nodes = [redis.cluster.ClusterNode(*one.client.split(":")) for one in cluster.nodes]
     theirs = redis.RedisCluster(startup_nodes=nodes)
     try:

@@ -32,7 +32,7 @@ BRIDGE_LIMIT_S = 20.0
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_redis_py(cluster: RealCluster, protocol: int) -> None:
+def test_redis_py_works_on_the_leader_and_gets_moved_elsewhere(cluster: RealCluster, protocol: int):
     leader = cluster.wait_for_leader()
     host, number = split_address(leader.client)
     with redis.Redis(host, number, protocol=protocol) as client:
@@ -146,7 +146,7 @@ def test_redis_py_sentinel_finds_the_next_leader(cluster: RealCluster) -> None:
             one.close()
 
 
-def test_redis_py_asyncio(cluster: RealCluster) -> None:
+def test_redis_py_asyncio_runs_concurrent_commands_and_pipelines(cluster: RealCluster) -> None:
     leader = cluster.wait_for_leader()
 
     async def work() -> None:

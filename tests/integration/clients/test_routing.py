@@ -295,7 +295,7 @@ def test_pipelines_through_a_change_of_leader_are_answered_or_closed(cluster: Re
 
 
 @pytest.mark.slow
-def test_info_and_role_tell_the_same_story_on_every_node(steady: RealCluster) -> None:
+def test_info_and_role_agree_on_every_node(steady: RealCluster) -> None:
     wait_until_linked(steady)
     leader = steady.wait_for_leader()
     for node in steady.nodes:

@@ -56,7 +56,7 @@ def wait_until_blocked(cluster: RealCluster, count: int) -> None:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_redis_py_on_every_node(cluster: RealCluster, protocol: int) -> None:
+def test_blocking_commands_of_redis_py_work_on_every_node(cluster: RealCluster, protocol: int):
     with ThreadPoolExecutor() as pool:
         for node in cluster.nodes:
             with (

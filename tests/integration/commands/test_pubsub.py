@@ -20,7 +20,7 @@ OVERRIDES = (*STEADY, "limits.push_buffer_bytes_max=262144")
 running = shared_cluster(*OVERRIDES)
 
 
-def test_what_is_published_anywhere_is_heard_everywhere_in_order(cluster: RealCluster) -> None:
+def test_messages_from_any_node_reach_all_subscribers_in_order(cluster: RealCluster) -> None:
     cluster.wait_until_settled()
     cluster.wait_until_upgraded()
     wait_until_linked(cluster)
@@ -74,7 +74,7 @@ def test_redis_py_listens_to_patterns_beside_keys(cluster: RealCluster) -> None:
     call.close()
 
 
-def test_a_subscriber_that_does_not_read_is_told_and_costs_nobody_else(
+def test_a_slow_subscriber_is_disconnected_without_affecting_others(
     cluster: RealCluster,
 ) -> None:
     leader = cluster.wait_until_settled()

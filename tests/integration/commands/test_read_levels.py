@@ -38,7 +38,7 @@ def test_every_node_reports_its_staleness_and_serves_bounded_reads(cluster: Real
 
 
 @pytest.mark.slow
-def test_a_store_grows_old_when_its_node_is_alone(cluster: RealCluster) -> None:
+def test_an_isolated_node_refuses_bounded_reads_as_stale(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     alone, *others = cluster.followers()
     for node in (leader, *others):

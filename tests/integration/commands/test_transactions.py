@@ -30,7 +30,7 @@ def cluster(running: RealCluster) -> RealCluster:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_pipelines_of_redis_py_on_every_node(steady: RealCluster, protocol: int) -> None:
+def test_redis_py_transactions_work_on_every_node(steady: RealCluster, protocol: int) -> None:
     for node in steady.nodes:
         with proxied_redis(node, protocol=protocol) as client:
             client.delete("n", "h")
@@ -50,7 +50,7 @@ def test_pipelines_of_redis_py_on_every_node(steady: RealCluster, protocol: int)
 
 
 @pytest.mark.slow
-def test_watch_of_redis_py_on_a_follower(steady: RealCluster) -> None:
+def test_redis_py_watch_detects_a_conflict_on_a_follower(steady: RealCluster) -> None:
     leader = steady.wait_for_leader()
     first, second = (proxied_redis(node) for node in steady.others(leader))
     with first, second, first.pipeline() as pipe:
@@ -94,7 +94,7 @@ def test_the_transaction_helper_of_redis_py_counts_from_all_nodes(steady: RealCl
 
 
 @pytest.mark.slow
-def test_asyncio_pipelines(steady: RealCluster) -> None:
+def test_redis_py_asyncio_runs_transactions(steady: RealCluster) -> None:
     leader = steady.wait_for_leader()
 
     async def work() -> None:
@@ -115,7 +115,7 @@ def test_asyncio_pipelines(steady: RealCluster) -> None:
 
 
 @pytest.mark.slow
-def test_redis_cli(steady: RealCluster, redis_cli: str) -> None:
+def test_redis_cli_runs_transactions(steady: RealCluster, redis_cli: str) -> None:
     leader = steady.wait_for_leader()
     script = "MULTI\nSET cli 1\nINCR cli\nEXEC\nWATCH cli\nMULTI\nFOO\nEXEC\nMULTI\nDISCARD\n"
     for protocol in ("-2", "-3"):
@@ -145,7 +145,7 @@ def test_redirect_refuses_inside_multi_and_nothing_is_done(steady: RealCluster) 
 
 
 @pytest.mark.slow
-def test_kv_in_one_round_trip_from_any_node(steady: RealCluster) -> None:
+def test_kv_txn_and_conditional_writes_work_through_a_follower(steady: RealCluster) -> None:
     leader = steady.wait_for_leader()
     leader.call("DEL", "lock")
     taken = (

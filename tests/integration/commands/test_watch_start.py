@@ -18,7 +18,7 @@ cluster = shared_cluster(started=True)
 
 
 @pytest.mark.parametrize("flushes", [False, True])
-def test_a_watch_is_not_told_the_past(cluster: RealCluster, flushes: bool) -> None:
+def test_a_new_watch_gets_no_earlier_events(cluster: RealCluster, flushes: bool) -> None:
     with Client(cluster.addresses) as client:
         for number in range(ROUNDS):
             client.set("x", f"old {number}")
@@ -31,7 +31,7 @@ def test_a_watch_is_not_told_the_past(cluster: RealCluster, flushes: bool) -> No
                 assert [event.value for event in change.events] == [f"new {number}".encode()]
 
 
-def test_an_asynchronous_watch_is_not_told_the_past(cluster: RealCluster) -> None:
+def test_a_new_async_watch_gets_no_earlier_events(cluster: RealCluster) -> None:
     async def work() -> None:
         async with AsyncClient(cluster.addresses, decode=True) as client:
             for number in range(ROUNDS):

@@ -105,7 +105,7 @@ def test_the_compose_file_passes_the_published_schema():
 
 
 @pytest.mark.parametrize("part", ["compose", "kubernetes"])
-def test_processes_play_the_files(tmp_path, part):
+def test_the_container_manifests_work_when_run_as_local_processes(tmp_path, part):
     require("yaml")
     if os.geteuid() != 0:
         report_absence("a root login")

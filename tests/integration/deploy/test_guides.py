@@ -125,7 +125,7 @@ def assert_only_tls(hosts):
         assert node.run("runuser -u nobody -- cat /etc/raftkv/node-key.pem").returncode
 
 
-def test_tls_from_the_start_and_every_renewal(hosts):
+def test_the_guide_deploys_with_tls_and_renews_all_credentials(hosts):
     admin, r1 = hosts.admin, hosts.nodes[0]
     Operator(hosts).deploy()
     assert admin.type(CONNECT) == "OK\n"
@@ -153,7 +153,7 @@ def test_tls_from_the_start_and_every_renewal(hosts):
 
 
 @pytest.mark.long  # repeats tests/integration/security/test_peer_tls.py
-def test_tls_turned_on_later_in_a_cluster_deployed_by_hand(hosts):
+def test_the_guide_enables_tls_on_a_manually_deployed_cluster(hosts):
     admin = hosts.admin
     deploy_by_hand(hosts)
     admin.type("raftkv set greeting hello")

@@ -134,7 +134,7 @@ def test_a_missing_segment_or_snapshot_is_damage(cluster: RealCluster, tmp_path:
 
 
 @pytest.mark.slow
-def test_bytes_behind_the_last_mark_are_dropped_and_said(cluster: RealCluster) -> None:
+def test_bytes_after_the_last_mark_are_dropped_and_logged(cluster: RealCluster) -> None:
     victim = cluster.followers()[0]
     victim.stop()
     data_end = covered_by_sync(victim.data_dir).ranges[-1]

@@ -18,9 +18,7 @@ DISK_FAILED = 6
 
 
 @pytest.mark.parametrize("blocked", ["data/n1", "data/n1/wal", "data/n1/identity", "data/n1/lock"])
-def test_something_else_in_the_place_of_a_file_or_directory_is_6(
-    tmp_path: Path, blocked: str
-) -> None:
+def test_a_wrong_file_type_in_the_data_directory_exits_6(tmp_path: Path, blocked: str) -> None:
     files = write_cluster(
         tmp_path, base_port=free_base_port(), data_directory=str(tmp_path / "data")
     )

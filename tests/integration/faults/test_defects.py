@@ -116,7 +116,7 @@ def test_a_failure_in_answering_closes_only_that_connection(cluster, request_):
     ],
 )
 @pytest.mark.pure
-def test_a_failure_in_telling_listeners_closes_only_theirs(cluster, defect, waits):
+def test_a_failed_notification_closes_only_the_listening_connection(cluster, defect, waits):
     leader = cluster.wait_for_leader()
     script = "redis.call('publish','news',ARGV[1]) return redis.call('set','trigger',ARGV[1])"
     with Wire(leader.client) as other, Wire(leader.client) as listener:
@@ -202,7 +202,7 @@ def test_skipping_brings_back_a_cluster_that_an_entry_has_stopped(tmp_path, defe
 
 
 @pytest.mark.pure
-def test_the_whole_procedure_of_skipping(tmp_path):
+def test_a_skip_needs_confirmation_and_reaches_a_node_with_a_new_disk(tmp_path):
     with RealCluster(tmp_path) as cluster:
         start_defective(cluster)
         first, arguments = stop_by(cluster, "record")

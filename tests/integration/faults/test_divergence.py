@@ -79,7 +79,7 @@ def test_a_node_whose_state_diverges_stops(tmp_path: Path, defect: str) -> None:
 
 
 @pytest.mark.slow
-def test_the_order_of_a_set_under_another_hash_seed(tmp_path: Path) -> None:
+def test_a_node_that_diverges_through_its_hash_seed_stops(tmp_path: Path) -> None:
     defects = dict.fromkeys(("n1", "n2", "n3"), "set-order")
     with start(tmp_path, defects, hash_seeds="114") as cluster:
         append(cluster)
@@ -87,7 +87,7 @@ def test_the_order_of_a_set_under_another_hash_seed(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_three_opinions_are_an_alarm_on_every_node_and_nobody_ends(tmp_path: Path) -> None:
+def test_three_different_state_hashes_raise_an_alarm_but_stop_no_node(tmp_path: Path) -> None:
     defects = dict.fromkeys(("n1", "n2", "n3"), "set-order")
     with start(tmp_path, defects, hash_seeds="124") as cluster:
         append(cluster)
@@ -102,7 +102,7 @@ def test_three_opinions_are_an_alarm_on_every_node_and_nobody_ends(tmp_path: Pat
 @pytest.mark.long_except("snapshot-follower", "interval-leader")
 @pytest.mark.parametrize("leads", [False, True], ids=["follower", "leader"])
 @pytest.mark.parametrize("how", ["snapshot", "interval"])
-def test_a_key_that_flips_in_memory(tmp_path: Path, how: str, leads: bool) -> None:
+def test_a_key_corrupted_in_memory_stops_its_node(tmp_path: Path, how: str, leads: bool) -> None:
     with start(tmp_path, dict.fromkeys(("n1", "n2", "n3"), "flip")) as cluster:
         append(cluster)
         leader = cluster.wait_for_leader()

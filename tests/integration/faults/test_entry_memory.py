@@ -175,7 +175,7 @@ def test_thousands_of_acknowledgements_succeed_in_a_crowded_stream(cluster, crow
 @pytest.mark.parametrize(
     "name", [*(name for name in CASES if name not in VARIANTS), *long(VARIANTS)]
 )
-def test_no_node_stops(cluster, name):
+def test_memory_intensive_pipelines_stop_no_node(cluster, name):
     cluster.heal()
     leader = cluster.wait_for_leader()
     with Wire(leader.client, timeout_s=120) as wire:

@@ -108,7 +108,7 @@ def test_a_pipeline_of_slow_writes_yields_to_others(leader):
 
 
 @pytest.mark.parametrize("step", rest_long([32, 8]))
-def test_a_sample_of_the_amplification_sweep(step):
+def test_a_sample_of_the_amplification_sweep_passes(step):
     with amplification.started(*amplification.SMALL_LIMITS) as target:
         for name in ("long values", "many consumers"):
             for forms in list(requests_for(STATES[name]).values())[::step]:

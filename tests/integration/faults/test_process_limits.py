@@ -228,7 +228,7 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[RealClus
 
 @pytest.mark.long_except("descriptors*", "*by requests", "*by pipelines", "threads")
 @pytest.mark.parametrize("name", CASES)
-def test_clients_cannot_use_up_what_a_node_lives_on(name: str, cluster: RealCluster) -> None:
+def test_clients_cannot_exhaust_the_resources_of_a_node(name: str, cluster: RealCluster) -> None:
     case = CASES[name]
     cluster.start()
     for node in cluster.nodes:

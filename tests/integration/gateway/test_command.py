@@ -24,7 +24,7 @@ from tests.support.free_ports import free_port
 
 
 @pytest.mark.slow
-def test_it_starts_before_the_nodes_warns_of_redirects_and_stops_cleanly(tmp_path):
+def test_the_gateway_starts_before_the_nodes_warns_of_redirects_and_stops_cleanly(tmp_path):
     path = tmp_path / "s"
     with RealCluster(tmp_path, size=1, overrides=["writes.on_follower=redirect"]) as cluster:
         arguments = ["--json", "gateway", "--nodes", cluster.addresses[0], "--listen", str(path)]

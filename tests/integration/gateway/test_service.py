@@ -153,7 +153,7 @@ def test_a_wrong_first_password_is_replaced_without_a_signal(secured):
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["plain", "secured"])
-def test_it_is_not_ready_while_the_leader_is_full(request, kind):
+def test_the_gateway_is_not_ready_while_the_leader_is_at_maxclients(request, kind):
     cluster = request.getfixturevalue(kind)
     with ClusterGateway(cluster) as gateway, Wire(cluster.addresses[0]) as operator:
         gateway.wait_until_ready()
@@ -165,7 +165,7 @@ def test_it_is_not_ready_while_the_leader_is_full(request, kind):
 
 @pytest.mark.long
 @pytest.mark.parametrize("whose", ["node", "gateway"])
-def test_it_is_not_ready_while_a_certificate_is_expired(tmp_path, whose):
+def test_the_gateway_is_not_ready_while_a_certificate_is_expired(tmp_path, whose):
     nodes, own = tmp_path / "node", tmp_path / "gateway"
     for files in (nodes, own):
         make_certificates(files)
@@ -187,7 +187,7 @@ def test_it_is_not_ready_while_a_certificate_is_expired(tmp_path, whose):
 
 
 @pytest.mark.long
-def test_it_becomes_ready_by_the_order_of_the_upgrade_guide(tmp_path):
+def test_the_gateway_becomes_ready_after_the_steps_of_the_upgrade_guide(tmp_path):
     source = require_release("0.3.0", tmp_path / "source")
     rules = "on >GATEWAY_PASSWORD +raft|status +raft|members +raft|routing"
     with RealCluster(tmp_path / "cluster") as cluster:

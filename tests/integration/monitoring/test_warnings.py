@@ -31,7 +31,7 @@ def expect_warning(node, kind, words):
     node.cluster.wait_until(is_shown, f"{node.id} warns: {words}")
 
 
-def test_lost_peers_are_told_with_their_causes_and_again_when_they_return(tmp_path) -> None:
+def test_lost_peers_are_reported_with_their_causes_and_again_when_they_return(tmp_path) -> None:
     with RealCluster(tmp_path, overrides=STEADY) as cluster:
         # This node dials n1, and is dialed by n3.
         dead, node, frozen = cluster.nodes
@@ -54,7 +54,7 @@ def test_lost_peers_are_told_with_their_causes_and_again_when_they_return(tmp_pa
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="uses /proc and prlimit")
-def test_memory_is_told_before_writes_are_refused(tmp_path) -> None:
+def test_a_memory_warning_appears_before_writes_are_refused(tmp_path) -> None:
     with RealCluster(tmp_path, size=1, overrides=["limits.maxmemory=100000"]) as cluster:
         node = cluster["n1"]
         node.module = "tests.support.cluster.node_with_limits"
@@ -81,7 +81,7 @@ def test_memory_is_told_before_writes_are_refused(tmp_path) -> None:
         assert json.loads(node.http("/readyz")[1])["warnings"] == []
 
 
-def test_a_changed_setting_that_config_set_overrides_is_told_until_it_is_reset(tmp_path) -> None:
+def test_a_changed_setting_that_config_set_overrides_warns_until_it_is_reset(tmp_path) -> None:
     with RealCluster(tmp_path, size=1, overrides=["limits.maxmemory=1000000"]) as cluster:
         node = cluster["n1"]
         cluster.start_upgraded()
@@ -100,7 +100,7 @@ def test_a_changed_setting_that_config_set_overrides_is_told_until_it_is_reset(t
         assert json.loads(node.http("/readyz")[1])["warnings"] == []
 
 
-def test_the_ages_of_backups_are_told_and_outlast_the_leader_and_its_disk(tmp_path) -> None:
+def test_backup_ages_are_reported_and_survive_the_loss_of_the_leaders_disk(tmp_path) -> None:
     limits = ("backup.age_seconds_max=1d", "backup.archive_lag_seconds_max=1h")
     with RealCluster(tmp_path, overrides=(*STEADY, *limits)) as cluster:
         certificates = make_certificates(tmp_path / "certificates")

@@ -88,7 +88,7 @@ def test_the_status_is_that_of_the_redis_port(cluster: RealCluster) -> None:
 
 
 @pytest.mark.parametrize("path", ["/nosuch", "/../etc/passwd", "/api/status/x", "/%00"])
-def test_what_is_not_there_is_404(cluster: RealCluster, path: str) -> None:
+def test_an_unknown_path_returns_404(cluster: RealCluster, path: str) -> None:
     code, text = cluster.nodes[0].http(path)
     assert code == 404
     assert "error" in json.loads(text)

@@ -53,7 +53,7 @@ def cables_of(page: Page, node: str) -> list[Locator]:
     return [page.get_by_role("button", name=f"Cut the link between {name}") for name in names]
 
 
-def test_a_cut_cable_its_story_the_verdict_and_the_saved_run(
+def test_a_cut_link_is_explained_checked_and_replayed_from_the_saved_run(
     lab_page: Page, page: Page, tmp_path: Path
 ) -> None:
     leader = leader_of(page)
@@ -111,7 +111,7 @@ def test_a_cable_is_torn_by_pulling_at_it(lab_page: Page, page: Page) -> None:
     headline(page, "All is well")
 
 
-def test_a_foreign_page_breaks_nothing(page: Page, served: tuple[Lab, str]) -> None:
+def test_a_cross_origin_page_cannot_inject_faults(page: Page, served: tuple[Lab, str]) -> None:
     """It can send wishes, as any page can to any address, but they are refused."""
     address = f"{served[1]}api/lab"
     page.route("http://127.0.0.1:9/", lambda route: route.fulfill(body="<p>foreign</p>"))
@@ -129,7 +129,7 @@ SEND = """address => fetch(address, {
 }).then(() => "answered", () => "refused")"""
 
 
-def test_a_scenario_goes_on_with_next(lab_page: Page, page: Page) -> None:
+def test_the_next_button_advances_a_scenario(lab_page: Page, page: Page) -> None:
     leader = leader_of(page)
     page.get_by_label("Scenario", exact=True).select_option("kill-leader")
     following = page.get_by_role("button", name="Next", exact=True)
@@ -145,7 +145,7 @@ def test_a_scenario_goes_on_with_next(lab_page: Page, page: Page) -> None:
     page.get_by_role("log").get_by_text("Longest write outage").wait_for()
 
 
-def test_every_view_of_the_lab_can_be_used_by_everybody(lab_page: Page, page: Page) -> None:
+def test_every_lab_view_is_accessible(lab_page: Page, page: Page) -> None:
     cable = cables_of(page, "n1")[0]
     cable.click()
     cable.and_(page.locator("[aria-pressed=true]")).wait_for()
@@ -156,7 +156,7 @@ def test_every_view_of_the_lab_can_be_used_by_everybody(lab_page: Page, page: Pa
 
 
 @pytest.mark.long
-def test_a_saved_run_can_be_used_by_everybody(
+def test_a_saved_run_is_accessible(
     lab_page: Page, page: Page, served: tuple[Lab, str], tmp_path: Path
 ) -> None:
     saved = tmp_path / "run.html"
@@ -166,7 +166,7 @@ def test_a_saved_run_can_be_used_by_everybody(
     check_every_view(page, ["Lab", "Cluster", "Timeline", "Now", "Replication"])
 
 
-def test_ctrl_c_tells_the_verdict_and_ends_everything(
+def test_ctrl_c_shows_the_verdict_and_stops_all_nodes(
     lab_page: Page, page: Page, served: tuple[Lab, str]
 ) -> None:
     """The last one here: the lab is over."""

@@ -187,7 +187,7 @@ def test_the_logs_lie_side_by_side(cluster: RealCluster, page: Page) -> None:
     cluster.wait_until(lambda: applied.count() == 3, "the last entry in each log")
 
 
-def test_every_view_can_be_used_by_everybody(cluster: RealCluster, page: Page) -> None:
+def test_every_view_is_accessible(cluster: RealCluster, page: Page) -> None:
     leader = cluster.wait_for_leader()
     fill(leader.client, prefix="seen", count=3, value_bytes=10)
     page.goto(f"http://{leader.admin}/")

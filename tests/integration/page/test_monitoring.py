@@ -92,7 +92,7 @@ class Tracked(Wire):
             return None
 
 
-def test_nothing_is_told_while_nothing_changes(cluster: RealCluster) -> None:
+def test_no_invalidation_is_sent_until_the_key_changes(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     for node in cluster.nodes:
         with Tracked(node) as client:
@@ -103,7 +103,7 @@ def test_nothing_is_told_while_nothing_changes(cluster: RealCluster) -> None:
             assert client.told(10) == [b"invalidate", [key.encode()]]
 
 
-def test_a_node_that_is_alone_lets_everything_be_forgotten(cluster: RealCluster) -> None:
+def test_an_isolated_node_invalidates_all_tracked_keys(cluster: RealCluster) -> None:
     leader = cluster.wait_until_settled()
     alone, *others = cluster.followers()
     with Tracked(alone) as client:

@@ -65,6 +65,6 @@ def test_the_sources_give_the_bundle(workshop: Path) -> None:
     assert built == bundled(), "run: npm run build, in raftkv/admin/dashboard"
 
 
-def test_the_types_and_the_logic_of_the_page(workshop: Path) -> None:
+def test_the_page_passes_its_type_check_and_unit_tests(workshop: Path) -> None:
     run(workshop, "typescript/bin/tsc", "--noEmit")
     run(workshop, "vitest/vitest.mjs", "run")

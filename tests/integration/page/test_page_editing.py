@@ -136,7 +136,7 @@ def test_an_edit_hides_nothing_that_somebody_else_has_written(
     assert leader.call("EXISTS", "greeting") == 0
 
 
-def test_what_was_deleted_comes_back(cluster: RealCluster, page: Page, leader: ClusterNode) -> None:
+def test_a_deleted_key_can_be_restored(cluster: RealCluster, page: Page, leader: ClusterNode):
     """From the history, and from the hands of somebody who was writing it."""
     leader.call("HSET", "user", "name", "ada")
     leader.call("HSET", "user", "name", "grace")
@@ -302,7 +302,7 @@ def test_leadership_moves_and_clients_are_disconnected_by_hand(
     assert {url for url in sockets if "/api/client" in url} == {f"ws://{follower.admin}/api/client"}
 
 
-def test_members_go_and_come(tmp_path: Path, page: Page) -> None:
+def test_members_can_be_removed_and_added(tmp_path: Path, page: Page) -> None:
     with RealCluster(tmp_path, overrides=PATIENT) as cluster:
         cluster.start()
         cluster.wait_until_converged()
@@ -328,7 +328,7 @@ def test_members_go_and_come(tmp_path: Path, page: Page) -> None:
         assert len(leader.call("RAFT", "MEMBERS")) == 3
 
 
-def test_both_views_can_be_used_by_everybody(
+def test_the_data_and_operate_views_are_accessible(
     cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     leader.call("HSET", "user:1", "name", "ada", "mail", "ada@example.org")
@@ -408,7 +408,7 @@ def test_the_client_that_hammers_and_its_key_stand_out(
     page.get_by_label("Value", exact=True).get_by_text("its value").wait_for()
 
 
-def test_a_login_counts_for_news_and_commands_on_every_node(tmp_path: Path, page: Page) -> None:
+def test_a_login_covers_live_updates_and_commands_on_every_node(tmp_path: Path, page: Page) -> None:
     with RealCluster(tmp_path, overrides=PATIENT) as cluster:
         cluster.start_upgraded()
         leader = cluster.wait_for_leader()
@@ -506,7 +506,7 @@ def test_other_databases_are_shown_where_they_are_used(
         assert leader.call("GET", "key") == b"in the first"
 
 
-def test_a_key_is_made_where_there_is_none(
+def test_a_missing_key_can_be_created_from_the_search(
     cluster: RealCluster, page: Page, leader: ClusterNode
 ) -> None:
     open_at(page, leader, "data")

@@ -50,7 +50,7 @@ def test_a_read_waits_for_a_round(wire):
 
 
 @pytest.mark.parametrize("word", ["PING", "NONSENSE"])
-def test_what_is_answered_at_once(wire, word):
+def test_an_immediate_reply_is_traced_as_parsed_and_replied(wire, word):
     assert names(traced(wire, word)[1]) == ["parsed", "replied"]
 
 
@@ -59,7 +59,7 @@ def test_a_script_goes_through_the_log(wire):
     assert names(steps)[-3:] == ["committed", "applied", "replied"]
 
 
-def test_a_request_that_comes_in_many_reads_is_one(wire):
+def test_a_request_that_spans_many_reads_is_traced_once(wire):
     reply, steps = traced(wire, "SET", "large", bytes(1 << 20))
     assert (reply, names(steps).count("parsed"), names(steps)[-1]) == (b"OK", 1, "replied")
 

@@ -207,7 +207,7 @@ def test_half_open_connections_disturb_nobody(cluster: RealCluster) -> None:
 
 
 @pytest.mark.slow
-def test_ten_thousand_tiny_pipelined_commands(cluster: RealCluster) -> None:
+def test_ten_thousand_pipelined_commands_get_their_replies_in_order(cluster: RealCluster) -> None:
     for node in cluster.nodes:
         with Wire(node.client) as wire:
             wire.call("RAFT", "ROUTING", "proxy")
@@ -348,7 +348,7 @@ def test_too_many_clients_are_refused_with_the_text_of_redis(cluster: RealCluste
 
 
 @pytest.mark.slow
-def test_what_is_queued_in_multi_is_bounded_and_given_back(cluster: RealCluster) -> None:
+def test_the_multi_queue_is_bounded_and_freed(cluster: RealCluster) -> None:
     node = cluster.wait_for_leader()
     too_many = [("SET", "queued", "1")] * 5000
     too_large = [("SET", "queued", b"x" * 9_000_000)] * 5

@@ -120,7 +120,7 @@ def test_pickles_run_nothing_on_any_path(cluster: RealCluster, tmp_path: Path) -
 
 
 @pytest.mark.slow
-def test_junk_is_closed_and_believed_by_nobody(cluster: RealCluster) -> None:
+def test_junk_on_the_peer_port_closes_the_connection(cluster: RealCluster) -> None:
     source = random.Random(3)
     for number in range(40):
         node = cluster.nodes[number % 3]

@@ -103,7 +103,7 @@ def replace(path: Path, content: bytes) -> None:
 
 
 @pytest.mark.long  # repeats tests/integration/deploy/test_guides.py
-def test_nobody_notices_that_every_secret_is_another_one(tmp_path: Path) -> None:
+def test_rotating_all_credentials_under_load_fails_no_write(tmp_path: Path) -> None:
     old, new = make_certificates(tmp_path / "old"), make_certificates(tmp_path / "new")
     authorities = [(one / "ca.pem").read_bytes() for one in (old, new)]
     secrets = [b"a" * 64 + b"\n", b"b" * 64 + b"\n"]

@@ -21,7 +21,7 @@ ASKED = {
 }
 
 
-def test_what_waited_for_the_first_leader_is_not_refused_as_too_new(tmp_path):
+def test_commands_that_wait_for_the_first_leader_are_not_refused_as_too_new(tmp_path):
     with RealCluster(tmp_path, overrides=SETTINGS) as cluster, ExitStack() as stack:
         first, second, last = cluster.nodes
         # A cluster is founded by all of its members.
@@ -38,7 +38,7 @@ def test_what_waited_for_the_first_leader_is_not_refused_as_too_new(tmp_path):
 
 
 @pytest.mark.parametrize("has_snapshot", [True, False])
-def test_a_restart_is_not_told_as_an_upgrade(tmp_path, has_snapshot):
+def test_a_restart_is_not_logged_as_an_upgrade(tmp_path, has_snapshot):
     with RealCluster(tmp_path, size=1) as cluster:
         (node,) = cluster.nodes
         told = []
@@ -77,7 +77,7 @@ runpy.run_module("raftkv", run_name="__main__")
 
 
 @pytest.mark.asyncio
-async def test_a_node_tells_the_page_what_it_was_asked_while_it_started(tmp_path):
+async def test_a_report_requested_during_startup_reaches_the_page(tmp_path):
     (tmp_path / "late_node.py").write_text(LATE_NODE)
     with RealCluster(tmp_path, size=2) as cluster:
         for node in cluster.nodes:

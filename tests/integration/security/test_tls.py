@@ -164,7 +164,7 @@ def test_each_client_is_told_the_ports_that_it_can_use(
             assert str(wire.call("SET", "a", "1")).endswith(of_leader)
 
 
-def test_a_node_passes_on_what_the_leader_has_no_port_for(
+def test_a_follower_proxies_tls_clients_if_the_leader_has_no_tls_port(
     tmp_path: Path, certificates: Path
 ) -> None:
     """As while a cluster gets TLS node by node, and later loses its port without."""
@@ -184,7 +184,7 @@ def test_a_node_passes_on_what_the_leader_has_no_port_for(
             assert [place[1] for place in slots[2:]] == [split_address(address_of(node))[1]]
 
 
-def test_a_cluster_without_any_port_for_others(tmp_path: Path, certificates: Path) -> None:
+def test_a_cluster_works_with_only_tls_ports(tmp_path: Path, certificates: Path) -> None:
     with RealCluster(tmp_path) as cluster:
         encrypt(cluster, certificates, "tls.client_certificates=required", "tls.peers=required")
         for node in cluster.nodes:
@@ -228,7 +228,7 @@ def test_a_client_that_reads_nothing_is_cut_off(cluster: RealCluster, certificat
     assert leader.memory_bytes() < 400 << 20
 
 
-def test_an_import_from_a_server_with_tls(
+def test_import_reads_from_a_tls_server(
     cluster: RealCluster, certificates: Path, tmp_path: Path
 ) -> None:
     leader = cluster.wait_for_leader()
@@ -256,7 +256,7 @@ def test_a_client_may_show_a_certificate_but_no_other_one(
         wire.call("PING")
 
 
-def test_who_is_no_longer_trusted_is_disconnected_and_the_others_stay(tmp_path: Path) -> None:
+def test_removing_a_ca_disconnects_only_its_clients(tmp_path: Path) -> None:
     ours, theirs = (make_certificates(tmp_path / name) for name in ("ours", "theirs"))
     authorities = ours / "ca.pem"
     both = authorities.read_text() + (theirs / "ca.pem").read_text()
@@ -279,9 +279,7 @@ def test_who_is_no_longer_trusted_is_disconnected_and_the_others_stay(tmp_path: 
         plain.close()
 
 
-def test_who_speaks_the_wrong_language_is_named_once(
-    cluster: RealCluster, certificates: Path
-) -> None:
+def test_a_tls_mismatch_is_logged_once_per_port(cluster: RealCluster, certificates: Path) -> None:
     node = cluster.nodes[1]
     for _ in range(3):
         with Wire(address_of(node)) as wire, pytest.raises(OSError):
@@ -294,7 +292,7 @@ def test_who_speaks_the_wrong_language_is_named_once(
     assert log.count("tls_on_plain_port") == 1
 
 
-def test_half_open_connections_take_nobodys_place(cluster: RealCluster, certificates: Path) -> None:
+def test_half_open_connections_do_not_block_new_clients(cluster: RealCluster, certificates: Path):
     node = cluster.nodes[2]
     address = split_address(address_of(node))
     silent = [socket.create_connection(address) for _ in range(400)]

@@ -33,7 +33,7 @@ def tried(wire: Wire, value: str) -> Any:
 
 
 @pytest.mark.slow
-def test_nothing_passes_after_the_reply_to_a_change(tmp_path: Path) -> None:
+def test_an_acl_change_is_enforced_on_all_nodes_once_acknowledged(tmp_path: Path) -> None:
     with RealCluster(tmp_path, overrides=("writes.on_follower=proxy",)) as cluster:
         cluster.start_upgraded()
         first = cluster.nodes[0]
@@ -144,7 +144,7 @@ def test_a_new_cluster_with_a_password_is_never_open(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_who_locked_himself_out_gets_in_by_the_secret_of_the_nodes(tmp_path: Path) -> None:
+def test_acl_reset_restores_access_with_the_peer_secret(tmp_path: Path) -> None:
     new = tmp_path / "new"
     new.write_text("a new one\n")
     with RealCluster(tmp_path) as cluster:
@@ -176,7 +176,7 @@ def test_who_locked_himself_out_gets_in_by_the_secret_of_the_nodes(tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_what_a_script_did_is_in_the_log_of_the_leader(tmp_path: Path) -> None:
+def test_a_flushall_by_a_script_is_logged_by_the_leader(tmp_path: Path) -> None:
     with RealCluster(tmp_path, overrides=("writes.on_follower=proxy",)) as cluster:
         cluster.start_upgraded()
         leader = cluster.wait_for_leader()

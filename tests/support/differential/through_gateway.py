@@ -38,8 +38,8 @@ LEFT_OUT = (
     # These expect the consumer groups of Redis 7.0, which only older cluster versions have.
     # test_redis_7_4.py compares the current ones.
     "test_stream_groups.py",
-    *(f"test_a_value_moves_there_and_back[{number}-stream]" for number in range(3)),
-    "test_old_encodings_mean_the_same[a stream",
+    *(f"test_dump_payloads_round_trip_through_redis[{number}-stream]" for number in range(3)),
+    "test_old_encodings_are_restored_as_in_redis[a stream",
     # This begins at an older cluster version.
     "changes_with_version_6",
     # This starts the run.

@@ -131,7 +131,7 @@ async def ending(socket: aiohttp.ClientWebSocketResponse) -> tuple[int, str]:
     return int(message.data), str(message.extra)
 
 
-def test_bytes_pass_in_any_pieces_and_the_end_comes_last() -> None:
+def test_the_socket_relays_frames_of_any_size_before_it_closes() -> None:
     async def scenario(served: Served) -> None:
         socket = await served.open()
         await socket.send_bytes(b"a")
@@ -263,7 +263,7 @@ def test_an_open_cluster_is_for_its_own_machine_only() -> None:
     run(scenario)
 
 
-def test_who_has_logged_in_keeps_his_place() -> None:
+def test_only_unauthenticated_sockets_are_evicted_at_the_limit() -> None:
     async def scenario(served: Served) -> None:
         sockets = [await served.open() for _ in range(CHANNELS_MAX)]
         await until(lambda: served.channels.count == CHANNELS_MAX)
@@ -286,7 +286,7 @@ def test_who_has_logged_in_keeps_his_place() -> None:
     run(scenario)
 
 
-def test_other_frames_end_it() -> None:
+def test_a_text_or_oversized_frame_closes_the_socket() -> None:
     async def scenario(served: Served) -> None:
         socket = await served.open()
         await socket.send_str("PING")
@@ -300,7 +300,7 @@ def test_other_frames_end_it() -> None:
     run(scenario)
 
 
-def test_all_end_with_the_node() -> None:
+def test_all_sockets_close_when_the_node_stops() -> None:
     async def scenario(served: Served) -> None:
         first, second = await served.open(), await served.open()
         await until(lambda: served.channels.count == 2)
@@ -314,7 +314,7 @@ def test_all_end_with_the_node() -> None:
     run(scenario)
 
 
-def test_reasons_fit_into_the_last_frame() -> None:
+def test_close_reasons_fit_into_a_close_frame() -> None:
     reasons = [
         text
         for module in (console_socket, websocket_connection)

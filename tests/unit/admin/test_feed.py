@@ -51,7 +51,7 @@ def test_changes_lead_to_the_same_picture_as_a_snapshot() -> None:
     assert snapshot["beat"] == 3
 
 
-def test_a_quiet_cluster_has_nothing_to_say() -> None:
+def test_an_idle_cluster_produces_no_node_updates() -> None:
     watched = Watched()
     watched.beat()
     assert watched.beat()["nodes"] == {}
@@ -99,7 +99,7 @@ def test_events_of_all_nodes_are_told_once_and_stay_in_the_snapshot() -> None:
     assert len(json.loads(watched.feed.snapshot())["events"]) == 3
 
 
-def test_nothing_is_kept_when_nobody_looks() -> None:
+def test_clear_drops_all_state_of_the_feed() -> None:
     watched = Watched()
     watched.beat()
     watched.feed.clear()

@@ -21,11 +21,11 @@ from raftkv.admin.live import _DiskGauge, page_address
         ("0.0.0.0:7201", "", ""),
     ],
 )
-def test_an_address_for_browsers_elsewhere(admin: str, peer: str, page: str) -> None:
+def test_the_page_address_replaces_a_wildcard_with_the_peer_host(admin: str, peer: str, page: str):
     assert page_address(admin, peer) == page
 
 
-def test_the_size_of_a_directory_comes_by_and_by(tmp_path: Path) -> None:
+def test_the_directory_size_is_measured_in_the_background(tmp_path: Path) -> None:
     (tmp_path / "wal").mkdir()
     (tmp_path / "wal" / "one").write_bytes(b"x" * 700)
     (tmp_path / "two").write_bytes(b"x" * 77)
@@ -38,7 +38,7 @@ def test_the_size_of_a_directory_comes_by_and_by(tmp_path: Path) -> None:
     assert gauge.free_bytes > 0
 
 
-def test_a_directory_that_is_gone_disturbs_nobody(tmp_path: Path) -> None:
+def test_a_missing_directory_measures_zero_bytes(tmp_path: Path) -> None:
     gauge = _DiskGauge(str(tmp_path / "nowhere"))
     gauge.refresh()
     assert gauge._thread is not None

@@ -42,7 +42,7 @@ def test_an_open_cluster_is_seen_by_everybody() -> None:
     run(Node(), scenario)
 
 
-def test_a_user_with_the_right_to_the_status_sees_it() -> None:
+def test_a_user_with_the_status_permission_sees_the_status() -> None:
     async def scenario(port: AdminPort) -> None:
         assert await port.see_status("bob", "pw") == "200 n1"
         assert await port.see_status("", "pw") == "200 n1"
@@ -54,7 +54,7 @@ def test_a_user_with_the_right_to_the_status_sees_it() -> None:
     run(closed_node(), scenario)
 
 
-def test_a_password_that_is_taken_away_while_it_is_checked(
+def test_a_password_revoked_during_its_check_is_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(logins.Logins, "record_of", lambda *_: None)
@@ -107,7 +107,7 @@ def test_polling_asks_neither_the_leader_nor_for_a_hash(monkeypatch: pytest.Monk
         "ACL DELUSER bob",
     ],
 )
-def test_a_page_ends_with_the_right_to_it(line: str) -> None:
+def test_revoking_access_closes_the_live_socket(line: str) -> None:
     node = closed_node()
 
     async def scenario(port: AdminPort) -> None:
@@ -145,7 +145,7 @@ def test_a_page_that_needed_no_login_ends_with_the_first_password() -> None:
     run(node, scenario)
 
 
-def test_a_page_may_try_a_few_times_and_has_to_say_who_it_is() -> None:
+def test_too_many_failed_logins_or_a_malformed_one_close_the_socket() -> None:
     async def scenario(port: AdminPort) -> None:
         async with port.connect("/api/live") as socket:
             assert await hear(socket) == {"login": "needed"}
@@ -187,7 +187,7 @@ def test_a_node_without_a_leader_goes_by_the_users_that_it_has() -> None:
     run(node, scenario)
 
 
-def test_reasons_fit_into_the_last_frame() -> None:
+def test_close_reasons_fit_into_a_close_frame() -> None:
     for reason in (
         authenticator.TOO_OFTEN,
         authenticator.NOT_UNDERSTOOD,

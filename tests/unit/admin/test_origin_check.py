@@ -34,7 +34,7 @@ NAMES = ["node1.example.net:7001", "127.0.0.1:7201"]
         ("", False),
     ],
 )
-def test_a_name_that_somebody_else_may_point_here_is_refused(authority: str, own: bool) -> None:
+def test_a_host_name_open_to_dns_rebinding_is_refused(authority: str, own: bool) -> None:
     assert is_own_host(authority, NAMES) is own
 
 
@@ -74,13 +74,13 @@ def test_only_pages_of_the_cluster_may_connect(origin: str | None, own: bool) ->
         ("10.0.0.1:7201", "/a/socket", False),
     ],
 )
-def test_a_page_is_this_nodes_where_its_connection_ends(
+def test_an_origin_is_local_if_it_matches_the_address_of_the_socket(
     origin: str, local: object, served: bool
 ) -> None:
     assert is_served_at(origin, local, NAMES) is served
 
 
-def test_where_the_port_speaks_tls_a_page_without_it_does_not_act() -> None:
+def test_an_http_origin_may_not_send_commands_to_a_tls_port() -> None:
     host = "10.0.0.1:7201"
     for scheme, is_secure, may in (
         ("http", False, True), ("https", False, True), ("https", True, True), ("http", True, False),
@@ -89,6 +89,6 @@ def test_where_the_port_speaks_tls_a_page_without_it_does_not_act() -> None:
     assert is_acting_origin(None, host, (), is_secure=True)
 
 
-def test_hosts() -> None:
+def test_host_of_normalizes_a_host_and_rejects_an_invalid_one() -> None:
     assert host_of("[FD00::1]:7201") == "fd00::1"
     assert host_of("a b:1") == ""

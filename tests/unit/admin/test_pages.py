@@ -145,7 +145,7 @@ def test_a_request_without_a_host_looks_no_name_up(monkeypatch: pytest.MonkeyPat
     run(scenario)
 
 
-def test_a_page_of_a_dead_node_goes_on_here() -> None:
+def test_an_origin_that_a_peer_announced_may_connect() -> None:
     async def scenario(served: Served) -> None:
         origin = {"Origin": "http://127.0.0.1:7202"}
         with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
@@ -158,7 +158,7 @@ def test_a_page_of_a_dead_node_goes_on_here() -> None:
     run(scenario)
 
 
-def test_a_snapshot_then_changes_for_all_pages() -> None:
+def test_pages_get_a_snapshot_and_then_changes() -> None:
     async def scenario(served: Served) -> None:
         async with served.connect() as first, served.connect() as second:
             assert [(await hear(one))["kind"] for one in (first, second)] == ["snapshot"] * 2
@@ -175,7 +175,7 @@ def test_a_snapshot_then_changes_for_all_pages() -> None:
     run(scenario)
 
 
-def test_a_page_that_talks_is_closed() -> None:
+def test_a_page_that_sends_an_unexpected_message_is_closed() -> None:
     async def scenario(served: Served) -> None:
         for junk in ("x", "x" * 100_000):
             async with served.connect() as socket:
@@ -221,7 +221,7 @@ async def hang_up(writer: asyncio.StreamWriter) -> None:
 
 
 @pytest.mark.slow
-def test_a_sleeping_reader_costs_one_message_and_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stalled_reader_has_a_bounded_buffer_and_is_closed(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(pages, "BEAT_S", 0.005)
     monkeypatch.setattr(pages, "SEND_S_MAX", 1.0)
     monkeypatch.setattr(pages, "_PING_S", 1.0)
@@ -299,7 +299,7 @@ def test_a_node_has_nothing_of_the_lab() -> None:
 
 
 @pytest.mark.parametrize("end", ["ping", "word", "stop"])
-def test_no_end_waits_for_a_sleeping_reader(end: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closing_does_not_wait_for_a_stalled_reader(end: str, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(pages, "_PING_S", 1.0 if end == "ping" else 100.0)
     monkeypatch.setattr(pages, "SEND_S_MAX", 100.0)
 

@@ -11,7 +11,7 @@ from tests.support.observe.exchanges import Network
 N2, N3 = NodeId("n2"), NodeId("n3")
 
 
-def test_the_others_answer_with_what_they_know_of_themselves() -> None:
+def test_peers_reply_with_their_own_status() -> None:
     network = Network("n1", "n2", "n3")
     network.nodes["n2"].changes["role"] = Role.FOLLOWER
     exchange = network.nodes["n1"].exchange
@@ -26,7 +26,7 @@ def test_the_others_answer_with_what_they_know_of_themselves() -> None:
     assert list(network.nodes["n2"].exchange.origins) == ["127.0.0.1:7201"]
 
 
-def test_the_others_hear_which_pages_this_node_has_served() -> None:
+def test_peers_learn_which_pages_this_node_has_served() -> None:
     network = Network("n1", "n2")
     exchange, other = network.nodes["n1"].exchange, network.nodes["n2"].exchange
     exchange.served = lambda: ["10.0.0.1:7201"]
@@ -36,7 +36,7 @@ def test_the_others_hear_which_pages_this_node_has_served() -> None:
     assert list(other.origins) == ["10.0.0.1:7201", "10.6.6.6:80"]
 
 
-def test_nobody_computes_anything_before_he_is_asked() -> None:
+def test_a_report_is_computed_only_on_request() -> None:
     network = Network("n1", "n2", "n3")
     network.nodes["n1"].exchange.ask([N2], [])
     network.deliver()
@@ -79,7 +79,7 @@ def test_a_silent_node_is_asked_again_after_a_while_only() -> None:
     assert exchange.peers[N2].asked_s == 100.0
 
 
-def test_the_log_comes_first() -> None:
+def test_no_report_is_requested_over_a_busy_link() -> None:
     network = Network("n1", "n2")
     network.nodes["n1"].queued = 1 << 20
     network.nodes["n1"].exchange.ask([N2], [])

@@ -73,7 +73,7 @@ def run(scenario: Callable[[Admin], Awaitable[None]]) -> None:
         runner.run(main())
 
 
-def test_livez() -> None:
+def test_livez_fails_only_after_a_node_failure() -> None:
     async def scenario(admin: Admin) -> None:
         admin.status = status(leader_id=None, admitted=False)
         admin.draining = True
@@ -141,7 +141,7 @@ def test_readyz_follows_the_node() -> None:
         ),
     ],
 )
-def test_reasons_not_to_be_ready(changes: dict, draining: bool, words: list[str]) -> None:
+def test_each_cause_of_unreadiness_is_listed(changes: dict, draining: bool, words: list[str]):
     reasons = unready_reasons(status(**changes), draining=draining)
     assert len(reasons) == len(words)
     for reason, word in zip(reasons, words, strict=True):
@@ -171,14 +171,14 @@ def test_no_node_is_ready_while_a_witness_is_the_leader() -> None:
     ]
 
 
-def test_metrics() -> None:
+def test_metrics_are_served_as_plain_text() -> None:
     async def scenario(admin: Admin) -> None:
         assert await admin.get("/metrics") == (200, "text/plain", "raftkv_keys 5.0\n")
 
     run(scenario)
 
 
-def test_status() -> None:
+def test_the_status_is_served_as_json() -> None:
     async def scenario(admin: Admin) -> None:
         code, document = await admin.get_json("/api/status")
         assert code == 200
@@ -224,7 +224,7 @@ def test_other_paths_and_methods_get_json_errors() -> None:
         b"GET /" + b"y" * 100_000 + b" HTTP/1.1\r\nHost: x\r\n\r\n",
     ],
 )
-def test_bad_requests_disturb_nobody(request_bytes: bytes) -> None:
+def test_a_malformed_request_is_refused_and_the_server_stays_live(request_bytes: bytes) -> None:
     async def scenario(admin: Admin) -> None:
         reply = await raw_reply(admin.port, request_bytes)
         assert reply == b"" or reply.startswith((b"HTTP/1.0 400", b"HTTP/1.1 400"))

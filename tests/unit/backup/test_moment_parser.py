@@ -33,7 +33,7 @@ def _in_central_europe():
         ("2026-12-28", "23:00:00.000"),
     ],
 )
-def test_a_time_with_one_meaning(text, utc):
+def test_an_unambiguous_time_is_parsed(text, utc):
     assert format_moment(parse_moment(text)) == f"2026-12-27T{utc}Z"
 
 

@@ -81,7 +81,7 @@ def test_a_skipped_entry_stays_skipped():
 
 
 @pytest.mark.parametrize("harm", [lambda: flip("identity"), Path("old/identity").unlink])
-def test_an_encrypted_directory_without_its_identity_and_newest_snapshot(harm):
+def test_an_encrypted_directory_is_restored_without_its_identity_and_newest_snapshot(harm):
     add_data_key("keys")
     node(key_file="keys", snapshots=[4, 9], base=3)
     harm()

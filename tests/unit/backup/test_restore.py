@@ -74,7 +74,7 @@ def test_a_moment_that_is_not_covered_is_refused_with_the_ranges(backups, at, pr
 
 
 @pytest.mark.parametrize("text", ["", "-1", "1.5", "yesterday", "٣", "0001-01-01T00:00+23:00"])
-def test_other_text_is_no_moment(text):
+def test_text_that_is_neither_a_revision_nor_a_time_is_refused(text):
     with pytest.raises(ValueError, match="must be a revision, or a time"):
         parse_moment(text)
 

@@ -87,7 +87,7 @@ def test_a_tree_must_have_the_build_that_it_is_said_to_have(tmp_path: Path) -> N
 
 
 @pytest.mark.long
-def test_a_short_run_of_every_cost(tmp_path: Path) -> None:
+def test_the_costs_benchmark_measures_every_workload(tmp_path: Path) -> None:
     require_tool("redis-benchmark")
     parts = ("workloads", "memory", "heap", "idle")
     facts = run_bench("costs", tmp_path, "--quick", "--parts", *parts)
@@ -105,14 +105,14 @@ def test_a_short_run_of_every_cost(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(("part", "rows"), [("failover", 1), ("restart", 4), ("cli", 5)])
-def test_a_short_run_of_a_duration(tmp_path: Path, part: str, rows: int) -> None:
+def test_the_costs_benchmark_measures_each_duration(tmp_path: Path, part: str, rows: int) -> None:
     facts = run_bench("costs", tmp_path, "--quick", "--parts", part)
     assert [row[PURE][0] > 0 for row in facts[part].values()] == [True] * rows
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("variant", [one.name for one in all_variants()])
-def test_a_short_run_of_a_variant(tmp_path: Path, variant: str) -> None:
+def test_the_costs_benchmark_runs_each_variant(tmp_path: Path, variant: str) -> None:
     require_tool("redis-benchmark")
     only = "1 client,lockstep,connection"
     facts = run_bench("costs", tmp_path, "--quick", "--only", only, "--variants", variant)
@@ -122,18 +122,18 @@ def test_a_short_run_of_a_variant(tmp_path: Path, variant: str) -> None:
 
 
 @pytest.mark.long
-def test_a_short_growth(tmp_path: Path) -> None:
+def test_the_growth_benchmark_reports_all_figures(tmp_path: Path) -> None:
     facts = run_bench("growth", tmp_path, "--keys", "50000", "--writes", "1", "--rounds", "1")
     assert [figure > 0 for figure in facts["figures"]["50000"]["pure"]] == [True] * 6
 
 
-def test_a_load_program_that_fails_is_told() -> None:
+def test_a_failing_load_program_raises_with_its_message() -> None:
     with pytest.raises(RuntimeError, match="what is wrong"):
         loads.run_program([sys.executable, "-c", "raise SystemExit('what is wrong')"])
 
 
 @pytest.mark.long
-def test_a_short_long_tail(tmp_path: Path) -> None:
+def test_the_tail_benchmark_reports_latencies(tmp_path: Path) -> None:
     facts = run_bench("tail", tmp_path, "--quick")
     assert len(facts["turns"]) == 10
     assert all(one["busy"]["slice_ms"] > 0 for one in facts["turns"])
@@ -141,7 +141,7 @@ def test_a_short_long_tail(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_short_crowd_of_watchers() -> None:
+def test_the_watchers_benchmark_reports_each_phase() -> None:
     options = ["--watchers", "40", "--idle", "40", "--rounds", "1", "--tellings", "3"]
     result = subprocess.run(
         [sys.executable, "-m", "tests.tools.bench.watchers", *options],
@@ -162,7 +162,7 @@ def test_the_large_cases_are_answered() -> None:
 
 
 @pytest.mark.long
-def test_a_short_run_on_the_production_profile(tmp_path: Path) -> None:
+def test_the_production_benchmark_prints_its_table(tmp_path: Path) -> None:
     options = "--delay-ms 0 --via gateway --rounds 1 --connections 4 --store-mb 1 --unions 2"
     table = subprocess.check_output(
         [sys.executable, "-m", "tests.tools.bench.production", "--dir", tmp_path, *options.split()],
@@ -173,14 +173,14 @@ def test_a_short_run_on_the_production_profile(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_short_run_of_failovers() -> None:
+def test_the_failover_benchmark_prints_its_table() -> None:
     options = ["--rounds", "1", "--only", "kill", ", 100"]
     table = loads.run_program([sys.executable, "-m", "tests.tools.bench.failovers", *options])
     assert "| `kill -9`, 100 | " in table
 
 
 @pytest.mark.long
-def test_a_short_run_of_caches() -> None:
+def test_the_cache_benchmark_prints_its_tables() -> None:
     options = "--keys 50000 --rounds 1 --seconds 0.2"
     tables = loads.run_program([sys.executable, "-m", "tests.tools.bench.caches", *options.split()])
     for row in ("on followers", "after the leader is killed", "50 clients"):

@@ -20,7 +20,7 @@ from tests.support.cli.runner import Run
     ("name", "to_terminal", "suffix"),
     [("pure", False, ""), ("pure", True, " (pure)"), ("compiled", False, " (compiled)")],
 )
-def test_version(name, to_terminal, suffix, capsys, monkeypatch) -> None:
+def test_version_prints_the_release_and_the_build(name, to_terminal, suffix, capsys, monkeypatch):
     monkeypatch.setattr(build, "BUILD", name)
     monkeypatch.setattr(build, "IS_COMPILED", name == "compiled")
     monkeypatch.setattr(sys.stdout, "isatty", lambda: to_terminal)
@@ -40,7 +40,7 @@ def test_a_command_interrupted_while_it_is_loaded_has_done_nothing(
 
 
 @pytest.mark.parametrize("name", list(main._COMMANDS))
-def test_every_command_can_be_had_and_explains_itself(run: Run, name: str) -> None:
+def test_every_command_loads_and_prints_its_help(run: Run, name: str) -> None:
     result = run(name, "--help")
     assert result.exit_code == 0
     assert f"raftkv {name}" in result.stdout
@@ -108,7 +108,7 @@ def test_usage_errors_exit_2(run: Run, arguments: list[str]) -> None:
 @pytest.mark.parametrize(("shell", "words"), [
     ("bash", "complete"), ("zsh", "#compdef raftkv"), ("fish", "complete --no-files"),
 ])  # fmt: skip
-def test_completion_scripts(run: Run, shell: str, words: str) -> None:
+def test_a_completion_script_is_printed_for_each_shell(run: Run, shell: str, words: str) -> None:
     result = run("completion", shell)
     assert result.exit_code == 0
     assert words in result.stdout
@@ -141,7 +141,7 @@ def test_a_command_imports_only_what_it_needs(arguments: list[str], unwanted: li
     assert not set(unwanted) & set(loaded)
 
 
-def test_ctrl_c_while_it_loads_ends_it_without_a_word() -> None:
+def test_ctrl_c_during_imports_exits_silently() -> None:
     interrupted = (
         "import sys, runpy\n"
         "class Interrupt:\n"

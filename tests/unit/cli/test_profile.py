@@ -56,7 +56,7 @@ def test_the_profile_gives_nodes_ca_and_login(saved: Path) -> None:
     assert target.access == Access(cacert=cacert, user="ops", password="saved")
 
 
-def test_the_first_place_wins(saved: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_profiles_are_tried_in_order(saved: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     for name in ("system", "variable", "option"):
         (tmp_path / f"{name}.toml").write_text(f'nodes = "{name}:1"')
     assert target_of().addresses == ("a:1", "b:1")
@@ -89,7 +89,7 @@ def test_other_nodes_get_nothing_of_the_profile(
     assert str(saved) in target.unused_profile
 
 
-def test_its_own_nodes_and_those_typed_beside_it_get_the_login(saved: Path) -> None:
+def test_the_login_applies_to_listed_nodes_or_with_an_explicit_profile(saved: Path) -> None:
     assert target_of("-n", "B:1").access.password == "saved"
     assert target_of("-n", "c:1", "--profile", str(saved)).access.password == "saved"
 

@@ -21,7 +21,7 @@ class Trickle(io.BytesIO):
 
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
-def test_lines_as_editors_save_them(encoding: str, line_end: str) -> None:
+def test_scripts_are_read_in_common_encodings_and_line_endings(encoding: str, line_end: str):
     data = SCRIPT.replace("\n", line_end).encode(encoding)
     for stream in (io.BytesIO(data), Trickle(data)):
         assert [line.strip() for line in read_lines(stream) if line.strip()] == [
@@ -101,7 +101,7 @@ def test_an_unknown_parameter_of_a_url_gets_a_warning(run: Run, cluster: FakeClu
     assert "'protocol' is ignored" in result.stderr
 
 
-def test_help(run: Run) -> None:
+def test_help_describes_cli_and_redis_commands(run: Run) -> None:
     assert run("help").stdout == run("--help").stdout
     assert run("help", "member", "add").stdout == run("member", "add", "--help").stdout
     assert run("help", "hset").stdout.startswith("HSET key field value")

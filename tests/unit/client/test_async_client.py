@@ -72,7 +72,7 @@ async def test_a_cancelled_call_leaves_no_unread_reply(cluster: FakeCluster) -> 
             assert await client.echo(f"turn {turns}") == f"turn {turns}".encode()
 
 
-async def test_a_call_cancelled_while_it_waits_for_a_reply(cluster: FakeCluster) -> None:
+async def test_cancelling_a_call_in_flight_discards_its_connection(cluster: FakeCluster) -> None:
     address = cluster.addresses[0]
     # A session would ask for the outcome, on a connection of its own.
     async with AsyncClient(address, connections_max=1, exactly_once=False) as client:

@@ -37,7 +37,7 @@ def test_bytes_in_bytes_out_and_text_is_utf8(cluster: FakeCluster, connect: Conn
     assert client.get("missing") is None
 
 
-def test_decode_gives_text_and_keeps_what_is_none(cluster: FakeCluster, connect: Connect) -> None:
+def test_decode_returns_text_and_escapes_invalid_utf8(cluster: FakeCluster, connect: Connect):
     client = connect(cluster.addresses, decode=True)
     client.set(b"a", "é")
     client.set(b"b\xff", b"\xfe")
@@ -77,7 +77,7 @@ def test_a_new_leader_is_found(cluster: FakeCluster, connect: Connect) -> None:
     assert [node for node, _ in cluster.executed] == ["n1", "n2", "n3"]
 
 
-def test_the_leader_dies_and_one_given_node_was_enough(
+def test_a_client_with_one_address_survives_the_death_of_that_node(
     cluster: FakeCluster, connect: Connect
 ) -> None:
     client = connect(cluster.addresses[0])
@@ -109,7 +109,7 @@ def test_waits_for_an_election(cluster: FakeCluster, connect: Connect) -> None:
     assert cluster.names() == [b"INCR"]
 
 
-def test_without_a_leader_the_deadline_ends_it_definitely(
+def test_a_call_without_a_leader_raises_no_leader_error_at_the_deadline(
     cluster: FakeCluster, connect: Connect, paused_time: PausedTime
 ) -> None:
     cluster.leader = None
@@ -134,7 +134,7 @@ def test_a_leader_that_only_others_reach_is_named(cluster: FakeCluster, connect:
 
 
 @pytest.mark.usefixtures("paused_time")
-def test_nobody_there(cluster: FakeCluster, connect: Connect) -> None:
+def test_a_connect_error_lists_every_unreachable_node(cluster: FakeCluster, connect: Connect):
     for node in cluster.nodes:
         node.stop()
     with pytest.raises(ConnectFailedError) as caught:
@@ -151,7 +151,7 @@ def test_a_write_refused_for_now_runs_once(cluster: FakeCluster, connect: Connec
     assert cluster.names() == [b"INCR"]
 
 
-def test_disk_full_is_said_at_once(cluster: FakeCluster, connect: Connect) -> None:
+def test_disk_full_is_raised_without_a_retry(cluster: FakeCluster, connect: Connect) -> None:
     client = connect(cluster.addresses)
     cluster.nodes[0].acts.append("NOTAPPLIED disk full")
     with pytest.raises(NotAppliedError, match="disk full"):
@@ -214,7 +214,7 @@ def test_errors_of_redis_are_definite(cluster: FakeCluster, connect: Connect) ->
     assert isinstance(caught.value, DefiniteError)
 
 
-def test_a_reply_of_another_kind_is_said_so(cluster: FakeCluster, connect: Connect) -> None:
+def test_a_reply_of_the_wrong_type_is_a_protocol_error(cluster: FakeCluster, connect: Connect):
     client = connect(cluster.addresses)
     cluster.canned[b"GET"] = 5
     with pytest.raises(ProtocolError):
@@ -244,7 +244,7 @@ def test_a_pipeline_raises_its_first_error(cluster: FakeCluster, connect: Connec
         pipeline.execute()
 
 
-def test_a_pipeline_longer_than_any_buffer(cluster: FakeCluster, connect: Connect) -> None:
+def test_a_pipeline_larger_than_the_buffers_completes(cluster: FakeCluster, connect: Connect):
     client = connect(cluster.addresses)
     pipeline = client.pipeline()
     value = b"v" * 20_000
@@ -255,7 +255,7 @@ def test_a_pipeline_longer_than_any_buffer(cluster: FakeCluster, connect: Connec
     assert results == [True, value] * 300
 
 
-def test_a_connection_lost_in_a_pipeline(cluster: FakeCluster, connect: Connect) -> None:
+def test_a_lost_connection_fails_the_rest_of_a_pipeline(cluster: FakeCluster, connect: Connect):
     client = connect(cluster.addresses)
     client.ping()
     cluster.nodes[0].acts.extend(["", "drop after"])
@@ -324,7 +324,7 @@ def test_connections_are_used_again(cluster: FakeCluster, connect: Connect) -> N
     assert cluster.nodes[0].connections == 1
 
 
-def test_a_changed_connection_is_not_handed_on(cluster: FakeCluster, connect: Connect) -> None:
+def test_a_connection_with_changed_state_is_not_reused(cluster: FakeCluster, connect: Connect):
     client = connect(cluster.addresses[0])
     client.execute("CLIENT", "SETNAME", "x")
     client.incr("n")
@@ -376,7 +376,7 @@ def test_a_command_without_its_keys_is_refused_before_sending(
         call(connect(cluster.addresses))
 
 
-def test_a_node_that_accepts_and_is_silent_is_not_the_end(connect: Connect) -> None:
+def test_a_silent_node_raises_connect_failed_error(connect: Connect) -> None:
     with socket.create_server(("127.0.0.1", 0)) as mute:
         client = connect(f"127.0.0.1:{mute.getsockname()[1]}", deadline_s=0.1)
         with pytest.raises(ConnectFailedError):
@@ -391,13 +391,13 @@ def test_a_node_that_is_full_is_passed_over(cluster: FakeCluster, connect: Conne
     assert cluster.executed == []
 
 
-def test_an_address_that_names_nobody(connect: Connect) -> None:
+def test_an_unresolvable_host_raises_connect_failed_error(connect: Connect) -> None:
     with pytest.raises(ConnectFailedError):
         connect("nobody.invalid:7001", deadline_s=0.1).get("a")
 
 
 @pytest.mark.parametrize("answer", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b""])
-def test_a_port_that_speaks_something_else(connect: Connect, answer: bytes) -> None:
+def test_a_server_of_another_protocol_raises_connect_failed_error(connect: Connect, answer: bytes):
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(0.05)
         ended = threading.Event()

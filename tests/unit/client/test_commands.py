@@ -272,7 +272,7 @@ def name_of(value: object) -> str:
 
 
 @pytest.mark.parametrize(("call", "sent", "reply", "result"), TABLE, ids=name_of)
-def test_a_builder(call: Call[Any], sent: str, reply: Any, result: Any) -> None:
+def test_builders_map_arguments_and_replies(call: Call[Any], sent: str, reply: Any, result: Any):
     assert b" ".join(call.request.arguments).decode() == sent
     assert call.result(reply) == result
 
@@ -298,7 +298,7 @@ def test_every_builder_is_a_documented_method_of_every_shell(shell: type) -> Non
 
 
 @pytest.mark.parametrize("name", ["SET", "INCR", "GETDEL", "UNHEARD", "RAFT", "FLUSHALL"])
-def test_whatever_is_not_known_to_read_counts_as_a_write(name: str) -> None:
+def test_any_command_not_known_as_a_read_counts_as_a_write(name: str) -> None:
     assert not b.build_execute(name, "a").request.reads
 
 
@@ -318,7 +318,7 @@ def test_getex_reads_without_options_only() -> None:
         ("EXEC", False),
     ],
 )
-def test_what_of_kv_reads(subcommand: str, reads: bool) -> None:
+def test_kv_subcommands_are_classified_as_reads_or_writes(subcommand: str, reads: bool) -> None:
     assert b.build_execute("kv", subcommand, "a").request.reads is reads
 
 
@@ -336,7 +336,7 @@ def test_what_of_kv_reads(subcommand: str, reads: bool) -> None:
         ("SET k v LEASE 7", True, False),
     ],
 )
-def test_what_of_leases_is_executed_once_and_what_is_sent_again(
+def test_lease_commands_are_classified_as_exactly_once_or_repeatable(
     words: str, once: bool, repeats: bool
 ) -> None:
     request = b.build_execute("KV", *words.split()).request

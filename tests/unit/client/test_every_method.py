@@ -378,7 +378,7 @@ def check(name: str, given: Any, wanted: Any, *, decode: bool) -> None:
 
 
 @pytest.mark.parametrize("decode", [False, True])
-def test_every_command(runner: asyncio.Runner | None, address: str, decode: bool) -> None:
+def test_commands_return_expected_values(runner: asyncio.Runner | None, address: str, decode: bool):
     client = connected(runner, address, decode)
     try:
         for name, arguments, options, gives, part in COMMANDS:
@@ -389,7 +389,7 @@ def test_every_command(runner: asyncio.Runner | None, address: str, decode: bool
 
 
 @pytest.mark.parametrize("decode", [False, True])
-def test_every_command_in_a_pipeline(
+def test_pipelined_commands_return_expected_values(
     runner: asyncio.Runner | None, address: str, decode: bool
 ) -> None:
     client = connected(runner, address, decode)
@@ -405,7 +405,7 @@ def test_every_command_in_a_pipeline(
 
 
 @pytest.mark.parametrize("decode", [False, True])
-def test_everything_else(runner: asyncio.Runner | None, address: str, decode: bool) -> None:
+def test_non_command_methods_work(runner: asyncio.Runner | None, address: str, decode: bool):
     world = SimpleNamespace(client=connected(runner, address, decode))
     try:
         world.client.flushall()

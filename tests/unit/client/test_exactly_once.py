@@ -74,7 +74,7 @@ def test_the_lists_of_commands_are_those_of_the_server() -> None:
     assert not request_of((b"MSET", *[b"k"] * 66_000)).once
 
 
-def test_a_number_that_is_sent_again_was_not_finished(cluster: FakeCluster, client: Any) -> None:
+def test_a_resent_write_is_not_marked_as_finished(cluster: FakeCluster, client: Any) -> None:
     client.set("n", 5)
     # As a follower does that refuses bad commands itself before it says who leads.
     cluster.nodes[0].acts.extend(["CLUSTERDOWN no leader elected", "ERR syntax error"])
@@ -107,7 +107,7 @@ def test_a_write_takes_effect_once(cluster: FakeCluster, client: Any, trouble: l
     assert cluster.keys[b"n"] == b"6"
 
 
-def test_another_leader_answers_a_copy(cluster: FakeCluster, client: Any) -> None:
+def test_a_new_leader_does_not_execute_a_resent_write_again(cluster: FakeCluster, client: Any):
     client.incr("n")
     cluster.nodes[0].acts.append("drop after")
     cluster.nodes[1].acts.append("drop before")
@@ -130,7 +130,7 @@ def test_an_error_of_a_command_is_its_answer(cluster: FakeCluster, client: Any) 
     assert cluster.names() == [b"SET", b"INCR"]
 
 
-def test_one_session_serves_all_and_frees_what_is_finished(
+def test_all_writes_share_one_session_that_frees_finished_results(
     cluster: FakeCluster, client: Any
 ) -> None:
     for _ in range(20):
@@ -193,7 +193,7 @@ def test_a_cluster_with_too_many_sessions_gets_writes_without_numbers_for_a_whil
     assert len(cluster.sessions.asked) == 1
 
 
-def test_where_nobody_leads_nothing_is_unknown(cluster: FakeCluster, connect: Connect) -> None:
+def test_a_write_without_a_leader_fails_definitely(cluster: FakeCluster, connect: Connect) -> None:
     client = connect(cluster.addresses, exactly_once=True, deadline_s=0.2)
     cluster.leader = None
     with pytest.raises((NotAppliedError, ConnectFailedError, Exception)) as caught:
@@ -237,7 +237,7 @@ def test_a_write_that_may_have_been_executed_is_never_sent_in_another_session(
 
 class TestDeadline:
     @pytest.mark.usefixtures("paused_time")
-    def test_short_of_it_the_outcome_is_asked_for(
+    def test_the_outcome_is_queried_before_the_deadline(
         self, cluster: FakeCluster, connect: Connect
     ) -> None:
         client = connect(cluster.addresses, exactly_once=True, deadline_s=1)
@@ -249,7 +249,7 @@ class TestDeadline:
         assert cluster.keys[b"n"] == b"2"
 
     @pytest.mark.usefixtures("paused_time")
-    def test_what_never_arrived_is_fenced_and_definite(
+    def test_a_write_that_never_arrived_is_fenced_and_fails_definitely(
         self, cluster: FakeCluster, connect: Connect
     ) -> None:
         client = connect(cluster.addresses, exactly_once=True, deadline_s=1)
@@ -263,7 +263,7 @@ class TestDeadline:
         assert client.incr("n") == 2
 
     @pytest.mark.usefixtures("paused_time")
-    def test_the_outcomes_of_a_pipeline_are_asked_for_from_its_end(
+    def test_the_outcomes_of_a_pipeline_are_queried_in_reverse_order(
         self, cluster: FakeCluster, connect: Connect
     ) -> None:
         client = connect(cluster.addresses, exactly_once=True, deadline_s=1)
@@ -276,7 +276,7 @@ class TestDeadline:
 
     @pytest.mark.parametrize("act", ["drop after", "drop before"])
     @pytest.mark.usefixtures("paused_time")
-    def test_behind_it_the_error_can_be_asked_about(
+    def test_the_outcome_can_be_queried_from_the_error_after_the_deadline(
         self, cluster: FakeCluster, connect: Connect, act: str
     ) -> None:
         client = connect(cluster.addresses, exactly_once=True, deadline_s=0.3)
@@ -294,7 +294,7 @@ class TestDeadline:
         assert client.within(5).incr("n") == 2 + applied
 
     @pytest.mark.usefixtures("paused_time")
-    def test_a_refusal_is_not_definite_behind_a_copy_of_which_nothing_is_known(
+    def test_a_refusal_after_an_attempt_with_an_unknown_outcome_is_indefinite(
         self, cluster: FakeCluster, connect: Connect
     ) -> None:
         client = connect(cluster.addresses, exactly_once=True, deadline_s=0.3)
@@ -317,7 +317,7 @@ class TestDeadline:
 
 
 class TestPipelines:
-    def test_only_what_was_lost_goes_again_and_in_order(
+    def test_only_unanswered_commands_are_resent_in_order(
         self, cluster: FakeCluster, client: Any
     ) -> None:
         client.set("n", 0)
@@ -326,7 +326,7 @@ class TestPipelines:
         assert pipeline.get("t").execute() == [1, 1, 2, 3, b"abc"]
         assert cluster.keys == {b"n": b"1", b"t": b"abc"}
 
-    def test_what_follows_an_unknown_write_goes_again_with_it(
+    def test_commands_after_an_unknown_write_are_resent_with_it(
         self, cluster: FakeCluster, client: Any
     ) -> None:
         client.set("n", 0)
@@ -335,7 +335,7 @@ class TestPipelines:
         pipeline = client.pipeline().incr("n").incr("n").get("n").incr("n")
         assert pipeline.execute() == [1, 2, b"2", 3]
 
-    def test_a_long_one_goes_in_parts(
+    def test_a_long_pipeline_is_sent_in_parts(
         self, cluster: FakeCluster, client: Any, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(exactly_once, "CHUNK_WRITES_MAX", 10)
@@ -352,7 +352,7 @@ class TestPipelines:
         pipeline.execute(raise_first=False)
         assert cluster.names() == [b"MULTI", b"INCR", b"EXEC"]
 
-    def test_a_node_of_its_own_gets_writes_without_numbers(
+    def test_a_client_for_one_node_sends_unnumbered_writes(
         self, cluster: FakeCluster, client: Any
     ) -> None:
         client.node(cluster.addresses[0]).incr("n")
@@ -371,7 +371,7 @@ def test_a_result_that_no_session_keeps_is_fetched_without_a_number(
         client.getdel("a")
 
 
-def test_a_session_with_a_token_and_writes_with_numbers(cluster: FakeCluster, client: Any) -> None:
+def test_writes_in_a_read_session_execute_once(cluster: FakeCluster, client: Any) -> None:
     cluster.canned[b"RAFT"] = b"1/5"
     view = client.session()
     cluster.nodes[0].acts.append("drop after")
@@ -380,7 +380,7 @@ def test_a_session_with_a_token_and_writes_with_numbers(cluster: FakeCluster, cl
 
 
 class TestThreads:
-    def test_they_share_one_session_and_every_write_counts_once(self, cluster: FakeCluster) -> None:
+    def test_threads_share_one_session_and_every_write_executes_once(self, cluster: FakeCluster):
         with Client(cluster.addresses, deadline_s=20) as client:
             cluster.nodes[0].acts.extend(["drop after", "", "drop before", ""] * 30)
 
@@ -429,7 +429,7 @@ class TestThreads:
 
 class TestKeeper:
     @pytest.mark.usefixtures("paused_time")
-    def test_what_was_given_up_is_asked_for_so_that_the_window_moves_on(
+    def test_an_abandoned_write_is_resolved_so_that_the_window_advances(
         self, cluster: FakeCluster, connect: Connect
     ) -> None:
         client = connect(cluster.addresses, exactly_once=True, deadline_s=0.3)

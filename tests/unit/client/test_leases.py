@@ -27,7 +27,7 @@ def is_alive(world: World, lease_id: int = 7) -> bool:
     return world.execute("KV", "LEASE", "TTL", str(lease_id)) is not None
 
 
-def test_belief_counts_from_the_sending_and_leaves_room_for_clocks() -> None:
+def test_remaining_time_counts_from_the_request_with_a_margin_for_drift() -> None:
     tenure = LeaseState(7, 10.0, sent_s=100.0)
     assert tenure.remaining_s(101.0) == pytest.approx(10 * TRUSTED_SHARE - 1)
     tenure.renew(103.0, 104.0)
@@ -36,7 +36,7 @@ def test_belief_counts_from_the_sending_and_leaves_room_for_clocks() -> None:
     assert tenure.remaining_s(104.0) == pytest.approx(8.0)
 
 
-def test_what_was_given_up_once_is_never_believed_again() -> None:
+def test_a_late_renewal_does_not_revive_an_expired_lease() -> None:
     tenure = LeaseState(7, 10.0, sent_s=100.0)
     assert tenure.remaining_s(109.1) == 0
     tenure.renew(108.0, 109.2)
@@ -46,7 +46,7 @@ def test_what_was_given_up_once_is_never_believed_again() -> None:
     assert late.remaining_s(109.1) == 0
 
 
-def test_a_lease_is_kept_as_long_as_it_is_wanted() -> None:
+def test_a_lease_is_renewed_until_it_is_ended() -> None:
     world = World()
     tenure = granted(world)
     ended: list[None] = []
@@ -62,7 +62,7 @@ def test_a_lease_is_kept_as_long_as_it_is_wanted() -> None:
     assert not is_alive(world)
 
 
-def test_lost_answers_are_outlived() -> None:
+def test_a_lease_survives_lost_requests_and_replies() -> None:
     world = World(seed=1)
     tenure = granted(world)
     world.lose = lambda words: world.random.choice(["", "", "request", "reply"])
@@ -100,7 +100,7 @@ def test_a_lease_that_somebody_revoked_is_lost_at_the_next_renewal() -> None:
     assert tenure.remaining_s(world.now_s) == 0
 
 
-def test_another_error_is_no_loss() -> None:
+def test_an_unrelated_renewal_error_does_not_end_the_lease() -> None:
     world = World()
     tenure = LeaseState(7, 3.0, sent_s=world.now_s)
     steps = tenure.keep(world.env)
@@ -113,7 +113,7 @@ def test_another_error_is_no_loss() -> None:
 
 
 @pytest.mark.parametrize("lost", ["request", "reply"])
-def test_a_grant_is_sent_again_and_counts_from_the_first(lost: str) -> None:
+def test_a_resent_grant_counts_from_the_attempt_that_may_have_succeeded(lost: str) -> None:
     world = World()
     losses = [lost, lost]
     world.lose = lambda words: losses.pop() if losses else ""
@@ -127,7 +127,7 @@ def test_a_grant_is_sent_again_and_counts_from_the_first(lost: str) -> None:
         assert tenure.renewed_s > began_s
 
 
-def test_a_grant_that_is_refused_behind_a_lost_request_is_not_believed() -> None:
+def test_a_grant_refused_after_a_lost_request_raises_the_refusal() -> None:
     world = World()
     steps = grant(7, 3000, end_s=world.now_s + 10, env=world.env)
     next(steps)
@@ -138,7 +138,7 @@ def test_a_grant_that_is_refused_behind_a_lost_request_is_not_believed() -> None
     assert leases.LEASE_EXISTS == LEASE_EXISTS
 
 
-def test_a_grant_behind_a_lost_request_is_not_said_to_be_definitely_refused() -> None:
+def test_a_grant_stays_unknown_if_its_retries_find_no_leader() -> None:
     world = World()
     steps = grant(7, 3000, end_s=world.now_s + 1, env=world.env)
     next(steps)
@@ -152,7 +152,7 @@ def test_a_grant_behind_a_lost_request_is_not_said_to_be_definitely_refused() ->
         steps.throw(NoLeaderError("no leader"))
 
 
-def test_a_client_that_is_closed_waits_no_longer_for_what_became_of_a_grant() -> None:
+def test_a_closed_client_stops_retrying_a_grant() -> None:
     world = World()
     steps = grant(7, 3000, end_s=world.now_s + 10, env=world.env)
     next(steps)
@@ -176,7 +176,7 @@ def test_a_grant_that_is_refused_is_raised() -> None:
         granted(world)
 
 
-def test_times() -> None:
+def test_a_ttl_is_converted_to_milliseconds_and_has_a_minimum() -> None:
     assert ttl_to_ms(0.1) == 100
     assert ttl_to_ms(1.2345) == 1234
     with pytest.raises(ValueError, match=r"0\.1 seconds"):

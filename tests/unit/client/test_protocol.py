@@ -125,12 +125,12 @@ def test_arguments_become_bytes() -> None:
 
 
 @pytest.mark.parametrize("value", [True, None, [], object()])
-def test_what_has_no_obvious_bytes_is_refused(value: object) -> None:
+def test_an_argument_of_an_unsupported_type_raises_type_error(value: object) -> None:
     with pytest.raises(TypeError):
         protocol.encode_argument(value)  # type: ignore[arg-type]
 
 
-def test_addresses() -> None:
+def test_addresses_are_parsed_and_deduplicated() -> None:
     assert protocol.split_address("[::1]:7001") == ("::1", 7001)
     assert protocol.parse_addresses("a:1, b:2,a:1,") == ("a:1", "b:2")
     assert protocol.parse_addresses(["a:1"]) == ("a:1",)
@@ -145,7 +145,7 @@ def test_tls_is_for_all_nodes_or_for_none() -> None:
         protocol.uses_tls_urls("rediss://a:1,redis://b:2")
 
 
-def test_who_logs_in() -> None:
+def test_credentials_come_from_the_arguments_or_the_url() -> None:
     assert protocol.parse_addresses("redis://ann:pw@a:1/3", allows_database=True) == ("a:1",)
     assert protocol.parse_database("redis://ann:p/w@a:1/3,b:2") == 3
     assert protocol.parse_login("a:1,redis://b:2") is None
@@ -176,7 +176,7 @@ def test_a_lone_word_in_a_url_is_a_user() -> None:
 
 
 @pytest.mark.parametrize("bad", ["", "a", "a:", ":1", "a:0", "a:65536", "a:x", "a:1,b"])
-def test_addresses_that_are_none(bad: str) -> None:
+def test_invalid_addresses_are_refused(bad: str) -> None:
     with pytest.raises(ValueError):
         protocol.parse_addresses(bad)
 
@@ -195,7 +195,7 @@ def test_addresses_that_are_none(bad: str) -> None:
         ("ann:secret@a:1", "must be redis://"),
     ],
 )
-def test_a_url_that_asks_for_more_than_there_is(url: str, problem: str) -> None:
+def test_an_unsupported_url_is_refused_without_showing_the_password(url: str, problem: str) -> None:
     with pytest.raises(ValueError, match=problem) as raised:
         protocol.parse_addresses(url)
     assert "secret" not in str(raised.value)

@@ -89,7 +89,7 @@ def test_the_table_of_errors_tells_their_kind() -> None:
 
 
 @pytest.mark.parametrize("argument", ["deadline_s", "reach_s_max", "decode", "connections_max"])
-def test_the_arguments_are_real(argument: str) -> None:
+def test_the_client_accepts_the_documented_arguments(argument: str) -> None:
     assert f"| `{argument}` |" in TEXT
     value = {"decode": True}.get(argument, 1)
     Client("127.0.0.1:1", **{argument: value}).close()  # type: ignore[arg-type]

@@ -106,7 +106,7 @@ def test_weaker_reads_go_round_the_nodes() -> None:
         complete(NotAppliedError("x"), b"v", b"OK"),
     ],
 )
-def test_whatever_is_no_answer_is_asked_the_ordinary_way(first: ExchangeResult) -> None:
+def test_a_refused_stale_read_falls_back_to_the_leader(first: ExchangeResult) -> None:
     second = complete(b"OK", b"v", b"OK")
     replies, sent = play(ReadOptions("stale"), led_by("n3:3"), [GET], [first, second])
     assert replies == [b"v"]
@@ -155,7 +155,7 @@ def test_a_linearizable_read_asks_the_leader_whatever_the_level_of_the_nodes() -
     assert replies == [b"v"]
 
 
-def test_writes_go_the_ordinary_way() -> None:
+def test_writes_ignore_the_read_level() -> None:
     _, sent = play(ReadOptions("stale"), led_by(), [SET], [complete(b"OK")])
     assert sent == [("n1:1", ["SET k v"])]
 
@@ -211,7 +211,7 @@ class TestSession:
         assert session.token == b"1/7"
         assert not session.uncertain
 
-    def test_a_node_that_is_behind_costs_a_detour(self) -> None:
+    def test_a_read_on_a_lagging_node_falls_back_to_the_leader(self) -> None:
         reading, session = self.reading()
         session.note(b"1/7")
         late = NotAppliedError("behind the token")

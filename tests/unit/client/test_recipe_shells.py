@@ -103,7 +103,7 @@ def test_a_lost_lease_is_noticed(client: Client[bytes]) -> None:
 
 
 @pytest.mark.parametrize("other", [None, ZeroDivisionError])
-def test_a_block_in_which_a_lock_is_lost_raises_that_if_nothing_else(
+def test_a_with_block_raises_lease_lost_error_unless_it_raised_another_error(
     client: Client[bytes], other: type[Exception] | None
 ) -> None:
     def work() -> None:
@@ -152,7 +152,7 @@ class _Forgetful:
         return result
 
 
-def test_a_lock_was_not_lost_because_an_answer_was(address: str) -> None:
+def test_a_lock_is_released_despite_a_lost_reply(address: str) -> None:
     with Client(address, exactly_once=False) as client:
         lock = client.lock("l")
         assert lock.acquire()
@@ -234,7 +234,7 @@ def test_recipes_share_a_lease(client: Client[bytes]) -> None:
         one.release()
 
 
-def test_an_election(client: Client[bytes]) -> None:
+def test_an_election_has_one_leader_until_it_resigns(client: Client[bytes]) -> None:
     first, second = client.election("e", ttl_s=2), client.election("e", ttl_s=2)
     assert first.leader() is None
     assert first.campaign("a:1")
@@ -252,7 +252,7 @@ def test_an_election(client: Client[bytes]) -> None:
     assert second.resign()
 
 
-def test_barrier_counter_and_queue(client: Client[bytes]) -> None:
+def test_the_barrier_counter_and_queue_recipes_work(client: Client[bytes]) -> None:
     barrier = client.barrier("b")
     assert barrier.wait(wait_s=0)
     lease = client.lease(5)
@@ -283,7 +283,7 @@ def test_barrier_counter_and_queue(client: Client[bytes]) -> None:
         assert queue.take(worker, wait_s=0) is None
 
 
-def test_the_same_with_asyncio(address: str, client: Client[bytes]) -> None:
+def test_the_recipes_work_with_the_async_client(address: str, client: Client[bytes]) -> None:
     async def main() -> None:
         async with AsyncClient(address) as client:
             async with await client.lease(TTL_S) as lease:
@@ -347,7 +347,7 @@ def test_the_same_with_asyncio(address: str, client: Client[bytes]) -> None:
 # --------------------------------------------------------------------- redis-py
 
 
-def test_the_lock_of_redis_py(address: str, client: Client[bytes]) -> None:
+def test_a_redis_py_lock_is_acquired_extended_and_released(address: str, client: Client[bytes]):
     host, port = address.split(":")
     with redis.Redis(host=host, port=int(port)) as theirs:
         lock = theirs.lock("r", timeout=50)
@@ -370,7 +370,7 @@ def test_the_lock_of_redis_py(address: str, client: Client[bytes]) -> None:
         assert client.get("r") == b"stolen"
 
 
-def test_the_asyncio_lock_of_redis_py(address: str, client: Client[bytes]) -> None:
+def test_the_asyncio_lock_of_redis_py_works(address: str, client: Client[bytes]) -> None:
     host, port = address.split(":")
 
     async def main() -> None:
@@ -405,7 +405,7 @@ IMPATIENT: dict[str, Callable[[Any], Any]] = {
 
 
 @pytest.mark.parametrize("kind", IMPATIENT)
-def test_an_object_waits_as_long_as_it_was_made_to(
+def test_a_recipe_uses_the_timeout_given_to_its_constructor(
     client: Client[bytes], address: str, kind: str
 ) -> None:
     assert client.lock("x").acquire()
@@ -420,7 +420,7 @@ def test_an_object_waits_as_long_as_it_was_made_to(
     asyncio.run(work())
 
 
-def test_a_call_may_wait_longer_than_its_object(client: Client[bytes]) -> None:
+def test_acquire_can_override_the_timeout_of_its_lock(client: Client[bytes]) -> None:
     first, second = client.lock("x"), client.lock("x", wait_s=0)
     assert first.acquire()
     releasing = threading.Timer(0.2, first.release)
@@ -429,7 +429,7 @@ def test_a_call_may_wait_longer_than_its_object(client: Client[bytes]) -> None:
     releasing.join(WAIT_S)
 
 
-def test_the_loss_of_a_shared_lease_is_told_to_whoever_holds_something(
+def test_losing_a_shared_lease_notifies_only_current_holders(
     client: Client[bytes], address: str
 ) -> None:
     told: list[str] = []

@@ -91,7 +91,7 @@ def test_lock_holders_never_overlap_and_fencing_tokens_grow(seed: int, keys: lis
             assert before[2] < after[2]
 
 
-def test_a_claim_finds_its_own_key_behind_a_lost_answer() -> None:
+def test_a_claim_recognizes_its_own_key_after_a_lost_reply() -> None:
     world = World()
     losses = ["reply"]
     world.lose = lambda words: losses.pop() if losses else ""
@@ -106,7 +106,7 @@ def test_a_claim_finds_its_own_key_behind_a_lost_answer() -> None:
 
 
 @pytest.mark.parametrize("own", [True, False])
-def test_a_claim_whose_fate_is_unknown_is_taken_back(own: bool) -> None:
+def test_a_claim_with_an_unknown_outcome_is_released(own: bool) -> None:
     world = World()
     world.execute("KV", "LEASE", "GRANT", "60000", "ID", "8")
     world.lose = lambda words: "reply" if words[1] == b"TXN" else ""
@@ -118,7 +118,7 @@ def test_a_claim_whose_fate_is_unknown_is_taken_back(own: bool) -> None:
 
 
 @pytest.mark.parametrize("own", [True, False])
-def test_a_claim_is_taken_back_though_the_last_request_was_certainly_not_executed(
+def test_an_uncertain_claim_is_released_even_if_its_last_attempt_failed_definitely(
     own: bool,
 ) -> None:
     world = World()
@@ -154,7 +154,7 @@ def test_a_claim_that_is_refused_says_so() -> None:
         world.drive(claim.take(end_s=None, env=world.env))
 
 
-def test_a_leader_says_something_else_and_keeps_token_and_lease() -> None:
+def test_a_leader_changes_its_value_and_keeps_its_token_and_lease() -> None:
     world = World()
     mark = b"m" * MARK_BYTES
     claim = Claim(["e"], mark + b"first", 7, own_ttl_ms=2000, request_s_max=3.0)

@@ -44,7 +44,7 @@ SENT = [
 
 
 @pytest.mark.parametrize(("call", "sent"), SENT, ids=[sent for _, sent in SENT])
-def test_arguments_in_the_style_of_redis_py(call: Call[Any], sent: str) -> None:
+def test_redis_py_style_arguments_build_the_right_command(call: Call[Any], sent: str) -> None:
     assert b" ".join(call.request.arguments).decode() == sent
 
 
@@ -86,13 +86,13 @@ def test_a_duration_and_a_point_in_time_are_not_confused(build: Any) -> None:
         build()
 
 
-def test_an_option_of_redis_py_that_is_none_keeps_the_default(address: str) -> None:
+def test_a_redis_py_option_set_to_none_keeps_the_default(address: str) -> None:
     with Client.from_url(f"redis://{address}", socket_timeout=None, max_connections=None) as client:
         assert client.get("missing") is None
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
-def test_options_of_redis_py(kind: Any) -> None:
+def test_redis_py_options_work_in_from_url_and_get_a_hint_in_the_constructor(kind: Any) -> None:
     client = kind.from_url(f"redis://{NOWHERE}", decode_responses=True, socket_timeout=3)
     assert (type(client), client.decode, client.deadline_s) == (kind, True, 3)
     with pytest.raises(TypeError, match=r'write Client\("redis://HOST:PORT/DB"\)'):

@@ -40,13 +40,13 @@ def test_a_name_is_looked_up_once_and_remembered(name_server: NameServer) -> Non
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
-def test_a_number_is_no_name(name_server: NameServer, address: str) -> None:
+def test_an_ip_address_is_not_looked_up(name_server: NameServer, address: str) -> None:
     (target,) = HostCache(name_server.resolve).addresses(address, 7, lambda: None)
     assert target.address[1] == 7
     assert name_server.asked == []
 
 
-def test_a_name_that_nobody_has_is_an_error_until_somebody_has_it(
+def test_an_unknown_host_is_an_error_until_it_resolves(
     name_server: NameServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     known = HostCache(name_server.resolve)
@@ -59,7 +59,7 @@ def test_a_name_that_nobody_has_is_an_error_until_somebody_has_it(
     assert settle(known, "n") == ["127.0.0.2"]
 
 
-def test_where_nobody_answers_any_more_is_looked_up_beside_its_use(name_server: NameServer) -> None:
+def test_an_invalidated_host_is_looked_up_again(name_server: NameServer) -> None:
     known = HostCache(name_server.resolve)
     name_server.free.set()
     assert settle(known, "n") == ["127.0.0.1"]
@@ -92,7 +92,7 @@ def test_cached_addresses_serve_while_no_thread_can_start(name_server, monkeypat
     wait_until(lambda: settle(known, "n") == ["127.0.0.2"])
 
 
-def test_a_slow_name_costs_its_time_once(
+def test_a_slow_lookup_is_done_once_for_all_clients(
     cluster: FakeCluster, connect: Callable[..., Any], name_server: NameServer
 ) -> None:
     name_server.free.set()

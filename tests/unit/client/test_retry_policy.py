@@ -219,16 +219,16 @@ def test_a_definite_refusal_is_tried_again_after_a_pause(refusal: Exception) -> 
         OutcomeUnknownError("leadership lost"),
     ],
 )
-def test_an_answer_that_is_final_is_final(refusal: Exception) -> None:
+def test_a_final_error_is_not_retried(refusal: Exception) -> None:
     assert Talk(SET).reply(refusal).results == [refusal]
 
 
-def test_what_is_behind_an_unknown_write_is_not_sent_again() -> None:
+def test_commands_after_an_unknown_write_are_not_resent() -> None:
     unknown, behind = OutcomeUnknownError("timeout"), NotAppliedError("earlier command unknown")
     assert Talk(SET, GET, SET).reply(unknown, behind, behind).results == [unknown, behind, behind]
 
 
-def test_what_is_behind_an_unknown_read_goes_again_with_it() -> None:
+def test_commands_after_an_unknown_read_are_resent_with_it() -> None:
     unknown, behind = OutcomeUnknownError("timeout"), NotAppliedError("earlier command unknown")
     talk = Talk(SET, GET, SET).reply(b"OK", unknown, behind).wait()
     assert talk.exchange.payload == encode_request(GET) + encode_request(SET)
@@ -273,7 +273,7 @@ def test_a_transaction_that_a_follower_discarded_is_not_taken_apart() -> None:
     assert talk.results == [b"OK", MOVED_B, MOVED_B, aborted]
 
 
-def test_what_a_leader_refused_for_good_in_front_is_not_asked_again() -> None:
+def test_a_command_that_failed_before_a_redirect_is_not_resent() -> None:
     wrong = CommandError("WRONGTYPE it is a list")
     talk = Talk(SET, INCR, GET).reply(b"OK", wrong, MOVED_B)
     assert talk.exchange.payload == encode_request(GET)
@@ -307,7 +307,7 @@ def test_a_read_has_no_unknown_outcome() -> None:
 
 
 @pytest.mark.parametrize("command", [GET, SET])
-def test_a_majority_is_waited_for_as_long_as_was_said(command: tuple[bytes, ...]) -> None:
+def test_a_call_without_a_majority_fails_after_the_configured_wait(command: tuple[bytes, ...]):
     route = Route([A, B, C], patience_s=PATIENCE_S)
     route.learn([A, B, C], all_members=True)
     talk = Talk(command, route=route)
@@ -349,7 +349,7 @@ def test_a_frozen_leader_does_not_end_a_call_while_a_follower_answers() -> None:
     assert talk.wait().reply(b"OK").results == [b"OK"]
 
 
-def test_what_became_of_a_write_is_asked_until_the_deadline() -> None:
+def test_an_uncertain_write_is_retried_even_while_the_majority_is_down() -> None:
     route = Route([A], patience_s=PATIENCE_S)
     route.learn([A, B, C], all_members=True)
     route.unanswered(97.0, 98.0)
@@ -410,7 +410,7 @@ def test_a_pinned_route_follows_nothing_and_repeats_nothing() -> None:
     assert kinds(talk.results) == [ConnectFailedError]
 
 
-def test_a_command_that_changes_its_connection_uses_it_up() -> None:
+def test_a_stateful_command_prevents_reuse_of_its_connection() -> None:
     assert not Talk((b"select", b"0")).exchange.reusable
     assert not Talk((b"RAFT", b"ROUTING", b"proxy")).exchange.reusable
     assert Talk((b"RAFT", b"STATUS")).exchange.reusable
@@ -456,7 +456,7 @@ def test_a_server_that_is_full_is_not_used() -> None:
     assert retry_policy.accept_handshake(Route([A]), A, [full, full])
 
 
-def test_a_leader_that_just_failed_is_not_believed_again_from_hearsay() -> None:
+def test_a_failed_leader_is_chosen_again_only_after_a_redirect() -> None:
     route = Route([A, B])
     route.follow(B, reported_by=A)
     route.leave(B)
@@ -473,7 +473,7 @@ def test_learned_addresses_are_bounded() -> None:
     assert route.addresses[0] == A
 
 
-def test_what_is_learned_on_a_pinned_route_is_known_to_the_whole_client() -> None:
+def test_a_pinned_route_shares_discovered_nodes_with_the_client() -> None:
     route = Route([A])
     retry_policy.accept_handshake(route.pin(A), A, [{}, slots((b"c", 3), (b"a", 1))])
     assert route.addresses == (A, C)

@@ -61,7 +61,7 @@ def test_the_lowest_number_is_that_of_the_oldest_write_without_an_outcome(
             assert one.lowest() == min(unfinished)
 
 
-def test_a_window_is_not_left(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_numbers_within_the_window_are_admitted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sessions, "WINDOW_NUMBERS_MAX", 4)
     one = session()
     assert take(one, 5) == [1, 2, 3, 4, 5]
@@ -72,7 +72,7 @@ def test_a_window_is_not_left(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (one.admits(6), one.admits(7)) == (True, False)
 
 
-def test_a_copy_carries_the_lowest_number_of_the_moment() -> None:
+def test_a_resent_write_carries_the_current_lowest_number() -> None:
     one = session()
     first, second = (NumberedRequest(one, number, INCR) for number in take(one, 2))
     assert second.arguments == (b"KV", b"ONCE", b"7", b"2", b"1", *INCR)
@@ -103,7 +103,7 @@ def test_a_copy_carries_the_lowest_number_of_the_moment() -> None:
         (ConnectionLostError(""), False, True),
     ],
 )
-def test_what_a_reply_says_of_all_copies(reply: object, decided: bool, uncertain: bool) -> None:
+def test_replies_are_classed_as_decided_or_uncertain(reply: object, decided: bool, uncertain: bool):
     one = session()
     (number,) = take(one, 1)
     request = NumberedRequest(one, number, INCR)
@@ -113,7 +113,7 @@ def test_what_a_reply_says_of_all_copies(reply: object, decided: bool, uncertain
     assert is_expired(reply) == (str(reply) == "session expired")
 
 
-def test_what_was_given_up_is_asked_for_in_order_and_once() -> None:
+def test_abandoned_writes_are_queried_once_and_in_order() -> None:
     one = session()
     take(one, 3)
     one.give_up(3)
@@ -179,12 +179,12 @@ def test_numbers_that_an_ended_call_left_are_given_up() -> None:
         (float("inf"), 86_400_000),
     ],
 )
-def test_a_session_outlives_what_a_call_outlives(deadline_s: float, ttl_ms: int) -> None:
+def test_the_session_ttl_follows_the_deadline_within_bounds(deadline_s: float, ttl_ms: int) -> None:
     assert SharedSessions(deadline_s).ttl_ms == ttl_ms
 
 
 @pytest.mark.parametrize("reply", [[b"maybe"], [b"applied"], [], b"fenced", None, 5])
-def test_an_outcome_that_is_none_decides_nothing(reply: object) -> None:
+def test_a_malformed_outcome_reply_is_an_unknown_outcome(reply: object) -> None:
     assert isinstance(outcome_of(reply), OutcomeUnknownError)
 
 

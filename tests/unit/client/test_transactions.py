@@ -67,7 +67,7 @@ def test_a_change_lets_the_function_compute_again(cluster: FakeCluster, connect:
 
 
 @pytest.mark.usefixtures("paused_time")
-def test_it_gives_up_at_the_deadline(cluster: FakeCluster, connect: Connect) -> None:
+def test_a_conflicting_transaction_fails_at_the_deadline(cluster: FakeCluster, connect: Connect):
     client = connect(cluster.addresses, deadline_s=0.3)
 
     def compute(transaction: Transaction) -> None:
@@ -80,7 +80,7 @@ def test_it_gives_up_at_the_deadline(cluster: FakeCluster, connect: Connect) -> 
     assert cluster.keys[b"n"] != b"1"
 
 
-def test_what_the_function_raises_ends_it_with_nothing_sent(
+def test_an_exception_in_the_function_aborts_the_transaction(
     cluster: FakeCluster, connect: Connect
 ) -> None:
     client = connect(cluster.addresses)
@@ -132,7 +132,7 @@ def test_a_definite_refusal_is_sent_again(cluster: FakeCluster, connect: Connect
     assert client.transaction(increase(cluster), "n") == [True, b"1"]
 
 
-def test_a_reply_of_another_kind(cluster: FakeCluster, connect: Connect) -> None:
+def test_a_reply_of_the_wrong_type_is_a_protocol_error(cluster: FakeCluster, connect: Connect):
     client = connect(cluster.addresses)
     cluster.canned[b"KV"] = 7
     with pytest.raises(ProtocolError):
@@ -141,7 +141,7 @@ def test_a_reply_of_another_kind(cluster: FakeCluster, connect: Connect) -> None
         client.transaction(increase(cluster))
 
 
-def test_an_asynchronous_function(cluster: FakeCluster) -> None:
+def test_a_transaction_accepts_a_coroutine_function(cluster: FakeCluster) -> None:
     async def work() -> list[Any]:
         async with AsyncClient(cluster.addresses) as client:
             await client.set("n", 5)

@@ -39,7 +39,7 @@ def revisions(core: WatchState[Any]) -> list[int]:
     return found
 
 
-def test_it_asks_for_what_is_wanted() -> None:
+def test_watch_options_become_kv_watch_arguments() -> None:
     assert connect(watching(key="k", prefix=None)) == "KV WATCH KEY k"
     assert connect(watching(prefix="p:", prev=True)) == "KV WATCH PREFIX p: PREV"
     assert connect(watching(prefix="p", from_revision=7)) == "KV WATCH PREFIX p FROM 7"
@@ -49,12 +49,12 @@ def test_it_asks_for_what_is_wanted() -> None:
     "wish",
     [{"key": "k", "prefix": "p"}, {"key": None, "prefix": None}, {"from_revision": 0}],
 )
-def test_what_cannot_be_wanted(wish: dict[str, Any]) -> None:
+def test_invalid_watch_options_raise_value_error(wish: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=r"exactly one of|must be at least 1"):
         watching(**wish)
 
 
-def test_another_node_is_asked_for_what_comes_behind() -> None:
+def test_a_watch_resumes_after_its_last_revision() -> None:
     core = watching()
     connect(core)
     core.received(accepted(5), 0.0)
@@ -73,7 +73,7 @@ def test_another_node_is_asked_for_what_comes_behind() -> None:
     assert connect(core) == "KV WATCH PREFIX  FROM 21"
 
 
-def test_what_has_come_and_was_not_taken_is_not_asked_for_again() -> None:
+def test_buffered_events_are_not_requested_again_after_a_reconnect() -> None:
     core = watching()
     connect(core)
     core.received(accepted(0) + events(1, b"k") + events(2, b"a", b"b"), 0.0)
@@ -88,7 +88,7 @@ def test_what_has_come_and_was_not_taken_is_not_asked_for_again() -> None:
     assert [event.key for event in change.events] == [b"a", b"b"]
 
 
-def test_bytes_may_come_one_by_one_and_text_is_wanted() -> None:
+def test_events_received_byte_by_byte_are_decoded_to_text() -> None:
     core = watching(decode=True)
     connect(core)
     for byte in accepted(0) + events(1, b"k\xff") + progress(2):
@@ -99,7 +99,7 @@ def test_bytes_may_come_one_by_one_and_text_is_wanted() -> None:
     assert event == ("put", "k\udcff", "string", "v", 0, 1, 2, None)
 
 
-def test_a_node_that_repeats_or_speaks_nonsense_is_left() -> None:
+def test_a_watch_leaves_a_node_that_sends_duplicate_or_malformed_events() -> None:
     for data in (
         events(5, b"k"),
         b"+what\r\n",
@@ -124,7 +124,7 @@ def test_nodes_are_tried_in_turn_and_more_slowly_with_time() -> None:
     assert 0.0 < pauses[2] < pauses[5]
 
 
-def test_without_any_node_it_gives_up_and_can_go_on() -> None:
+def test_a_watch_raises_without_a_reachable_node_and_can_resume() -> None:
     core = watching(from_revision=5)
     core.choose()
     core.failed(ConnectionRefusedError(), 9.0)
@@ -135,7 +135,7 @@ def test_without_any_node_it_gives_up_and_can_go_on() -> None:
     core.failed(ConnectionError(), 21.0)
 
 
-def test_a_silent_node_is_asked_and_left_without_an_answer() -> None:
+def test_a_watch_probes_a_silent_node_and_leaves_it_after_a_timeout() -> None:
     core = watching()
     connect(core)
     core.received(accepted(0), 0.0)
@@ -151,7 +151,7 @@ def test_a_silent_node_is_asked_and_left_without_an_answer() -> None:
 
 
 @pytest.mark.parametrize("answer", [b":60000\r\n", b"_\r\n", b"-ERR what\r\n"])
-def test_a_node_that_is_cut_off_is_left(answer: bytes) -> None:
+def test_a_watch_leaves_a_partitioned_node(answer: bytes) -> None:
     core = watching()
     connect(core)
     core.received(accepted(0), 0.0)
@@ -160,14 +160,14 @@ def test_a_node_that_is_cut_off_is_left(answer: bytes) -> None:
     assert "cut off" in core.left()
 
 
-def test_one_that_never_accepts_is_left() -> None:
+def test_a_watch_leaves_a_node_that_never_accepts_it() -> None:
     core = watching()
     connect(core)
     core.due(SILENCE_S_MAX + ANSWER_S_MAX)
     assert core.left()
 
 
-def test_what_came_before_a_gap_is_handed_out_first() -> None:
+def test_buffered_events_are_delivered_before_compacted_error() -> None:
     core = watching()
     connect(core)
     core.received(accepted(0) + events(1, b"k") + compacted(9, 1), 0.0)

@@ -28,7 +28,7 @@ def test_the_defaults_fit() -> None:
     assert not fit_limits(DEFAULTS, ())
 
 
-def test_what_holds_a_larger_value_grows_with_it() -> None:
+def test_dependent_limits_grow_with_the_value_size_limit() -> None:
     found = fitted(value_bytes_max=400 * MIB)
     assert found["request_bytes_max"] == 400 * MIB + 128 * KIB
     assert found["output_buffer_bytes_max"] > 400 * MIB
@@ -97,7 +97,7 @@ def test_a_short_log_keeps_less_behind_its_snapshots() -> None:
         ),
     ],
 )
-def test_two_that_are_set_have_to_fit(given: dict[str, int], key: str) -> None:
+def test_conflicting_explicit_limits_are_refused(given: dict[str, int], key: str) -> None:
     lines = "".join(f"{name} = {value}\n" for name, value in given.items())
     with pytest.raises(ConfigError) as caught:
         parse_config(f"{MINIMAL}\n[limits]\n{lines}", source="node.toml")
@@ -105,7 +105,7 @@ def test_two_that_are_set_have_to_fit(given: dict[str, int], key: str) -> None:
     assert problem.startswith(f"{key}: ")
 
 
-def test_a_file_says_what_fits_others() -> None:
+def test_an_adjusted_default_shows_its_origin() -> None:
     loaded = parse_config(f"{MINIMAL}\n[limits]\nrequest_bytes_max = 8388608\n", source="node.toml")
     found: dict[str, Any] = {one.key: one for one in loaded.values}
     assert found["limits.value_bytes_max"].origin == "default, to fit others"

@@ -24,7 +24,7 @@ def load(text: str = MINIMAL, **sources: object) -> Config:
     return parse_config(text, source="node.toml", **sources).config  # type: ignore[arg-type]
 
 
-def test_what_the_file_leaves_out_has_its_default() -> None:
+def test_omitted_settings_have_their_defaults() -> None:
     config = load()
     assert config.node.id == "n1"
     assert config.durability.sync == "always"
@@ -122,7 +122,7 @@ port = 1
         ),
     ],
 )
-def test_problem_in_the_file(addition: str, problem: str) -> None:
+def test_an_invalid_setting_in_the_file_is_reported(addition: str, problem: str) -> None:
     text = addition + MINIMAL if addition.startswith("log") else MINIMAL + addition
     assert problems_of(text) == [problem]
 
@@ -136,7 +136,7 @@ def test_problem_in_the_file(addition: str, problem: str) -> None:
         ("", "members: is missing; allowed: one [[members]] table per node"),
     ],
 )
-def test_problem_with_the_members(members: str, problem: str) -> None:
+def test_an_invalid_member_list_is_reported(members: str, problem: str) -> None:
     assert problems_of(members + MINIMAL.split("[[members]]")[0]) == [problem]
 
 
@@ -167,7 +167,7 @@ def test_flag_wins_over_environment_over_file_over_default() -> None:
 
 
 @pytest.mark.parametrize("text", ["400,900", "[400, 900]", " 400 , 900 "])
-def test_a_pair_as_text(text: str) -> None:
+def test_a_number_pair_is_parsed_from_text(text: str) -> None:
     config = load(overrides=[f"timing.election_timeout_ms={text}"])
     assert config.timing.election_timeout_ms == (400, 900)
 
@@ -186,7 +186,7 @@ def test_the_members_can_come_from_the_environment() -> None:
     assert load(text, environment={"RAFTKV_MEMBERS": value}).members[0].client == "h:1"
 
 
-def test_a_broken_list_of_members_from_the_environment() -> None:
+def test_a_malformed_member_list_in_the_environment_is_reported() -> None:
     (problem,) = problems_of(MINIMAL, environment={"RAFTKV_MEMBERS": "[{"})
     assert problem.startswith(
         "members (from environment RAFTKV_MEMBERS): is not a TOML array of tables:"
@@ -207,7 +207,7 @@ def test_a_broken_list_of_members_from_the_environment() -> None:
         ),
     ],
 )
-def test_problem_in_the_environment(environment: dict[str, str], problem: str) -> None:
+def test_an_invalid_environment_variable_is_reported(environment: dict[str, str], problem: str):
     assert problems_of(MINIMAL, environment=environment) == [problem]
 
 
@@ -228,7 +228,7 @@ def test_variables_of_a_kubernetes_service_are_no_settings() -> None:
     assert warning.startswith("RAFTKV_LOG_SERVICE_HOST and 7 more: ignored")
 
 
-def test_other_variables_are_none_of_our_business() -> None:
+def test_unrelated_environment_variables_are_ignored() -> None:
     foreign = {
         "RAFTKV_NODES": "a:1",
         "RAFTKV_REQUIRE_TOOLS": "1",
@@ -258,7 +258,7 @@ def test_other_variables_are_none_of_our_business() -> None:
         ),
     ],
 )
-def test_problem_in_a_flag(override: str, problem: str) -> None:
+def test_an_invalid_set_flag_is_reported(override: str, problem: str) -> None:
     assert problems_of(MINIMAL, overrides=[override]) == [problem]
 
 
@@ -285,32 +285,32 @@ def test_a_file_is_loaded(tmp_path: Path) -> None:
     assert loaded.values[0].origin == f"file {path}"
 
 
-def test_no_such_file(tmp_path: Path) -> None:
+def test_a_missing_file_is_a_config_error(tmp_path: Path) -> None:
     path = tmp_path / "none.toml"
     with pytest.raises(ConfigError, match="cannot be read: No such file or directory"):
         load_config(path)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_as_editors_save_it(tmp_path: Path, encoding: str) -> None:
+def test_a_file_with_a_bom_and_crlf_is_loaded(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "node.toml"
     path.write_bytes(MINIMAL.replace("\n", "\r\n").encode(encoding))
     assert load_config(path).config == load()
 
 
-def test_a_directory_instead_of_a_file(tmp_path: Path) -> None:
+def test_a_directory_is_a_config_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be read: Is a directory"):
         load_config(tmp_path)
 
 
-def test_a_file_that_is_not_utf_8(tmp_path: Path) -> None:
+def test_invalid_utf_8_is_reported_with_its_line(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_bytes(b"# ok\n\xff")
     with pytest.raises(ConfigError, match="line 2 is not UTF-8; save the file as UTF-8"):
         load_config(path)
 
 
-def test_a_file_that_is_not_toml() -> None:
+def test_invalid_toml_is_reported_with_its_line() -> None:
     (problem,) = problems_of("[node\n")
     assert problem.startswith("node.toml: is not valid TOML: ")
     assert "line 1" in problem

@@ -89,7 +89,7 @@ def test_any_text_is_split_or_refused_with_a_reason(text: str) -> None:
         ("localhost.example.net:1", False, False),
     ],
 )
-def test_loopback_and_wildcard(text: str, loopback: bool, wildcard: bool) -> None:
+def test_loopback_and_wildcard_addresses_are_recognized(text: str, loopback: bool, wildcard: bool):
     assert is_loopback(text) is loopback
     assert is_wildcard(text) is wildcard
 
@@ -129,7 +129,7 @@ def test_numbers_carry_their_unit_last_or_before_max(values_type: type) -> None:
         assert words[-1] in units, one.name
 
 
-def test_a_pair_tells_its_range() -> None:
+def test_a_number_pair_describes_its_range() -> None:
     assert NumberPair(1, 9, "ms", "M.").allowed == (
         "two numbers in 1..9 ms, the first below the second"
     )

@@ -38,7 +38,7 @@ def config(text: str, **sources: object) -> Config:
         ("2h", "s", 7200), ("1_000", "keys", 1000), (" -1 ", "keys", -1),
     ],
 )  # fmt: skip
-def test_a_quantity(text: str, unit: str, count: int) -> None:
+def test_a_quantity_is_converted_to_its_base_unit(text: str, unit: str, count: int) -> None:
     assert parse_quantity(text, unit) == count
 
 
@@ -49,7 +49,7 @@ def test_a_quantity(text: str, unit: str, count: int) -> None:
         ("1,5gb", "bytes"), ("", "ms"), ("mb", "bytes"), ("1__0", "ms"), ("9" * 99, "ms"),
     ],
 )  # fmt: skip
-def test_what_is_no_quantity_of_the_unit(text: str, unit: str) -> None:
+def test_a_malformed_quantity_or_a_wrong_unit_is_refused(text: str, unit: str) -> None:
     with pytest.raises(ValueError, match=r"not an? "):
         parse_quantity(text, unit)
 

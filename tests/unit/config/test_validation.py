@@ -58,7 +58,7 @@ CHOICE = Choice(("redirect", "proxy"), "M.")
         ),
     ],
 )
-def test_check_value(kind: Any, value: object, problem: str) -> None:
+def test_check_value_reports_a_wrong_type_or_range(kind: Any, value: object, problem: str) -> None:
     assert check_value(kind, value) == problem
 
 
@@ -141,7 +141,7 @@ BROKEN_RELATIONS = [
 
 
 @pytest.mark.parametrize(("change", "key", "allowed"), BROKEN_RELATIONS)
-def test_relation(change: dict[str, Any], key: str, allowed: dict[str, Any]) -> None:
+def test_a_broken_relation_names_its_key(change: dict[str, Any], key: str, allowed: dict[str, Any]):
     problems = check_relations(valid_values(**change))
     assert [problem.partition(":")[0] for problem in problems] == [key]
     assert check_relations(valid_values(**allowed)) == []
@@ -217,6 +217,6 @@ def test_no_secret_problem_while_the_secret_setting_itself_is_refused() -> None:
         ),
     ],
 )
-def test_warning(change: dict[str, Any], given: tuple[str, ...], key: str) -> None:
+def test_a_doubtful_setting_warns(change: dict[str, Any], given: tuple[str, ...], key: str) -> None:
     warnings = list(find_warnings(valid_values(**change), given))
     assert [warning.partition(":")[0] for warning in warnings] == [key]

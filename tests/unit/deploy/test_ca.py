@@ -69,7 +69,7 @@ def connect(certificates, cacert, host=HOST):
         client.close()
 
 
-def test_certificates_for_the_members_of_a_config():
+def test_certificates_are_issued_for_all_members_of_a_config():
     certs("--config", PRODUCTION, "--cluster", "prod", "--extra-host", "gateway.example.net")
     for node in ("r1", "r2", "r3"):
         assert loaded(node).clusters == {"prod"}
@@ -200,7 +200,7 @@ def test_bad_options_write_nothing(words, problem):
     assert not [*Path().iterdir()]
 
 
-def test_the_longest_cluster_name():
+def test_a_cluster_name_of_63_characters_fits_a_certificate():
     certs("--member", f"r1={HOST}", "--cluster", "c" * 63)
     assert loaded().clusters == {"c" * 63}
 

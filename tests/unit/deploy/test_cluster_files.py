@@ -104,7 +104,7 @@ def test_overwriting_keeps_the_secret(tmp_path: Path) -> None:
     assert load_config(second.configs[0]).config.listen.client == "127.0.0.1:8001"
 
 
-def test_a_directory_that_cannot_be_made(tmp_path: Path) -> None:
+def test_an_unwritable_directory_is_a_config_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(ConfigError, match="cannot be written"):
         write_cluster(tmp_path / "file" / "configs", working_directory=tmp_path)
@@ -119,7 +119,7 @@ def test_a_directory_that_cannot_be_made(tmp_path: Path) -> None:
         (0, 65400, ["nodes", "base port"]),
     ],
 )
-def test_numbers_out_of_range(nodes: int, base_port: int, keys: list[str]) -> None:
+def test_a_node_count_or_port_out_of_range_is_refused(nodes: int, base_port: int, keys: list[str]):
     with pytest.raises(ConfigError) as caught:
         local_members(nodes, base_port=base_port)
     assert [problem.partition(":")[0] for problem in caught.value.problems] == keys
@@ -142,7 +142,7 @@ def test_any_path_survives_the_template(path: str) -> None:
     assert config.security.peer_secret_file == path
 
 
-def test_many_makers_of_one_secret_agree(tmp_path: Path) -> None:
+def test_concurrent_callers_create_one_peer_secret(tmp_path: Path) -> None:
     path = tmp_path / "data" / "peer.secret"
     barrier = threading.Barrier(8)
     made: list[bool] = []
@@ -206,7 +206,7 @@ def test_a_secret_that_cannot_be_made_is_a_problem_with_its_key(tmp_path: Path) 
         ensure_local_peer_secret(config)
 
 
-def test_files_for_several_machines(tmp_path: Path) -> None:
+def test_configs_for_several_hosts_load_without_warnings(tmp_path: Path) -> None:
     files = write_for_hosts(tmp_path, ["a.example", "10.0.0.2", "fd00::3"])
     assert [member.client for member in files.members] == [
         "a.example:7001", "10.0.0.2:7001", "[fd00::3]:7001",
@@ -226,7 +226,7 @@ def test_files_for_several_machines(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("hosts", [[], ["a", "a"], ["a b"], ["a"] * 16])
-def test_hosts_that_are_none(tmp_path: Path, hosts: list[str]) -> None:
+def test_an_invalid_host_list_is_refused_and_writes_nothing(tmp_path: Path, hosts: list[str]):
     with pytest.raises(ConfigError):
         write_for_hosts(tmp_path / "new", hosts)
     assert not (tmp_path / "new").exists()

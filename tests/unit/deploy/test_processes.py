@@ -21,7 +21,7 @@ def test_a_process_is_recognised(child: subprocess.Popen[bytes], tmp_path: Path)
     assert not record.terminate()
 
 
-def test_a_stranger_with_the_same_number_is_left_alone(child: subprocess.Popen[bytes]) -> None:
+def test_a_process_that_reuses_the_pid_is_not_signalled(child: subprocess.Popen[bytes]) -> None:
     stranger = ProcessRecord(child.pid, identity_of(os.getpid()))
     assert not stranger.is_alive()
     assert not stranger.terminate()
@@ -49,7 +49,7 @@ def test_without_proc_the_start_time_of_ps_is_taken(
 
 
 @pytest.mark.parametrize("text", ["", "12", "{}", '{"pid": "x", "identity": ""}', "[1]"])
-def test_a_pid_file_that_makes_no_sense_names_nobody(tmp_path: Path, text: str) -> None:
+def test_a_malformed_or_missing_pid_file_is_ignored(tmp_path: Path, text: str) -> None:
     path = tmp_path / "n1.pid"
     path.write_text(text)
     assert load_record(path) is None

@@ -29,7 +29,7 @@ for bit in [b"y" * 65536] * 256 + [b"z" * 262144] * 64 + [None]:
 
 @pytest.mark.parametrize("size", [1, 20_000, 3_000_001])
 @pytest.mark.parametrize("step", [1000, 70_000])
-def test_it_holds_what_came_and_nothing_else(size: int, step: int) -> None:
+def test_the_assembler_returns_exactly_the_bytes_added(size: int, step: int) -> None:
     data = random.Random(size).randbytes(size)
     whole, unfinished = ByteAssembler(size), ByteAssembler(size + 100)
     for position in range(0, size, step):
@@ -55,7 +55,7 @@ def test_many_half_received_strings_take_little_more_than_their_bytes() -> None:
         assert string.finish() == string.finish() == b"a" * half + b"b" * half
 
 
-def test_no_single_bit_pays_for_all_the_memory() -> None:
+def test_page_faults_are_spread_over_the_pieces() -> None:
     printed = subprocess.check_output([sys.executable, "-c", PAGES_TOUCHED], timeout=60)
     pages = [int(line) for line in printed.split()]
     assert max(pages) <= max(sum(pages) // 4, 1000)

@@ -45,7 +45,7 @@ def test_checksums_are_those_of_zlib(module: ModuleType) -> None:
     assert module.crc32(memoryview(DATA)[7:99], 5) == zlib.crc32(DATA[7:99], 5)
 
 
-def test_damage_is_an_error_and_a_cut_is_no_end(module: ModuleType) -> None:
+def test_corrupt_data_raises_and_truncated_data_does_not_reach_eof(module: ModuleType) -> None:
     packed = module.compress(DATA, 1)
     with pytest.raises(module.error):
         module.decompressobj().decompress(packed[:-1] + bytes([packed[-1] ^ 1]), len(DATA) + 1)
@@ -55,7 +55,7 @@ def test_damage_is_an_error_and_a_cut_is_no_end(module: ModuleType) -> None:
 
 
 @pytest.mark.parametrize("size", [1, 7, 8, 100])
-def test_what_follows_the_end_is_told(module: ModuleType, size: int) -> None:
+def test_trailing_bytes_are_returned_as_unused_data(module: ModuleType, size: int) -> None:
     unpacker = module.decompressobj()
     unpacker.decompress(module.compress(DATA, 1) + bytes(size), len(DATA) + 1)
     assert unpacker.eof

@@ -20,7 +20,7 @@ from raftkv.encoding.framing import (
 KINDS = st.integers(0, 255)
 
 
-def test_the_bytes_of_a_frame() -> None:
+def test_a_frame_encodes_to_the_expected_bytes() -> None:
     # Golden: files and peers of every later version hold such frames.
     frame = encode_frame(7, b"hello")
     assert frame == bytes.fromhex("f5526b56 07000000 05000000 17845528 68656c6c6f")
@@ -55,12 +55,12 @@ def test_one_flipped_bit_is_seen(kind: int, body: bytes, data: st.DataObject) ->
 
 
 @pytest.mark.parametrize("size", range(HEADER_SIZE))
-def test_a_part_of_a_header_is_none(size: int) -> None:
+def test_a_partial_header_decodes_to_none(size: int) -> None:
     assert decode_frame_header(encode_frame(1, b"")[:size]) is None
 
 
 @pytest.mark.parametrize("position", range(8))
-def test_another_magic_or_padding_is_none(position: int) -> None:
+def test_a_header_with_wrong_magic_or_padding_decodes_to_none(position: int) -> None:
     frame = bytearray(encode_frame(1, b"x"))
     frame[position] ^= 0x80
     header = decode_frame_header(frame)

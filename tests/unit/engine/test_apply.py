@@ -60,7 +60,7 @@ def on_leadership_lost(cluster: CoreCluster) -> None:
     assert not cluster["A"].core.is_leader
 
 
-def test_who_lost_office_and_hears_of_no_leader_answers_as_unknown() -> None:
+def test_deposed_leader_reports_unknown_if_it_hears_of_no_successor() -> None:
     cluster = CoreCluster.led_by_first()
     cluster.propose("A", b"x", "token")
     on_leadership_lost(cluster)
@@ -74,7 +74,7 @@ def test_who_lost_office_and_hears_of_no_leader_answers_as_unknown() -> None:
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_what_the_next_leader_commits_is_answered_once(late: bool) -> None:
+def test_proposal_committed_by_the_next_leader_gets_one_outcome(late: bool) -> None:
     cluster = CoreCluster.led_by_first()
     cluster.propose("A", b"x", "token")
     cluster.deliver("A", "B")
@@ -92,7 +92,7 @@ def test_what_the_next_leader_commits_is_answered_once(late: bool) -> None:
     assert answers(cluster, "A") == [("token", said)]
 
 
-def test_what_the_next_leader_does_not_have_is_discarded_as_soon_as_it_commits_anything() -> None:
+def test_proposals_the_next_leader_lacks_are_discarded_at_its_first_commit() -> None:
     cluster = CoreCluster.led_by_first()
     cluster.isolate("A")
     for number in range(3):
@@ -119,7 +119,7 @@ def test_a_leader_that_is_elected_again_answers_what_it_proposed_before() -> Non
     assert answers(cluster, "A") == [("old", "applied"), ("new", "applied")]
 
 
-def test_what_another_terms_entry_replaced_is_discarded_definitely() -> None:
+def test_proposal_overwritten_in_a_later_term_is_discarded() -> None:
     cluster = CoreCluster.led_by_first()
     cluster.isolate("A")
     cluster.propose("A", b"x", "token")
@@ -199,7 +199,7 @@ def handed_out(*, slowly: bool, count: int = 300) -> int:
     return len(cluster.step("A").committed)
 
 
-def test_short_entries_are_not_handed_out_for_nothing() -> None:
+def test_small_entries_count_toward_the_apply_limit_of_a_step() -> None:
     assert 1 < handed_out(slowly=False) < 300
 
 

@@ -72,7 +72,7 @@ HALVES: dict[str, tuple[list[str], list[str]]] = {
     "C": (
         ["test_c_the_journal_syncs_nothing_and_detects_no_corruption"],
         [
-            "tests/unit/storage/test_wal_model.py::test_many_lives_of_crashes",
+            "tests/unit/storage/test_wal_model.py::test_the_wal_matches_its_model_over_many_seeds",
             "tests/unit/storage/test_wal_format.py::test_every_flipped_bit_of_a_frame_is_noticed",
         ],
     ),
@@ -114,8 +114,8 @@ HALVES: dict[str, tuple[list[str], list[str]]] = {
         ["test_s_an_unauthenticated_peer_runs_code_reads_writes_and_adds_a_member"],
         [
             "tests/integration/security/test_peer_port.py::test_pickles_run_nothing_on_any_path",
-            f"{_TRANSPORT}/test_link.py::test_pickles_are_junk",
-            f"{_TRANSPORT}/test_handshake.py::test_no_words_without_the_secret_get_in",
+            f"{_TRANSPORT}/test_link.py::test_peer_data_is_never_unpickled",
+            f"{_TRANSPORT}/test_handshake.py::test_no_frames_complete_the_handshake_without_the_secret",
             f"{_ENGINE}/test_no_unpickling.py::test_a_message_form_of_the_library_is_refused",
             f"{_ENGINE}/test_no_unpickling.py::test_the_engine_opens_no_socket_of_the_library",
         ],
@@ -335,7 +335,7 @@ def functions(path: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("finding", HALVES)
-def test_both_halves_are_there(finding: str) -> None:
+def test_finding_has_a_reproduction_and_a_test_of_its_fix(finding: str) -> None:
     bites, mended = HALVES[finding]
     assert bites
     assert mended

@@ -72,14 +72,14 @@ def test_a_shorter_log_gets_neither_pre_vote_nor_vote() -> None:
 
 
 @pytest.mark.parametrize("pre", [True, False])
-def test_who_heard_a_leader_lately_neither_votes_nor_raises_its_term(pre: bool) -> None:
+def test_follower_with_a_live_leader_neither_votes_nor_raises_its_term(pre: bool) -> None:
     cluster = CoreCluster.led_by_first("ABC")
     cluster.inject("C", "B", vote_request(term=9, pre=pre))
     assert cluster["B"].core.term == 1
     assert not [m for m in cluster.pending("B", "C") if type(m) is VoteReply and m.granted]
 
 
-def test_who_has_just_started_does_not_vote() -> None:
+def test_freshly_started_node_does_not_vote() -> None:
     cluster = CoreCluster.led_by_first("ABC")
     cluster.restart("B")
     cluster.connect("B", "C")

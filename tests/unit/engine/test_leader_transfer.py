@@ -33,7 +33,7 @@ def test_the_target_leads_at_once_and_loses_nothing() -> None:
     assert cluster["A"].core.transfer_target is None
 
 
-def test_without_a_name_it_goes_to_who_holds_the_most() -> None:
+def test_default_target_is_the_most_up_to_date_voter() -> None:
     cluster = CoreCluster.led_by_first()
     cluster.propose("A", b"one")
     # Only heartbeats reach B, and it does not reply to them.
@@ -53,7 +53,7 @@ def test_a_transfer_target_catches_up_before_it_campaigns() -> None:
     assert b"one" in cluster["C"].applied()
 
 
-def test_one_that_cannot_take_over_in_time_leaves_the_leader() -> None:
+def test_leader_resumes_after_a_transfer_times_out() -> None:
     cluster = CoreCluster.led_by_first()
     cluster.propose("A", b"one")
     held = {("A", "C")}
@@ -88,7 +88,7 @@ def test_only_the_leader_of_the_term_makes_others_campaign(source: str, term: in
     assert cluster["C"].core.term == present
 
 
-def test_why_it_is_refused() -> None:
+def test_transfer_refusal_gives_the_reason() -> None:
     cluster = CoreCluster.led_by_first()
     leader, follower = cluster["A"].core, cluster["B"].core
     assert follower.transfer_refusal(None) == "this node is not the leader"

@@ -35,7 +35,7 @@ def write(one: RaftLog, *indexes: int, term: int = 1) -> int:
     return one.last_sequence
 
 
-def test_what_was_recovered_is_durable() -> None:
+def test_recovered_entries_are_durable() -> None:
     assert log(3).durable_index() == 3
     assert log(0, base=5).durable_index() == 5
 
@@ -51,7 +51,7 @@ def test_an_entry_is_durable_when_its_write_is() -> None:
     assert one.durable_index() == 5
 
 
-def test_a_report_of_an_older_sync_says_nothing_of_an_entry_that_took_the_place() -> None:
+def test_earlier_sync_does_not_make_a_replacement_entry_durable() -> None:
     one = log(2)
     first = write(one, 3)
     one.deleteEntriesFrom(3)
@@ -154,7 +154,7 @@ def test_a_restart_is_durable_only_with_its_own_write() -> None:
     assert one.acknowledgement_depends(9) == one.last_sequence > one.synced
 
 
-def test_what_leaves_the_memory_keeps_its_term_and_its_place() -> None:
+def test_evicted_entries_keep_their_terms_and_indexes() -> None:
     one = log(3)
     write(one, 4, 5, term=2)
     one.note_synced(one.last_sequence)
@@ -168,7 +168,7 @@ def test_what_leaves_the_memory_keeps_its_term_and_its_place() -> None:
     assert one[0][1:] == (4, 2)
 
 
-def test_what_is_not_durable_stays_in_memory() -> None:
+def test_unsynced_entries_are_not_evicted() -> None:
     one = log(2)
     first = write(one, 3)
     write(one, 4)
@@ -180,7 +180,7 @@ def test_what_is_not_durable_stays_in_memory() -> None:
     assert one.evicted_index == 4
 
 
-def test_no_more_leaves_than_the_budget_asks() -> None:
+def test_eviction_stops_at_the_memory_budget() -> None:
     one = log(10)
     one.evict(10, one.memory_bytes - 1)
     assert one.evicted_index == 1
@@ -210,7 +210,7 @@ def test_compaction_of_evicted_entries_leaves_the_memory_alone() -> None:
     assert one.term_at(4) is None
 
 
-def test_what_a_snapshot_leaves_is_counted_in_bytes_across_memory_and_disk() -> None:
+def test_first_within_counts_bytes_across_memory_and_disk() -> None:
     one = log()
     for index in range(1, 21):
         one.add(bytes(20_000), index, 1)
@@ -241,7 +241,7 @@ steps = st.lists(
 
 
 @given(steps)
-def test_against_a_list_in_which_each_entry_knows_its_write(actions: list[tuple[str, int]]) -> None:
+def test_log_matches_a_list_model(actions: list[tuple[str, int]]) -> None:
     one = log()
     base, base_term, term, applied = 0, 0, 1, 0
     model: list[tuple[int, int, int]] = []

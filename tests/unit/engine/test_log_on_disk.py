@@ -14,7 +14,7 @@ def entries(terms: list[int], *, first: int = 1, size: int = 10) -> list[LogEntr
     return [(bytes(size), first + position, term) for position, term in enumerate(terms)]
 
 
-def test_nothing_but_a_base_knows_the_term_of_the_base() -> None:
+def test_empty_range_knows_only_the_term_of_its_base() -> None:
     one = EvictedEntries(7, 3)
     assert [one.term_at(index) for index in (6, 7, 8)] == [None, 3, None]
     assert (one.base_term, one.last_term, one.last_index) == (3, 3, 7)
@@ -37,7 +37,7 @@ def test_a_million_entries_of_one_term_cost_a_handful_of_numbers() -> None:
 
 
 @pytest.mark.parametrize("size", [1000, SAMPLE_BYTES, 3 * SAMPLE_BYTES])
-def test_what_is_kept_is_counted_in_bytes(size: int) -> None:
+def test_first_within_respects_the_byte_limit(size: int) -> None:
     one = EvictedEntries(0, 0)
     one.add(entries([1] * 100, size=size))
     for last in (100, 61):
@@ -59,7 +59,7 @@ steps = st.lists(
 
 
 @given(st.integers(0, 50), steps)
-def test_against_a_list(base: int, actions: list[tuple[str, int, int]]) -> None:
+def test_evicted_entries_match_a_list_model(base: int, actions: list[tuple[str, int, int]]) -> None:
     term = 1
     one = EvictedEntries(base, term)
     model: list[tuple[int, int, int]] = [(base, term, 0)]

@@ -51,7 +51,7 @@ def appends(cluster: CoreCluster, source: str, target: str) -> list[Append]:
     return [message for message in found if message.entries]
 
 
-def test_what_is_applied_and_durable_leaves_the_memory_of_every_node() -> None:
+def test_applied_durable_entries_are_evicted_on_every_node() -> None:
     cluster = led()
     write(cluster, 20)
     cluster.beat(n=2)
@@ -70,7 +70,7 @@ def test_a_budget_is_kept_and_not_emptied() -> None:
         assert 2000 < cluster[name].core.log.memory_bytes <= 4000
 
 
-def test_nothing_leaves_before_it_is_durable() -> None:
+def test_entry_is_not_evicted_before_it_is_durable() -> None:
     cluster = led()
     cluster["A"].auto_sync = False
     before = cluster["A"].core.log.evicted_index
@@ -85,7 +85,7 @@ def test_nothing_leaves_before_it_is_durable() -> None:
     assert cluster["A"].core.log.evicted_index == before + 5
 
 
-def test_nothing_leaves_before_it_is_committed() -> None:
+def test_entry_is_not_evicted_before_it_is_committed() -> None:
     cluster = led()
     before = cluster["A"].core.log.evicted_index
     cluster.isolate("A")
@@ -94,7 +94,7 @@ def test_nothing_leaves_before_it_is_committed() -> None:
     assert cluster["A"].core.log.evicted_index == before
 
 
-def test_nothing_leaves_before_it_is_handed_out() -> None:
+def test_entry_is_not_evicted_before_it_is_applied() -> None:
     cluster = led(replace(FORGETFUL, apply_bytes_max=100))
     cluster["B"].auto_sync = cluster["C"].auto_sync = False
     for _ in range(8):
@@ -197,7 +197,7 @@ def test_reading_goes_on_by_itself_within_the_bytes_in_flight() -> None:
     assert cluster["C"].core.log.last_index == cluster["A"].core.log.last_index
 
 
-def test_a_full_follower_is_not_read_for() -> None:
+def test_leader_reads_no_entries_for_a_follower_with_a_full_disk() -> None:
     cluster = behind()
     cluster.step("C", [DiskSpace(True)])
     cluster.connect("A", "C")
@@ -211,7 +211,7 @@ def test_a_full_follower_is_not_read_for() -> None:
     assert cluster["C"].core.log.last_index == leader.core.log.last_index
 
 
-def test_what_was_read_for_an_ended_term_is_left_aside() -> None:
+def test_entries_read_for_an_ended_term_are_not_sent() -> None:
     cluster, leader = reading_for_c()
     cluster.isolate("A")
     cluster.advance(2 * SETTINGS.election_timeout_max_ms)
@@ -223,7 +223,7 @@ def test_what_was_read_for_an_ended_term_is_left_aside() -> None:
     assert leader.engine.members.peers[C].reading == 0
 
 
-def test_what_a_snapshot_covers_meanwhile_is_not_sent() -> None:
+def test_entries_compacted_during_a_read_are_not_sent() -> None:
     cluster, leader = reading_for_c()
     meta = snapshot_meta(12, 1, named("ABC"))
     cluster.step("A", [SnapshotTaken(meta, Index(8))])
@@ -236,7 +236,7 @@ def test_what_a_snapshot_covers_meanwhile_is_not_sent() -> None:
     assert leader.readies[-1].snapshot_peers == (C,)
 
 
-def test_of_what_a_snapshot_covers_in_part_the_rest_is_of_use() -> None:
+def test_rest_of_a_partly_compacted_read_is_sent() -> None:
     cluster, leader = reading_for_c()
     meta = snapshot_meta(12, 1, named("ABC"))
     cluster.step("A", [SnapshotTaken(meta, Index(8))])

@@ -122,7 +122,7 @@ class TestAdding:
         assert not ready.messages
         assert cluster["D"].core.term == term
 
-    def test_a_learner_gives_no_vote_to_who_knows_no_more_than_it(self) -> None:
+    def test_learner_does_not_vote_for_a_candidate_that_is_not_ahead(self) -> None:
         cluster = added()
         cluster.advance(1000)
         log = cluster["D"].core.log
@@ -131,7 +131,7 @@ class TestAdding:
         )
         assert cluster.inject("B", "D", request).messages == []
 
-    def test_a_learner_votes_for_who_may_know_that_it_is_a_voter(self) -> None:
+    def test_learner_votes_for_a_candidate_that_may_hold_its_promotion(self) -> None:
         """Otherwise one crash during a promotion leaves four nodes without a leader."""
         cluster = added()
         cluster["A"].auto_sync = False
@@ -194,7 +194,7 @@ class TestPromoting:
         cluster.beat(n=2)
         assert b"x" in cluster["A"].applied()
 
-    def test_one_that_lags_is_refused(self) -> None:
+    def test_lagging_learner_is_not_promoted(self) -> None:
         cluster = added()
         hold = {("A", "D"), ("D", "A")}
         for payload in (b"x", b"y"):
@@ -204,7 +204,7 @@ class TestPromoting:
             cluster.beat(hold)
         assert ask(cluster, "A", ("promote", "D")) == ["D has not caught up yet: 2 entries to go"]
 
-    def test_one_whose_disk_was_replaced_is_refused_until_the_new_one_is_named(self) -> None:
+    def test_learner_with_a_new_disk_is_promoted_only_after_admission(self) -> None:
         cluster = added()
         cluster.restart("D", wipe=True)
         cluster.settle()
@@ -220,12 +220,12 @@ class TestPromoting:
 
 
 class TestOneAtATime:
-    def test_two_in_one_step(self) -> None:
+    def test_second_change_in_one_step_is_refused(self) -> None:
         cluster = CoreCluster.led_by_first("ABC")
         refusals = ask(cluster, "A", ("add", "D"), ("add", "E"))
         assert refusals == ["another membership change is not committed yet"]
 
-    def test_a_second_one_before_the_first_is_committed(self) -> None:
+    def test_second_change_is_refused_until_the_first_is_committed(self) -> None:
         cluster = CoreCluster.led_by_first("ABC")
         assert ask(cluster, "A", ("add", "D")) == []
         refusals = ask(cluster, "A", ("remove", "C"))
@@ -233,7 +233,7 @@ class TestOneAtATime:
         cluster.settle()
         assert ask(cluster, "A", ("remove", "C")) == []
 
-    def test_none_before_the_own_noop(self) -> None:
+    def test_change_is_refused_until_the_leader_commits_its_noop(self) -> None:
         cluster = CoreCluster.led_by_first("ABC")
         cluster.isolate("C")
         cluster.advance(2000)
@@ -247,16 +247,16 @@ class TestOneAtATime:
             "the leader is new and has not committed anything yet"
         ]
 
-    def test_only_the_leader(self) -> None:
+    def test_follower_refuses_a_change(self) -> None:
         cluster = CoreCluster.led_by_first("ABC")
         assert ask(cluster, "B", ("add", "D")) == ["not leader"]
 
-    def test_none_while_leadership_is_handed_over(self) -> None:
+    def test_change_is_refused_during_a_leadership_transfer(self) -> None:
         cluster = CoreCluster.led_by_first("ABC")
         cluster["A"].core.begin_transfer(NodeId("B"))
         assert ask(cluster, "A", ("add", "D")) == ["leadership is being transferred to B"]
 
-    def test_after_a_restart_with_an_uncommitted_one_in_the_log(self) -> None:
+    def test_uncommitted_change_is_in_effect_after_a_restart(self) -> None:
         """The unmodified library accepts a second change here, so majorities may not overlap."""
         command = bytes((KIND_CONFIGURATION,)) + encode_configuration(named("ABCD"))
         log = recovered([(b"\x01", 1), (command, 1)], term=1, hint=1)
@@ -277,28 +277,28 @@ class TestNonsense:
             ("move", "X", "X is not a member"),
         ],
     )
-    def test_is_refused_for_good(self, kind: str, name: str, refusal: str) -> None:
+    def test_invalid_change_is_refused_permanently(self, kind: str, name: str, refusal: str):
         cluster = CoreCluster.led_by_first("ABC")
         assert ask(cluster, "A", (kind, name)) == [refusal]
         assert cluster["A"].outcomes[-1].definite
         assert cluster["A"].outcomes[-1].lasting
 
-    def test_no_voter_left(self) -> None:
+    def test_last_voter_cannot_be_removed_or_demoted(self) -> None:
         cluster = CoreCluster.led_by_first("A")
         for kind in ("remove", "demote"):
             assert ask(cluster, "A", (kind, "A")) == ["the change would leave no voter"]
 
-    def test_an_address_of_another_member(self) -> None:
+    def test_move_to_the_address_of_another_member_is_refused(self) -> None:
         cluster = CoreCluster.led_by_first("ABC")
         move = MembershipChange(kind=ChangeKind.MOVE, node=NodeId("A"), client="A:1", peer="B:2")
         engine = cluster["A"].engine
         assert engine.changes.permanent_refusal(move) == "B already has one of these addresses"
 
-    def test_a_demoted_learner(self) -> None:
+    def test_demoting_a_learner_is_refused(self) -> None:
         cluster = added()
         assert ask(cluster, "A", ("demote", "D")) == ["D is already a learner"]
 
-    def test_no_quorum_that_answers_would_be_left(self) -> None:
+    def test_removal_that_leaves_no_reachable_quorum_is_refused(self) -> None:
         cluster = CoreCluster.led_by_first("ABC")
         cluster.isolate("C")
         cluster.settle()
@@ -327,7 +327,7 @@ class TestRollback:
         assert cluster["A"].core.configuration.member("D") is None
         assert cluster["A"].core.configuration == cluster["B"].core.configuration
 
-    def test_its_proposer_does_not_know_what_became_of_it(self) -> None:
+    def test_change_on_an_isolated_leader_has_an_unknown_outcome(self) -> None:
         cluster = CoreCluster.led_by_first("ABC")
         cluster["B"].auto_sync = cluster["C"].auto_sync = False
         assert ask(cluster, "A", ("add", "D")) == []
@@ -359,7 +359,7 @@ class TestRemoving:
         assert [member.id for member in cluster["A"].core.contacts] == list("AB")
         assert not [one for one in cluster["A"].readies[-1].messages if one.node == "C"]
 
-    def test_others_keep_theirs_until_the_removal_is_committed(self) -> None:
+    def test_followers_keep_the_link_until_the_removal_is_committed(self) -> None:
         cluster = CoreCluster.led_by_first("ABC")
         cluster["B"].auto_sync = False
         ask(cluster, "A", ("remove", "C"))
@@ -416,7 +416,7 @@ class TestRemoving:
         assert cluster["A"].core.role is Role.LEARNER
         assert cluster.leaders() in (["B"], ["C"])
 
-    def test_of_two_the_one_with_the_entry_may_campaign_though_it_is_removed(self) -> None:
+    def test_removed_node_of_two_campaigns_to_commit_its_own_removal(self) -> None:
         cluster = CoreCluster.led_by_first("AB")
         ask(cluster, "A", ("remove", "A"))
         cluster.restart("A")
@@ -501,7 +501,7 @@ class TestStrangers:
         assert cluster["C"].core.configuration == cluster["D"].core.configuration
         assert cluster["C"].core.leader_id == "D"
 
-    def test_news_is_a_node_that_counts_and_knows_more(self) -> None:
+    def test_unknown_peer_may_be_a_new_member_if_admitted_and_ahead(self) -> None:
         node = core("A", log=recovered([(b"\x01", 2)] * 5, term=2))
         hello = PeerHello("d", term=2, last_index=5, founding=False, admitted=True)
         assert not node.may_be_new_member(hello)
@@ -550,7 +550,7 @@ def _majorities_meet(before: Configuration, after: Configuration) -> int:
     return 1
 
 
-def test_a_change_keeps_what_it_does_not_change() -> None:
+def test_demotion_preserves_cluster_id_members_and_disk_ids() -> None:
     before = named("ABC")
     after = changed(before, change("demote", "B"))
     assert after.cluster_id == before.cluster_id

@@ -120,7 +120,7 @@ def test_leaders_of_old_versions_may_send_more_entries_than_this_one() -> None:
 
 
 @given(st.binary(max_size=5000))
-def test_anything_can_be_counted(body: bytes) -> None:
+def test_entry_count_is_bounded_for_arbitrary_bytes(body: bytes) -> None:
     assert 0 <= entry_count(body) <= len(body)
 
 

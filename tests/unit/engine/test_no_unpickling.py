@@ -79,7 +79,7 @@ def fire(action: Callable[[], object], *allowed: type[BaseException]) -> None:
     assert _LOOKED_UP == [], "an unpickler ran"
 
 
-def test_the_bomb_goes_off_where_something_unpickles(mark: Path) -> None:
+def test_malicious_pickle_executes_when_unpickled(mark: Path) -> None:
     _LOOKED_UP.clear()
     pickle.loads(bomb(mark))
     assert mark.is_dir()
@@ -116,7 +116,7 @@ def test_a_message_form_of_the_library_is_refused(form: int, mark: Path) -> None
 
 
 @pytest.mark.parametrize("kind", range(8))
-def test_an_entry_of_a_peer_that_is_a_bomb(kind: int, mark: Path) -> None:
+def test_entry_from_a_peer_is_not_unpickled(kind: int, mark: Path) -> None:
     entry = bytes((kind,)) + bomb(mark)
     body = messages.encode(messages.Append(1, 1, 1, 0, 0, False, [(1, entry)]))
     fire(lambda: core().step(0, [PeerMessage(NodeId("B"), body)], []))
@@ -124,7 +124,7 @@ def test_an_entry_of_a_peer_that_is_a_bomb(kind: int, mark: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", range(8))
-def test_an_entry_of_the_wal_that_is_a_bomb(kind: int, mark: Path) -> None:
+def test_entry_from_the_wal_is_not_unpickled(kind: int, mark: Path) -> None:
     log = recovered([(bytes((kind,)) + bomb(mark), 1)], term=1, hint=1)
     fire(
         lambda: core("A", "A", log=log).step(0, [], []),
@@ -196,7 +196,7 @@ def test_an_unchanged_method_of_the_library_cannot_unpickle(path: str, mark: Pat
     assert not mark.exists()
 
 
-def test_with_the_librarys_pickle_put_back_the_same_paths_go_off(
+def test_library_unpickles_if_its_pickle_module_is_restored(
     mark: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The paths are real: only the replacement of `pickle` closes them."""

@@ -30,7 +30,7 @@ def test_a_round_of_another_term_does_not_confirm_it() -> None:
     assert cluster.inject("B", "A", RoundReply(term=0, round=ticket)).reads is None
 
 
-def test_what_was_refused_for_its_older_term_confirms_no_round() -> None:
+def test_rejection_of_an_older_term_confirms_no_round() -> None:
     """A restarted leader resets its round numbers, and may lead the term of such a reply."""
     cluster = CoreCluster.led_by_first("ABC")
     ticket = cluster.step("A", reads=True).read_ticket

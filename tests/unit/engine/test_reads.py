@@ -106,7 +106,7 @@ def test_a_transfer_that_sent_no_timeout_now_gives_the_lease_back() -> None:
     assert core.lease_holds(cluster.now_ms)
 
 
-def test_only_who_committed_an_entry_of_its_own_has_a_lease() -> None:
+def test_leader_has_no_lease_until_it_commits_an_entry_of_its_term() -> None:
     cluster = led()
     core, engine = cluster["A"].core, cluster["A"].engine
     assert core.lease_holds(cluster.now_ms)
@@ -184,7 +184,7 @@ def test_a_follower_is_told_the_index_once_a_later_round_is_confirmed() -> None:
     assert answers == [ReadsReady(ticket, cluster["A"].core.commit_index, LeaderTime(0, 0))]
 
 
-def test_who_does_not_lead_refuses_to_name_an_index() -> None:
+def test_follower_refuses_a_read_index_request() -> None:
     cluster = led()
     ready = cluster.inject("B", "C", ReadIndexRequest(term=1, ticket=5))
     assert sent_by(ready, ReadIndexReply) == [ReadIndexReply(term=1, ticket=5, index=0)]
@@ -304,7 +304,7 @@ def test_freshness_of_another_leader_or_term_proves_nothing() -> None:
     assert list(cluster["B"].engine.staleness._proofs) == proofs
 
 
-def test_who_does_not_know_the_message_is_not_sent_it() -> None:
+def test_freshness_is_not_sent_to_older_peers() -> None:
     cluster = led()
     old: PeerHello = cluster["B"].core.hello()._replace(refusal_ms=0)
     cluster.step("A", [PeerUp(NodeId("B"), old)])

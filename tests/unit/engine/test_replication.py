@@ -219,7 +219,7 @@ def test_one_entry_above_the_limit_goes_alone() -> None:
     assert cluster["C"].core.log.last_index == 4
 
 
-def test_what_is_in_flight_to_a_peer_is_bounded() -> None:
+def test_bytes_in_flight_to_a_peer_are_bounded() -> None:
     settings = type(SETTINGS)(append_bytes_max=1000, inflight_bytes_max=3000)
     cluster = CoreCluster.led_by_first("ABC", settings=settings)
     for _ in range(10):

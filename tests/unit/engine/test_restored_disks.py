@@ -58,7 +58,7 @@ def test_a_late_voter_can_stand_in_for_one_that_has_died() -> None:
     assert cluster["C"].applied() == [b"write"]
 
 
-def test_waiting_for_all_two_voters_elect_nobody() -> None:
+def test_two_of_three_voters_elect_no_leader_when_waiting_for_all() -> None:
     cluster = restored(waits_for_all=True)
     assert cluster["A"].core.waiting_for == ("C",)
     assert not elects_anyone(cluster, "AB")
@@ -74,7 +74,7 @@ def test_waiting_for_all_does_not_wait_for_an_observer() -> None:
     assert cluster.leaders() == ["A"]
 
 
-def test_waiting_for_all_a_voter_that_has_no_entry_does_not_help_a_second_directory() -> None:
+def test_empty_voter_does_not_elect_a_twice_restored_node_when_waiting_for_all() -> None:
     cluster = restored(waits_for_all=True)
     cluster.connect_all()
     cluster.settle()

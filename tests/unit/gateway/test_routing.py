@@ -15,13 +15,13 @@ def report(cluster, *, is_led):
 @pytest.mark.parametrize(
     ("led", "served", "chosen"), [("ab", "b", "b"), ("ab", "", ""), ("a", "b", "a"), ("", "b", "b")]
 )
-def test_it_stays_with_its_cluster_unless_only_a_restored_one_has_a_leader(led, served, chosen):
+def test_the_gateway_changes_cluster_only_if_a_restored_one_alone_has_a_leader(led, served, chosen):
     reports = [report(cluster, is_led=cluster in led) for cluster in "ab"]
     assert [one.cluster_id for one in of_one_cluster(reports, served)] == list(chosen)
 
 
 @pytest.mark.parametrize("served", "ab")
-def test_an_election_does_not_move_it_to_a_stranger(served):
+def test_an_election_does_not_move_the_gateway_to_another_cluster(served):
     reports = [report(served, is_led=False), report("c", is_led=True)]
     assert of_one_cluster(reports, served) == reports[:1]
 

@@ -212,7 +212,7 @@ async def test_a_node_that_refused_the_login_while_new_is_found_once_it_leads(
 
 
 @on_the_loop
-async def test_it_says_so_if_the_nodes_redirect(runner, cluster, caplog):
+async def test_the_gateway_warns_if_the_nodes_redirect(runner, cluster, caplog):
     cluster.routing = "redirect"
     async with Gateway(cluster.addresses) as gateway:
         assert await who(cluster, gateway) == b"n2"
@@ -221,7 +221,7 @@ async def test_it_says_so_if_the_nodes_redirect(runner, cluster, caplog):
 
 @pytest.mark.parametrize(("password", "warns"), [(b"", True), (b"secret", False)])
 @on_the_loop
-async def test_it_warns_if_it_exposes_an_open_cluster(runner, cluster, caplog, password, warns):
+async def test_exposing_an_open_cluster_logs_a_warning(runner, cluster, caplog, password, warns):
     cluster.password = password
     found = discovery.Discovery(cluster.addresses, None, None, is_exposed=True)
     found.start()

@@ -86,7 +86,7 @@ def test_every_command_is_in_a_category_and_covered_by_its_name() -> None:
         ("+@all -@all", "AUTH a b", None),
     ],
 )
-def test_requests_that_redis_does_not_have(rules: str, line: str, expected: str | None) -> None:
+def test_acl_rules_apply_to_raftkv_only_commands(rules: str, line: str, expected: str | None):
     assert refused(user(*rules.split()), line) == expected
 
 
@@ -98,7 +98,7 @@ def test_keys_of_other_databases_are_judged_by_their_own_names() -> None:
     assert refusal.subject == b"b"
 
 
-def test_judging_never_fails_whatever_the_words_are() -> None:
+def test_acl_check_never_raises_on_random_arguments() -> None:
     chooser = random.Random(1)
     judges = [
         AclChecker(user("~a", "+@all", "(%R~b +@read)")),
@@ -116,7 +116,7 @@ def test_judging_never_fails_whatever_the_words_are() -> None:
 
 class TestPasswords:
     @pytest.mark.slow
-    def test_are_kept_salted_and_found_again(self) -> None:
+    def test_passwords_are_stored_salted_and_can_be_removed(self) -> None:
         rules = prepared(User(1), [b">one", b">two", b">one"], SALT)
         assert rules == [b"$" + derive(redis_hash(word), SALT) for word in (b"one", b"two", b"one")]
         found = User(1)
@@ -126,12 +126,12 @@ class TestPasswords:
         gone = prepared(found, [b"<one", b"!" + redis_hash(b"two")], SALT)
         assert gone == [b"!" + rule for rule in rules[:2]]
 
-    def test_of_redis_may_be_given_as_a_hash(self) -> None:
+    def test_sha256_hash_rule_is_equivalent_to_its_password(self) -> None:
         given = prepared(User(1), [b"#" + redis_hash(b"one")], SALT)
         assert given == prepared(User(1), [b">one"], SALT)
 
     @pytest.mark.parametrize("rule", [b"<secret", b"#secret", b"!secret", b"$secret"])
-    def test_are_in_no_error(self, rule: bytes) -> None:
+    def test_errors_do_not_reveal_passwords(self, rule: bytes) -> None:
         with pytest.raises(CommandError) as caught:
             prepared(User(1), [rule], SALT)
         assert "secret" not in caught.value.message
@@ -153,20 +153,20 @@ class TestInTheStore:
         assert result.message.startswith("ERR Error in ACL SETUSER modifier '~b': Adding a pattern")
         assert self.store.users is before
 
-    def test_commands_of_a_later_version_are_kept_although_they_mean_nothing_here(self) -> None:
+    def test_rules_for_unknown_commands_are_kept_and_grant_nothing(self) -> None:
         self.run(int(Opcode.ACL_SETUSER), b"ann", b"+get", b"+of-tomorrow", b"-@of-tomorrow")
         ann = self.store.users.by_name[b"ann"]
         assert b"+get +of-tomorrow -@of-tomorrow" in ann.rules()
         assert AclChecker(ann).refusal([b"PING"]) is not None
 
-    def test_a_user_who_is_made_again_is_another_one(self) -> None:
+    def test_recreated_user_gets_a_new_number(self) -> None:
         self.run(int(Opcode.ACL_SETUSER), b"ann")
         first = self.store.users.by_name[b"ann"].number
         assert self.run(int(Opcode.ACL_DELUSER), b"ann", b"bob") == 1
         self.run(int(Opcode.ACL_SETUSER), b"ann")
         assert self.store.users.by_name[b"ann"].number > first
 
-    def test_there_is_an_end_of_users_and_rules(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_user_count_and_rule_size_are_limited(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(users_module, "USERS_MAX", 2)
         assert self.run(int(Opcode.ACL_SETUSER), b"ann") == "OK"
         assert self.run(int(Opcode.ACL_SETUSER), b"bob") == ErrorReply(
@@ -175,7 +175,7 @@ class TestInTheStore:
         monkeypatch.setattr(users_module, "RULES_BYTES_MAX", self.store.users.size)
         assert isinstance(self.run(int(Opcode.ACL_SETUSER), b"ann", b"~a"), ErrorReply)
 
-    def test_images_hold_them(self) -> None:
+    def test_users_survive_a_snapshot(self) -> None:
         self.run(int(Opcode.ACL_SETUSER), b"ann", b"on", b"~a", b"(%R~b +@read)", b"&c")
         self.run(int(Opcode.ACL_SETUSER), b"bob", b"$" + derive(redis_hash(b"x"), SALT))
         self.run(int(Opcode.ACL_DELUSER), b"bob")
@@ -185,12 +185,12 @@ class TestInTheStore:
             self.store, [(int(Opcode.ACL_LIST),)]
         )
 
-    def test_an_image_with_a_user_twice_is_refused(self) -> None:
+    def test_duplicate_user_in_a_snapshot_is_rejected(self) -> None:
         with pytest.raises(ProtocolError):
             Users().with_user(DEFAULT, User(0))
 
 
-def test_a_request_with_a_password_is_no_command() -> None:
+def test_parse_acl_rejects_an_unhashed_password() -> None:
     words = [b"ACL", b"SETUSER", b"ann", b">secret"]
     with pytest.raises(acl.UnpreparedError):
         acl.parse_acl(words, None)  # type: ignore[arg-type]
@@ -206,7 +206,7 @@ def test_a_request_with_a_password_is_no_command() -> None:
         ("~a?p:*", "~*", "-@all", "+ping"),
     ],
 )
-def test_what_is_allowed_by_the_beginning_of_its_key_is_allowed(rules: tuple[str, ...]) -> None:
+def test_key_prefix_fast_path_agrees_with_the_full_check(rules: tuple[str, ...]) -> None:
     acl_checker = AclChecker(user(*rules))
     keys = (b"", b"app:", b"app:\n", b"app:1", b"ap", b"log", b"logs", b"other")
     seen = set()

@@ -60,7 +60,7 @@ def measure(steps: Iterable[object]) -> tuple[float, float]:
     return durations[-1 - OUTLIERS], sum(durations)
 
 
-def test_pieces_of_an_image_and_of_its_loading(store: KvStore) -> None:
+def test_snapshot_is_written_and_loaded_in_short_steps(store: KvStore) -> None:
     pieces: list[bytes] = []
     longest, total = measure(pieces.append(piece) for piece in store.start_snapshot().slices())
     assert longest < total * SHARE_MAX
@@ -74,7 +74,7 @@ def test_pieces_of_an_image_and_of_its_loading(store: KvStore) -> None:
     assert whole > 0
 
 
-def test_steps_of_sliced_reads_and_pages_of_scans(store: KvStore) -> None:
+def test_sliced_reads_and_scans_run_in_short_steps(store: KvStore) -> None:
     for steps in (
         store.sliced((int(Opcode.KEYS), b"*7*")),
         store.sliced((int(Opcode.COUNTKEYSINSLOT), 77)),
@@ -85,7 +85,7 @@ def test_steps_of_sliced_reads_and_pages_of_scans(store: KvStore) -> None:
         assert longest < total * SHARE_MAX
 
 
-def test_writes_under_an_open_image_cost_no_copies(store: KvStore) -> None:
+def test_writes_stay_cheap_during_a_snapshot(store: KvStore) -> None:
     _, usual = measure(batches_of_sets(store, 200))
     image = store.start_snapshot()
     slices = image.slices()

@@ -46,7 +46,7 @@ def test_the_log_of_an_older_version_has_the_effects_it_had_there(level):
 
 
 @pytest.mark.parametrize("level", RELEASED)
-def test_an_image_keeps_the_level(level):
+def test_snapshot_keeps_the_cluster_version(level):
     store = KvStore()
     for index, (payload, _) in enumerate(logs(level)[0][0], 1):
         store.skip(index) if payload is None else store.apply(index, payload)

@@ -92,7 +92,7 @@ def test_the_idle_time_is_a_number_once_all_members_answer_it() -> None:
     assert store.execute((int(Opcode.OBJECT_IDLETIME), b"none")) is None
 
 
-def test_a_key_dies_exactly_at_its_deadline() -> None:
+def test_key_expires_exactly_at_its_deadline() -> None:
     store = KvStore()
     apply(store, [set_until(b"k", b"v", 1000)], at_ms=500)
     assert store.status.next_deadline_ms == 1000
@@ -166,7 +166,7 @@ READS_OF_A_DEAD_KEY: list[tuple[Command, object]] = [
 
 
 @pytest.mark.parametrize(("command", "expected"), READS_OF_A_DEAD_KEY)
-def test_a_dead_key_is_dead_for_every_read(command: Command, expected: object) -> None:
+def test_expired_key_is_invisible_to_every_read(command: Command, expected: object) -> None:
     store = store_with_dead_keys()
     revision = store.revision
     assert store.execute(command) == expected
@@ -199,7 +199,7 @@ WRITES_OF_A_DEAD_KEY: list[tuple[Command, object]] = [
 
 
 @pytest.mark.parametrize(("command", "expected"), WRITES_OF_A_DEAD_KEY)
-def test_a_write_removes_the_dead_key_it_touches_first(command: Command, expected: object) -> None:
+def test_write_to_an_expired_key_removes_it_first(command: Command, expected: object) -> None:
     store = store_with_dead_keys()
     # Further batches would remove due keys, and must not reach `z`.
     keyspace = store._keyspace
@@ -316,7 +316,7 @@ def test_a_command_that_fails_unexpectedly_is_undone() -> None:
     assert "surprise" not in alarm.detail
 
 
-def test_a_failing_command_gives_back_the_dead_key_it_removed() -> None:
+def test_failed_command_restores_the_expired_key_it_removed() -> None:
     store = store_with_dead_keys()
 
     def handler(keyspace: Keyspace, _command: Command) -> NoReturn:
@@ -547,7 +547,7 @@ def test_a_flush_frees_its_memory_in_slices() -> None:
     assert store.execute((GET, b"new")) == b"v"
 
 
-def test_a_flush_does_not_disturb_an_open_image() -> None:
+def test_flush_does_not_affect_an_open_snapshot() -> None:
     store = filled_store()
     before = list(store.start_snapshot().slices())
     image = store.start_snapshot()

@@ -118,12 +118,12 @@ def test_counters_are_judged_as_by_trying_every_order() -> None:
         ),
     ],
 )
-def test_what_is_wrong_with_a_register_is_said(reads: list[RegisterRead], problem: str) -> None:
+def test_register_violations_are_described(reads: list[RegisterRead], problem: str) -> None:
     writes = [Write(1, 10, 20, ACKNOWLEDGED), Write(2, 30, 50, UNKNOWN)]
     assert register_problems(writes, reads) == [problem]
 
 
-def test_what_is_wrong_with_a_counter_is_said() -> None:
+def test_counter_violations_are_described() -> None:
     one = Increment(1, 0, 10, ACKNOWLEDGED)
     assert counter_problems([one], RegisterRead(0, 20, 21)) == [
         "an increment returned 1, but the final counter is 0"

@@ -21,7 +21,7 @@ def status(role: str, term: int, last_index: int, commit_index: int) -> NodeStat
     )
 
 
-def test_names_become_words() -> None:
+def test_names_are_joined_as_an_english_list() -> None:
     assert [join_names(NAMES[:count]) for count in (1, 2, 3)] == [
         "n1",
         "n1 and n2",
@@ -62,7 +62,7 @@ def outlook(leader: str, *, down: str = "", cut: tuple[str, ...] = ()) -> str:
     )
 
 
-def test_what_is_left_decides_whether_writes_go_on() -> None:
+def test_the_outlook_says_which_nodes_still_form_a_majority() -> None:
     assert outlook("n1") == "n1 is the leader and reaches all nodes."
     assert outlook("n1", cut=("n1n2",)).startswith("n1 is the leader and still reaches n3: 2 of 3")
     assert outlook("n1", cut=("n1n2", "n1n3")).startswith("n2 and n3 still reach each other")
@@ -94,7 +94,7 @@ def test_entries_that_were_committed_after_all_are_not_given_up() -> None:
     assert not witness.see("n1", log(2, [1, 1, 2], 4))
 
 
-def test_what_was_out_of_sight_meanwhile_is_not_claimed() -> None:
+def test_entries_that_left_the_visible_window_are_not_reported_as_discarded() -> None:
     """The page sees the newest entries only: it may have missed what stands there now."""
     witness = TruncationTracker()
     witness.see("n1", log(1, [1, 1, 1], 1))
@@ -109,7 +109,7 @@ def test_entries_are_remembered_while_a_node_tells_of_later_ones() -> None:
     assert witness.see("n1", log(50, [2, 2], 51)).startswith("n1 discarded entry 2 of term 1")
 
 
-def test_entries_are_given_up_as_soon_as_others_stand_there() -> None:
+def test_overwritten_entries_are_reported_as_discarded_at_once() -> None:
     """All at once, also those behind the end of the shorter log."""
     witness = TruncationTracker()
     witness.see("n1", log(1, [1, 1, 1, 1, 1], 1))
@@ -117,7 +117,7 @@ def test_entries_are_given_up_as_soon_as_others_stand_there() -> None:
     assert not witness.see("n1", log(1, [1, 1, 2, 2, 2], 5))
 
 
-def test_what_a_killed_process_had_not_written_may_come_back() -> None:
+def test_entries_missing_after_a_restart_are_not_reported_as_discarded() -> None:
     witness = TruncationTracker()
     witness.see("n1", {**log(1, [1, 1, 1], 1), "started_ms": 5})
     witness.see("n2", log(1, [1, 1, 1], 3))

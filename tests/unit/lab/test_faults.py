@@ -17,7 +17,7 @@ def nodes(tmp_path: Path) -> list[FakeNode]:
     return [FakeNode(tmp_path, f"n{number}") for number in (1, 2, 3)]
 
 
-def test_of_two_cuts_each_mends_its_own() -> None:
+def test_nested_partitions_each_restore_only_their_own_links() -> None:
     links = FakeLinks()
     with ExitStack() as outer:
         outer.enter_context(faults.cut(links, links.of("n1")))
@@ -28,14 +28,14 @@ def test_of_two_cuts_each_mends_its_own() -> None:
     assert not links.closed
 
 
-def test_slow_links_are_fast_again() -> None:
+def test_link_delays_are_removed_when_the_fault_ends() -> None:
     links = FakeLinks()
     with faults.slow_links(links, links.between(["n1"], ["n2"]), 0.1):
         assert links.delays_s == {("n1", "n2"): 0.1, ("n2", "n1"): 0.1}
     assert set(links.delays_s.values()) == {0.0}
 
 
-def test_who_was_killed_is_started_again(nodes: list[FakeNode]) -> None:
+def test_killed_nodes_are_restarted_when_the_fault_ends(nodes: list[FakeNode]) -> None:
     with faults.killed(nodes[:2]):
         assert [node.is_running for node in nodes] == [False, False, True]
         nodes[1].spawn("limits.clients_max=5")
@@ -43,7 +43,7 @@ def test_who_was_killed_is_started_again(nodes: list[FakeNode]) -> None:
     assert nodes[1].started[-1][-2:] == ["--set", "limits.clients_max=5"]
 
 
-def test_who_sleeps_wakes_also_when_he_was_killed_meanwhile(nodes: list[FakeNode]) -> None:
+def test_a_freeze_is_reverted_even_if_a_node_was_killed_meanwhile(nodes: list[FakeNode]) -> None:
     with faults.frozen(nodes[:2]):
         assert [node.is_paused for node in nodes] == [True, True, False]
         nodes[0].kill()
@@ -53,7 +53,7 @@ def test_who_sleeps_wakes_also_when_he_was_killed_meanwhile(nodes: list[FakeNode
     assert process.signals == [signal.SIGSTOP, signal.SIGCONT]
 
 
-def test_what_disks_and_clocks_shall_do(nodes: list[FakeNode]) -> None:
+def test_disk_and_clock_faults_set_and_restore_their_flags(nodes: list[FakeNode]) -> None:
     first, second, _ = nodes
     first.fault_flags.sync_delay_us = 500
     with (

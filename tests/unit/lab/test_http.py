@@ -80,7 +80,7 @@ def serve(body: Callable[[Served], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-def test_wishes_reach_the_guide() -> None:
+def test_posted_actions_reach_the_session() -> None:
     async def body(served: Served) -> None:
         for wish in (
             b'{"wish": "cable", "between": ["n1", "n2"], "broken": true}',
@@ -107,7 +107,7 @@ def test_wishes_reach_the_guide() -> None:
         b'{"wish": "fault", "kind": 5, "node": "n1", "broken": true}', b"x" * 5000,
     ],
 )  # fmt: skip
-def test_bad_wishes_are_refused(wish: bytes) -> None:
+def test_malformed_actions_are_refused(wish: bytes) -> None:
     async def body(served: Served) -> None:
         status, _ = await served.wish(wish)
         assert status in (400, 413)
@@ -116,7 +116,7 @@ def test_bad_wishes_are_refused(wish: bytes) -> None:
     serve(body)
 
 
-def test_a_foreign_page_breaks_nothing() -> None:
+def test_cross_origin_actions_are_refused() -> None:
     async def body(served: Served) -> None:
         wish = b'{"wish": "mend"}'
         own = f"http://127.0.0.1:{served.port}"
@@ -134,7 +134,7 @@ def test_a_foreign_page_breaks_nothing() -> None:
     serve(body)
 
 
-def test_a_foreign_name_reads_nothing() -> None:
+def test_a_foreign_host_header_gets_403() -> None:
     async def body(served: Served) -> None:
         for path in ("/", "/page/lab.js", "/api/live", "/api/lab/run"):
             async with served.session.get(
@@ -161,7 +161,7 @@ def test_the_page_and_the_run_are_handed_out() -> None:
     serve(body)
 
 
-def test_only_this_machine_counts() -> None:
+def test_only_loopback_requests_count_as_local() -> None:
     assert is_here("127.0.0.1", "127.0.0.1:17409")
     assert is_here("127.0.0.1", "localhost:17409")
     assert is_here("::1", "[::1]:17409")

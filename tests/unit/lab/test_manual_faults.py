@@ -55,7 +55,7 @@ def test_a_cable_is_cut_in_both_directions_and_mended(
         manual_faults.restore("n1", "n2")
 
 
-def test_who_is_killed_is_named_as_what_it_was(
+def test_a_kill_is_reported_with_the_former_role_of_the_node(
     cluster: Any, manual_faults: ManualFaults, told: Told
 ) -> None:
     manual_faults.inject("kill", "n1")
@@ -76,7 +76,7 @@ def test_of_two_slow_nodes_the_other_stays_slow(cluster: Any, manual_faults: Man
     assert (delays["n1", "n2"], delays["n2", "n3"], delays["n1", "n3"]) == (SLOW_S, SLOW_S, 0)
 
 
-def test_everything_is_let_go_of_in_any_order(
+def test_revert_all_undoes_every_fault(
     cluster: Any, manual_faults: ManualFaults, told: Told
 ) -> None:
     manual_faults.revert_all()
@@ -99,7 +99,7 @@ def test_everything_is_let_go_of_in_any_order(
 @pytest.mark.parametrize(
     ("kind", "node"), [("drop", "n1"), ("kill", "n4"), ("kill", "../n1"), ("", "")]
 )
-def test_what_is_unknown_is_refused(manual_faults: ManualFaults, kind: str, node: str) -> None:
+def test_an_unknown_fault_or_node_is_refused(manual_faults: ManualFaults, kind: str, node: str):
     with pytest.raises(RefusedError):
         manual_faults.inject(kind, node)
     with pytest.raises(RefusedError):

@@ -15,7 +15,7 @@ def texts(news: dict[str, Any]) -> list[str]:
     return [one["text"] for one in news["told"]]
 
 
-def test_a_sentence_comes_again_with_its_reason() -> None:
+def test_an_event_is_sent_again_with_its_explanation() -> None:
     narration = Narration(JsonView(), wall_ms=lambda: 5)
     narration.chapter(1, 1, SCENARIOS["kill-leader"])
     narration.report_event("hurt", "n1 is killed")
@@ -38,7 +38,7 @@ def test_a_sentence_comes_again_with_its_reason() -> None:
     }
 
 
-def test_a_silence_is_told_once_with_its_length() -> None:
+def test_an_outage_is_reported_once_with_its_duration() -> None:
     narration = Narration(JsonView())
     narration.report_event("silence", "no write acknowledged for 0.25 s ...")
     narration.report_event("leader", "n2 leads")
@@ -50,7 +50,7 @@ def test_a_silence_is_told_once_with_its_length() -> None:
     assert narration.everything()["told"] == news["told"]
 
 
-def test_the_terminal_hears_everything_the_page_what_concerns_it(capsys: Any) -> None:
+def test_file_events_go_to_the_terminal_but_not_to_the_page(capsys: Any) -> None:
     narration = Narration(JsonView())
     narration.report_event("files", "data and logs are in a directory")
     narration.result(ScenarioResult("kill-leader", 0.5, 700, 2, 1, (1, 2)))

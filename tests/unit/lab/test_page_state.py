@@ -89,7 +89,7 @@ def test_changes_add_up_to_the_snapshot(lab: Watched) -> None:
     assert [json.loads(line)["beat"] for line in recorded] == list(range(1, len(steps) + 1))
 
 
-def test_what_is_broken_can_be_seen(lab: Watched) -> None:
+def test_the_page_state_shows_injected_faults(lab: Watched) -> None:
     for name in ("n1", "n2", "n3"):
         lab.say(name, term=1)
     lab.manual_faults.cut("n1", "n2")
@@ -106,7 +106,7 @@ def test_what_is_broken_can_be_seen(lab: Watched) -> None:
     assert [message["nodes"][name]["reach"] for name in ("n1", "n2")] == ["answers", "silent"]
 
 
-def test_an_event_is_told_once_and_in_time(lab: Watched) -> None:
+def test_an_event_is_sent_once_with_its_time_corrected(lab: Watched) -> None:
     now_ms = time.time_ns() // 1_000_000
     event = {"id": "n1/5/1", "node": "n1", "at_ms": now_ms, "name": "started", "fields": {}}
     wrong = {**event, "id": "n1/5/2", "at_ms": now_ms + CLOCK_AHEAD_MS}
@@ -119,7 +119,7 @@ def test_an_event_is_told_once_and_in_time(lab: Watched) -> None:
     assert lab.changed()["events"] == []
 
 
-def test_clients_rest_while_nobody_has_looked_for_long(
+def test_the_load_pauses_after_a_long_time_without_viewers(
     lab: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now_s = time.monotonic()

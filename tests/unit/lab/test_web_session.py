@@ -134,7 +134,7 @@ def test_a_verdict_in_between_lets_the_clients_go_on() -> None:
     assert visit(body).run.done == ["begin 4", "judge", "load", "judge"]
 
 
-def test_what_hands_broke_is_mended_before_a_scenario_and_its_end_is_told() -> None:
+def test_manual_faults_are_reverted_before_a_scenario_and_recovery_is_reported() -> None:
     async def body(visit: Visit) -> None:
         await visit.until_mode(Mode.FREE)
         visit.session.require_manual_faults().held.append(("kill", "n1"))
@@ -181,7 +181,7 @@ def test_a_broken_promise_ends_the_run_and_is_told_in_the_terminal_too() -> None
     asyncio.run(main())
 
 
-def test_something_hurts_until_somebody_goes_on() -> None:
+def test_a_fault_is_held_until_the_run_advances_ends_or_fails() -> None:
     async def main() -> None:
         cluster: Any = SimpleNamespace(failure="")
         load: Any = None

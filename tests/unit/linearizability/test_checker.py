@@ -108,9 +108,7 @@ def operations(draw: st.DrawFn, kinds: tuple[str, ...], keys: tuple[str, ...]) -
     ],
     ids=lambda part: "-".join(part),
 )
-def test_the_answer_is_that_of_trying_everything(
-    kinds: tuple[str, ...], keys: tuple[str, ...]
-) -> None:
+def test_the_verdict_matches_brute_force(kinds: tuple[str, ...], keys: tuple[str, ...]) -> None:
     @given(st.lists(operations(kinds, keys), max_size=6))
     def compare(history: list[Operation]) -> None:
         result = judge(*history)
@@ -256,7 +254,7 @@ def test_keys_that_nothing_joins_are_judged_apart() -> None:
     assert sorted(part.keys for part in result.parts) == [(f"k{number}",) for number in range(5)]
 
 
-def test_the_smallest_failing_part_is_told() -> None:
+def test_the_smallest_failing_part_is_reported() -> None:
     good = generate(4, Workload(operations=40))
     wrong = operation("get", 900_000, 900_001, result="never written")
     large = [replace(one, keys=("large",)) for one in (*good, wrong)]
@@ -282,7 +280,7 @@ def operation(
     )  # fmt: skip
 
 
-def test_too_little_time_is_no_success() -> None:
+def test_a_timeout_gives_an_unknown_verdict() -> None:
     ticks = itertools.count()
     history = generate(2, Workload(kinds=MIXES["deadlines"]))
     result = check(History(operations=history), clock=lambda: 11.0 * next(ticks))
@@ -293,7 +291,7 @@ def test_too_little_time_is_no_success() -> None:
     assert "nothing is shown" in str(result)
 
 
-def test_too_little_memory_is_no_success() -> None:
+def test_reaching_the_memory_limit_gives_an_unknown_verdict() -> None:
     result = judge(*generate(1, Workload()), configurations_a_part=20)
     assert result.verdict is Verdict.UNKNOWN
 
@@ -306,11 +304,11 @@ def test_one_undecided_part_does_not_hide_an_illegal_one() -> None:
     assert result.verdict is Verdict.ILLEGAL
 
 
-def test_nothing_is_linearizable() -> None:
+def test_an_empty_history_is_linearizable() -> None:
     assert judge().is_ok
 
 
-def test_an_operation_of_another_model_is_no_history() -> None:
+def test_an_operation_of_another_model_is_refused() -> None:
     history = History(operations=(operation("set", 0, 1, "1"),), model="counter")
     with pytest.raises(HistoryError, match="knows no set"):
         check(history)

@@ -91,7 +91,7 @@ def test_deadlines_far_from_every_operation_change_nothing(name: str) -> None:
     assert check(lenient).is_ok == (name != "bad-expiry-of-a-newer-value")
 
 
-def test_what_is_saved_is_loaded(tmp_path: Path) -> None:
+def test_a_history_round_trips_through_a_file(tmp_path: Path) -> None:
     for number, name in enumerate(NAMES):
         history = load(name)
         history.save(tmp_path / f"{number}.jsonl")

@@ -15,7 +15,7 @@ from tests.support.linearizability.history import (
 from tests.support.linearizability.retirement import KeyRetirement
 
 
-def test_what_was_begun_and_never_ended_is_unknown() -> None:
+def test_an_unfinished_operation_has_an_unknown_outcome() -> None:
     recorder = Recorder()
     first = recorder.begin("a", "set", ["x"], ["1"], 10)
     second = recorder.begin("b", "get", ["x"], [], 11)
@@ -35,7 +35,7 @@ def test_what_was_begun_and_never_ended_is_unknown() -> None:
 @pytest.mark.parametrize(
     ("keys", "called_us", "returned_us"), [((), 0, 1), (("x",), 0, None), (("x",), 2, 1)]
 )
-def test_an_operation_that_cannot_be(
+def test_an_operation_without_keys_or_valid_times_is_refused(
     keys: tuple[str, ...], called_us: int, returned_us: int | None
 ) -> None:
     with pytest.raises(HistoryError):
@@ -48,7 +48,7 @@ def test_replies_become_values() -> None:
         value_of(1.5)
 
 
-def test_values_are_said_without_doubt() -> None:
+def test_values_are_formatted_unambiguously() -> None:
     assert [value_text(one) for one in ("a", "", "a b", None, 7, ("x", None))] == [
         "a", '""', '"a b"', "nil", "7", "[x, nil]",
     ]  # fmt: skip

@@ -48,7 +48,7 @@ def seen_writes(operations: tuple[Operation, ...]) -> list[tuple[int, int]]:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_dropped_write_that_was_read(seed: int) -> None:
+def test_a_read_of_a_dropped_write_is_illegal(seed: int) -> None:
     good = generate(seed, REGISTER)
     assert verdict(good) is Verdict.OK
     write, _ = seen_writes(good)[seed]
@@ -56,7 +56,7 @@ def test_a_dropped_write_that_was_read(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_read_shifted_before_the_write_that_it_saw(seed: int) -> None:
+def test_a_read_before_the_write_that_it_saw_is_illegal(seed: int) -> None:
     good = generate(seed, REGISTER)
     pairs = [(write, read) for write, read in seen_writes(good) if good[write].called_us > 1]
     write, read = pairs[len(pairs) // 2]
@@ -66,7 +66,7 @@ def test_a_read_shifted_before_the_write_that_it_saw(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_two_reads_in_the_wrong_order(seed: int) -> None:
+def test_two_swapped_reads_are_illegal(seed: int) -> None:
     good = generate(seed, COUNTER)
     assert verdict(good) is Verdict.OK
     reads = [
@@ -102,7 +102,7 @@ def writes_in(workload: Workload, seed: int, kind: str) -> list[int]:
         (SORTED_SET, "zadd"),
     ],
 )  # fmt: skip
-def test_a_write_lost_after_it_was_acknowledged(seed: int, workload: Workload, kind: str) -> None:
+def test_a_lost_acknowledged_write_is_illegal(seed: int, workload: Workload, kind: str) -> None:
     lost = writes_in(workload, seed, kind)[20]
     assert verdict(generate(seed, workload, Faults(lost=frozenset({lost})))) is Verdict.ILLEGAL
 
@@ -111,7 +111,7 @@ def test_a_write_lost_after_it_was_acknowledged(seed: int, workload: Workload, k
 @pytest.mark.parametrize(
     ("workload", "kind"), [(COUNTER, "incrby"), (APPEND, "append"), (LIST, "push")]
 )
-def test_a_write_applied_twice(seed: int, workload: Workload, kind: str) -> None:
+def test_a_write_applied_twice_is_illegal(seed: int, workload: Workload, kind: str) -> None:
     doubled = writes_in(workload, seed, kind)[20]
     faults = Faults(doubled=frozenset({doubled}))
     assert verdict(generate(seed, workload, faults)) is Verdict.ILLEGAL
@@ -121,7 +121,7 @@ POPS = Workload(kinds=("smembers", "sadd", "spop"), clients=4, unknowns=3)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_member_taken_twice(seed: int) -> None:
+def test_a_member_popped_twice_is_illegal(seed: int) -> None:
     good = generate(seed, POPS)
     assert verdict(good) is Verdict.OK
     first, second = [

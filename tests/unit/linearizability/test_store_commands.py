@@ -104,12 +104,12 @@ def test_a_deadline_that_is_a_time_comes_when_the_clock_of_the_store_shows_it() 
 
 
 @pytest.mark.parametrize("told", GOOD, ids=str)
-def test_what_can_be(told: tuple[Told, ...]) -> None:
+def test_valid_command_sequences_are_accepted(told: tuple[Told, ...]) -> None:
     assert one_after_the_other(*told) is Verdict.OK
 
 
 @pytest.mark.parametrize("told", BAD, ids=str)
-def test_what_cannot_be(told: tuple[Told, ...]) -> None:
+def test_impossible_command_sequences_are_illegal(told: tuple[Told, ...]) -> None:
     assert one_after_the_other(*told) is Verdict.ILLEGAL
 
 

@@ -68,7 +68,7 @@ def test_expired_keys_of_the_saved_part_and_of_restore_can_be_revived():
     assert strings(data) == {(0, b"k"): (b"2", 0), (0, b"r"): (b"text", LATER)}
 
 
-def test_fields_do_not_expire_either():
+def test_hash_fields_do_not_expire_during_replay():
     short = b"\x18" + PAST.to_bytes(8, "little") + b"\x01\x01\x01f\x011"
     data = file_of(database(0, entry(b"h", short))) + log_of(
         "HINCRBY h f 1", f"HSETEX h PXAT {PAST} FIELDS 1 g w", f"HPEXPIREAT h {LATER} FIELDS 1 g"

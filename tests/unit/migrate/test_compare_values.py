@@ -28,7 +28,7 @@ TIMING = Timing(NOW, tolerance_ms=60_000)
     ],
 )
 @pytest.mark.parametrize("of_field", [False, True])
-def test_deadlines(source_ms: int, cluster_ms: int | None, outcome: str, of_field: bool) -> None:
+def test_ttls_are_compared(source_ms: int, cluster_ms: int | None, outcome: str, of_field: bool):
     def value(ms: int) -> DecodedKey:
         if of_field and ms:
             return DecodedKey("hash", {b"f": b"v"}, 0, {b"f": ms})

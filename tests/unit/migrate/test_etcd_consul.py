@@ -41,7 +41,7 @@ def test_every_byte_arrives(
     assert (result.exit_code, whole(client)) == (0, keys)
 
 
-def test_what_exists_is_replaced_or_kept(
+def test_existing_keys_are_replaced_unless_keep_existing_is_given(
     address: str, client: Client[bytes], tmp_path: Path
 ) -> None:
     file = tmp_path / "dump.json"
@@ -54,7 +54,7 @@ def test_what_exists_is_replaced_or_kept(
     assert client.get("/a") == b"1"
 
 
-def test_leases_and_flags_are_told(address: str, client: Client[bytes], tmp_path: Path) -> None:
+def test_dropped_leases_and_flags_are_reported(address: str, client: Client[bytes], tmp_path: Path):
     file = tmp_path / "dump.json"
     dump = of_etcd(KEYS)
     dump["kvs"][0]["lease"] = 7587862072907233802
@@ -73,7 +73,7 @@ def test_leases_and_flags_are_told(address: str, client: Client[bytes], tmp_path
     assert (counts["done"], counts["flags"], counts["leases"]) == (15, {"42": 12}, 0)
 
 
-def test_a_dump_that_is_not_all_is_told(
+def test_a_partial_dump_is_reported_and_exits_1(
     address: str, client: Client[bytes], tmp_path: Path
 ) -> None:
     file = tmp_path / "dump.json"
@@ -103,7 +103,7 @@ def test_empty_values_before_the_first_value_are_imported(address, client):
     assert whole(client) == keys
 
 
-def test_a_damaged_dump_is_gone_on_with(
+def test_the_import_of_a_truncated_dump_can_be_resumed(
     address: str, client: Client[bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(etcd_consul, "BATCH_KEYS", 2)
@@ -164,7 +164,7 @@ def read(dump: bytes, maker: Maker) -> list[Record]:
     return [record for _, group in file.groups() for record in group]
 
 
-def test_every_cut_gives_what_is_whole() -> None:
+def test_a_dump_truncated_at_any_byte_raises_with_the_offset() -> None:
     for maker, dump, keys in (DUMPS["etcd"], DUMPS["Consul"]):
         assert len(read(dump.encode(), maker)) == len(keys)
         for size in range(1, len(dump.encode().rstrip())):

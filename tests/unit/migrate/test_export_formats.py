@@ -78,7 +78,7 @@ def test_the_version_is_the_oldest_that_holds_the_data(lines, server, head):
     assert written(keys_after(*lines), server)[0][:9] == head
 
 
-def test_what_had_expired_at_the_moment_is_not_exported():
+def test_expired_keys_and_fields_are_not_exported():
     keys = keys_after("SET k v PXAT 5000", *HASH, time_ms=5000)
     assert written(keys, "redis") == written(keys_after("HSET h b 2"), "redis")
 
@@ -182,7 +182,7 @@ def test_an_unknown_server_is_refused(server):
 
 
 @pytest.mark.parametrize("backlen", [b"\0\xff\xff", b"\x7f\xff"])
-def test_both_encodings_of_such_an_item_are_read(backlen):
+def test_both_backlen_encodings_of_a_listpack_item_are_read(backlen):
     items = [b"x" * 16_378, b"next"]
     rest = pack_items(items)[4:].replace(b"\0\xff\xff", backlen)
     groups = listpack((4 + len(rest)).to_bytes(4, "little") + rest)

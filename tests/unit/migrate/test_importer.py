@@ -41,7 +41,7 @@ STRING = line("string", "new")
 @pytest.mark.parametrize("dead", [DEAD_LIST, DEAD_STRING])
 @pytest.mark.parametrize("fresh", [LIST, STRING])
 @pytest.mark.parametrize("words", [(), ("--keep-existing",)])
-def test_a_fresh_line_behind_one_whose_time_is_over_counts(
+def test_a_live_line_after_an_expired_one_is_imported(
     address: str, client: Client[bytes], dead: Line, fresh: Line, words: tuple[str, ...]
 ) -> None:
     result = run_import(address, [dead, fresh], *words)
@@ -52,7 +52,7 @@ def test_a_fresh_line_behind_one_whose_time_is_over_counts(
 
 @pytest.mark.parametrize("dead", [DEAD_LIST, DEAD_STRING])
 @pytest.mark.parametrize("fresh", [LIST, STRING])
-def test_a_line_whose_time_is_over_behind_a_fresh_one_counts(
+def test_an_expired_line_deletes_the_earlier_key_unless_existing_keys_are_kept(
     address: str, client: Client[bytes], dead: Line, fresh: Line
 ) -> None:
     assert run_import(address, [fresh, dead]).output == "imported 1 key, 1 expired\n"
@@ -62,7 +62,7 @@ def test_a_line_whose_time_is_over_behind_a_fresh_one_counts(
     assert client.keys() == [b"k"]
 
 
-def test_a_key_that_began_anew_is_in_place(address: str, client: Client[bytes]) -> None:
+def test_a_repeated_multi_line_key_is_imported(address: str, client: Client[bytes]) -> None:
     begun = line("list", ["a"], more=True)
     assert run_import(address, [begun, LIST, DEAD_LIST, begun, LIST]).exit_code == 0
     assert client.lrange("k", 0, -1) == [b"new"]
@@ -89,7 +89,7 @@ def test_a_collection_without_elements_is_no_key_and_counted_as_such(
     assert json.loads(run_import(address, empty, "--json").output) == counts
 
 
-def test_strings_and_collections_whose_time_is_over_are_counted_alike(
+def test_expired_strings_and_collections_are_counted_alike(
     address: str, client: Client[bytes]
 ) -> None:
     for dead in (DEAD_LIST, DEAD_STRING):
@@ -137,7 +137,7 @@ def test_the_longest_key_is_imported_as_it_was_exported(
 
 
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
-def test_what_lives_as_long_as_a_lease_is_not_copied(
+def test_leased_keys_are_not_exported(
     address: str, client: Client[bytes], tmp_path: Path, ending: str
 ) -> None:
     file = tmp_path / f"keys.{ending}"

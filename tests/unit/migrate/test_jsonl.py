@@ -105,7 +105,7 @@ def test_commands_are_read_back_with_their_sizes(commands: list[tuple[bytes, ...
      b"*1\r\n$1\r\na\n", b"*1\r\n$2\r\na\r\n\r\n", b"*1\n$3\na\n\n", b"*1\n$1\na",
      b"*0\r\n", b"*-1\r\n", b"*1\r\n:1\r\n", b"*1\r\n$99999999999\r\n", b"*" + b"1" * 100],
 )  # fmt: skip
-def test_what_is_no_command_is_refused(data: bytes) -> None:
+def test_a_malformed_resp_command_is_refused(data: bytes) -> None:
     with pytest.raises(RaftKvError, match="invalid command"):
         read_command(io.BytesIO(data))
 
@@ -143,7 +143,7 @@ def test_a_replay_replaces_a_key() -> None:
     assert replay_commands(last) == [(b"ZADD", b"z", b"2.0", b"b"), (b"PEXPIREAT", b"z", b"77")]
 
 
-def test_the_place_of_a_long_key_is_short_and_its_own() -> None:
+def test_the_staging_key_of_a_long_key_is_short_and_unique() -> None:
     assert staging_key(b"k" * 63) == b"raftkv:import:" + b"k" * 63
     long = staging_key(b"k" * 64)
     assert len(long) == len(staging_key(b"k" * 65536)) == len(b"raftkv:import:") + 64

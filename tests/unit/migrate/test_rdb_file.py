@@ -41,7 +41,7 @@ def test_every_value_is_found_in_its_database() -> None:
     assert not file.left_out.is_incomplete
 
 
-def test_what_cannot_be_copied_is_told() -> None:
+def test_skipped_keys_and_databases_are_reported() -> None:
     file, records = read(EVERYTHING, number=3)
     assert records == [
         Record(b"mortal", string(b"x"), 1 << 45, 3),
@@ -114,7 +114,7 @@ def test_only_data_after_the_checksum_is_reported(tail, is_incomplete):
     assert (file.left_out.is_incomplete, file.left_out.commands_at) == (is_incomplete, 0)
 
 
-def test_reading_goes_on_from_each_place(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reading_resumes_from_every_reported_offset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rdb_file, "BATCH_KEYS", 1)
     for number in (None, 0, 3):
         places = [place for place, _ in RdbFile(BytesIO(EVERYTHING), database=number).groups()]
@@ -123,7 +123,7 @@ def test_reading_goes_on_from_each_place(monkeypatch: pytest.MonkeyPatch) -> Non
             assert read(EVERYTHING, offset=place, number=number)[1] == everything[count:]
 
 
-def test_a_file_that_ends_early_gives_what_is_whole() -> None:
+def test_a_truncated_file_yields_its_complete_records_and_then_raises() -> None:
     data = file_of(database(0, *(entry(b"%d" % n, string(b"x" * 9)) for n in range(4))))
     for size in range(len(data)):
         file = RdbFile(BytesIO(data[:size]))
@@ -153,7 +153,7 @@ def test_lengths_that_are_made_up_take_no_memory() -> None:
             read(file_of(database(0, entry(b"k", body))))
 
 
-def test_what_is_not_known_ends_the_reading() -> None:
+def test_an_unknown_type_or_opcode_is_an_error() -> None:
     for part in (b"\x1f\x01k\x01v", b"\xf6\x01a"):
         with pytest.raises(RaftKvError, match=r"unknown RDB (value type|opcode)"):
             read(file_of(part))

@@ -155,7 +155,7 @@ def test_large_values_go_in_parts_and_are_the_same(
 
 
 @pytest.mark.slow
-def test_what_the_cluster_refuses_is_left_out(
+def test_oversized_and_invalid_keys_are_skipped_and_reported(
     address: str, client: Client[bytes], tmp_path: Path
 ) -> None:
     file = tmp_path / "dump.rdb"

@@ -33,7 +33,7 @@ def test_a_flood_of_one_kind_leaves_the_others() -> None:
     assert events[0].name == "leader_changed"
 
 
-def test_what_could_hold_a_key_a_path_or_an_address_is_not_told() -> None:
+def test_keys_paths_and_addresses_are_not_recorded() -> None:
     journal = EventLog(lambda: 0)
     for name in ("command_failed", "directory_created", "peer_secret_created", "unheard_of"):
         journal.note(name, {"path": "x", "key": "x"})

@@ -114,7 +114,7 @@ def test_without_maxmemory_no_dataset_is_too_large() -> None:
     assert status(dataset_bytes=1 << 40).warnings == ()
 
 
-def test_memory_near_the_limit_of_the_process() -> None:
+def test_memory_near_the_process_limit_warns_until_it_drops() -> None:
     node = Watched()
     assert node.check(9, used_mib=89) == []
     assert node.check(9, used_mib=93) == ["memory_near_limit"]

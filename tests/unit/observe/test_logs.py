@@ -53,7 +53,7 @@ def _restore_logging():
     logging.getLogger("raftkv").setLevel(logging.NOTSET)
 
 
-def test_a_text_line() -> None:
+def test_a_text_line_has_the_time_level_event_and_fields() -> None:
     log = Log()
     log.observer.event("peer_link_down", node="n2", reason="connection lost", count=3, up=True)
     time, level, rest = log.lines()[0].split(" ", 2)
@@ -63,7 +63,7 @@ def test_a_text_line() -> None:
     assert rest == 'peer_link_down node=n2 reason="connection lost" count=3 up=true'
 
 
-def test_a_json_line() -> None:
+def test_a_json_line_has_the_time_level_event_and_fields() -> None:
     log = Log(line_format="json")
     log.observer.event("peer_link_down", node="n2", reason="lost", count=3, ratio=0.5, none=None)
     line = json.loads(log.lines()[0])

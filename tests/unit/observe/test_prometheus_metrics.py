@@ -40,7 +40,7 @@ def node_metrics(shown=LEADER, events=None, groups=()) -> NodeMetrics:
     )
 
 
-def test_numbers_of_a_status() -> None:
+def test_status_fields_are_exported_as_metrics() -> None:
     shown = status(
         disk_full=True, log_memory_bytes=4096, log_memory_entries=8, dataset_bytes=700,
         capacity_bytes=7000, node_capacity_bytes=8000,
@@ -91,12 +91,12 @@ def test_numbers_of_a_status() -> None:
         assert samples[name, ()] == value, name
 
 
-def test_what_is_missing_on_the_disk_is_told_with_its_path() -> None:
+def test_missing_disk_space_is_exported_with_its_path() -> None:
     samples = scrape(node_metrics(status(disk_missing_bytes=7, data_dir="/data")))
     assert samples["raftkv_disk_missing_bytes", (("path", "/data"),)] == 7
 
 
-def test_labelled_numbers() -> None:
+def test_event_role_and_peer_metrics_have_labels() -> None:
     samples = scrape(node_metrics(events={"disk_full": 2}))
     assert samples["raftkv_events_total", (("event", "disk_full"),)] == 2
     assert (

@@ -79,7 +79,7 @@ def test_the_lower_of_maxmemory_and_the_capacity_holds():
     assert apply(store, [(*maxmemory, b"100"), (LIMIT, 9000), SET]) == [OK, OK, FULL]
 
 
-def test_a_dry_run_and_a_witness_keep_it_but_a_new_cluster_does_not():
+def test_capacity_survives_a_dry_run_and_on_a_witness_but_not_in_a_new_cluster():
     store = full_store()
     savepoint = Savepoint(store._keyspace, (0, 0, 0))
     store._keyspace.dataset.set_capacity(0)

@@ -126,7 +126,7 @@ def test_the_buffers_of_a_leader_cause_no_handover_among_equal_nodes():
     assert (fill(cluster), cluster.leader()) == (12, nodes[0])
 
 
-def test_buffers_that_follow_the_lead_do_not_make_it_circle():
+def test_leader_buffers_do_not_cause_endless_leadership_transfers():
     cluster, nodes, memories = started(0, 1, 2)
     fill(cluster, count=7)
     elections = cluster.elections
@@ -198,7 +198,7 @@ def test_the_ceiling_is_logged_only_once_the_cluster_version_has_it(monkeypatch)
     assert nodes[0].replica.store.applied_index < last_index + 3
 
 
-def test_caches_shrink_first_and_a_full_one_is_no_illness():
+def test_caches_shrink_first_and_a_full_cache_causes_no_warning():
     cluster, nodes, _ = started(0, 1, 2)
     execute(cluster, int(Opcode.CACHE_ADD), 0, b"c", 1 << 30)
     propose = nodes[0].replica.writes.propose

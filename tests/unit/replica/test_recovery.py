@@ -92,7 +92,7 @@ def test_a_new_directory_gets_an_identity_before_anything_else() -> None:
     assert start(node).identity == recovered.identity
 
 
-def test_what_was_applied_is_there_again_and_term_and_vote_with_it() -> None:
+def test_restart_recovers_store_log_term_and_vote() -> None:
     _, node = written()
     before = node.replica.status()
     hard_state = node.replica._core.log.hard_state

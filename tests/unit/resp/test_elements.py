@@ -29,7 +29,7 @@ VALUES: Any = st.recursive(
 
 
 @given(st.lists(VALUES, max_size=6), st.sampled_from([2, 3]))
-def test_what_was_put_together_is_taken_apart(values: list[Any], protocol: int) -> None:
+def test_split_recovers_the_joined_values(values: list[Any], protocol: int) -> None:
     encoded = [encode(value, protocol) for value in values]
     assert split_values(b"".join(encoded)) == encoded
     assert split_array(join_array(encoded)) == encoded
@@ -40,6 +40,6 @@ def test_what_was_put_together_is_taken_apart(values: list[Any], protocol: int) 
     [b"", b"+OK\r\n", b"*1\r\n", b"*2\r\n:1\r\n", b"*1\r\n:1\r\n:2\r\n", b"*1\r\n$5\r\nab\r\n",
      b"*x\r\n", b"*1\r\n?\r\n", b"*1"],
 )  # fmt: skip
-def test_what_is_no_array(data: bytes) -> None:
+def test_split_array_rejects_a_non_array(data: bytes) -> None:
     with pytest.raises(ProtocolError):
         split_array(data)

@@ -65,7 +65,7 @@ CASES = [
 
 
 @pytest.mark.parametrize(("value", "resp2", "resp3"), CASES, ids=lambda case: repr(case)[:30])
-def test_bytes(value: object, resp2: bytes, resp3: bytes) -> None:
+def test_value_encodes_as_expected_in_resp2_and_resp3(value: object, resp2: bytes, resp3: bytes):
     for protocol, expected in ((2, resp2), (3, resp3)):
         assert encode(value, protocol) == expected
         parts: list[bytes] = []

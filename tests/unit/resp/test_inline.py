@@ -26,11 +26,11 @@ from raftkv.resp.inline import UnbalancedQuotesError, split_inline
         (b"caf\xc3\xa9 \xff", [b"caf\xc3\xa9", b"\xff"]),
     ],
 )
-def test_words(line: bytes, words: list[bytes]) -> None:
+def test_inline_request_is_split_into_arguments(line: bytes, words: list[bytes]) -> None:
     assert split_inline(line) == words
 
 
 @pytest.mark.parametrize("line", [b'"', b"'", b'a "b', b"'a'b", b'"a"b', b'"\\', b"'\\'"])
-def test_unbalanced(line: bytes) -> None:
+def test_unbalanced_quotes_raise_an_error(line: bytes) -> None:
     with pytest.raises(UnbalancedQuotesError):
         split_inline(line)

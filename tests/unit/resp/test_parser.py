@@ -33,7 +33,7 @@ def feed(chunks: list[bytes], **limits: int) -> tuple[list[list[bytes]], str | N
     return requests, subject.error
 
 
-def test_what_a_request_takes_that_is_not_complete_is_known() -> None:
+def test_held_bytes_tracks_an_incomplete_request() -> None:
     subject = parser(bytes_max=10_000)
     data = encode(b"SET", b"k", b"x" * 5000)
     assert subject.parse(data[:3000]) == []
@@ -149,7 +149,7 @@ SHORT_CASES = {name: case for name, case in CASES.items() if len(case[0]) < 2500
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_whole(name: str) -> None:
+def test_input_in_one_chunk_parses_as_expected(name: str) -> None:
     data, requests, error = CASES[name]
     assert feed([data]) == (requests, error and f"Protocol error: {error}")
 
@@ -170,7 +170,7 @@ def test_split_anywhere(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", SHORT_CASES)
-def test_with_trailing_requests(name: str) -> None:
+def test_trailing_requests_are_parsed_unless_an_error_precedes_them(name: str) -> None:
     data, requests, error = CASES[name]
     expected = requests if error else [*requests, [b"GET", b"k"], [b"PING"]]
     assert feed([data + GET + b"PING\r\n"])[0] == expected
@@ -178,7 +178,7 @@ def test_with_trailing_requests(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", SHORT_CASES)
-def test_behind_a_request_that_was_cut(name: str) -> None:
+def test_input_after_a_split_request_parses_the_same(name: str) -> None:
     data, requests, error = CASES[name]
     expected = ([[b"GET", b"k"], *requests], error and f"Protocol error: {error}")
     for position in range(1, len(GET)):
@@ -221,7 +221,7 @@ def test_other_types_never_become_words(element: bytes) -> None:
     assert error.startswith("Protocol error: expected '$'")
 
 
-def test_nothing_after_an_error() -> None:
+def test_parser_ignores_input_after_an_error() -> None:
     subject = parser()
     assert subject.parse(b"*x\r\n") == []
     assert subject.parse(GET) == []

@@ -62,7 +62,7 @@ def test_free_bytes_is_what_the_file_system_has(disk: RealDisk) -> None:
 
 
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
-def test_no_space_is_told_from_a_failed_write(disk: RealDisk) -> None:
+def test_a_full_disk_is_distinguished_from_a_failed_write(disk: RealDisk) -> None:
     os.symlink("/dev/full", disk.path("full"))
     file = disk.open("full")
     with pytest.raises(DiskFullError, match="full"):

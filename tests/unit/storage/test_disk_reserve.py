@@ -24,7 +24,7 @@ def fill(disk: CrashingDisk) -> None:
     disk.capacity_bytes = disk.used_bytes
 
 
-def test_it_becomes_what_is_wanted_and_less_again() -> None:
+def test_the_reserve_grows_and_shrinks_to_the_requested_size() -> None:
     reserve = DiskReserve(CrashingDisk())
     assert not reserve.adjust(4 * MIB, 0)
     assert reserve.size() == 4 * MIB
@@ -36,7 +36,7 @@ def test_it_becomes_what_is_wanted_and_less_again() -> None:
     assert reserve.size() == 0
 
 
-def test_it_never_fills_a_small_disk() -> None:
+def test_the_reserve_never_fills_a_small_disk() -> None:
     disk = CrashingDisk(capacity_bytes=10 * MIB)
     reserve = DiskReserve(disk)
     for _ in range(20):
@@ -47,7 +47,7 @@ def test_it_never_fills_a_small_disk() -> None:
     assert disk.used_bytes == 0
 
 
-def test_what_others_take_later_does_not_make_it_smaller() -> None:
+def test_the_reserve_keeps_its_size_when_the_disk_fills() -> None:
     disk = CrashingDisk(capacity_bytes=10 * MIB)
     reserve = DiskReserve(disk)
     reserve.adjust(MIB, 0)
@@ -56,14 +56,14 @@ def test_what_others_take_later_does_not_make_it_smaller() -> None:
     assert reserve.size() == MIB
 
 
-def test_a_large_one_is_taken_in_steps() -> None:
+def test_a_large_reserve_is_allocated_in_steps() -> None:
     reserve = DiskReserve(CrashingDisk())
     assert reserve.adjust(STEP_BYTES + MIB, 0)
     assert reserve.size() == STEP_BYTES
     assert not reserve.adjust(STEP_BYTES + MIB * 16, 0)
 
 
-def test_a_snapshot_on_a_full_disk_is_written_into_it() -> None:
+def test_a_snapshot_on_a_full_disk_uses_the_reserve() -> None:
     disk = CrashingDisk()
     store = SnapshotStore(disk, chunk_bytes=1000, keeps_reserve=True)
     store.reserve.adjust(MIB, 0)
@@ -81,7 +81,7 @@ def test_a_snapshot_on_a_full_disk_is_written_into_it() -> None:
     assert list(again.reader(meta)) == [b"a piece"]
 
 
-def test_an_attempt_that_is_given_up_leaves_the_space_to_the_next_one() -> None:
+def test_an_aborted_snapshot_returns_its_space_to_the_reserve() -> None:
     disk = CrashingDisk()
     store = SnapshotStore(disk, keeps_reserve=True)
     store.reserve.adjust(MIB, 0)
@@ -129,7 +129,7 @@ def test_space_that_is_refused_at_the_sync_ends_a_snapshot_and_not_the_node() ->
     assert disk.seen == {}
 
 
-def test_what_a_snapshot_used_is_taken_again_first_of_all() -> None:
+def test_freed_space_refills_the_reserve_after_a_snapshot() -> None:
     disk = CrashingDisk()
     store = SnapshotStore(disk, keeps_reserve=True)
     store.reserve.adjust(MIB, 0)

@@ -41,7 +41,7 @@ steps = st.one_of(
 
 
 @given(script=st.lists(steps, max_size=30))
-def test_it_holds_what_was_written(script: list[tuple[str, int, int]]) -> None:
+def test_an_encrypted_file_behaves_like_a_byte_array(script: list[tuple[str, int, int]]) -> None:
     disk = CrashingDisk(keys=KEYS)
     file = sealed(disk)
     cipher = file._cipher
@@ -66,7 +66,7 @@ def test_it_holds_what_was_written(script: list[tuple[str, int, int]]) -> None:
     assert file.read(0, 10_000) == model
 
 
-def test_nothing_of_it_can_be_read_on_the_disk_and_no_nonce_comes_twice() -> None:
+def test_no_plaintext_reaches_the_disk() -> None:
     disk = CrashingDisk(keys=KEYS)
     file = begin_file(disk, NAME)
     for position in range(0, 3 * BLOCK_BYTES, 1000):
@@ -121,7 +121,7 @@ def test_blocks_stay_in_their_place_and_file() -> None:
         again.read(0, 1)
 
 
-def test_it_has_no_holes() -> None:
+def test_a_write_past_the_end_is_refused() -> None:
     with pytest.raises(ValueError, match="past the end of the file, 0"):
         sealed(CrashingDisk(keys=KEYS)).write(b"x", 1)
 

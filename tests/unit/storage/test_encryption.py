@@ -82,7 +82,7 @@ def test_no_key_and_no_value_can_be_read_on_the_disk() -> None:
     ids=["none", "another", "plain"],
 )
 @pytest.mark.parametrize("crash", [CrashingDisk.kill, CrashingDisk.crash])
-def test_without_its_key_nothing_is_cut_and_with_it_all_is_there(
+def test_recovery_without_the_key_fails_and_leaves_the_files_intact(
     keys: KeyRing, says: str, crash: Callable[[CrashingDisk], CrashingDisk]
 ) -> None:
     """A log that cannot be decrypted must not pass for one that a crash has torn."""
@@ -104,7 +104,7 @@ def test_without_its_key_nothing_is_cut_and_with_it_all_is_there(
     assert read(disk, SnapshotStore(disk).names()[0]) == [TEXT * 20]
 
 
-def test_a_key_of_which_only_the_last_segment_is_gone_is_missed_as_well() -> None:
+def test_recovery_fails_if_only_the_key_of_the_last_segment_is_missing() -> None:
     disk = filled()
     disk.keys = KeyRing([NEW, OLD])
     wal, _ = recover(disk)
@@ -182,7 +182,7 @@ def frames(disk: CrashingDisk) -> list[tuple[bytes, bytes, bytes]]:
     return found
 
 
-def test_what_is_written_again_at_the_same_place_has_another_nonce() -> None:
+def test_a_frame_rewritten_at_the_same_offset_gets_a_new_nonce() -> None:
     """Two texts under one key and nonce give away both: what a crash drops is written again."""
     disk = CrashingDisk(keys=KEYS)
     wal, _ = recover(disk)
@@ -216,7 +216,7 @@ def test_every_file_has_a_key_of_its_own() -> None:
     [(NO_KEYS, KEYS), (KEYS, KeyRing([NEW, OLD])), (KEYS, KeyRing([OLD], writes_plain=True))],
     ids=["on", "another key", "off"],
 )
-def test_from_a_start_on_all_is_written_as_the_file_of_keys_says(
+def test_writes_after_a_restart_follow_the_changed_key_file(
     before: KeyRing, after: KeyRing
 ) -> None:
     disk = filled(before)
@@ -267,7 +267,7 @@ def plain_snapshot() -> tuple[str, bytes]:
     return sent(source, 5)
 
 
-def test_rests_of_plain_snapshots_go_when_encryption_begins() -> None:
+def test_leftover_plaintext_snapshot_files_are_removed_when_encryption_begins() -> None:
     disk = CrashingDisk()
     content, data = plain_snapshot()
     receiver = SnapshotStore(disk).receiver(content, len(data))
@@ -289,7 +289,7 @@ def test_rests_of_plain_snapshots_go_when_encryption_begins() -> None:
 
 @pytest.mark.parametrize("mine", [NO_KEYS, KEYS], ids=["plain", "encrypted"])
 @pytest.mark.parametrize("theirs", [NO_KEYS, KeyRing([NEW])], ids=["plain", "encrypted"])
-def test_a_snapshot_is_sent_plain_and_kept_as_its_receiver_keeps_things(
+def test_a_snapshot_is_sent_decrypted_and_stored_with_the_keys_of_the_receiver(
     mine: KeyRing, theirs: KeyRing
 ) -> None:
     """Also nodes of earlier versions understand what arrives."""

@@ -34,7 +34,7 @@ def refused(path: str) -> str:
     return problem
 
 
-def test_no_path_is_no_key() -> None:
+def test_an_empty_path_disables_encryption() -> None:
     assert load_data_keys("") is NO_KEYS
     assert NO_KEYS.new_cipher() is None
     assert NO_KEYS.newest_id == "plain"
@@ -129,7 +129,7 @@ def test_other_text_is_refused(path: str, text: str, problem: str) -> None:
     assert problem in refused(path)
 
 
-def test_a_key_is_there_once_and_plain_stands_first(path: str) -> None:
+def test_a_duplicate_key_or_a_misplaced_plain_line_is_refused(path: str) -> None:
     name = add_data_key(path)
     text = Path(path).read_text()
     line = text.splitlines()[-1]
@@ -139,7 +139,7 @@ def test_a_key_is_there_once_and_plain_stands_first(path: str) -> None:
     assert "damaged in line 4" in refused(path)
 
 
-def test_a_key_is_not_told() -> None:
+def test_the_repr_of_a_key_hides_its_secret() -> None:
     key = make_key(b"s" * 32)
     assert repr([key]) == f"[DataKey({key.id.hex()})]"
 

@@ -38,12 +38,12 @@ def disk(request: pytest.FixtureRequest, tmp_path: Path) -> RealDisk:
     return disk
 
 
-def test_identity_with_skipped_entries(tmp_path: Path) -> None:
+def test_the_golden_identity_with_skipped_entries_loads(tmp_path: Path) -> None:
     shutil.copy(VERSION_2 / "identity.bin", tmp_path / "identity")
     assert load_identity(RealDisk(str(tmp_path)), node_id="n1") == golden.IDENTITY_WITH_SKIPS
 
 
-def test_the_formats_with_roles(tmp_path: Path) -> None:
+def test_the_golden_files_with_roles_are_read_and_reproduced(tmp_path: Path) -> None:
     shutil.copytree(VERSION_3, tmp_path / "read")
     shutil.copy(VERSION_3 / "identity.bin", tmp_path / "read" / "identity")
     disk = RealDisk(str(tmp_path / "read"))
@@ -57,7 +57,7 @@ def test_the_formats_with_roles(tmp_path: Path) -> None:
         assert (tmp_path / "written" / name).read_bytes() == (VERSION_3 / name).read_bytes()
 
 
-def test_the_files_for_a_restart(tmp_path: Path) -> None:
+def test_the_golden_shutdown_snapshot_and_apply_marker_load(tmp_path: Path) -> None:
     data = shutil.copytree(GOLDEN / "storage-0.4.0", tmp_path / "data")
     (data / "snapshots" / "shutdown.bin").rename(data / "snapshots" / "shutdown")
     snapshots = SnapshotStore(RealDisk(str(data)))
@@ -68,12 +68,12 @@ def test_the_files_for_a_restart(tmp_path: Path) -> None:
     marker.close()
 
 
-def test_identity(tmp_path: Path) -> None:
+def test_the_golden_identity_loads(tmp_path: Path) -> None:
     shutil.copy(VERSION_1 / "identity.bin", tmp_path / "identity")
     assert load_identity(RealDisk(str(tmp_path)), node_id="n1") == golden.IDENTITY
 
 
-def test_wal(disk: RealDisk) -> None:
+def test_the_golden_wal_is_recovered(disk: RealDisk) -> None:
     observer = FakeObserver()
     wal, log = Wal.recover(
         disk,
@@ -96,7 +96,7 @@ def test_wal(disk: RealDisk) -> None:
     assert len(disk.names("wal")) == 2
 
 
-def test_snapshot(disk: RealDisk) -> None:
+def test_the_golden_snapshot_loads(disk: RealDisk) -> None:
     store = SnapshotStore(disk)
     assert store.newest() == golden.META
     assert list(store.reader(golden.META)) == golden.PIECES
@@ -127,7 +127,7 @@ def test_this_version_writes_the_same_encrypted_log(tmp_path: Path) -> None:
         assert (tmp_path / "wal" / file.name).read_bytes() == file.read_bytes()
 
 
-def test_the_offsets_of_the_formats_page() -> None:
+def test_the_wal_layout_matches_the_formats_page() -> None:
     """Read version 1 as docs/reference/formats.md has it, without our code."""
     text = (VERSION_1 / "wal" / "00000000000000000002.segment").read_bytes()
     first = (VERSION_1 / "wal" / "00000000000000000001.segment").read_bytes()
@@ -186,7 +186,7 @@ def test_the_offsets_of_the_formats_page() -> None:
     assert number(new[-1][2], 32, 8) == new[-1][1]
 
 
-def test_the_snapshot_offsets_of_the_formats_page() -> None:
+def test_the_snapshot_layout_matches_the_formats_page() -> None:
     (path,) = VERSION_1.glob("snapshots/*")
     data = path.read_bytes()
     footer = data[-88:]
@@ -206,7 +206,7 @@ def test_the_snapshot_offsets_of_the_formats_page() -> None:
     assert unpacked == b"\x0b\0\0\0first piece\0\0\0\0"
 
 
-def test_the_encryption_of_the_formats_page() -> None:
+def test_the_encryption_matches_the_formats_page() -> None:
     """Read version 2 as docs/reference/formats.md has it, without our code."""
     secret = bytes(range(32))
     key_id = hashlib.blake2b(b"data key of raftkv", key=secret, digest_size=8).digest()

@@ -24,7 +24,7 @@ IDENTITY = Identity(
 @pytest.mark.parametrize("admitted", [True, False])
 @pytest.mark.parametrize("wal_created", [True, False])
 @pytest.mark.parametrize("cluster_id", ["", "c" * 32])
-def test_every_field_comes_back(admitted: bool, wal_created: bool, cluster_id: str) -> None:
+def test_every_field_round_trips(admitted: bool, wal_created: bool, cluster_id: str) -> None:
     disk = CrashingDisk()
     identity = replace(
         IDENTITY,
@@ -38,7 +38,7 @@ def test_every_field_comes_back(admitted: bool, wal_created: bool, cluster_id: s
     assert load_identity(disk.crash(), node_id="knöten-1") == identity
 
 
-def test_a_crash_leaves_the_old_or_the_new_one() -> None:
+def test_a_crash_leaves_the_old_or_the_new_identity() -> None:
     other = replace(IDENTITY, admitted=False, cluster_id="")
     found = []
     for cut in range(12):
@@ -76,7 +76,7 @@ def test_every_flipped_bit_is_damage() -> None:
 
 
 @pytest.mark.parametrize("change", [-1, -80, 1])
-def test_another_length_is_damage(change: int) -> None:
+def test_a_truncated_or_extended_identity_is_damage(change: int) -> None:
     disk = CrashingDisk()
     save_identity(disk, IDENTITY)
     data = disk.seen["identity"].seen
@@ -112,7 +112,7 @@ def test_a_later_version_is_named() -> None:
         load_identity(disk, node_id="n1")
 
 
-def test_a_full_disk_leaves_the_old_one() -> None:
+def test_a_full_disk_leaves_the_old_identity() -> None:
     disk = CrashingDisk()
     save_identity(disk, IDENTITY)
     disk.capacity_bytes = disk.used_bytes + 10

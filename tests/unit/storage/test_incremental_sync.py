@@ -36,7 +36,7 @@ def test_space_is_taken_in_steps_and_all_of_it_is_durable(monkeypatch: pytest.Mo
     assert bytes(file.content.durable) == bytes(wanted)
 
 
-def test_space_that_is_not_there_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_allocating_beyond_the_capacity_raises_disk_full_error(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(incremental_sync, "UNSYNCED_BYTES_MAX", 1000)
     file = opened(CrashingDisk(capacity_bytes=2500))
     with pytest.raises(DiskFullError):

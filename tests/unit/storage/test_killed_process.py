@@ -35,7 +35,7 @@ while True:
 
 
 @pytest.mark.slow
-def test_what_a_killed_writer_had_synced_is_there(tmp_path: Path) -> None:
+def test_synced_entries_survive_a_kill_of_the_writer(tmp_path: Path) -> None:
     root = ROOT
     acknowledged = 0
     for round_number in range(5):

@@ -73,7 +73,7 @@ def file_with(data: bytes) -> CrashingFile:
 
 
 @given(meta=METAS)
-def test_a_header_comes_back(meta: SnapshotMeta) -> None:
+def test_a_header_round_trips(meta: SnapshotMeta) -> None:
     body = encode_header(meta)[HEADER_SIZE:]
     assert decode_header(body) == meta
     with pytest.raises(SnapshotFormatError):
@@ -90,7 +90,7 @@ def test_a_later_version_is_named() -> None:
 
 
 @given(pieces=st.lists(st.binary(max_size=200), max_size=20), ordinal=st.integers(0, 2**32 - 1))
-def test_a_chunk_comes_back(pieces: list[bytes], ordinal: int) -> None:
+def test_a_chunk_round_trips(pieces: list[bytes], ordinal: int) -> None:
     body = encode_chunk(ordinal, pieces)[HEADER_SIZE:]
     assert decode_chunk(body, ordinal, 0) == pieces
 
@@ -131,7 +131,7 @@ def test_a_chunk_that_is_not_what_it_claims_is_refused(body: bytes, complaint: s
         digest=st.binary(min_size=32, max_size=32),
     )
 )
-def test_a_footer_comes_back(footer: Footer) -> None:
+def test_a_footer_round_trips(footer: Footer) -> None:
     frame = encode_footer(footer)
     assert len(frame) == FOOTER_SIZE
     assert decode_footer(frame[HEADER_SIZE:], 0) == footer
@@ -157,7 +157,7 @@ def walked(frames: list[bytes]) -> list[list[bytes]]:
     return list(walk(file_with(data), len(data)))
 
 
-def test_walking_a_whole_file() -> None:
+def test_walking_a_file_yields_every_chunk() -> None:
     assert walked(whole_file()) == [[b"a", b"b"], [b"c"]]
 
 

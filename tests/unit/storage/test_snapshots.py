@@ -64,7 +64,7 @@ def test_an_empty_directory_has_no_snapshot() -> None:
 
 
 @pytest.mark.slow
-def test_a_crash_at_any_moment_leaves_the_old_or_the_new_one() -> None:
+def test_a_crash_at_any_moment_leaves_the_old_or_the_new_snapshot() -> None:
     whole = set()
     for cut in range(60):
         disk = CrashingDisk()
@@ -194,7 +194,7 @@ def test_every_kind_of_flip_is_damage_with_its_position() -> None:
 
 
 @pytest.mark.parametrize("change", [-1, -88, -89, -2000, 1, 100])
-def test_another_length_is_damage(change: int) -> None:
+def test_a_truncated_or_extended_snapshot_is_damage(change: int) -> None:
     disk = CrashingDisk()
     name = snapshot_name(write(disk, 6))
     data = disk.seen[name].seen

@@ -41,7 +41,7 @@ def test_a_new_directory_holds_an_empty_log() -> None:
     assert segments(disk.crash()) == [segment_name(1)]
 
 
-def test_every_kind_of_record_comes_back() -> None:
+def test_every_kind_of_record_is_recovered() -> None:
     disk, wal = new_wal()
     wal.append(WriteSequence(5), [hard_state(1, "n1"), entry(1), entry(2, 0)], Index(0))
     wal.append(WriteSequence(6), [TruncateRecord(Index(2)), entry(2, 7), entry(3)], Index(1))
@@ -302,7 +302,7 @@ def test_a_file_system_without_space_at_the_sync_is_full_while_nothing_was_promi
     assert disk.names("wal") == [segment_name(1)[4:]]
 
 
-def test_the_same_in_the_log_itself_is_a_failed_disk() -> None:
+def test_no_space_while_syncing_entries_is_a_disk_failure() -> None:
     disk, wal = new_wal()
     append_entries(wal, 1)
     disk.is_full_at_syncs = True
@@ -312,7 +312,7 @@ def test_the_same_in_the_log_itself_is_a_failed_disk() -> None:
         job.run()
 
 
-def test_what_is_missing_for_a_segment_is_known() -> None:
+def test_missing_bytes_reports_the_space_needed_for_a_segment() -> None:
     disk = CrashingDisk(capacity_bytes=SEGMENT_BYTES + 100)
     wal, _ = recover(disk)
     assert wal.missing_bytes() == SEGMENT_BYTES - 100
@@ -396,7 +396,7 @@ def test_compaction_removes_whole_covered_segments_oldest_first() -> None:
     assert log.hard_state == (4, "n3")
 
 
-def test_what_is_not_synced_keeps_the_segments_before_it() -> None:
+def test_an_unsynced_segment_blocks_compaction_of_earlier_ones() -> None:
     _, wal = new_wal()
     while len(wal._segments) < 3:
         append_entries(wal, 1)

@@ -12,9 +12,7 @@ from tests.support.storage.wal_steps import append_entries, recover, sync
 
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.parametrize("count", [3, 60], ids=["one segment", "several segments"])
-def test_what_was_recovered_behind_a_failed_sync_survives_a_power_cut(
-    seed: int, count: int
-) -> None:
+def test_entries_recovered_after_a_failed_sync_survive_a_power_cut(seed: int, count: int) -> None:
     """The pages count as clean, so a sync alone saves nothing of them."""
     disk = SimDisk(World(seed), "n1")
     wal, _ = recover(disk)

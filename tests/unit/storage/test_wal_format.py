@@ -58,7 +58,7 @@ def batch(records: list[WalRecord], position: int, tag: bytes = TAG) -> bytes:
 
 
 @given(records=RECORDS, position=st.integers(0, 50), origin=st.integers(0, 2**40))
-def test_records_come_back(records: list[WalRecord], position: int, origin: int) -> None:
+def test_records_round_trip(records: list[WalRecord], position: int, origin: int) -> None:
     frame_bytes = batch(records, origin + position)
     data = bytes(position) + frame_bytes + b"behind"
     frame = decode_frame(data, position, len(data), TAG, origin=origin)
@@ -89,7 +89,7 @@ def test_a_payload_is_carried_and_not_copied() -> None:
         {"end": MARK_SIZE + 9},
     ],
 )
-def test_a_frame_of_another_place_is_none(change: dict) -> None:
+def test_a_frame_with_the_wrong_tag_or_position_decodes_to_none(change: dict) -> None:
     data = bytes(10) + encode_mark(TAG, 10, 1, SyncedEnd(1, 2), 3)
     whole = {"position": 10, "end": len(data), "tag": TAG, "origin": 0}
     assert decode_frame(data, **whole) is not None
@@ -118,7 +118,7 @@ def test_every_flipped_bit_of_a_frame_is_noticed() -> None:
         b"",
     ],
 )
-def test_records_that_do_not_add_up_are_none(records: bytes) -> None:
+def test_malformed_records_decode_to_none(records: bytes) -> None:
     head = BATCH_HEAD.pack(TAG, 0, 1, 1, 1, 0, 1, 0)
     data = encode_frame(KIND_BATCH, head + records)
     frame = decode_frame(data, 0, len(data), TAG)
@@ -134,7 +134,7 @@ def test_a_mark_is_a_frame_without_records() -> None:
     assert (frame.kind, frame.synced, decode_records(data, frame)) == (KIND_MARK, (2, 77), [])
 
 
-def test_what_is_no_record_cannot_be_written() -> None:
+def test_encoding_a_non_record_raises_type_error() -> None:
     with pytest.raises(TypeError, match="not a WAL record"):
         encode_records([("entry", 1)])  # type: ignore[list-item]
 
@@ -159,7 +159,7 @@ def header_with(**fields: object) -> SegmentHeader:
 
 @pytest.mark.parametrize("vote", [None, "", "n1", "ü" * 127])
 @pytest.mark.parametrize("cluster_id", ["", "c" * 32, "c" * 255])
-def test_a_segment_header_comes_back(vote: str | None, cluster_id: str) -> None:
+def test_a_segment_header_round_trips(vote: str | None, cluster_id: str) -> None:
     hard_state = HardState(Term(2**63), None if vote is None else NodeId(vote))
     header = header_with(hard_state=hard_state, cluster_id=cluster_id, disk_id="d" * 255)
     data = encode_segment_header(header)
@@ -200,7 +200,7 @@ def test_tags_differ_with_any_field() -> None:
 
 
 @pytest.mark.parametrize("number", [1, 7, 10**19])
-def test_names_and_numbers(number: int) -> None:
+def test_a_segment_name_parses_back_to_its_number(number: int) -> None:
     directory, _, name = segment_name(number).partition("/")
     assert directory == "wal"
     assert parse_segment_name(name) == number

@@ -371,17 +371,17 @@ def live(seed: int, steps: int, machine_class: type[WalMachine] = WalMachine) ->
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_a_life_of_crashes(seed: int) -> None:
+def test_the_wal_matches_its_model_through_random_crashes(seed: int) -> None:
     live(seed, 200)
 
 
 @pytest.mark.parametrize("seed", range(100, 120))
-def test_a_life_of_crashes_with_keys_that_change(seed: int) -> None:
+def test_the_wal_matches_its_model_through_crashes_and_key_rotations(seed: int) -> None:
     live(seed, 200, SealedWalMachine)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seeds", rest_long([range(1000, 1040), range(1040, 1150)]), ids=str)
-def test_many_lives_of_crashes(seeds: range) -> None:
+def test_the_wal_matches_its_model_over_many_seeds(seeds: range) -> None:
     for seed in seeds:
         live(seed, 250, SealedWalMachine if seed % 2 else WalMachine)

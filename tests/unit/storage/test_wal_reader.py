@@ -21,7 +21,7 @@ def plan(index: EntryIndex, first: int, last: int) -> list[tuple[int, int, int, 
     return [(s.segment, s.position, s.position_end, s.first, s.end) for s in found]
 
 
-def test_samples_are_as_far_apart_as_said() -> None:
+def test_index_samples_are_sample_bytes_apart() -> None:
     index = EntryIndex()
     step = SAMPLE_BYTES // 4
     for number in range(1, 21):
@@ -34,7 +34,7 @@ def test_samples_are_as_far_apart_as_said() -> None:
     assert plan(index, 20, 20) == [(1, 17 * step, ENDS[1], 20, 21)]
 
 
-def test_a_segment_begins_a_stretch_and_ends_one() -> None:
+def test_read_ranges_are_split_at_segment_boundaries() -> None:
     index = EntryIndex()
     index.add([entry(1)], 1, 100)
     index.add([entry(2)], 1, 200)
@@ -44,7 +44,7 @@ def test_a_segment_begins_a_stretch_and_ends_one() -> None:
     assert plan(index, 3, 3) == [(2, 100, ENDS[2], 3, 4)]
 
 
-def test_what_was_truncated_is_looked_for_behind_the_truncation() -> None:
+def test_replaced_entries_are_read_from_after_the_truncation() -> None:
     index = EntryIndex()
     for number in range(1, 5):
         index.add([entry(number)], 1, number * 100)

@@ -115,7 +115,7 @@ def test_a_cut_at_every_byte_keeps_the_whole_frames_before_it(
     assert len(wal._segments) == (1 if synced == 3 else 2)
 
 
-def test_what_a_killed_process_wrote_is_kept_without_any_sync() -> None:
+def test_unsynced_writes_survive_a_process_kill() -> None:
     disk, wal = new_wal()
     append(wal, hard_state(3, "n2"))
     append_entries(wal, 60)
@@ -515,7 +515,7 @@ def make_a_mess(disk: CrashingDisk, chance: random.Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_any_mess_is_refused_or_leaves_a_part_of_the_log_without_gaps(seed: int) -> None:
+def test_random_damage_is_refused_or_leaves_a_contiguous_part_of_the_log(seed: int) -> None:
     original, _ = three_segments()
     _, whole = recover(copy_of(original))
     chance = random.Random(seed)

@@ -62,7 +62,7 @@ def test_of_a_long_log_only_the_newest_part_comes_into_memory(budget: int) -> No
     assert (log.base_index, log.base_term, log.commit_hint) == (0, 0, 100)
 
 
-def test_what_may_not_be_committed_comes_into_memory_whatever_it_costs() -> None:
+def test_uncommitted_entries_are_loaded_regardless_of_the_budget() -> None:
     _, log = recover_within(committed_log(100, hint=60), 0)
     assert indexes(log) == list(range(61, 101))
 
@@ -72,7 +72,7 @@ def test_without_a_budget_everything_comes_into_memory() -> None:
     assert indexes(log) == list(range(1, 101))
 
 
-def test_a_truncation_of_what_was_committed_is_no_log_of_ours() -> None:
+def test_a_truncation_of_committed_entries_is_damage() -> None:
     disk = committed_log(100, hint=100)
     wal, _ = recover(disk)
     append(wal, TruncateRecord(Index(50)))

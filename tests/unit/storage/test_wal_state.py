@@ -38,7 +38,7 @@ def entry(index: int, term: int) -> EntryRecord:
         ([SnapshotRecord(Index(5), Term(2)), entry(6, 2), TruncateRecord(Index(6))], 5, 2),
     ],
 )
-def test_end_of_the_log(records: list[WalRecord], last_index: int, last_term: int | None) -> None:
+def test_records_move_the_log_end(records: list[WalRecord], last_index: int, last_term: int | None):
     whole, one_by_one = state(), state()
     whole.apply(records)
     for record in records:
@@ -66,6 +66,6 @@ def test_a_term_grows_and_gets_one_vote(term: int, vote: str | None) -> None:
         [HardStateRecord(Term(4), NodeId("n1")), HardStateRecord(Term(4), NodeId("n2"))],
     ],
 )
-def test_what_breaks_the_rules_is_refused(records: list[WalRecord]) -> None:
+def test_an_invalid_record_sequence_is_refused(records: list[WalRecord]) -> None:
     with pytest.raises(ValueError, match=r"sequence|decrease|truncate|second vote"):
         state().apply(records)

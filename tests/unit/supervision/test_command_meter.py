@@ -74,7 +74,7 @@ def test_the_kernel_limit_is_lifted_for_a_rollback(process):
     assert resource.getrlimit(resource.RLIMIT_DATA) == before
 
 
-def test_what_others_add_between_its_turns_does_not_count(process):
+def test_memory_allocated_between_turns_is_not_charged_to_a_command(process):
     assert verdict(process, 400) is None
     process.sizes = (2000 * MB, 0, 0)
     process.meter.tick()

@@ -41,7 +41,7 @@ async def test_a_secret_is_changed_node_by_node_in_either_order() -> None:
         assert not nodes[2].observer.named("peer_link_refused")
 
 
-async def test_who_knows_the_old_secret_only_is_refused() -> None:
+async def test_a_peer_with_only_the_old_secret_is_refused() -> None:
     node, late = Node("n1", free_port()), Node("n2", free_port())
     node.mesh.set_secrets(PeerSecrets((NEW,)))
     async with MeshCluster(node, late):
@@ -161,14 +161,14 @@ def test_a_renewal_for_another_cluster_is_refused(tmp_path: Path) -> None:
     assert files.renewal.warning == ""
 
 
-def test_one_that_lives_for_days_only_is_no_alarm_at_once(tmp_path: Path) -> None:
+def test_a_short_lived_certificate_warns_only_near_its_expiry(tmp_path: Path) -> None:
     files = Files(tmp_path, days=3)
     assert files.renewal.warning == ""
     files.now += timedelta(days=2, hours=12)
     assert files.renewal.warning.endswith("expires in 12 hours: replace the file")
 
 
-def test_files_that_are_being_written_are_no_complaint(tmp_path: Path) -> None:
+def test_briefly_mismatched_files_cause_no_warning(tmp_path: Path) -> None:
     files = Files(tmp_path)
     context = files.renewal.peers and files.renewal.peers.accepting
     key = tmp_path / "node1-key.pem"
@@ -183,7 +183,7 @@ def test_files_that_are_being_written_are_no_complaint(tmp_path: Path) -> None:
     assert files.renewal.peers.accepting is not context
 
 
-def test_what_stays_broken_is_named_once_and_not_used(tmp_path: Path) -> None:
+def test_a_file_that_stays_invalid_is_logged_once_and_not_used(tmp_path: Path) -> None:
     files = Files(tmp_path)
     before = files.renewal.certificates
     files.secret.write_text("short")

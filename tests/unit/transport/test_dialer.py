@@ -31,7 +31,7 @@ def test_delays_grow_to_a_bound_and_stay_there() -> None:
     assert all(delay >= Backoff.UNREACHABLE_S_MAX / 2 for delay in unreachable[5:])
 
 
-def test_who_is_refused_asks_rarely() -> None:
+def test_refused_dials_back_off_to_the_longer_delay() -> None:
     refused = delays(20, refused=True)
     assert all(delay >= Backoff.REFUSED_S_MAX / 2 for delay in refused[10:])
     assert all(delay <= Backoff.REFUSED_S_MAX for delay in refused)
@@ -42,7 +42,7 @@ def test_nodes_do_not_try_in_step() -> None:
     assert statistics.stdev(last) > 0.1 * Backoff.UNREACHABLE_S_MAX
 
 
-def test_success_starts_over() -> None:
+def test_a_success_resets_the_backoff() -> None:
     backoff = Backoff(random.Random(1))
     for _ in range(10):
         backoff.next_delay_s(refused=True)
@@ -109,7 +109,7 @@ async def test_a_peer_that_moved_is_found_although_another_service_has_its_old_a
     server.close()
 
 
-async def test_a_name_that_nobody_knows_is_told(name_server) -> None:
+async def test_an_unresolvable_host_is_named_in_the_error(name_server) -> None:
     name_server.answers["no-such-host.invalid"] = OSError("unknown")
     name_server.free.set()
     with pytest.raises(OSError, match=r"^name not resolved: no-such-host\.invalid: "):

@@ -27,19 +27,19 @@ async def expect(cause, node, *others, peers=()):
 
 
 @pytest.mark.parametrize(("own", "peer"), [("n2", "n1"), ("n1", "n2")])
-def test_refused(own, peer) -> None:
+def test_a_refused_connection_is_reported(own, peer) -> None:
     node = Node(own, free_port(), timing=HASTY)
     run(expect("Connection refused", node, peers=(member(peer, free_port()),)))
 
 
-def test_silent() -> None:
+def test_a_silent_peer_is_reported() -> None:
     with socket.create_server(("127.0.0.1", 0)) as mute:
         peer = member("n1", mute.getsockname()[1])
         run(expect("the peer is silent", Node("n2", free_port(), timing=HASTY), peers=(peer,)))
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="Linux ignores connections to a full backlog")
-def test_timeout() -> None:
+def test_a_connect_timeout_is_reported() -> None:
     node = Node("n2", free_port(), timing=replace(TIMING, connect_timeout_s=0.02))
     with socket.create_server(("127.0.0.1", 0), backlog=0) as full:
         with socket.create_connection(full.getsockname(), timeout=10):
@@ -48,7 +48,7 @@ def test_timeout() -> None:
 
 
 @pytest.mark.parametrize("hangs", [False, True])
-def test_name_not_resolved(hangs, name_server) -> None:
+def test_a_failed_name_lookup_is_reported(hangs, name_server) -> None:
     name_server.answers["n1.invalid"] = socket.gaierror(
         socket.EAI_NONAME, "Name or service not known"
     )
@@ -61,11 +61,11 @@ def test_name_not_resolved(hangs, name_server) -> None:
     run(expect(f"name not resolved: {cause}", node, peers=(peer,)))
 
 
-def test_wrong_secret() -> None:
+def test_a_wrong_secret_is_reported() -> None:
     run(expect("wrong secret", Node("n2", free_port(), secret=b"x" * 32), Node("n1", free_port())))
 
 
-async def test_an_older_peer_that_cannot_dial_this_node() -> None:
+async def test_an_older_peer_that_cannot_dial_this_node_is_reported() -> None:
     first, second = Node("n1", free_port(), timing=HASTY), Node("n2", free_port())
     # Up to 0.3.0, a node refuses every dial of a lower id.
     second.mesh.link_proven = lambda link: link.refuse(RefusalReason.WRONG_DIRECTION)
@@ -87,7 +87,7 @@ def contexts(own, trusted):
     return TlsContexts(accepting=accepting, dialing=dialing)
 
 
-def test_tls(tmp_path) -> None:
+def test_a_failed_tls_handshake_is_reported(tmp_path) -> None:
     ours, theirs = (make_certificates(tmp_path / name, cluster=name) for name in "ab")
     for cause, peer_tls in (
         ("TLS handshake failed: its certificate is not accepted", contexts(theirs, ours)),

@@ -50,7 +50,7 @@ def test_any_split_gives_the_same_frames(frames: list[Frame], cuts: list[int]) -
 
 
 @given(frame_lists)
-def test_byte_by_byte(frames: list[Frame]) -> None:
+def test_frames_are_decoded_byte_by_byte(frames: list[Frame]) -> None:
     decoder = FrameDecoder(LIMIT)
     stream = encode_all(frames)
     assert feed_in_pieces(decoder, stream, list(range(len(stream)))) == frames
@@ -85,7 +85,7 @@ def test_junk_never_raises_and_holds_no_more_than_arrived(junk: bytes, cuts: lis
 
 
 @given(frame_lists, frame_lists, st.integers(0, 10_000))
-def test_handshake_frames_one_at_a_time_then_the_rest_in_bulk(
+def test_the_size_limit_can_change_between_two_frames_of_one_read(
     first: list[Frame], rest: list[Frame], cut: int
 ) -> None:
     """The limit may change between two frames of one piece."""
@@ -116,7 +116,7 @@ def test_oversized_frame_is_refused_by_its_header(feed) -> None:
 
 @pytest.mark.parametrize("feed", [FrameDecoder.feed, FrameDecoder.feed_one])
 @pytest.mark.parametrize("junk", [b"G", b"\x80\x05", MAGIC[:2] + b"x", b"*1\r\n$4\r\nPING\r\n"])
-def test_what_cannot_become_a_frame_is_refused_at_once(feed, junk: bytes) -> None:
+def test_an_invalid_frame_prefix_is_refused_at_once(feed, junk: bytes) -> None:
     decoder = FrameDecoder(LIMIT)
     feed(decoder, junk)
     assert decoder.broken == "not a frame"
@@ -137,7 +137,7 @@ def test_frames_before_a_damaged_one_are_returned() -> None:
 
 
 @pytest.mark.parametrize("sizes", [[1], [100_000], [20_000, 3], [3, 20_000, 16_384, 16_383]])
-def test_a_large_body_in_pieces_of_mixed_sizes(sizes: list[int]) -> None:
+def test_a_large_body_is_reassembled_from_pieces_of_mixed_sizes(sizes: list[int]) -> None:
     body = random.Random(1).randbytes(300_000)
     stream = encode_frame(9, body) + encode_frame(1, b"next")
     decoder = FrameDecoder(1 << 20)

@@ -192,7 +192,7 @@ OTHER_CLUSTER = dataclasses.replace(HELLO, cluster_id="e" * 32)
     ],
     ids=lambda value: value.name if isinstance(value, RefusalReason) else "",
 )
-def test_refusals(
+def test_both_sides_agree_on_the_reason_for_a_refusal(
     dialing: Handshake, accepting: Handshake, reason: RefusalReason, proven: bool
 ) -> None:
     """Both sides end with the same reason, and know how far to trust it."""
@@ -212,7 +212,7 @@ def test_refusals(
         assert body[-PROOF_SIZE:] == bytes(PROOF_SIZE)
 
 
-def test_a_place_that_is_taken_is_refused_with_proof() -> None:
+def test_an_already_linked_peer_is_refused_with_proof() -> None:
     dialing, accepting = dialer(), acceptor()
     hello = split(dialing.receive(*split(accepting.receive(*split(dialing.start())[0]))[0]))[0]
     accepting.receive(*hello)
@@ -297,7 +297,7 @@ def test_a_replayed_acceptor_fails_on_the_nonce() -> None:
     assert fresh.refusal.reason is RefusalReason.WRONG_SECRET
 
 
-def test_a_dialers_own_words_do_not_answer_it() -> None:
+def test_a_dialer_refuses_its_own_reflected_handshake() -> None:
     dialing = dialer()
     hello = dialing.receive(*split(dialing.start())[0])
     dialing.receive(*split(hello)[0])
@@ -306,7 +306,7 @@ def test_a_dialers_own_words_do_not_answer_it() -> None:
     assert dialing.peer is None
 
 
-def test_an_acceptors_words_to_one_do_not_admit_another() -> None:
+def test_an_acceptors_proof_cannot_be_reused_with_another_node() -> None:
     """A node that accepts n3 does not thereby make a proof that n3 can use elsewhere."""
     first = Conversation(dialer(identity("n3")), acceptor())
     _, kind, body = first.frames[-1]
@@ -396,7 +396,7 @@ def test_a_refusal_with_another_reason_is_not_believed() -> None:
         (9, 1, False),
     ],
 )
-def test_versions(version_min: int, version_max: int, accepted: bool) -> None:
+def test_version_ranges_must_overlap(version_min: int, version_max: int, accepted: bool) -> None:
     accepting = acceptor()
     body = struct.pack("<12sHH32s", b"raftkv-peer\0", version_min, version_max, DIALER_NONCE)
     answer = split(accepting.receive(KIND_CHALLENGE, body))
@@ -490,7 +490,7 @@ def test_a_second_challenge_is_refused() -> None:
         max_size=4,
     )
 )
-def test_no_words_without_the_secret_get_in(frames: list[tuple[int, bytes]]) -> None:
+def test_no_frames_complete_the_handshake_without_the_secret(frames: list[tuple[int, bytes]]):
     accepting = acceptor(nonce=b"\x05" * 32)
     for kind, body in frames:
         accepting.receive(kind, body)
@@ -577,7 +577,7 @@ def test_the_bytes_of_a_version_never_change(version: int) -> None:
 
 
 @pytest.mark.parametrize(("dials", "accepts"), [(1, 2), (2, 1), (2, 2)])
-def test_what_a_node_refuses_is_known_from_version_2_on(dials: int, accepts: int) -> None:
+def test_the_hello_carries_refusal_ms_from_version_2(dials: int, accepts: int) -> None:
     dialing = dialer(identity("n2", hello=HELLO_2), version=dials)
     accepting = acceptor(identity("n1", hello=HELLO_2), version=accepts)
     Conversation(dialing, accepting)
@@ -588,7 +588,7 @@ def test_what_a_node_refuses_is_known_from_version_2_on(dials: int, accepts: int
         assert side.peer.hello.refusal_ms == known
 
 
-def test_what_a_node_knows_is_said_from_version_3_on() -> None:
+def test_the_hello_carries_the_cluster_version_and_release_from_version_3() -> None:
     for version, known in ((2, (0, "")), (3, (3, "0.2.0"))):
         accepting = acceptor(identity("n1", hello=HELLO_3))
         Conversation(dialer(identity("n2", hello=HELLO_3), version=version), accepting)
@@ -596,7 +596,7 @@ def test_what_a_node_knows_is_said_from_version_3_on() -> None:
         assert (accepting.peer.hello.cluster_version, accepting.peer.hello.version) == known
 
 
-def test_where_clients_connect_with_tls_is_said_from_version_4_on() -> None:
+def test_the_hello_carries_the_tls_address_from_version_4() -> None:
     hello = dataclasses.replace(HELLO_3, client_tls="a.example:7301", is_tls_only=True)
     for version, known in ((3, ("", False)), (4, ("a.example:7301", True))):
         accepting = acceptor(identity("n1", hello=hello))
@@ -607,7 +607,7 @@ def test_where_clients_connect_with_tls_is_said_from_version_4_on() -> None:
 
 @pytest.mark.parametrize("side", Side)
 @pytest.mark.parametrize("version", [1, 2])
-def test_a_node_that_cannot_say_what_it_knows_is_told_the_versions(side, version) -> None:
+def test_an_upgraded_cluster_refuses_old_protocols_with_a_version_error(side, version) -> None:
     """An earlier program takes no other refusal for what it is, and might end."""
     switched = identity("n1", hello=dataclasses.replace(HELLO_3, required_cluster_version=3))
     old, new = identity("n2"), switched
@@ -624,7 +624,7 @@ def test_a_node_that_cannot_say_what_it_knows_is_told_the_versions(side, version
     assert not refuser.refusal.proven
 
 
-def test_a_node_that_knows_too_little_must_be_upgraded() -> None:
+def test_a_node_below_the_required_cluster_version_is_refused_as_too_old() -> None:
     newer = dataclasses.replace(HELLO_3, cluster_version=4, required_cluster_version=4)
     dialing, accepting = (
         dialer(identity("n2", hello=HELLO_3)),

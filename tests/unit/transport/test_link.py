@@ -113,7 +113,7 @@ async def test_junk_ends_its_own_connection(junk: bytes) -> None:
         assert not node.batches
 
 
-def test_pickles_are_junk(tmp_path: Path) -> None:
+def test_peer_data_is_never_unpickled(tmp_path: Path) -> None:
     """Before, instead of, and inside frames: nothing unpickles what a peer sends."""
     import pickle
 
@@ -141,7 +141,7 @@ def test_pickles_are_junk(tmp_path: Path) -> None:
     assert not mark.exists()
 
 
-async def test_a_peer_may_send_its_words_in_single_bytes_but_not_for_ever() -> None:
+async def test_a_trickled_handshake_times_out() -> None:
     async with Victims(timing=QUICK_HANDSHAKE) as node:
         raw = await RawPeer.connect(node.port)
         challenge = encode_frame(KIND_CHALLENGE, bytes(48))
@@ -246,7 +246,7 @@ async def test_a_member_that_breaks_the_protocol_loses_its_link_alone(
         assert node.reasons_down() == [reason]
 
 
-async def test_a_dialer_that_changes_its_mind_is_heard_on_a_link_that_is_up() -> None:
+async def test_a_refusal_after_the_handshake_is_reported_and_closes_the_link() -> None:
     async with Victims() as node:
         raw = await RawPeer.connect(node.port)
         handshake = await raw.shake_hands("n3", "n1")
@@ -403,7 +403,7 @@ async def test_a_second_newcomer_does_not_wait_behind_the_first() -> None:
             await raw.close()
 
 
-async def test_a_restarted_peer_replaces_its_ghost_after_a_probe() -> None:
+async def test_a_restarted_peer_replaces_its_stale_link_after_a_probe() -> None:
     async with Victims() as node:
         ghost = await RawPeer.connect(node.port)
         await ghost.shake_hands("n3", "n1")

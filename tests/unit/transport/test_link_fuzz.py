@@ -122,7 +122,7 @@ pieces = st.lists(frames | st.binary(max_size=80), max_size=12)
 
 
 @given(pieces)
-def test_any_bytes_before_the_handshake(chunks: list[bytes]) -> None:
+def test_arbitrary_bytes_establish_no_link(chunks: list[bytes]) -> None:
     accepted = Accepted()
     accepted.feed(chunks)
     assert accepted.owner.up_count == 0
@@ -130,7 +130,7 @@ def test_any_bytes_before_the_handshake(chunks: list[bytes]) -> None:
 
 
 @given(pieces)
-def test_any_bytes_after_the_handshake(chunks: list[bytes]) -> None:
+def test_arbitrary_bytes_after_the_handshake_deliver_only_valid_frames(chunks: list[bytes]) -> None:
     accepted = Accepted()
     accepted.shake_hands()
     accepted.feed(chunks)
@@ -145,7 +145,7 @@ def test_any_bytes_after_the_handshake(chunks: list[bytes]) -> None:
 
 
 @given(st.integers(1, 400), st.binary(max_size=50))
-def test_a_handshake_in_pieces_with_frames_behind_it(size: int, body: bytes) -> None:
+def test_frames_after_a_fragmented_handshake_are_delivered(size: int, body: bytes) -> None:
     accepted = Accepted()
     accepted.link.data_received(accepted.dialing.start())
     answer = FrameDecoder(2048).feed(accepted.transport.written)[0]

@@ -43,7 +43,7 @@ def make_listener(address: str) -> tuple[SocketListener, list[Greeter], FakeObse
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "0.0.0.0"])
-async def test_it_accepts_and_counts(host: str) -> None:
+async def test_the_listener_accepts_and_counts_connections(host: str) -> None:
     port = free_port()
     listener, greeters, observer = make_listener(f"{host}:{port}")
     await listener.start()
@@ -58,7 +58,7 @@ async def test_it_accepts_and_counts(host: str) -> None:
         await RawPeer.connect(port)
 
 
-async def test_ipv6() -> None:
+async def test_the_listener_accepts_ipv6_connections() -> None:
     with socket.socket(socket.AF_INET6) as trial:
         try:
             trial.bind(("::1", 0))
@@ -86,7 +86,7 @@ async def test_a_failed_start_leaves_nothing_bound() -> None:
     second.stop()
 
 
-async def test_stop_during_a_pause_after_a_failure() -> None:
+async def test_a_listener_stopped_during_an_accept_backoff_does_not_resume() -> None:
     """The end of the pause must not listen on a closed socket."""
 
     class Failing(socket.socket):
@@ -149,7 +149,7 @@ async def greeting(port: int, certificates: Path) -> bytes:
     return said
 
 
-async def test_whoever_does_not_end_a_handshake_keeps_nobody_out(certificates: Path) -> None:
+async def test_stalled_handshakes_do_not_block_new_clients(certificates: Path) -> None:
     async with encrypted(certificates) as (_, port, _observer):
         # Silent, in the middle of the header, and in the middle of the first message.
         starts = (b"", b"\x16\x03", b"\x16\x03\x01\x01\x00half")
@@ -160,7 +160,7 @@ async def test_whoever_does_not_end_a_handshake_keeps_nobody_out(certificates: P
 
 
 @pytest.mark.slow
-async def test_many_who_come_at_once_are_all_served(certificates: Path) -> None:
+async def test_concurrent_tls_clients_are_all_served(certificates: Path) -> None:
     async with encrypted(certificates) as (listener, port, observer):
         said = await asyncio.gather(*[greeting(port, certificates) for _ in range(60)])
         assert said == [b"hello"] * 60
@@ -169,7 +169,7 @@ async def test_many_who_come_at_once_are_all_served(certificates: Path) -> None:
 
 
 @pytest.mark.parametrize("start", [b"", b"\x16", b"\x16\x03\x01\x01\x00half"])
-async def test_who_leaves_early_is_counted_and_not_told(certificates: Path, start: bytes) -> None:
+async def test_an_aborted_handshake_is_counted_but_not_logged(certificates: Path, start: bytes):
     async with encrypted(certificates) as (listener, port, observer):
         peer = await RawPeer.connect(port)
         peer.writer.write(start)
@@ -179,7 +179,7 @@ async def test_who_leaves_early_is_counted_and_not_told(certificates: Path, star
         assert not observer.events
 
 
-async def test_one_who_speaks_no_tls_is_named_once_or_let_in(certificates: Path) -> None:
+async def test_plaintext_clients_are_refused_and_logged_once_unless_allowed(certificates: Path):
     for allows_plain in (False, True):
         async with encrypted(certificates, allows_plain=allows_plain) as (_, port, observer):
             for _ in range(2):

@@ -17,7 +17,7 @@ def without(cluster: MeshCluster, node: Node) -> list[Member]:
     return [each for each in cluster.members if each.id != node.id]
 
 
-async def test_who_is_dialed_by_nobody_any_more_asks_and_hears_why() -> None:
+async def test_a_removed_node_dials_and_is_refused_as_unknown() -> None:
     first, second = make_nodes(2, timing=KNOCKING)
     cluster = MeshCluster(first, second)
     second_members = without(cluster, first)
@@ -35,7 +35,7 @@ def knows_more(hello: PeerHello) -> bool:
     return hello.last_index > 5
 
 
-async def test_a_stranger_that_knows_more_is_let_in_from_either_side() -> None:
+async def test_a_non_member_with_a_newer_log_links_from_either_side() -> None:
     first, second = make_nodes(2, timing=KNOCKING)
     for node in (first, second):
         node.mesh._credentials.local = node.mesh._credentials.local._replace(
@@ -52,7 +52,7 @@ async def test_a_stranger_that_knows_more_is_let_in_from_either_side() -> None:
         await second.mesh.stop()
 
 
-async def test_a_stranger_that_knows_no_more_is_refused() -> None:
+async def test_a_non_member_without_a_newer_log_is_refused() -> None:
     first, second = make_nodes(2)
     first.mesh._credentials.local = first.mesh._credentials.local._replace(
         may_be_new_member=lambda hello: hello.last_index > 9

@@ -21,7 +21,7 @@ def load_secret(path: str) -> bytes:
     return load_secrets(path).known[0]
 
 
-def test_no_path_is_no_secret() -> None:
+def test_an_empty_path_gives_an_empty_secret() -> None:
     assert load_secret("") == b""
 
 
@@ -32,7 +32,7 @@ def test_the_secret_that_a_new_cluster_gets_can_be_read(tmp_path: Path) -> None:
     assert secret == (tmp_path / "peer.secret").read_bytes().strip()
 
 
-def test_white_space_around_it_is_ignored(tmp_path: Path) -> None:
+def test_whitespace_around_the_secret_is_ignored(tmp_path: Path) -> None:
     """An editor that adds a line end must not split a cluster."""
     plain = write(tmp_path / "plain", b"s" * 40)
     padded = write(tmp_path / "padded", b"  " + b"s" * 40 + b"\r\n\n")
@@ -50,7 +50,7 @@ def test_white_space_around_it_is_ignored(tmp_path: Path) -> None:
         (10 * SECRET_BYTES_MAX, False),
     ],
 )
-def test_its_length_is_bounded(tmp_path: Path, size: int, accepted: bool) -> None:
+def test_a_secret_too_short_or_too_long_is_refused(tmp_path: Path, size: int, accepted: bool):
     path = write(tmp_path / "secret", b"s" * size)
     if accepted:
         assert load_secret(path) == b"s" * size
@@ -68,7 +68,7 @@ def test_a_secret_that_others_may_use_is_refused(tmp_path: Path, mode: int) -> N
     assert "ssss" not in str(caught.value)
 
 
-def test_what_is_no_file_is_refused(tmp_path: Path) -> None:
+def test_a_missing_file_or_a_directory_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be read"):
         load_secret(str(tmp_path / "missing"))
     with pytest.raises(ConfigError):
@@ -76,7 +76,7 @@ def test_what_is_no_file_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="needs named pipes")
-def test_a_pipe_in_its_place_does_not_hang_the_start(tmp_path: Path) -> None:
+def test_a_fifo_is_refused_without_blocking(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe", 0o600)
     with pytest.raises(ConfigError, match="not a regular file"):
         load_secret(str(tmp_path / "pipe"))

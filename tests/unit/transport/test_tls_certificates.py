@@ -122,13 +122,13 @@ def test_a_certificate_for_another_host_is_refused(home: Path) -> None:
     assert read_certificates(config_of(home, host="a.example.")).clients
 
 
-def test_where_clients_reach_the_node(home: Path) -> None:
+def test_the_advertised_tls_address_follows_the_config(home: Path) -> None:
     assert client_address(config_of(home)) == "a.example:7301"
     assert client_address(config_of(home, plain="")) == "a.example:7001"
     assert client_address(config_of(home, address="b.example:1")) == "b.example:1"
 
 
-def test_the_name_of_a_certificate() -> None:
+def test_the_common_name_is_read_from_the_subject() -> None:
     subject = ((("organizationName", "x"),), (("commonName", "ada"),))
     assert common_name({"subject": subject}) == "ada"
     assert common_name(None) == common_name({}) == ""

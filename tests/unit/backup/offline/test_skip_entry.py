@@ -72,7 +72,7 @@ def test_an_entry_that_raises_the_version_is_not_skipped():
         bytes((KIND_COMMANDS, 99)),
     ],
 )
-def test_other_entries_that_are_not_skipped(entry):
+def test_configuration_chunk_and_undecodable_entries_cannot_be_skipped(entry):
     with pytest.raises(RaftKvError, match="entry 7 cannot be skipped"):
         commands_of(7, entry)
 

@@ -38,7 +38,7 @@ def test_percentiles_are_those_of_the_sorted_list() -> None:
         assert percentile_ms(samples.histogram, percent) == latencies[place] / 1000
 
 
-def test_nothing_measured_is_nothing_divided() -> None:
+def test_empty_samples_report_zeros() -> None:
     samples = Samples(0.0)
     assert set(samples.latency_ms().values()) == {0.0}
     assert samples.timeline()["rate"] == []
@@ -100,7 +100,7 @@ def test_an_outage_is_a_stall_however_fast_it_refuses() -> None:
     assert samples.stalls == [(2.0, 2.31), (5.0, 8.0)]
 
 
-def test_sums_of_histograms() -> None:
+def test_merge_adds_up_histograms() -> None:
     assert merge([{1: 2, 5: 1}, {}, {5: 3}]) == {1: 2, 5: 4}
 
 

@@ -52,14 +52,14 @@ def test_one_failure_does_not_stop_the_others(run: Run) -> None:
     assert "SUBSCRIBE is not supported" in result.stderr
 
 
-def test_what_has_no_place_here_is_told_with_what_has(run: Run) -> None:
+def test_an_unsupported_command_names_its_alternative(run: Run) -> None:
     told = run("cli", "-e", "kv watch key a", "-e", "subscribe a")
     assert "KV WATCH is not supported here: use `raftkv watch KEY`" in told.stderr
     assert "`redis-cli SUBSCRIBE ...` to receive messages" in told.stderr
     assert told.exit_code == 1
 
 
-def test_a_slip_of_the_fingers(run: Run, cluster: FakeCluster) -> None:
+def test_a_mistyped_command_gets_a_suggestion(run: Run, cluster: FakeCluster) -> None:
     cluster.nodes[0].acts.append("ERR unknown command 'gte', with args beginning with: 'a' ")
     assert "Did you mean GET?" in run("cli", "--typed", "-e", "gte a").stdout
 
@@ -86,7 +86,7 @@ def test_a_watch_notices_a_key_that_came_and_went(run: Run, cluster: FakeCluster
     assert result.stdout.splitlines()[-1] == reply
 
 
-def test_a_transaction_that_is_refused_discarded_or_unknown(run: Run, cluster: FakeCluster) -> None:
+def test_a_misused_transaction_exits_1_and_an_unknown_outcome_5(run: Run, cluster: FakeCluster):
     result = run("cli", stdin="EXEC\nDISCARD\nMULTI\nMULTI\nWATCH a\nSET a 1\nDISCARD\nEXEC\n")
     assert result.exit_code == 1
     assert cluster.names() == []
@@ -121,7 +121,7 @@ def complete(text: str) -> list[str]:
     return [one.text for one in completer.get_completions(Document(text), None)]  # type: ignore[arg-type]
 
 
-def test_completion() -> None:
+def test_commands_and_subcommands_are_completed() -> None:
     assert complete("GETD") == ["GETDEL"]
     assert complete("getd") == ["getdel"]
     assert complete("new") == ["newcomer"]
@@ -173,7 +173,7 @@ def test_the_history_is_private(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert "secret" not in path.read_text()
 
 
-def test_without_a_place_for_it_the_history_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unwritable_history_file_is_not_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RAFTKV_HISTORY", os.devnull + "/none")
     open_history().append_string("SET a 1")
 

@@ -29,7 +29,7 @@ REFUSED = ProbeFailure(Cause.REFUSED)
         (TimeoutError("timed out resolving the host name"), Cause.UNKNOWN_HOST),
     ],
 )
-def test_network_errors(error: OSError, cause: Cause) -> None:
+def test_network_errors_map_to_their_causes(error: OSError, cause: Cause) -> None:
     assert causes.of_connection_error(error).cause is cause
 
 
@@ -48,7 +48,7 @@ def test_the_admin_port_of_a_recovering_node_is_recognized() -> None:
         (b"RAFT", "ERR something else", "other"),
     ],
 )  # fmt: skip
-def test_error_replies(
+def test_error_replies_map_to_their_causes(
     run: Run, cluster: FakeCluster, command: bytes, reply: str, cause: str
 ) -> None:
     cluster.canned[command] = Failing(reply)

@@ -30,7 +30,7 @@ def test_sines_are_those_of_the_c_library_but_for_the_last_bits(angle):
 
 
 @given(PLACES, PLACES, st.floats(0, 8))
-def test_a_search_looks_wherever_something_may_be(center, place, digits):
+def test_search_ranges_cover_every_point_within_the_radius(center, place, digits):
     metres = 10**digits
     if distance(center, place) <= metres:
         score = score_of(place)
@@ -38,7 +38,7 @@ def test_a_search_looks_wherever_something_may_be(center, place, digits):
 
 
 @given(PLACES)
-def test_a_score_is_a_place_of_less_than_a_metre(place):
+def test_score_round_trip_is_accurate_to_a_metre(place):
     assert distance(place, point_of(score_of(place))) < 1
 
 

@@ -37,7 +37,7 @@ from raftkv.kv.algorithms.glob_match import PATTERN_BYTES_MAX, compile_pattern
         (b"[\x00-\xff]", [b"\x00", b"\xff", b"-"], [b""]),
     ],
 )
-def test_what_matches(pattern: bytes, matching: list[bytes], others: list[bytes]) -> None:
+def test_pattern_matches_expected_keys(pattern: bytes, matching: list[bytes], others: list[bytes]):
     matches = compile_pattern(pattern)
     assert [key for key in matching if not matches(key)] == []
     assert [key for key in others if matches(key)] == []

@@ -19,7 +19,7 @@ RUN = 16
 
 
 @pytest.mark.parametrize("size", [0, 1, RUN - 1, RUN, RUN + 1, 5 * RUN, 5 * RUN + 3])
-def test_sorting_in_runs_is_sorting(size, monkeypatch):
+def test_in_order_matches_sorted(size, monkeypatch):
     monkeypatch.setattr(interruptible, "RUN_MAX", RUN)
     # Equal elements that can be told apart keep their order.
     chooser = random.Random(size)

@@ -25,7 +25,7 @@ def length_by_table(first, second):
 
 
 @given(TEXTS, TEXTS)
-def test_the_pieces_are_in_both_texts_and_as_long_as_can_be(first, second):
+def test_common_pieces_form_a_longest_common_subsequence(first, second):
     pieces = common_pieces(first, second)
     assert sum(size for _, _, size in pieces) == length_by_table(first, second)
     assert common_length(first, second) == length_by_table(first, second)

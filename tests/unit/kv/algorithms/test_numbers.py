@@ -31,7 +31,7 @@ def test_every_int64_is_read(number: int) -> None:
     [b"", b"+1", b"-0", b"00", b"01", b" 1", b"1 ", b"1.0", b"0x1", b"1e3", b"-", b"1\n",
      b"9223372036854775808", b"-9223372036854775809", b"9" * 5000, "١".encode()],
 )  # fmt: skip
-def test_other_forms_of_an_integer_are_not(text: bytes) -> None:
+def test_noncanonical_integers_are_rejected(text: bytes) -> None:
     assert parse_integer(text) is None
 
 

@@ -19,7 +19,7 @@ def packed(entries):
 @given(st.dictionaries(texts, texts, max_size=4), texts, texts)
 @example({b"a": b"b", b"b": b"a"}, b"a" + VALUE + b"b" + KEY + b"b", b"")
 @example({KEY[:1]: KEY[:1], KEY[1:]: VALUE[1:], b"": b""}, KEY[1:], KEY[:1])
-def test_a_packed_map_is_what_a_dict_is(entries, key, value):
+def test_packed_map_behaves_like_a_dict(entries, key, value):
     plain = {k: v for k, v in entries.items() if not any(m in k or m in v for m in (KEY, VALUE))}
     assert (type(packed(entries)) is bytes) == (plain == entries)
     entries = plain

@@ -43,7 +43,7 @@ def _check_shape(node: persistent_list.Node) -> int:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_sequence_is_what_a_list_is(seed: int) -> None:
+def test_persistent_list_behaves_like_a_list(seed: int) -> None:
     chooser = random.Random(seed)
     model: list[int] = []
     node: persistent_list.Node = []
@@ -83,7 +83,7 @@ def test_growing_at_the_ends_keeps_the_parts_full() -> None:
         assert not isinstance(node, Branch)
 
 
-def test_a_change_shares_all_but_the_way_to_it() -> None:
+def test_update_shares_unchanged_leaves() -> None:
     node = build(list(range(50_000)))
     changed = persistent_list.replaced(node, 25_000, 25_001, [-1])
     old = {id(leaf) for leaf in persistent_list.leaves(node)}

@@ -37,7 +37,7 @@ def _check_shape(node: persistent_map.Node, shift: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_a_map_is_what_a_dict_is(seed: int) -> None:
+def test_persistent_map_behaves_like_a_dict(seed: int) -> None:
     chooser = random.Random(seed)
     model: dict[bytes, int] = {}
     node: persistent_map.Node = {}
@@ -60,7 +60,7 @@ def test_a_map_is_what_a_dict_is(seed: int) -> None:
 
 
 @pytest.mark.parametrize("leaf_max", [2, 20])
-def test_changing_one_entry_is_changing_several(leaf_max, monkeypatch):
+def test_single_entry_update_matches_bulk_update(leaf_max, monkeypatch):
     monkeypatch.setattr(persistent_map, "LEAF_MAX", leaf_max)
     chooser, node = random.Random(leaf_max), {}
     for step in range(400):
@@ -108,7 +108,7 @@ def test_the_order_survives_being_written_out_and_read() -> None:
     check(again, dict.fromkeys(persistent_map.keys(node), 1))
 
 
-def test_the_longest_way_down_ends_in_a_dict_of_any_size() -> None:
+def test_map_holds_many_keys_with_colliding_hashes() -> None:
     # All these have one hash: CRC-32 is linear, so two colliding blocks give any number.
     first, second = b"plumless", b"buckeroo"
     assert crc32(first) == crc32(second)
@@ -126,7 +126,7 @@ def test_the_longest_way_down_ends_in_a_dict_of_any_size() -> None:
     check(persistent_map.with_entry(persistent_map.without_key(node, name), name, 0)[0], names)
 
 
-def test_a_change_shares_all_but_the_way_to_it() -> None:
+def test_update_shares_unchanged_subtrees() -> None:
     node = build({b"%d" % n: n for n in range(20_000)})
     changed = persistent_map.updated(node, {b"5": -1})
     assert isinstance(node, persistent_map.Branch)
@@ -137,7 +137,7 @@ def test_a_change_shares_all_but_the_way_to_it() -> None:
 
 @pytest.mark.slow
 @given(st.data())
-def test_pages_have_everything_that_stays(data: st.DataObject) -> None:
+def test_paging_returns_every_key_that_is_present_throughout(data: st.DataObject) -> None:
     size = data.draw(st.sampled_from([10, 256, 257, 1000, 5000]))
     node = build({b"%d" % n: n for n in range(size)})
     count = data.draw(st.sampled_from([1, 7, 100, 10_000]))

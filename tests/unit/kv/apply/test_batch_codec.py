@@ -57,7 +57,7 @@ def test_a_batch_of_the_version_without_history_is_read() -> None:
     assert decode_batch(golden) == GOLDEN_BATCH._replace(keeps_history=False)
 
 
-def test_a_command_with_an_argument_that_none_takes_stands_for_itself_no_more() -> None:
+def test_command_with_an_invalid_argument_type_decodes_as_malformed() -> None:
     for wrong in ([b"a", None, 7], 1.5, "text", True, {}):
         payload = encode_batch(1, 2, 3, [(50, b"a"), (50, b"a", wrong)])
         assert decode_batch(payload).commands == [(50, b"a"), MALFORMED]
@@ -88,7 +88,7 @@ def test_a_cut_batch_is_refused(size: int) -> None:
     ],
     ids=["version", "padding", "trailing", "map", "not a command", "not UTF-8"],
 )
-def test_anything_else_is_refused(payload: bytes) -> None:
+def test_invalid_payload_raises_protocol_error(payload: bytes) -> None:
     with pytest.raises(ProtocolError):
         decode_batch(payload)
 
@@ -106,7 +106,7 @@ any_commands = st.lists(st.lists(any_argument, min_size=1, max_size=4).map(tuple
 
 
 @given(any_commands)
-def test_what_is_said_to_decode_alike_does(batch: list[tuple[Any, ...]]) -> None:
+def test_batch_accepted_by_round_trips_decodes_unchanged(batch: list[tuple[Any, ...]]) -> None:
     if not round_trips(batch):
         return
     decoded = decode_batch(encode_batch(1, 2, 3, batch)).commands

@@ -43,7 +43,7 @@ def whole(number: int) -> tuple[int, int]:
 
 
 @given(words=st.lists(WORDS, max_size=8), bytes_max=st.integers(1, 20))
-def test_what_was_cut_is_carried_out_as_it_was(words: list[Any], bytes_max: int) -> None:
+def test_chunked_command_is_reassembled_unchanged(words: list[Any], bytes_max: int) -> None:
     seen = []
     node = Node()
     command = (int(Opcode.SET), *words)
@@ -65,7 +65,7 @@ def test_the_parts_of_a_whole_command_are_freed_in_slices() -> None:
     assert not node.store._keyspace.lazy_free.command_chunks
 
 
-def test_others_write_between_the_parts() -> None:
+def test_other_writes_are_executed_between_chunks() -> None:
     node = Node()
     first, *rest = cut(set_to(b"x" * 100), 7, lambda: 30)
     node.take(first)
@@ -79,7 +79,7 @@ def test_others_write_between_the_parts() -> None:
     assert node.store.execute((int(Opcode.GET), b"k")) == b"x" * 100
 
 
-def test_a_node_that_gets_a_snapshot_between_them_goes_on() -> None:
+def test_chunked_command_survives_a_snapshot_between_chunks() -> None:
     node = Node()
     for number in (7, 3):
         parts = list(cut(set_to(b"x" * 100, b"%d" % number), number, lambda: 30))
@@ -94,7 +94,7 @@ def test_a_node_that_gets_a_snapshot_between_them_goes_on() -> None:
     assert copy.store.execute((int(Opcode.GET), b"3")) == b"x" * 100
 
 
-def test_what_nobody_finishes_is_forgotten() -> None:
+def test_unfinished_chunked_command_expires() -> None:
     node = Node()
     node.take(*cut(set_to(b"x" * 100), 7, lambda: 30))
     node.now_ms += KEPT_MS - 1
@@ -106,7 +106,7 @@ def test_what_nobody_finishes_is_forgotten() -> None:
     assert node.store.execute((int(Opcode.GET), b"k")) is None
 
 
-def test_only_so_many_are_kept() -> None:
+def test_oldest_unfinished_command_is_dropped_at_the_limit() -> None:
     node = Node()
     for number in range(KEPT_MAX + 1):
         node.take(*cut(set_to(b"x"), number, lambda: 30))
@@ -118,7 +118,7 @@ def test_only_so_many_are_kept() -> None:
 @pytest.mark.parametrize(
     "opcode", [Opcode.PART, Opcode.WHOLE, Opcode.EVAL, Opcode.CHECKPOINT], ids=str
 )
-def test_what_never_comes_in_parts_changes_nothing(opcode: Opcode) -> None:
+def test_chunked_command_with_an_unsupported_opcode_changes_nothing(opcode: Opcode) -> None:
     node = Node()
     node.take(set_to(b"before"))
     node.take(*cut((int(opcode), 1, b"x"), 7, lambda: 30))

@@ -61,7 +61,7 @@ def test_a_chunked_command_has_its_events():
     assert taken(ours) == ["k set"]
 
 
-def test_a_command_that_is_rolled_back_has_none():
+def test_rolled_back_command_records_no_events():
     ours = listening()
     broken = (int(Opcode.EXEC), 0, 2, 3, SET, b"b", b"1", 3, SET, b"c", 5)
     assert apply(ours.store, [(SET, b"a", b"1"), broken, (SET, 7)])[1:] == [INTERNAL_ERROR] * 2

@@ -84,7 +84,7 @@ def value_of(store: KvStore, key: bytes = b"n") -> Any:
 
 
 class TestOnce:
-    def test_a_copy_is_answered_and_not_executed(self) -> None:
+    def test_retry_returns_the_saved_result_without_executing(self) -> None:
         store, session = opened()
         assert [one(store, once_of(session, 1, INCR)) for _ in range(3)] == [1, 1, 1]
         assert one(store, once_of(session, 2, INCR)) == 2
@@ -96,7 +96,7 @@ class TestOnce:
         assert [one(store, once_of(session, number, INCR)) for number in (7, 3, 5)] == [1, 2, 3]
         assert [one(store, once_of(session, number, INCR)) for number in (3, 5, 7)] == [2, 3, 1]
 
-    def test_a_copy_is_answered_alike_whatever_it_asks(self) -> None:
+    def test_retry_with_another_command_returns_the_saved_result(self) -> None:
         store, session = opened()
         one(store, once_of(session, 1, INCR))
         assert one(store, once_of(session, 1, (Opcode.DEL, b"n"))) == 1
@@ -124,7 +124,7 @@ class TestOnce:
         assert one(store, once_of(session, 1, multi)) == [1, b"1"]
         assert store.revision == 1
 
-    def test_an_exec_that_was_not_done_is_not_done_later_either(self) -> None:
+    def test_retry_of_an_aborted_exec_stays_aborted(self) -> None:
         store, session = opened()
         watched = (Opcode.EXEC, 1, b"w", 5, 1, 3, *INCR)
         assert isinstance(one(store, once_of(session, 1, watched)), NullArray)
@@ -133,7 +133,7 @@ class TestOnce:
         assert isinstance(one(store, once_of(session, 1, watched)), NullArray)
         assert value_of(store) is None
 
-    def test_choices_are_made_once(self) -> None:
+    def test_retry_of_spop_returns_the_same_members(self) -> None:
         store, session = opened()
         apply(store, [(Opcode.SADD, b"s", *(b"%d" % n for n in range(50)))])
         pop = once_of(session, 1, (Opcode.SPOP, b"s", 3))
@@ -156,7 +156,7 @@ class TestOnce:
         leaders_own |= {one for one in Opcode if one.name.startswith("CACHE_")}
         assert WRITE_OPCODES - leaders_own <= ONCE_OPCODES | SESSION_OPCODES | USER_OPCODES
 
-    def test_what_is_about_no_key_and_reads_are_not_executed_once(self) -> None:
+    def test_once_rejects_reads_and_keyless_commands(self) -> None:
         for opcode in set(Opcode) - ONCE_OPCODES:
             store, session = opened()
             assert one(store, once_of(session, 1, (opcode, b"k"))) == INTERNAL_ERROR
@@ -168,9 +168,7 @@ class TestOnce:
     @pytest.mark.parametrize(
         ("number", "lowest"), [(1, 2), (0, 0), (1, 0), (b"1", 1), (1, b"1"), (None, 1), (-1, -1)]
     )
-    def test_numbers_that_no_front_end_lets_pass_change_nothing(
-        self, number: Any, lowest: Any
-    ) -> None:
+    def test_invalid_sequence_numbers_change_nothing(self, number: Any, lowest: Any) -> None:
         store, session = opened()
         before = snapshot_bytes(store)
         assert one(store, once_of(session, number, INCR, lowest)) == INTERNAL_ERROR
@@ -243,7 +241,7 @@ class TestWindow:
         one(store, (Opcode.SESSION_CLOSE, first))
         assert one(store, (Opcode.SESSION_OPEN, TTL_MS)) == 3
 
-    def test_what_gives_too_large_a_result_is_undone(self) -> None:
+    def test_write_with_an_oversized_result_is_rolled_back(self) -> None:
         store, session = opened()
         one(store, (Opcode.SET, b"k", bytes(RESULT_BYTES_MAX + 1)))
         revision = store.revision
@@ -266,7 +264,7 @@ class TestWindow:
 
 
 class TestOutcome:
-    def test_applied_is_told_with_the_result(self) -> None:
+    def test_outcome_of_an_applied_write_includes_its_result(self) -> None:
         store, session = opened()
         one(store, once_of(session, 1, INCR))
         one(store, (Opcode.SET, b"t", b"text"))
@@ -275,7 +273,7 @@ class TestOutcome:
         assert one(store, (Opcode.OUTCOME, session, 2)) == ["applied", error]
         assert one(store, (Opcode.OUTCOME, session, 1)) == ["applied", 1]
 
-    def test_what_was_not_seen_is_fenced(self) -> None:
+    def test_outcome_fences_an_unseen_write(self) -> None:
         store, session = opened()
         assert one(store, (Opcode.OUTCOME, session, 1)) == ["fenced"]
         assert one(store, (Opcode.OUTCOME, session, 1)) == ["fenced"]
@@ -284,7 +282,7 @@ class TestOutcome:
         assert one(store, once_of(session, 2, INCR, lowest=2)) == 1
         assert one(store, once_of(session, 1, INCR)) == EXPIRED
 
-    def test_of_an_unknown_session_nothing_is_known(self) -> None:
+    def test_unknown_session_is_reported_as_expired(self) -> None:
         store, _ = opened()
         for session in (0, -1, 2, 99, b"1", None):
             assert one(store, (Opcode.OUTCOME, session, 1)) == EXPIRED
@@ -304,7 +302,7 @@ class TestLife:
     @pytest.mark.parametrize(
         "command", [(Opcode.SESSION_KEEPALIVE, 1), (Opcode.OUTCOME, 1, 1), once_of(1, 9, INCR)]
     )
-    def test_what_a_client_does_keeps_its_session_alive(self, command: Command) -> None:
+    def test_client_activity_renews_the_session(self, command: Command) -> None:
         store, session = opened()
         one(store, command, at_ms=9000)
         assert store.status.next_lease_deadline_ms == 9000 + TTL_MS
@@ -352,7 +350,7 @@ class TestLife:
         assert one(store, (Opcode.SESSION_KEEPALIVE, first), at_ms=TTL_MS - 1) == 1
         assert store.status.next_lease_deadline_ms == 2 * TTL_MS - 1
 
-    def test_what_was_dropped_is_in_the_state_hash(self) -> None:
+    def test_session_expiry_changes_the_state_hash(self) -> None:
         store, twin = KvStore(), KvStore()
         apply(store, [(Opcode.SESSION_OPEN, TTL_MS)])
         apply(twin, [(Opcode.SESSION_OPEN, TTL_MS)])
@@ -411,7 +409,7 @@ class TestImage:
             commands.append((Opcode.SESSION_CLOSE, chooser.randrange(1, 60)))
         return commands
 
-    def test_everything_comes_back(self) -> None:
+    def test_sessions_survive_a_snapshot(self) -> None:
         store = self.many()
         restored = reload(store)
         assert snapshot_bytes(restored) == snapshot_bytes(store)
@@ -434,7 +432,7 @@ class TestImage:
         assert snapshot_bytes(store) == snapshot_bytes(restored)
 
     @pytest.mark.parametrize("seed", range(4))
-    def test_an_image_shows_its_moment_while_writes_go_on(self, seed: int) -> None:
+    def test_snapshot_is_unaffected_by_concurrent_writes(self, seed: int) -> None:
         store = self.many(seed)
         moment = snapshot_bytes(store)
         slices = store.start_snapshot().slices()
@@ -448,7 +446,7 @@ class TestImage:
         assert b"".join(pieces) == moment
         assert store._keyspace.system.sessions.views == []
 
-    def test_a_large_session_goes_on_in_further_pieces(self) -> None:
+    def test_large_session_is_split_across_snapshot_pieces(self) -> None:
         store, session = opened()
         values = [bytes([number]) * 300_000 for number in range(1, 8)]
         for number, value in enumerate(values, 1):
@@ -490,7 +488,7 @@ class TestImage:
             (1, [(0, 9, 9, 1, [])]),
         ],
     )
-    def test_a_changed_image_is_refused(self, body: Any) -> None:
+    def test_corrupt_session_piece_is_rejected(self, body: Any) -> None:
         store, _ = opened()
         image = store.start_snapshot()
         meta, _, end = image.slices()
@@ -499,7 +497,7 @@ class TestImage:
         with pytest.raises(ProtocolError):
             loader.feed(b"".join(image._piece(PIECE_SESSIONS, body)) + end)
 
-    def test_sessions_are_not_in_an_image_of_the_version_before(self) -> None:
+    def test_old_snapshot_format_rejects_sessions(self) -> None:
         store, _ = opened()
         image = store.start_snapshot()
         _, piece, _ = image.slices()
@@ -567,7 +565,7 @@ class Table:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_it_does_what_a_table_of_answers_says(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sessions_match_a_reference_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sessions, "WINDOW_NUMBERS_MAX", Table.WINDOW)
     chooser, store, table = random.Random(seed), KvStore(), Table()
     for _ in range(800):

@@ -91,7 +91,7 @@ def test_runs_do_what_single_commands_do(
         assert [shown(view.take_next()) for _ in range(1024 - read)] == before[read:]
 
 
-def test_a_run_goes_on_behind_what_is_not_plain() -> None:
+def test_run_of_sets_continues_after_an_expired_key_or_invalid_set() -> None:
     store = KvStore()
     store.apply(1, encode_batch(5, 5, 0, [(2, b"b", b"1", 0, 3, None, b"set")]))
     batch = [(1, b"a", b"1"), (1, b"b", b"2"), (1, b"c", b"3"), (1, b"c", 4), (1, b"d", b"5")]
@@ -117,7 +117,7 @@ def test_a_run_takes_away_a_deadline() -> None:
     assert store.execute_all([(3, b"b"), (3, b"c")]) == [b"2", b"3"]
 
 
-def test_a_run_of_gets_does_not_see_the_dead() -> None:
+def test_run_of_gets_does_not_return_expired_keys() -> None:
     store = KvStore()
     dead = [(2, b"key:%d" % number, b"1", 0, 5, None, b"set") for number in range(1500)]
     store.apply(1, encode_batch(5, 5, 0, dead))
@@ -131,7 +131,7 @@ def test_a_run_of_gets_does_not_see_the_dead() -> None:
 
 
 @pytest.mark.parametrize("read", [0, 1, 5])
-def test_a_run_notes_for_a_view_what_it_has_yet_to_read(read: int) -> None:
+def test_run_of_sets_preserves_old_values_for_an_open_view(read: int) -> None:
     names = [b"key:%d" % number for number in range(4000)]
     store = KvStore()
     store.apply(1, encode_batch(5, 5, 0, [(1, name, b"old") for name in names]))

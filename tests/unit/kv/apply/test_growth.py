@@ -58,7 +58,7 @@ NOT_GROWING = (
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_what_adds_data_is_undone(form):
+def test_growing_write_is_rolled_back_at_the_ceiling(form):
     leader = at_ceiling()
     before = leader.store.dataset.used, leader.store.revision
     requests = [FORMS[form](leader, line) for line in GROWING]
@@ -68,7 +68,7 @@ def test_what_adds_data_is_undone(form):
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_what_adds_nothing_goes_on(form):
+def test_write_that_adds_no_data_succeeds_at_the_ceiling(form):
     leader = at_ceiling()
     # A consumer has gone above the ceiling, and none of these commands gets back below it.
     leader.take(parsed(f"XREADGROUP GROUP g {'c' * 1000} STREAMS s >"))

@@ -99,7 +99,7 @@ def test_every_listed_command_on_a_key_meets_a_huge_value():
         (["XREADGROUP GROUP g c STREAMS s >"], UNKNOWN),
     ],
 )
-def test_wrappers_cost_what_their_dearest_command_does(lines, cost):
+def test_wrapper_costs_as_much_as_its_most_expensive_command(lines, cost):
     commands = parsed(*lines)
     once = (int(Opcode.ONCE), 1, 1, 1, *multi(*commands))
     assert cost_of(commands) == cost_of([multi(*commands)]) == cost_of([once]) == cost

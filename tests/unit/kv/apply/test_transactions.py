@@ -71,7 +71,7 @@ class TestExec:
     @pytest.mark.parametrize(
         "commands", [[], [(GET, b"a")], [(DEL, b"none")], [(INCRBY, b"a", 1)]], ids=repr
     )
-    def test_what_changes_nothing_takes_no_revision(self, commands: list[Command]) -> None:
+    def test_transaction_without_changes_takes_no_revision(self, commands: list[Command]) -> None:
         store = KvStore()
         one(store, (SET, b"a", b"text"))
         one(store, multi(*commands))
@@ -135,7 +135,7 @@ class TestExec:
         ],
         ids=repr,
     )
-    def test_what_no_leader_sends_fails_as_a_whole(self, command: Command) -> None:
+    def test_malformed_transaction_fails_as_a_whole(self, command: Command) -> None:
         store = KvStore()
         assert one(store, command) == INTERNAL_ERROR
         assert (store.revision, store.status.key_count) == (0, 0)
@@ -146,7 +146,7 @@ class TestExec:
             apply(store, [multi((SET, b"a", b"1"), (9999, b"x"))])
         assert store.applied_index == 0
 
-    def test_answers_that_depend_on_nothing(self) -> None:
+    def test_answer_opcode_returns_its_constant_reply(self) -> None:
         result = one(
             KvStore(),
             multi(
@@ -189,7 +189,7 @@ class TestWatch:
         one(store, change)
         assert isinstance(one(store, multi((SET, b"x", b"1"), watched=watched)), NullArray)
 
-    def test_a_key_that_was_made_again_is_another_one(self) -> None:
+    def test_recreating_a_watched_key_aborts_exec(self) -> None:
         store = KvStore()
         one(store, (SET, b"k", b"1"))
         watched = {b"k": revision_of(store, b"k")}
@@ -204,7 +204,7 @@ class TestWatch:
         assert isinstance(one(store, multi(watched=watched), at_ms=100), NullArray)
         assert one(store, multi(watched={b"k": 0}), at_ms=100) == []
 
-    def test_revisions_survive_an_image(self) -> None:
+    def test_revisions_survive_a_snapshot(self) -> None:
         store = KvStore()
         one(store, multi((SET, b"a", b"1"), (SET, b"b", b"1")))
         loaded = reload(store)
@@ -212,7 +212,7 @@ class TestWatch:
 
 
 class TestDeadKeys:
-    def test_what_is_due_does_not_pile_up(self) -> None:
+    def test_expired_keys_do_not_accumulate(self) -> None:
         store = KvStore()
         size = 3 * EXPIRE_SLICE_KEYS
         for round_number in range(1, 6):
@@ -224,7 +224,7 @@ class TestDeadKeys:
             one(store, multi(*commands), at_ms=at_ms)
         assert len(store._keyspace.deadlines) <= 2 * size
 
-    def test_a_dead_key_that_is_written_is_removed_before_under_its_own_revision(self) -> None:
+    def test_overwritten_expired_key_is_first_removed_in_its_own_revision(self) -> None:
         store = KvStore()
         count = 2 * EXPIRE_SLICE_KEYS + 50
         names = [b"d%04d" % number for number in range(count)]
@@ -330,7 +330,7 @@ class TestConditions:
         assert one(store, (Opcode.DELEX, b"k", int(condition), operand)) == int(removes)
         assert store.execute((GET, b"k")) == (None if removes else held)
 
-    def test_other_types(self) -> None:
+    def test_value_conditions_on_a_non_string_return_wrongtype(self) -> None:
         store = KvStore()
         one(store, (Opcode.SADD, b"s", b"m"))
         for command in (

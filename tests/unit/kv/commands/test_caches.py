@@ -95,13 +95,13 @@ class TestEvict:
         script = command("EVAL", "return redis.call('EXISTS', 'c:h')", 0)
         assert leader.take(eviction(leader, b"c:h"), script) == [0, 1]
 
-    def test_a_malformed_one_changes_nothing(self, leader):
+    def test_malformed_eviction_changes_nothing(self, leader):
         assert leader.take((*eviction(leader, b"c:1"), b"c:2")) == [INTERNAL_ERROR]
         assert (leader.get("c:1"), leader.store.caches.evicted_total) == (b"a", 0)
 
 
 class TestRules:
-    def test_one_is_replaced_and_removed_by_its_prefix(self, leader):
+    def test_rule_is_replaced_and_removed_by_its_prefix(self, leader):
         assert leader.take(rule("add 0 c: 2kb"), rule("REMOVE 1 c:")) == ["OK", 0]
         assert [*reload(leader.store).caches.rules] == [(0, b"c:", 2048)]
         assert leader.take(rule("REMOVE 0 c:")) == [1]
@@ -112,19 +112,19 @@ class TestRules:
             apply(store, [(SEED, 1, b"", 4096)])
             assert len(store.caches.rules) == count
 
-    def test_they_are_limited_in_number(self, leader):
+    def test_number_of_rules_is_limited(self, leader):
         results = leader.take(*(rule(f"ADD 1 {n} keep") for n in range(RULES_MAX)))
         assert results[-2:] == ["OK", ErrorReply(TOO_MANY_RULES)]
 
-    def test_they_are_refused_before_the_upgrade(self):
+    def test_rules_are_refused_before_the_upgrade(self):
         assert leader_at(VERSION_4).take(rule("ADD 1 '' 1mb")) == [ErrorReply(NOT_UPGRADED)]
 
-    def test_a_witness_keeps_them(self, leader):
+    def test_witness_keeps_cache_rules(self, leader):
         witness = WitnessStore.of(leader.store)
         apply(witness, [rule("ADD 1 '' KEEP"), eviction(leader, b"c:1")])
         assert len(reload(witness).caches.rules) == 2
 
-    def test_swapdb_needs_the_same_on_both_sides(self, leader):
+    def test_swapdb_needs_equal_rules_in_both_databases(self, leader):
         swap = command("SWAPDB", 0, 1)
         assert leader.take(swap) == [ErrorReply(OTHER_CACHE_RULES)]
         assert leader.take(rule("ADD 1 c: 1mb"), swap) == ["OK", "OK"]
@@ -140,7 +140,7 @@ class TestRules:
             ([b"0", MARK, b"1mb"], "reserved"),
         ],
     )
-    def test_an_invalid_one_is_refused_with_the_reason(self, arguments, message):
+    def test_invalid_rule_is_rejected_with_the_reason(self, arguments, message):
         with pytest.raises(CommandError, match=message):
             parse_raft_cache([b"RAFT", b"CACHE", b"ADD", *arguments], None)
 

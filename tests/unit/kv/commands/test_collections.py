@@ -46,7 +46,7 @@ def value_of(store: KvStore, key: bytes = b"k") -> Any:
     return entry[0]
 
 
-def test_every_type_is_here_in_the_image_and_on_the_page_of_formats() -> None:
+def test_every_type_is_tested_and_has_a_unique_documented_type_code() -> None:
     held = {family.type_name: family.type_code for family in registry.COLLECTIONS.values()}
     # Streams are made of other things than names: test_streams.py has them.
     assert sorted(held.keys() - {"stream"}) == TYPES == sorted(REMOVE) == sorted(READ)
@@ -64,7 +64,7 @@ def test_every_opcode_is_on_the_page_of_formats() -> None:
 
 @every_type
 @pytest.mark.parametrize("size", [1, 255, 256, 257, 3000])
-def test_an_image_brings_back_the_same(kind: str, size: int) -> None:
+def test_collection_survives_a_snapshot(kind: str, size: int) -> None:
     store = filled(kind, size)
     apply(store, [REMOVE[kind](b"k", names(size // 3, size // 4)), (1, b"text", b"v")])
     apply(store, [(int(Opcode.EXPIRE), b"k", 5000, None, 0, b"pexpire")])
@@ -80,7 +80,7 @@ def test_an_image_brings_back_the_same(kind: str, size: int) -> None:
 
 
 @every_type
-def test_parts_are_bounded_and_of_the_content_only(kind: str) -> None:
+def test_snapshot_parts_are_bounded_and_deterministic(kind: str) -> None:
     store = filled(kind, 15_000)
     parts = list(parts_of(value_of(store)))
     assert len(parts) > 5
@@ -113,7 +113,7 @@ def test_a_collection_without_elements_is_no_key(kind: str) -> None:
 
 
 @every_type
-def test_an_open_image_shows_its_moment(kind: str) -> None:
+def test_snapshot_is_unaffected_by_concurrent_writes(kind: str) -> None:
     chooser = random.Random(1)
     store = filled(kind, 5000)
     moment = snapshot_slices(store)
@@ -132,7 +132,7 @@ def test_an_open_image_shows_its_moment(kind: str) -> None:
 
 
 @every_type
-def test_a_copy_and_a_new_name_share_and_do_not_disturb(kind: str) -> None:
+def test_copy_is_unaffected_by_changes_to_the_original(kind: str) -> None:
     store = filled(kind, 3000)
     before = store.execute(READ[kind](b"k"))
     apply(store, [(int(Opcode.COPY), b"k", b"copy", 0), REMOVE[kind](b"k", names(2000))])
@@ -143,7 +143,7 @@ def test_a_copy_and_a_new_name_share_and_do_not_disturb(kind: str) -> None:
 
 
 @every_type
-def test_what_is_gone_is_freed_in_slices(kind: str) -> None:
+def test_removed_collection_is_freed_in_slices(kind: str) -> None:
     gone: list[Command] = [
         (int(Opcode.DEL), b"k"),
         (1, b"k", b"text"),
@@ -252,7 +252,7 @@ def test_the_bytes_are_those_of_the_golden_file() -> None:
         assert event.previous[0].size == 1100
 
 
-def test_collections_in_an_image_without_history_are_read() -> None:
+def test_collections_load_from_a_snapshot_without_history() -> None:
     store = load_snapshot((GOLDEN / "image-1-collections.bin").read_bytes())
     assert store.state_hash.hex() == "5269278db0896dcf9bb38d2eaed7b670"
     for kind in ("hash", "list", "set", "zset"):

@@ -63,7 +63,7 @@ def test_every_encoding_is_read_and_written_again(body: bytes) -> None:
     assert apply(reload(store), [dump_restore.parse_dump([b"DUMP", b"k"], LIMITS)]) == [written]
 
 
-def test_what_the_log_has_never_changes() -> None:
+def test_log_format_of_restore_is_stable() -> None:
     def logged(name: str, *options: bytes, ttl: bytes = b"0") -> Any:
         opcode, key, *words, packed = restore(seal(PAYLOADS[name], 11), *options, ttl=ttl)
         assert (opcode, key) == (65, b"k")
@@ -79,7 +79,7 @@ def test_what_the_log_has_never_changes() -> None:
     assert logged("a stream of Redis 7.2") == (0, None, 0, 6, [[7, 1], 3, [5, 1], entries, [group]])
 
 
-def test_what_dump_returns_never_changes() -> None:
+def test_dump_payloads_are_stable() -> None:
     digest = hashlib.sha256()
     for body in PAYLOADS.values():
         store = KvStore()

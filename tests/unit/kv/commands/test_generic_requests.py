@@ -64,7 +64,7 @@ def parse(line: str) -> Command:
         ("flushall SYNC", (104,)),
     ],
 )
-def test_the_command_of_a_request(line: str, command: Command) -> None:
+def test_request_parses_to_the_expected_command(line: str, command: Command) -> None:
     assert parse(line) == command
     assert decode_batch(encode_batch(0, 0, 0, [parse(line)])).commands == [command]
     assert all(type(field) in (int, bytes, type(None)) for field in parse(line))
@@ -103,7 +103,7 @@ def test_the_command_of_a_request(line: str, command: Command) -> None:
         ("memory usage k samples -1", SYNTAX),
     ],
 )
-def test_what_is_refused(line: str, message: str) -> None:
+def test_invalid_request_raises_the_expected_error(line: str, message: str) -> None:
     with pytest.raises(CommandError) as error:
         parse(line)
     assert error.value.message == message

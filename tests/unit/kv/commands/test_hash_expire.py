@@ -174,7 +174,7 @@ HTTL h FIELDS 2 a b | OBJECT ENCODING h | EXISTS h | TYPE h
 
 @pytest.mark.parametrize("look", LOOKS.strip().replace("\n", " | ").split(" | "))
 @pytest.mark.parametrize("is_removed", [True, False])
-def test_a_field_that_is_over_is_invisible(look: str, *, is_removed: bool) -> None:
+def test_expired_field_is_invisible(look: str, *, is_removed: bool) -> None:
     """Also while others are being removed before it."""
     store, other = KvStore(), KvStore()
     backlog = 0 if is_removed else 2000
@@ -212,7 +212,7 @@ def test_a_hash_is_gone_with_its_last_field(store: KvStore) -> None:
     ]
 
 
-def test_fields_that_were_over_are_new_ones_when_they_are_written() -> None:
+def test_writes_treat_expired_fields_as_missing() -> None:
     store = KvStore()
     fields = " ".join(f"{number} 5" for number in range(20_000))
     ask(store, f"HSETEX h PX 5 FIELDS 20000 {fields} | HSET h kept 1")
@@ -248,7 +248,7 @@ def test_fields_are_removed_in_slices() -> None:
     assert revisions == list(range(revisions[0], revisions[0] + len(sizes)))
 
 
-def test_what_is_taken_back_has_its_times_again(store: KvStore) -> None:
+def test_rollback_restores_field_ttls(store: KvStore) -> None:
     ask(store, "HPEXPIRE h 5 FIELDS 1 a | HPEXPIRE h 50 FIELDS 2 b c | HSETEX k EX 5 FIELDS 1 a b")
     before = snapshot_slices(store)
     keyspace = store._keyspace
@@ -430,7 +430,7 @@ def step(dice: random.Random, model: Model) -> str:
 
 @pytest.mark.long_except("0", "1", "2")
 @pytest.mark.parametrize("seed", first_short(range(8)))
-def test_against_a_model(seed: int) -> None:
+def test_field_expiry_matches_a_reference_model(seed: int) -> None:
     dice, model, store = random.Random(seed), Model(), KvStore()
     for number in range(400):
         model.advance(model.now_ms + dice.choice([0, 0, 1, 2, 10]))

@@ -143,7 +143,7 @@ def test_a_write_to_a_field_that_has_expired_but_is_still_stored_is_taken_back(m
 
 @pytest.mark.parametrize("size", [3, LEAF_MAX, LEAF_MAX + 1])
 @pytest.mark.parametrize("field", [b"1", b"new"])
-def test_setting_one_field_is_setting_several(size, field):
+def test_single_field_update_matches_bulk_update(size, field):
     value = filled(new_store(), size).find(b"h")[VALUE]
     one, several = (
         (changed.flattened(), changed.size, changed.content_bytes, edit)

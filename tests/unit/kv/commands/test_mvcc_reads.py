@@ -19,7 +19,7 @@ def get_at(store: KvStore, key: bytes, revision: int) -> object:
     return answer[1::2] if isinstance(answer, Pairs) else answer
 
 
-def test_a_key_is_what_it_was() -> None:
+def test_read_at_a_revision_returns_the_past_value() -> None:
     store = KvStore()
     apply(store, [(SET, b"a", b"1"), (SET, b"b", b"x"), (SET, b"a", b"2"), (DEL, b"a")])
     apply(store, [(SET, b"a", b"3")])
@@ -33,7 +33,7 @@ def test_a_key_is_what_it_was() -> None:
         assert get_at(one, b"nothing", 5) == NullArray()
 
 
-def test_revisions_that_are_not_there_are_named() -> None:
+def test_compacted_and_future_revisions_return_errors() -> None:
     store = KvStore()
     apply(store, [(SET, b"a", b"1")] * 10)
     apply(store, [(int(Opcode.COMPACT), 4, 100, 1000)])
@@ -117,7 +117,7 @@ def test_a_read_on_a_store_that_was_replaced_is_to_be_tried_again() -> None:
         assert results[0].message.startswith("TRYAGAIN ")
 
 
-def test_history_says_what_is_held() -> None:
+def test_history_reports_its_range_size_and_limits() -> None:
     store = KvStore()
     apply(store, [(SET, b"a", b"12345"), (SET, b"a", b"1"), (DEL, b"a")])
     assert apply(store, [(int(Opcode.COMPACT), 1, 7, 9000)]) == [OK]

@@ -240,7 +240,7 @@ def test_a_flush_frees_the_order() -> None:
     assert read(store)[b"items"] == [b"new"]
 
 
-def test_an_order_that_nobody_reads_is_given_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unused_sorted_key_index_is_freed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_keys, "UNREAD_KEYS_MIN", 100)
     store = KvStore()
     apply(store, [(SET, b"%d" % n, b"v") for n in range(500)])

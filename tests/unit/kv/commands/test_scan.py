@@ -196,7 +196,7 @@ def run(store: KvStore, command: Command, between: list[Command]) -> tuple[objec
         apply(store, between)
 
 
-def test_keys_are_those_of_the_call() -> None:
+def test_keys_command_is_unaffected_by_concurrent_writes() -> None:
     keys = [b"%d" % n for n in range(8000)]
     store = filled(keys)
     between = [(SET, b"new", b"v"), (DEL, *keys[::7]), (SET, keys[3], b"changed")]

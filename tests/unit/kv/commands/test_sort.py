@@ -60,12 +60,12 @@ def store() -> KvStore:
         ("SORT list GET v* STORE target", 3),
     ],
 )  # fmt: skip
-def test_what_it_answers(store: KvStore, line: str, result: object) -> None:
+def test_sort_returns_the_expected_result(store: KvStore, line: str, result: object) -> None:
     assert answer(store, line) == result
     check_invariants(store)
 
 
-def test_what_leads_nowhere_is_stored_as_nothing(store: KvStore) -> None:
+def test_store_saves_missing_lookups_as_empty_and_deletes_on_an_empty_result(store: KvStore):
     answer(store, "SORT list GET v* STORE target")
     assert answer(store, "LRANGE target 0 -1") == [b"one", b"two", b""]
     revision = store.revision
@@ -73,7 +73,7 @@ def test_what_leads_nowhere_is_stored_as_nothing(store: KvStore) -> None:
     assert (answer(store, "EXISTS target"), store.revision) == (0, revision + 1)
 
 
-def test_a_set_without_an_order_is_stored_in_one(store: KvStore) -> None:
+def test_set_stored_with_nosort_is_sorted_anyway(store: KvStore) -> None:
     assert answer(store, "SORT set BY nosort STORE target") == 2
     assert answer(store, "LRANGE target 0 -1") == [b"a", b"b"]
 
@@ -87,7 +87,7 @@ def test_equal_weights_leave_one_order_on_every_node() -> None:
     assert answer(reload(first), "SORT k ALPHA DESC") == [b"c", b"b", b"a"]
 
 
-def test_dead_keys_lead_nowhere(store: KvStore) -> None:
+def test_lookup_of_an_expired_key_returns_null(store: KvStore) -> None:
     apply(store, [parsed("PEXPIRE v1 10")], at_ms=100)
     (rows,) = apply(store, [parsed("SORT list GET v*")], at_ms=200)
     assert rows == [None, b"two", None]
@@ -114,7 +114,7 @@ def test_rows_are_limited() -> None:
         (b"h*->", None),
     ],
 )
-def test_what_a_pattern_leads_to(store: KvStore, pattern: bytes, found: bytes | None) -> None:
+def test_look_up_resolves_a_pattern(store: KvStore, pattern: bytes, found: bytes | None) -> None:
     assert look_up(store._keyspace, pattern, b"1") == found
 
 
@@ -126,12 +126,12 @@ def test_what_a_pattern_leads_to(store: KvStore, pattern: bytes, found: bytes | 
         f"SORT k STORE {'x' * 70_000}", f"SORT {'x' * 70_000}",
     ],
 )  # fmt: skip
-def test_bad_words(line: str) -> None:
+def test_invalid_arguments_are_rejected(line: str) -> None:
     with pytest.raises(CommandError, match=r"syntax error|not an integer|key_bytes_max"):
         parsed(line)
 
 
-def test_only_what_stores_is_a_write() -> None:
+def test_sort_is_a_write_only_with_store() -> None:
     assert is_write(parsed("SORT k STORE t"))
     assert not is_write(parsed("SORT k"))
     assert not is_write(parsed("SORT_RO k"))

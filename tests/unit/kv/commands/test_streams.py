@@ -31,7 +31,7 @@ def filled(seed: int, count: int) -> KvStore:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_an_image_brings_back_the_same(seed: int) -> None:
+def test_stream_survives_a_snapshot(seed: int) -> None:
     store = filled(seed, 400)
     check_invariants(store)
     again = reload(store)
@@ -76,7 +76,7 @@ def test_a_stream_without_entries_stays_until_it_is_deleted() -> None:
     assert store.dataset.used == 0
 
 
-def test_random_order_of_numbers() -> None:
+def test_xack_in_random_order_keeps_the_pending_count_correct() -> None:
     store = KvStore()
     numbers = random.Random(1).sample(range(1, 500), 300)
     apply(store, [parsed("XGROUP CREATE s g 0 MKSTREAM")])

@@ -64,7 +64,7 @@ def parse(line: str) -> Command:
         ("incrbyfloat k 1.50", (15, b"k", b"1.50")),
     ],
 )
-def test_the_command_of_a_request(line: str, command: Command) -> None:
+def test_request_parses_to_the_expected_command(line: str, command: Command) -> None:
     assert parse(line) == command
     # What the log carries comes back as it was.
     assert decode_batch(encode_batch(0, 0, 0, [parse(line)])).commands == [command]
@@ -110,7 +110,7 @@ def test_the_command_of_a_request(line: str, command: Command) -> None:
         ("decrby k -9223372036854775808", "ERR decrement would overflow"),
     ],
 )
-def test_what_is_refused(line: str, message: str) -> None:
+def test_invalid_request_raises_the_expected_error(line: str, message: str) -> None:
     with pytest.raises(CommandError) as error:
         parse(line)
     assert error.value.message == message

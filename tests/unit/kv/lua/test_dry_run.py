@@ -49,7 +49,7 @@ def test_a_script_runs_in_the_room_that_an_expired_session_leaves(monkeypatch):
     assert leader.get("k") == b"1"
 
 
-def test_a_rehearsal_whose_entry_is_lost_expires_no_session(monkeypatch):
+def test_dry_run_whose_entry_is_lost_expires_no_session(monkeypatch):
     leader, _ = sessions_full_of_an_expired_one(monkeypatch)
     rehearsed(leader.store, leader.scripts, (leader.now_ms, leader.now_ms, 0), [EXISTS])
     for at_ms in (1000, leader.now_ms):
@@ -115,7 +115,7 @@ def test_a_script_in_a_transaction_writes_at_its_revision_while_many_keys_expire
     assert leader.store.execute(REVISION) == [leader.store.revision]
 
 
-def test_before_level_4_such_a_script_keeps_the_revision_that_it_had():
+def test_script_in_a_transaction_keeps_its_dry_run_revision_before_version_4():
     leader = leader_at(cluster_version.VERSION_3)
     let_expire(leader, EXPIRE_SLICE_KEYS + 20)
     asked = [multi(command("EVAL", "redis.call('set','k','old')", 0))]
@@ -126,7 +126,7 @@ def test_before_level_4_such_a_script_keeps_the_revision_that_it_had():
     assert leader.store.execute(REVISION) == [leader.store.revision + 1]
 
 
-def test_a_lease_that_the_rehearsal_could_not_grant_again_is_not_granted():
+def test_lease_grant_refused_in_the_dry_run_is_refused_at_apply():
     leader = leader_at()
     leader.take(grant(7, 50))
     let_expire(leader, EXPIRE_SLICE_KEYS)
@@ -135,7 +135,7 @@ def test_a_lease_that_the_rehearsal_could_not_grant_again_is_not_granted():
 
 
 @pytest.mark.parametrize("is_inside", [False, True])
-def test_nor_is_such_a_lease_granted_inside_a_transaction(is_inside):
+def test_lease_grant_refused_in_the_dry_run_is_refused_in_a_transaction(is_inside):
     leader = leader_at()
     leader.take(grant(7, 50))
     # As many as the rehearsal and the transaction remove before they come to the lease.

@@ -57,7 +57,7 @@ def test_all_that_a_script_changes_has_one_revision(leader: Leader) -> None:
     assert leader.store.revision == 2
 
 
-def test_what_is_in_front_of_a_script_in_its_entry_is_what_it_finds(leader: Leader) -> None:
+def test_script_sees_earlier_commands_of_its_entry(leader: Leader) -> None:
     results = leader.take(
         command("SET", "k", "1"),
         command("EVAL", "return redis.call('INCR', 'k')", 0),
@@ -101,7 +101,7 @@ GREEDY = [
 
 
 @pytest.mark.parametrize("script", ENDLESS + GREEDY)
-def test_what_never_ends_or_eats_memory_is_undone_whole(script: str) -> None:
+def test_script_over_the_time_or_memory_limit_is_rolled_back(script: str) -> None:
     leader = Leader(Scripting(LIMITS, ScriptClock(lambda: time.thread_time_ns() // 10**6, 50)))
     leader.take(command("SET", "k", "1"))
     begun = time.thread_time()
@@ -168,7 +168,7 @@ def test_a_result_that_a_session_cannot_keep_undoes_its_script(leader: Leader) -
 
 
 @pytest.mark.slow
-def test_scripts_are_in_the_image_and_the_oldest_of_eval_go(leader: Leader) -> None:
+def test_script_cache_survives_a_snapshot_and_evicts_the_oldest_eval(leader: Leader) -> None:
     loaded = b"return 'loaded'"
     leader.take(command("SCRIPT", "LOAD", loaded))
     for number in range(EVAL_SCRIPTS_MAX + 1):
@@ -194,7 +194,7 @@ def test_older_members_get_only_what_they_know(leader: Leader) -> None:
     assert "before all members have been upgraded" in error.message
 
 
-def test_time_and_chance_are_those_of_the_entry(leader: Leader) -> None:
+def test_time_and_random_seed_come_from_the_log_entry(leader: Leader) -> None:
     leader.now_ms = 1_700_000_000_123
     assert leader.run("return redis.call('TIME')") == [b"1700000000", b"123000"]
     chance = "return {math.random(1000), math.random(1000), math.random(1000)}"
@@ -304,13 +304,13 @@ def test_a_full_store_refuses_what_makes_it_larger(leader: Leader) -> None:
     assert leader.run("return redis.call('DEL', 'k')") == 1
 
 
-def test_what_the_leader_itself_proposes_may_be_in_front_of_a_script(leader: Leader) -> None:
+def test_script_can_follow_an_internal_command_in_its_entry(leader: Leader) -> None:
     for own in ((Opcode.COMPACT, 1, 1, 1), (Opcode.CHECKPOINT,), (Opcode.SET_LEVEL, 3)):
         results = leader.take((int(own[0]), *own[1:]), command("EVAL", "return 1", 0))
         assert results[1] == 1
 
 
-def test_apply_scripts_is_what_the_leader_does(leader: Leader) -> None:
+def test_apply_scripts_returns_the_same_results_as_the_leader(leader: Leader) -> None:
     asked = [command("EVAL", "return redis.call('INCR', 'k')", 0)]
     assert apply_scripts(KvStore(), scripting(), (1, 1, 1), asked) == leader.take(*asked)
 

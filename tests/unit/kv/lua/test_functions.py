@@ -82,7 +82,7 @@ def test_libraries_and_scripts_are_forgotten_apart(leader: Leader) -> None:
     assert leader.store._keyspace.system.scripts.size == len("return 1")
 
 
-def test_a_library_that_never_ends_is_not_there() -> None:
+def test_library_that_times_out_is_not_loaded() -> None:
     now_ms = iter(range(10**9))
     leader = Leader(Scripting(LIMITS, ScriptClock(lambda: next(now_ms), 100)))
     leader.take(command("FUNCTION", "LOAD", COUNTER))
@@ -95,7 +95,7 @@ def test_a_library_that_never_ends_is_not_there() -> None:
     assert leader.take(command("FCALL", "add", 1, "k", 1)) == [1]
 
 
-def test_libraries_have_room_for_so_many_bytes(
+def test_total_size_of_libraries_is_limited(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(script_cache, "TEXT_BYTES_MAX", len(COUNTER) + 100)
@@ -105,7 +105,7 @@ def test_libraries_have_room_for_so_many_bytes(
     assert names(leader) == [b"counter", b"a"]
 
 
-def test_copies_of_all_libraries_have_room_for_so_many_bytes_too(
+def test_total_size_of_function_dump_and_list_results_is_limited(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(collection, "RESULT_BYTES_MAX", 3 * len(COUNTER))
@@ -125,7 +125,7 @@ def test_a_function_that_writes_cannot_be_called_as_a_read(leader: Leader) -> No
     assert error.message == "ERR Can not execute a script with write flag using *_ro command."
 
 
-def test_what_a_library_keeps_to_itself_is_no_state() -> None:
+def test_library_locals_persist_between_calls() -> None:
     """Its variables live as long as Lua does; what it writes, for ever."""
     leader = Leader(scripting())
     text = "#!lua name=a\nlocal n = 0\nredis.register_function('f', function(keys) n = n + 1 "

@@ -334,7 +334,7 @@ def test_reading_json_takes_time_in_proportion_to_its_length(lua: Any, name: str
     assert time.process_time() - started < 5
 
 
-def test_an_ordinary_document(lua: Any) -> None:
+def test_document_round_trips_through_cjson_and_cmsgpack(lua: Any) -> None:
     document = {"id": "7", "data": {"to": ["a@b.example"], "n": 1.5}, "done": False, "more": None}
     lua.globals()[b"text"] = json.dumps(document).encode()
     assert json.loads(lua.execute("return (cjson.encode(cjson.decode(text)))")) == document

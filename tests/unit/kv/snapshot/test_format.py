@@ -143,7 +143,7 @@ def kinds(pieces: list[bytes]) -> list[int]:
     return [PIECE_HEADER.unpack_from(piece)[1] for piece in pieces]
 
 
-def test_every_attribute_is_in_the_image_or_derived() -> None:
+def test_every_attribute_is_in_the_snapshot_or_derived() -> None:
     assert set(KvStore.__slots__) == STORE_IN_IMAGE | STORE_DERIVED
     assert set(Keyspace.__slots__) == KEYSPACE_IN_IMAGE | KEYSPACE_DERIVED
     store = big_store()
@@ -168,7 +168,7 @@ def test_every_attribute_is_in_the_image_or_derived() -> None:
     assert set(Sessions.__slots__) == SESSIONS_IN_IMAGE | SESSIONS_DERIVED
 
 
-def test_the_meta_tells_what_the_image_stands_for() -> None:
+def test_snapshot_metadata_describes_the_store() -> None:
     store = golden_store()
     meta = store.start_snapshot().meta
     assert (meta.format, meta.applied_index, meta.revision, meta.key_count) == (2, 3, 4, 3)
@@ -176,7 +176,7 @@ def test_the_meta_tells_what_the_image_stands_for() -> None:
     assert meta.state_hash == store.state_hash
 
 
-def test_an_image_of_version_1_is_read_and_differs_in_its_number_only() -> None:
+def test_golden_snapshot_is_reproduced_and_loads() -> None:
     golden = GOLDEN_FILE.read_bytes()
     assert b"".join(golden_store().start_snapshot().slices()) == golden
     store = loaded(golden)
@@ -184,7 +184,7 @@ def test_an_image_of_version_1_is_read_and_differs_in_its_number_only() -> None:
     assert store.history.events(0, 100) == golden_store().history.events(0, 100)
 
 
-def test_an_image_of_version_3_says_the_level() -> None:
+def test_version_3_snapshot_records_the_cluster_version() -> None:
     store = golden_store()
     apply(store, [(int(Opcode.SET_LEVEL), 3)])
     golden = (GOLDEN_KV / "image-3.bin").read_bytes()
@@ -206,7 +206,7 @@ def loaded(golden: bytes) -> KvStore:
     return store
 
 
-def test_an_image_of_the_version_without_history_is_read() -> None:
+def test_snapshot_format_without_history_loads() -> None:
     store = loaded((GOLDEN_KV / "image-1.bin").read_bytes())
     assert store.state_hash.hex() == "b0ec8e39c0e41d8527e7589aa81a35b4"
     history = store.history
@@ -214,14 +214,14 @@ def test_an_image_of_the_version_without_history_is_read() -> None:
     assert history.events(4, 1) == []
 
 
-def test_an_empty_store_has_an_image() -> None:
+def test_empty_store_survives_a_snapshot() -> None:
     image = KvStore().start_snapshot()
     pieces = list(image.slices())
     assert kinds(pieces) == [PIECE_META, PIECE_END]
     assert reload(KvStore()).applied_index == 0
 
 
-def test_the_same_store_has_the_same_image_however_it_came_about() -> None:
+def test_snapshot_does_not_depend_on_insertion_order() -> None:
     first, second = KvStore(), KvStore()
     numbers = list(range(3000))
     for n in numbers:
@@ -262,7 +262,7 @@ def test_a_bucket_larger_than_a_piece_is_cut() -> None:
     assert reload(store)._keyspace.buckets == store._keyspace.buckets
 
 
-def test_the_hash_is_known_after_the_last_piece_and_that_of_the_loader() -> None:
+def test_writer_and_loader_compute_the_same_hash() -> None:
     image = big_store().start_snapshot()
     loader = SnapshotLoader()
     for piece in image.slices():
@@ -272,7 +272,7 @@ def test_the_hash_is_known_after_the_last_piece_and_that_of_the_loader() -> None
 
 
 @given(st.data())
-def test_the_bytes_may_come_in_any_cut(data: st.DataObject) -> None:
+def test_loader_accepts_input_split_anywhere(data: st.DataObject) -> None:
     store = golden_store()
     content = b"".join(store.start_snapshot().slices())
     cuts = data.draw(st.lists(st.integers(0, len(content)), max_size=6).map(sorted))
@@ -309,7 +309,7 @@ def random_batch(chooser: random.Random) -> list[tuple[object, ...]]:
 
 
 @pytest.mark.parametrize("seed", first_short(range(8), 2))
-def test_an_image_shows_its_moment_while_writes_go_on(seed: int) -> None:
+def test_snapshot_is_unaffected_by_concurrent_writes(seed: int) -> None:
     chooser = random.Random(seed)
     store = big_store()
     expected = list(store.start_snapshot().slices())
@@ -331,7 +331,7 @@ def test_an_image_shows_its_moment_while_writes_go_on(seed: int) -> None:
     check_invariants(store)
 
 
-def test_an_image_knows_how_much_it_holds_beside_the_store() -> None:
+def test_snapshot_counts_the_old_entries_it_retains() -> None:
     store = KvStore()
     apply(store, [(SET, b"key%d" % n, b"old") for n in range(3000)])
     image = store.start_snapshot()
@@ -349,7 +349,7 @@ def test_an_image_knows_how_much_it_holds_beside_the_store() -> None:
     assert image._view.noted == image._view.noted_bytes == 0
 
 
-def test_an_image_is_pressed_by_entries_by_bytes_and_by_collections_until_its_end(
+def test_snapshot_reports_retaining_too_many_entries_bytes_or_collections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(views, "NOTED_ENTRIES_MAX", 20)
@@ -395,7 +395,7 @@ def test_an_image_is_pressed_by_entries_by_bytes_and_by_collections_until_its_en
     assert not image.retains_too_much
 
 
-def test_a_closed_image_is_let_go() -> None:
+def test_closed_snapshot_releases_its_view() -> None:
     store = big_store()
     image = store.start_snapshot()
     slices = image.slices()
@@ -421,7 +421,7 @@ def load(pieces: list[bytes]) -> KvStore:
     return load_snapshot(*pieces)
 
 
-def test_an_image_that_ends_early_is_refused() -> None:
+def test_truncated_snapshot_is_rejected() -> None:
     content = b"".join(pieces_of_golden())
     for size in range(len(content)):
         loader = SnapshotLoader()
@@ -466,7 +466,7 @@ def replaced(piece: bytes, old: bytes, new: bytes) -> bytes:
         (2, b"\x05value\x00\x01", b"\x05value\x00\xc0", "cannot decode"),
     ],
 )
-def test_a_changed_image_is_refused(number: int, old: bytes, new: bytes, reason: str) -> None:
+def test_corrupt_snapshot_is_rejected(number: int, old: bytes, new: bytes, reason: str) -> None:
     pieces = pieces_of_golden()
     pieces[number] = replaced(pieces[number], old, new)
     with pytest.raises(ProtocolError, match=reason):

@@ -31,5 +31,5 @@ def test_the_bytes_are_those_of_the_encoder(value: Any) -> None:
 
 
 @pytest.mark.parametrize("value", [b"x" * MIN, [1, None, {b"k": b"v"}], {}, 7, [[]]])
-def test_what_is_short_is_seen(value: Any) -> None:
+def test_holds_long_is_false_for_short_values(value: Any) -> None:
     assert not holds_long(value, MIN)

@@ -83,7 +83,7 @@ def loaded(value: Collection, parts: list[list[object]]) -> Collection:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", MADE)
-def test_values_of_an_image(kind: str) -> None:
+def test_snapshot_load_time_is_near_linear_in_value_size(kind: str) -> None:
     loads = []
     for size in (SIZE, GROWTH * SIZE):
         value = MADE[kind](size)
@@ -97,7 +97,7 @@ def test_values_of_an_image(kind: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", MADE)
-def test_values_of_a_dump(kind: str) -> None:
+def test_dump_load_time_is_near_linear_in_value_size(kind: str) -> None:
     assert_cheaper(partial(MADE[kind], GROWTH * SIZE), GROWTH_MAX, partial(MADE[kind], SIZE))
 
 

@@ -17,7 +17,7 @@ from tests.support.kv.driver import apply, free_all, reload
 
 
 @pytest.mark.parametrize("seed", first_short(range(10)))
-def test_it_matches_a_sorted_list(seed, monkeypatch):
+def test_deadline_index_matches_a_sorted_list(seed, monkeypatch):
     monkeypatch.setattr(deadline_index, "CHUNK_ITEMS_MAX", 2 + seed)
     dice, index, model = random.Random(seed), DeadlineIndex(), set()
     for step in range(1000):
@@ -45,7 +45,7 @@ def test_it_matches_a_sorted_list(seed, monkeypatch):
 
 
 @pytest.mark.parametrize("is_loaded", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_keys_that_expire_together_pay_two_references_for_it(is_loaded):
+def test_shared_deadline_costs_under_40_bytes_per_key(is_loaded):
     def bytes_per_key(*options):
         commands = [command("SET", number, "value", *options) for number in range(2000)]
         store = KvStore()

@@ -236,7 +236,7 @@ def test_a_script_whose_reply_is_too_large_changes_nothing():
     assert leader.get("k") is None
 
 
-def test_what_a_script_publishes_is_bounded():
+def test_bytes_published_by_a_script_are_limited():
     error = leader_at().run(LONG + "for i=1,100 do redis.call('publish','c',long) end")
     assert "publishes more than" in error.message
 
@@ -317,7 +317,7 @@ def test_before_level_4_the_whole_script_is_undone(script):
     assert lists(leader) == [2, 0]
 
 
-def test_what_a_rehearsal_refused_stays_refused_although_the_entry_expires_more():
+def test_oom_in_the_dry_run_stands_although_apply_expires_more_keys():
     leader = leader_at()
     leader.take(*(command("SET", f"k{number}", "v", "PX", 10) for number in range(514)))
     leader.take((int(Opcode.LIMIT_DATASET), 500))
@@ -375,7 +375,7 @@ PLANTED = {
         store_module._HANDLERS | {int(Opcode.SCRIPTED): _refusable},
     ),
     "refusal forgotten": (
-        test_what_a_rehearsal_refused_stays_refused_although_the_entry_expires_more,
+        test_oom_in_the_dry_run_stands_although_apply_expires_more_keys,
         DryRun,
         "_must_pin",
         lambda *_: False,

@@ -70,7 +70,7 @@ def test_a_command_without_effect_leaves_no_event() -> None:
     assert (store.revision, store.history.revision, seen(store)) == (0, 0, [])
 
 
-def test_what_happens_several_times_to_a_key_in_a_transaction_is_one_event() -> None:
+def test_transaction_records_one_event_per_changed_key() -> None:
     store = KvStore()
     apply(store, [(SET, b"a", b"0")])
     apply(
@@ -108,7 +108,7 @@ def test_expiry_has_revisions_of_its_own_before_the_command() -> None:
     assert values(store.history.events(5, 10)) == [(b"new", None)]
 
 
-def test_dead_keys_met_by_a_command_go_before_it() -> None:
+def test_expire_event_precedes_the_command_that_found_the_key_expired() -> None:
     store = KvStore()
     apply(store, [set_with(b"%d" % n, 10) for n in range(EXPIRE_SLICE_KEYS + 1)])
     apply(store, [(SET, b"a", b"1"), set_with(b"b", 11)])
@@ -120,7 +120,7 @@ def test_dead_keys_met_by_a_command_go_before_it() -> None:
     ]
 
 
-def test_what_is_undone_leaves_no_event() -> None:
+def test_rolled_back_transaction_leaves_no_event() -> None:
     store = KvStore()
     apply(store, [(SET, b"a", b"1")])
     results = apply(store, [multi((SET, b"a", b"2"), (SET, b"x", None))])
@@ -192,7 +192,7 @@ def test_compaction_drops_exactly_what_it_says() -> None:
     assert history.compacted == store.revision
 
 
-def test_the_target_keeps_the_bounds_and_not_less() -> None:
+def test_compaction_target_keeps_as_much_as_the_limits_allow() -> None:
     history = filled(2000).history
     counts = Counter(event.revision for event in history.events(0, 10**6))
     assert history.target(100, 10**9) == history.revision - 100
@@ -225,7 +225,7 @@ def test_a_history_that_nobody_compacts_is_cut() -> None:
         assert large.history.byte_count <= HARD_BOUND_FACTOR * 1000
 
 
-def test_chunks_show_nowhere() -> None:
+def test_chunk_boundaries_do_not_affect_the_history() -> None:
     one, other = History(), History()
     for revision in range(1, 2 * CHUNK_CHANGES):
         change = (revision, PUT, b"k", None, (b"v", 0, 1, revision, 1))

@@ -48,7 +48,7 @@ def forget_history(store: KvStore) -> None:
     store.history.compact(store.revision)
 
 
-def test_old_values_are_freed_while_an_image_is_open_but_large_collections() -> None:
+def test_open_snapshot_delays_freeing_of_large_collections_only() -> None:
     """A snapshot of a million keys takes seconds, during which a busy store drops much history."""
     store = KvStore()
     apply(store, [(HSET, b"large", 0, *fields(200)), (HSET, b"small", 0, *fields(20))])
@@ -68,7 +68,7 @@ def test_old_values_are_freed_while_an_image_is_open_but_large_collections() -> 
     assert not held.nodes
 
 
-def test_only_chunks_without_collections_are_dropped_without_a_look() -> None:
+def test_only_chunks_without_collections_are_dropped_unscanned() -> None:
     store = KvStore()
     apply(store, [(SET, b"key%d" % (n % 9), b"v") for n in range(CHUNK_CHANGES)])
     apply(store, [(HSET, b"h", 0, *fields(2)), (DEL, b"h")])
@@ -85,7 +85,7 @@ def test_only_chunks_without_collections_are_dropped_without_a_look() -> None:
 
 
 @pytest.mark.usefixtures("small_slices")
-def test_an_image_that_is_given_up_leaves_its_history_in_slices() -> None:
+def test_abandoned_snapshot_frees_its_history_in_slices() -> None:
     store = KvStore()
     writes = [(SET, b"key%d" % (n % 100), b"v") for n in range(CHUNK_CHANGES)]
     for _ in range(20):
@@ -149,7 +149,7 @@ def test_versions_of_a_large_collection_are_freed_in_slices(
 
 
 @pytest.mark.parametrize("elements", [10, 60, 200, 3000])
-def test_what_busy_collections_leave_behind_goes_as_fast_as_it_comes(elements: int) -> None:
+def test_freeing_keeps_pace_with_collection_writes(elements: int) -> None:
     """One slice per batch, with batches the size that a leader makes under load."""
     store = KvStore()
     keys = [b"h%d" % number for number in range(10)]
@@ -170,7 +170,7 @@ def test_what_busy_collections_leave_behind_goes_as_fast_as_it_comes(elements: i
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [400, 1500, 4000])
-def test_a_flushed_store_is_freed_under_writes_and_the_history_of_strings_as_it_comes(
+def test_flushed_keys_and_string_history_are_freed_under_write_load(
     size: int,
 ) -> None:
     store = KvStore()
@@ -191,7 +191,7 @@ def test_a_flushed_store_is_freed_under_writes_and_the_history_of_strings_as_it_
 
 @pytest.mark.usefixtures("small_slices")
 @pytest.mark.parametrize("way", ["flush", "retire"])
-def test_changes_that_leave_at_once_do_not_make_slices_longer(
+def test_dropping_the_whole_history_does_not_enlarge_slices(
     way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Enlarged slices (up to 10 ms each) are meant for sustained load only."""
@@ -217,7 +217,7 @@ def test_changes_that_leave_at_once_do_not_make_slices_longer(
     assert free_all(store) >= changes / SLICE_KEYS
 
 
-def test_a_flush_in_every_turn_does_not_put_off_what_earlier_ones_left() -> None:
+def test_repeated_flushes_do_not_starve_freeing() -> None:
     store = KvStore()
     for _ in range(20):
         apply(store, [(SET, b"key", b"v"), (int(Opcode.FLUSH),)])
@@ -226,7 +226,7 @@ def test_a_flush_in_every_turn_does_not_put_off_what_earlier_ones_left() -> None
     assert len(store._keyspace.lazy_free.flushed) < 5
 
 
-def test_the_turn_of_every_flush_in_a_row_frees_but_the_first() -> None:
+def test_only_the_first_of_consecutive_flushes_skips_a_slice() -> None:
     store = KvStore()
     held = store._keyspace.lazy_free
     left = []
@@ -269,7 +269,7 @@ def test_the_last_bucket_of_a_flush_is_freed_entry_by_entry(*, is_viewed: bool) 
         assert sum(b"key" in piece for piece in image.slices())
 
 
-def test_what_a_view_held_of_a_flushed_store_is_freed_in_slices() -> None:
+def test_flushed_keys_held_by_a_view_are_freed_in_slices() -> None:
     store = KvStore()
     for first in range(0, 20_000, 1000):
         apply(store, [(SET, b"key%d" % n, b"v") for n in range(first, first + 1000)])

@@ -121,7 +121,7 @@ def test_a_random_id_comes_from_the_seed_of_the_batch() -> None:
     assert all(isinstance(one, int) and 0 < one < 2**53 for one in granted(5))
 
 
-def test_what_is_refused_and_changes_nothing() -> None:
+def test_refused_lease_commands_change_nothing() -> None:
     store = with_lease(b"k")
     revision = store.revision
     assert run(store, grant(7)) == error(LEASE_EXISTS)
@@ -161,7 +161,7 @@ def test_a_revoked_lease_takes_its_keys_at_once_and_removes_them_in_the_next_bat
     assert run(store, grant(7)) == 7
 
 
-def test_the_facts_of_a_lease_and_the_list() -> None:
+def test_lease_ttl_and_list_describe_live_leases() -> None:
     store = with_lease(b"b", b"a")
     run(store, grant(3), grant(9, 50))
     assert facts(store) == {
@@ -228,7 +228,7 @@ def test_a_change_of_a_part_keeps_the_lease(commands: list[Command], key: bytes)
 
 
 @pytest.mark.parametrize("commands", RELEASES, ids=str)
-def test_an_overwrite_of_the_whole_releases_it(commands: list[Command]) -> None:
+def test_overwriting_a_key_detaches_its_lease(commands: list[Command]) -> None:
     store = prepared()
     run(store, *commands)
     assert facts(store)[b"keys"] == []
@@ -283,7 +283,7 @@ def scanned(store: KvStore) -> list[bytes]:
             return found
 
 
-def test_what_is_lost_is_seen_by_nobody_while_it_is_removed_in_slices() -> None:
+def test_keys_of_an_expired_lease_are_invisible_during_removal() -> None:
     names = [b"a%d" % number for number in range(1500)]
     store = KvStore()
     run(store, grant(), *map(set_, names), set_(b"kept"), attach(7, *names))
@@ -314,7 +314,7 @@ def test_what_is_lost_is_seen_by_nobody_while_it_is_removed_in_slices() -> None:
 
 
 @pytest.mark.slow
-def test_counting_keys_does_not_look_at_all_that_is_lost_again_and_again() -> None:
+def test_dbsize_does_not_rescan_the_keys_of_revoked_leases() -> None:
     keys = [b"%d" % number for number in range(KEYS_MAX)]
     # Overwrite the same number of leased keys twice: once live, once lost.
     overwritten = [command for key in keys[:500] for command in (set_(key), (Opcode.DBSIZE,))]
@@ -410,7 +410,7 @@ def test_many_revocations_in_a_transaction_cost_no_more_each_than_alone() -> Non
     assert seconds[0] < 20 * seconds[1]
 
 
-def test_a_range_at_present_leaves_out_what_a_lease_lost_and_the_past_does_not() -> None:
+def test_keys_of_a_revoked_lease_appear_only_in_past_ranges() -> None:
     store = with_lease(b"b")
     run(store, set_(b"a"), set_(b"c"))
     before = store.revision
@@ -582,7 +582,7 @@ def random_commands(chooser: random.Random) -> list[Command]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_an_image_shows_its_moment_while_leases_change(
+def test_snapshot_is_unaffected_by_concurrent_lease_changes(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lazyfree, "FREE_SLICE_KEYS", 50)

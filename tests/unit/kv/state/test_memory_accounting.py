@@ -59,7 +59,7 @@ def full_store(bytes_over: int = 1) -> KvStore:
         ([(int(Opcode.ZADD), b"k", 0, b"1", b"ab")], 1 + 2 + 220 + 290),
     ],
 )
-def test_what_a_key_counts_for(commands: list[Command], size: int) -> None:
+def test_dataset_bytes_match_the_expected_key_size(commands: list[Command], size: int) -> None:
     one_by_one, together = KvStore(), KvStore()
     for command in commands:
         apply(one_by_one, [command])
@@ -76,7 +76,7 @@ def test_memory_usage_says_what_a_key_counts_for() -> None:
     assert sum(sizes) == store.dataset.used  # type: ignore[arg-type]
 
 
-def test_expiry_and_what_is_undone_are_counted() -> None:
+def test_dataset_bytes_are_correct_after_rollback_and_expiry() -> None:
     store = KvStore()
     apply(store, [(int(Opcode.SET_WITH), b"mortal", b"v", 0, 50, None, b"set")], at_ms=100)
     apply(store, [(SET, b"other", b"v")], at_ms=100)
@@ -93,7 +93,7 @@ def test_expiry_and_what_is_undone_are_counted() -> None:
 # ------------------------------------------------------------------ the limit
 
 
-def test_what_may_grow_is_refused_and_changes_nothing() -> None:
+def test_growing_writes_get_oom_and_change_nothing() -> None:
     store = full_store()
     revision, before = store.revision, store.dataset.used
     commands: list[Command] = [
@@ -108,7 +108,7 @@ def test_what_may_grow_is_refused_and_changes_nothing() -> None:
     check_invariants(store)
 
 
-def test_the_limit_itself_is_not_too_much() -> None:
+def test_dataset_exactly_at_the_limit_is_not_full() -> None:
     store = full_store(bytes_over=0)
     assert not store.dataset_is_full
     # The first exceeds the limit; later ones are refused, even in a run of SETs.
@@ -117,7 +117,7 @@ def test_the_limit_itself_is_not_too_much() -> None:
     assert store.dataset_is_full
 
 
-def test_what_does_not_grow_makes_room() -> None:
+def test_deleting_or_lifting_the_limit_allows_writes_again() -> None:
     store = full_store()
     assert apply(store, [(SET, b"a", b""), (DEL, b"list"), (SET, b"a", b"")]) == [FULL, 1, OK]
     limit(store, 0)
@@ -153,20 +153,20 @@ def test_a_transaction_is_refused_as_a_whole() -> None:
     assert apply(store, [(int(Opcode.TXN), 0, *branches)]) == [ABORTED]
 
 
-def test_a_transaction_that_watches_in_vain_says_so() -> None:
+def test_failed_watch_takes_precedence_over_oom() -> None:
     store = full_store()
     (result,) = apply(store, [(int(Opcode.EXEC), 1, b"key", 99, 1, 3, SET, b"a", b"1")])
     assert result == []
 
 
 @pytest.mark.parametrize("bytes_max", [-1, None, b"5"])
-def test_a_limit_that_is_none_is_undone(bytes_max: object) -> None:
+def test_invalid_limit_is_rejected(bytes_max: object) -> None:
     store = KvStore()
     assert apply(store, [(int(Opcode.LIMIT_DATASET), bytes_max)]) == [INTERNAL_ERROR]
     assert store.dataset.maxmemory == 0
 
 
-def test_the_limit_is_in_the_image_and_in_force_behind_it() -> None:
+def test_limit_is_enforced_after_loading_a_snapshot() -> None:
     store = full_store()
     restored = reload(store)
     assert restored.dataset.maxmemory == store.dataset.maxmemory
@@ -175,12 +175,12 @@ def test_the_limit_is_in_the_image_and_in_force_behind_it() -> None:
     assert restored.state_hash == store.state_hash
 
 
-def test_no_limit_is_inside_a_transaction() -> None:
+def test_limit_cannot_be_set_in_a_transaction() -> None:
     store = KvStore()
     assert apply(store, [multi((int(Opcode.LIMIT_DATASET), 5))]) == [INTERNAL_ERROR]
 
 
-def test_an_image_that_counts_otherwise_is_refused() -> None:
+def test_snapshot_with_wrong_dataset_bytes_is_rejected() -> None:
     store = full_store()
     pieces = list(store.start_snapshot().slices())
     store._keyspace.dataset.used += 1

@@ -14,7 +14,7 @@ LIMITS = BackupConfig(age_seconds_max=26 * 3600, archive_lag_seconds_max=300)
     ("warning", "limit_ms", "words"),
     [(backup_warning, 93_600_000, "than 1 d 2 h"), (archive_warning, 300_000, "5 min behind")],
 )
-def test_it_warns_past_the_limit_and_of_none_but_not_by_default(warning, limit_ms, words):
+def test_old_or_missing_backup_warns_only_if_a_limit_is_set(warning, limit_ms, words):
     assert warning(0, LIMITS, 5) == warning(limit_ms, LIMITS, 5) == ""
     assert words in warning(limit_ms + 1, LIMITS, 5)
     assert "of this cluster is recorded" in warning(NEVER, LIMITS, 5)

@@ -48,7 +48,7 @@ def leading(core: Any = None) -> tuple[BatchClock, FakeClock, Any]:
     return batch_clock, clock, store
 
 
-def test_a_term_begins_at_what_the_quorum_takes_for_the_present() -> None:
+def test_term_begins_at_the_log_time_of_the_quorum() -> None:
     clock, store, core = FakeClock(), FakeStore(), FakeCore()
     core.quorum_log_time_ms = 777
     batch_clock = BatchClock(clock, core)  # type: ignore[arg-type]
@@ -107,7 +107,7 @@ def test_without_a_deadline_time_stands_still_in_the_log() -> None:
     assert not clockwork.tick_due(clock.now, store)
 
 
-def test_a_deadline_is_met_when_it_is_due() -> None:
+def test_tick_is_due_at_the_next_key_deadline() -> None:
     clockwork, clock, store = leading()
     clockwork.stamp(store)
     store.status.next_deadline_ms = clock.wall + 300
@@ -142,7 +142,7 @@ def test_ticks_come_at_a_bounded_rate() -> None:
     assert clockwork.next_tick_ms(store) == clock.now + TICK_INTERVAL_MS
 
 
-def test_the_wall_clocks_of_the_voters_steer_it_slowly_and_its_own_does_not() -> None:
+def test_log_time_slews_toward_the_voters_clocks_not_the_local_clock() -> None:
     core = FakeCore()
     clockwork, clock, store = leading(core)
     first, _ = clockwork.stamp(store)

@@ -19,7 +19,7 @@ def test_a_term_starts_at_the_quorums_clock_but_never_before_the_log() -> None:
     assert led(log_time_ms=WALL + 5000).log_time_ms == WALL + 5000
 
 
-def test_it_runs_with_the_boot_clock_while_the_wall_clock_agrees() -> None:
+def test_log_time_follows_the_boot_clock_while_the_wall_clock_agrees() -> None:
     time = led()
     time.advance(1234, WALL + 1234)
     assert time.log_time_ms == WALL + 1234
@@ -33,7 +33,7 @@ def test_a_step_of_the_wall_clock_is_followed_slowly() -> None:
         assert abs(moved - 1000) <= 1000 * SLEW_RATE + 1
 
 
-def test_without_a_wall_clock_it_follows_the_boot_clock() -> None:
+def test_log_time_follows_the_boot_clock_without_a_wall_clock() -> None:
     time = led()
     time.advance(5000, None)
     assert time.log_time_ms == WALL + 5000

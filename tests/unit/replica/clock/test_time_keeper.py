@@ -45,7 +45,7 @@ def keeper(disk, clock, *, log_time_ms=0, observer=None):
     )
 
 
-def test_a_new_node_knows_nothing(disk):
+def test_new_node_has_no_time_estimate_and_writes_no_anchor(disk):
     time = keeper(disk, FakeClock(now=5))
     assert time.log_time_ms(5) == time.error_ms(5) == 0
     time.turn(5)
@@ -61,7 +61,7 @@ def test_log_time_goes_on_with_the_boot_clock_whatever_the_wall_clock_does(disk)
     assert time.log_time_ms(61_000) == STAMP + 60_000
 
 
-def test_a_stamp_that_is_late_takes_nothing_away_but_a_leader_that_corrects_is_followed(disk):
+def test_estimate_resists_a_late_timestamp_but_follows_a_small_correction(disk):
     time = keeper(disk, FakeClock())
     time.note(1, STAMP, 0)
     time.note(2, STAMP + 1, 10_000)
@@ -70,7 +70,7 @@ def test_a_stamp_that_is_late_takes_nothing_away_but_a_leader_that_corrects_is_f
     assert time.log_time_ms(20_000) == STAMP + 19_995
 
 
-def test_what_was_in_a_log_before_the_link_came_up_tells_nothing_of_now(disk):
+def test_entries_older_than_the_link_do_not_set_the_estimate(disk):
     time = keeper(disk, FakeClock())
     time.note_old(7)
     time.note_old(3)
@@ -80,7 +80,7 @@ def test_what_was_in_a_log_before_the_link_came_up_tells_nothing_of_now(disk):
     assert time.log_time_ms(0) == STAMP
 
 
-def test_it_survives_the_process(disk):
+def test_estimate_survives_a_process_restart(disk):
     clock = FakeClock(now=1000, wall=STAMP)
     time = keeper(disk, clock)
     time.note(1, STAMP, 1000)
@@ -90,7 +90,7 @@ def test_it_survives_the_process(disk):
     assert keeper(disk, clock).log_time_ms(31_000) == STAMP + 30_000
 
 
-def test_after_a_start_of_the_machine_the_wall_clock_says_how_long_it_took(disk):
+def test_wall_clock_measures_the_downtime_after_a_reboot(disk):
     clock = FakeClock(now=500_000, wall=STAMP + 7)
     time = keeper(disk, clock)
     time.note(1, STAMP, 500_000)
@@ -102,7 +102,7 @@ def test_after_a_start_of_the_machine_the_wall_clock_says_how_long_it_took(disk)
     assert keeper(disk, clock, log_time_ms=STAMP + 9).log_time_ms(900) == STAMP + 9
 
 
-def test_a_leader_knows_better_than_a_wall_clock(disk):
+def test_leader_timestamp_overrides_a_wall_clock_estimate(disk):
     clock = FakeClock(now=500_000, wall=STAMP)
     time = keeper(disk, clock)
     time.note(1, STAMP, 500_000)

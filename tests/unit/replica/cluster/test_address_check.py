@@ -44,13 +44,13 @@ def test_the_warning_names_both_addresses_and_the_command(address_check):
     assert not address_check.take_unannounced()
 
 
-def test_it_is_over_when_the_cluster_has_learned_the_address(address_check):
+def test_warning_clears_when_the_cluster_learns_the_address(address_check):
     address_check.compare(cluster(member(A, 9001), member(B)))
     assert address_check.warning == ""
     assert not address_check.take_unannounced()
 
 
-def test_a_node_that_no_list_names_has_no_such_trouble():
+def test_node_outside_the_configuration_gets_no_warning():
     for own in (None, member(A)):
         address_check = AddressCheck(own, FakeObserver())
         address_check.compare(cluster(member(B)))
@@ -64,14 +64,14 @@ def test_a_node_that_no_list_names_has_no_such_trouble():
         ("a:7002", True),
     ],
 )  # fmt: skip
-def test_another_name_may_be_the_same_machine(client, differs):
+def test_different_host_name_alone_causes_no_warning(client, differs):
     own = Member(id=A, client=client, peer="a:7101")
     address_check = AddressCheck(own, FakeObserver())
     address_check.compare(cluster(member(A), member(B)))
     assert bool(address_check.warning) is differs
 
 
-def test_two_numbers_of_machines_differ():
+def test_different_ip_address_causes_a_warning():
     address_check = AddressCheck(Member(id=A, client="10.0.0.1:1", peer="[::1]:2"), FakeObserver())
     address_check.compare(cluster(Member(id=A, client="10.0.0.1:1", peer="[0::1]:2")))
     assert address_check.warning == ""
@@ -79,7 +79,7 @@ def test_two_numbers_of_machines_differ():
     assert address_check.warning
 
 
-def test_who_lacks_committed_entries_is_no_successor(address_check):
+def test_voter_lacking_committed_entries_is_no_successor(address_check):
     address_check.linked(B, hello())
     members = cluster(member(A), member(B))
     assert address_check.successor(members, lambda _: 4, 0, commit_index=5) is None

@@ -55,7 +55,7 @@ def test_a_disk_that_the_cluster_replaced_is_refused_once_that_is_committed() ->
 
 
 @pytest.mark.parametrize("was_named", [False, True])
-def test_a_restored_disk_steps_back_for_an_earlier_one_unless_it_was_named(was_named: bool) -> None:
+def test_restored_disk_yields_to_an_earlier_disk_unless_it_was_configured(was_named: bool) -> None:
     disk, identity = SimDisk(World(0), "n1"), replace(MINE, cluster_id="c1", admitted=True)
     one = Admission(disk, identity, FakeWal(), FakeObserver(), is_provisional=True)  # type: ignore[arg-type]
     one.note_committed(Configuration("c1", (member("d1" if was_named else ""),)))
@@ -101,7 +101,7 @@ def test_a_node_that_is_admitted_remembers_it_after_the_log_that_says_so() -> No
     cluster.run_until(remembered)
 
 
-def test_a_full_disk_postpones_what_the_identity_says() -> None:
+def test_full_disk_postpones_saving_the_identity() -> None:
     disk = SimDisk(World(0), "n1")
     one = admission(disk)
     one.note_admission(True, member("d1"), WriteSequence(1))

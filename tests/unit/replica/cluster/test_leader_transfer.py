@@ -54,7 +54,7 @@ def test_a_leader_that_is_gone_without_a_successor_is_an_indefinite_failure() ->
     assert not completion.answer.definite
 
 
-def test_a_second_one_is_refused_and_the_first_goes_on() -> None:
+def test_second_transfer_is_refused_while_the_first_continues() -> None:
     cluster = CoreCluster.led_by_first()
     leader_transfer, first = begun(cluster)
     second = TestSlot()
@@ -63,7 +63,7 @@ def test_a_second_one_is_refused_and_the_first_goes_on() -> None:
     assert not first.answers
 
 
-def test_a_node_that_stops_answers() -> None:
+def test_shutdown_fails_a_pending_transfer() -> None:
     leader_transfer, completion = begun(CoreCluster.led_by_first())
     leader_transfer.close(SHUTTING_DOWN)
     leader_transfer.close(SHUTTING_DOWN)

@@ -32,7 +32,7 @@ def upgrade():
     return VersionUpgrade(A, FakeObserver())
 
 
-def test_it_waits_for_every_member_learners_included(upgrade):
+def test_upgrade_waits_for_every_member_including_learners(upgrade):
     configuration = members(A, B, C, learners=(C,))
     upgrade.linked(B, hello())
     assert proposed(upgrade, OLD, configuration) is None
@@ -66,7 +66,7 @@ def test_older_peers_are_refused_as_soon_as_the_switch_is_proposed(upgrade):
     assert upgrade.required(OLD) == NEW
 
 
-def test_an_empty_log_is_begun_as_the_members_can_read_it(upgrade):
+def test_empty_log_starts_at_a_version_that_all_peers_support(upgrade):
     assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.VERSION_2
     upgrade.linked(B, hello())
     assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.VERSION_2
@@ -75,7 +75,7 @@ def test_an_empty_log_is_begun_as_the_members_can_read_it(upgrade):
     assert upgrade.written(OLD) == OLD
 
 
-def test_one_that_is_no_member_yet_loses_its_link_when_it_knows_too_little(upgrade):
+def test_outdated_non_member_is_disconnected_at_the_upgrade(upgrade):
     upgrade.linked(B, hello(OLD))
     assert upgrade.take_outdated(OLD) == ()
     assert proposed(upgrade, OLD, members(A)) == RAISE
@@ -116,7 +116,7 @@ def test_commands_inside_a_transaction_are_looked_at_too(upgrade):
     assert upgrade.refusals([branches], level)
 
 
-def test_commands_with_a_number_are_looked_at_too_and_scripts_are_no_commands_of_the_log(upgrade):
+def test_version_check_covers_numbered_writes_but_not_plain_scripts(upgrade):
     once = (int(Opcode.ONCE), 1, 1, 1)
     added = (int(Opcode.XADD), b"s", None, 0)
     assert "XADD is not available" in upgrade.refusals([once + added], OLD)[0].message

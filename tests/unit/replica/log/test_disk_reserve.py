@@ -14,7 +14,7 @@ LIMITS = Limits(wal_segment_bytes=1 << 20)
 EMPTY_BYTES = ReserveSize(LIMITS).wanted_bytes(KvStore(), 0)
 
 
-def test_it_holds_a_snapshot_of_data_that_cannot_be_compressed() -> None:
+def test_reserve_fits_a_snapshot_of_incompressible_data() -> None:
     chance = random.Random(5)
     store = KvStore()
     for size in (0, 1, 30, 300, 5000):
@@ -36,7 +36,7 @@ def test_it_holds_a_snapshot_of_data_that_cannot_be_compressed() -> None:
         )
 
 
-def test_it_is_bounded_and_looked_at_now_and_then() -> None:
+def test_reserve_size_is_capped_and_checked_periodically() -> None:
     size = ReserveSize(Limits(disk_reserve_bytes_max=1000))
     assert size.due(0)
     assert size.wanted_bytes(KvStore(), 0) == 1000

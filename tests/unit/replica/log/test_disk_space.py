@@ -98,7 +98,7 @@ def test_space_is_looked_for_again_after_a_while_and_the_state_ends() -> None:
     assert one.observer.names() == ["disk_full", "disk_space_returned"]
 
 
-def test_a_worker_that_finds_no_space_does_not_make_the_state_while_there_is_room() -> None:
+def test_failed_preallocation_does_not_mark_the_disk_full_while_the_wal_has_room() -> None:
     one = Setting(room=SEGMENT)
     one.wal.error = DiskFullError("none")
     one.guard.prepare()
@@ -124,7 +124,7 @@ sizes = st.lists(
 
 
 @given(appended=st.lists(sizes, max_size=4), proposed=sizes, copies=st.integers(1, 200))
-def test_what_a_step_writes_is_never_more_than_was_asked_for(
+def test_needed_bytes_is_an_upper_bound_on_the_bytes_written(
     appended: list[list[int]], proposed: list[int], copies: int
 ) -> None:
     """For thousands of small entries, the headers are larger than the payloads."""
@@ -145,7 +145,7 @@ def test_what_a_step_writes_is_never_more_than_was_asked_for(
     assert written <= needed_bytes(inbox, proposals) <= 1.3 * written + 2 * 64 * 1024
 
 
-def test_it_says_where_how_much_is_missing_and_what_to_do_before_writes_are_refused() -> None:
+def test_warning_gives_path_shortfall_and_advice_before_writes_are_refused() -> None:
     one = Setting()
     one.wal.error = DiskFullError("none")
     one.guard.prepare()
@@ -163,7 +163,7 @@ def test_it_says_where_how_much_is_missing_and_what_to_do_before_writes_are_refu
         assert "free that much" in str(fields["advice"])
 
 
-def test_the_state_does_not_come_and_go_with_the_size_of_a_write() -> None:
+def test_full_state_does_not_flap_with_the_write_size() -> None:
     one = Setting(room=100)
     wal, guard = one.wal, one.guard
     wal.error = DiskFullError("no space")

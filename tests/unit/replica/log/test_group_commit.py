@@ -52,7 +52,7 @@ def test_after_a_wait_returning_clients_are_awaited() -> None:
     assert not group_commit.grows(100, 7), "the next batch is due"
 
 
-def test_those_who_come_back_are_not_waited_for_long() -> None:
+def test_wait_for_returning_clients_is_bounded() -> None:
     group_commit = ended(100)
     assert group_commit.grows(100, 5)
     assert not group_commit.grows(100 + RETURN_MS, 6)

@@ -28,14 +28,14 @@ def taken(inbox: Inbox) -> list[list[Inbound]]:
     return turns
 
 
-def test_little_is_taken_at_once() -> None:
+def test_items_within_the_limit_are_taken_in_one_turn() -> None:
     items: list[Inbound] = [message(10), DOWN, message(20), Synced(WriteSequence(1))]
     inbox = filled(30, items)
     assert taken(inbox) == [items]
     assert inbox.take() == []
 
 
-def test_a_turn_ends_with_the_message_that_is_too_much() -> None:
+def test_turn_ends_with_the_message_that_exceeds_the_limit() -> None:
     first, second, third, fourth = message(20), message(20), message(20), message(1)
     inbox = filled(30, [first, DOWN, second, third, fourth])
     assert taken(inbox) == [[first, DOWN, second], [third, fourth]]
@@ -55,7 +55,7 @@ def test_new_items_queue_after_waiting_ones() -> None:
     assert inbox.take() == [second, late]
 
 
-def test_what_is_for_the_next_turn_goes_first() -> None:
+def test_add_first_puts_an_item_before_waiting_items() -> None:
     first, second, urgent = message(40), message(40), Synced(WriteSequence(7))
     inbox = filled(30, [first, second])
     inbox.add_first(urgent)

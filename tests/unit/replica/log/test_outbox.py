@@ -43,13 +43,13 @@ def sent(network: FakeNetwork) -> list[Message]:
     return [decode(body) for _, _, body in network.sent]
 
 
-def test_what_depends_on_durable_writes_leaves_at_once() -> None:
+def test_message_is_sent_at_once_if_its_write_is_durable() -> None:
     one, network = outbox()
     one.post([message(5), message(0)])
     assert sent(network) == [reply(5), reply(0)]
 
 
-def test_the_rest_is_held_until_its_write_is_durable() -> None:
+def test_message_is_held_until_its_write_is_durable() -> None:
     one, network = outbox()
     one.post([message(6), message(7), message(5)])
     assert (one.held_count, sent(network)) == (2, [reply(5)])
@@ -67,7 +67,7 @@ def test_a_report_never_takes_durability_back() -> None:
     assert len(network.sent) == 1
 
 
-def test_what_is_held_for_a_lost_link_does_not_reach_the_next_one() -> None:
+def test_held_messages_are_dropped_with_their_link() -> None:
     one, network = outbox()
     one.post([message(6, "B"), message(6, "C")])
     one.forget(NodeId("B"))
@@ -88,7 +88,7 @@ SUPERSEDED = [
 
 
 @pytest.mark.parametrize(("earlier", "later"), SUPERSEDED)
-def test_of_two_that_say_the_same_the_newest_leaves(earlier: Message, later: Message) -> None:
+def test_newer_message_replaces_an_equivalent_held_message(earlier: Message, later: Message):
     one, network = outbox()
     other = message(6, said=RoundReply(7, 7))
     one.post([message(6, said=earlier), other, message(6, said=later)])
@@ -115,7 +115,7 @@ DIFFERENT = [
 
 
 @pytest.mark.parametrize(("earlier", "later"), DIFFERENT)
-def test_what_says_something_else_keeps_its_own_place(
+def test_distinct_held_messages_are_all_sent_in_order(
     earlier: OutgoingMessage, later: OutgoingMessage
 ) -> None:
     one, network = outbox()
@@ -126,7 +126,7 @@ def test_what_says_something_else_keeps_its_own_place(
 
 
 @given(st.lists(st.one_of(st.integers(0, 20), st.tuples(st.integers(0, 20)))))
-def test_nothing_leaves_early_and_nothing_stays(actions: list[int | tuple[int]]) -> None:
+def test_messages_are_sent_exactly_when_their_writes_are_durable(actions: list[int | tuple[int]]):
     one, network = outbox(0)
     posted: list[tuple[int, int]] = []
     for position, action in enumerate(actions):

@@ -73,7 +73,7 @@ def test_segments_are_removed_after_a_read_that_was_planned_before() -> None:
     assert reading.failures == []
 
 
-def test_what_was_removed_under_a_read_is_found_missing_and_not_damaged() -> None:
+def test_segment_compacted_during_a_read_is_not_reported_as_damage() -> None:
     reading = Reading(200)
     mark(reading.wal)
     reading.want(1, 200)

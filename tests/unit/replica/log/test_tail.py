@@ -22,7 +22,7 @@ def test_an_empty_log() -> None:
     assert log_tail(new_log(), 5) == (11, 10, ())
 
 
-def test_the_newest_entries_and_how_far_the_disk_is() -> None:
+def test_log_tail_reports_the_newest_entries_and_the_durable_index() -> None:
     log = new_log()
     log.add(bytes((KIND_NOOP,)), 11, 2)
     log.take_records()

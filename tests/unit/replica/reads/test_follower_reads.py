@@ -81,7 +81,7 @@ def test_a_question_that_is_not_answered_ends_with_its_deadline() -> None:
     assert store.reads.next_deadline_ms() is None
 
 
-def test_a_token_is_reached_or_late() -> None:
+def test_wait_for_a_token_succeeds_or_times_out() -> None:
     store = Store()
     near, far = TestSlot(), TestSlot()
     store.reads.await_applied(Index(9), 0, far)
@@ -97,7 +97,7 @@ def test_a_token_is_reached_or_late() -> None:
     assert not store.reads.active
 
 
-def test_an_end_answers_everything() -> None:
+def test_close_fails_pending_reads_and_token_waits() -> None:
     store = Store()
     read, token = store.add(), TestSlot()
     store.reads.await_applied(Index(9), 0, token)

@@ -63,7 +63,7 @@ def test_losing_leadership_fails_reads_in_every_stage_definitely_and_once() -> N
     ] == [("not leader", True)] * 3
 
 
-def test_time_over_is_definite_for_a_read_in_both_stages() -> None:
+def test_read_timeout_is_a_definite_error_in_both_stages() -> None:
     reads, (first, second), served = reads_with(2)
     add(reads, first)
     reads.begin(1, 0)

@@ -73,7 +73,7 @@ def timer(loop: FakeLoop) -> Iterator[GcTimer]:
 
 
 @pytest.mark.usefixtures("timer")
-def test_it_comes_by_the_timer_only(loop: FakeLoop) -> None:
+def test_garbage_is_collected_only_by_the_timer(loop: FakeLoop) -> None:
     assert not gc.isenabled()
     knot = weakref.ref(Knot())
     assert knot() is not None
@@ -82,7 +82,7 @@ def test_it_comes_by_the_timer_only(loop: FakeLoop) -> None:
 
 
 @pytest.mark.usefixtures("timer")
-def test_what_survived_a_pass_is_looked_at_once_more(loop: FakeLoop) -> None:
+def test_survivors_of_a_pass_are_scanned_once_more(loop: FakeLoop) -> None:
     knot: Any = Knot()
     found = weakref.ref(knot)
     loop.run(1)
@@ -164,14 +164,14 @@ def test_the_keys_are_not_walked_again(loop: FakeLoop) -> None:
     assert max(objects_looked_at(loop)) < len(entries) / 10
 
 
-def test_what_a_large_batch_made_is_not_looked_at(loop: FakeLoop, timer: GcTimer) -> None:
+def test_objects_from_a_large_batch_are_not_scanned(loop: FakeLoop, timer: GcTimer) -> None:
     timer.before_bulk()
     entries = [[number] for number in range(50_000)]
     timer.after_bulk()
     assert max(objects_looked_at(loop)) < len(entries) / 10
 
 
-def test_knots_from_before_a_large_batch_are_freed(timer: GcTimer) -> None:
+def test_cycles_from_before_a_large_batch_are_freed(timer: GcTimer) -> None:
     knot = weakref.ref(Knot())
     timer.before_bulk()
     timer.after_bulk()

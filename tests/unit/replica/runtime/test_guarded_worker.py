@@ -46,7 +46,7 @@ def test_an_error_of_a_report_stops_the_node(error: Exception) -> None:
     assert failures == [error]
 
 
-def test_what_ends_the_process_is_no_failure_of_the_node() -> None:
+def test_system_exit_propagates_without_a_node_failure() -> None:
     one, worker, failures = guarded()
 
     def done(_: object) -> None:

@@ -26,7 +26,7 @@ def resident_bytes() -> int:
     not hasattr(ctypes.CDLL(None), "malloc_trim") or not _STATUS.exists(),
     reason="the C library or the system says nothing of it",
 )
-def test_pieces_between_what_stays_go_back_to_the_system() -> None:
+def test_trim_heap_releases_free_blocks_between_live_blocks() -> None:
     blocks = [bytes([1]) * BLOCK for _ in range(BLOCKS)]
     kept = [blocks[position] for position in range(0, BLOCKS, 8)]
     blocks.clear()

@@ -51,7 +51,7 @@ def test_all_nodes_hash_the_same_index_also_without_writes() -> None:
 
 
 @pytest.mark.slow
-def test_without_an_interval_there_are_none_but_for_snapshots() -> None:
+def test_zero_interval_takes_checkpoints_only_for_snapshots() -> None:
     cluster, leader = led(interval_ms=0)
     append(cluster, leader, 5)
     cluster.run(30_000)
@@ -101,7 +101,7 @@ def test_a_snapshot_is_not_named_before_a_quorum_has_the_same_data() -> None:
     assert cluster.events["snapshot_unverified"] == 1
 
 
-def test_one_that_missed_the_checkpoint_is_asked_for_another() -> None:
+def test_snapshot_is_verified_even_if_followers_missed_its_checkpoint() -> None:
     cluster, leader = led()
     append(cluster, leader, 5)
     away = followers_of(cluster)
@@ -203,7 +203,7 @@ def turns_of_a_walk(*, took_pieces: list[bool]) -> int:
     return turns
 
 
-def test_a_walk_leaves_turns_with_pieces_of_a_snapshot_out_but_not_two_of_them() -> None:
+def test_hashing_yields_at_most_every_other_turn_to_snapshot_pieces() -> None:
     alone = turns_of_a_walk(took_pieces=[False])
     assert alone > 5
     assert turns_of_a_walk(took_pieces=[True, False]) == 2 * alone

@@ -95,7 +95,7 @@ def test_a_new_hash_and_a_checkpoint_request_are_sent_at_once(node: Node) -> Non
     assert node.sent() == []
 
 
-def test_one_that_differs_from_a_quorum_leaves_a_report_and_stops(node: Node) -> None:
+def test_node_that_differs_from_a_quorum_writes_a_report_and_stops(node: Node) -> None:
     node.corruption_check.note_applied(5, MINE)
     node.hears(B, index=5, state_hash=OTHER)
     node.corruption_check.turn(1, 5, THREE)
@@ -203,7 +203,7 @@ def test_snapshot_hashes_of_another_format_are_not_compared(node: Node) -> None:
     assert node.corruption_check.verdict(5, THREE) is Verdict.OPEN
 
 
-def test_one_that_is_late_is_told_what_it_missed_and_answers_end_there(node: Node) -> None:
+def test_late_peer_gets_the_earlier_snapshot_hash_without_a_reply_loop(node: Node) -> None:
     node.corruption_check.note_snapshot_hash(5, MINE)
     node.corruption_check.note_snapshot_hash(7, OTHER)
     node.hears(B, image_index=5, image_hash=MINE)
@@ -214,7 +214,7 @@ def test_one_that_is_late_is_told_what_it_missed_and_answers_end_there(node: Nod
     assert node.sent() == []
 
 
-def test_who_asks_for_a_checkpoint_is_remembered_until_it_comes(node: Node) -> None:
+def test_checkpoint_request_is_kept_until_withdrawn_or_fulfilled(node: Node) -> None:
     node.hears(B, wants_checkpoint=True)
     node.hears(C)
     assert node.corruption_check.is_asked_for_checkpoint

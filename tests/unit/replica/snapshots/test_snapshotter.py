@@ -399,7 +399,7 @@ def test_without_a_reserve_a_full_disk_stays_full() -> None:
     assert leader.replica.status().disk_full
 
 
-def test_what_is_known_of_the_last_snapshot() -> None:
+def test_status_describes_the_last_snapshot() -> None:
     cluster, leader = led()
     append(cluster, leader, 5)
     before = leader.replica.status().saving

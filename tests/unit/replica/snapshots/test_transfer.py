@@ -162,7 +162,7 @@ def test_a_transfer_that_a_full_disk_stops_leaves_no_file_open(
     assert not transfer.failures
 
 
-def test_what_arrives_is_what_was_sent() -> None:
+def test_received_snapshot_equals_the_sent_snapshot() -> None:
     transfer = Transfer()
     transfer.sender.turn((B,), 1, 0)
     transfer.run()
@@ -330,7 +330,7 @@ def test_a_write_that_fails_for_a_file_that_is_not_wanted_any_more_stops_the_nod
 
 
 @pytest.mark.parametrize(("content", "size"), [("../../etc/passwd", 10_000), ("0" * 32, 1)])
-def test_a_name_or_size_that_cannot_be_ends_the_link_and_not_the_node(
+def test_invalid_name_or_size_is_a_protocol_error_not_a_node_failure(
     content: str, size: int
 ) -> None:
     transfer = Transfer()

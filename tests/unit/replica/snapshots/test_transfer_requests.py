@@ -92,7 +92,7 @@ def test_a_transfer_under_way_is_left_alone_for_longer(
     assert [len(chunk.data) for chunk in network.sent] == [0, 1000, 0]
 
 
-def test_a_follower_that_holds_it_and_still_needs_one_gets_the_newest(network: Network) -> None:
+def test_follower_still_behind_after_a_transfer_gets_the_newest_snapshot(network: Network) -> None:
     """The log after the snapshot was compacted during the transfer."""
     snapshots = OneSnapshot()
     held = {FOLLOWER: 0}

@@ -68,7 +68,7 @@ def test_a_large_value_is_the_same_on_all_nodes() -> None:
 
 
 @pytest.mark.slow
-def test_the_order_of_one_asker_is_kept_and_others_pass() -> None:
+def test_chunked_write_keeps_its_clients_order_without_blocking_other_clients() -> None:
     cluster = upgraded()
     asker, other = Asker(cluster), Asker(cluster)
     asker.ask(set_to(LARGE))

@@ -52,7 +52,7 @@ def test_bytes_are_a_bound_as_well() -> None:
     assert proposed(limits, history) == (COMPACT, 26, REVISIONS_KEPT, size)
 
 
-def test_other_bounds_are_told_once() -> None:
+def test_changed_limits_are_proposed_once() -> None:
     limits, history = Limits(history_revisions=0), History()
     grown(history, 5)
     command = proposed(limits, history)

@@ -22,7 +22,7 @@ class Greeting(LeaderProposal):
         return self.command
 
 
-def test_there_is_no_second_one_before_the_fate_of_the_first_is_known() -> None:
+def test_only_one_proposal_is_in_flight_at_a_time() -> None:
     greeting = Greeting()
     assert greeting.take(STORE, NOBODY, 0) == greeting.command
     assert greeting.is_in_flight
@@ -31,7 +31,7 @@ def test_there_is_no_second_one_before_the_fate_of_the_first_is_known() -> None:
     assert greeting.take(STORE, NOBODY, 100 * greeting.gap_ms) == greeting.command
 
 
-def test_what_was_refused_is_proposed_again_but_not_at_once() -> None:
+def test_refused_proposal_is_retried_after_a_delay() -> None:
     greeting = Greeting()
     assert greeting.take(STORE, NOBODY, 5)
     greeting.fail(NOT_LEADER)

@@ -228,7 +228,7 @@ def test_each_answered_batch_is_timed_once() -> None:
     assert stopwatch.ended == [(2.0, 1)]
 
 
-def test_what_a_deposed_leader_gives_up_finds_its_way_to_the_next_one() -> None:
+def test_discarded_proposal_fails_with_not_leader() -> None:
     replica = leader_of(healthy()).replica
     completion = TestSlot()
     batch = replica.writes.batches.in_flight.begin(

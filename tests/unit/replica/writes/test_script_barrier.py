@@ -57,7 +57,7 @@ class Stop:
         return len(results)
 
 
-def test_one_entry_takes_what_is_around_a_script_as_far_as_it_has_room() -> None:
+def test_script_shares_its_entry_with_other_commands_up_to_the_limit() -> None:
     stop = Stop(batch_commands_max=4)
     completions = [stop.add(SET, GET), stop.add(script(INCR, b"k")), stop.add(SET), stop.add(GET)]
     assert stop.batches.needs_dry_run
@@ -138,7 +138,7 @@ def test_answers_that_are_not_text_stop_no_node(text: bytes) -> None:
     assert other.state_hash == stop.store.state_hash
 
 
-def test_a_run_with_more_than_one_entry_takes_goes_on_in_the_next() -> None:
+def test_run_too_long_for_one_entry_continues_in_the_next() -> None:
     stop = Stop(batch_commands_max=4)
     completion = stop.add(*[script(INCR, b"k")] * 10)
     later = stop.add(GET)
@@ -150,7 +150,7 @@ def test_a_run_with_more_than_one_entry_takes_goes_on_in_the_next() -> None:
     assert later.answer == [b"4"], "another client gets its turn after the first entry"
 
 
-def test_what_scripts_write_counts_for_the_size_of_an_entry() -> None:
+def test_script_writes_count_toward_the_entry_size() -> None:
     stop = Stop(batch_bytes_max=4096)
     large = b"return redis.call('SET', KEYS[1], string.rep('x', 3000))"
     completions = [stop.add(script(large, b"%d" % number)) for number in range(5)]
@@ -250,7 +250,7 @@ def test_a_script_that_its_leader_could_not_commit_has_done_nothing() -> None:
     assert answers == [[1]]
 
 
-def test_what_a_script_calls_is_what_all_members_know() -> None:
+def test_script_cannot_call_commands_newer_than_the_cluster_version() -> None:
     stop = Stop()
     dry_run = stop.store.start_dry_run(stop.scripts, (1, 1, 1), 2)
     done = dry_run.perform(script(b"return redis.call('XADD','s','*','a','b')"))

@@ -39,7 +39,7 @@ def kept(store):
     )
 
 
-def test_it_keeps_all_but_the_keys_also_through_a_snapshot():
+def test_witness_keeps_all_state_except_keys_across_a_snapshot():
     data, witness = stores = both()
     apply(
         stores,
@@ -88,7 +88,7 @@ def test_a_later_chunk_of_another_command_is_neither_kept_nor_executed():
     assert not witness.status.has_incomplete_command
 
 
-def test_it_reads_users_and_refuses_to_read_keys():
+def test_witness_reads_users_and_refuses_to_read_keys():
     _, witness = both()
     reads = [(int(Opcode.ACL_USERS),), (int(Opcode.GET), b"key"), (int(Opcode.DBSIZE),)]
     assert witness.execute_all(reads) == [[b"default"], NO_DATA, NO_DATA]
@@ -97,6 +97,6 @@ def test_it_reads_users_and_refuses_to_read_keys():
     assert end.value.value == NO_DATA
 
 
-def test_an_unknown_cluster_version_stops_it():
+def test_unknown_cluster_version_stops_the_witness():
     with pytest.raises(ProtocolError):
         apply([WitnessStore()], (int(Opcode.SET_LEVEL), cluster_version.NEWEST + 1))

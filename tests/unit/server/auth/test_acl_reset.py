@@ -32,7 +32,7 @@ def cluster() -> FrontEnds:
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_any_node_lets_the_owner_in_again(cluster: FrontEnds, name: str) -> None:
+def test_peer_secret_resets_the_default_user_through_any_node(cluster: FrontEnds, name: str):
     client = cluster[name].client()
     client.send(proven(client))
     cluster.turn()
@@ -53,7 +53,7 @@ def test_any_node_lets_the_owner_in_again(cluster: FrontEnds, name: str) -> None
     }
 
 
-def test_a_user_who_is_not_there_is_made(cluster: FrontEnds) -> None:
+def test_acl_reset_creates_a_missing_user(cluster: FrontEnds) -> None:
     client = cluster["n1"].client()
     client.send(proven(client, "rescue"))
     cluster.turn()

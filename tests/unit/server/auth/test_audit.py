@@ -35,7 +35,7 @@ def ask(cluster: FrontEnds, client: Client, line: str) -> None:
         ("ACL DELUSER default", "ERR The 'default' user cannot be removed"),
     ],
 )
-def test_acts_are_noted_with_what_came_of_them(line, result, node, client):
+def test_admin_commands_are_audited_with_their_results(line, result, node, client):
     assert client.ask("CLIENT SETNAME me") == b"OK"
     client.send(line)
     node.replica.turn()
@@ -49,7 +49,7 @@ def test_acts_are_noted_with_what_came_of_them(line, result, node, client):
     }  # fmt: skip
 
 
-def test_others_are_not_noted_and_stay_in_runs(node, client):
+def test_data_commands_are_not_audited(node, client):
     client.send(pipeline("SET a 1", "FLUSHALL", "SET b 1", "GET b"))
     for _ in "1234":
         node.replica.turn()
@@ -59,7 +59,7 @@ def test_others_are_not_noted_and_stay_in_runs(node, client):
     assert audited.isdisjoint(("get", "set", "del", "exec"))
 
 
-def test_through_another_node_only_that_of_the_client_notes_it() -> None:
+def test_forwarded_command_is_audited_only_on_the_clients_node() -> None:
     cluster = FrontEnds(on_follower="proxy")
     client = cluster["n2"].client()
     ask(cluster, client, "ACL SETUSER ann on >secret")
@@ -74,7 +74,7 @@ def test_through_another_node_only_that_of_the_client_notes_it() -> None:
     ]
 
 
-def test_inside_of_others(node, client):
+def test_commands_inside_multi_and_kv_once_are_audited(node, client):
     client.ask("KV SESSION OPEN")
     assert client.ask("KV ONCE 1 1 1 FLUSHALL") == b"OK"
     client.send(pipeline("MULTI", "SET a 1", "FLUSHALL", "PUBLISH a b", "EXEC"))
@@ -129,7 +129,7 @@ def exec_of(*requests: str, watched: tuple[str, ...] = ()) -> list[str]:
     return words
 
 
-def test_transactions_as_libraries_write_them(node, client):
+def test_commands_inside_kv_exec_are_audited(node, client):
     client.ask("KV SESSION OPEN")
     assert client.ask(encode(*exec_of("SET a 1", "FlushAll", "KV FLUSHDB 3"))) == [b"OK"] * 3
     assert client.ask(encode("KV", "ONCE", "1", "1", "1", *exec_of("SWAPDB 0 1"))) == [b"OK"]
@@ -147,7 +147,7 @@ def test_transactions_as_libraries_write_them(node, client):
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_of_both_branches_it_is_known_which_was_taken(name: str) -> None:
+def test_audit_shows_which_kv_txn_branch_was_executed(name: str) -> None:
     cluster = FrontEnds(on_follower="proxy")
     client = cluster[name].client()
     # If `a` has no version, which is so, then FLUSHALL, else FLUSHDB.
@@ -160,7 +160,7 @@ def test_of_both_branches_it_is_known_which_was_taken(name: str) -> None:
     ]
 
 
-def test_what_a_script_did_is_noted_once_it_has_taken_effect(node, client):
+def test_flushall_called_by_a_script_is_audited(node, client):
     assert client.ask(encode("EVAL", "return redis.call('flushall', 'async')", "0")) == b"OK"
     assert client.ask(encode("EVAL", "return redis.call('SET', 'a', 'flushall')", "0")) == b"OK"
     acts = [fields for name, fields in node.observer.events if name == "audit"]
@@ -169,7 +169,7 @@ def test_what_a_script_did_is_noted_once_it_has_taken_effect(node, client):
     ]
 
 
-def test_no_other_act_can_be_inside_of_anything(node, client):
+def test_scripts_and_kv_exec_reject_audited_commands_except_flushes_and_swapdb(node, client):
     acts = [one for one in standard_commands().all() if one.is_audited and not one.subcommands]
     for act in acts:
         name = act.name.replace("|", " ").upper()

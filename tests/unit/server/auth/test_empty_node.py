@@ -73,7 +73,7 @@ def test_a_user_of_the_early_log_gets_only_status(node):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_no_moment_of_the_replay_is_open(restarts):
+def test_anonymous_reads_are_refused_throughout_log_replay(restarts):
     cluster = SimCluster(3)
     cluster.start()
     cluster.run_until(lambda: cluster.leader() is not None)

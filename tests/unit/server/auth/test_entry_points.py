@@ -60,7 +60,7 @@ OF_SCRIPTS: Final = [
 ]
 
 
-def test_there_are_many_ways() -> None:
+def test_request_samples_have_over_a_hundred_cases_each() -> None:
     assert len(REQUESTS) > 150
     assert len(OF_SCRIPTS) > 100
 
@@ -108,7 +108,7 @@ def newest(node: Node) -> tuple[str, str, bytes]:
 
 
 @pytest.mark.parametrize(("error", "words"), REQUESTS)
-def test_what_belongs_to_others(
+def test_forbidden_keys_and_channels_are_denied_and_logged(
     error: str, words: list[bytes], cluster: FrontEnds, ann: dict[str, Any]
 ) -> None:
     """Directly, between MULTI and EXEC, and through a node that does not lead."""
@@ -126,7 +126,7 @@ def test_what_belongs_to_others(
 
 
 @pytest.mark.parametrize("words", OF_SCRIPTS)
-def test_what_belongs_to_others_by_a_script(
+def test_forbidden_keys_are_denied_and_logged_in_scripts(
     words: list[bytes], cluster: FrontEnds, ann: dict[str, Any]
 ) -> None:
     node, client = cluster["n1"], ann["n1"]
@@ -149,7 +149,7 @@ def closed() -> FrontEnds:
 
 
 @pytest.mark.parametrize("spec", COMMANDS, ids=lambda spec: spec.name)
-def test_nothing_goes_without_a_password(spec: CommandSpec, closed: FrontEnds) -> None:
+def test_commands_before_login_get_noauth(spec: CommandSpec, closed: FrontEnds) -> None:
     for name in ("n1", "n2"):
         client = closed[name].client()
         for words in request_for(spec):
@@ -226,7 +226,7 @@ def behind_the_admin_port() -> Node:
     ],
     ids=str,
 )
-def test_by_the_admin_port(
+def test_admin_port_denials_are_counted_and_in_the_acl_log(
     way: str,
     login: tuple[str, ...],
     answers: dict[str, str],
@@ -265,7 +265,7 @@ def test_by_the_admin_port(
     ],
     ids=str,
 )
-def test_foreign_pages_by_the_admin_port(
+def test_admin_port_refuses_and_logs_cross_site_requests(
     way: str, headers: dict[str, str], answer: str, is_open: bool, behind_the_admin_port: Node
 ) -> None:
     """Refused with a right password, too, and in the log."""

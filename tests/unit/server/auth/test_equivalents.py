@@ -35,7 +35,7 @@ def client_with(rules):
         ("+@all -sync -psync", "RAFT BACKUP BEGIN"),
     ],
 )
-def test_denied(rules, line):
+def test_denying_a_redis_command_denies_its_raft_equivalent(rules, line):
     assert "no permissions to run the 'raft|" in str(client_with(rules).ask(line))
 
 
@@ -50,7 +50,7 @@ def test_denied(rules, line):
         "+@all -config|set",
     ],
 )
-def test_allowed(rules):
+def test_raft_settings_is_allowed_if_the_rules_permit_it(rules):
     assert isinstance(client_with(rules).ask("RAFT SETTINGS"), list)
 
 

@@ -71,7 +71,7 @@ def test_a_pool_with_an_old_password_costs_its_neighbour_one_hash(hasher):
     assert hasher.node.service.statistics.denied_logins == 200
 
 
-def test_each_guess_costs_a_hash_and_a_rest_beside_a_valid_login(hasher, monkeypatch):
+def test_each_wrong_password_costs_a_hash_and_a_delay(hasher, monkeypatch):
     waits = []
     monkeypatch.setattr(logins, "_REST_S", 0.123)
     hasher.node.service.flush_queue.call_later = lambda seconds, _: waits.append(seconds)

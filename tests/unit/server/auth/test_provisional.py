@@ -227,7 +227,7 @@ class TestAfterRestart:
         reconnect(node)
         assert client.ask("SET a 1") == b"OK"
 
-    def test_nor_to_the_initial_password(self, tmp_path):
+    def test_node_does_not_fall_back_to_the_initial_password(self, tmp_path):
         file = tmp_path / "password"
         file.write_text("first\n")
         file.chmod(0o600)
@@ -245,7 +245,7 @@ class TestAfterRestart:
         reconnect(node)
         assert (new.transport.closed, old.ask("SET a 1")) == (True, b"OK")
 
-    def test_nor_to_clients_without_a_login(self):
+    def test_uncommitted_change_grants_nothing_to_anonymous_clients(self):
         node = self.restarted(b"+get", applied=[b"-get"])
         client = node.client()
         assert refusals(client, pipeline("READONLY", "GET a")) == [b"OK", REFUSED]

@@ -29,7 +29,7 @@ def test_without_limits_nobody_has_a_quota(client):
     assert (client.connection.quotas, client.transport.reading) == ((), True)
 
 
-def test_whoever_is_above_the_rate_is_read_later_and_gets_no_error() -> None:
+def test_client_over_the_rate_limit_is_throttled_without_errors() -> None:
     node = Node(limits=Limits(address_commands_per_second_max=100))
     greedy, other = node.client(GREEDY), node.client()
     done, second = 0, node.clock.now + 1000
@@ -52,7 +52,7 @@ def test_whoever_is_above_the_rate_is_read_later_and_gets_no_error() -> None:
     )
 
 
-def test_whoever_is_a_second_behind_is_refused_and_told_when_to_come_again() -> None:
+def test_client_far_over_the_rate_limit_is_refused_with_a_retry_delay() -> None:
     node = Node(limits=Limits(address_commands_per_second_max=100))
     greedy, other = node.client(GREEDY), node.client()
     assert answers(greedy, ["INCR count"] * 500)[-1] == 500
@@ -74,7 +74,7 @@ def test_whoever_is_a_second_behind_is_refused_and_told_when_to_come_again() -> 
     assert "cmdstat_incr:calls=500,usec=0,usec_per_call=0.00,rejected_calls=2" in rejected
 
 
-def test_who_connects_again_is_as_far_behind_as_before() -> None:
+def test_reconnecting_does_not_reset_the_rate_limit() -> None:
     node = Node(limits=Limits(address_commands_per_second_max=10))
     first = node.client(GREEDY)
     answers(first, ["PING"] * 100)
@@ -140,7 +140,7 @@ def test_large_requests_and_replies_are_paid_for_afterwards() -> None:
     assert len(client.ask("GET k")) == 1_000_000
 
 
-def test_only_so_many_may_connect_and_one_that_leaves_makes_room() -> None:
+def test_connections_are_limited_per_address_and_per_user() -> None:
     node = Node(limits=Limits(address_clients_max=2, user_clients_max=4))
     greedy = [node.client(GREEDY) for _ in range(3)]
     node.service.turn_ended()
@@ -161,7 +161,7 @@ def test_only_so_many_may_connect_and_one_that_leaves_makes_room() -> None:
     assert "rejected_connections:2" in others[0].ask("INFO stats").decode()
 
 
-def test_who_logs_in_counts_as_that_user_from_then_on() -> None:
+def test_login_moves_a_connection_to_the_quota_of_its_user() -> None:
     node = Node(limits=Limits(user_clients_max=1))
     owner = node.client()
     assert owner.ask("ACL SETUSER app on >pw +@all ~*") == b"OK"
@@ -178,7 +178,7 @@ def test_who_logs_in_counts_as_that_user_from_then_on() -> None:
     assert third.ask("AUTH app pw") == b"OK"
 
 
-def test_strangers_do_not_use_up_what_a_user_may_take() -> None:
+def test_unauthenticated_clients_use_no_user_quota() -> None:
     node = Node(limits=Limits(user_clients_max=1, user_commands_per_second_max=10))
     assert node.client().ask("ACL SETUSER default >pw") == b"OK"
     strangers = [node.client() for _ in range(3)]
@@ -187,7 +187,7 @@ def test_strangers_do_not_use_up_what_a_user_may_take() -> None:
         assert stranger.connection.quotas == ()
 
 
-def test_buffers_of_one_user_make_room_among_themselves() -> None:
+def test_address_buffer_limit_evicts_only_clients_of_that_address() -> None:
     node = Node(limits=Limits(address_buffer_bytes_max=1_000_000))
     clients = [node.client(GREEDY), node.client(GREEDY), node.client()]
     for client, size in zip(clients, (600_000, 500_000, 900_000), strict=True):
@@ -255,7 +255,7 @@ def test_one_user_may_have_other_limits_than_the_rest() -> None:
     assert "user_commands_per_second_max (50)" in client.ask("GET k")
 
 
-def test_pages_count_like_other_clients() -> None:
+def test_websockets_count_toward_the_connection_limit() -> None:
     node = Node(limits=Limits(address_clients_max=2))
     pages = []
     for _ in range(3):

@@ -18,7 +18,7 @@ def test_select_waits_with_all_that_follows_it():
     assert (client.ask("GET k"), node.client().ask("GET k")) == (b"v", None)
 
 
-def test_select_is_answered_if_they_never_begin():
+def test_select_gets_a_reply_if_the_version_upgrade_never_completes():
     node = Node()
     node.replica.is_raising_cluster_version = True
     client = node.client()
@@ -27,7 +27,7 @@ def test_select_is_answered_if_they_never_begin():
     assert len(client.replies()) == 1
 
 
-def test_a_new_leader_serves_if_they_never_begin():
+def test_new_leader_serves_if_the_version_upgrade_never_completes():
     cluster = FrontEnds()
     node = cluster["n2"]
     node.replica.is_raising_cluster_version = True

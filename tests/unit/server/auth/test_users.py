@@ -39,7 +39,7 @@ def node() -> Node:
 
 
 class TestChanges:
-    def test_one_in_a_pipeline_waits_for_the_write_before_it(self, node: Node) -> None:
+    def test_pipelined_acl_change_waits_for_the_preceding_write(self, node: Node) -> None:
         client = node.client()
         client.send(pipeline("SET a 1", "ACL SETUSER bob on", "ECHO next", "ACL DELUSER bob"))
         client.connection.pipeline.flush()
@@ -47,7 +47,7 @@ class TestChanges:
             node.replica.turn()
         assert client.replies() == [b"OK", b"OK", b"next", 1]
 
-    def test_count_for_connections_that_are_open(self, node: Node) -> None:
+    def test_acl_changes_apply_to_open_connections(self, node: Node) -> None:
         ann, admin = logged_in(node), node.client()
         assert ann.ask("SET b 1") == KEY
         assert admin.ask("ACL SETUSER ann ~b") == b"OK"
@@ -55,21 +55,19 @@ class TestChanges:
         assert admin.ask("ACL SETUSER ann resetkeys") == b"OK"
         assert ann.ask("SET b 1") == KEY
 
-    def test_a_removed_user_is_disconnected_and_the_next_of_his_name_is_another(
-        self, node: Node
-    ) -> None:
+    def test_deleted_user_is_disconnected_and_the_name_can_be_reused(self, node: Node) -> None:
         ann, admin = logged_in(node), node.client()
         assert admin.ask("ACL DELUSER ann") == 1
         assert ann.transport.closed
         assert admin.ask(f"ACL SETUSER ann {RULES}") == b"OK"
         assert logged_in(node).ask("ACL WHOAMI") == b"ann"
 
-    def test_who_removes_himself_still_gets_his_answer(self, node: Node) -> None:
+    def test_user_deleting_itself_gets_the_reply_before_the_disconnect(self, node: Node) -> None:
         ann = logged_in(node)
         assert ann.ask("ACL DELUSER ann") == 1
         assert ann.transport.closed
 
-    def test_the_first_password_counts_at_once(self, node: Node) -> None:
+    def test_first_password_applies_to_open_connections(self, node: Node) -> None:
         client, admin = node.client(), node.client()
         assert admin.ask("ACL SETUSER default >first") == b"OK"
         assert client.ask("GET a") == NOAUTH
@@ -78,7 +76,7 @@ class TestChanges:
         assert client.ask("RESET") == b"RESET"
         assert client.ask("GET a") == NOAUTH
 
-    def test_a_client_that_waits_for_a_key_is_told(self, node: Node) -> None:
+    def test_blocked_client_gets_noperm_when_its_key_is_revoked(self, node: Node) -> None:
         ann, admin = logged_in(node), node.client()
         ann.send("BLPOP a1 0")
         node.replica.turn()
@@ -97,7 +95,7 @@ class TestChanges:
             ("MONITOR", "-monitor"),
         ],
     )
-    def test_who_may_listen_no_more_is_disconnected(
+    def test_listening_client_is_disconnected_when_its_permission_is_revoked(
         self, node: Node, request_line: str, rule: str
     ) -> None:
         ann, admin = logged_in(node), node.client()
@@ -107,7 +105,7 @@ class TestChanges:
         assert admin.ask(f"ACL SETUSER ann {rule}") == b"OK"
         assert ann.transport.closed
 
-    def test_between_multi_and_exec(self, node: Node) -> None:
+    def test_permission_revoked_after_multi_fails_exec(self, node: Node) -> None:
         ann, admin = logged_in(node), node.client()
         assert ann.ask("MULTI") == b"OK"
         assert ann.ask("SET a 1") == b"QUEUED"
@@ -121,7 +119,7 @@ class TestChanges:
 
 
 class TestWhatIsShown:
-    def test_keys(self, node: Node) -> None:
+    def test_keys_and_scan_list_only_permitted_keys(self, node: Node) -> None:
         admin, ann = node.client(), logged_in(node)
         admin.ask("MSET a1 1 b1 1 a2 1")
         assert sorted(ann.ask("KEYS *")) == [b"a1", b"a2"]
@@ -130,7 +128,7 @@ class TestWhatIsShown:
             *(b"a1", b"a2")
         ]
 
-    def test_monitors(self, node: Node) -> None:
+    def test_monitor_hides_commands_on_forbidden_keys(self, node: Node) -> None:
         admin, ann = node.client(), logged_in(node)
         assert ann.ask("MONITOR") == b"OK"
         admin.ask("SET b secret")
@@ -140,7 +138,7 @@ class TestWhatIsShown:
         assert b"known" in shown
         assert b"secret" not in shown
 
-    def test_changes_of_keys_that_were_refused(self, node: Node) -> None:
+    def test_tracking_sends_no_invalidation_for_forbidden_keys(self, node: Node) -> None:
         admin, ann = node.client(), logged_in(node)
         ann.ask("HELLO 3")
         assert ann.ask("CLIENT TRACKING ON") == b"OK"
@@ -151,7 +149,7 @@ class TestWhatIsShown:
         node.replica.turn()
         assert [list(words) for words in ann.replies()] == [[b"invalidate", [b"a"]]]
 
-    def test_keyspace_events(self, node: Node) -> None:
+    def test_keyspace_events_omit_forbidden_keys(self, node: Node) -> None:
         admin, ann = node.client(), logged_in(node)
         admin.ask("ACL SETUSER ann allchannels")
         admin.ask("CONFIG SET notify-keyspace-events KEA")
@@ -191,7 +189,7 @@ class TestOtherNodes:
         (reply,) = client.replies()
         return reply
 
-    def test_the_leader_judges_what_a_node_that_is_behind_lets_pass(self) -> None:
+    def test_leader_denies_a_write_that_a_lagging_follower_allowed(self) -> None:
         ann = self.behind.client()
         assert self.ask(ann, "AUTH ann x") == b"OK"
         assert self.ask(ann, "SET a 1") == b"OK"
@@ -199,7 +197,7 @@ class TestOtherNodes:
         assert self.ask(ann, "SET a 2") == KEY
         assert self.leader.client().ask("GET a") == b"1"
 
-    def test_a_password_for_default_counts_where_nobody_has_heard_of_it_yet(self) -> None:
+    def test_first_default_password_works_on_a_lagging_follower(self) -> None:
         early = self.behind.client()
         assert self.ask(early, "AUTH first").startswith("ERR AUTH <password> called without any")
         assert self.leader.client().ask("ACL SETUSER default >first") == b"OK"
@@ -229,7 +227,7 @@ class TestOtherNodes:
         # The leader has refused the first one, so that the log has only the result of the second.
         assert ann.replies() == ["UNKNOWN link to the leader lost"] * 2
 
-    def test_a_removed_user_is_nobody_although_there_is_another_of_his_name(self) -> None:
+    def test_login_of_a_deleted_user_is_invalid_for_the_recreated_user(self) -> None:
         ann, admin = self.behind.client(), self.leader.client()
         assert self.ask(ann, "AUTH ann x") == b"OK"
         assert admin.ask("ACL DELUSER ann") == 1
@@ -275,7 +273,7 @@ class TestOtherNodes:
             assert self.ask(client, "SET a 1") == b"OK"
         assert versions == expected
 
-    def test_reads_by_index_are_judged_by_what_is_applied_for_them(self) -> None:
+    def test_follower_read_is_checked_against_the_acl_at_its_read_index(self) -> None:
         ann, replica = self.behind.client(), self.behind.replica
         assert self.ask(ann, "AUTH ann x") == b"OK"
         ann.send("GET a")
@@ -378,7 +376,7 @@ class TestFirstPassword:
         file.chmod(0o600)
         return file
 
-    def test_counts_before_the_cluster_has_agreed_on_anything(self, file: Path) -> None:
+    def test_initial_password_is_enforced_before_it_is_committed(self, file: Path) -> None:
         node = Node(leader="n1", security=SecurityConfig(password_file=str(file)))
         node.shared.store._keyspace.cluster_version = cluster_version.VERSION_2
         client = node.client()
@@ -389,7 +387,7 @@ class TestFirstPassword:
         node.wait(50)
         assert not node.replica.proposed
 
-    def test_is_put_into_the_log_once(self, file: Path) -> None:
+    def test_initial_password_is_proposed_only_once(self, file: Path) -> None:
         node = Node(leader="n1", security=SecurityConfig(password_file=str(file)))
         client = node.client()
         assert client.ask("AUTH first") == b"OK"
@@ -468,7 +466,7 @@ class TestFirstPassword:
 
 
 class TestPasswords:
-    def test_one_that_has_passed_needs_no_second_check(
+    def test_verified_password_is_cached_until_it_changes(
         self, node: Node, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         logged_in(node)
@@ -479,7 +477,7 @@ class TestPasswords:
         assert node.client().ask("AUTH ann pw") == WRONG_PASSWORD
 
     @pytest.mark.parametrize(("new", "reply"), [("pw", b"OK"), ("other", WRONG_PASSWORD)])
-    def test_one_that_is_set_during_the_check_counts(self, node, monkeypatch, new, reply):
+    def test_password_change_during_auth_takes_effect(self, node, monkeypatch, new, reply):
         admin, find = node.client(), logins_module._find
 
         def find_while_it_changes(user, password):
@@ -490,7 +488,7 @@ class TestPasswords:
         monkeypatch.setattr(logins_module, "_find", find_while_it_changes)
         assert node.client().ask("AUTH ann pw") == reply
 
-    def test_wrong_ones_are_answered_later_and_later(self, node: Node) -> None:
+    def test_wrong_passwords_get_increasing_delays(self, node: Node) -> None:
         waits: list[float] = []
 
         def call_later(seconds: float, action: Any) -> object:
@@ -506,7 +504,7 @@ class TestPasswords:
         assert pauses[-1] == logins_module._PAUSE_S_MAX
         logged_in(node)
 
-    def test_an_off_user_stays_but_cannot_come(self, node: Node) -> None:
+    def test_disabled_user_stays_connected_but_cannot_log_in(self, node: Node) -> None:
         ann = logged_in(node)
         assert node.client().ask("ACL SETUSER ann off") == b"OK"
         assert ann.ask("SET a 1") == b"OK"

@@ -32,7 +32,7 @@ class TestAtOnce:
             ("BLMOVE l z LEFT LEFT 0", WRONG_TYPE),
         ],
     )
-    def test_what_is_there_is_popped_at_once(self, line: str, reply: object) -> None:
+    def test_available_element_is_popped_without_blocking(self, line: str, reply: object) -> None:
         node = Node()
         ask(node, "RPUSH l a b c", "ZADD z 1 x 2 y")
         assert ask(node, line) == [reply]
@@ -95,7 +95,7 @@ class TestWaiting:
         ask(node, "RPUSH x 3", "RPUSH l 4")
         assert [client.replies() for client in clients] == [[], [], [[b"l", b"4"]]]
 
-    def test_a_newcomer_does_not_overtake_who_waits(self) -> None:
+    def test_new_client_does_not_overtake_a_blocked_client(self) -> None:
         node = Node()
         first = wait(node, "BLPOP l 0")
         node.client().send("RPUSH l 1 2")
@@ -113,7 +113,7 @@ class TestWaiting:
         assert ask(node, "BLPOP l z 0") == [WRONG_TYPE]
         assert ask(node, "BZPOPMIN l z 0") == [[b"z", b"x", b"1"]]
 
-    def test_one_push_is_one_turn_for_all_that_it_serves(self) -> None:
+    def test_one_push_serves_all_blocked_clients_in_one_turn(self) -> None:
         node = Node()
         clients = [wait(node, "BLPOP l 0") for _ in range(50)]
         pusher = node.client()
@@ -124,7 +124,7 @@ class TestWaiting:
             [[b"l", b"%d" % number]] for number in range(50)
         ]
 
-    def test_what_is_gone_again_is_waited_for_in_the_same_place(self) -> None:
+    def test_blocked_client_keeps_its_place_if_another_client_pops_first(self) -> None:
         node = Node()
         first = wait(node, "BLPOP l 0")
         pusher, thief = node.client(), node.client()
@@ -155,7 +155,7 @@ class TestWaiting:
         settle(node)
         assert client.replies() == [[b"b", b"2"]]
 
-    def test_another_type_is_no_element(self) -> None:
+    def test_key_of_another_type_does_not_unblock_the_client(self) -> None:
         node = Node()
         client = wait(node, "BLPOP l x 0")
         ask(node, "ZADD l 1 m", "SET l text")
@@ -182,14 +182,14 @@ class TestWaiting:
         assert first.replies() == [WRONG_TYPE]
         assert second.replies() == [[b"l", b"1"]]
 
-    def test_a_move_serves_the_next_one(self) -> None:
+    def test_blmove_unblocks_a_client_waiting_on_the_destination(self) -> None:
         node = Node()
         first, second = wait(node, "BLMOVE a b LEFT LEFT 0"), wait(node, "BLPOP b 0")
         ask(node, "RPUSH a 1")
         settle(node)
         assert (first.replies(), second.replies()) == ([b"1"], [[b"b", b"1"]])
 
-    def test_what_is_behind_on_the_connection_waits_too(self, node, client):
+    def test_requests_pipelined_after_a_blocked_pop_wait(self, node, client):
         client.send(pipeline("SET a 1", "BLPOP l 0", "INCR a", "GET a"))
         settle(node)
         assert client.replies() == [b"OK"]
@@ -198,17 +198,17 @@ class TestWaiting:
         settle(node)
         assert client.replies() == [[b"l", b"x"], 2, b"2", b"PONG"]
 
-    def test_an_own_push_in_front_is_seen(self) -> None:
+    def test_blpop_sees_an_earlier_push_in_its_pipeline(self) -> None:
         node = Node()
         assert ask(node, "RPUSH l 1", "BLPOP l 0", "BLPOP l 0.01")[:2] == [1, [b"l", b"1"]]
 
-    def test_the_limit_of_keys(self) -> None:
+    def test_blocking_beyond_blocked_keys_max_is_refused(self) -> None:
         node = Node(limits=Limits(blocked_keys_max=3))
         wait(node, "BLPOP a b 0")
         assert ask(node, "BLPOP c d 0") == ["NOTAPPLIED overloaded"]
         wait(node, "BLPOP c 0")
 
-    def test_it_is_listed(self) -> None:
+    def test_blocked_client_appears_in_client_list_and_info(self) -> None:
         node = Node()
         wait(node, "BLPOP l 0")
         (listed,) = ask(node, "CLIENT LIST")
@@ -254,7 +254,7 @@ class TestEnd:
         ask(node, "RPUSH l 1")
         assert client.replies() == [[b"l", b"1"]]
 
-    def test_an_element_that_is_on_its_way_at_the_deadline_counts(self) -> None:
+    def test_pop_in_flight_at_the_timeout_returns_its_element(self) -> None:
         node = Node()
         client = wait(node, "BLPOP l 0.1")
         node.client().send("RPUSH l 1")
@@ -474,7 +474,7 @@ class TestProxied:
         assert client.replies() == []
         assert client.transport.closed
 
-    def test_a_closed_connection_is_told_to_the_leader(self) -> None:
+    def test_disconnect_cancels_the_wait_on_the_leader(self) -> None:
         cluster, client = self.cluster()
         client.lose()
         assert len(cluster["n1"].service.blocked) == 0

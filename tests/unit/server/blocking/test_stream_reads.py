@@ -20,7 +20,7 @@ def test_a_reader_gets_what_is_added_after_it_asked() -> None:
     assert [reader.replies() for reader in readers] == [[NEW], [NEW]]
 
 
-def test_what_is_there_is_read_at_once() -> None:
+def test_available_entries_are_read_without_blocking() -> None:
     node = Node()
     ask(node, "XADD s 2-0 f new", "XGROUP CREATE s g 0")
     assert ask(node, "XREAD BLOCK 0 STREAMS s 0") == [NEW]
@@ -29,7 +29,7 @@ def test_what_is_there_is_read_at_once() -> None:
     assert ask(node, "XREAD STREAMS s $", "XREADGROUP GROUP g c STREAMS s >") == [None, None]
 
 
-def test_names_may_be_those_of_options() -> None:
+def test_groups_and_consumers_may_be_named_like_options() -> None:
     node = Node()
     ask(node, "XADD s 2-0 f new", "XGROUP CREATE s block 0", "XGROUP CREATE s streams 0")
     assert ask(node, "XREADGROUP GROUP block ann STREAMS s >") == [NEW]
@@ -64,7 +64,7 @@ def test_a_consumer_is_told_that_its_group_is_gone() -> None:
     assert reply.startswith("NOGROUP")
 
 
-def test_nothing_in_time_is_no_reply() -> None:
+def test_xread_returns_null_on_timeout() -> None:
     node = Node()
     reader = wait(node, "XREAD BLOCK 100 STREAMS s $")
     node.wait(150)

@@ -25,7 +25,7 @@ def list_of(*waiters: FakeWaiter, keys_max: int = 100) -> WaitList[FakeWaiter]:
     return waits
 
 
-def test_those_who_came_first_are_first_at_every_key() -> None:
+def test_waiters_are_in_arrival_order_for_each_key() -> None:
     first, second, third = FakeWaiter(b"a", b"b"), FakeWaiter(b"b"), FakeWaiter(b"a")
     waits = list_of(first, second, third)
     assert waits.first(b"a", "list", 9) == [first, third]
@@ -35,7 +35,7 @@ def test_those_who_came_first_are_first_at_every_key() -> None:
     assert list(waits) == [first, second, third]
 
 
-def test_an_attempt_on_its_way_counts_as_an_element_of_its_key_and_of_no_other() -> None:
+def test_pop_in_flight_reserves_an_element_of_its_key_only() -> None:
     first, second = FakeWaiter(b"a", b"b"), FakeWaiter(b"a", b"b")
     waits = list_of(first, second)
     first.tried = b"a"
@@ -46,20 +46,20 @@ def test_an_attempt_on_its_way_counts_as_an_element_of_its_key_and_of_no_other()
     assert waits.first(b"a", "list", 1) == [first]
 
 
-def test_only_those_who_want_that_type_may_try() -> None:
+def test_first_returns_only_waiters_for_the_given_type() -> None:
     for_list, for_set = FakeWaiter(b"a"), FakeWaiter(b"a", type_name="zset")
     waits = list_of(for_list, for_set)
     assert waits.first(b"a", "zset", 5) == [for_set]
 
 
-def test_whether_anybody_waits_for_a_type_at_a_key() -> None:
+def test_await_any_matches_both_key_and_type() -> None:
     waits = list_of(FakeWaiter(b"a"), FakeWaiter(b"b", type_name="zset"))
     assert waits.await_any((b"x", b"a"), "list")
     assert waits.await_any((b"b",), "zset")
     assert not waits.await_any((b"b", b"c"), "list")
 
 
-def test_one_that_is_added_again_keeps_its_place() -> None:
+def test_waiter_added_twice_keeps_its_place() -> None:
     first, second = FakeWaiter(b"a"), FakeWaiter(b"a")
     waits = list_of(first, second)
     assert waits.add(first)
@@ -84,7 +84,7 @@ def test_deadlines_come_in_order_and_only_once() -> None:
     assert waits.due(99) == [late]
 
 
-def test_the_keys_of_all_are_limited_and_nothing_is_left_of_those_that_went() -> None:
+def test_total_keys_are_limited_and_freed_when_a_waiter_is_removed() -> None:
     waits = list_of(FakeWaiter(b"a", b"a", b"b"), keys_max=3)
     second, third = FakeWaiter(b"c", b"d"), FakeWaiter(b"c")
     assert not waits.add(second)

@@ -19,7 +19,7 @@ def unfinished(client: Client, size: int) -> bytes:
     return request[size:]
 
 
-def test_who_holds_the_most_of_an_unfinished_request_goes_with_a_word() -> None:
+def test_client_with_the_largest_partial_request_is_evicted_with_an_error() -> None:
     node = Node(limits=Limits(maxmemory_clients=BOUND))
     clients = [node.client() for _ in range(4)]
     sizes = (200_000, 500_000, 300_000, 1000)
@@ -42,7 +42,7 @@ def test_who_holds_the_most_of_an_unfinished_request_goes_with_a_word() -> None:
     assert len(node.observer.events) == 1
 
 
-def test_who_is_just_sending_goes_after_those_who_do_nothing() -> None:
+def test_idle_client_is_evicted_before_an_active_sender() -> None:
     node = Node(limits=Limits(maxmemory_clients=BOUND))
     idle, busy = node.client(), node.client()
     unfinished(idle, 450_000)
@@ -55,7 +55,7 @@ def test_who_is_just_sending_goes_after_those_who_do_nothing() -> None:
     assert busy.replies() == [b"OK"]
 
 
-def test_unread_replies_count_and_whoever_reads_them_is_forgotten() -> None:
+def test_replies_count_as_client_memory_until_they_are_read() -> None:
     node = Node(limits=Limits(maxmemory_clients=BOUND))
     slow, other = node.client(), node.client()
     for client in (slow, other):
@@ -97,7 +97,7 @@ def test_the_rest_of_an_evicted_request_is_not_executed() -> None:
     assert other.replies() == [0]
 
 
-def test_without_a_limit_nobody_goes(node, client):
+def test_maxmemory_clients_zero_disables_eviction(node, client):
     assert client.ask("CONFIG GET maxmemory-clients") == [b"maxmemory-clients", b"%d" % (1 << 30)]
     assert client.ask("CONFIG SET maxmemory-clients 0") == b"OK"
     unfinished(client, 2_000_000)
@@ -106,7 +106,7 @@ def test_without_a_limit_nobody_goes(node, client):
     assert node.service.clients.memory.held_bytes > 2_000_000
 
 
-def test_many_holders_are_added_up_now_and_then(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_of_many_clients_is_summed_less_often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client_eviction, "_TICK_CLIENTS", 2)
     node = Node()
     for _ in range(4):

@@ -142,7 +142,7 @@ class TestReservedNames:
         assert replies[3][9] == [P1 + b"l"]
 
     @pytest.mark.parametrize("line", ["GET <1>app:k", "SCAN 0 MATCH <1>*", "KEYS <1>*"])
-    def test_only_a_user_who_may_read_all_keys_can(self, cluster, line):
+    def test_reading_stored_names_needs_read_access_to_all_keys(self, cluster, line):
         admin = Session(cluster, "SELECT 1", "SET app:k v", "SELECT 0")
         admin.all("ACL SETUSER app on >pw ~app:* +@all", "ACL SETUSER all on >pw %R~* +@read")
         assert Session(cluster).all("AUTH app pw", line)[1] == NO_KEY
@@ -155,7 +155,7 @@ class TestReservedNames:
         b'SET "%b" v\r\n' % P1.replace(b"\x9d", b"\\x9d"),
         b"SET %b'%b' v\r\n" % (P1[:1], P1[1:]),
     ])  # fmt: skip
-    def test_however_the_name_arrives(self, cluster, data):
+    def test_reserved_name_is_rejected_however_the_request_is_split(self, cluster, data):
         ways = [[data[:cut], data[cut:]] for cut in range(1, len(data))]
         for pieces in [*ways, [data], [data[at : at + 1] for at in range(len(data))]]:
             client = cluster["n1"].client()
@@ -168,18 +168,18 @@ class TestReservedNames:
         session.client.send(encode("KEYS", "*") + encode("SELECT", "3") + encode("SET", "a", "1"))
         assert session.all("SET <1>k v", "DBSIZE", "DBSIZE")[-3:] == [b"OK", 2, 2]
 
-    def test_it_fails_a_transaction(self, cluster):
+    def test_reserved_name_aborts_a_transaction(self, cluster):
         replies = Session(cluster).all("MULTI", "SET a 1", "SET <1>k v", "EXEC", "GET a")
         assert (replies[2], replies[3][:9], replies[4]) == (RESERVED_NAME, "EXECABORT", None)
 
     @pytest.mark.parametrize("line", ["MOVE <1>k 0", "COPY <1>k <1>k DB 0 REPLACE", "SWAPDB 0 3"])
-    def test_no_key_takes_one_along_into_database_0(self, cluster, line):
+    def test_key_with_a_reserved_name_cannot_move_to_database_0(self, cluster, line):
         one = Session(cluster, "SELECT 1", "SET k mine")
         three = Session(cluster, "SELECT 3", "SET <1>k v")
         assert three.all(line, "GET <1>k") == [RESERVED_NAME, b"v"]
         assert one.ask("GET k") == b"mine"
 
-    def test_one_that_an_earlier_release_stored_stays_reachable(self, cluster):
+    def test_reserved_name_stored_by_an_earlier_release_stays_accessible(self, cluster):
         for name in (MARK + b"xa", MARK + b"\x80b"):
             cluster["n1"].shared.apply([(int(Opcode.SET), name, b"v")])
         zero = Session(cluster, "SELECT 1", "SET k v", "SELECT 0")
@@ -220,20 +220,20 @@ class TestRanges:
         for bounds in ("PREFIX <M>", "PREFIX <1>", "<1> <3>"):
             assert zero.ask(f"KV RANGE {bounds} COUNT") == 0
 
-    def test_so_does_a_range_of_the_past(self, zero):
+    def test_range_at_a_past_revision_stays_in_the_selected_database(self, zero):
         revision = zero.ask("KV RANGE '' ''")[1]
         zero.all("SELECT 1", "DEL app:2", "SELECT 0")
         assert zero.ask(f"KV RANGE '' '' REV {revision} COUNT") == 3
         assert len(zero.ask(f"KV RANGE '' '' REV {revision}")[7]) == 3
 
-    def test_so_does_a_scan_with_two_patterns(self, zero):
+    def test_scan_with_two_patterns_stays_in_the_selected_database(self, zero):
         assert zero.all("SELECT 1", "SCAN 0 MATCH x MATCH * COUNT 99")[1][1] == [b"app:2"]
 
-    def test_so_do_the_keys_that_sort_looks_up(self, zero):
+    def test_sort_lookups_stay_in_the_selected_database(self, zero):
         assert zero.all("RPUSH l <1>app:2 app:1", "SORT l BY none GET *")[1] == [None, b"a"]
 
     @pytest.mark.parametrize("start", ["", "FROM 1"])
-    def test_so_does_a_watch(self, cluster, start):
+    def test_kv_watch_stays_in_the_selected_database(self, cluster, start):
         watchers = [Session(cluster, f"SELECT {n}", f"KV WATCH PREFIX '' {start}") for n in (0, 1)]
         Session(cluster, "SET zero v", "SELECT 1", "SET one <1>v", "SELECT 3", "SET three v")
         events = [[one[2][2][0][1:4:2] for one in watcher.told()] for watcher in watchers]

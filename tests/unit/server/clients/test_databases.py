@@ -67,7 +67,7 @@ def test_a_script_counts_the_first_key_of_another_database_there(node: Node, cal
     assert selected(node, 1).ask("GET k") == b"v"
 
 
-def test_what_is_read_behind_a_select_is_of_that_database(node: Node) -> None:
+def test_requests_pipelined_after_select_use_the_new_database(node: Node) -> None:
     client = node.client()
     lines = ["SET a 0", "SELECT 1", "SET a 1", "SELECT 2", "SET a 2", "SELECT 0", "GET a"]
     assert send_all(client, *lines)[-1] == b"0"
@@ -153,7 +153,7 @@ def test_select_inside_multi_names_the_same_database_or_nothing(node: Node) -> N
     assert client.transport.closed
 
 
-def test_through_a_node_that_does_not_lead() -> None:
+def test_selected_database_applies_to_forwarded_requests() -> None:
     cluster = FrontEnds(on_follower="proxy")
     client = cluster["n2"].client()
     assert client.ask("SELECT 3") == b"OK"
@@ -163,7 +163,7 @@ def test_through_a_node_that_does_not_lead() -> None:
     assert cluster["n1"].client().ask("KEYS *") == []
 
 
-def test_changes_are_told_by_database(node: Node) -> None:
+def test_keyspace_notifications_name_the_database(node: Node) -> None:
     listener = node.client_after("CONFIG SET notify-keyspace-events KEA", "PSUBSCRIBE __key*")
     selected(node, 3).ask("SET k v")
     told = [message[2:] for message in listener.replies() if message[0] == b"pmessage"]

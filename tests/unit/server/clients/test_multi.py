@@ -62,7 +62,7 @@ class TestQueueing:
             ("KV TXN 0 0 0", NOT_INSIDE),
         ],
     )
-    def test_what_is_refused_at_once_aborts_exec(self, line, reply, node, client):
+    def test_error_while_queueing_aborts_exec(self, line, reply, node, client):
         assert client.ask_all("MULTI", "SET a 1", line, "SET b 1", "EXEC", "GET a") == [
             *(b"OK", QUEUED, reply, QUEUED, ABORTED, None)
         ]
@@ -83,7 +83,7 @@ class TestQueueing:
             ],
         ]
 
-    def test_errors_of_order(self) -> None:
+    def test_misplaced_exec_discard_multi_and_watch_return_errors(self) -> None:
         client = Node().client()
         assert client.ask_all(
             "EXEC", "DISCARD", "MULTI", "MULTI", "WATCH a", "SET a 1", "EXEC"
@@ -108,7 +108,7 @@ class TestQueueing:
         assert node.client().ask_all("MULTI", "EXEC") == [b"OK", []]
         assert node.shared.store.applied_index == 0
 
-    def test_own_commands_that_depend_on_nothing(self) -> None:
+    def test_ping_echo_select_and_unwatch_can_be_queued(self) -> None:
         client = Node().client()
         lines = ("PING", "PING x", "PING a b", "ECHO hi", "SELECT 0", "UNWATCH")
         *_, results = client.ask_all("MULTI", *lines, "EXEC")
@@ -154,7 +154,7 @@ class TestQueueing:
         assert b" flags=x " in line
         assert b" multi-mem=0 " not in line
 
-    def test_null_is_told_in_both_protocols(self) -> None:
+    def test_aborted_exec_returns_null_in_resp2_and_resp3(self) -> None:
         for hello, null in (("PING", b"*-1\r\n"), ("HELLO 3", b"_\r\n")):
             node = Node()
             client = node.client()
@@ -166,14 +166,14 @@ class TestQueueing:
 
 
 class TestLimits:
-    def test_the_number_of_commands(self) -> None:
+    def test_too_many_queued_commands_abort_the_transaction(self) -> None:
         client = Node(limits=Limits(transaction_commands_max=3)).client()
         replies = client.ask_all("MULTI", *["SET a 1"] * 4, "EXEC")
         assert replies[1:4] == [QUEUED] * 3
         assert replies[4] == "ERR transaction exceeds limits.transaction_commands_max (3)"
         assert replies[5] == ABORTED
 
-    def test_words_and_bytes_and_that_what_fits_can_be_forwarded(self) -> None:
+    def test_largest_transaction_within_the_request_limits_can_be_forwarded(self) -> None:
         limits = Limits(request_arguments_max=40, request_bytes_max=1024, value_bytes_max=900)
         cluster = FrontEnds(on_follower="proxy", limits=limits)
         client = cluster["n2"].client()
@@ -196,7 +196,7 @@ class TestLimits:
             *_, results = client.replies()
             assert len(results) == count
 
-    def test_watched_keys(self) -> None:
+    def test_number_of_watched_keys_is_limited(self) -> None:
         node = Node(limits=Limits(request_arguments_max=20))
         client = node.client()
         assert client.ask_all("WATCH a b c", "WATCH a b c") == [b"OK", b"OK"]
@@ -204,7 +204,7 @@ class TestLimits:
         assert refused == "ERR transaction exceeds limits.request_arguments_max (20)"
         assert client.ask_all("UNWATCH", "WATCH d e f g h i") == [b"OK", b"OK"]
 
-    def test_all_connections_together(self) -> None:
+    def test_queued_bytes_are_limited_across_connections(self) -> None:
         limits = Limits(uncommitted_bytes_max=64 * 1024)
         node = Node(limits=limits)
         clients = [node.client() for _ in range(4)]
@@ -219,7 +219,7 @@ class TestLimits:
         assert node.service.memory_budget.used_bytes == 0
 
     @pytest.mark.parametrize("name", ["n1", "n2"])
-    def test_a_client_that_is_gone_before_its_watch_is_answered(self, name: str) -> None:
+    def test_disconnect_during_watch_frees_its_memory(self, name: str) -> None:
         cluster = FrontEnds(on_follower="proxy")
         client = cluster[name].client()
         client.send("WATCH a b")
@@ -248,13 +248,13 @@ class TestWatch:
         assert client.ask_all("WATCH a", "MULTI", "EXEC")[-1] is None
 
     @pytest.mark.parametrize("ends", [("UNWATCH",), ("MULTI", "DISCARD"), ("RESET",)])
-    def test_what_ends_watching(self, ends, node, client):
+    def test_change_is_ignored_once_the_watch_is_cleared(self, ends, node, client):
         client.ask_all("WATCH a")
         node.client().ask("SET a 1")
         assert client.ask_all(*ends, "MULTI", "GET a", "EXEC")[-1] == [b"1"]
         assert node.service.memory_budget.used_bytes == 0
 
-    def test_it_waits_for_writes_before_it_and_all_behind_waits_for_it(self, node, client):
+    def test_watch_is_executed_in_pipeline_order(self, node, client):
         client.send(pipeline("SET a 1", "WATCH a", "MULTI", "INCR a", "EXEC"))
         for _ in range(6):
             node.replica.turn()
@@ -347,7 +347,7 @@ class TestFollower:
         cluster.turn(4)
         assert client.replies()[-1] == (None if changes else [2])
 
-    def test_a_pipeline_with_watch_waits_for_what_it_finds(self) -> None:
+    def test_forwarded_watch_is_executed_in_pipeline_order(self) -> None:
         cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send(pipeline("SET a 1", "WATCH a", "MULTI", "INCR a", "EXEC", "GET a"))
@@ -410,7 +410,7 @@ class TestOutcomes:
         assert client.replies() == [b"OK", QUEUED, "UNKNOWN timeout"]
         assert client.transport.closed
 
-    def test_an_exec_that_was_not_proposed_finds_its_way_anew(self) -> None:
+    def test_unproposed_exec_is_rerouted_to_the_new_leader(self) -> None:
         cluster = FrontEnds(on_follower="proxy")
         client = cluster["n1"].client()
         client.send(pipeline("MULTI", "SET a 1", "EXEC"))
@@ -420,7 +420,7 @@ class TestOutcomes:
         assert client.replies() == [b"OK", QUEUED, [b"OK"]]
         assert cluster["n3"].client().ask("GET a") == b"1"
 
-    def test_a_watch_that_was_not_read_finds_its_way_anew(self) -> None:
+    def test_pending_watch_is_rerouted_to_the_new_leader(self) -> None:
         cluster = FrontEnds(on_follower="proxy")
         client = cluster["n1"].client()
         client.send(pipeline("WATCH a", "MULTI", "SET a 1", "EXEC"))
@@ -491,7 +491,7 @@ TXN_ERRORS = [
 
 
 @pytest.mark.parametrize(("line", "reply"), TXN_ERRORS, ids=[line for line, _ in TXN_ERRORS])
-def test_wrong_words_of_kv(line: str, reply: str) -> None:
+def test_invalid_kv_arguments_are_rejected_without_a_log_entry(line: str, reply: str) -> None:
     node = Node()
     assert node.client().ask(line) == reply
     assert node.shared.store.applied_index == 0
@@ -537,7 +537,7 @@ def test_kv_reads_of_the_past() -> None:
     ("prefix", "end"),
     [(b"a", b"b"), (b"a\xff", b"b"), (b"\xff\xff", b""), (b"", b""), (b"a\xfe", b"a\xff")],
 )
-def test_what_is_behind_a_prefix(prefix: bytes, end: bytes) -> None:
+def test_prefix_end_returns_the_upper_bound_of_a_prefix(prefix: bytes, end: bytes) -> None:
     assert prefix_end(prefix) == end
 
 

@@ -145,6 +145,6 @@ def test_the_size_of_reports_is_limited(node, writes):
     assert "limits.output_buffer_bytes_max" in results[-1]
 
 
-def test_they_need_cluster_version_4():
+def test_exec_read_opcodes_need_cluster_version_4():
     for opcode in exec_reads.OPERATIONS:
         assert cluster_version.INTRODUCED_IN[opcode] == cluster_version.VERSION_4

@@ -11,7 +11,7 @@ REPORT = "raft backup done archive 1"
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_any_node_records_it_without_a_redirect_even_at_maxmemory(name):
+def test_any_node_records_a_backup_without_a_redirect_even_at_maxmemory(name):
     cluster = FrontEnds()
     shared = cluster["n1"].shared
     shared.apply([(int(Opcode.SET), b"k", b"v"), (int(Opcode.LIMIT_DATASET), 1)])
@@ -23,7 +23,7 @@ def test_any_node_records_it_without_a_redirect_even_at_maxmemory(name):
     ("rules", "is_allowed"),
     [("-@all resetkeys +raft|backup", True), ("-raft|backup", False), ("off", False)],
 )
-def test_it_needs_an_enabled_user_with_the_permission_and_nothing_else(rules, is_allowed):
+def test_backup_report_needs_only_an_enabled_user_with_the_permission(rules, is_allowed):
     cluster = FrontEnds()
     client = cluster["n1"].client_after(f"ACL SETUSER default {rules}")
     assert (cluster.ask(client, REPORT) == b"OK") is is_allowed

@@ -136,7 +136,7 @@ class TestPause:
 
 
 class TestReply:
-    def test_off_and_on(self) -> None:
+    def test_client_reply_off_suppresses_replies_until_on(self) -> None:
         client = Node().client()
         client.send(pipeline("PING", "CLIENT REPLY OFF", "SET a 1", "PING", "NOPE", "GET a"))
         client.node.replica.turn()
@@ -194,7 +194,7 @@ class TestReply:
         (message,) = client.replies()
         assert list(message) == [b"message", b"c", b"hello"]
 
-    def test_through_another_node(self) -> None:
+    def test_client_reply_skip_applies_to_forwarded_requests(self) -> None:
         cluster = FrontEnds(on_follower="proxy")
         client = cluster["n2"].client()
         client.send(pipeline("CLIENT REPLY SKIP", "SET a 1", "GET a"))

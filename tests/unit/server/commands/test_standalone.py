@@ -130,7 +130,7 @@ def test_requirepass_points_to_the_command_that_replaces_it():
 
 
 @pytest.mark.slow
-def test_the_answers_are_those_of_redis():
+def test_replies_match_standalone_redis():
     client = standalone()
     with running_redis(require_redis_7_4()) as redis:
 

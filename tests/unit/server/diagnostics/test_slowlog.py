@@ -194,7 +194,7 @@ def test_wait_fails_after_a_write_with_unknown_outcome() -> None:
     assert client.transport.closed
 
 
-def test_a_snapshot_that_a_client_asked_for() -> None:
+def test_save_updates_lastsave_and_info() -> None:
     client = Node().client()
     assert client.ask("BGSAVE") == b"Background saving started"
     before = client.ask("LASTSAVE")
@@ -204,7 +204,7 @@ def test_a_snapshot_that_a_client_asked_for() -> None:
     assert b"rdb_last_save_time:%d\r\n" % (before + 5) in client.ask("INFO persistence")
 
 
-def test_a_client_that_takes_large_replies_slowly_is_no_trouble() -> None:
+def test_slow_reader_of_a_large_reply_gets_all_replies() -> None:
     client = Node().client()
     client.ask(encode("SET", "large", "x" * 2_000_000))
     client.transport.narrow(client.connection)

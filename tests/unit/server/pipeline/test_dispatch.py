@@ -63,7 +63,7 @@ class TestAfterALeaderChange:
         node.wait(150)
         assert client.transport.closed
 
-    def test_one_that_comes_behind_the_change_is_closed_too(self) -> None:
+    def test_client_that_connects_after_the_change_is_redirected_and_closed(self) -> None:
         node = Node("n2")
         node.replica.lead("n3")
         client = node.client()
@@ -84,7 +84,7 @@ class TestAfterALeaderChange:
             node.wait(60)
             assert not client.transport.closed
 
-    def test_one_that_goes_on_asking_is_closed_all_the_same(self) -> None:
+    def test_redirected_client_is_closed_even_if_it_keeps_sending(self) -> None:
         node = Node("n2")
         node.replica.lead("n3")
         client = node.client()
@@ -95,7 +95,7 @@ class TestAfterALeaderChange:
         assert client.transport.closed
         assert node.service.redirected_clients.pipelines == {}
 
-    def test_one_that_reads_here_or_asks_this_node_alone_stays(self) -> None:
+    def test_readonly_and_sentinel_clients_stay_connected(self) -> None:
         node = Node("n2")
         node.replica.lead("n3")
         reader = node.client()
@@ -105,7 +105,7 @@ class TestAfterALeaderChange:
         assert not reader.transport.closed
         assert not asker.transport.closed
 
-    def test_one_whose_node_leads_by_then_stays(self) -> None:
+    def test_redirected_client_stays_connected_if_its_node_becomes_leader(self) -> None:
         node = Node("n2")
         node.replica.lead("n3")
         client = node.client()
@@ -118,7 +118,7 @@ class TestAfterALeaderChange:
         assert node.service.redirected_clients.pipelines == {}
 
     @pytest.mark.parametrize("choice", ["RAFT ROUTING PROXY", "READONLY", "SUBSCRIBE c", "MONITOR"])
-    def test_one_that_needs_no_leader_by_then_stays(self, choice: str) -> None:
+    def test_redirected_client_stays_connected_if_it_no_longer_needs_the_leader(self, choice: str):
         node = Node("n2")
         node.replica.lead("n3")
         client = node.client()
@@ -127,7 +127,7 @@ class TestAfterALeaderChange:
         node.wait(1000)
         assert not client.transport.closed
 
-    def test_not_for_ever(self) -> None:
+    def test_client_redirected_long_after_the_change_stays_connected(self) -> None:
         node = Node("n2")
         node.replica.lead("n3")
         node.wait(10_000)
@@ -172,7 +172,7 @@ class TestReadonly:
 
 
 class TestHold:
-    def test_until_there_is_a_leader_elsewhere(self) -> None:
+    def test_held_request_is_redirected_when_another_node_is_elected(self) -> None:
         node = Node("n2", leader=None)
         client = node.client()
         client.send(pipeline("SET a 1", "PING"))
@@ -183,7 +183,7 @@ class TestHold:
         assert client.replies() == [f"MOVED {key_slot(b'a')} 127.0.0.1:7001", b"PONG"]
         assert not node.service.context.holding.pipelines
 
-    def test_until_this_node_leads(self) -> None:
+    def test_held_request_is_executed_when_this_node_is_elected(self) -> None:
         node = Node("n2", leader=None)
         client = node.client()
         client.send(pipeline("SET a 1", "GET a"))
@@ -192,7 +192,7 @@ class TestHold:
         node.replica.turn()
         assert client.replies() == [b"OK", b"1"]
 
-    def test_for_the_time_to_wait_then_definite(self) -> None:
+    def test_held_request_times_out_with_clusterdown(self) -> None:
         node = Node("n2", leader=None)
         client = node.client()
         client.send(pipeline("SET a 1", "PING"))
@@ -227,7 +227,7 @@ class TestHold:
         node.replica.lead("n2")
         assert node.replica.asked == []
 
-    def test_reading_goes_on_so_that_a_close_is_noticed_but_not_for_ever(self) -> None:
+    def test_socket_is_read_up_to_a_limit_while_requests_are_held(self) -> None:
         node = Node("n2", leader=None)
         client = node.client()
         client.send("SET a 1")
@@ -265,7 +265,7 @@ class TestDeadline:
         node.replica.lead("n2")
         return node, client
 
-    def test_of_a_write_that_was_held(self) -> None:
+    def test_held_write_times_out_with_unknown(self) -> None:
         node, client = self.held("SET a 1")
         node.wait(2099)
         assert client.replies() == []
@@ -277,7 +277,7 @@ class TestDeadline:
         assert node.shared.store.execute((3, b"a")) == b"1"
 
     @pytest.mark.parametrize("request_line", ["GET a", "KEYS *", "WATCH a", "LRANGE a 0 -1"])
-    def test_of_a_read_that_was_held(self, request_line: str) -> None:
+    def test_held_read_times_out_with_notapplied(self, request_line: str) -> None:
         node, client = self.held(request_line)
         node.wait(2099)
         assert client.replies() == []
@@ -288,7 +288,7 @@ class TestDeadline:
         assert client.connection.transaction.watched == {}
         assert client.ask("SET a 1") == b"OK"
 
-    def test_of_a_leased_read_and_one_by_index(self) -> None:
+    def test_lease_read_and_follower_read_time_out_with_notapplied(self) -> None:
         node = Node("n2", leader=None, level="lease", on_follower="proxy")
         clients = [node.client(), node.client()]
         clients[0].send("GET a")
@@ -311,7 +311,7 @@ class TestDeadline:
         node.replica.turn()
         assert [client.replies() for client in clients] == [[], []]
 
-    def test_what_is_answered_in_time_is_forgotten(self) -> None:
+    def test_reply_cancels_the_timeout_of_a_held_request(self) -> None:
         node, client = self.held("SET a 1")
         node.replica.turn()
         assert client.replies() == [b"OK"]
@@ -396,7 +396,7 @@ class TestNotLeaderFailure:
         node.replica.fail_all(NOT_LEADER)
         assert client.replies() == ["NOTAPPLIED not leader", b"OK"]
 
-    def test_of_a_sliced_read(self, node, client):
+    def test_sliced_read_is_redirected_to_the_new_leader(self, node, client):
         client.send(pipeline("KEYS *", "GET a"))
         node.replica.is_leader = False
         node.replica.leader = node.replica.configuration.member("n3")
@@ -418,7 +418,7 @@ class TestStepDown:
         assert not reading.transport.closed
         assert not proxied.transport.closed
 
-    def test_after_what_can_be_answered(self, node, client):
+    def test_client_is_closed_after_its_pending_replies(self, node, client):
         client.send(pipeline("SET a 1"))
         node.replica.lead("n2")
         assert not client.transport.closed

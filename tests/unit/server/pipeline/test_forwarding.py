@@ -160,7 +160,7 @@ class TestRefused:
         cluster.turn()
         assert client.replies() == [b"OK"]
 
-    def test_it_is_not_asked_again_at_once(self) -> None:
+    def test_refused_forward_is_retried_after_a_delay(self) -> None:
         cluster = proxied()
         client = cluster["n2"].client()
         cluster["n1"].replica.lead(None)
@@ -180,7 +180,7 @@ class TestRefused:
         assert cluster["n2"].service.context.holding.pipelines == set()
         assert cluster["n2"].service.statistics.forwards_sent == 1
 
-    def test_and_in_time_the_request_is_refused(self) -> None:
+    def test_refused_forward_ends_in_clusterdown_without_a_leader(self) -> None:
         cluster = proxied()
         client = cluster["n2"].client()
         cluster["n1"].replica.lead(None)
@@ -253,7 +253,7 @@ class TestRefused:
 class TestDeadline:
     """`timing.request_timeout_ms` is all that a request gets, waiting for a leader included."""
 
-    def test_of_a_forward_that_was_held_first(self) -> None:
+    def test_time_spent_held_counts_toward_the_forward_timeout(self) -> None:
         cluster = proxied(leader=None)
         node = cluster["n2"]
         node.network.is_holding = True
@@ -266,7 +266,7 @@ class TestDeadline:
         node.wait(1)
         assert client.replies() == ["UNKNOWN timeout"]
 
-    def test_one_with_less_time_left_does_not_wait_for_earlier_ones(self) -> None:
+    def test_later_forward_with_an_earlier_deadline_times_out_first(self) -> None:
         cluster = proxied(leader=None)
         node = cluster["n2"]
         node.network.is_holding = True
@@ -479,7 +479,7 @@ class TestLost:
         assert client.replies() == [1]
         assert cluster["n3"].client().ask("GET n") == b"1"
 
-    def test_what_a_dead_leader_did_not_commit_is_carried_out_by_the_next_one(self) -> None:
+    def test_next_leader_executes_writes_that_a_dead_leader_did_not_commit(self) -> None:
         cluster = proxied()
         node = cluster["n2"]
         client = node.client()
@@ -494,7 +494,7 @@ class TestLost:
         cluster.turn(3)
         assert client.replies() == [1, 2]
 
-    def test_the_log_knows_what_a_deposed_leader_does_not(self) -> None:
+    def test_write_lost_by_a_deposed_leader_is_retried_in_the_next_term(self) -> None:
         cluster = proxied()
         client = cluster["n2"].client()
         client.send("INCR n")
@@ -506,7 +506,7 @@ class TestLost:
         cluster.turn(3)
         assert client.replies() == [1]
 
-    def test_a_leader_refuses_what_was_meant_for_an_earlier_term(self) -> None:
+    def test_leader_refuses_a_forward_from_an_earlier_term(self) -> None:
         cluster = proxied()
         node = cluster["n2"]
         node.network.is_holding = True
@@ -539,7 +539,7 @@ class TestLost:
         assert client.replies() == [None, 1]
 
     @pytest.mark.parametrize("later_terms", [0, 1])
-    def test_a_snapshot_does_not_say_what_became_of_a_forward(self, later_terms: int) -> None:
+    def test_outcome_of_a_lost_forward_is_unknown_after_a_snapshot(self, later_terms: int) -> None:
         cluster = proxied()
         node = cluster["n2"]
         client = node.client()
@@ -636,7 +636,7 @@ class TestFrames:
         ],
     )
     @pytest.mark.parametrize("kind", [PEER_FORWARD, PEER_FORWARD_REPLY])
-    def test_malformed_ones_are_reported_and_change_nothing(self, kind: int, body: bytes) -> None:
+    def test_malformed_frames_are_logged_and_ignored(self, kind: int, body: bytes) -> None:
         node = proxied()["n1"]
         node.listener.received(N2, kind, body)
         assert node.replica.asked == []
@@ -645,7 +645,7 @@ class TestFrames:
             [] if known_reply else ["forward_malformed"]
         )
 
-    def test_a_cancel_of_what_is_not_there_changes_nothing(self) -> None:
+    def test_cancel_of_an_unknown_forward_is_ignored(self) -> None:
         node = proxied()["n1"]
         node.listener.received(N2, PEER_FORWARD, bytes.fromhex("01020000 0100000000000000"))
         assert (node.replica.asked, node.observer.events, node.network.frames) == ([], [], [])

@@ -178,7 +178,7 @@ class TestWatch:
             assert settled(cluster, client) == expected
 
     @pytest.mark.parametrize("how", HOW)
-    def test_a_client_that_waited_for_the_error_keeps_nothing_of_it(self, how):
+    def test_transaction_sent_after_the_watch_error_is_executed(self, how):
         cluster, client = self.refused(how, "WATCH n")
         client.send(TRANSACTION)
         assert settled(cluster, client) == EXECUTED

@@ -23,20 +23,20 @@ def full_node(**options: Any) -> Node:
     "line",
     ["SET a 1", "set a 1", "INCR n", "LPUSH l x", "BLMOVE list l LEFT LEFT 0", "BITOP NOT a key"],
 )
-def test_what_may_grow_is_refused_without_an_entry(line: str) -> None:
+def test_growing_write_gets_oom_without_a_log_entry(line: str) -> None:
     node = full_node()
     assert ask(node, line) == [OUT_OF_MEMORY]
     assert node.replica.asked == []
 
 
-def test_bad_words_are_said_first_as_far_as_they_are_seen() -> None:
+def test_argument_errors_take_precedence_over_oom() -> None:
     assert ask(full_node(), "SET a", "INCRBY a x") == [
         "ERR wrong number of arguments for 'set' command",
         "ERR value is not an integer or out of range",
     ]
 
 
-def test_all_else_goes_on() -> None:
+def test_reads_expire_pops_and_deletes_work_at_maxmemory() -> None:
     node = full_node()
     lines = ("GET key", "EXPIRE key 100", "LPOP list", "BLPOP list 0.01", "PING", "DEL key")
     assert ask(node, *lines[:3]) == [b"value", 1, b"element"]
@@ -54,7 +54,7 @@ def test_replies_keep_their_order() -> None:
     assert replies == [b"value", OUT_OF_MEMORY, None, OUT_OF_MEMORY, b"x"]
 
 
-def test_in_multi_it_is_refused_when_queued_and_at_exec() -> None:
+def test_transaction_gets_oom_when_queueing_and_at_exec() -> None:
     node = full_node()
     replies = ask(node, "MULTI", "DEL key", "SET a 1", "EXEC")
     assert replies[2:] == [
@@ -82,7 +82,7 @@ def test_a_forwarded_request_is_refused_by_the_leader() -> None:
     assert client.replies() == [OUT_OF_MEMORY, b"value"]
 
 
-def test_what_info_and_config_say() -> None:
+def test_info_and_config_report_memory_usage_and_maxmemory() -> None:
     node = full_node()
     (info, config, usage) = ask(node, "INFO memory", "CONFIG GET maxmemory*", "MEMORY USAGE key")
     size = 3 + 5 + 290

@@ -94,7 +94,7 @@ def sorted_keys(replies: list[object]) -> list[object]:
 @example(program=(["SET a 1", "GET a"], [(len(pipeline("SET a 1")), ""), (99, "reads")], 8))
 @example(program=(["GET a", "SET a 1"], [(len(pipeline("GET a")), ""), (99, "writes")], 8))
 @example(program=(["MULTI", *["INCR n"] * 30, "EXEC"], [(40, "turn")] * 9, 2))
-def test_on_the_leader(program: tuple[list[str], list[tuple[int, str]], int]) -> None:
+def test_leader_pipeline_acts_sequentially(program: tuple[list[str], list[tuple[int, str]], int]):
     lines, cuts, pipeline_max = program
     node = Node(limits=Limits(pipeline_commands_max=pipeline_max))
     client = node.client()

@@ -49,7 +49,7 @@ class TestSessions:
         ("owner", "other"),
         [("pay", "app"), ("pay", "admin"), ("pay", "default"), ("default", "app")],
     )
-    def test_another_user_can_neither_use_nor_read_nor_end_one(self, cluster, owner, other, node):
+    def test_other_users_cannot_use_read_or_close_a_session(self, cluster, owner, other, node):
         pay = user(cluster, owner, "KV SESSION OPEN", "KV ONCE 1 1 1 INCR pay:n", node=node)
         lines = [
             "KV ONCE 1 2 2 SET app:k v", "KV ONCE 1 1 1 SET app:k v", "KV OUTCOME 1 1",
@@ -61,7 +61,7 @@ class TestSessions:
         ]  # fmt: skip
         assert pay.all("KV SESSION KEEPALIVE 1", "KV SESSION CLOSE 1") == [1, 1]
 
-    def test_not_even_in_the_entry_that_opens_it(self, cluster):
+    def test_ownership_applies_within_the_entry_that_opens_the_session(self, cluster):
         pay, app = user(cluster, "pay"), user(cluster, "app")
         pay.client.send("KV SESSION OPEN")
         assert app.ask("KV ONCE 1 1 1 SET app:k v") == NOT_THE_OWNER
@@ -74,14 +74,14 @@ class TestSessions:
         assert admin.ask("KV SESSION LIST") == [1, 2]
         assert admin.ask("KV SESSION INFO 1")[:2] == [b"id", 1]
 
-    def test_that_of_a_deleted_user_has_ended_for_the_next_of_that_name(self, cluster):
+    def test_session_of_a_deleted_user_is_expired_for_the_recreated_user(self, cluster):
         """A client opens a new session after this error, and after no other."""
         user(cluster, "pay", "KV SESSION OPEN", "KV ONCE 1 1 1 INCR pay:n")
         Session(cluster, "ACL DELUSER pay", "ACL SETUSER pay on nopass ~pay:* +@all")
         replies = user(cluster, "pay").all("KV ONCE 1 1 1 INCR pay:n", "KV SESSION KEEPALIVE 1")
         assert replies == [EXPIRED, 0]
 
-    def test_one_opened_before_the_upgrade_has_no_owner(self):
+    def test_session_opened_before_the_upgrade_has_no_owner(self):
         cluster = with_users(cluster_version.VERSION_3)
         leader = cluster["n1"]
         pay = user(cluster, "pay", "KV SESSION OPEN", "KV ONCE 1 1 1 INCR pay:n")

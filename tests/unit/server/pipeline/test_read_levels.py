@@ -113,7 +113,7 @@ class TestBounded:
         assert client.ask("GET a") == "NOTAPPLIED stale 11"
         assert client.ask("KEYS *") == "NOTAPPLIED stale 11"
 
-    def test_staleness_is_told(self) -> None:
+    def test_raft_staleness_returns_milliseconds_or_null(self) -> None:
         node = Node("n2")
         client = node.client()
         node.replica.stale_ms = 17
@@ -131,7 +131,7 @@ class TestTokens:
         node.replica.turn()
         assert client.replies() == [b"OK", b"1/1"]
 
-    def test_after_holds_what_is_behind_it_until_the_token_is_applied(self) -> None:
+    def test_raft_after_holds_later_requests_until_the_token_is_applied(self) -> None:
         node = Node("n2", level="stale")
         client = node.client()
         client.send(pipeline("RAFT AFTER 1/1", "GET a"))
@@ -153,12 +153,12 @@ class TestTokens:
         assert client.replies() == ["NOTAPPLIED behind the token"] * 3
 
     @pytest.mark.parametrize("token", ["1", "/", "1/", "/1", "x/1", "1/x", "-1/1", "1/" + "9" * 60])
-    def test_what_is_no_token_is_refused(self, token: str) -> None:
+    def test_raft_after_rejects_an_invalid_token(self, token: str) -> None:
         client = Node().client()
         error = f"ERR token must be a reply of RAFT TOKEN, got '{token}'"
         assert client.ask(f"RAFT AFTER {token}") == error
 
-    def test_a_token_asks_the_leader_once_another_node_has_answered(self) -> None:
+    def test_raft_token_asks_the_leader_after_a_forwarded_request(self) -> None:
         cluster = FrontEnds(on_follower="proxy")
         follower = cluster["n2"]
         client = follower.client_after("RAFT TOKEN")
@@ -170,7 +170,7 @@ class TestTokens:
         kinds = [kind for kind, _ in follower.replica.asked]
         assert kinds == ["token", "token, asked"]
 
-    def test_a_token_asks_on_a_node_that_leads_meanwhile_too(self) -> None:
+    def test_raft_token_after_a_forward_is_confirmed_even_on_the_leader(self) -> None:
         """The leader before it may have acknowledged what it has not applied yet."""
         node = Node()
         client = node.client()
@@ -179,7 +179,7 @@ class TestTokens:
         assert [kind for kind, _ in node.replica.asked] == ["token, asked"]
 
     @pytest.mark.parametrize(("leader", "limit_ms"), [(None, 2000), ("n1", 4000)])
-    def test_a_token_for_which_nobody_can_be_asked_is_refused_in_time(
+    def test_raft_token_times_out_without_a_reachable_leader(
         self, leader: str | None, limit_ms: int, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         node = Node("n2", leader=leader, on_follower="proxy")

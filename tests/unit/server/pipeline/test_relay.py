@@ -136,7 +136,7 @@ class TestBundles:
         assert [decode_replies(body) for _, _, body in node.network.frames] == [[(1, 0, b":1\r\n")]]
         assert [name for name, _ in node.observer.events] == ["forward_malformed"]
 
-    def test_what_had_not_left_when_the_link_broke_is_sent_once_and_not_unknown(self):
+    def test_unsent_forward_is_executed_once_after_a_reconnect(self):
         proxy = Proxy()
         (client,) = proxy.send("INCR n")
         proxy.follower.listener.peer_down(N1)
@@ -178,13 +178,13 @@ class TestBundles:
             (PEER_FORWARD_REPLIES, pack([(1, 0)])),
         ],
     )
-    def test_a_malformed_one_is_reported_and_changes_nothing(self, kind, body):
+    def test_malformed_bundle_is_logged_and_ignored(self, kind, body):
         node = Proxy().leader
         node.listener.received(N2, kind, body)
         assert (node.replica.asked, node.network.frames) == ([], [])
         assert [name for name, _ in node.observer.events] == ["forward_malformed"]
 
-    def test_their_bytes_never_change(self):
+    def test_bundles_match_the_golden_file(self):
         proxy = Proxy()
         proxy.send("INCR n", pipeline("HELLO 3", "SELECT 1", "SET a 1", "GET b"))
         proxy.round()
@@ -223,7 +223,7 @@ class TestBundles:
 
 
 class TestReusedPipelines:
-    def test_one_serves_many_clients_in_turn_each_with_its_own_settings(self):
+    def test_reused_pipeline_applies_the_settings_of_each_client(self):
         proxy = Proxy()
         plain, other = proxy.follower.client(), proxy.follower.client()
         other.send(pipeline("HELLO 3", "SELECT 2"))

@@ -53,7 +53,7 @@ class TestRuns:
         assert client.replies() == [b"OK", b"OK", 2, 1]
         assert client.transport.writes == 1
 
-    def test_a_run_of_plain_sets_ends_where_one_is_wrong_and_goes_on_behind_it(self) -> None:
+    def test_invalid_set_does_not_affect_the_rest_of_the_pipeline(self) -> None:
         node = Node(limits=Limits(key_bytes_max=5))
         client = node.client()
         client.send(
@@ -267,7 +267,7 @@ class TestStaleReads:
         node.replica.turn()
         assert client.replies() == [None]
 
-    def test_sliced_ones_too(self) -> None:
+    def test_sliced_reads_honor_the_stale_level(self) -> None:
         node = Node(level="stale")
         client = node.client()
         client.send("KEYS *")
@@ -440,7 +440,7 @@ DEFINITE = {
 
 class TestFailures:
     @pytest.mark.parametrize(("failure", "text"), DEFINITE.items(), ids=DEFINITE.values())
-    def test_definite_ones_go_on(self, failure, text, node, client):
+    def test_definite_error_keeps_the_connection_usable(self, failure, text, node, client):
         client.send(pipeline("SET a 1", "SET b 1"))
         node.replica.fail_all(failure)
         assert client.replies() == [text, text]
@@ -450,7 +450,7 @@ class TestFailures:
         ("failure", "text"),
         [(LEADERSHIP_LOST, "UNKNOWN leadership lost"), (TIMEOUT, "UNKNOWN timeout")],
     )
-    def test_unknown_refuses_the_rest_and_closes(self, failure: Failure, text: str) -> None:
+    def test_unknown_outcome_refuses_the_rest_and_disconnects(self, failure: Failure, text: str):
         node = Node(limits=Limits(pipeline_commands_max=2))
         client = node.client()
         client.send(pipeline("SET a 1", "SET b 1", "SET c 1", "PING"))
@@ -526,7 +526,7 @@ class TestFailures:
 
 
 class TestClosing:
-    def test_quit_answers_what_is_before_and_drops_what_is_behind(self, node, client):
+    def test_quit_replies_to_earlier_requests_and_drops_later_ones(self, node, client):
         client.send(pipeline("SET a 1", "QUIT", "SET b 1"))
         client.send("SET c 1")
         assert not client.transport.closed
@@ -548,7 +548,7 @@ class TestClosing:
         node.wait(50)
         assert client.transport.closed
 
-    def test_a_thousand_that_leave_at_once_are_closed_a_few_a_pass(self) -> None:
+    def test_mass_disconnect_is_spread_over_event_loop_iterations(self) -> None:
         node = Node()
         passes: list[Callable[[], None]] = []
         node.service.flush_queue.call_soon = lambda call: passes.append(call) or True
@@ -562,7 +562,7 @@ class TestClosing:
             before, left = left, sum(not client.transport.closed for client in clients)
             assert 0 < before - left <= CLOSES_PER_ITERATION
 
-    def test_who_has_left_takes_no_place_while_it_waits_to_be_closed(self) -> None:
+    def test_client_awaiting_close_does_not_count_toward_clients_max(self) -> None:
         node = Node(limits=Limits(clients_max=2))
         leaving, _ = node.client(), node.client()
         leaving.connection.eof_received()
@@ -577,7 +577,7 @@ class TestClosing:
         leaving.lose()
         assert node.client().replies() == ["ERR max number of clients reached"]
 
-    def test_who_has_left_makes_no_room_without_end(self) -> None:
+    def test_number_of_clients_awaiting_close_is_bounded(self) -> None:
         node = Node(limits=Limits(clients_max=2))
         taken = 0
         while (client := node.client()).transport.closed is False:
@@ -792,7 +792,7 @@ def test_stale_scans_leave_room_for_others() -> None:
     assert client.replies() == [b"PONG"]
 
 
-def test_who_comes_while_the_node_stops_is_told_that_nothing_was_executed() -> None:
+def test_client_connecting_during_shutdown_gets_notapplied() -> None:
     node = Node()
     node.listener.service.leader_tracker.draining = True
     client = Client(node)

@@ -16,7 +16,7 @@ def values(cluster, name=NAME):
     return [node.client().ask(f"CONFIG GET {name}")[1] for node in cluster.nodes.values()]
 
 
-def test_a_follower_that_redirects_sets_it_for_the_cluster():
+def test_config_set_on_a_redirecting_follower_changes_a_shared_setting_everywhere():
     cluster = FrontEnds()
     assert cluster.ask(cluster["n2"].client(), f"CONFIG SET timeout 9 {NAME} KEA") == b"OK"
     assert values(cluster) == [b"AKE"] * 3
@@ -25,7 +25,7 @@ def test_a_follower_that_redirects_sets_it_for_the_cluster():
     assert values(cluster) == [b""] * 3
 
 
-def test_it_needs_the_permission_for_config_set_and_no_other():
+def test_shared_setting_needs_only_the_config_set_permission():
     cluster = FrontEnds()
     client = cluster["n1"].client()
     client.ask("ACL SETUSER u on nopass +config|set")
@@ -59,7 +59,7 @@ def test_nothing_runs_after_an_unknown_outcome(node, client):
     assert (later, client.transport.closed) == ("NOTAPPLIED earlier command unknown", True)
 
 
-def test_before_cluster_version_4_it_holds_for_one_node():
+def test_shared_setting_is_per_node_before_cluster_version_4():
     cluster = FrontEnds()
     keyspace = cluster["n1"].shared.store._keyspace
     keyspace.cluster_version = 3

@@ -33,7 +33,7 @@ def told(client: Client) -> list[Any]:
 
 
 class TestWhatIsTold:
-    def test_a_key_that_was_read_is_told_once(self) -> None:
+    def test_tracked_key_is_invalidated_once(self) -> None:
         node = Node()
         client, other = tracked(node), node.client()
         client.ask("GET a")
@@ -48,7 +48,7 @@ class TestWhatIsTold:
         assert told(client) == [[b"b", b"c"]]
 
     @pytest.mark.parametrize("how", ["DEL a", "EXPIRE a 0", "RENAME a z", "APPEND a x"])
-    def test_any_change_counts(self, how: str) -> None:
+    def test_any_kind_of_change_invalidates_the_key(self, how: str) -> None:
         node = Node()
         client, other = tracked(node), node.client()
         other.ask("SET a 1")
@@ -56,7 +56,7 @@ class TestWhatIsTold:
         other.ask(how)
         assert told(client) == [[b"a"]]
 
-    def test_what_it_changes_itself_is_told_behind_the_reply(self) -> None:
+    def test_invalidation_for_own_write_follows_the_reply(self) -> None:
         client = tracked(Node())
         client.ask("GET a")
         client.send("SET a 1")
@@ -64,7 +64,7 @@ class TestWhatIsTold:
         client.node.service.flush_queue.end_turn()
         assert client.replies() == [b"OK", [b"invalidate", [b"a"]]]
 
-    def test_a_flush_is_told_as_all_keys(self) -> None:
+    def test_flushall_invalidates_all_keys(self) -> None:
         node = Node()
         client = tracked(node)
         client.ask("GET a")
@@ -73,7 +73,7 @@ class TestWhatIsTold:
         node.client().ask("FLUSHALL")
         assert told(client) == [None]
 
-    def test_reads_of_a_transaction_count(self) -> None:
+    def test_reads_in_a_transaction_are_tracked(self) -> None:
         node = Node()
         client, other = tracked(node), node.client()
         client.ask("MULTI")
@@ -84,7 +84,7 @@ class TestWhatIsTold:
         other.ask("SET a 2")
         assert told(client) == [[b"a"]]
 
-    def test_reads_behind_it_in_the_same_piece_count(self, node, client):
+    def test_reads_pipelined_after_tracking_on_are_tracked(self, node, client):
         client.ask("HELLO 3")
         client.send(pipeline("CLIENT TRACKING ON", "GET a", "GET b"))
         node.replica.turn()
@@ -93,7 +93,7 @@ class TestWhatIsTold:
         node.client().ask("SET b 1")
         assert told(client) == [[b"b"]]
 
-    def test_after_the_end_nothing_is_told(self) -> None:
+    def test_tracking_off_and_disconnect_stop_invalidations(self) -> None:
         node = Node()
         client, other = tracked(node), node.client()
         client.ask("GET a")
@@ -107,7 +107,7 @@ class TestWhatIsTold:
         other.ask("SET a 2")
         assert not node.service.push.tracking
 
-    def test_in_resp2_nothing_is_told(self, node, client):
+    def test_resp2_client_gets_no_invalidations(self, node, client):
         client.ask("CLIENT TRACKING ON")
         client.ask("GET a")
         node.client().ask("SET a 1")
@@ -115,7 +115,7 @@ class TestWhatIsTold:
 
 
 class TestModes:
-    def test_prefixes(self) -> None:
+    def test_bcast_invalidates_keys_that_match_its_prefixes(self) -> None:
         node = Node()
         client, other = tracked(node, "BCAST PREFIX u: PREFIX v:"), node.client()
         other.ask("MSET u:1 1 w 1 v:1 1")
@@ -130,7 +130,7 @@ class TestModes:
         other.ask("SET u:1 3")
         assert told(client) == []
 
-    def test_opting_in_and_out(self) -> None:
+    def test_optin_and_optout_follow_client_caching(self) -> None:
         node = Node()
         other = node.client()
         client = tracked(node, "OPTIN")
@@ -149,7 +149,7 @@ class TestModes:
         other.ask("MSET a 1 b 1 c 1")
         assert told(client) == [[b"a", b"c"]]
 
-    def test_another_connection_is_told(self) -> None:
+    def test_redirect_sends_invalidations_to_another_connection(self) -> None:
         node = Node()
         listener, client, other = node.client(), node.client(), node.client()
         number = listener.ask("CLIENT ID")
@@ -212,7 +212,7 @@ class TestWhenChangesMayBeMissing:
         node.replica.turn()
         assert client.replies() == [[b"invalidate", [b"a"]], None]
 
-    def test_keys_that_take_too_much_memory_are_told(self) -> None:
+    def test_oldest_keys_are_invalidated_at_the_tracking_memory_limit(self) -> None:
         node = Node()
         client = tracked(node)
         node.service.push.tracking.bytes_max = 5000
@@ -224,7 +224,7 @@ class TestWhenChangesMayBeMissing:
             forgotten += [int(key) for message in client.replies() if message for key in message[1]]
         assert forgotten == list(range(100 - 9))
 
-    def test_thousands_of_keys_at_once_are_told_as_all(self) -> None:
+    def test_write_of_over_a_thousand_keys_invalidates_all_keys(self) -> None:
         node = Node()
         client = tracked(node, "BCAST")
         words = [word for number in range(1001) for word in (str(number), "x")]
@@ -313,7 +313,7 @@ def settle(cluster: FrontEnds) -> None:
 
 @pytest.mark.long_except("?", "1?")
 @pytest.mark.parametrize("seed", first_short(range(60), 10))
-def test_nothing_is_kept_that_has_changed(seed: int) -> None:
+def test_client_caches_hold_no_stale_values_after_random_operations(seed: int) -> None:
     dice = random.Random(seed)
     level = dice.choice(["linearizable", "linearizable", "stale"])
     cluster = FrontEnds(on_follower="proxy", level=level, limits=Limits(history_revisions=1000))

@@ -124,7 +124,7 @@ class TestTelling:
         assert every.events() == [(1, [b"user:1"]), (2, [b"user:2"]), (3, [b"x"])]
         assert other.events() == []
 
-    def test_a_revision_is_one_message_with_what_is_for_the_watch(self) -> None:
+    def test_matching_events_of_a_revision_arrive_in_one_message(self) -> None:
         bench = Bench()
         watcher = Recorder()
         bench.watch(watcher, b"a")
@@ -132,7 +132,7 @@ class TestTelling:
         bench.settle()
         assert watcher.events() == [(1, [b"a1", b"a2"])]
 
-    def test_from_the_past_the_present_and_the_future(self) -> None:
+    def test_watch_starts_at_a_past_current_or_future_revision(self) -> None:
         bench = Bench()
         for _ in range(5):
             bench.put(b"k")
@@ -156,7 +156,7 @@ class TestTelling:
         bench.settle()
         assert [message[1] for message in watcher.messages] == [1, 2]
 
-    def test_one_that_ended_hears_nothing(self) -> None:
+    def test_removed_watch_gets_no_events(self) -> None:
         bench = Bench()
         watcher = Recorder()
         live, behind = bench.watch(watcher), bench.watch(watcher, b"k")
@@ -167,7 +167,7 @@ class TestTelling:
         assert watcher.messages == []
         assert bench.hub.count == 0
 
-    def test_a_node_that_watches_again_after_a_pause_tells_nothing_old(self) -> None:
+    def test_new_watch_on_an_idle_hub_gets_no_old_events(self) -> None:
         bench = Bench()
         first, second = Recorder(), Recorder()
         bench.hub.remove(bench.watch(first))
@@ -179,7 +179,7 @@ class TestTelling:
 
 
 class TestFallingBehind:
-    def test_a_slow_one_reads_on_from_the_history(self) -> None:
+    def test_slow_watch_catches_up_from_the_history(self) -> None:
         bench = Bench()
         slow, quick = Recorder(room=2), Recorder()
         watch = bench.watch(slow)
@@ -199,7 +199,7 @@ class TestFallingBehind:
         assert slow.events() == quick.events() == [(revision, [b"k"]) for revision in range(1, 21)]
         assert watch.is_live
 
-    def test_one_that_lost_what_it_needs_is_told_and_ends(self) -> None:
+    def test_slow_watch_ends_with_compacted_if_its_events_are_gone(self) -> None:
         bench = Bench()
         slow = Recorder(room=2)
         watch = bench.watch(slow)
@@ -217,7 +217,7 @@ class TestFallingBehind:
         bench.settle()
         assert len(slow.messages) == 3
 
-    def test_compaction_of_what_was_told_disturbs_nobody(self) -> None:
+    def test_compacting_delivered_events_does_not_affect_a_watch(self) -> None:
         bench = Bench()
         watcher = Recorder()
         bench.watch(watcher)
@@ -227,7 +227,7 @@ class TestFallingBehind:
             bench.history.compact(bench.history.revision)
         assert len(watcher.events()) == 10
 
-    def test_changes_cut_out_of_the_history_end_those_that_miss_them(self) -> None:
+    def test_cutting_the_history_ends_only_watches_that_miss_events(self) -> None:
         bench = Bench()
         present, future = Recorder(), Recorder()
         bench.watch(present)
@@ -295,7 +295,7 @@ class TestPieces:
         assert len(live.events()) == 3 * TURN_CHANGES
         assert len(behind.events()) == 8 * TURN_CHANGES
 
-    def test_a_few_that_catch_up_do_not_pause(self) -> None:
+    def test_few_lagging_watches_catch_up_without_pauses(self) -> None:
         bench = Bench()
         for _ in range(3 * SLICE_CHANGES):
             bench.put(b"k")
@@ -306,7 +306,7 @@ class TestPieces:
         assert all(len(recorder.events()) == 3 * SLICE_CHANGES for recorder in recorders)
         assert not any(bench.pauses_s)
 
-    def test_those_behind_take_turns(self) -> None:
+    def test_lagging_watches_catch_up_at_the_same_pace(self) -> None:
         bench = Bench()
         for _ in range(3 * SLICE_CHANGES):
             bench.put(b"k")
@@ -319,7 +319,7 @@ class TestPieces:
             told.append([len(recorder.events()) for recorder in recorders])
         assert all(max(counts) - min(counts) <= SLICE_CHANGES for counts in told)
 
-    def test_a_change_that_all_watch_is_told_in_pieces(self) -> None:
+    def test_delivery_to_many_watches_is_spread_over_turns(self) -> None:
         bench = Bench()
         recorders = [Recorder() for _ in range(1000)]
         for recorder in recorders:
@@ -356,7 +356,7 @@ class TestPieces:
 
 
 class TestProgress:
-    def test_it_is_told_once_an_interval_if_it_is_news(self) -> None:
+    def test_periodic_progress_is_sent_only_for_a_new_revision(self) -> None:
         bench = Bench()
         watcher = Recorder()
         bench.watch(watcher, b"mine")
@@ -366,7 +366,7 @@ class TestProgress:
             bench.hub.tick(50)
         assert watcher.messages == [[b"kv-watch", 1, b"progress", 1]]
 
-    def test_on_demand_it_is_what_the_watch_has_been_told(self) -> None:
+    def test_requested_progress_reports_the_last_delivered_revision(self) -> None:
         bench = Bench()
         slow = Recorder(room=1)
         watch = bench.watch(slow)
@@ -376,7 +376,7 @@ class TestProgress:
         bench.hub.send_progress(watch)
         assert slow.messages[-1] == [b"kv-watch", 1, b"progress", 1]
 
-    def test_a_thousand_are_spread_over_the_interval(self) -> None:
+    def test_progress_of_many_watches_is_spread_over_the_interval(self) -> None:
         bench = Bench()
         watcher = Recorder()
         for number in range(1000):
@@ -414,7 +414,7 @@ class TestMessages:
         assert message == [b"message", b"kv-watch:7", [b"events", 9, [event]]]
 
     @pytest.mark.parametrize("size", [500, 501])
-    def test_values_that_are_too_large_together_are_not_told(self, size: int) -> None:
+    def test_event_omits_values_that_are_too_large_together(self, size: int) -> None:
         value = bytes(size)
         change: Change = (9, PUT, b"k", (value, 0, 5, 5, 1), (value, 0, 5, 9, 2))
         (event,) = self.messages(3, change)[4]

@@ -159,7 +159,7 @@ class TestModes:
         node.replica.turn()
         assert client.replies() == [[b"unsubscribe", b"a", 0], None, b"PONG"]
 
-    def test_so_does_a_follower(self) -> None:
+    def test_follower_rejects_writes_from_a_resp2_subscriber(self) -> None:
         client = listening(Node("n2"), "SUBSCRIBE a")
         assert client.ask("SET k v").startswith("ERR Can't execute 'set'")
 
@@ -284,7 +284,7 @@ class TestOrder:
 class TestSlowSubscribers:
     LIMITS = Limits(push_buffer_bytes_max=64 * 1024)
 
-    def test_one_that_takes_nothing_is_told_and_closed(self) -> None:
+    def test_stalled_subscriber_gets_an_error_and_is_closed(self) -> None:
         node = Node(limits=self.LIMITS)
         slow, quick = listening(node, "SUBSCRIBE a"), listening(node, "SUBSCRIBE a")
         publisher = node.client()
@@ -306,7 +306,7 @@ class TestSlowSubscribers:
         assert node.service.statistics.connections_closed_slow == 1
         assert ("subscriber_too_slow", {"client": "127.0.0.1:50000"}) in node.observer.events
 
-    def test_one_that_never_reads_the_end_is_cut_off(self) -> None:
+    def test_subscriber_that_never_reads_the_final_error_is_aborted(self) -> None:
         node = Node(limits=self.LIMITS)
         slow, publisher = listening(node, "SUBSCRIBE a"), node.client()
         slow.transport.narrow(slow.connection)
@@ -318,7 +318,7 @@ class TestSlowSubscribers:
             node.wait(1000)
         assert slow.transport.aborted
 
-    def test_one_that_takes_them_now_and_then_stays(self) -> None:
+    def test_subscriber_that_reads_occasionally_stays_connected(self) -> None:
         node = Node(limits=self.LIMITS)
         slow, publisher = listening(node, "SUBSCRIBE a"), node.client()
         slow.transport.narrow(slow.connection)
@@ -339,7 +339,7 @@ class TestSlowSubscribers:
 
 
 class TestBetweenNodes:
-    def test_every_node_hears_it_once_and_is_counted(self) -> None:
+    def test_publish_reaches_and_counts_subscribers_on_every_node_once(self) -> None:
         cluster = FrontEnds()
         listeners = {name: listening(cluster[name], "SUBSCRIBE a") for name in cluster.nodes}
         publisher = cluster["n2"].client()
@@ -351,7 +351,7 @@ class TestBetweenNodes:
         assert cluster["n1"].service.statistics.messages_received == 2
         assert cluster["n2"].service.statistics.messages_published == 2
 
-    def test_the_frame_byte_by_byte(self) -> None:
+    def test_publish_frame_has_the_expected_bytes(self) -> None:
         cluster = FrontEnds()
         cluster["n2"].network.is_holding = True
         publisher = cluster["n2"].client()
@@ -375,7 +375,7 @@ class TestBetweenNodes:
             struct.pack("<BxxxBxxxII", 1, 2, 1, 1) + b"ab",
         ],
     )
-    def test_what_is_no_such_frame_is_reported_and_dropped(self, body: bytes) -> None:
+    def test_malformed_publish_frame_is_logged_and_dropped(self, body: bytes) -> None:
         node = Node()
         client = listening(node, "PSUBSCRIBE *")
         node.listener.received(N2, PEER_PUBLISH, body)
@@ -413,7 +413,7 @@ class TestSentinelEvents:
         cluster.lead("n2")
         assert heard(clients[0]) == []
 
-    def test_who_came_over_tls_is_told_addresses_for_tls(self) -> None:
+    def test_tls_clients_get_tls_addresses(self) -> None:
         node = Node()
         for member in "123":
             name = NodeId(f"n{member}")
@@ -435,7 +435,7 @@ class TestSentinelEvents:
             assert f"master_port:{port}002" in client.ask("INFO replication").decode()
             assert f"raft_leader_addr:127.0.0.1:{port}002" in client.ask("INFO raft").decode()
 
-    def test_so_is_a_member_that_goes_and_comes(self) -> None:
+    def test_sdown_is_published_when_a_peer_goes_down_or_returns(self) -> None:
         node = Node()
         client = listening(node, "PSUBSCRIBE [-+]sdown")
         node.listener.peer_down(N2)
@@ -450,7 +450,7 @@ class TestSentinelEvents:
 
 
 class TestInsideMulti:
-    def test_it_is_published_when_the_transaction_was_executed(self) -> None:
+    def test_message_is_published_after_exec(self) -> None:
         node = Node()
         listener, client = listening(node, "SUBSCRIBE a"), node.client()
         client.send(pipeline("MULTI", "PUBLISH a 0", "SET k v", "PUBLISH a 1", "GET k", "EXEC"))
@@ -459,7 +459,7 @@ class TestInsideMulti:
         assert client.replies() == [b"OK", *[b"QUEUED"] * 4, [1, b"OK", 1, b"v"]]
         assert heard(listener) == [[b"message", b"a", b"0"], [b"message", b"a", b"1"]]
 
-    def test_nothing_but_messages(self) -> None:
+    def test_transaction_of_only_publishes_delivers_its_messages(self) -> None:
         node = Node()
         listener, client = listening(node, "SUBSCRIBE a"), node.client()
         client.send(pipeline("MULTI", "PUBLISH a 0", "SPUBLISH b 1", "EXEC"))
@@ -468,7 +468,7 @@ class TestInsideMulti:
         assert len(heard(listener)) == 1
 
     @pytest.mark.parametrize("ending", ["DISCARD", "GET", "WATCHED"])
-    def test_not_when_it_was_not(self, ending: str) -> None:
+    def test_aborted_transaction_publishes_nothing(self, ending: str) -> None:
         node = Node()
         listener, client, other = listening(node, "SUBSCRIBE a"), node.client(), node.client()
         if ending == "WATCHED":
@@ -483,7 +483,7 @@ class TestInsideMulti:
         assert heard(listener) == []
         assert client.ask("GET k") == (b"changed" if ending == "WATCHED" else None)
 
-    def test_not_when_the_outcome_is_unknown(self) -> None:
+    def test_transaction_with_an_unknown_outcome_publishes_nothing(self) -> None:
         node = Node()
         listener, client = listening(node, "SUBSCRIBE a"), node.client()
         client.send(pipeline("MULTI", "SET k v", "PUBLISH a 0", "EXEC"))
@@ -492,7 +492,7 @@ class TestInsideMulti:
         assert heard(listener) == []
 
     @pytest.mark.parametrize("protocol", [2, 3])
-    def test_through_a_proxy_and_among_others(self, protocol: int) -> None:
+    def test_forwarded_transaction_in_a_pipeline_publishes_once(self, protocol: int) -> None:
         cluster = FrontEnds(on_follower="proxy")
         listener = listening(cluster["n3"], "SUBSCRIBE a")
         client = cluster["n2"].client_after(f"HELLO {protocol}")
@@ -507,7 +507,7 @@ class TestInsideMulti:
         settle(cluster)
         assert heard(listener) == [[b"message", b"a", b"0"]]
 
-    def test_a_change_of_leader_sends_it_once(self) -> None:
+    def test_transaction_rerouted_to_a_new_leader_publishes_once(self) -> None:
         cluster = FrontEnds(on_follower="proxy")
         listener, client = listening(cluster["n2"], "SUBSCRIBE a"), cluster["n2"].client()
         client.send(pipeline("MULTI", "SET k v", "PUBLISH a 0", "EXEC"))

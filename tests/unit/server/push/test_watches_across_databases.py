@@ -64,7 +64,7 @@ class TestOtherDatabase:
         assert told(watcher) == [(b"k", b"1", None), (b"k", b"2", None)][is_empty:]
 
     @pytest.mark.parametrize("clear", [flush, delete_large_value])
-    def test_a_watch_resumes_from_before_it(self, watched, other, clear):
+    def test_watch_resumes_from_before_the_flush(self, watched, other, clear):
         node = Node()
         compact(node)
         writer, long = connected(node, watched), b"x" * 2000
@@ -111,7 +111,7 @@ def test_a_value_that_moved_to_the_flushed_database_is_a_gap():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("revisions_kept", "size"), [(20, 1), (10_000, BYTES_KEPT // 5)])
-def test_what_is_set_aside_stays_within_the_limits_of_the_history(revisions_kept, size):
+def test_events_kept_across_a_flush_obey_the_history_limits(revisions_kept, size):
     node = Node()
     compact(node, revisions_kept)
     writer, flusher = connected(node, 0), connected(node, 1)

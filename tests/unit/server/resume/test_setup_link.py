@@ -110,7 +110,7 @@ def test_the_leader_continues_a_setup_and_executes_what_followed_it(outage, dura
         (["ACL SETUSER app -select +select|2"], ("command", b"select")),
     ],
 )
-def test_what_a_stale_node_has_allowed_gets_nothing_executed(outage, change, denial):
+def test_leader_executes_nothing_for_a_login_only_a_stale_node_allowed(outage, change, denial):
     outage.begin()
     outage.direct(*change)
     assert outage.set_up("AUTH app any", "SELECT 3", "INCR n") == [OK, OK]

@@ -46,7 +46,7 @@ def test_a_poll_does_not_delay_a_stop(cluster):
 
 
 @pytest.mark.parametrize("request_", [AWAIT, SPARE])
-def test_both_need_the_gateways_permission(cluster, request_):
+def test_polls_and_spares_need_the_gateway_permission(cluster, request_):
     cluster.set_user("app", "~* &* +@all -@admin")
     assert cluster.ask(cluster.client("follower", "app"), request_)[0].startswith("NOPERM")
 

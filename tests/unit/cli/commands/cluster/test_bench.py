@@ -51,12 +51,12 @@ def test_reads_of_filled_keys_find_them_and_clean_deletes_them(
     assert not cluster.keys
 
 
-def test_reads_that_find_nothing_are_told(run: Run) -> None:
+def test_read_misses_are_reported(run: Run) -> None:
     result = run("bench", "get", *SHORT, "-r", "100")
     assert "100 reads found no key" in result.output
 
 
-def test_the_report_for_people(run: Run) -> None:
+def test_the_text_report_shows_the_workload_rate_and_latencies(run: Run) -> None:
     result = run("bench", "mixed", *SHORT, "-r", "400")
     lines = result.stdout.splitlines()
     assert lines[0].startswith("mixed (90% reads): 4 clients, pipeline 1, values of 10 B, 20 keys")
@@ -103,7 +103,7 @@ def test_a_lost_connection_is_an_unknown_outcome_and_the_run_goes_on(
     assert said["succeeded"] == 19
 
 
-def test_it_follows_the_leader(cluster: FakeCluster) -> None:
+def test_bench_follows_a_redirect_to_the_leader(cluster: FakeCluster) -> None:
     cluster.leader = cluster.nodes[1]
     result = run_load(Load(clients=2, keys=5, requests=20), cluster.addresses)
     assert result.address == cluster.addresses[1]
@@ -111,12 +111,12 @@ def test_it_follows_the_leader(cluster: FakeCluster) -> None:
     assert result.samples.succeeded == 18
 
 
-def test_an_empty_cluster_of_errors_is_a_failure(run: Run, cluster: FakeCluster) -> None:
+def test_a_run_with_only_errors_exits_1(run: Run, cluster: FakeCluster) -> None:
     cluster.nodes[0].acts.extend(["", *["ERR no"] * 10])
     assert run("bench", "set", "-c", "1", "-r", "10").exit_code == 1
 
 
-def test_nobody_there_is_told(run: Run, cluster: FakeCluster) -> None:
+def test_an_unreachable_cluster_exits_1_with_advice(run: Run, cluster: FakeCluster) -> None:
     for node in cluster.nodes:
         node.stop()
     result = run("bench", "--deadline", "1")
@@ -134,7 +134,7 @@ def test_nobody_there_is_told(run: Run, cluster: FakeCluster) -> None:
         (("set", "-c", "0"), "0 is not in the range"),
     ],
 )
-def test_what_makes_no_sense_is_refused(run: Run, options: tuple[str, ...], complaint: str) -> None:
+def test_invalid_options_exit_2(run: Run, options: tuple[str, ...], complaint: str) -> None:
     result = run("bench", *options)
     assert result.exit_code == 2
     assert complaint in " ".join(result.stderr.split())
@@ -157,7 +157,7 @@ def talker(words: bytes) -> Iterator[str]:
         thread.join(5)
 
 
-def test_a_server_of_another_protocol_is_told() -> None:
+def test_a_server_of_another_protocol_is_reported() -> None:
     with talker(b"HTTP/1.1 400 Bad Request\r\n\r\n") as address:
         with pytest.raises(ConnectFailedError, match="does not speak the Redis protocol"):
             run_load(Load(clients=1), (address,))
@@ -172,7 +172,7 @@ def test_a_silent_server_does_not_hold_the_run(monkeypatch: pytest.MonkeyPatch) 
     assert time.monotonic() - begin_s < 10
 
 
-def test_little_bars() -> None:
+def test_a_sparkline_is_scaled_and_bounded_in_width() -> None:
     assert bench.sparkline([]) == ""
     assert bench.sparkline([0.0, 0.0]) == "▁▁"
     assert bench.sparkline([0.0, 4.0, 8.0]) == "▁▄█"

@@ -62,7 +62,7 @@ def test_status_without_any_node_fails(run: Run, cluster: FakeCluster) -> None:
     assert "no node answers" in result.stdout
 
 
-def test_status_for_programs(run: Run, cluster: FakeCluster) -> None:
+def test_status_json_lists_every_node(run: Run, cluster: FakeCluster) -> None:
     cluster.nodes[2].stop()
     said = json.loads(run("status", "--json").stdout)
     assert [(one["node"], one["role"], one["lag"]) for one in said] == [
@@ -105,7 +105,7 @@ def test_lost_disks_without_a_leader_point_to_recover() -> None:
     assert findings.warnings([*empty, replace(survivor, leader_id="n3")]) == []
 
 
-def test_member_list(run: Run, cluster: FakeCluster) -> None:
+def test_member_list_prints_a_table_or_json(run: Run, cluster: FakeCluster) -> None:
     lines = [line.split() for line in run("member", "list").stdout.splitlines()]
     assert lines[0] == ["id", "client", "peer", "voter"]
     assert lines[1] == ["n1", cluster.addresses[0], "127.0.0.1:1", "yes"]
@@ -119,7 +119,7 @@ def test_a_status_of_resp2_is_understood() -> None:
     assert (status.node_id, status.is_leader, status.last_index) == ("n1", True, 9)
 
 
-def test_a_status_that_is_none_is_an_error() -> None:
+def test_a_malformed_status_reply_is_an_error() -> None:
     assert status_from_reply("a:1", b"x").error
     assert status_from_reply("a:1", {b"raft_term": b"many"}).error
 
@@ -165,7 +165,7 @@ def test_a_refused_change_fails_definitely(
     assert run("member", "promote", "n4").exit_code == 5
 
 
-def test_transfer(run: Run, cluster: FakeCluster) -> None:
+def test_transfer_prints_the_new_leader(run: Run, cluster: FakeCluster) -> None:
     cluster.canned[b"RAFT"] = b"n2"
     assert run("transfer").stdout == "n2 leads now\n"
     assert json.loads(run("transfer", "n2", "--json").stdout) == {"leader": "n2"}

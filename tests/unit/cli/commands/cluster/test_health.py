@@ -87,7 +87,7 @@ def test_a_user_who_may_not_write_gets_a_verdict_by_status(
     assert (result.exit_code, said["tested"], said["problem"]) == (bool(problem), False, problem)
 
 
-def test_no_node_is_unhealthy(run: Run, cluster: FakeCluster) -> None:
+def test_an_unreachable_cluster_is_unhealthy(run: Run, cluster: FakeCluster) -> None:
     for node in cluster.nodes:
         node.stop()
     result = run("health")

@@ -96,13 +96,13 @@ def _keys(cluster: FakeCluster) -> None:
 
 
 @pytest.mark.parametrize(("line", "printed"), LINES, ids=[line for line, _ in LINES])
-def test_a_command_line(run: Run, line: str, printed: str) -> None:
+def test_each_command_prints_its_result(run: Run, line: str, printed: str) -> None:
     result = run(*line.split(" "))
     assert (result.stdout, result.stderr, result.exit_code) == (printed, "", 0)
 
 
 @pytest.mark.parametrize(("line", "value"), JSON_LINES, ids=[line for line, _ in JSON_LINES])
-def test_a_command_line_with_json(run: Run, line: str, value: object) -> None:
+def test_each_command_prints_its_result_as_json(run: Run, line: str, value: object) -> None:
     words = line.split(" ")
     result = run(words[0], "--json", *words[1:])
     assert result.exit_code == 0
@@ -125,7 +125,7 @@ def test_a_condition_that_does_not_hold_is_a_failure(run: Run) -> None:
     assert run("set", "missing", "2", "--xx").exit_code == 1
 
 
-def test_raw_bytes_are_told_from_no_key(run: Run, cluster: FakeCluster) -> None:
+def test_get_raw_distinguishes_an_empty_value_from_a_missing_key(run: Run, cluster: FakeCluster):
     cluster.keys[b"a"] = b""
     assert (run("get", "--raw", "a").stdout, run("get", "--raw", "a").exit_code) == ("", 0)
     missing = run("get", "--raw", "missing")
@@ -133,7 +133,7 @@ def test_raw_bytes_are_told_from_no_key(run: Run, cluster: FakeCluster) -> None:
     assert missing.stderr == "error: missing does not exist\n"
 
 
-def test_all_keys_are_not_deleted_where_nobody_can_be_asked(run: Run, cluster: FakeCluster) -> None:
+def test_flushall_without_a_terminal_requires_yes(run: Run, cluster: FakeCluster) -> None:
     refused = run("flushall")
     assert refused.exit_code == 2
     assert "add --yes" in refused.stderr
@@ -203,7 +203,7 @@ def test_an_unknown_outcome_exits_5_and_says_so(run: Run, cluster: FakeCluster) 
     assert "may or may not" in result.stderr
 
 
-def test_errors_for_programs(run: Run, cluster: FakeCluster) -> None:
+def test_json_errors_say_whether_they_are_definite(run: Run, cluster: FakeCluster) -> None:
     cluster.nodes[0].acts.append("UNKNOWN timeout")
     result = run("incr", "a", "--json")
     assert json.loads(result.stderr) == {
@@ -213,7 +213,7 @@ def test_errors_for_programs(run: Run, cluster: FakeCluster) -> None:
     assert json.loads(result.stderr)["definite"] is True
 
 
-def test_nobody_there_is_said_with_advice(run: Run, cluster: FakeCluster) -> None:
+def test_an_unreachable_cluster_exits_1_with_advice(run: Run, cluster: FakeCluster) -> None:
     for node in cluster.nodes:
         node.stop()
     result = run("get", "a", "--deadline", "0.1")

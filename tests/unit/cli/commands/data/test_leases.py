@@ -25,7 +25,7 @@ def run(address: str, *words: str) -> Result:
     return run_command(words, env={"RAFTKV_NODES": address})
 
 
-def test_a_lease_by_hand(address: str) -> None:
+def test_a_lease_can_be_granted_renewed_listed_and_revoked(address: str) -> None:
     assert run(address, "lease", "grant", "60000", "--id", "7").output == "7\n"
     assert run(address, "lease", "keepalive", "7").output == "60000\n"
     assert run(address, "exec", "KV", "SET", "k", "v", "LEASE", "7").exit_code == 0

@@ -36,7 +36,7 @@ def told(view: LabView) -> None:
     view.end("A check failed.", good=False)
 
 
-def test_the_lines_fit_and_say_everything(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_text_view_shows_all_events_within_100_columns(capsys: pytest.CaptureFixture[str]):
     told(LinesView())
     output = capsys.readouterr().out
     assert all(len(line) <= 100 for line in output.splitlines())
@@ -63,7 +63,7 @@ def test_json_has_one_event_a_line(capsys: pytest.CaptureFixture[str]) -> None:
     assert events[-1]["ok"] is False
 
 
-def test_the_pulse_shows_every_silence() -> None:
+def test_the_pulse_is_blank_for_intervals_without_writes() -> None:
     assert pulse([0, 0, 0]) == "   "
     assert pulse([8, 0, 1, 4]) == "█ ▁▄"
 
@@ -94,7 +94,7 @@ class SlowElection:
         return SimpleNamespace(status=SimpleNamespace(term=0 if self.questions < 10 else 1))
 
 
-def test_what_needs_an_election_hurts_until_there_was_one() -> None:
+def test_a_fault_is_held_until_a_leader_is_elected() -> None:
     cluster: Any = SlowElection()
     source = random.Random(1)
     load = LabLoad(["127.0.0.1:1"], clients=1, source=source, think_s=0.0)
@@ -103,7 +103,7 @@ def test_what_needs_an_election_hurts_until_there_was_one() -> None:
     assert cluster.questions == 10
 
 
-def test_who_wants_it_to_end_waits_for_no_election() -> None:
+def test_a_run_that_is_ending_does_not_wait_for_an_election() -> None:
     cluster: Any = SlowElection()
     source = random.Random(1)
     load = LabLoad(["127.0.0.1:1"], clients=1, source=source, think_s=0.0)

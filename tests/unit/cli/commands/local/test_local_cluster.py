@@ -43,7 +43,7 @@ def test_a_cluster_is_made_once_and_found_again(cluster_here: ClusterDirectory, 
 
 
 @pytest.mark.parametrize(("nodes", "base_port"), [(5, None), (None, 9001)])
-def test_what_is_there_is_not_changed(
+def test_options_that_conflict_with_an_existing_cluster_are_refused(
     cluster_here: ClusterDirectory, nodes: int | None, base_port: int | None, port: int
 ) -> None:
     with pytest.raises(ClusterDirectoryError, match=f"3 nodes from port {port}"):
@@ -66,7 +66,7 @@ def test_an_empty_directory_holds_no_cluster(tmp_path: Path) -> None:
     assert open_cluster(tmp_path) is None
 
 
-def test_a_bad_config_is_told(cluster_here: ClusterDirectory) -> None:
+def test_a_bad_config_raises_config_error(cluster_here: ClusterDirectory) -> None:
     (cluster_here.directory / "node2.toml").write_text("[node]\nid = 1\n")
     with pytest.raises(ConfigError):
         open_cluster(cluster_here.directory)
@@ -165,7 +165,7 @@ def test_only_the_log_of_this_run_is_shown(cluster_here: ClusterDirectory) -> No
     [(0, "exit code 0: stopped as asked"), (3, "exit code 3: damaged data"),
      (99, "exit code 99"), (-9, "killed by SIGKILL"), (-200, "killed by signal 200")],
 )  # fmt: skip
-def test_exit_codes_in_words(code: int, words: str) -> None:
+def test_exit_codes_and_signals_are_described(code: int, words: str) -> None:
     assert exit_meaning(code) == words
 
 
@@ -175,7 +175,7 @@ def test_down_without_a_cluster_fails(run: Run, tmp_path: Path) -> None:
     assert "there is no cluster" in result.stderr
 
 
-def test_down_where_nothing_runs(run: Run, cluster_here: ClusterDirectory) -> None:
+def test_down_succeeds_if_nothing_is_running(run: Run, cluster_here: ClusterDirectory) -> None:
     result = run("down", "--dir", str(cluster_here.directory))
     assert result.exit_code == 0
     assert "Nothing is running" in result.stdout

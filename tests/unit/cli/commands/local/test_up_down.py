@@ -45,7 +45,7 @@ def drawn(view: _ClusterWatch, *, width: int = 140) -> str:
     return console.export_text()
 
 
-def test_leaders_are_told_once_each(view: _ClusterWatch, cluster: FakeCluster) -> None:
+def test_each_new_leader_is_announced_once(view: _ClusterWatch, cluster: FakeCluster) -> None:
     said: list[str] = []
     view.refresh(said.append)
     view.refresh(said.append)
@@ -69,7 +69,7 @@ def test_a_node_that_has_not_answered_is_not_ready(
     assert not view.has_leader
 
 
-def test_the_end_of_a_node_is_told_with_its_log(view: _ClusterWatch, cluster: FakeCluster) -> None:
+def test_a_node_exit_is_reported_once_with_its_log(view: _ClusterWatch, cluster: FakeCluster):
     cluster.nodes[1].stop()
     node = view.cluster.nodes[1]
     node.process = ended_process(3)

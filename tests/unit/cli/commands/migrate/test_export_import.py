@@ -228,7 +228,7 @@ def test_a_wrong_file_says_where_and_why(
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
-def test_a_file_as_people_save_it(
+def test_import_accepts_common_encodings_and_line_endings(
     run: Run, cluster: FakeCluster, tmp_path: Path, encoding: str, end: str
 ) -> None:
     # Letters of which a half looks like a line feed.
@@ -250,7 +250,7 @@ def test_a_file_as_people_save_it(
     assert set(cluster.keys) == {keys[3].encode()}
 
 
-def test_an_empty_or_missing_file(run: Run, tmp_path: Path) -> None:
+def test_import_accepts_an_empty_file_and_fails_on_a_missing_one(run: Run, tmp_path: Path) -> None:
     file = tmp_path / "keys"
     result = run("import", str(file))
     assert result.exit_code == 1

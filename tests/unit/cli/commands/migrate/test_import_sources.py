@@ -9,7 +9,7 @@ from raftkv.migrate.redis_source import RedisAddress, parse_address
 from tests.support.cli.runner import Run
 
 
-def test_valkey_and_a_database_in_the_query(capsys: pytest.CaptureFixture[str]) -> None:
+def test_valkey_urls_and_a_db_parameter_are_parsed(capsys: pytest.CaptureFixture[str]) -> None:
     assert parse_address("valkey://:p,w@a?db=20&protocol=3", echo_warning) == RedisAddress(
         "a:6379", "", "p,w", 20
     )

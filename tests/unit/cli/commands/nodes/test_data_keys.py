@@ -10,7 +10,7 @@ from tests.support.cli.runner import Run
 from tests.tools.golden import write_storage as golden
 
 
-def test_a_key_is_made_changed_and_taken_out_of_use(run: Run, tmp_path: Path) -> None:
+def test_a_data_key_can_be_added_rotated_and_disabled(run: Run, tmp_path: Path) -> None:
     file = tmp_path / "data.keys"
     first = run("data-key", "add", str(file))
     assert first.exit_code == 0, first.stderr
@@ -29,7 +29,7 @@ def test_a_key_is_made_changed_and_taken_out_of_use(run: Run, tmp_path: Path) ->
         assert line.split()[1] not in first.stdout + second.stdout
 
 
-def test_a_file_that_cannot_be_used_is_told_and_left_alone(run: Run, tmp_path: Path) -> None:
+def test_a_damaged_key_file_is_reported_and_left_unchanged(run: Run, tmp_path: Path) -> None:
     file = tmp_path / "data.keys"
     file.write_text("no key\n")
     file.chmod(0o600)
@@ -40,7 +40,7 @@ def test_a_file_that_cannot_be_used_is_told_and_left_alone(run: Run, tmp_path: P
         assert file.read_text() == "no key\n"
 
 
-def test_it_shows_which_keys_the_files_need(run: Run, tmp_path: Path) -> None:
+def test_data_key_used_lists_the_keys_that_the_files_need(run: Run, tmp_path: Path) -> None:
     assert "not a node's data directory" in run("data-key", "used", str(tmp_path)).stderr
     disk = RealDisk(str(tmp_path))
     save_identity(disk, golden.IDENTITY)

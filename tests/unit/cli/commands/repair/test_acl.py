@@ -21,7 +21,7 @@ def reset(tmp_path: Path) -> tuple[str, ...]:
     return ("acl", "reset", "--config", str(files.configs[0]), *given)
 
 
-def test_it_says_what_is_missing(run: Run, reset: tuple[str, ...], tmp_path: Path) -> None:
+def test_acl_reset_names_each_missing_requirement(run: Run, reset: tuple[str, ...], tmp_path: Path):
     password = tmp_path / "password"
     nobody = run(*reset)
     assert (nobody.exit_code, "with --password-file" in nobody.stderr) == (2, True)
@@ -35,7 +35,7 @@ def test_it_says_what_is_missing(run: Run, reset: tuple[str, ...], tmp_path: Pat
     assert (alone.exit_code, "the node must be running" in alone.stderr) == (1, True)
 
 
-def test_without_a_secret_nobody_can_prove_anything(run: Run, reset: tuple[str, ...]) -> None:
+def test_acl_reset_requires_a_peer_secret(run: Run, reset: tuple[str, ...]) -> None:
     refused = run(*reset, "--set", "security.peer_secret_file=")
     assert refused.exit_code == 2
     assert "security.peer_secret_file: is required" in refused.stderr

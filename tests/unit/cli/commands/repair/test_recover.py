@@ -45,7 +45,7 @@ def everything():
     return {path: path.is_file() and path.read_bytes() for path in Path().rglob("*")}
 
 
-def test_it_describes_each_directory_and_changes_nothing():
+def test_recover_describes_each_directory_and_changes_nothing():
     node("a", "111", commit=2)
     node("o", "11")
     node("w", "11112", commit=4, snapshots=[2], base=2)
