@@ -32,6 +32,7 @@ def test_no_text_is_executed() -> None:
     found = [
         f"{module}:{node.lineno}"
         for module, path in modules().items()
+        if any(f"{name}(" in path.read_text("utf-8") for name in EXECUTING)
         for node in ast.walk(parsed(path))
         if isinstance(node, ast.Call)
         and isinstance(node.func, ast.Name)

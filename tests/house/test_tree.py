@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import ast
 import re
 from pathlib import Path
 
 import pytest
 
-from tests.support.repo import PACKAGE, ROOT, modules, parsed, tracked_files
+from tests.support.repo import PACKAGE, ROOT, modules, tracked_files
 
 TOP_LEVEL = {"LICENSE", "README.md", "cluster-configs", "docs", "pyproject.toml", "raftkv", "tests"}
 TEXT_SUFFIXES = {".cfg", ".js", ".json", ".md", ".py", ".sh", ".toml", ".txt", ".yaml", ".yml", ""}
@@ -53,15 +52,20 @@ def test_no_file_has_a_marker_of_unfinished_work() -> None:
     assert not found, "\n".join(found)
 
 
+def docstring(path: Path) -> str:
+    found = re.match(r'(?:#[^\n]*\n|\n)*r?"""(.*?)"""', path.read_text("utf-8"), re.DOTALL)
+    return found[1].strip() if found else ""
+
+
 def test_every_module_has_a_docstring() -> None:
-    assert not [name for name, path in modules().items() if not ast.get_docstring(parsed(path))]
+    assert not [name for name, path in modules().items() if not docstring(path)]
 
 
 def test_the_tests_that_modules_name_are_there() -> None:
     missing = [
         f"{module}: {name}"
         for module, path in modules().items()
-        for name in re.findall(r"tests/[\w/]+\.py", ast.get_docstring(parsed(path)) or "")
+        for name in re.findall(r"tests/[\w/]+\.py", docstring(path))
         if not (ROOT / name).is_file()
     ]
     assert not missing

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-# Two keep the processors busy while the others wait for an election or a timeout.
-WORKERS = 4
+# Two keep the processors busy while the third waits. Each costs 10 s to collect the tests.
+WORKERS = 3
 # Tests in these directories spend most of their time waiting.
 _WAITING = ("tests/integration/", "tests/unit/cli/", "tests/unit/client/")
 # Spread the waiting files over this share of the run, so that it ends with short files.
@@ -45,6 +45,14 @@ def pytest_cmdline_main(config: pytest.Config) -> Generator[None, int, int]:
             option.dist = "loadfile"
             option.loadscopereorder = False
     return (yield)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare the default run the import of files whose tests it would all deselect."""
+    is_default = _is_whole_run(config) and config.option.markexpr == "not slow and not long"
+    if is_default and collection_path.match("test_*.py"):
+        return b"\npytestmark = pytest.mark.slow\n" in collection_path.read_bytes() or None
+    return None
 
 
 @pytest.hookimpl(wrapper=True)

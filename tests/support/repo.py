@@ -58,8 +58,8 @@ def modules() -> dict[str, Path]:
     return found
 
 
-@cache
 def parsed(path: Path) -> ast.Module:
+    # Not cached: keeping all trees in memory costs more than parsing some twice.
     return ast.parse(path.read_text(encoding="utf-8"), filename=str(path))
 
 
@@ -70,7 +70,9 @@ def imported_names(path: Path) -> frozenset[str]:
     `from a import b` counts as `a.b` if that is a module, else as `a`.
     """
     names: set[str] = set()
-    for node in ast.walk(parsed(path)):
+    nodes: list[ast.AST] = [parsed(path)]
+    for node in nodes:
+        nodes += (one for one in ast.iter_child_nodes(node) if not isinstance(one, ast.expr))
         if isinstance(node, ast.Import):
             names.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module:

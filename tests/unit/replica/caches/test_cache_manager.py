@@ -23,7 +23,7 @@ def cluster(monkeypatch):
     monkeypatch.setattr(caches, "HEADROOM_BYTES", 200_000)
     monkeypatch.setattr(headroom, "_SHARED_BYTES", 100_000)
     monkeypatch.setattr(headroom, "_RESERVED_BYTES", 50_000)
-    cluster = healthy(2, limits=Limits(maxmemory=200_000))
+    cluster = healthy(2, limits=Limits(maxmemory=200_000, wal_segment_bytes=1 << 21))
     cluster.run(500)
     rule = (int(Opcode.CACHE_ADD), 0, b"c", 1 << 30)
     assert call(cluster, leader_of(cluster).replica.writes.propose, [rule]) == ["OK"]

@@ -18,6 +18,8 @@ from tests.support.repo import GOLDEN
 from tests.support.server.resumed import ResumedClient
 from tests.support.server.simulated import ServedCluster
 
+pytestmark = pytest.mark.usefixtures("cheap_passwords")
+
 OK, QUEUED = b"OK", b"QUEUED"
 
 
