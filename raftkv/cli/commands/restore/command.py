@@ -76,6 +76,9 @@ class _RestoreCommand(click.Command):
             title: [one for one in (mode, *_OPTIONS_OF[mode]) if one not in shared]
             for mode, title in _TITLES.items()
         }
+        targets = [one for one in shared if one in _OPTIONS_OF["--keys"]]
+        modes["With --in-place or --keys"] = targets
+        shared = [one for one in shared if one not in targets]
         placed = set(shared).union(*modes.values())
         common = [one for one in names if one not in placed]
         for title, group in {**modes, "In every mode": common, "General options": shared}.items():
