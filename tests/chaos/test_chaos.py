@@ -57,10 +57,12 @@ def test_a_kill_storm_of_five_nodes_that_take_snapshots_loses_no_write(assert_pa
     assert_passes(kill_storm, "--duration 8 --rounds 3 --nodes 5 --small-log --clients 4")
 
 
+@pytest.mark.long  # repeats tests/integration/faults/test_recover.py
 def test_a_lost_majority_is_recovered(assert_passes) -> None:
     assert_passes(lost_majority, "--rounds 2")
 
 
+@pytest.mark.long  # repeats the restarts of an upgrade
 def test_the_rolling_restart_scenario_passes(assert_passes) -> None:
     assert_passes(rolling_restart, "--store-mb 1 --unions 10 --clients 4")
 
@@ -105,6 +107,7 @@ def test_cache_flood_does_harm_without_the_rules(
     assert harm in capsys.readouterr().out
 
 
+@pytest.mark.long  # repeats tests/integration/faults/test_durability.py
 def test_a_follower_catches_up_from_a_snapshot(assert_passes) -> None:
     assert_passes(snapshot_catchup, "--duration 8")
 
@@ -113,6 +116,7 @@ def test_watches_miss_no_event_through_kills(assert_passes) -> None:
     assert_passes(watch_marathon, "--events 6000 --kills 2")
 
 
+@pytest.mark.long  # repeats tests/integration/clients/test_recipes.py
 def test_locks_stay_exclusive_under_faults(assert_passes) -> None:
     assert_passes(locks, "--duration 12 --seed 5")
 

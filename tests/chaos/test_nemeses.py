@@ -45,7 +45,7 @@ def run(name: str, tmp_path: Path, *options: str, limit_s: float = LIMIT_S) -> t
     return done.returncode, lines[-1] if lines else done.stderr
 
 
-@pytest.mark.long_except("partitions-*", "power_cut-*", "clock_jumps-*")
+@pytest.mark.long_except("power_cut-*")
 @pytest.mark.parametrize(
     ("name", "duration_s"),
     [
@@ -73,6 +73,7 @@ def test_promises_hold_in_restarts_on_the_production_profile(tmp_path: Path) -> 
     assert last.startswith(f"ok restarts --seed 1 {profile}")
 
 
+@pytest.mark.long
 def test_guarantees_hold_under_mixed_faults(tmp_path: Path) -> None:
     report = tmp_path / "report"
     # The machine may be busy: how much is judged when the script runs for long.
@@ -126,7 +127,7 @@ def test_clients_of_a_resuming_gateway_notice_no_fault(faults: int, tmp_path: Pa
     assert code == 0, last
 
 
-@pytest.mark.long  # repeats tests/integration/faults/test_disk_full.py
+@pytest.mark.long  # combines the faults of test_disk_full.py, test_repair.py and test_overload.py
 @pytest.mark.parametrize("options", ["--faults 3 --only full flip hang", "--faults 30"])
 def test_one_sick_machine_does_not_stop_the_cluster(options: str, tmp_path: Path) -> None:
     require_node_package("ioredis")

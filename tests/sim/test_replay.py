@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cases import rest_long
 from tests.support.repo import ROOT
 from tests.support.sim.cluster import SimCluster
 
@@ -85,12 +84,11 @@ def equipped(python: str, directory: Path) -> str:
     return str(directory / "bin/python")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("count", rest_long([1, None]), ids=["newest", "all"])
-def test_a_seed_gives_one_trace_on_other_pythons(tmp_path, count):
+@pytest.mark.long
+def test_a_seed_gives_one_trace_on_every_python(tmp_path):
     here = traces(sys.executable, "0")
     compared, left_out = [], []
-    for version, python in list(other_interpreters().items())[:count]:
+    for version, python in other_interpreters().items():
         try:
             environment = equipped(python, tmp_path / version)
         except (OSError, subprocess.TimeoutExpired) as error:

@@ -42,7 +42,7 @@ CHECKS = {
 CHECKS_WITH_SCRIPTS = {
     "the store, the server, and comparisons with Redis": f"""{_PYTEST}
         tests/differential tests/unit/kv tests/unit/server tests/unit/supervision""",
-    "the short sweep and the guard": f"""{_PYTEST} -m 'slow and not long'
+    "the short sweep and the guard": f"""{_PYTEST} -m slow
         tests/differential/sweep/test_sweep.py::test_a_sample_of_every_command_matches_redis
         tests/unit/kv/test_guard.py
         tests/unit/kv/lua/test_environment.py tests/integration/faults/test_script_memory.py

@@ -157,18 +157,22 @@ class StatefulSetLife:
         kubernetes.secrets["raftkv"] = files
         self.password = files["password"].decode().strip()
 
-    def play(self):
+    def play(self, *, is_short):
         self.first_start()
         self.writer = Writer(self.password)
         self.another_address()
-        self.rolling_update()
-        self.lost_volume()
+        if not is_short:
+            self.rolling_update()
+            self.lost_volume()
         self.writer.stop()
         self.check_every_copy()
         passed(f"all {self.writer.count} writes were acknowledged, and each is once on every node")
-        self.skip_an_entry()
+        if not is_short:
+            self.skip_an_entry()
         backup = self.backup()
-        self.two_lost_volumes()
+        eventually(SERVICE, self.password, ("LSET", "numbers", 0, "after the backup"))
+        if not is_short:
+            self.two_lost_volumes()
         self.restore(backup)
 
     def address(self, name):
@@ -281,7 +285,6 @@ class StatefulSetLife:
             return pod.sandbox.output(["cat", new])
 
     def two_lost_volumes(self):
-        eventually(SERVICE, self.password, ("LSET", "numbers", 0, "after the backup"))
         lost = ("raftkv-0", "raftkv-2")
         self.kubernetes.delete(*lost)
         self.wait_until_live_but_not_ready("raftkv-1", "no leader")
@@ -323,6 +326,7 @@ def main():
     parser.add_argument("--dir", type=Path, help="an empty directory for volumes and logs")
     parser.add_argument("--install", action="store_true", help="really run the image's pip install")
     parser.add_argument("--pure", action="store_true", help="with --install: do not compile")
+    parser.add_argument("--short", action="store_true", help="fewer faults of the StatefulSet")
     options = parser.parse_args()
     parts = options.parts or ["compose", "kubernetes"]
     if not set(parts) <= {"compose", "kubernetes"}:
@@ -350,7 +354,7 @@ def main():
                 play_compose(compose, is_compiled=is_compiled)
         if "kubernetes" in parts:
             with contextlib.closing(Kubernetes(directory, image, names)) as kubernetes:
-                StatefulSetLife(kubernetes).play()
+                StatefulSetLife(kubernetes).play(is_short=options.short)
     except BaseException:
         for log in sorted(directory.glob("*.log")):
             print(log, *log.read_text().splitlines()[-15:], sep="\n", file=sys.stderr)

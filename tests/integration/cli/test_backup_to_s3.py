@@ -179,8 +179,7 @@ def machine(prefix, nodes, tmp_path, monkeypatch):
 
 
 class TestArchive:
-    @pytest.mark.long
-    @pytest.mark.parametrize("seed", range(7))
+    @pytest.mark.parametrize("seed", rest_long(range(7)))
     def test_published_data_survives_any_failed_request(self, machine, prefix, proxy, nodes, seed):
         dice, name, failures = random.Random(seed), "a", 0
         one = machine()

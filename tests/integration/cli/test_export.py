@@ -152,10 +152,9 @@ def contents(server):
     return found
 
 
+@pytest.mark.long_except("0-redis-7.4")
 @pytest.mark.parametrize("name", SERVERS)
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 10))]
-)
+@pytest.mark.parametrize("seed", range(10))
 def test_random_data_comes_from_a_real_server_and_goes_back(client, run, tmp_path, name, seed):
     dump, lines, commands = (tmp_path / f"dump.{one}" for one in ("rdb", "jsonl", "resp"))
     settings = ("--dir", str(tmp_path), "--enable-debug-command", "yes")

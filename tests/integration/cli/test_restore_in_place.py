@@ -231,6 +231,7 @@ def test_every_type_goes_back_and_the_undo_brings_it_forward(cluster):
     assert contents(cluster) == present
 
 
+@pytest.mark.long  # repeats tests/integration/deploy/test_life_of_a_cluster.py
 def test_a_flush_is_undone_in_two_commands_with_tls_and_encryption(production):
     run("data-key", "add", "the keys")
     keys, profile = ("--key-file", "the keys"), ("--profile", production.files / "profile.toml")

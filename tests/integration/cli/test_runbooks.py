@@ -17,7 +17,8 @@ from tests.support.cluster.machines import Machines
 from tests.support.cluster.processes import WAIT_S
 from tests.support.guides import blocks, printed, released_blocks
 
-pytestmark = pytest.mark.slow
+# In CI, tests/integration/deploy and tests/integration/faults perform these procedures.
+pytestmark = pytest.mark.long
 
 FOUNDERS = ("r1", "r2", "r3")
 DATA = {f"user:{number}": f"name {number}" for number in range(20)}
@@ -99,7 +100,6 @@ def add_node(machines, name):
     wait_until_ready(machines, name)
 
 
-@pytest.mark.long  # repeats tests/integration/deploy/test_life_of_a_cluster.py
 def test_back_up_and_restore_to_the_moment_before_a_flush(machines):
     find, fetch, keys, first, others, stop, restore, new_archive = released_blocks(
         "Restore to a moment"
@@ -143,7 +143,6 @@ def test_back_up_and_restore_to_the_moment_before_a_flush(machines):
     wait_for_archive(machines)
 
 
-@pytest.mark.long  # repeats tests/integration/deploy/test_install.py
 def test_recover_from_a_lost_majority(machines):
     look, recover, start = released_blocks("Recover from a lost majority")
     wait_until_held(machines, DATA, "r3")
@@ -162,7 +161,6 @@ def test_recover_from_a_lost_majority(machines):
     wait_until_held(machines, DATA, *FOUNDERS)
 
 
-@pytest.mark.long  # repeats tests/integration/deploy/test_install.py
 def test_replace_a_node(machines):
     clear, rejoin = released_blocks("Replace a node")
     machines["r2"].type(clear)
@@ -197,7 +195,6 @@ def carry(machines, old, new):
     machines[old].data.rename(machines[new].data)
 
 
-@pytest.mark.long
 def test_change_the_address_of_one_node(machines):
     certify, move, send, start = blocks("Change the address of one node")
     machines["r1"].type(certify)
@@ -208,7 +205,6 @@ def test_change_the_address_of_one_node(machines):
     wait_until_held(machines, DATA, "r5")
 
 
-@pytest.mark.long
 def test_change_the_addresses_of_all_nodes(machines):
     certify, correct, first, others, start = blocks("Change the addresses of all nodes")
     new, vault = ("r4", "r5", "r6"), machines["vault"]

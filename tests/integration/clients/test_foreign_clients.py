@@ -88,7 +88,6 @@ def test_a_proxied_client_is_carried_to_each_new_leader_and_loses_nothing(
     judge(proxied, kind)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ENCRYPTED)
 def test_a_client_with_tls_is_carried_to_each_new_leader(encrypted: Run, kind: str) -> None:
     judge(encrypted, kind)

@@ -56,6 +56,7 @@ def test_a_mixture_from_redis_py_shares_entries(production, entries, via):
     assert entries() <= 50
 
 
+@pytest.mark.long_except("follower")
 def test_the_jobs_of_add_bulk_share_entries(production, entries, via):
     if not has_node_package("bullmq"):
         report_absence("bullmq")

@@ -80,7 +80,7 @@ def filler(mebibytes):
     return encode("EXISTS", *[b"k" * 32_700] * 32) * mebibytes
 
 
-@pytest.mark.long_except("leader", "resume")
+@pytest.mark.long_except("resume")
 def test_a_long_answer_waits_while_the_rest_of_the_pipeline_arrives(entry):
     large = b"v" * 2_000_000
     with Wire(entry) as wire, Wire(entry) as other:

@@ -10,6 +10,7 @@ import pytest
 
 from raftkv.admin.recovery_probes import STALL_S
 from raftkv.cli.commands.gateway import gateway
+from tests.support.cases import rest_long
 from tests.support.chaos import network
 from tests.support.cluster.processes import node_environment
 from tests.support.programs import report_absence
@@ -104,7 +105,7 @@ def test_the_compose_file_passes_the_published_schema():
     assert "comand" in check().stdout
 
 
-@pytest.mark.parametrize("part", ["compose", "kubernetes"])
+@pytest.mark.parametrize("part", rest_long(["compose", "kubernetes --short", "kubernetes"], 2))
 def test_the_container_manifests_work_when_run_as_local_processes(tmp_path, part):
     require("yaml")
     if os.geteuid() != 0:
@@ -112,7 +113,7 @@ def test_the_container_manifests_work_when_run_as_local_processes(tmp_path, part
     if problem := network.why_impossible():
         report_absence(f"a private network ({problem})")
     done = subprocess.run(
-        [sys.executable, ROOT / "tests" / "tools" / "containers.py", "--dir", tmp_path, part],
+        [sys.executable, ROOT / "tests/tools/containers.py", "--dir", tmp_path, *part.split()],
         env=node_environment(), capture_output=True, text=True, timeout=LIMIT_S, check=False,
     )  # fmt: skip
     assert done.stdout.endswith("PASSED\n"), done.stdout + done.stderr

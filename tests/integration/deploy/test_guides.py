@@ -2,7 +2,7 @@
 
 Every block of the page is unpacked here, so a new one cannot go untested. The stand-ins are
 listed in `tests.support.deploy.hosts`. The only change to a block is one that its page asks for: a
-node's own host name.
+node's own host name and TLS port.
 """
 
 import json
@@ -11,6 +11,7 @@ import shlex
 
 import pytest
 
+from tests.support.cases import rest_long
 from tests.support.deploy.deployment import Operator, prepare_by_hand, voters
 from tests.support.deploy.hosts import Hosts
 from tests.support.guides import blocks, released_blocks
@@ -102,9 +103,9 @@ def round_of(hosts, block):
         )
 
 
-def served_certificate(hosts, node):
+def served_certificate(hosts, node, port):
     return hosts.admin.type(
-        f"openssl s_client -connect {node.name}:7001 -CAfile new-cluster/ca.pem "
+        f"openssl s_client -connect {node.name}:{port} -CAfile new-cluster/ca.pem "
         "-verify_return_error | openssl x509"
     )
 
@@ -125,20 +126,41 @@ def assert_only_tls(hosts):
         assert node.run("runuser -u nobody -- cat /etc/raftkv/node-key.pem").returncode
 
 
-def test_the_guide_deploys_with_tls_and_renews_all_credentials(hosts):
-    admin, r1 = hosts.admin, hosts.nodes[0]
+def enable_tls_later(hosts):
+    admin = hosts.admin
+    deploy_by_hand(hosts)
+    admin.type("raftkv set greeting hello")
+    admin.type(CERTIFY)
+    in_turn(hosts, OFFER)
+    in_turn(hosts, REQUIRE)
+    admin.type(MOVE_CLIENTS)
+    in_turn(hosts, CLOSE_PLAIN_PORT)
+    assert hosts.nodes[1].type("raftkv get greeting") == "hello\n"
+    return "7301"
+
+
+def start_with_tls(hosts):
     Operator(hosts).deploy()
-    assert admin.type(CONNECT) == "OK\n"
+    return "7001"
+
+
+@pytest.mark.parametrize("deploy", rest_long([enable_tls_later, start_with_tls]))
+def test_the_guide_sets_up_tls_and_renews_all_credentials(hosts, deploy):
+    admin, r1 = hosts.admin, hosts.nodes[0]
+    port = deploy(hosts)
+    assert admin.type(CONNECT, {"7001": port}) == "OK\n"
     assert_only_tls(hosts)
     assert_that_a_gateway_serves(hosts)
 
     files = [r1.file(f"/etc/raftkv/{name}") for name in ("ca.pem", "peer.secret")]
     old = [file.read_text() for file in files]
-    first = served_certificate(hosts, r1)
-    dates = admin.type(SHOW_DATES).splitlines()
+    first = served_certificate(hosts, r1, port)
+    show_dates = SHOW_DATES.replace("7001", port)
+    dates = admin.type(show_dates).splitlines()
     round_of(hosts, RENEW)
-    assert [line in dates for line in admin.type(SHOW_DATES).splitlines()] == [False] * 3
-    assert first != served_certificate(hosts, r1) == r1.file("/etc/raftkv/node.pem").read_text()
+    assert [line in dates for line in admin.type(show_dates).splitlines()] == [False] * 3
+    second = served_certificate(hosts, r1, port)
+    assert first != second == r1.file("/etc/raftkv/node.pem").read_text()
     for block in (TRUST_BOTH, USE_NEW, TRUST_NEW, ADD_SECRET, DROP_SECRET):
         round_of(hosts, block)
         wait_until_healthy(hosts, r1)
@@ -148,21 +170,5 @@ def test_the_guide_deploys_with_tls_and_renews_all_credentials(hosts):
     r1.type("systemctl restart raftkv")
     wait_until_healthy(hosts, r1)
     assert_that_a_gateway_serves(hosts)
-    assert r1.type(f"raftkv get greeting --nodes {r1.name}:7001") == "hello\n"
-    add_a_fourth_node(hosts)
-
-
-@pytest.mark.long  # repeats tests/integration/security/test_peer_tls.py
-def test_the_guide_enables_tls_on_a_manually_deployed_cluster(hosts):
-    admin = hosts.admin
-    deploy_by_hand(hosts)
-    admin.type("raftkv set greeting hello")
-    admin.type(CERTIFY)
-    in_turn(hosts, OFFER)
-    in_turn(hosts, REQUIRE)
-    admin.type(MOVE_CLIENTS)
-    in_turn(hosts, CLOSE_PLAIN_PORT)
-    assert_only_tls(hosts)
-    assert_that_a_gateway_serves(hosts)
-    assert hosts.nodes[1].type("raftkv get greeting") == "hello\n"
+    assert r1.type(f"raftkv get greeting --nodes {r1.name}:{port}") == "hello\n"
     add_a_fourth_node(hosts)

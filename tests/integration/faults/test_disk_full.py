@@ -46,6 +46,13 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
         # So n1 has no fit successor, and leads even with a full disk.
         for node in cluster.nodes[1:]:
             node.hide_lua()
+            node.module = "hasty_node"
+        # An export's snapshot waits this long for a checkpoint, which a full leader cannot append.
+        (cluster.directory / "hasty_node.py").write_text(
+            "import runpy, raftkv.replica.snapshots.snapshotter as snapshotter\n"
+            "snapshotter.PATIENCE_MS = 3000\n"
+            "runpy.run_module('raftkv', run_name='__main__')\n"
+        )
         yield cluster
 
 

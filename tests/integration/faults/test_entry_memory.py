@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cases import long, rest_long
+from tests.support.cases import long
 from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.wire import Wire
 
@@ -99,7 +99,7 @@ CASES = {
 # Costly cases that resemble another.
 VARIANTS = (
     *(f"SETBIT and {name}" for name in ("FLUSHALL", "FLUSHDB", "DEL", "GETDEL")),
-    *("MGET in a transaction", "ZSCAN", "SRANDMEMBER of a short member"),
+    *("MGET in a transaction", "XINFO", "ZSCAN", "SRANDMEMBER of a short member"),
 )
 
 
@@ -131,9 +131,8 @@ def test_the_nodes_replay_a_pipeline_of_setbits(cluster):
     assert cluster.wait_for_leader().call("BITCOUNT", "b") == 1001
 
 
-@pytest.mark.parametrize(
-    "removal", rest_long([("FLUSHALL",), ("FLUSHDB",), ("DEL", "far0")]), ids=" ".join
-)
+@pytest.mark.long  # repeats tests/unit/kv/state/test_lazyfree.py
+@pytest.mark.parametrize("removal", [("FLUSHALL",), ("FLUSHDB",), ("DEL", "far0")], ids=" ".join)
 def test_a_follower_catches_up_with_removals_in_separate_entries(cluster, removal):
     cluster.heal()
     leader = cluster.wait_for_leader()

@@ -190,18 +190,15 @@ def growth_of(kind, count):
     return [read for read in reads for _ in range(ENTRIES // 100)], 10
 
 
+@pytest.mark.long  # repeats tests/unit/kv/apply/test_growth.py
 @pytest.mark.parametrize(
     ("via", "count", "refusals_max", "kinds"),
     [
         ("resume", 2000, 3, "EXPIRE HEXPIRE XREADGROUP RENAME"),
-        pytest.param(
-            "resume", 10_000, None, "EXPIRE HEXPIRE XREADGROUP RENAME", marks=pytest.mark.long
-        ),
-        pytest.param(
-            "leader", 10_000, None, "RENAME XREADGROUP HEXPIRE EXPIRE", marks=pytest.mark.long
-        ),
-        pytest.param("follower", 10_000, None, "XREADGROUP RENAME", marks=pytest.mark.long),
-        pytest.param("leader", 20_000, None, "HEXPIRE EXPIRE XREADGROUP", marks=pytest.mark.long),
+        ("resume", 10_000, None, "EXPIRE HEXPIRE XREADGROUP RENAME"),
+        ("leader", 10_000, None, "RENAME XREADGROUP HEXPIRE EXPIRE"),
+        ("follower", 10_000, None, "XREADGROUP RENAME"),
+        ("leader", 20_000, None, "HEXPIRE EXPIRE XREADGROUP"),
     ],
 )
 def test_nothing_that_is_accepted_after_oom_fills_a_node(tmp_path, via, count, refusals_max, kinds):

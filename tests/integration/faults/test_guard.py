@@ -3,7 +3,6 @@
 import pytest
 
 from tests.chaos import amplification
-from tests.support.cases import rest_long
 from tests.support.cluster.node_with_long_commands import RUNAWAYS
 from tests.support.cluster.processes import WAIT_S, RealCluster
 from tests.support.cluster.tls import encrypt, make_certificates
@@ -87,6 +86,7 @@ def test_one_call_from_lua_cannot_copy_gigabytes(leader):
     assert leader.memory_peak_bytes() < 700_000_000
 
 
+@pytest.mark.long_except("linearizable", "stale")
 @pytest.mark.parametrize("level", ["linearizable", "lease", "stale"])
 def test_a_pipeline_of_slow_reads_yields_to_others(leader, level):
     with Wire(leader.client, timeout_s=WAIT_S) as wire:
@@ -107,11 +107,11 @@ def test_a_pipeline_of_slow_writes_yields_to_others(leader):
         assert len({wire.read() for _ in range(80)} - {None}) > 1
 
 
-@pytest.mark.parametrize("step", rest_long([32, 8]))
-def test_a_sample_of_the_amplification_sweep_passes(step):
+@pytest.mark.long  # repeats tests/integration/faults/test_entry_memory.py
+def test_a_sample_of_the_amplification_sweep_passes():
     with amplification.started(*amplification.SMALL_LIMITS) as target:
         for name in ("long values", "many consumers"):
-            for forms in list(requests_for(STATES[name]).values())[::step]:
+            for forms in list(requests_for(STATES[name]).values())[::8]:
                 assert not any(one.failure for one in amplification.sweep(target, name, forms))
         target.snapshot_and_restart()
 

@@ -226,7 +226,7 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[RealClus
         yield cluster
 
 
-@pytest.mark.long_except("descriptors*", "*by requests", "*by pipelines", "threads")
+@pytest.mark.long_except("descriptors*", "*by requests", "threads")
 @pytest.mark.parametrize("name", CASES)
 def test_clients_cannot_exhaust_the_resources_of_a_node(name: str, cluster: RealCluster) -> None:
     case = CASES[name]

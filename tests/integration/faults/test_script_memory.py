@@ -10,7 +10,8 @@ import pytest
 from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.wire import Wire
 
-pytestmark = pytest.mark.slow
+# CI runs this file in its steps `lowest` and `compiled`.
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 MB = 1_000_000
 NO_MEMORY = "ERR script needs more than 64 MiB of memory: nothing of it was done"
@@ -154,7 +155,6 @@ def full_bytes(running):
     return sizes[first_refused - 1]
 
 
-@pytest.mark.long_except("redis.call(...)", "cjson.null()", "return {map*", "*resume(waiting, ...)")
 @pytest.mark.parametrize("statement", STATEMENTS)
 def test_a_statement_near_the_limit_gives_its_result_or_the_error(wire, full_bytes, statement):
     expected = execute_when_holding(wire, full_bytes - 2 * MB, statement)

@@ -102,7 +102,6 @@ def replace(path: Path, content: bytes) -> None:
     draft.replace(path)
 
 
-@pytest.mark.long  # repeats tests/integration/deploy/test_guides.py
 def test_rotating_all_credentials_under_load_fails_no_write(tmp_path: Path) -> None:
     old, new = make_certificates(tmp_path / "old"), make_certificates(tmp_path / "new")
     authorities = [(one / "ca.pem").read_bytes() for one in (old, new)]

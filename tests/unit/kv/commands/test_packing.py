@@ -29,6 +29,7 @@ def forms(store):
     return [(one[VALUE].type_name, type(one[VALUE].root) is bytes) for _, one, _ in store.entries()]
 
 
+@pytest.mark.long_except("5", "4")
 @pytest.mark.parametrize("version", first_short(DIGESTS))
 def test_random_commands_do_what_they_did_before_packing(version):
     seen = Counter()

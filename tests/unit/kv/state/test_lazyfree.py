@@ -13,7 +13,6 @@ from raftkv.kv.state import history, lazyfree
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.history import CHUNK_CHANGES
 from raftkv.kv.store import KvStore
-from tests.support.cases import long
 from tests.support.kv.commands import command
 from tests.support.kv.driver import apply, apply_scripts, check_invariants, load_snapshot, scripting
 
@@ -296,8 +295,9 @@ REMOVALS = {
 
 
 @pytest.mark.slow
+@pytest.mark.long_except("True-100-*", "False-100-DEL")
 @pytest.mark.parametrize("removal", REMOVALS)
-@pytest.mark.parametrize("entries_per_slice", [*long([1, 10]), 100])
+@pytest.mark.parametrize("entries_per_slice", [1, 10, 100])
 @pytest.mark.parametrize("is_viewed", [False, True])
 def test_the_backlog_is_bounded_in_bytes(removal, entries_per_slice, is_viewed):
     store, scripts = KvStore(), scripting()

@@ -161,6 +161,7 @@ def all_writes() -> list[list[bytes]]:
     return examples + [[word.encode() for word in words] for words in writes]
 
 
+@pytest.mark.long_except("2-*", "3-SET *")
 @pytest.mark.parametrize("words", all_writes(), ids=lambda words: b" ".join(words)[:60])
 @pytest.mark.parametrize("protocol", first_short(["2", "3"]))
 def test_kv_once_returns_the_plain_writes_result(words: list[bytes], protocol: str) -> None:
