@@ -45,7 +45,7 @@ def called_through(modules: str, action):
         ("raftkv.kv.store raftkv.supervision.stall_timer", False),
         ("asyncio.runners raftkv.system.safe_point", True),
         ("raftkv.replica.replica raftkv.encoding.framing", not IS_COMPILED),
-        ("asyncio.runners raftkv.supervision.command_meter", True),
+        ("asyncio.runners raftkv.supervision.command_meter", not IS_COMPILED),
         ("asyncio.runners", False),
         ("raftkv.admin.server", False),
     ],
