@@ -68,7 +68,7 @@ class NodeMonitor:
         self._reclaim_s = 0.0
         self.health = HealthWatch(observer)
         self.memory_limits = MemoryLimits()
-        replica.memory.watch(self.memory_limits.usable)
+        replica.memory.watch(self.memory_limits.usable, self._reclaim)
         self._memory_release = MemoryRelease(self._replica.log.evict, self._return_memory)
         self.full_collector = FullCollector(
             loop,
@@ -103,12 +103,14 @@ class NodeMonitor:
     def _watch_store_size(self) -> None:
         if self._replica.context.stopped is None and not self._is_draining():
             self._memory_release.check(self._replica.store)
-            if self._replica.memory.is_tight and time.monotonic() >= self._reclaim_s:
+            if self._replica.memory.is_tight:
                 self._reclaim()
             asyncio.get_running_loop().call_later(SIZE_POLL_S, self._watch_store_size)
 
     def _reclaim(self) -> None:
         """Keep memory that only buffers have used from lowering the capacity."""
+        if time.monotonic() < self._reclaim_s:
+            return
         begun_s = time.thread_time()
         trim_heap()
         self._replica.memory.note_free_heap(free_heap_bytes())

@@ -8,7 +8,7 @@ nothing is sent or logged.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftkv.kv.catalog import cluster_version
@@ -56,6 +56,7 @@ class MemoryManager(LeaderProposal):
     def __init__(self, context: ReplicaContext, writes: WritePath) -> None:
         super().__init__()
         self._gauge: Gauge | None = None
+        self._reclaim: Callable[[], None] | None = None
         self.estimate = CapacityEstimate()
         self.shortage = ""
         self._context = context
@@ -70,10 +71,13 @@ class MemoryManager(LeaderProposal):
         # The last term in which this node led and was unfit, and until when that counts.
         self._unfit_term = self._unfit_until_ms = 0
 
-    def watch(self, gauge: Gauge) -> None:
-        """Start measuring; until then, this node counts as having no limit."""
+    def watch(self, gauge: Gauge, reclaim: Callable[[], None]) -> None:
+        """Start measuring; until then, this node counts as having no limit.
+
+        `reclaim` recovers the allocator's free memory, and is called before a shortage begins.
+        """
         if self._is_enabled and not self._core.is_witness:
-            self._gauge = gauge
+            self._gauge, self._reclaim = gauge, reclaim
 
     def note_loaded(self, store: KvStore) -> None:
         """Call before `store` replaces the current one, whose memory can then be reused."""
@@ -113,12 +117,18 @@ class MemoryManager(LeaderProposal):
     def measure(self, now_ms: int, evictable_bytes: int) -> None:
         """Update this node's capacity, and tell the peers if it has changed."""
         context, store = self._context, self._context.store
-        gauge = self._gauge
+        gauge, reclaim = self._gauge, self._reclaim
         assert gauge is not None
+        assert reclaim is not None
         dataset = store.dataset.used
+        self._kept_bytes = dataset - evictable_bytes
         readings = gauge(self._measurements % _MEASUREMENTS_PER_REREAD == 0)
         self._measurements += 1
         self.estimate.update(readings, dataset, _held_bytes(store))
+        if not self.shortage and self._shortage(self.estimate.capacity):
+            # A leader hands over at once, so first rule out memory that buffers have left behind.
+            reclaim()
+            self.estimate.update(gauge(False), dataset, _held_bytes(store))
         capacity = self.estimate.capacity
         far_bytes = max(_FAR_BYTES, capacity // 5)
         if capacity - dataset > (far_bytes * 5 // 4 if self._own else far_bytes):
@@ -126,7 +136,6 @@ class MemoryManager(LeaderProposal):
         elif _differs(self._own, capacity, dataset):
             self._own = capacity
         self._measure_ms = now_ms + (_NEAR_INTERVAL_MS if self._own else _FAR_INTERVAL_MS)
-        self._kept_bytes = dataset - evictable_bytes
         self.shortage = self._shortage(capacity)
         if store.cluster_version >= cluster_version.MEMORY_CAPACITY:
             for node in [node for node, told in self._told.items() if told != self._own]:

@@ -22,16 +22,20 @@ def small_sizes(monkeypatch):
 
 
 class Memory:
-    """Gives a node room for 15 values. What it has used, it never returns."""
+    """Gives a node room for 15 values. What they have used, it never returns."""
 
     def __init__(self, node, limit=200_000):
-        self.limit, self.buffers = limit, 0
+        self.limit, self.buffers, self.free_heap = limit, 0, 0
         self._replica, self._peak = node.replica, 0
-        node.replica.memory.watch(self.read)
+        node.replica.memory.watch(self.read, self.reclaim)
 
     def read(self, _reread):
         self._peak = max(self._peak, self._replica.store.dataset.used)
-        return [("the cgroup's memory limit", self.limit, self._peak + self.buffers)]
+        used = self._peak + self.buffers + self.free_heap
+        return [("the cgroup's memory limit", self.limit, used)]
+
+    def reclaim(self):
+        self.free_heap = 0
 
 
 def started(*limited, limit=200_000, **limits):
@@ -111,6 +115,12 @@ def test_a_leader_near_its_limit_hands_over_even_without_data():
     memory.buffers = 190_000
     cluster.run(2000)
     assert leader_of(cluster) is not nodes[0]
+
+
+def test_memory_that_can_be_reclaimed_causes_no_handover_and_no_refusal():
+    cluster, nodes, (memory,) = started(0)
+    memory.free_heap = 190_000
+    assert (fill(cluster, count=8), cluster.leader()) == (8, nodes[0])
 
 
 def test_a_full_leader_without_a_successor_refuses():
