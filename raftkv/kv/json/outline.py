@@ -1,0 +1,168 @@
+"""Locates the values in canonical JSON text."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from raftkv.errors import CommandError
+from raftkv.kv.json.limits import TOO_MANY_VISITS, VISITS_MAX
+from raftkv.kv.json.marks_cache import RECENT_MARKS
+from raftkv.kv.json.scalars import is_integer, number_of
+from raftkv.kv.json.scanner import string_end
+
+OBJECT: Final = b"object"
+ARRAY: Final = b"array"
+STRING: Final = b"string"
+NUMBER: Final = b"number"
+BOOLEAN: Final = b"boolean"
+NULL: Final = b"null"
+CONTAINERS: Final = (OBJECT, ARRAY)
+_KINDS: Final = dict(zip(b'{["tfn', (OBJECT, ARRAY, STRING, BOOLEAN, BOOLEAN, NULL), strict=True))
+
+# Searching this much text counts as one visit.
+_VISIT_BYTES: Final = 4096
+# The strides in which `children` skips elements.
+_STRIDES: Final = (16384, 256)
+
+
+class Node(NamedTuple):
+    """The place of a value in a text.
+
+    Attributes:
+        start: Offset of the value.
+        end: Offset after it.
+        level: Number of containers around it.
+        head: Offset of its name if it is a member; otherwise `start`.
+    """
+
+    start: int
+    end: int
+    level: int
+    head: int
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether this container has no children."""
+        return self.end - self.start == 2
+
+
+class Outline:
+    """A canonical text, for the duration of one command.
+
+    A *name* is the canonical text of a member's name, followed by the colon.
+    """
+
+    __slots__ = ("_marks", "_visits", "root", "text")
+
+    def __init__(self, text: bytes) -> None:
+        self.text = text
+        self.root = Node(0, len(text), 0, 0)
+        self._marks = b""
+        self._visits = 0
+
+    @property
+    def marks(self) -> bytes:
+        if not self._marks:
+            self._marks = RECENT_MARKS.of(self.text)
+        return self._marks
+
+    def visit(self, node: Node) -> None:
+        """Count the work of examining a value, and raise `CommandError` past the limit."""
+        self._visits += 1 + (node.end - node.head) // _VISIT_BYTES
+        if self._visits > VISITS_MAX:
+            raise CommandError(TOO_MANY_VISITS)
+
+    def text_of(self, node: Node) -> bytes:
+        return self.text[node.start : node.end]
+
+    def name_of(self, member: Node) -> bytes:
+        return self.text[member.head : member.start]
+
+    def kind(self, node: Node) -> bytes:
+        return _KINDS.get(self.text[node.start], NUMBER)
+
+    def type_name(self, node: Node) -> bytes:
+        """Return the type as JSON.TYPE reports it."""
+        kind = self.kind(node)
+        return b"integer" if kind == NUMBER and is_integer(self.text_of(node)) else kind
+
+    def number(self, node: Node) -> int | float:
+        return number_of(self.text_of(node))
+
+    def length(self, node: Node) -> int:
+        """Return the number of children of a container."""
+        return 0 if node.is_empty else self.marks.count(node.level + 1, node.start, node.end) + 1
+
+    def children(self, node: Node, first: int = 0) -> Iterator[Node]:
+        """Yield the elements or members of a value, from the valid index `first` on."""
+        kind = self.kind(node)
+        if kind not in CONTAINERS:
+            return
+        marks, level, last = self.marks, node.level + 1, node.end - 1
+        head = self._skip(node.start + 1, last, level, first) if first else node.start + 1
+        while head < last:
+            end = marks.find(level, head, last)
+            start = string_end(self.text, head) + 1 if kind == OBJECT else head
+            child = Node(start, last if end < 0 else end, level, head)
+            self.visit(child)
+            yield child
+            head = child.end + 1
+
+    def _skip(self, position: int, end: int, level: int, count: int) -> int:
+        """Return the offset after the next `count` commas of a level."""
+        marks = self.marks
+        for stride in _STRIDES:
+            while position + stride < end:
+                passed = marks.count(level, position, position + stride)
+                if passed >= count:
+                    break
+                position, count = position + stride, count - passed
+        for _ in range(count):
+            position = marks.index(level, position, end) + 1
+        return position
+
+    def element(self, array: Node, index: int) -> Node:
+        """Return the element at a valid index."""
+        return next(self.children(array, index))
+
+    def member(self, node: Node, name: bytes) -> Node | None:
+        """Return the member of an object that has this name."""
+        text, level, head = self.text, node.level + 1, node.start
+        while (head := text.find(name, head, node.end)) >= 0:
+            end = self.marks.find(level, head, node.end)
+            found = Node(head + len(name), node.end - 1 if end < 0 else end, level, head)
+            if head == node.start + 1 or self._marks[head - 1] == level:
+                return found
+            # The name was inside another member.
+            self.visit(found)
+            head = found.end
+        return None
+
+    def equals(self, node: Node, other: Outline, twin: Node, *, is_strict: bool = False) -> bool:
+        """Compare a value with one of another text, ignoring the order of members.
+
+        With `is_strict`, an integer differs from a floating-point number of the same value.
+        """
+        kind = self.kind(node)
+        if kind != other.kind(twin):
+            return False
+        if kind == NUMBER:
+            first, second = self.number(node), other.number(twin)
+            return first == second and not (is_strict and type(first) is not type(second))
+        is_as_long = node.end - node.start == twin.end - twin.start
+        if is_as_long and self.text_of(node) == other.text_of(twin):
+            return True
+        if kind not in CONTAINERS:
+            return False
+        self.visit(twin)
+        if self.length(node) != other.length(twin):
+            return False
+        for child, beside in zip(self.children(node), other.children(twin), strict=True):
+            found: Node | None = beside
+            if (name := self.name_of(child)) != other.name_of(beside):
+                self.visit(twin)
+                found = other.member(twin, name)
+            if found is None or not self.equals(child, other, found, is_strict=is_strict):
+                return False
+        return True
