@@ -22,7 +22,7 @@ from raftkv.types.cluster import (
     Term,
     WriteSequence,
 )
-from raftkv.types.replies import Decimals, Members, NullArray, PairList, Pairs, Table
+from raftkv.types.replies import ByProtocol, Decimals, Members, NullArray, PairList, Pairs, Table
 from raftkv.types.status import (
     CLOCK_ERROR_MS_MAX,
     NEAR_LIMIT_SHARE,
@@ -39,6 +39,7 @@ __all__ = [
     "NodeId", "Term", "Index", "WriteSequence", "EntryId", "SKIPPED_ENTRIES_MAX", "Role",
     "MemberRole", "OBSERVER_AND_WITNESS", "ROLE_CODES", "HardState", "Member", "Configuration",
     "ChangeKind", "MembershipChange", "SnapshotMeta", "Pairs", "PairList", "Members", "Decimals",
+    "ByProtocol",
     "Table", "NullArray", "PeerStatus", "CLOCK_ERROR_MS_MAX", "NEAR_LIMIT_SHARE", "size_text",
     "duration_text", "SnapshotStats", "Status", "CacheStatus", "LeaderTime", "FileStats",
 ]  # fmt: skip

@@ -37,3 +37,9 @@ class NullArray(list[object]):
     """An absent list: null in RESP3, a null array in RESP2. Always empty."""
 
     __slots__ = ()
+
+
+class ByProtocol(list[object]):
+    """Two forms of one reply: the first for RESP2, the second for RESP3."""
+
+    __slots__ = ()

@@ -18,7 +18,7 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.lua.runtime import Runtime
 from raftkv.kv.lua.script_state import TimeLimit
 from raftkv.kv.scripts.eval import UndoneError
-from raftkv.types import Decimals, Members, NullArray, PairList, Pairs, Table
+from raftkv.types import ByProtocol, Decimals, Members, NullArray, PairList, Pairs, Table
 
 TOO_DEEP: Final = "ERR reached lua stack limit"
 TOO_LARGE: Final = (
@@ -54,6 +54,8 @@ def to_lua(value: Any, table_from: Callable[[Any], Any], protocol: int) -> Any:
     if value is None or kind is NullArray:
         # In RESP2 mode, Redis represents null as false.
         return None if protocol == 3 else False
+    if kind is ByProtocol:
+        return to_lua(value[protocol - 2], table_from, protocol)
     if kind is bool:
         return value if protocol == 3 else int(value)
     if kind is float:

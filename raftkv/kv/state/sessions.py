@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.utf8 import utf8_text
-from raftkv.types import Decimals, Members, NullArray, PairList, Pairs, Table
+from raftkv.types import ByProtocol, Decimals, Members, NullArray, PairList, Pairs, Table
 
 # These limits decide what is refused, and so are part of the log format.
 SESSIONS_MAX: Final = 10_000
@@ -43,7 +43,7 @@ _DUE_SPARE: Final = 64
 
 # Codes of the list types in results; part of the snapshot format.
 _LIST_CODES: Final[dict[type[Any], int]] = {
-    list: 0, Pairs: 1, PairList: 2, Members: 3, NullArray: 4, Decimals: 7, Table: 8,
+    list: 0, Pairs: 1, PairList: 2, Members: 3, NullArray: 4, Decimals: 7, Table: 8, ByProtocol: 9,
 }  # fmt: skip
 _LIST_KINDS: Final = {code: kind for kind, code in _LIST_CODES.items()}
 _ERROR_CODE: Final = 5
