@@ -26,6 +26,7 @@ COMPILED: Final = _names("""
     kv.catalog: arguments cluster_version databases key_specs request_keys
     kv.commands: counters expire generic hash_value hashes lists sets sorted_set_ranges sorted_sets
     kv.commands: messages sorted_set_value strings
+    kv.commands.json: reads requests value writes
     kv.commands.streams: entries packing value
     kv.lua: calls dry_run effects interpreter replies runner runtime script_state
     kv.scripts: eval

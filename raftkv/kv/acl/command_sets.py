@@ -15,7 +15,7 @@ from raftkv.kv.catalog.table import ROWS
 # In Redis' order; the last two are specific to raftkv.
 _CATEGORIES: Final = """\
 keyspace read write set sortedset list hash string bitmap hyperloglog geo stream pubsub admin fast \
-slow blocking dangerous connection transaction scripting kv raft"""
+slow blocking dangerous connection transaction scripting json kv raft"""
 CATEGORIES: Final = tuple(_CATEGORIES.split())
 # By lower-case name; a subcommand is `container|subcommand`.
 CATEGORIES_OF: Final[Mapping[str, frozenset[str]]] = {
@@ -33,7 +33,7 @@ arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arl
 arnext arop arring arscan arseek arset bgrewriteaof debug digest failover hotkeys increx migrate
 msetex pfdebug pfselftest psync replconf replicaof restore-asking shutdown slaveof sync trimslots
 vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim waitaof
-xackdel xcfgset xdelex xidmprecord xnack
+xackdel xcfgset xdelex xidmprecord xnack json.numpowby json.resp
 """
 _ABSENT_SUBCOMMANDS: Final = {
     "cluster": """

@@ -39,6 +39,8 @@ from raftkv.kv.commands import (
     sorted_sets,
     strings,
 )
+from raftkv.kv.commands.json import reads, requests, writes
+from raftkv.kv.commands.json.value import Document
 from raftkv.kv.commands.operation import Operation
 from raftkv.kv.commands.scan import SlicedHandler
 from raftkv.kv.commands.streams import claims, deletion, delivery, entries, groups, info
@@ -58,6 +60,7 @@ COLLECTIONS: Final[dict[int, type[Collection]]] = {
         sets.Set,
         sorted_set_value.SortedSet,
         Stream,
+        Document,
     )
 }
 
@@ -71,11 +74,13 @@ _OTHERS: Final = (exec_reads, mvcc_reads, ranges, leases, settings, backup_times
 
 # Request parsers by uppercase command name.
 PARSERS: Final[dict[bytes, Parser]] = {
-    name: parser for family in _DATA for name, parser in family.PARSERS.items()
+    name: parser for family in (*_DATA, requests) for name, parser in family.PARSERS.items()
 }
 
 OPERATIONS: Final[dict[Opcode, Operation]] = {
-    opcode: one for family in _DATA + _OTHERS for opcode, one in family.OPERATIONS.items()
+    opcode: one
+    for family in (*_DATA, *_OTHERS, reads, writes)
+    for opcode, one in family.OPERATIONS.items()
 }
 HANDLERS: Final = {
     opcode: one.handler for opcode, one in OPERATIONS.items() if opcode not in SLICED_OPCODES

@@ -20,6 +20,7 @@ _BY_GROUP: Final = {
     "sorted-set": "sortedset",
     "geo": "geo",
     "stream": "stream",
+    "json": "json",
     "hyperloglog": "hyperloglog",
     "generic": "keyspace",
     "transactions": "transaction",

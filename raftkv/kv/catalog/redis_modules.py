@@ -5,18 +5,21 @@ from __future__ import annotations
 from typing import Final
 
 _PREFIXES: Final = tuple(
-    b"JSON. FT. BF. CF. CMS. TOPK. TDIGEST. TS. GRAPH. AI. RG. CL. SEARCH. TIMESERIES.".split()
+    b"FT. BF. CF. CMS. TOPK. TDIGEST. TS. GRAPH. AI. RG. CL. SEARCH. TIMESERIES.".split()
 )
 _VECTOR_SETS: Final = frozenset(
     b"""VADD VCARD VDIM VEMB VGETATTR VINFO VISMEMBER VLINKS VRANDMEMBER VRANGE VREM VSETATTR
     VSIM""".split()
 )
+_OMITTED: Final = (b"JSON.RESP", b"JSON.NUMPOWBY")
 _NAME_BYTES_MAX: Final = 32
 
 
 def with_module_hint(error: str, name: bytes) -> str:
     """Return the error for an unknown command, followed by the reason if it is a module's."""
     name = name[:_NAME_BYTES_MAX].upper()
+    if name in _OMITTED:
+        return f"{error.removesuffix(' ')} (raftkv does not support {name.decode()})"
     if name.startswith(_PREFIXES) or name in _VECTOR_SETS:
         return f"{error.removesuffix(' ')} (raftkv has no modules)"
     return error

@@ -332,6 +332,33 @@ class Opcode(enum.IntEnum):
     # Also SPUBLISH. Their rows name no opcode, because they are logged only with `durable-pubsub`.
     PUBLISH = 380
 
+    # JSON: 400 to 439.
+    JSON_SET_ROOT = 400
+    JSON_SET = 401
+    JSON_MSET = 402
+    JSON_MERGE = 403
+    JSON_DEL_ROOT = 404
+    JSON_DEL = 405
+    JSON_CLEAR = 406
+    JSON_TOGGLE = 407
+    JSON_NUMINCRBY = 408
+    JSON_NUMMULTBY = 409
+    JSON_STRAPPEND = 410
+    JSON_ARRINSERT = 411
+    JSON_ARRPOP = 412
+    JSON_ARRTRIM = 413
+    JSON_GET_ROOT = 414
+    JSON_GET = 415
+    JSON_MGET = 416
+    JSON_TYPE = 417
+    JSON_STRLEN = 418
+    JSON_ARRLEN = 419
+    JSON_ARRINDEX = 420
+    JSON_OBJLEN = 421
+    JSON_OBJKEYS = 422
+    JSON_MEMORY = 423
+    JSON_HELP = 424
+
 
 _COMMANDS: Final = """\
 SET key value [NX | XX | IFEQ value | IFNE value] [GET] \
@@ -993,6 +1020,109 @@ XINFO|CONSUMERS key group
 XINFO|HELP
     List the subcommands
     v3 stream 5.0.0 O(1); loading stale; own read
+
+JSON.SET key path value [NX | XX]
+    Set a JSON document, or the values at a path
+    v7 json 8.0.0 O(N); write denyoom; keys RW access update; log JSON_SET_ROOT JSON_SET
+    > k:new $ {"a":1} NX
+    > k:1 $.n 2 XX
+JSON.MSET key path value [key path value ...]
+    Set values in several JSON documents at once
+    v7 json 8.0.0 O(N); write denyoom; keys RW access update; log JSON_MSET
+    > k:1 $.n 2 k:new $ [1]
+JSON.MERGE key path value
+    Apply a merge patch to the values at a path
+    v7 json 8.0.0 O(N); write denyoom; keys RW access update; log JSON_MERGE; arity -4
+    > k:1 $ {"n":null,"m":1}
+JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [path ...]
+    Return a JSON document, or the values at some paths
+    v7 json 8.0.0 O(N); readonly; keys RO access
+    > k:1
+    > k:1 INDENT _ NEWLINE / SPACE _ $.n $.a
+JSON.MGET key [key ...] path
+    Return the values at one path in several JSON documents
+    v7 json 8.0.0 O(N); readonly; keys RO access
+    > k:1 k:2 $.n
+JSON.DEL key [path]
+    Delete a JSON document, or the values at a path
+    v7 json 8.0.0 O(N); write; keys RW access delete; log JSON_DEL_ROOT JSON_DEL
+    > k:1
+    > k:1 $.n
+JSON.FORGET key [path]
+    Delete a JSON document, or the values at a path (another name of JSON.DEL)
+    v7 json 8.0.0 O(N); write; keys RW access delete; log JSON_DEL_ROOT JSON_DEL
+    > k:1
+    > k:1 $.n
+JSON.TYPE key [path]
+    Return the types of the values at a path
+    v7 json 8.0.0 O(N); readonly; keys RO access
+    > k:1 $.n
+JSON.CLEAR key [path]
+    Empty the arrays and objects at a path, and set its numbers to 0
+    v7 json 8.0.0 O(N); write; keys RW access update; log JSON_CLEAR
+    > k:1 $.a
+JSON.TOGGLE key path
+    Negate the booleans at a path
+    v7 json 8.0.0 O(N); write denyoom; keys RW access update; log JSON_TOGGLE
+    > k:1 $.b
+JSON.NUMINCRBY key path number
+    Add to the numbers at a path
+    v7 json 8.0.0 O(N); write; keys RW access update; log JSON_NUMINCRBY
+    > k:1 $.n 2
+JSON.NUMMULTBY key path number
+    Multiply the numbers at a path
+    v7 json 8.0.0 O(N); write; keys RW access update; log JSON_NUMMULTBY
+    > k:1 $.n 2
+JSON.STRAPPEND key [path] string
+    Append to the strings at a path
+    v7 json 8.0.0 O(N); write denyoom; keys RW access update; log JSON_STRAPPEND
+    > k:1 $.s "x"
+JSON.STRLEN key [path]
+    Return the lengths in bytes of the strings at a path
+    v7 json 8.0.0 O(N); readonly; keys RO access
+    > k:1 $.s
+JSON.ARRAPPEND key path value [value ...]
+    Append to the arrays at a path
+    v7 json 8.0.0 O(N); write denyoom; keys RW access update; log JSON_ARRINSERT
+    > k:1 $.a 4 5
+JSON.ARRINSERT key path index value [value ...]
+    Insert into the arrays at a path, before an index
+    v7 json 8.0.0 O(N); write denyoom; keys RW access update; log JSON_ARRINSERT
+    > k:1 $.a 0 4 5
+JSON.ARRPOP key [path [index]]
+    Remove and return an element of the arrays at a path
+    v7 json 8.0.0 O(N); write; keys RW access update; log JSON_ARRPOP
+    > k:1 $.a 0
+JSON.ARRTRIM key path first last
+    Keep only a range of the arrays at a path
+    v7 json 8.0.0 O(N); write; keys RW access update; log JSON_ARRTRIM
+    > k:1 $.a 0 1
+JSON.ARRINDEX key path value [start [stop]]
+    Return the first index of a value in the arrays at a path
+    v7 json 8.0.0 O(N); readonly; keys RO access
+    > k:1 $.a 2 0 3
+JSON.ARRLEN key [path]
+    Return the lengths of the arrays at a path
+    v7 json 8.0.0 O(N); readonly; keys RO access
+    > k:1 $.a
+JSON.OBJKEYS key [path]
+    Return the names in the objects at a path
+    v7 json 8.0.0 O(N); readonly; keys RO access
+    > k:1 $
+JSON.OBJLEN key [path]
+    Return the number of members of the objects at a path
+    v7 json 8.0.0 O(N); readonly; keys RO access
+    > k:1 $
+JSON.DEBUG subcommand [argument ...]
+    Inspect how a JSON document is stored
+    v7 json 8.0.0 -; -; own harmless
+JSON.DEBUG|MEMORY key [path]
+    Return the sizes in bytes of the values at a path
+    v7 json 8.0.0 O(N); readonly; keys RO access
+    > k:1 $.a
+JSON.DEBUG|HELP
+    List the subcommands
+    v7 json 8.0.0 O(1); loading stale; own read
 
 GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]
     Add members with coordinates to a sorted set, or update their coordinates

@@ -11,6 +11,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.generic import type_name
 from raftkv.kv.commands.hash_value import Hash
+from raftkv.kv.commands.json.value import Document
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.operation import NO_KEYS, ONE_KEY, Cost, Operation
 from raftkv.kv.commands.past_values import changed_fields, rebuild, trail_of
@@ -142,7 +143,7 @@ def _describe_legacy(entry: Entry | None) -> object:
 
 
 def value_result(value: Value, now_ms: int) -> object:
-    """Return a whole value as GET, HGETALL, LRANGE, SMEMBERS or ZRANGE WITHSCORES would.
+    """Return a whole value as GET, JSON.GET, HGETALL, LRANGE, SMEMBERS or ZRANGE WITHSCORES would.
 
     Args:
         value: The stored value.
@@ -150,6 +151,8 @@ def value_result(value: Value, now_ms: int) -> object:
     """
     if is_string(value):
         return bytes(value)
+    if type(value) is Document:
+        return value.text
     if type(value) is Stream:
         return entries_result(value.part(0, value.length))
     if isinstance(value, Hash):

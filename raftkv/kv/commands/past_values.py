@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from raftkv.kv.algorithms import long_string
 from raftkv.kv.commands.hash_value import edited_fields
+from raftkv.kv.commands.json.value import Document
 from raftkv.kv.state.edits import Edit, Edits, Moved, unpack
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, Value, is_string
 from raftkv.kv.state.history import History
@@ -21,6 +22,8 @@ SLICE_CHANGES: Final = 8192
 # Limit: small edits applied per slice; about 1 ms. A larger edit counts as several.
 SLICE_EDITS: Final = 64
 _EDIT_BYTES: Final = 64
+# An edit of a document copies its text; this many bytes count as a small edit.
+_COPIED_BYTES: Final = 32 * 1024
 
 
 class Trail(NamedTuple):
@@ -88,6 +91,8 @@ def versions(trail: Trail) -> Iterator[Entry | None]:
                 yield None
             if edit := unpack(packed):
                 value = _reverted(value, edit)
+                if type(value) is Document:
+                    work += len(edit) * value.content_bytes // _COPIED_BYTES
             work += 1 + len(packed) // _EDIT_BYTES
         yield (value, *entry[1:])
 

@@ -142,7 +142,9 @@ def scan(keyspace: Keyspace, command: Command, *, is_logged: bool = False) -> ob
             and (not needs_peek or keyspace.peek(key))
             and (matches is None or matches(key))
             and not (hidden and key.startswith(hidden))
-            and (wanted_type is None or type_name(bucket[key][VALUE]).encode() == wanted_type)
+            and (
+                wanted_type is None or type_name(bucket[key][VALUE]).lower().encode() == wanted_type
+            )
             and (not key_filter or key_filter[0](key))
         ]
         if end < len(keys):
