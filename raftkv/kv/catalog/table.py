@@ -358,6 +358,7 @@ class Opcode(enum.IntEnum):
     JSON_OBJKEYS = 422
     JSON_MEMORY = 423
     JSON_HELP = 424
+    RESTORE_JSON = 430
 
 
 _COMMANDS: Final = """\
@@ -536,7 +537,7 @@ DUMP key
 RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
     Create a key from a DUMP payload of raftkv or Redis
     v3 generic 2.6.0 O(N); write denyoom; keys OW update; access keyspace dangerous; \
-    log RESTORE RESTORE_RELEASED
+    log RESTORE RESTORE_RELEASED RESTORE_JSON
     > k:new 0 PAYLOAD
     > k:1 9000000000000 PAYLOAD REPLACE ABSTTL IDLETIME 1
     > k:new 9000000 PAYLOAD FREQ 1

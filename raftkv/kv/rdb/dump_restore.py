@@ -27,9 +27,11 @@ from raftkv.kv.catalog.arguments import (
 from raftkv.kv.catalog.opcodes import OK, Command, CopyFlag, Opcode
 from raftkv.kv.commands.events import Effect, Events, key_events
 from raftkv.kv.commands.hash_value import ExpiringHash, Hash
+from raftkv.kv.commands.json.value import Document
 from raftkv.kv.commands.operation import ONE_KEY, Operation
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.commands.strings import deadline_after
+from raftkv.kv.json.canonical import canonical
 from raftkv.kv.rdb.convert import VERSION_OF_VALKEY_MIN, to_supported_encoding
 from raftkv.kv.rdb.reader import (
     CODES,
@@ -149,6 +151,8 @@ def _read(payload: bytes, limits: Limits) -> tuple[Opcode, int, bytes]:
             raise ProtocolError("trailing bytes after the value")
     except ProtocolError:
         raise CommandError(BAD_DATA) from None
+    if kind == Document.type_name:
+        return Opcode.RESTORE_JSON, Document.type_code, canonical(value[0], limits.value_bytes_max)
     if texts:
         check_value(max(texts, key=len), limits)
     if kind == "string":
@@ -185,7 +189,7 @@ def _checked(kind: str, items: list[Any]) -> list[Any]:
     """Validate the items of a non-stream value, and return them in storage order."""
     if not items:
         raise ProtocolError("a collection has no elements")
-    if kind in ("string", "list"):
+    if kind in ("string", "list", Document.type_name):
         return items
     names = items if kind == "set" else items[::2]
     if len(dict_from_keys(names)) < len(names):
@@ -200,6 +204,8 @@ def _build(type_code: int, packed: bytes) -> Value:
     """Build a store value from the form in which RESTORE logs it."""
     if type_code == TYPE_STRING:
         return packed
+    if type_code == Document.type_code:
+        return Document.of(packed)
     if type_code == Stream.type_code:
         return build_stream(_STREAM.decode(packed))
     if type_code == ExpiringHash.type_code:
@@ -256,7 +262,7 @@ def restore(keyspace: Keyspace, command: Command) -> object:
     The type code is the one used in snapshots. A string is logged as it is. Other values are
     MessagePack: the elements of a list or set; fields and values; members and scores in ascending
     order; fields, values and deadlines; or a `StoredStream`. Only that of RESTORE_RELEASED has
-    released entries.
+    released entries. A document is logged as its canonical text, and only by RESTORE_JSON.
     """
     _, key, flags, ttl_ms, deadline_ms, type_code, packed = command
     entry = keyspace.find_for_write(key)
@@ -314,5 +320,6 @@ PARSERS: Final[dict[bytes, Parser]] = {
 OPERATIONS: Final = {
     Opcode.RESTORE: Operation(restore, ONE_KEY, events=_restore_events),
     Opcode.RESTORE_RELEASED: Operation(restore, ONE_KEY, events=_restore_events),
+    Opcode.RESTORE_JSON: Operation(restore, ONE_KEY, events=_restore_events),
     Opcode.DUMP: Operation(dump, ONE_KEY),
 }

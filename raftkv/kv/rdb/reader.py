@@ -18,10 +18,12 @@ from typing import Any, Final
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.algorithms.numbers import INT64_MAX, parse_double, parse_integer
 from raftkv.kv.commands.hash_value import Hash
+from raftkv.kv.commands.json.value import Document
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_set_value import SortedSet
 from raftkv.kv.commands.streams.value import Stream
+from raftkv.kv.rdb.cbor import json_of
 from raftkv.kv.rdb.listpack import (
     GROUP_ITEMS_MAX,
     decompress,
@@ -58,6 +60,18 @@ PACKED_EXPIRING_HASH: Final = 25
 EXPIRING_HASHES: Final = frozenset((EXPIRING_HASH, PACKED_EXPIRING_HASH))
 # Size of the earliest deadline, which precedes the fields.
 TIME_BYTES: Final = 8
+# The first bytes of a JSON document: `MODULE`, and a 64-bit id of the name ReJSON-RL. The id's last
+# byte follows, which is the encoding.
+DOCUMENT_HEAD: Final = bytes.fromhex("07 81 45e25238df912c")
+# Source: redisjson.rs of RedisJSON. Valkey writes JSON_TEXT, as Redis did before 8.8.
+_JSON_TEXT_AND_INDEX, JSON_TEXT, _JSON_CBOR = 2, 3, 4
+_READABLE_DOCUMENTS: Final = tuple(
+    DOCUMENT_HEAD + bytes((one,)) for one in (_JSON_TEXT_AND_INDEX, JSON_TEXT, _JSON_CBOR)
+)
+# What precedes each field of a module's value.
+MODULE_END, _MODULE_UNSIGNED, MODULE_STRING = 0, 2, 5
+# A document is parsed after its decompression, so this many compressed bytes count as an item.
+_COMPRESSED_ITEM_BYTES: Final = 4
 
 # The codes of each type of collection. The first is its plain encoding, which `writer` prefers.
 CODES: Final[dict[type[Collection], tuple[int, ...]]] = {
@@ -66,6 +80,7 @@ CODES: Final[dict[type[Collection], tuple[int, ...]]] = {
     Hash: (HASH, 9, 13, 16, *EXPIRING_HASHES),
     SortedSet: (ZSET, ZSET_OF_TEXT, 12, 17),
     Stream: (STREAM_2, STREAM_1, STREAM_3, STREAM_4, STREAM_5),
+    Document: (MODULE,),
 }
 _KINDS: Final = {STRING: "string"} | {code: one.type_name for one in CODES for code in CODES[one]}
 # Encodings that pack the whole value into one string, and their decoders.
@@ -182,6 +197,8 @@ def read_string(reader: RdbReader) -> bytes:
 
 def kind_of(value: bytes) -> str:
     """Return the TYPE name of a value that begins with its code; empty if the store lacks it."""
+    if value[0] == MODULE and not value.startswith(_READABLE_DOCUMENTS):
+        return ""
     return _KINDS.get(value[0], "")
 
 
@@ -197,12 +214,15 @@ def read_items(code: int, reader: RdbReader) -> Iterator[Any]:
     Returns:
         The string; elements of a list or set; alternating fields and values; alternating members
         and scores; or for `EXPIRING_HASHES` each field, its value and its deadline (0 for none).
+        For a document, its text, which is neither validated nor canonical.
 
     Raises:
         ProtocolError: The value is malformed.
     """
     if code in EXPIRING_HASHES:
         return iter(_expiring_hash(code, reader))
+    if code == MODULE:
+        return iter([_document(reader)])
     return chain.from_iterable(_groups(code, reader))
 
 
@@ -296,3 +316,29 @@ def _expiring_hash(code: int, reader: RdbReader) -> list[Any]:
     if not all(one is not None and 0 <= one <= INT64_MAX for one in items[2::3]):
         raise ProtocolError("invalid expire time of a hash field")
     return items
+
+
+def _document(reader: RdbReader) -> bytes:
+    encoding = read_length(reader) & 0xFF
+    data = _module_string(reader)
+    if encoding == _JSON_TEXT_AND_INDEX:
+        _expect_field(_MODULE_UNSIGNED, reader)
+        # The key and the name of an index, which Redis also discards.
+        for _ in range(2 if read_length(reader) else 0):
+            _module_string(reader)
+    _expect_field(MODULE_END, reader)
+    return json_of(data, reader.claim) if encoding == _JSON_CBOR else data
+
+
+def _module_string(reader: RdbReader) -> bytes:
+    _expect_field(MODULE_STRING, reader)
+    start = reader.position
+    if reader.take(1)[0] == COMPRESSED:
+        reader.claim(read_length(reader) // _COMPRESSED_ITEM_BYTES, 0)
+    reader.position = start
+    return read_string(reader)
+
+
+def _expect_field(kind: int, reader: RdbReader) -> None:
+    if read_length(reader) != kind:
+        raise ProtocolError("malformed module data")

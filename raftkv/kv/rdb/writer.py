@@ -12,15 +12,20 @@ from typing import Final
 
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.commands.hash_value import ExpiringHash
+from raftkv.kv.commands.json.value import Document
 from raftkv.kv.commands.streams.group_value import Group
 from raftkv.kv.commands.streams.packing import LOWEST, StreamEntry, unpack_all
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.listpack import pack_items
 from raftkv.kv.rdb.reader import (
     CODES,
+    DOCUMENT_HEAD,
     EXPIRING_HASH,
     HASH,
+    JSON_TEXT,
     LONG,
+    MODULE_END,
+    MODULE_STRING,
     STREAM_2,
     STREAM_5,
     STRING,
@@ -72,6 +77,9 @@ def write_value(value: Value) -> bytes:
         return write_stream(value, short_backlen=False)
     if type(value) is ExpiringHash:
         return bytes((EXPIRING_HASH,)) + b"".join(_expiring_hash(value))
+    if type(value) is Document:
+        head = DOCUMENT_HEAD + _numbers(JSON_TEXT, MODULE_STRING, len(value.text))
+        return b"".join((head, value.text, _length(MODULE_END)))
     parts = [bytes((_CODES[value.type_name],)), _length(value.size)]
     for items in value.elements():
         if value.type_name == "zset":

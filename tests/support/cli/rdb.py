@@ -53,6 +53,10 @@ def string(data: bytes) -> bytes:
     return b"\0" + text(data)
 
 
+def document(data: bytes, encoding: int = 3, fields: bytes = b"") -> bytes:
+    return b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c%c\x05%b%b\0" % (encoding, text(data), fields)
+
+
 def log_of(*lines: str) -> bytes:
     """Return a file with one command, or one annotation, for each line."""
     return b"".join(

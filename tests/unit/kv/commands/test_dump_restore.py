@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import time
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -12,6 +13,8 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.crc64 import crc64
+from raftkv.kv.json import limits as json_limits
+from raftkv.kv.json.canonical import canonical
 from raftkv.kv.rdb import dump_restore
 from raftkv.kv.rdb import reader as redis_format
 from raftkv.kv.rdb.dump_restore import seal, unseal
@@ -20,6 +23,7 @@ from raftkv.kv.rdb.streams import StoredGroup, StoredStream, build_stream
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.scripts.functions import read_payload
 from raftkv.kv.store import KvStore
+from tests.support.cli.rdb import document
 from tests.support.kv import newer_payloads
 from tests.support.kv.driver import apply, check_invariants, reload
 from tests.support.kv.redis_payloads import PAYLOADS
@@ -139,6 +143,30 @@ MADE_UP = {
     "a field twice": (b"\x04\x02\x01a\x01a\x01a\x01b", dump_restore.BAD_DATA),
     "a score that is no number": (b"\x03\x01\x01a\xfd", dump_restore.BAD_DATA),
     "a module's value": (b"\x07\x81" + b"\x7f" * 8 + b"\0", dump_restore.BAD_DATA),
+    "a document of the future": (document(b"\0\x01", 5), dump_restore.BAD_DATA),
+    "a document with a further field": (document(b"1", 3, b"\x02\0"), dump_restore.BAD_DATA),
+    "a document that is slow to unpack": (
+        document(b"")[:11] + compressed(30_000_000) + b"\0",
+        redis_format.TOO_MANY,
+    ),
+    "deep JSON": (document(b"[" * 100_000), json_limits.TOO_DEEP),
+    "deep CBOR": (document(b"\x81" * 60_000, 4), json_limits.TOO_DEEP),
+    "a typed array at level 129": (
+        document(b"\x81" * 128 + b"\xd8\x40\x40", 4),
+        json_limits.TOO_DEEP,
+    ),
+    "CBOR tags without end": (document(b"\xd8\x40" * 60_000, 4), dump_restore.BAD_DATA),
+    "a CBOR array of exabytes": (document(b"\x9b" + b"\xff" * 8, 4), redis_format.TOO_MANY),
+    "a CBOR string of exabytes": (document(b"\x7b" + b"\xff" * 8, 4), dump_restore.BAD_DATA),
+    "a CBOR name that is a number": (document(b"\xa1\x01\x01", 4), dump_restore.BAD_DATA),
+    "too many short floats": (
+        document(b"\xd8\x54\x59\x80\0" + bytes(0x8000), 4),
+        redis_format.TOO_MANY,
+    ),
+    "CBOR that grows when escaped": (
+        document(b"\x7a\0\x60\0\0" + bytes(0x600000), 4),
+        json_limits.TOO_LARGE,
+    ),
     "a type of the future": (b"\x18\x01\x01a\x01b", dump_restore.BAD_DATA),
 }
 
@@ -204,3 +232,53 @@ def test_versions_that_are_not_known_are_refused() -> None:
     for payload in (seal(body, 15), seal(body, 81), seal(b"", 0)[1:], b""):
         with pytest.raises(CommandError, match="version or checksum"):
             unseal(payload)
+
+
+def cbor(digits: str) -> bytes:
+    return document(bytes.fromhex(digits), 4)
+
+
+DOCUMENTS = {
+    b'{"a":[100.0,"/"]}': document(b' {"a": [1E2, "\\/"]} '),
+    b"42": document(b"")[:11] + b"\xc0\x2a\0",
+    b'"aaaaaaaaa"': document(b"")[:11] + b'\xc3\x07\x0b\x01"a\xc0\0\0"\0',
+    b"{}": document(b"{}", 2, b"\x02\0"),
+    b"[]": document(b"[]", 2, b"\x02\x01\x05\x01k\x05\x01i"),
+    b'{"b":[false,true,null],"\\n":{}}': cbor("a3 6162 00 610a a0 6162 83f4f5f6"),
+    b"[23,24,-1000,18446744073709551615]": cbor("84 17 1818 3903e7 1bffffffffffffffff"),
+    b"[-0.0,0.10000000149011612,1.1]": cbor("83 f98000 fa3dcccccd fb3ff199999999999a"),
+    b"[[1,255],[-1],[65534],[-2],[]]": cbor("85 d8404201ff d84841ff d84542feff d84d42feff d84040"),
+    b"[[4294967294],[-2]]": cbor("82 d84644feffffff d84e44feffffff"),
+    b"[[18446744073709551614],[-2]]": cbor("82 d84748feffffffffffffff d84f48feffffffffffffff"),
+    b"[0.3,65504.0,6e-8]": cbor("d854 46 cd34 ff7b 0100"),
+    b"[0.1,3.4028235e38,1e-45,-0.0]": cbor("d855 50 cdcccc3d ffff7f7f 01000000 00000080"),
+    b"[1.1]": cbor("d856 48 9a9999999999f13f"),
+    b"[3.14,-2.0,0.313]": cbor("da00010000 46 4940 00c0 a03e"),
+}
+
+
+@pytest.mark.parametrize("text", DOCUMENTS)
+def test_a_document_in_any_encoding_is_logged_and_dumped_as_canonical_text(text):
+    store, payload = KvStore(), seal(DOCUMENTS[text], 14)
+    assert restore(payload) == (430, b"k", 0, None, 0, 8, text)
+    assert outcome(store, payload) == "OK"
+    body = b"\x07\x81E\xe2R8\xdf\x91,\x03\x05%c%b\0" % (len(text), text)
+    assert apply(store, [dump_restore.parse_dump([b"DUMP", b"k"], LIMITS)]) == [seal(body, 9)]
+    check_invariants(store)
+
+
+def test_cbor_strings_and_typed_arrays_may_span_windows():
+    string, numbers = "€".encode() * 0x8000, (7).to_bytes(8, "little") * 0x3000
+    data = b"\x82\x7a\0\x01\x80\0%b\xd8\x47\x5a\0\x01\x80\0%b" % (string, numbers)
+    assert restore(seal(document(data, 4), 14))[-1] == b'["%b",[7%b]]' % (string, b",7" * 0x2FFF)
+
+
+def test_a_damaged_document_is_refused_or_canonical():
+    for body in DOCUMENTS.values():
+        for place in range(len(body)):
+            assert outcome(KvStore(), seal(body[:place], 14)) == dump_restore.BAD_DATA
+            for changed in b"\0\x22\x41\x7c\x7f\x81\xa1\xc3\xf7\xff":
+                damaged = body[:place] + bytes((changed,)) + body[place + 1 :]
+                with suppress(CommandError):
+                    text = restore(seal(damaged, 14))[-1]
+                    assert canonical(text) == text
