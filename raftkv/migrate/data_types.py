@@ -21,6 +21,7 @@ from raftkv.encoding.text import as_json
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_double
 from raftkv.kv.commands.hash_value import ExpiringHash, Hash
+from raftkv.kv.commands.json.value import Document
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_set_value import SortedSet
@@ -233,5 +234,15 @@ TYPES: Final = {
         flatten=streams.flat_commands,
         to_json=lambda items: as_json(streams.commands_in(items)),
         from_json=_stream_items,
+    ),
+    # A JSON line holds the text as a string, so that no tool on the way rounds its numbers.
+    Document.type_name: DataType(
+        length="JSON.DEBUG MEMORY",
+        read=lambda key: ("JSON.GET", key),
+        build=Document.of,
+        add=lambda key, items: [(b"JSON.SET", key, b"$", items[0])],
+        pages=None,
+        elements=lambda document: iter([(document.text,)]),
+        to_json=lambda items: as_json(items[0]),
     ),
 }

@@ -12,6 +12,7 @@ from raftkv.backup.records import FileKind, RecordReader, RecordWriter
 from raftkv.client.protocol import encode_request
 from raftkv.kv.algorithms.crc64 import crc64
 from raftkv.kv.commands.hash_value import ExpiringHash
+from raftkv.kv.commands.json.value import Document
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.writer import (
     write_plain_hash,
@@ -41,6 +42,7 @@ _RDB_READERS: Final = {
     _WITH_RELEASED: "Redis 8.8 or later only, as XNACK has released entries (see --rdb-for)",
     _OF_VALKEY: "Valkey 9.0 or later only, as hash fields have deadlines",
 }
+_NEEDS_JSON: Final = "JSON documents need a server with the JSON module"
 # RDB opcodes.
 _FUNCTION, _DEADLINE_MS, _DATABASE, _END = b"\xf5", b"\xfc", b"\xfe", b"\xff"
 _BLOCK_BYTES: Final = 256 * 1024
@@ -72,6 +74,8 @@ class TextWriter:
             if has_pending_after_end(one.value):
                 reason = "pending entries after the stream's last id; --format rdb keeps them"
                 self._report.left_out.add(one.key, reason)
+        if type(one.value) is Document and not self._is_json:
+            self._report.warn(_NEEDS_JSON)
         if one.database != self._selected and not self._is_json:
             self._selected = one.database
             self._write(encode_request((b"SELECT", b"%d" % one.database)))
@@ -177,6 +181,8 @@ class RdbWriter:
             self._report.warn("the inactive time of each stream consumer becomes its idle time")
         if type(value) is Stream:
             return _WITH_STREAMS, write_stream(value, short_backlen=self._server.has_short_backlen)
+        if type(value) is Document:
+            self._report.warn(f"{_NEEDS_JSON}; any other refuses the whole file")
         if type(value) is not ExpiringHash:
             return _PLAIN, write_value(value)
         if self._server.has_field_deadlines:

@@ -7,6 +7,7 @@ A key is one `Part`, or several if it is a large collection. Each JSON line hold
 * `db` is the database, omitted for database 0.
 * `value` is a string for a string, a list for a list or set, and a list of pairs for a hash (field,
   value) or sorted set (member, score). Bytes that are not UTF-8 are `{"base64": "..."}`.
+* The `value` of a JSON document, whose type is `ReJSON-RL`, is a string with its text.
 * `fields_expire_at_ms` lists (field, time) pairs for hash fields with their own TTL.
 * In a multi-part key, all parts but the first have `part`, numbered from 1, and all but the last
   have `"more": true`.

@@ -24,6 +24,7 @@ from raftkv.kv.catalog.databases import RESERVED_NAME
 from raftkv.kv.rdb.dump_restore import BAD_DATA, BUSY_KEY, VERSION_OF_IMPORTS, seal
 from raftkv.kv.rdb.reader import (
     EXPIRING_HASHES,
+    MODULE,
     STRING,
     TOO_LARGE,
     TOO_MANY,
@@ -32,8 +33,16 @@ from raftkv.kv.rdb.reader import (
     read_items,
     read_string,
 )
+from raftkv.migrate.data_types import TYPES
 from raftkv.migrate.jsonl import library_command, parts_of
-from raftkv.migrate.redis_records import UNREADABLE, Clients, Command, ImportSource, Record
+from raftkv.migrate.redis_records import (
+    LARGE_DOCUMENTS,
+    UNREADABLE,
+    Clients,
+    Command,
+    ImportSource,
+    Record,
+)
 from raftkv.migrate.staging import (
     LOST,
     Counts,
@@ -63,6 +72,15 @@ _REASONS: Final = {
     "ERR Protocol error": _TOO_LONG,
     TOO_MANY: "streams with more consumers than limits.request_arguments_max lets in",
     TOO_LARGE: "streams with more in their groups than limits.request_bytes_max lets in",
+}
+_NEEDS_UPGRADE: Final = "JSON documents, which need raftkv 0.6.0 on every member of the cluster"
+_DOCUMENT_REASONS: Final = {
+    **_REASONS,
+    # The source has validated the document, so this is the reply of an older release.
+    BAD_DATA: _NEEDS_UPGRADE,
+    "ERR RESTORE JSON is not available": _NEEDS_UPGRADE,
+    "ERR JSON exceeds": LARGE_DOCUMENTS,
+    "ERR Protocol error": LARGE_DOCUMENTS,
 }
 
 _LIBRARY_EXISTS: Final = regex("ERR Library .* already exists")
@@ -177,7 +195,7 @@ class RedisImporter:
     def _is_small(record: Record) -> bool:
         kind = kind_of(record.value)
         most = _WHOLE_BYTES_MAX.get(kind, _WHOLE_BYTES_MAX_DEFAULT)
-        return kind == "string" or len(record.value) <= most
+        return TYPES[kind].is_text or len(record.value) <= most
 
     def _command(self, record: Record) -> Command:
         """Return the single command that writes a key."""
@@ -242,7 +260,8 @@ class RedisImporter:
         if is_written:
             self.kinds[kind_of(record.value)] += 1
             return "copied"
-        reason = next((why for begin, why in _REASONS.items() if text.startswith(begin)), None)
+        reasons = _DOCUMENT_REASONS if record.value[0] == MODULE else _REASONS
+        reason = next((why for begin, why in reasons.items() if text.startswith(begin)), None)
         if reason is None:
             raise RaftKvError(f"cannot import key {record.key!r:.200}: {reply}")
         self.left_out.add(record.key, reason)

@@ -9,11 +9,15 @@ from typing import Any, NamedTuple, Protocol
 
 from raftkv import Client
 from raftkv.encoding.text import count_of, printable
-from raftkv.errors import ProtocolError
+from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.catalog.databases import DATABASES
+from raftkv.kv.commands.json.value import Document
+from raftkv.kv.json.canonical import canonical
+from raftkv.kv.json.limits import DEPTH_MAX, TOO_DEEP, TOO_LARGE
 from raftkv.kv.rdb.convert import has_producers, to_supported_encoding
-from raftkv.kv.rdb.reader import MODULE, kind_of
+from raftkv.kv.rdb.reader import DOCUMENT_HEAD, MODULE, kind_of, open_value, read_items
 from raftkv.kv.rdb.skip import ARRAY
+from raftkv.kv.rdb.writer import write_value
 
 Command = tuple[bytes, ...]
 # Returns the client of a database.
@@ -24,6 +28,11 @@ BATCH_KEYS = 500
 BATCH_BYTES = 512 * 1024
 UNREADABLE = "values that are not readable"
 PRODUCERS = "the ids of idempotent producers (IDMP); the streams themselves were imported"
+LARGE_DOCUMENTS = "JSON documents larger than 32 MiB or limits.value_bytes_max of the cluster"
+_BEYOND_LIMITS = {
+    TOO_LARGE: LARGE_DOCUMENTS,
+    TOO_DEEP: f"JSON documents nested more than {DEPTH_MAX} levels deep",
+}
 # Bytes of a key name that are shown as an example.
 EXAMPLE_BYTES_MAX = 100
 
@@ -88,11 +97,19 @@ class LeftOut:
         try:
             value = to_supported_encoding(record.value, of_valkey=of_valkey)
             loses_producers = has_producers(value)
+            if kind_of(value) == Document.type_name:
+                # Here, unlike in a node, decompression and CBOR may take any time.
+                (text,) = read_items(*open_value(value))
+                value = write_value(Document.of(canonical(text)))
+        except CommandError as error:
+            reason = _BEYOND_LIMITS.get(error.message, UNREADABLE)
+            self.skip(record.database, record.key, reason)
+            return None
         except ProtocolError:
             self.skip(record.database, record.key, UNREADABLE)
             return None
         if not kind_of(value):
-            self.skip(record.database, record.key, _skip_reason(value[0]))
+            self.skip(record.database, record.key, _skip_reason(value))
             return None
         if loses_producers:
             self.add(record.key, PRODUCERS)
@@ -164,8 +181,11 @@ def wanted_databases(database: int | None) -> Sequence[int]:
     return range(DATABASES) if database is None else (database,)
 
 
-def _skip_reason(code: int) -> str:
-    """Return why values with this unsupported type code cannot be imported."""
+def _skip_reason(value: bytes) -> str:
+    """Return why a value of an unsupported type cannot be imported."""
+    code = value[0]
+    if value.startswith(DOCUMENT_HEAD):
+        return "JSON documents in an encoding that this version does not know"
     if code == MODULE:
         return "values of Redis modules"
     if code == ARRAY:

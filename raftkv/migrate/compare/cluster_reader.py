@@ -84,11 +84,13 @@ def _reading(key: bytes, payload: Any, deadline: Any) -> Reading:
 def _large(client: Client[bytes], key: bytes, size: int) -> Reading:
     try:
         kind = client.type(key)
-        if kind in TYPES and not TYPES[kind].is_text:
+        if kind not in TYPES:
+            return None if kind == "none" else CommandError(f"ERR unknown type {kind}")
+        if not TYPES[kind].is_text:
             count = client.execute(*TYPES[kind].length.split(), key) * _PAGE_BYTES // size
             value = _collection(client, key, kind, min(max(count, 1), _PAGE_ELEMENTS_MAX))
         else:
-            value = DecodedKey("string", client.get(key))
+            value = DecodedKey(kind, client.execute(*TYPES[kind].read(key)))
         deadline = client.pexpiretime(key)
     except CommandError as error:
         return error

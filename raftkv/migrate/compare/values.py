@@ -6,9 +6,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Literal, NamedTuple
 
+import msgspec
+
 from raftkv.encoding.text import count_of
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.hyperloglog import registers_of
+from raftkv.kv.commands.json.value import Document
 from raftkv.kv.rdb.reader import (
     EXPIRING_HASHES,
     kind_of,
@@ -48,8 +51,8 @@ class DecodedKey:
 
     Attributes:
         kind: Type, as reported by TYPE.
-        content: Bytes for a string, a list for a list, a `StoredStream` for a stream, and otherwise
-            a dict from each field or member to its value, its score or None.
+        content: Bytes for a string or document, a list for a list, a `StoredStream` for a stream,
+            and otherwise a dict from each field or member to its value, its score or None.
         expires_at_ms: Expiry as a Unix time, or 0.
         field_deadlines: The same for the hash fields that expire.
     """
@@ -161,6 +164,9 @@ def _content_difference(kind: str, source: Any, cluster: Any) -> str:
         return ""
     if kind == "stream":
         return _entries_difference(source, cluster)
+    if kind == Document.type_name:
+        detail = _json_difference(msgspec.json.decode(source), msgspec.json.decode(cluster))
+        return detail and f"${detail}"
     if isinstance(source, dict):
         return _named_difference("field" if kind == "hash" else "member", source, cluster)
     unit = "byte" if TYPES[kind].is_text else "element"
@@ -168,6 +174,26 @@ def _content_difference(kind: str, source: Any, cluster: Any) -> str:
         return _both(count_of(len(source), unit), len(cluster))
     index = next(index for index, item in enumerate(source) if item != cluster[index])
     return f"the {unit} at index {index} differs"
+
+
+def _json_difference(source: Any, cluster: Any) -> str:
+    """Return the path below two values at which they first differ, and how.
+
+    Servers order members and spell numbers differently after the same commands, so neither counts.
+    """
+    if type(source) is not type(cluster) or not isinstance(source, dict | list):
+        is_equal = source == cluster and isinstance(source, bool) == isinstance(cluster, bool)
+        return "" if is_equal else " differs"
+    if isinstance(source, list):
+        if len(source) != len(cluster):
+            return f" has {_both(count_of(len(source), 'element'), len(cluster))}"
+    elif unshared := source.keys() ^ cluster.keys():
+        name = min(unshared)
+        return f"[{_shown(name.encode())}] is {(MISSING if name in source else EXTRA).detail}"
+    for step, child in enumerate(source) if isinstance(source, list) else source.items():
+        if detail := _json_difference(child, cluster[step]):
+            return f"[{_shown(step.encode() if isinstance(step, str) else step)}]{detail}"
+    return ""
 
 
 def _are_equal_hyperloglogs(source: bytes, cluster: bytes) -> bool:
