@@ -35,8 +35,9 @@ _BACKSLASH: Final = ord("\\")
 
 
 def _windows(text: bytes, start: int = 0, size: int = WINDOW_BYTES) -> Iterator[bytes]:
-    """Yield the text in parts, with escaped quotes and backslashes blanked out."""
+    """Yield the text in growing parts, with escaped quotes and backslashes blanked out."""
     while start < len(text):
+        size = min(2 * size, WINDOW_BYTES)
         window = text[start : start + size]
         if _BACKSLASH in window:
             window = window.replace(b"\\\\", b"__").replace(b'\\"', b"__")
@@ -44,7 +45,6 @@ def _windows(text: bytes, start: int = 0, size: int = WINDOW_BYTES) -> Iterator[
                 window = window.removesuffix(b"\\")
         yield window
         start += len(window)
-        size = min(2 * size, WINDOW_BYTES)
 
 
 def _scan(text: bytes, level: int) -> Iterator[tuple[bytes, bytes, list[int]]]:

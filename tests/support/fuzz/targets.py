@@ -6,6 +6,7 @@ from tests.support.fuzz import (
     backup_targets,
     core_target,
     file_targets,
+    json_targets,
     remote_targets,
     store_targets,
     wire_targets,
@@ -18,4 +19,5 @@ TARGETS = {
     **file_targets.TARGETS,
     **backup_targets.TARGETS,
     **store_targets.TARGETS,
+    **json_targets.TARGETS,
 }
