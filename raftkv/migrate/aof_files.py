@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from raftkv.errors import RaftKvError
+from raftkv.migrate.aof_json import JsonDialect
 from raftkv.migrate.aof_replay import AofReplay
 from raftkv.migrate.jsonl import read_command
 from raftkv.migrate.rdb_file import RdbFile, is_rdb, peek
@@ -132,6 +133,7 @@ class AppendOnlyLog:
                 self._replay.add(record, of_valkey=saved.of_valkey)
                 self._advance(saved.position)
             self._advance(saved.position)
+            self._replay.json_dialect = JsonDialect.of(saved.versions)
             for code in saved.libraries:
                 self._replay.add_library(code)
         end = self._read_commands(stream)

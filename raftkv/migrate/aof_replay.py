@@ -34,6 +34,7 @@ from raftkv.kv.rdb.reader import (
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.scripts import functions
 from raftkv.kv.store import KvStore
+from raftkv.migrate.aof_json import DELETIONS, JsonDialect
 from raftkv.migrate.deadlines import replaced_keys, timed
 from raftkv.migrate.jsonl import LINE_BYTES_MAX
 from raftkv.migrate.redis_records import PRODUCERS, UNREADABLE, Command, LeftOut, Record
@@ -98,6 +99,7 @@ class AofReplay:
 
     Attributes:
         libraries: Source code of the function libraries, by name.
+        json_dialect: How the source executed JSON commands.
     """
 
     def __init__(self, now_ms: int, left_out: LeftOut) -> None:
@@ -106,6 +108,7 @@ class AofReplay:
         from raftkv.server.commands.registry import standard_commands
 
         self.libraries: dict[bytes, bytes] = {}
+        self.json_dialect = JsonDialect.UNKNOWN
         self._now_ms = now_ms
         self._left_out = left_out
         self._table = standard_commands()
@@ -143,7 +146,7 @@ class AofReplay:
         """
         if _names_producer(logged) and len(logged) > 1:
             self._databases[self._selected].with_producers.add(logged[1])
-        for command in _equivalent(logged):
+        for command in _equivalent(logged, self.json_dialect):
             try:
                 self._execute(name_of(command), command)
             except CommandError as error:
@@ -191,12 +194,17 @@ class AofReplay:
         spec = self._table.resolve(args)
         if spec.parse is None:
             raise CommandError("ERR unknown command")
-        database.apply(spec.parse(args, _LIMITS))
+        (result,) = database.apply(spec.parse(args, _LIMITS))
         if name in (b"DEL", b"UNLINK"):
             for key in keys:
                 database.keys.pop(key, None)
         else:
             database.keys.update(dict.fromkeys(keys))
+        self.json_dialect.check_result(name, command, result)
+        if name in DELETIONS and result:
+            (remaining,) = database.apply(_parse(b"JSON.GET", keys[0]))
+            if self.json_dialect.deletes_key(remaining):
+                self._put(database, keys[0], None)
 
     def _restore(self, command: Command) -> None:
         time = timed(command)
@@ -338,7 +346,7 @@ def _with_deadlines(record: Record, change: Callable[[int], int]) -> tuple[bytes
 # ------------------------------------------------------------ commands of newer servers
 
 
-def _equivalent(command: Command) -> list[Command]:
+def _equivalent(command: Command, json_dialect: JsonDialect) -> list[Command]:
     """Translate an AOF command into supported equivalents, or return it unchanged.
 
     A server logs only commands that took effect, so their conditions need no check.
@@ -346,6 +354,8 @@ def _equivalent(command: Command) -> list[Command]:
     name = command[0].upper()
     if name in _IGNORED:
         return []
+    if name.startswith(b"JSON."):
+        return json_dialect.equivalent(command)
     if len(command) < 4:
         return [command]
     if name == b"SET" and not {b"IFDEQ", b"IFDNE"}.isdisjoint(map(bytes.upper, command[3:])):

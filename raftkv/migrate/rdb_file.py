@@ -113,6 +113,7 @@ class RdbFile:
         left_out: What the file contains but is not imported.
         libraries: Source code of the function libraries read so far.
         of_valkey: The file has the type codes of Valkey 9 and later.
+        versions: The auxiliary fields `redis-ver` and `valkey-ver`, once they have been read.
     """
 
     def __init__(self, stream: BinaryIO, *, offset: int = 0, database: int | None = None) -> None:
@@ -127,6 +128,7 @@ class RdbFile:
         self.left_out = LeftOut(one_database=database is not None)
         self.libraries: list[bytes] = []
         self.of_valkey = False
+        self.versions: dict[bytes, bytes] = {}
         self._stream = stream
         self._reader = _FileReader(stream)
         self._offset = offset
@@ -224,8 +226,10 @@ class RdbFile:
             for _ in range({_IDLE_TIME: 1, _SIZES: 2, _SLOT_INFO: 3}[code]):
                 read_length(reader)
         elif code == _NOTE:
-            skip_string(reader)
-            skip_string(reader)
+            if (name := read_string(reader)) in (b"redis-ver", b"valkey-ver"):
+                self.versions[name] = read_string(reader)
+            else:
+                skip_string(reader)
         elif code == _FUNCTION:
             self.libraries.append(read_string(reader))
         elif code == _KEY_NOTES and not self.of_valkey:

@@ -237,7 +237,7 @@ def test_a_file_is_compared_without_being_imported(pair: Pair, tmp_path: Path, n
         rdb.file_of(rdb.entry(b"k", rdb.OF_A_MODULE)),
         rdb.file_of(*(rdb.database(db, rdb.entry(b"k", rdb.string(b"v"))) for db in (0, 16))),
         rdb.log_of("SET k v", "MULTI"),
-        rdb.log_of("SET k v", "JSON.SET j . 1"),
+        rdb.log_of("SET k v", "BF.ADD j 1"),
         LINE + b'{"key": "b", "type": "list", "value": [], "more": true}',
         b'{"kvs": [{"key": "aw==", "value": "dg==", "lease": 7}]}',
     ],

@@ -16,8 +16,10 @@ from raftkv.migrate.jsonl import parts_of
 from tests.support.cli.rdb import (
     FUNCTION,
     LIBRARY,
+    NOTE,
     OF_A_MODULE,
     database,
+    document,
     entry,
     file_of,
     log_of,
@@ -169,10 +171,10 @@ def test_an_invalid_manifest_is_refused(tmp_path, text):
 
 
 def test_keys_of_module_commands_are_left_out_with_the_reason():
-    log, records = replay(log_of("JSON.SET doc $ 1", "SET k 1"))
+    log, records = replay(log_of("BF.ADD filter a", "SET k 1"))
     assert list(records) == [(0, b"k")]
     assert list(log.left_out.keys) == [
-        "keys changed by JSON.SET, which cannot be replayed (raftkv has no modules)"
+        "keys changed by BF.ADD, which cannot be replayed (raftkv has no modules)"
     ]
 
 
@@ -198,3 +200,57 @@ def test_an_approximate_trim_keeps_its_limit(options):
     _, records = replay(log_of(*(f"XADD s {id_} f v" for id_ in (1, 2, 3)), f"XTRIM s {options}"))
     reader = RdbReader(records[0, b"s"].value, bytes_max=1000, items_max=100)
     assert [entry[0] for entry in read_stream(reader.take(1)[0], reader).entries] == [2, 3]
+
+
+REDIS_8, VALKEY = b"\xfa\x09redis-ver\x058.8.0", b"\xfa\x0avalkey-ver\x058.1.0"
+
+
+def documents_after(server, lines):
+    """Replay commands on `{"a":1}`; return the report, and the texts with their deadlines."""
+    saved = file_of(server, entry(b"d", document(b"\xa1\x61a\x01", 4), LATER))
+    log, records = replay(saved + log_of(*lines.split(";")))
+    parts = [part for record in records.values() for part in parts_of(record)]
+    return list(log.left_out.lines()), [(*one.items, one.expires_at_ms) for one in parts]
+
+
+@pytest.mark.parametrize(
+    ("server", "lines", "expected"),
+    [
+        (
+            NOTE,
+            "json.numincrby d a 1; JSON.MSET d $.b [] d $.c 1; JSON.DEL d c",
+            [(b'{"a":2,"b":[]}', LATER)],
+        ),
+        (NOTE, "JSON.MSET d $ 1 d . [1,2]; JSON.MSET d $[0] 3 d $[1] 4", [(b"[3,4]", LATER)]),
+        (NOTE, "JSON.NUMPOWBY d a 2; JSON.DEL d $; JSON.SET d $ {} NX", [(b"{}", 0)]),
+        (REDIS_8, "JSON.FORGET d $.a", []),
+        (REDIS_8, "JSON.DEL d $.a; JSON.SET d $ 2 NX", [(b"2", 0)]),
+        (REDIS_8, "JSON.CLEAR d", [(b"{}", LATER)]),
+        (VALKEY, "JSON.DEL d $.a; JSON.DEL d $.a", [(b"{}", LATER)]),
+        (REDIS_8, "JSON.SET d $ 2 XX", [(b"2", LATER)]),
+        (VALKEY, "JSON.SET d $ 2 XX", [(b"2", 0)]),
+    ],
+)
+def test_json_commands_have_the_effect_that_they_had_in_the_source(server, lines, expected):
+    assert documents_after(server, lines) == ([], expected)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "JSON.DEL d $.a",
+        "JSON.DEL d $.b",
+        "JSON.DEL d $[?(@=~'a')]",
+        "JSON.SET d $.b.c 1",
+        "JSON.MERGE d $.b.c 1",
+        "JSON.SET d $ [0.1234567] FPHA FP16",
+        "JSON.MSET d $.a 2 d $.b.c 1",
+        "JSON.MSET d $.b {} d $.b.c 1",
+        "JSON.MSET d $.b 1 d $.* 2",
+        "JSON.NUMPOWBY d $.a 2",
+        "JSON.NUMINCRBY d $.a 9223372036854775807",
+    ],
+)
+def test_a_document_whose_state_in_the_source_is_uncertain_is_left_out(line):
+    (report,), found = documents_after(NOTE, f"{line}; JSON.SET d $.z 1")
+    assert (f"such as d: keys changed by {line.split()[0]}," in report, found) == (True, [])
