@@ -31,6 +31,7 @@ FAR_MS = 4_000_000_000_000
 READS = {
     "string": ("GET",), "hash": ("HGETALL",), "set": ("SMEMBERS",), "list": ("LRANGE", 0, -1),
     "zset": ("ZRANGE", 0, -1, "WITHSCORES"), "stream": ("XRANGE", "-", "+"),
+    "ReJSON-RL": ("JSON.GET",),
 }  # fmt: skip
 
 
@@ -553,3 +554,79 @@ def test_a_flushall_is_undone_from_a_followers_directory_with_a_damaged_identity
         (at,) = re.findall(r"FLUSHALL +--at (\d+)", found.stdout)
         run("restore", follower.data_dir, "--at", at, "--keys", "*", nodes_of(cluster))
         assert contents(cluster.addresses) == before
+
+
+# ------------------------------------------------------------ JSON documents
+
+DOCUMENTS = [
+    *(b"{}", b"[]", b"null", b"false", b"0", b'""'),
+    b"[-0.0,1.0,5e-324,1.7976931348623157e308,0.00001,1e21,9007199254740993,-%b]" % (b"9" * 60),
+    '{"z":"\\u0000\\"\\\\\\r\\n/\x7f\x85\u2028\ufeff😀","":{"base64":"AA=="},"a":1}'.encode(),
+    b'{"a":[' * 64 + b"]}" * 64,
+    b'"%b"' % (b"x" * (256 * 1024 - 2)),
+    b"[%b0]" % (('"%s",' % ("€" * 333)).encode() * 1100),
+]
+
+
+def write_documents(cluster):
+    """Return what `contents` should show."""
+    wanted = {}
+    for database, texts in ((0, DOCUMENTS), (3, DOCUMENTS[:-1][::-1])):
+        with client_of(cluster.addresses, database) as client:
+            for number, text in enumerate(texts):
+                key, deadline = b"\xff%d" % number, -1 if number % 2 else FAR_MS + number
+                client.execute("JSON.SET", key, "$", text)
+                assert deadline < 0 or client.execute("PEXPIREAT", key, deadline)
+                wanted[database, key] = (text, deadline)
+    return wanted
+
+
+def spoil_documents(cluster):
+    """Delete some documents, and change the others with their deadlines."""
+    with client_of(cluster.addresses) as client:
+        client.flushall()
+        client.set(b"\xff0", "a string")
+        client.execute("JSON.SET", b"\xff4", "$", "0.0")
+        client.execute("PEXPIREAT", b"\xff4", FAR_MS + 4)
+        client.execute("JSON.SET", b"\xff9", "$", "[1]")
+        client.execute("PEXPIREAT", b"\xff9", FAR_MS)
+
+
+def test_documents_come_back_equal_from_snapshots_backups_and_exports(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with (
+        RealCluster(tmp_path / "old", size=1, overrides=PATIENT) as old,
+        RealCluster(tmp_path / "new", size=1, overrides=PATIENT) as new,
+    ):
+        old.start_upgraded()
+        with following(old, "archive"):
+            wanted = write_documents(old)
+        run("backup", "create", "backup", nodes_of(old))
+        old.nodes[0].call("RAFT", "SNAPSHOT")
+        old.nodes[0].stop()
+        run("export", "stopped.jsonl", "--data-dir", old.nodes[0].data_dir)
+        restore_node(new.nodes[0], "backup")
+        for cluster in (old, new):
+            cluster.start()
+            assert contents(cluster.addresses) == wanted
+
+        run("export", "store.rdb", nodes_of(old))
+        run("export", "keys.resp", "--type", "ReJSON-RL", nodes_of(old))
+        for source in ("stopped.jsonl", "store.rdb", "keys.resp", f"redis://{old.addresses[0]}"):
+            spoil_documents(new)
+            run("import", source, nodes_of(new))
+            run("import", "--compare", source, nodes_of(new))
+            # A running server reports TTLs, not deadlines.
+            slack_ms = 2000 * source.startswith("redis:")
+            assert contents(new.addresses) == {
+                place: (text, pytest.approx(deadline, abs=slack_ms))
+                for place, (text, deadline) in wanted.items()
+            }, source
+
+        spoil_documents(old)
+        spoiled = contents(old.addresses)
+        run("import", "--compare", "store.rdb", nodes_of(old), code=1)
+        run("restore", "archive", "--in-place", "--yes", nodes_of(old))
+        assert contents(old.addresses) == wanted
+        run("restore", *tmp_path.glob("*undo*"), "--in-place", "--yes", nodes_of(old))
+        assert contents(old.addresses) == spoiled

@@ -12,6 +12,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.rdb import dump_restore
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
+from tests.support.cli.rdb import document
 from tests.support.fuzz.target import Script, Target, chunks
 from tests.support.kv.driver import load_snapshot
 from tests.support.kv.redis_payloads import PAYLOADS
@@ -131,7 +132,8 @@ def run_dump(data: bytes) -> None:
 
 
 def dump_seeds() -> list[bytes]:
-    return list(PAYLOADS.values())
+    cbor = bytes.fromhex("a2 6161 84 f6 20 f93e00 6162 6163 d855 44 cdcccc3d")
+    return [*PAYLOADS.values(), document(b'{"a":[1.5,"b"]}'), document(cbor, 4)]
 
 
 TARGETS = {

@@ -55,3 +55,20 @@ def test_encodings_do_not_matter() -> None:
 
 def test_names_are_unambiguous() -> None:
     assert quoted('é "\n\x85\\x85'.encode() + b"\x85") == r'"é \"\x0a\xc2\x85\\x85\x85"'
+
+
+@pytest.mark.parametrize(
+    ("source", "cluster", "detail"),
+    [
+        (b'{"a":100.0,"b":[{"c":1,"d":2}]}', b'{"b":[{"d":2,"c":1}],"a":100}', ""),
+        (b'{"a":[0,1]}', b'{"a":[0,true]}', '$["a"][1] differs'),
+        (b"9007199254740993", b"9007199254740992.0", "$ differs"),
+        (b"[1,2]", b"[2,1]", "$[0] differs"),
+        (b"[]", b"{}", "$ differs"),
+        (b"[1]", b"[1,1]", "$ has 1 element in the source, 2 in the cluster"),
+        (b"{}", b'{"a":null}', '$["a"] is only in the cluster'),
+    ],
+)
+def test_documents_are_compared_by_value(source: bytes, cluster: bytes, detail: str) -> None:
+    finding = compare(DecodedKey("ReJSON-RL", source), DecodedKey("ReJSON-RL", cluster), TIMING)
+    assert finding == ("value" if detail else "equal", detail)

@@ -59,6 +59,14 @@ def test_the_files_stay_as_they_are(name):
     assert data == file.read_bytes()
 
 
+@pytest.mark.parametrize(("name", "suffix"), [("jsonl", "jsonl"), ("any", "rdb")])
+def test_the_files_of_documents_stay_as_they_are(name, suffix):
+    keys = keys_after(r'JSON.SET d $ {"é\n":[1E2,18446744073709551617]}', "PEXPIREAT d 9000")
+    data, report = written(keys, name)
+    assert data == (GOLDEN / "export" / f"documents.{suffix}").read_bytes()
+    assert any("JSON module" in one for one in report.warnings) == (suffix == "rdb")
+
+
 @pytest.mark.parametrize(
     ("lines", "server", "head"),
     [

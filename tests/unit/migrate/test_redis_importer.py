@@ -20,8 +20,10 @@ from tests.support.cli.rdb import (
     EVERYTHING,
     FUNCTION,
     LIBRARY,
+    MODULE_DATA,
     OF_A_MODULE,
     database,
+    document,
     entry,
     file_of,
     string,
@@ -274,3 +276,24 @@ def test_another_cluster_is_copied_as_a_redis(address: str, client: Client[bytes
     assert client.execute("HPEXPIRETIME", "hash", "FIELDS", 2, "f", "g") == [DEADLINE_MS, -1]
     with Client(f"redis://{address}/3") as third:
         assert third.get("k") == b"v"
+
+
+def test_documents_are_imported_or_reported(address: str, client: Client[bytes]) -> None:
+    values = {
+        b"text": document(b"[1E2]"),
+        b"cbor": document(b"\xd8\x55\x44\xcd\xcc\xcc\x3d", 4),
+        b"deep": document(b"[" * 129 + b"]" * 129),
+        b"invalid": document(b"9e308"),
+        b"newer": document(b"\0\x01", 5),
+        b"module": OF_A_MODULE,
+    }
+    data = file_of(MODULE_DATA, *map(entry, values, values.values()), MODULE_DATA)
+    result = run_command(["import", "-n", address, "--json"], input=data)
+    assert (result.exit_code, client.dbsize()) == (1, 2)
+    assert client.execute("JSON.MGET", "text", "cbor", ".") == [b"[100.0]", b"[0.1]"]
+    assert list(json.loads(result.stdout)["left_out"]) == [
+        "JSON documents nested more than 128 levels deep",
+        "values that are not readable",
+        "JSON documents in an encoding that this version does not know",
+        "values of Redis modules",
+    ]
