@@ -162,6 +162,81 @@ def test_a_deleted_key_can_be_restored(cluster: RealCluster, page: Page, leader:
     page.get_by_role("row", name="name alan").wait_for()
 
 
+def test_a_document_keeps_its_numbers_through_edits_and_restores(
+    cluster: RealCluster, page: Page, leader: ClusterNode
+) -> None:
+    cluster.wait_until_upgraded()
+    first = '{"id":9007199254740993,"ratio":1.0,"2":"é\u202e","name":"ada"}'
+    open_at(page, cluster.others(leader)[0], "data/doc")
+    value = page.get_by_label("Value", exact=True)
+    text = page.get_by_label("New content of the document")
+    page.get_by_role("button", name="Create as JSON").click()
+    text.fill(first[:-1])
+    text.press("Control+Enter")
+    page.get_by_role("alert").get_by_text("Invalid JSON").wait_for()
+    text.fill(first)
+    text.press("Control+Enter")
+    value.get_by_text(r'"id": 9007199254740993, "ratio": 1.0, "2": "é\u202e"').wait_for()
+
+    leader.call("EXPIRE", "doc", 1000)
+    page.get_by_role("button", name="Edit").click()
+    text.fill(text.input_value().replace("ada", "grace"))
+    leader.call("JSON.SET", "doc", "$.name", '"grace"')
+    page.get_by_text("The stored value already matches").wait_for()
+    leader.call("JSON.SET", "doc", "$.name", '"alan"')
+    page.get_by_role("alert").get_by_text('"name": "alan"').wait_for()
+    page.get_by_role("button", name="Replace theirs with mine").click()
+    value.get_by_text("grace").wait_for()
+    assert leader.call("JSON.GET", "doc") == first.replace("ada", "grace").encode()
+    assert leader.call("TTL", "doc") > 0
+
+    leader.call("DEL", "doc")
+    page.get_by_role("button", name="Create as a string").click()
+    page.get_by_label("New content of the value").press("Escape")
+    leader.call("JSON.SET", "doc", "$", first)
+    leader.call("SET", "doc", "a string")
+    value.get_by_text("a string").wait_for()
+    page.get_by_text("History", exact=True).click()
+    page.get_by_role("listitem").filter(has_text='"ada"').get_by_role("button").click()
+    page.get_by_role("dialog").get_by_role("button", name="Restore").click()
+    value.get_by_text("ada").wait_for()
+    assert leader.call("JSON.GET", "doc") == first.encode()
+
+    page.get_by_label("Command").fill("json.numi")
+    page.get_by_text("Add to the numbers at a path").wait_for()
+    page.get_by_label("Command").press("Tab")
+    enter(page, page.get_by_label("Command").input_value() + "doc $.* 2")
+    page.get_by_role("log").get_by_text("9007199254740995").wait_for()
+    page.get_by_role("log").get_by_text("3.0 number").wait_for()
+
+
+@pytest.mark.parametrize("megabytes", [2, pytest.param(30, marks=pytest.mark.long)])
+def test_a_large_document_is_shown_in_part_and_restored_whole(
+    cluster: RealCluster, page: Page, leader: ClusterNode, megabytes: int
+) -> None:
+    cluster.wait_until_upgraded()
+    leader.call("JSON.SET", "doc", "$", f'"{"é" * 40_000}"')
+    open_at(page, leader, "data/doc")
+    page.get_by_text("Showing the first").wait_for()
+    assert page.get_by_role("button", name="Edit").count() == 0
+
+    large = b'["%b"]' % (b"word " * 200_000 * megabytes)
+    leader.call("JSON.SET", "doc", "$", large)
+    page.get_by_text("The document is too large to show").wait_for()
+    assert page.get_by_role("button", name="Edit").count() == 0
+    enter(page, "JSON.GET doc")
+    page.get_by_role("log").get_by_role("button", name="more").wait_for()
+    assert len(page.get_by_role("log").inner_text()) < 70_000
+
+    leader.call("JSON.SET", "doc", "$", "{}")
+    page.get_by_text("History", exact=True).click()
+    page.get_by_role("button", name="Show older").wait_for()
+    page.get_by_role("button", name="Restore").click()
+    page.get_by_role("dialog").get_by_role("button", name="Restore").click()
+    page.get_by_text("The document is too large to show").wait_for()
+    assert leader.call("JSON.GET", "doc") == large
+
+
 def test_line_ends_stay_as_they_are(cluster: RealCluster, page: Page, leader: ClusterNode) -> None:
     """A field of text in a browser makes one kind of all."""
     leader.call("SET", "letter", "Dear Ann,\r\nbye\r\n")

@@ -1,12 +1,13 @@
-// Edits a string or one item of a collection, and shows both versions on a conflict.
+// Edits a string, a document or one item of a collection, and shows both versions on a conflict.
 
 import { useEffect, useState } from "react";
 
 import type { Channel } from "./channel";
 import { describeFailure } from "./Confirm";
 import { change } from "./edit";
-import type { Part } from "./dataTypes";
-import { binaryOf, lineEndOf, show, utf8 } from "./text";
+import { type Part, STRING_BYTES_MAX } from "./dataTypes";
+import { LongText } from "./ReplyView";
+import { binaryOf, indented, isSame, lineEndOf, printableJson, show, utf8 } from "./text";
 
 interface Props {
   channel: Channel;
@@ -17,7 +18,7 @@ interface Props {
 export function Editor({ channel, part, close }: Props) {
   // The value that the user has seen, and that the write expects to replace.
   const [seen, see] = useState(part.seen);
-  const [start] = useState(part.seen === null ? "" : show(part.seen));
+  const [start] = useState(() => (part.seen === null ? "" : draftOf(part, part.seen)));
   const [text, write] = useState(start);
   // Browsers normalize line endings in text fields; restore the original kind.
   const content = utf8(lineEndOf(start) === "\r\n" ? text.replace(/\r?\n/g, "\r\n") : text);
@@ -27,7 +28,7 @@ export function Editor({ channel, part, close }: Props) {
   const [theirs, setTheirs] = useState<Uint8Array | null | undefined>(undefined);
   const news = theirs === undefined && !isSame(part.seen, seen) ? part.seen : theirs;
   const found = isBusy ? undefined : news;
-  const isWritten = found !== undefined && found !== null && isSame(found, content);
+  const isWritten = found !== undefined && found !== null && matches(part, found, content);
 
   const latest = part.seen === null ? null : binaryOf(part.seen);
   useEffect(() => setTheirs(undefined), [latest]);
@@ -49,7 +50,10 @@ export function Editor({ channel, part, close }: Props) {
     see(over);
     setBusy(false);
   };
-  const isLong = start.length > 60 || start.includes("\n") || part.title === "the value";
+  const isLong =
+    start.length > 60 || start.includes("\n") || part.title === "the value" || part.isJson;
+  // No document is empty, but a large one is not read.
+  const blank = part.isJson ? "(too large to show)" : "(empty)";
   const shared = {
     "aria-label": `New content of ${part.title}`,
     value: text,
@@ -87,7 +91,10 @@ export function Editor({ channel, part, close }: Props) {
                 <strong>Another client changed this value.</strong> Your version, above, has not
                 been saved. The current value is:
               </p>
-              <pre>{found === null ? "(deleted)" : show(found) || "(empty)"}</pre>
+              <pre>
+                {found === null ? "(deleted)" : <LongText bytes={comparable(part, found)} />}
+                {found?.length === 0 && blank}
+              </pre>
             </>
           )}
         </div>
@@ -124,7 +131,19 @@ export function Editor({ channel, part, close }: Props) {
   );
 }
 
-function isSame(one: Uint8Array | null, other: Uint8Array | null): boolean {
-  if (one === null || other === null) return one === other;
-  return binaryOf(one) === binaryOf(other);
+function draftOf(part: Part, stored: Uint8Array): string {
+  if (!part.isJson) return show(stored);
+  const text = printableJson(stored);
+  return indented(text) ?? text;
+}
+
+/** Lay out a stored document like the draft, unless it is too long for that. */
+function comparable(part: Part, stored: Uint8Array): Uint8Array {
+  return part.isJson && stored.length <= STRING_BYTES_MAX ? utf8(draftOf(part, stored)) : stored;
+}
+
+/** Whether the content is stored already. A document is stored without its indentation. */
+function matches(part: Part, stored: Uint8Array, content: Uint8Array): boolean {
+  if (!part.isJson || stored.length > content.length) return isSame(stored, content);
+  return draftOf(part, stored) === draftOf(part, content);
 }

@@ -90,6 +90,7 @@ export function KeyCard({ channel, name, isLed, leave }: Props) {
             more={() => setMost(most + 5 * PAGE)}
             plan={setPlan}
             edited={setEdited}
+            create={(kind) => keep({ ...NOTHING, kind })}
           >
             {found && (
               <>

@@ -5,17 +5,14 @@ import { useState } from "react";
 import { count, plural } from "../format";
 import { type Channel, Failure } from "./channel";
 import type { Plan } from "./Confirm";
-import { TYPES } from "./dataTypes";
+import { READ_BYTES_MAX, TYPES } from "./dataTypes";
 import { writeAt } from "./edit";
 import { useQuery } from "./hooks";
-import { type Found, type Past, readEnd, readPast } from "./read";
+import { type Found, HISTORY_PAGE, type Past, readEnd, readPast } from "./read";
 import type { Argument } from "./resp";
-import { type Binary, bytesOf, itemsOf, rawOf, show } from "./text";
+import { type Binary, bytesOf, itemsOf, printableJson, rawOf, show, truncated } from "./text";
 
-const PAGE = 10;
 const LETTERS_MAX = 400;
-// Each revision is fetched in full, so the history of larger keys is not listed.
-const SIZE_MAX = 1_000_000;
 
 interface Props {
   channel: Channel;
@@ -27,7 +24,7 @@ interface Props {
 
 export function KeyHistory(props: Props) {
   const [isOpen, setOpen] = useState(false);
-  const isLarge = (props.found?.size ?? 0) > SIZE_MAX;
+  const isLarge = (props.found?.size ?? 0) > READ_BYTES_MAX;
   return (
     <details open={isOpen} onToggle={(event) => setOpen(event.currentTarget.open)}>
       <summary>History</summary>
@@ -42,7 +39,7 @@ export function KeyHistory(props: Props) {
 }
 
 function List({ channel, name, found, plan }: Props) {
-  const [most, setMost] = useState(PAGE);
+  const [most, setMost] = useState(HISTORY_PAGE);
   const key = bytesOf(name);
   const revision = found?.revision ?? 0;
   const { answer, problem } = useQuery(channel, `${revision} ${most} ${name}`, async (node) => {
@@ -64,8 +61,8 @@ function List({ channel, name, found, plan }: Props) {
               {one.version === 1 ? "created" : `version ${count(one.version)}`}
             </small>
             <pre>{summaryOf(one)}</pre>
-            {writesOf(key, one) !== null && (
-              <button type="button" onClick={() => plan(restoration(channel, key, revision, one))}>
+            {TYPES[one.kind].restore && (
+              <button type="button" onClick={() => plan(restoration(channel, key, found, one))}>
                 Restore
               </button>
             )}
@@ -83,7 +80,7 @@ function List({ channel, name, found, plan }: Props) {
         </p>
       )}
       {end === null && (
-        <button type="button" onClick={() => setMost(most + PAGE)}>
+        <button type="button" onClick={() => setMost(most + HISTORY_PAGE)}>
           Show older
         </button>
       )}
@@ -101,7 +98,10 @@ function argumentsOf(past: Past): Uint8Array[] {
 
 function summaryOf(past: Past): string {
   if (past.kind === "stream") return plural(itemsOf(past.value).length, "entry", "entries");
-  const args = argumentsOf(past).slice(0, LETTERS_MAX).map(show);
+  const args = argumentsOf(past)
+    .slice(0, LETTERS_MAX)
+    .map((one) => truncated(one, 4 * LETTERS_MAX))
+    .map(TYPES[past.kind].isJson ? printableJson : show);
   const parts = TYPES[past.kind].isPaired
     ? args.flatMap((word, place) =>
         place % 2 === 0 ? [`${word}: ${args[place + 1] ?? ""}`] : [],
@@ -111,23 +111,21 @@ function summaryOf(past: Past): string {
   return text.length > LETTERS_MAX ? `${text.slice(0, LETTERS_MAX)} …` : text || "(empty)";
 }
 
-/** Return the commands that restore a revision; null if its type cannot be restored. */
-function writesOf(key: Uint8Array, past: Past): Argument[][] | null {
-  const write = TYPES[past.kind].restore?.(key, argumentsOf(past));
-  if (!write) return null;
-  return TYPES[past.kind].text ? [write] : [["DEL", key], write];
-}
-
-function restoration(channel: Channel, key: Uint8Array, revision: number, past: Past): Plan {
+function restoration(channel: Channel, key: Uint8Array, found: Found | null, past: Past): Plan {
+  const { text, isJson, restore } = TYPES[past.kind];
+  const write = restore?.(key, argumentsOf(past)) ?? [];
+  // Unlike SET, JSON.SET does not replace a value of another type.
+  const deletes = !text || (isJson && found !== null && found.value.kind !== past.kind);
+  const writes: Argument[][] = deletes ? [["DEL", key], write] : [write];
   return {
     title: `Restore ${show(key)}?`,
     meaning: `The key is set to its value at revision ${count(past.revision)}. The current value stays in the history.${
-      TYPES[past.kind].text ? "" : " Its TTL is removed."
+      deletes ? " Its TTL is removed." : ""
     } If another client changes the key first, nothing is written.`,
     action: "Restore",
     done: "Restored",
     run: async () => {
-      if (await writeAt(channel, key, revision, writesOf(key, past) ?? [])) return;
+      if (await writeAt(channel, key, found?.revision ?? 0, writes)) return;
       throw new Failure("refused", "the key has just changed. Review it and try again");
     },
   };

@@ -2,11 +2,12 @@
 
 import { useState } from "react";
 
-import { count } from "../format";
+import { bytes as size, count } from "../format";
 import type { Reply } from "./resp";
-import { readable, show } from "./text";
+import { readable, show, truncated } from "./text";
 
 const ITEMS = 100;
+const TEXT_BYTES = 65_536;
 const WORDS: Partial<Record<Reply["kind"], string>> = {
   integer: "integer",
   double: "number",
@@ -28,8 +29,8 @@ export function ReplyView({ reply }: { reply: Reply }) {
     case "bytes":
       return (
         <span className="text">
-          {show(reply.bytes) || <small>empty string</small>}
-          {readable(reply.bytes) === null && <small> binary</small>}
+          <LongText bytes={reply.bytes} />
+          {reply.bytes.length === 0 && <small>empty string</small>}
         </span>
       );
     case "integer":
@@ -37,12 +38,35 @@ export function ReplyView({ reply }: { reply: Reply }) {
     case "boolean":
       return (
         <span>
-          {String(reply.value)} <small>{WORDS[reply.kind]}</small>
+          {reply.kind === "double" ? decimal(reply.value) : String(reply.value)}{" "}
+          <small>{WORDS[reply.kind]}</small>
         </span>
       );
     default:
       return <Items reply={reply} />;
   }
+}
+
+/** Keep the decimal point: in a document, 1.0 and 1 have different types. */
+function decimal(value: number): string {
+  return Object.is(value, -0) ? "-0.0" : String(value).replace(/^-?\d+$/, "$&.0");
+}
+
+/** Shows more of a text on demand, because the layout of megabytes would freeze the page. */
+export function LongText({ bytes }: { bytes: Uint8Array }) {
+  const [most, setMost] = useState(TEXT_BYTES);
+  const shown = truncated(bytes, most);
+  return (
+    <>
+      {show(shown)}
+      {readable(shown) === null && <small> binary</small>}
+      {bytes.length > most && (
+        <button type="button" onClick={() => setMost(most + 10 * TEXT_BYTES)}>
+          {size(bytes.length - shown.length)} more
+        </button>
+      )}
+    </>
+  );
 }
 
 function Items({ reply }: { reply: Reply & { items: Reply[] } }) {

@@ -1,4 +1,4 @@
-// A key's value: the text of a string, or a table of a collection's items.
+// A key's value: the text of a string or document, or a table of a collection's items.
 
 import { useState } from "react";
 
@@ -7,9 +7,20 @@ import { type Channel, Failure } from "./channel";
 import { type Plan, describeFailure } from "./Confirm";
 import { Editor } from "./Editor";
 import { change } from "./edit";
-import { type Item, STRING_BYTES_MAX, TYPES, contentOf, removalOf } from "./dataTypes";
+import { type Item, type Kind, READ_BYTES_MAX, STRING_BYTES_MAX, TYPES, contentOf, removalOf } from "./dataTypes";
 import type { Value } from "./read";
-import { type Binary, binaryOf, bytesOf, dump, indented, isEditable, readable, show } from "./text";
+import {
+  type Binary,
+  binaryOf,
+  bytesOf,
+  dump,
+  indented,
+  isEditable,
+  printableJson,
+  readable,
+  show,
+  truncated,
+} from "./text";
 
 // Maximum bytes shown of a binary string.
 const DUMP_BYTES_MAX = 4096;
@@ -26,6 +37,8 @@ interface Props {
   plan(plan: Plan): void;
   /** Called when editing starts or ends, so that a draft survives the key's deletion. */
   edited(isEdited: boolean): void;
+  /** Chooses the type of a key that does not exist yet. */
+  create(kind: Kind): void;
   /** Actions on the whole key. */
   children: React.ReactNode;
 }
@@ -34,13 +47,18 @@ export function ValueView(props: Props) {
   return TYPES[props.value.kind].text ? <Text {...props} /> : <Table {...props} />;
 }
 
-function Text({ channel, name, value, isGone, edited, children }: Props) {
+function Text({ channel, name, value, isGone, edited, create, children }: Props) {
   const [isEdited, setEdited] = useState(false);
   const edit = (isBegun: boolean) => {
     setEdited(isBegun);
     edited(isBegun);
   };
-  const text = readable(value.text);
+  const begin = (kind: Kind) => {
+    create(kind);
+    edit(true);
+  };
+  const { isJson } = TYPES[value.kind];
+  const text = isJson ? printableJson(value.text) : readable(value.text);
   const isWhole = value.text.length === value.length;
   const pretty = text !== null && isWhole ? indented(text) : null;
   const [isRaw, setRaw] = useState(false);
@@ -54,16 +72,31 @@ function Text({ channel, name, value, isGone, edited, children }: Props) {
       <>
         <p className="nothing">There is no such key. It appears here once it is created.</p>
         <div className="actions">
-          <button type="button" onClick={() => edit(true)}>
+          <button type="button" onClick={() => begin("string")}>
             Create as a string
+          </button>
+          <button type="button" onClick={() => begin("ReJSON-RL")}>
+            Create as JSON
           </button>
         </div>
       </>
     );
   }
+  if (isJson && value.length > READ_BYTES_MAX) {
+    return (
+      <>
+        <p className="legend">
+          The document is too large to show. In the console, JSON.OBJKEYS lists the names in an
+          object, and JSON.GET with a path reads a part.
+        </p>
+        <div className="actions">{children}</div>
+      </>
+    );
+  }
+  const mayEdit = isWhole && (isJson || isEditable(value.text));
   // A long text may have been truncated inside a UTF-8 character.
   const beginning =
-    text ?? (isWhole ? null : readable(value.text.subarray(0, lastLetter(value.text))));
+    text ?? (isWhole ? null : readable(truncated(value.text, value.text.length - 1)));
   const isText = beginning !== null;
   return (
     <>
@@ -72,7 +105,7 @@ function Text({ channel, name, value, isGone, edited, children }: Props) {
           ? (pretty !== null && !isRaw ? pretty : beginning) || "(empty)"
           : dump(value.text.subarray(0, DUMP_BYTES_MAX))}
       </pre>
-      {!(isWhole && isEditable(value.text)) && (
+      {!mayEdit && (
         <p className="legend">
           {!isText && "The value is binary. "}
           {isText && isWhole && "The value has mixed line endings. "}
@@ -82,7 +115,7 @@ function Text({ channel, name, value, isGone, edited, children }: Props) {
         </p>
       )}
       <div className="actions">
-        {isWhole && isEditable(value.text) && (
+        {mayEdit && (
           <button type="button" onClick={() => edit(true)}>
             Edit
           </button>
@@ -96,12 +129,6 @@ function Text({ channel, name, value, isGone, edited, children }: Props) {
       </div>
     </>
   );
-}
-
-function lastLetter(text: Uint8Array): number {
-  let end = text.length;
-  while (end > 0 && ((text[end - 1] ?? 0) & 0xc0) === 0x80) end -= 1;
-  return Math.max(0, end - 1);
 }
 
 function Table({ channel, name, value, more, plan, edited: inform, children }: Props) {
@@ -211,7 +238,7 @@ function Part({ bytes: content = new Uint8Array() }: { bytes?: Uint8Array }) {
   if (content.length <= CELL_BYTES_MAX) return <>{show(content) || <small>(empty)</small>}</>;
   return (
     <>
-      {show(content.subarray(0, lastLetter(content.subarray(0, CELL_BYTES_MAX))))}{" "}
+      {show(truncated(content, CELL_BYTES_MAX))}{" "}
       <small>… {bytes(content.length)} in total</small>
     </>
   );

@@ -5,11 +5,13 @@ import type { Change } from "./edit";
 import type { Argument } from "./resp";
 import { binaryOf, itemsOf, rawOf, textOf, utf8 } from "./text";
 
-// Longer strings are truncated for display and cannot be edited.
+// Longer strings and documents are truncated for display and cannot be edited.
 export const STRING_BYTES_MAX = 65_536;
+// Limit for a value that can only be read in full: a document, or a past revision.
+export const READ_BYTES_MAX = 1_000_000;
 const SCAN_COUNT = 200;
 
-export type Kind = "string" | "hash" | "list" | "set" | "zset" | "stream";
+export type Kind = "string" | "hash" | "list" | "set" | "zset" | "stream" | "ReJSON-RL";
 
 /** One item of a collection; its fields depend on the key's type. */
 export interface Item {
@@ -22,6 +24,7 @@ export interface Item {
 export interface Part extends Omit<Change, "writes"> {
   /** Name shown to the user, such as `the field`. */
   title: string;
+  isJson: boolean;
   /** Returns the commands that write a new value. */
   write(content: Uint8Array): Argument[][];
 }
@@ -34,7 +37,9 @@ interface DataType {
   nouns: [one: string, many: string];
   /** The command that returns a key's length. */
   length: string[];
-  text?(channel: Channel, key: Uint8Array): Promise<Uint8Array>;
+  text?(channel: Channel, key: Uint8Array, length: Promise<number>): Promise<Uint8Array>;
+  /** JSON stays text in the page, because parsing would round its numbers. */
+  isJson?: boolean;
   items?(channel: Channel, key: Uint8Array, most: number): Promise<Item[]>;
   columns?: string[];
   /** Whether a past value alternates names and contents. */
@@ -46,7 +51,7 @@ interface DataType {
   remove?(key: Argument, name: Argument): Argument[][];
   /** Adds an item without overwriting an existing one. */
   add?(key: Argument, name: string, content: string): Argument[];
-  /** Writes a past value, after DEL if it has items; absent if that is not possible. */
+  /** Writes a past value, after DEL unless it replaces a text; absent if that is not possible. */
   restore?(key: Argument, args: Uint8Array[]): Argument[];
 }
 
@@ -135,6 +140,19 @@ export const TYPES: Record<Kind, DataType> = {
     remove: (key, name) => [["XDEL", key, name]],
     add: (key, name, content) => ["XADD", key, "*", name, content],
   },
+  "ReJSON-RL": {
+    label: "JSON",
+    nouns: ["byte", "bytes"],
+    length: ["JSON.DEBUG", "MEMORY"],
+    text: async (channel, key, length) =>
+      (await length) > READ_BYTES_MAX
+        ? new Uint8Array()
+        : rawOf(await channel.ask("JSON.GET", key)).slice(0, STRING_BYTES_MAX),
+    isJson: true,
+    edit: { title: "the document", write: (key, _, content) => ["JSON.SET", key, "$", content] },
+    check: (key) => ["JSON.GET", key],
+    restore: (key, args) => ["JSON.SET", key, "$", ...args],
+  },
 };
 
 /** Scan a hash or set, dropping the duplicates that a scan can return. */
@@ -166,10 +184,10 @@ async function scan(
 
 /** Return how an item, or a text as one without a name, is changed; null if it cannot be. */
 export function contentOf(kind: Kind, key: Uint8Array, { name, values }: Item): Part | null {
-  const { edit, check } = TYPES[kind];
+  const { edit, check, isJson = false } = TYPES[kind];
   if (!edit) return null;
   const write = (content: Uint8Array) => [edit.write(key, name, content)];
-  return { key, title: edit.title, read: check(key, name), seen: values[0] ?? null, write };
+  return { key, title: edit.title, isJson, read: check(key, name), seen: values[0] ?? null, write };
 }
 
 /** Return the change that removes an item, provided it is unchanged. */

@@ -1,8 +1,8 @@
-// Compare-and-set for a string or one item of a collection.
+// Compare-and-set for a string, a document or one item of a collection.
 
 import { type Channel, Failure, failureOf } from "./channel";
 import type { Reply, Argument } from "./resp";
-import { binaryOf, itemsOf, numberOf, rawOf } from "./text";
+import { isSame, itemsOf, numberOf, rawOf } from "./text";
 
 // A retry is needed only if another part of the key changed concurrently.
 const ATTEMPTS = 20;
@@ -65,9 +65,4 @@ export async function writeAt(
   );
   if (error !== undefined) throw failureOf(error.text);
   return numberOf(held) === 1;
-}
-
-function isSame(one: Uint8Array | null, other: Uint8Array | null): boolean {
-  if (one === null || other === null) return one === other;
-  return binaryOf(one) === binaryOf(other);
 }

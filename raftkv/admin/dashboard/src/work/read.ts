@@ -1,18 +1,19 @@
 // Reads a key's value and history, limited to what the page shows.
 
 import type { Channel } from "./channel";
-import { type Item, type Kind, TYPES } from "./dataTypes";
+import { type Item, type Kind, READ_BYTES_MAX, TYPES } from "./dataTypes";
 import type { Reply } from "./resp";
 import { fieldsOf, itemsOf, numberOf, textOf } from "./text";
 
 export const PAGE = 100;
+export const HISTORY_PAGE = 10;
 const SLICE_MS = 20;
 
 export interface Value {
   kind: Kind;
-  /** Bytes of a string; else the number of items. */
+  /** Bytes of a string or document; else the number of items. */
   length: number;
-  /** The bytes of a string, or their beginning. */
+  /** Those bytes, or their beginning; empty for a document that is too large to read. */
   text: Uint8Array;
   items: Item[];
 }
@@ -40,14 +41,15 @@ export async function readKey(
   ]);
   const kind = textOf(type) as Kind | "none";
   if (kind === "none") return null;
+  const measured = channel.ask(...TYPES[kind].length, key).then(numberOf);
   const [length, text, items] = await Promise.all([
-    channel.ask(...TYPES[kind].length, key),
-    TYPES[kind].text?.(channel, key) ?? new Uint8Array(),
+    measured,
+    TYPES[kind].text?.(channel, key, measured) ?? new Uint8Array(),
     TYPES[kind].items?.(channel, key, most) ?? [],
   ]);
   const left_ms = numberOf(left);
   return {
-    value: { kind, length: numberOf(length), text, items },
+    value: { kind, length, text, items },
     size: numberOf(size),
     endsAt_ms: left_ms < 0 ? null : Date.now() + left_ms,
     revision: numberOf(itemsOf(revisions)[0]),
@@ -72,18 +74,21 @@ export async function readPast(
   most: number,
 ): Promise<{ past: Past[]; end: "made" | "forgotten" | null }> {
   const past: Past[] = [];
-  for (let at = before - 1; past.length < most;) {
+  for (let at = before - 1, left = most; left > 0;) {
     if (at < 1) return { past, end: "made" };
     const reply = await channel.request(["KV", "GET", key, "REV", at]);
     if (reply.kind === "error") return { past, end: "forgotten" };
     if (reply.kind === "null") return { past, end: "made" };
     const fields = fieldsOf(reply);
     const revision = numberOf(fields.get("modify_revision"));
+    const value: Reply = fields.get("value") ?? { kind: "null" };
+    // A large text counts as a whole page.
+    left -= value.kind === "bytes" && value.bytes.length > READ_BYTES_MAX ? HISTORY_PAGE : 1;
     past.push({
       revision,
       version: numberOf(fields.get("version")),
       kind: textOf(fields.get("type")) as Kind,
-      value: fields.get("value") ?? { kind: "null" },
+      value,
     });
     at = revision - 1;
   }

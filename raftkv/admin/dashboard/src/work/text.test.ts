@@ -8,9 +8,11 @@ import {
   indented,
   isEditable,
   lineEndOf,
+  printableJson,
   readable,
   show,
   toAddress,
+  truncated,
   utf8,
 } from "./text";
 
@@ -56,6 +58,16 @@ describe("bytes", () => {
     );
     expect(JSON.parse(indented(text) ?? "")).toEqual(JSON.parse(text));
     expect([indented("12"), indented("{a}"), indented("[]")]).toEqual([null, null, null]);
+  });
+
+  it("are not indented where that would take megabytes", () => {
+    expect(indented(`${"[".repeat(128)}${"0,".repeat(30_000)}0${"]".repeat(128)}`)).toBeNull();
+  });
+
+  it("are truncated between characters", () => {
+    const texts = [1, 4, 5, 9].map((most) => show(truncated(utf8("a😀b"), most)));
+    expect(texts).toEqual(["a", "a", "a😀", "a😀b"]);
+    expect(printableJson(utf8('"a😀').subarray(0, 4))).toBe('"a');
   });
 
   it("cannot turn the direction of the text around them", () => {

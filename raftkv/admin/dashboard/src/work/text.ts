@@ -7,6 +7,8 @@ const ENCODER = new TextEncoder();
 // Control characters other than tab and line endings, and bidirectional overrides.
 const UNREADABLE =
   /[\u0000-\u0008\u000b\u000c\u000e-\u001f\u007f-\u009f\u202a-\u202e\u2066-\u2069]/;
+// Indenting a deeply nested text multiplies its length.
+const INDENTED_LENGTH_MAX = 1_000_000;
 
 /** Bytes as a string with one character per byte, for comparisons and map keys. */
 export type Binary = string;
@@ -27,6 +29,18 @@ export function utf8(text: string): Uint8Array {
   return ENCODER.encode(text);
 }
 
+export function isSame(one: Uint8Array | null, other: Uint8Array | null): boolean {
+  if (one === null || other === null) return one === other;
+  return one.length === other.length && one.every((byte, place) => byte === other[place]);
+}
+
+/** Return at most `most` bytes, without splitting a UTF-8 character. */
+export function truncated(bytes: Uint8Array, most: number): Uint8Array {
+  let end = most;
+  while (end > most - 3 && ((bytes[end] ?? 0) & 0xc0) === 0x80) end -= 1;
+  return bytes.subarray(0, end);
+}
+
 /** Decode bytes as printable text; null if they are binary. */
 export function readable(bytes: Uint8Array): string | null {
   try {
@@ -35,6 +49,16 @@ export function readable(bytes: Uint8Array): string | null {
   } catch {
     return null;
   }
+}
+
+/** Return JSON with its unprintable characters escaped, which does not change its value. */
+export function printableJson(bytes: Uint8Array): string {
+  return new TextDecoder()
+    .decode(bytes, { stream: true }) // Omits a character that was cut at the end.
+    .replace(
+      new RegExp(UNREADABLE, "g"),
+      (sign) => `\\u${sign.charCodeAt(0).toString(16).padStart(4, "0")}`,
+    );
 }
 
 /** Indent a JSON object or array, keeping its literals unchanged; null for other text. */
@@ -57,6 +81,7 @@ export function indented(text: string): string | null {
     }
     lines += token === ":" ? ": " : token;
     if (token === "[" || token === "{") depth += 1;
+    if (lines.length > INDENTED_LENGTH_MAX) return null;
     before = token;
   }
   return lines === text ? null : lines;
