@@ -26,7 +26,7 @@ def _explain_redis_command(names: tuple[str, ...]) -> None:
     from raftkv.kv.catalog.table import ROWS  # imported lazily, for a faster start
 
     wanted = "|".join(names).upper()
-    rows = [row for row in ROWS if wanted in (row.name, row.name.partition("|")[0])]
+    rows = [row for row in ROWS if f"{row.name}|".startswith((f"{wanted}|", f"{wanted}."))]
     if not rows:
         raise click.UsageError(f"No such command {' '.join(names)!r}.")
     for row in rows:

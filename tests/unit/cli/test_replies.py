@@ -11,6 +11,7 @@ TABLE: list[tuple[Any, str, str]] = [
     (None, "GET", "(nil)"),
     (b"OK", "SET", "OK"),
     (b"OK", "GET", '"OK"'),
+    ([b"OK"], "json.objkeys", '1) "OK"'),
     (b"string", "TYPE", "string"),
     (b"v", "get", '"v"'),
     (7, "INCR", "(integer) 7"),

@@ -86,7 +86,8 @@ def type_(key: str, target: Target) -> None:
 )
 @click.option("--count", type=click.IntRange(min=1), default=1000, metavar="N",
               show_default=True, help="Number of keys to examine per page.")  # fmt: skip
-@click.option("--type", "kind", metavar="KIND", help="List only keys of this type, such as hash.")
+@click.option("--type", "kind", metavar="KIND",
+              help="List only keys of this type, such as hash or ReJSON-RL (JSON).")  # fmt: skip
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Stop after this many keys.")
 @target_options
 def scan(

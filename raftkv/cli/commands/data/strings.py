@@ -27,7 +27,7 @@ def get(key: str, rev: int | None, raw: bool, target: Target) -> None:
     """Print the value of KEY.
 
     A missing key is `(nil)` in a terminal, an empty line in a pipe and `null` with
-    --json. Without --rev, KEY must hold a string.
+    --json. Without --rev, KEY must hold a string; `raftkv json.get KEY` prints a document.
     """
     with target.open() as client:
         if rev is None:

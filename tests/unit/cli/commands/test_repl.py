@@ -115,6 +115,12 @@ def test_a_connection_keeps_its_state(run: Run, cluster: FakeCluster) -> None:
     assert cluster.nodes[0].connections == 1
 
 
+def test_help_lists_the_json_commands_by_their_prefix(run: Run) -> None:
+    one = run("help", "json.toggle").stdout
+    assert one.startswith("JSON.TOGGLE key path\n")
+    assert one in run("help", "json").stdout
+
+
 def complete(text: str) -> list[str]:
     book = CommandHelp({"NEWCOMER": "Does something new"})
     completer = CommandCompleter(book)
@@ -124,6 +130,8 @@ def complete(text: str) -> list[str]:
 def test_commands_and_subcommands_are_completed() -> None:
     assert complete("GETD") == ["GETDEL"]
     assert complete("getd") == ["getdel"]
+    assert complete("json.numi") == ["json.numincrby"]
+    assert complete("JSON.DEBUG M") == ["MEMORY"]
     assert complete("new") == ["newcomer"]
     assert complete("raft s") == ["status", "staleness", "snapshot", "settings"]
     assert complete("CONFIG ") == ["GET", "SET", "RESETSTAT", "HELP"]
