@@ -105,6 +105,9 @@ def missing_method(owner: object, name: str, *, sender: str) -> AttributeError:
         words = [name.upper()]
     if name in _METHODS:
         text += f"; {_METHODS[name]}"
+    elif words[0] == "JSON":
+        command = dotted if (dotted := ".".join(words)) in commands else "JSON.GET"
+        text += f"; write {sender}({command!r}, ...), with values as JSON text"
     elif words[0] in commands and (len(words) == 1 or "|".join(words) in commands):
         text += f"; write {sender}({', '.join(map(repr, words))}, ...)"
     return AttributeError(text, name=name, obj=owner)

@@ -25,8 +25,8 @@ def build_get_revision(key: Text, revision: int | None = None) -> Call[dict[str,
         revision: Revision to read at; the latest by default.
 
     Returns:
-        A dict of `value` (all of a collection), `create_revision`, `modify_revision`, `version` and
-        `type`, or None if the key does not exist at that revision.
+        A dict of `value` (all of a collection, the text of a JSON document), `create_revision`,
+        `modify_revision`, `version` and `type`, or None if the key does not exist at that revision.
 
     Raises:
         CommandError: The revision is compacted or in the future.

@@ -132,6 +132,7 @@ def test_pipelined_writes_execute_once_through_leader_kills(cluster: RealCluster
     with Client(cluster.addresses, deadline_s=30) as client:
         stopping = threading.Event()
         rounds = 0
+        client.execute("JSON.SET", "doc", "$", '{"n": 0, "ratio": 1.0}')
 
         def kill() -> None:
             for _ in range(3):
@@ -143,15 +144,18 @@ def test_pipelined_writes_execute_once_through_leader_kills(cluster: RealCluster
         while not stopping.is_set():
             pipeline = client.pipeline()
             for _ in range(20):
-                pipeline.incr("n").rpush("l", rounds)
+                pipeline.incr("n").rpush("l", rounds).command("JSON.NUMINCRBY", "doc", "$.n", 1)
             results = pipeline.execute()
-            assert results[::2] == list(range(20 * rounds + 1, 20 * rounds + 21))
-            assert results[1::2] == results[::2]
+            assert results[::3] == list(range(20 * rounds + 1, 20 * rounds + 21))
+            assert results[1::3] == results[::3]
+            assert results[2::3] == [[count] for count in results[::3]]
             rounds += 1
         thread.join()
         assert client.llen("l") == 20 * rounds
         expected = [b"%d" % number for number in range(rounds) for _ in range(20)]
         assert client.lrange("l", 0, -1) == expected
+        [item] = client.range_iter(prefix="doc")
+        assert item["value"] == b'{"n":%d,"ratio":1.0}' % (20 * rounds)
 
 
 @pytest.mark.slow

@@ -107,6 +107,8 @@ def test_redis_py_options_work_in_from_url_and_get_a_hint_in_the_constructor(kin
         (lambda it: it.zrevrange, "write execute('ZREVRANGE', ...)"),
         (lambda it: it.config_get, "write execute('CONFIG', 'GET', ...)"),
         (lambda it: it.eval_ro, "write execute('EVAL_RO', ...)"),
+        (lambda it: it.json, "write execute('JSON.GET', ...)"),
+        (lambda it: it.pipeline().json_set, "write command('JSON.SET', ...)"),
         (lambda it: it.pubsub, "subscribe with redis-py"),
         (lambda it: it.pipeline().multi, "pipeline(transaction=True)"),
         (lambda it: it.pipeline().xdel, "write command('XDEL', ...)"),
