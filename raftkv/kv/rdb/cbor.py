@@ -30,8 +30,8 @@ _ELEMENTS: Final = {
 }  # fmt: skip
 # The significant bits of the floats below doubles, and the exponent of their smallest value.
 _PRECISIONS: Final = {_FLOAT_16: (11, -24), _FLOAT_32: (24, -149), _BFLOAT_16: (8, -133)}
-# Finding the digits of such a float takes as long as this many other items.
-_SHORT_FLOAT_ITEMS: Final = 8
+# Such a float, and a typed array itself, take about as long to convert as this many other items.
+_SLOW_ITEMS: Final = 8
 
 _encode: Final = msgspec.json.Encoder().encode
 
@@ -131,7 +131,8 @@ class _Converter:
         size = struct.calcsize("<" + _ELEMENTS[tag])
         if len(content) % size:
             raise ProtocolError("a typed array ends within an element")
-        self._claim(1 + len(content) // size * (_SHORT_FLOAT_ITEMS if tag in _PRECISIONS else 1), 0)
+        element_items = _SLOW_ITEMS if tag in _PRECISIONS else 1
+        self._claim(_SLOW_ITEMS + len(content) // size * element_items, 0)
         self.output += b"["
         for start in range(0, len(content), WINDOW_BYTES):
             count = min(len(content) - start, WINDOW_BYTES) // size
