@@ -70,8 +70,9 @@ _READABLE_DOCUMENTS: Final = tuple(
 )
 # What precedes each field of a module's value.
 MODULE_END, _MODULE_UNSIGNED, MODULE_STRING = 0, 2, 5
-# A document is parsed after its decompression, so this many compressed bytes count as an item.
-_COMPRESSED_ITEM_BYTES: Final = 4
+# Of a compressed document, this many bytes count as an item, both packed and unpacked. Otherwise a
+# small payload could take longer to decode than the largest JSON.SET.
+_COMPRESSED_ITEM_BYTES: Final = 8
 
 # The codes of each type of collection. The first is its plain encoding, which `writer` prefers.
 CODES: Final[dict[type[Collection], tuple[int, ...]]] = {
@@ -334,7 +335,7 @@ def _module_string(reader: RdbReader) -> bytes:
     _expect_field(MODULE_STRING, reader)
     start = reader.position
     if reader.take(1)[0] == COMPRESSED:
-        reader.claim(read_length(reader) // _COMPRESSED_ITEM_BYTES, 0)
+        reader.claim((read_length(reader) + read_length(reader)) // _COMPRESSED_ITEM_BYTES, 0)
     reader.position = start
     return read_string(reader)
 
