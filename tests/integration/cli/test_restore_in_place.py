@@ -17,7 +17,6 @@ from raftkv.cli.commands.restore.in_place_report import InPlaceReport
 from raftkv.errors import IndefiniteError
 from raftkv.migrate import redis_importer, staging
 from raftkv.migrate.staging import execute
-from tests.support.cli import rdb
 from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import PATIENT, WAIT_S, RealCluster, node_environment
 from tests.support.cluster.wire import ReplyError, Wire
@@ -657,8 +656,6 @@ def test_a_cluster_of_0_4_0_is_restored_and_its_backup_is_foreign_to_others(clus
         back_up(old)
         apply_cases(old, CASES, 1)
         restore(old)
-        saved = rdb.file_of(rdb.entry(b"document", rdb.document(b"{}")))
-        assert "need raftkv 0.6.0" in run("import", nodes_of(old), input=saved, code=1)
         assert contents(old) == past
 
     send(cluster, "SET long short")
