@@ -37,6 +37,9 @@ _INTERRUPTIBLE: Final = (
 )
 # Compiled code has no frames, so an outer frame of the server or replica may hide a protected call.
 _INTERRUPTIBLE_CALLERS: Final = _NEVER_SENDING if IS_COMPILED else _INTERRUPTIBLE
+# The parsers of large values. They cannot run under the guard, because a request that a gateway
+# resends must be parsed with the same result.
+_PARSERS: Final = ("raftkv.kv.json.", "raftkv.kv.rdb.")
 _PROTECTED: Final = (
     "raftkv.engine.",
     "raftkv.storage.",
@@ -90,6 +93,8 @@ def ticking(
             # The meter has safe points, but may be interrupting protected code.
             safe_point.DEFERRED.discard(announce_late)
             is_safe = may_interrupt(frame) or (IS_COMPILED and _is_in_store(frame))
+            module = "" if frame is None else frame.f_globals.get("__name__", "")
+            announcer.is_parsing = module.startswith(_PARSERS)
             if is_safe:
                 announce()
             meter.tick()

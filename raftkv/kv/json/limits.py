@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-# Limit: size of a document, and of all JSON in one request. Parsing must end before peers stop
-# waiting for a busy node, so a higher `limits.value_bytes_max` does not raise it.
+# Limit: size of a document, and of all JSON in one request. Parsing this much blocks a node for
+# seconds and cannot be stopped, so a higher `limits.value_bytes_max` does not raise it.
 DOCUMENT_BYTES_MAX: Final = 32 * 1024 * 1024
 # Limit: nested arrays and objects. This bounds every recursion in the package.
 DEPTH_MAX: Final = 128

@@ -104,10 +104,12 @@ class Outline:
         while head < last:
             end = marks.find(level, head, last)
             start = string_end(self.text, head) + 1 if kind == OBJECT else head
-            child = Node(start, last if end < 0 else end, level, head)
+            end = last if end < 0 else end
+            # Twice as fast as the constructor of a named tuple.
+            child = tuple.__new__(Node, (start, end, level, head))
             self.visit(child)
             yield child
-            head = child.end + 1
+            head = end + 1
 
     def _skip(self, position: int, end: int, level: int, count: int) -> int:
         """Return the offset after the next `count` commas of a level."""

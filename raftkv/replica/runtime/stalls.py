@@ -79,7 +79,7 @@ class _Stall:
         announced_ms: Time of the latest frame, or of the first tick if none was sent.
         patience_ms: Minimum time that the peers wait after `announced_ms`.
         applying_ms_max: Limit on `applying_ms`.
-        applying_ms: Time spent applying entries, or under the guard.
+        applying_ms: Time spent applying entries, parsing large values, or under the guard.
         has_notified: The followers were sent the commit index.
         failure: The error from a frame that could not be sent.
     """
@@ -106,6 +106,7 @@ class Stalls:
 
     Attributes:
         is_applying: Committed entries are being applied; set by the owner.
+        is_parsing: The last tick interrupted the parsing of a large value; set by the timer.
         current: The stall in progress, or None.
         covered_ms: What `take_ms` has yet to report of earlier stalls.
         long_ms: Length above which a stall is long. Timers tolerate shorter ones.
@@ -132,7 +133,7 @@ class Stalls:
             command_ms: The guard's time limit, which the announcements outlast.
             settings: Returns the cluster's settings, which may override that limit.
         """
-        self.is_applying = False
+        self.is_applying = self.is_parsing = False
         self._core = core
         self._clock = clock
         self._network = network
@@ -200,7 +201,7 @@ class Stalls:
                 stall.failure = error
 
     def _continue(self, stall: _Stall, now_ms: int) -> None:
-        if self.is_applying or GUARD.is_active:
+        if self.is_applying or self.is_parsing or GUARD.is_active:
             stall.applying_ms += now_ms - stall.ticked_ms
         stall.ticked_ms = now_ms
         pause_ms = FRAME_INTERVAL_MS if stall.is_announced else FIRST_FRAME_MS

@@ -89,6 +89,15 @@ def test_a_command_is_interrupted_and_does_not_notice() -> None:
     assert signal.getitimer(signal.ITIMER_VIRTUAL) == (0, 0)
 
 
+@pytest.mark.parametrize("module", ["raftkv.kv.json.scanner", "raftkv.kv.store"])
+def test_a_tick_tells_whether_it_interrupted_a_parser(module) -> None:
+    announcer, frame = Announcer(), called_through(module, sys._getframe)
+    with ticking(announcer, announcer, NO_METER):
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        signal.getsignal(signal.SIGVTALRM)(signal.SIGVTALRM, frame)
+    assert announcer.is_parsing == ("json" in module)
+
+
 def long_loop(members, _command=()) -> None:
     """Run a loop of the store that, when compiled, calls no interpreted code."""
     Set.empty().select(members, present=True)

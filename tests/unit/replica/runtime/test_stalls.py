@@ -113,6 +113,12 @@ def test_the_bound_outlasts_the_time_limit_of_commands(monkeypatch, is_applying)
     assert busy.stalls.take_ms() == 150_000
 
 
+def test_parsing_a_large_value_has_the_bound_of_commands(busy: Busy) -> None:
+    busy.stalls.is_parsing = True
+    busy.work(APPLY_MS_MAX + 5000, tick_ms=100)
+    assert len(busy.holds()) == APPLY_MS_MAX // 100
+
+
 def test_encoding_the_result_of_a_long_apply_has_its_own_bound(busy: Busy) -> None:
     busy.stalls.is_applying = True
     busy.work(30_000, tick_ms=100)
