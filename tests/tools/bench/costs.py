@@ -359,6 +359,7 @@ class Benchmark:
                 sizes[shape.name] = {
                     server.name: bytes_each(server, shape, self._scaled(shape.count))
                     for server in servers
+                    if server.can_run(shape.name)
                 }
         if sizes:
             with running([*self._trees(1), Redis()], self._directory) as servers:

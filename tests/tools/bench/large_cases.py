@@ -2,7 +2,8 @@
 
 A case is a line of arguments. `{n}` is the number of elements. An argument that begins with `*`
 expands once per element, as `REPEATED` defines; a leading `#` gives their count. `k` is a fresh
-copy of the first key of the case's data set. A test compares the cases with the catalogue.
+copy of the first key of the case's data set. An argument in `DOCUMENTS` is a JSON document. A test
+compares the cases with the catalogue.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ _COLLECTION_GROUPS = {
     "stream",
     "geo",
     "hyperloglog",
+    "json",
 }
 _OTHER_DATA_GROUPS = {"string", "bitmap", "scripting", "transactions"}
 # Elements in one request that loads data.
@@ -61,6 +63,26 @@ REPEATED: dict[str, Callable[[int], Words]] = {
     "*zeros": lambda _: [b"0"],
     "*fields": lambda number: [b"GET", b"u8", b"#%d" % number],
     "*increments": lambda number: [b"INCRBY", b"u8", b"#%d" % number, b"1"],
+}
+
+
+# At the default number of elements, a document has nearly the largest size.
+_DOCUMENT_BYTES_PER_ELEMENT = 335
+
+
+def _array_of(element: bytes) -> Callable[[int], bytes]:
+    return lambda size: b"[%b]" % b",".join([element] * (size // (len(element) + 1)))
+
+
+# By their size in bytes.
+DOCUMENTS: dict[str, Callable[[int], bytes]] = {
+    "{records}": _array_of(b'{"n":1,"b":false,"a":[1,2],"s":"%b"}' % (b"text, " * 20)),
+    "{zeros}": _array_of(b"0"),
+    "{arrays}": _array_of(b"[[]]"),
+    "{commas}": _array_of(b'","'),
+    "{members}": lambda size: b"{%b}" % b",".join(b'"%06x":0' % one for one in range(size // 11)),
+    "{escapes}": lambda size: b'"%b"' % ('\\"é'.encode() * (size // 4)),
+    "{deep}": lambda size: b'{"a":' * 127 + _array_of(b'"a"')(size) + b"}" * 127,
 }
 
 
@@ -351,6 +373,70 @@ DATA_SETS = {
         FLUSHDB
         """,
     ),
+    "json records": DataSet(
+        ("JSON.SET a $ {records}",),
+        """
+        JSON.SET new $ {records}
+        JSON.SET new $ {arrays}
+        JSON.SET new $ {commas}
+        JSON.SET k $[*].n 2
+        JSON.MSET k $[0].n 2 k $[-1].n 2
+        JSON.MERGE k $[*] {{"n":2,"s":null}}
+        JSON.GET k $
+        JSON.GET k $[?(@.n>0)]
+        JSON.GET k INDENT _ NEWLINE _
+        JSON.MGET k a $..n
+        JSON.DEL k $..b
+        JSON.FORGET k $[::2]
+        JSON.CLEAR k $[*]
+        JSON.TYPE k $[*]
+        JSON.TOGGLE k $[*].b
+        JSON.NUMINCRBY k $[-1].n 1
+        JSON.NUMMULTBY k $[*].n 2
+        JSON.ARRPOP k $[*].a
+        JSON.ARRTRIM k $[*].a 0 0
+        JSON.OBJKEYS k $[*]
+        JSON.DEBUG MEMORY k $[*]
+        DUMP k
+        RESTORE new 0 {dump}
+        """,
+    ),
+    "json array": DataSet(
+        ("JSON.SET a $ {zeros}",),
+        """
+        JSON.SET new $ {zeros}
+        JSON.GET k $[*]
+        JSON.ARRLEN k
+        JSON.ARRINDEX k $ 1
+        JSON.ARRINSERT k $ -5 1
+        JSON.ARRAPPEND k $ *zeros
+        """,
+    ),
+    "json object": DataSet(
+        ("JSON.SET a $ {members}",),
+        """
+        JSON.SET new $ {members}
+        JSON.MERGE k $ {members}
+        JSON.OBJLEN k
+        JSON.SET k $.000 1
+        """,
+    ),
+    "json string": DataSet(
+        ("JSON.SET a $ {escapes}",),
+        """
+        JSON.SET new $ {escapes}
+        JSON.STRLEN k
+        JSON.STRAPPEND k "x"
+        """,
+    ),
+    "json nest": DataSet(
+        ("JSON.SET a $ {deep}",),
+        """
+        JSON.MERGE k $ {deep}
+        JSON.GET k $..a
+        JSON.DEL k $..[?(@==$.a)]
+        """,
+    ),
 }
 
 
@@ -394,6 +480,8 @@ def request_of(line: str, numbers: range, values: dict[str, Words]) -> Words:
             request += [one for number in shuffled for one in REPEATED[word](number)]
         elif word == "#" and following in REPEATED:
             request.append(b"%d" % len(numbers))
+        elif word in DOCUMENTS:
+            request.append(DOCUMENTS[word](len(numbers) * _DOCUMENT_BYTES_PER_ELEMENT))
         elif word in values:
             request += values[word]
         else:

@@ -45,6 +45,8 @@ TICK_S = 0.004
 PIPELINE = 500
 # An error that names a limit, as opposed to a mistake in a case or an unknown outcome.
 _REFUSAL = re.compile(r"_max\b|too (large|many)|at most|exceed")
+# These limits are met only after a document has been scanned, so they need not be quick.
+_LATE_REFUSAL = re.compile(r"JSON values|JSON exceeds")
 
 
 class Outcome(NamedTuple):
@@ -65,7 +67,8 @@ class Outcome(NamedTuple):
     @property
     def has_failed(self) -> bool:
         is_refusal = _REFUSAL.search(self.error) and self.seconds < QUICK_REFUSAL_S
-        return self.had_election or (bool(self.error) and not is_refusal)
+        is_late_refusal = _LATE_REFUSAL.search(self.error)
+        return self.had_election or (bool(self.error) and not (is_refusal or is_late_refusal))
 
 
 class BareStore:

@@ -95,7 +95,7 @@ def test_the_costs_benchmark_measures_every_workload(tmp_path: Path) -> None:
     for work, by_server in facts["workloads"].items():
         counts = (1, 5) if work in MAIN else () if "follower" in work else (1,)
         behind = {through_gateways(PURE, count) for count in counts}
-        assert set(by_server) == {PURE, "Redis", *behind}
+        assert set(by_server) == {PURE, *behind} | (set() if "JSON" in work else {"Redis"})
         assert {name for name, (turn,) in by_server.items() if turn["gateway_us"]} == behind
         assert all(turn["rate"] > 0 < turn["processor_us"] for (turn,) in by_server.values())
     assert set(facts["memory"]) == {"empty node", *(shape.name for shape in SHAPES)}

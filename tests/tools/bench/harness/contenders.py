@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from tests.support.cluster.processes import RealCluster, node_environment
-from tests.support.cluster.wire import call
+from tests.support.cluster.wire import Wire, call
 from tests.support.free_ports import free_port
 from tests.support.repo import ROOT
 from tests.tools.bench.harness.cost_workloads import MAIN, Work
@@ -70,7 +70,14 @@ class Contender(abc.ABC):
 
     def adapt(self, work: Work) -> Work | None:
         """Return the workload as it is sent to this server; None if it does not apply."""
-        return work
+        return work if self.can_run(work.name) else None
+
+    def can_run(self, name: str) -> bool:
+        """Whether it has the commands of a workload or shape; older servers lack JSON."""
+        if not name.startswith("JSON"):
+            return True
+        with Wire(self.address) as wire:
+            return wire.call("COMMAND", "INFO", "JSON.SET") != [None]
 
     def pids(self) -> list[int]:
         return self._pids
@@ -176,7 +183,7 @@ class ResumingGateways(Contender):
     def adapt(self, work: Work) -> Work | None:
         if work.via_follower or (self._count > 1 and work.name not in MAIN):
             return None
-        return replace(work, key_suffix=f":{self._count}")
+        return super().adapt(replace(work, key_suffix=f":{self._count}"))
 
     def pids(self) -> list[int]:
         return [*self._nodes.pids(), *self._pids]

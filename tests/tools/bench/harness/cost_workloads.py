@@ -31,6 +31,10 @@ Request = tuple[str | bytes | int, ...]
 RANDOM = "__rand_int__"  # redis-benchmark replaces it with a number below KEYS
 OWN = "__own__"  # replaced with `Work.key_suffix`
 VALUE = "v" * VALUE_BYTES
+# 1 kB with 30 values.
+DOCUMENT = json.dumps(
+    {"count": 1, "tags": ["a", "b"], "items": [{"id": 1, "price": 2.5, "text": "t" * 75}] * 9}
+)
 FILL_DEPTH = 500
 BITMAP_BITS = 8_000_000
 RATE_LIMITER = """
@@ -296,6 +300,14 @@ WORKS: tuple[Work, ...] = (
     Command(name="GET, pipeline 16", count=240_000, words=_GET, pipeline=16),
     Command(name="SET, 500 clients", count=15_000, words=_SET, clients=500),
     Command(name="SET of 100 kB", count=500, words=("SET", "blob:1", VALUE * 1000)),
+    Command(name="SET of 1 kB", count=10_000, words=("SET", "text", DOCUMENT)),
+    Command(name="JSON.SET of 1 kB", count=10_000, words=("JSON.SET", "json", "$", DOCUMENT)),
+    Command(name="GET of 1 kB", count=20_000, words=("GET", "text"),
+            setup=("SET", "text", DOCUMENT)),
+    Command(name="JSON.GET of 1 kB", count=20_000, words=("JSON.GET", "json", "$"),
+            setup=("JSON.SET", "json", "$", DOCUMENT)),
+    Command(name="JSON.NUMINCRBY in 1 kB", count=3_000, setup=("JSON.SET", "json", "$", DOCUMENT),
+            words=("JSON.NUMINCRBY", "json", "$.count", 1)),
     Command(name="INCR", count=10_000, words=_INCR),
     Command(name="INCR through a follower", count=10_000, words=_INCR, via_follower=True),
     Command(name="SET with EX", count=10_000, words=("SET", f"cache:{RANDOM}", VALUE, "EX", 3600)),
@@ -369,6 +381,8 @@ _SCORE = "170000000000"  # with one more digit, a time in milliseconds
 SHAPES = (
     Shape("string of 100 B with TTL", 100_000,
           lambda key: [("SET", key, _text(100), "EX", 86_400)]),
+    Shape("string of 1 kB", 30_000, lambda key: [("SET", key, DOCUMENT.replace(" ", ""))]),
+    Shape("JSON of 1 kB", 30_000, lambda key: [("JSON.SET", key, "$", DOCUMENT)]),
     Shape("hash of 10 fields of 10 B", 50_000, lambda key: [("HSET", key, *_pairs("field"))]),
     Shape("list of 10 elements of 10 B", 50_000, lambda key: [("RPUSH", key, *_members())]),
     Shape("set of 10 members of 10 B", 50_000, lambda key: [("SADD", key, *_members())]),
