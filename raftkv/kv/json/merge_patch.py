@@ -40,7 +40,7 @@ def merge(splices: Splices, target: Node, patch: Outline, source: Node) -> None:
 
 def _without_nulls(patch: Outline, source: Node) -> bytes:
     """Return the result of merging a value into nothing."""
-    if patch.kind(source) != OBJECT or patch.text.find(b'":null', source.start, source.end) < 0:
+    if patch.kind(source) != OBJECT or patch.find(b'":null', source.start, source.end) < 0:
         return patch.text_of(source)
     members = []
     for one in bounded(patch.children(source)):

@@ -22,6 +22,7 @@ _KINDS: Final = dict(zip(b'{["tfn', (OBJECT, ARRAY, STRING, BOOLEAN, BOOLEAN, NU
 
 # Searching this much text counts as one visit.
 _VISIT_BYTES: Final = 4096
+_SEARCH_BYTES: Final = 1024 * 1024
 # The strides in which `children` skips elements.
 _STRIDES: Final = (16384, 256)
 
@@ -128,10 +129,18 @@ class Outline:
         """Return the element at a valid index."""
         return next(self.children(array, index))
 
+    def find(self, part: bytes, start: int, end: int) -> int:
+        """Like `bytes.find`, but without one long C call."""
+        for first in range(start, end, _SEARCH_BYTES):
+            found = self.text.find(part, first, min(first + _SEARCH_BYTES + len(part), end))
+            if found >= 0:
+                return found
+        return -1
+
     def member(self, node: Node, name: bytes) -> Node | None:
         """Return the member of an object that has this name."""
-        text, level, head = self.text, node.level + 1, node.start
-        while (head := text.find(name, head, node.end)) >= 0:
+        level, head = node.level + 1, node.start
+        while (head := self.find(name, head, node.end)) >= 0:
             end = self.marks.find(level, head, node.end)
             found = Node(head + len(name), node.end - 1 if end < 0 else end, level, head)
             if head == node.start + 1 or self._marks[head - 1] == level:

@@ -60,7 +60,7 @@ class _Selection:
                 if len(stack) == 1:
                     outline.visit(node)
                 is_container = outline.kind(node) in CONTAINERS
-                if is_container and outline.text.find(name, node.start, node.end) >= 0:
+                if is_container and outline.find(name, node.start, node.end) >= 0:
                     yield node
                     stack.append(outline.children(node))
                     break

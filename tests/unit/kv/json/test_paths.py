@@ -64,6 +64,11 @@ def test_a_path_matches(path, expected):
     assert matches(SHOP, path) == expected
 
 
+def test_a_name_is_found_across_the_steps_of_the_search(monkeypatch):
+    monkeypatch.setattr("raftkv.kv.json.outline._SEARCH_BYTES", 3)
+    assert matches(SHOP, "$..size.h") == [2.0, 2]
+
+
 def test_indexes_reach_far_into_a_long_array():
     indexes = [0, 1, 40, 2047, 8000, 8999]
     assert matches([[one, 0] for one in range(9000)], f"${indexes}[0]") == indexes
