@@ -15,6 +15,7 @@ TITLES = {
     "set": "Sets",
     "sorted-set": "Sorted sets",
     "stream": "Streams",
+    "json": "JSON",
     "geo": "Geospatial indexes",
     "hyperloglog": "HyperLogLog",
     "bitmap": "Bitmaps",

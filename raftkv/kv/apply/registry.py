@@ -64,13 +64,15 @@ COLLECTIONS: Final[dict[int, type[Collection]]] = {
     )
 }
 
-# Families that also provide parsers; the server parses requests for the others.
+# Families that also provide parsers; the others' are in the server or, for JSON, in `requests`.
 _DATA: Final = (
     strings, counters, generic, expire, scan, hashes, hash_expire, sets, lists,
     sorted_sets, sorted_set_ranges, sorted_set_algebra, geo, hyperloglog, bitmaps, sort,
     entries, deletion, delivery, claims, groups, info, dump_restore, scripts, functions, acl,
 )  # fmt: skip
-_OTHERS: Final = (exec_reads, mvcc_reads, ranges, leases, settings, backup_times, caches, messages)
+_OTHERS: Final = (
+    exec_reads, mvcc_reads, ranges, leases, settings, backup_times, caches, messages, reads, writes,
+)  # fmt: skip
 
 # Request parsers by uppercase command name.
 PARSERS: Final[dict[bytes, Parser]] = {
@@ -78,9 +80,7 @@ PARSERS: Final[dict[bytes, Parser]] = {
 }
 
 OPERATIONS: Final[dict[Opcode, Operation]] = {
-    opcode: one
-    for family in (*_DATA, *_OTHERS, reads, writes)
-    for opcode, one in family.OPERATIONS.items()
+    opcode: one for family in _DATA + _OTHERS for opcode, one in family.OPERATIONS.items()
 }
 HANDLERS: Final = {
     opcode: one.handler for opcode, one in OPERATIONS.items() if opcode not in SLICED_OPCODES

@@ -1025,8 +1025,9 @@ XINFO|HELP
 JSON.SET key path value [NX | XX]
     Set a JSON document, or the values at a path
     v7 json 8.0.0 O(N); write denyoom; keys RW access update; log JSON_SET_ROOT JSON_SET
-    > k:new $ {"a":1} NX
+    > k:new $ '{"a":1}' NX
     > k:1 $.n 2 XX
+    > k:1 . [1]
 JSON.MSET key path value [key path value ...]
     Set values in several JSON documents at once
     v7 json 8.0.0 O(N); write denyoom; keys RW access update; log JSON_MSET
@@ -1034,11 +1035,12 @@ JSON.MSET key path value [key path value ...]
 JSON.MERGE key path value
     Apply a merge patch to the values at a path
     v7 json 8.0.0 O(N); write denyoom; keys RW access update; log JSON_MERGE; arity -4
-    > k:1 $ {"n":null,"m":1}
+    > k:1 $ '{"n":null,"m":1}'
 JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [path ...]
     Return a JSON document, or the values at some paths
     v7 json 8.0.0 O(N); readonly; keys RO access
     > k:1
+    > k:1 $
     > k:1 INDENT _ NEWLINE / SPACE _ $.n $.a
 JSON.MGET key [key ...] path
     Return the values at one path in several JSON documents
@@ -1077,7 +1079,7 @@ JSON.NUMMULTBY key path number
 JSON.STRAPPEND key [path] string
     Append to the strings at a path
     v7 json 8.0.0 O(N); write denyoom; keys RW access update; log JSON_STRAPPEND
-    > k:1 $.s "x"
+    > k:1 $.s '"x"'
 JSON.STRLEN key [path]
     Return the lengths in bytes of the strings at a path
     v7 json 8.0.0 O(N); readonly; keys RO access

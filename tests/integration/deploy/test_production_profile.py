@@ -22,7 +22,7 @@ def test_an_entry_serves_the_restricted_user_over_tls(production, via):
 
 @pytest.mark.parametrize("via", VIAS)
 def test_an_entry_says_that_there_are_no_modules(production, via):
-    request = ("JSON.GET", "key")
+    request = ("BF.CARD", "key")
     script = ("EVAL", "return redis.pcall(unpack(ARGV))", 0, *request)
     with Wire(production.entry(via)) as wire:
         alone, called, _, queued, _ = wire.pipeline(

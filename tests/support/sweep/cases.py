@@ -43,8 +43,9 @@ class Case(NamedTuple):
 
     @property
     def oracle(self) -> Oracle | None:
-        """The server that judges it; None for raftkv's own commands."""
-        return None if is_own(self.row) else oracle_of(self.row, self.words)
+        """The server that judges it; None for raftkv's own commands and for JSON."""
+        has_document = any(kind == "json" for _, kind in self.keys)
+        return None if has_document or is_own(self.row) else oracle_of(self.row, self.words)
 
     def fixtures(self) -> list[Words]:
         """Return the requests that create its keys."""
@@ -112,6 +113,6 @@ def _replacements(word: Word, own: str, example: list[Word]) -> Iterator[tuple[b
     else:
         yield from ((odd, None) for odd in (*ODD_TEXTS, word.text, READ_ONLY_KEY))
         yield from ((odd, own) for odd in (NOT_UTF8, b"", WRITE_ONLY_KEY))
-        yield from ((word.text, kind) for kind in TYPES)
+        yield from ((word.text, kind) for kind in (*TYPES, "json"))
         # The same key twice.
         yield from ((other.text, own) for other in example if _is_key(other) and other != word)

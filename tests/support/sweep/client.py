@@ -28,6 +28,7 @@ _END = (b"ECHO", _MARKER)
 # Commands that read the types whose DUMP payloads differ between the two servers.
 _READS = {
     "stream": [(b"XRANGE", b"-", b"+"), (b"XPENDING", b"m")],
+    "json": [(b"JSON.GET",)],
     "hyperloglog": [(b"PFCOUNT",)],
     "expiring hash": [(b"HGETALL",), (b"HTTL", b"FIELDS", b"2", b"m", b"n")],
 }
@@ -195,7 +196,7 @@ def _reads(case: Case) -> list[Words]:
     for key, kind in case.keys:
         if key == PREFIXED:
             continue
-        group = "stream" if kind == "stream" else case.row.group
+        group = kind if kind in ("stream", "json") else case.row.group
         if group == "hash" and case.oracle is not Oracle.REDIS_7_0:
             group = "expiring hash"
         reads += [(name, key, *rest) for name, *rest in _READS.get(group, [(b"DUMP",)])]

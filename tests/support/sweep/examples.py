@@ -37,8 +37,10 @@ FIXTURES = {
     ],
     "geo": [("GEOADD", None, "1", "1", "m", "1.001", "1.002", "n")],
     "hyperloglog": [("PFADD", None, "m", "n")],
+    "json": [("JSON.SET", None, "$", '{"n":1,"s":"a","b":true,"a":[1,2,3]}')],
     "numbers": [("RPUSH", None, "3", "1", "2")],
 }
+# The types that every compared server has.
 TYPES = ("string", "hash", "list", "set", "sorted-set", "stream")
 
 # By `COMMAND argument`, `group argument` or `argument`; the default is 1.

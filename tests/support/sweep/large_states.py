@@ -65,6 +65,14 @@ def _crowd(subcommand, *words):
     ]
 
 
+def _member(name, text):
+    return lambda: [("JSON.SET", None, name, text())]
+
+
+def _joined(form):
+    return b",".join(form % number for number in range(MANY))
+
+
 STATES = {
     "long string": State("string", lambda: [("SET", None, b"1" * 4 * LONG)]),
     "string in pieces": State("string", lambda: [("SETRANGE", None, 4 * LONG, "1")]),
@@ -89,6 +97,10 @@ STATES = {
     "long consumer name": State("stream", _pending("c" * 1024)),
     "many consumers": State("stream", _crowd("CREATECONSUMER", "m", "c{}")),
     "many groups": State("stream", _crowd("CREATE", "g{}", 0)),
+    "long JSON string": State("json", _member("s", lambda: b'"%b"' % (b"\\n" * LONG))),
+    "long JSON array": State("json", _member("a", lambda: b"[%b]" % _joined(b'{"n":%d}'))),
+    "wide JSON object": State("json", _member("o", lambda: b"{%b}" % _joined(b'"%d":0'))),
+    "deep JSON": State("json", _member("a", lambda: b"[" * 120 + _joined(b"%d") + b"]" * 120)),
     "many keys": State("keys", lambda: [("SET", f"k:x{n}", n, "EX", 9999) for n in range(MANY)]),
     "long keys": State("keys", lambda: [("SET", f"k:{n:060000}", n) for n in range(100)]),
 }
@@ -101,6 +113,9 @@ _WRITTEN = {
     "SETBIT": [b"SETBIT k:new 240000000 1"],
     "KEYS": [b"KEYS *" + b"0?" * 100 + b"x*"],
     "XREADGROUP": [b"XREADGROUP GROUP m m COUNT 256 STREAMS k:1 0"],
+    "JSON.GET": [b"JSON.GET k:1 $..*..*", b"JSON.GET k:1 $..[?(@==$..*)]"],
+    "JSON.MGET": [b"JSON.MGET" + b" k:1" * REPEATS + b" $"],
+    "JSON.MSET": [b"JSON.MSET" + b" k:1 $.n 2" * REPEATS],
     "XINFO|STREAM": [b"XINFO STREAM k:1 FULL COUNT 0"],
 }
 
@@ -131,6 +146,8 @@ def _meets(row: Row, words: Words, state: State) -> bool:
 def _forms(row: Row, words: Words) -> Iterator[Words]:
     """Yield a request, also with its count or range widened, and with its arguments repeated."""
     yield words
+    if row.group == "json":
+        yield tuple(b"$..*" if word.startswith(b"$") else word for word in words)
     if "count" in row.syntax and b"2" in words[2:]:
         last = len(words) - words[::-1].index(b"2") - 1
         for count in (MANY, -100 * MANY) if "RAND" in row.name else (MANY,):

@@ -5,8 +5,8 @@
 
 No node may stop, no reply may be an internal error or invalid RESP, and no connection may close
 unless documented. Replies and resulting keys must match those of the server that `oracles` chooses,
-except as listed in `differences`. For raftkv's own commands, they must match the plain request in
-database 0. Finally, a restart must give the same state hash.
+except as listed in `differences`. For raftkv's own commands and those of JSON, they must match the
+plain request in database 0. Finally, a restart must give the same state hash.
 """
 
 from __future__ import annotations
@@ -128,6 +128,8 @@ class Sweep:
         for case, plain in zip(own, Server(self._leader.client).run(PLAIN, own), strict=True):
             expected, reply = PLAIN.unwrap(plain.replies), context.unwrap(ours[case].replies)
             is_same = without_numbers(expected) == without_numbers(reply)
+            if case.row.group == "json":
+                is_same = expected == reply and plain.contents == ours[case].contents
             # Scripts word the error for an unknown command differently.
             is_same |= all(_UNKNOWN.search(repr(one)) for one in (expected, reply))
             if not is_same and not same_but_for_quotation(case, expected, reply):
@@ -170,9 +172,9 @@ class Sweep:
 
 
 def _is_like_plain(case: Case, context: Context) -> bool:
-    """Whether it is one of raftkv's commands on keys, whose reply the context should not change."""
+    """Whether it is a KV or JSON command on keys, whose reply the context should not change."""
     row = case.row
-    is_on_keys = row.group == "kv" and "database" not in row.syntax
+    is_on_keys = row.group in ("kv", "json") and "database" not in row.syntax
     is_neutral = context.protocol == 2 and not (context.is_full or context.is_restricted)
     is_own = is_on_keys and case.odd != PREFIXED
     # The existing leases depend on the preceding cases.

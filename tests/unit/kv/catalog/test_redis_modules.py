@@ -12,7 +12,7 @@ IN_SCRIPT = "ERR Unknown Redis command called from script"
 
 @pytest.mark.parametrize(
     "name",
-    ["JSON.SET", "ft._list", "BF.ADD", "CF.ADD", "CMS.INFO", "TOPK.ADD", "TDIGEST.ADD", "Ts.Add"],
+    ["ft._list", "BF.ADD", "CF.ADD", "CMS.INFO", "TOPK.ADD", "TDIGEST.ADD", "Ts.Add"],
 )
 def test_the_reason_is_given_alone_in_scripts_and_in_transactions(name):
     client = Node().client()
@@ -39,4 +39,4 @@ def test_other_unknown_commands_get_no_reason(name):
 
 
 def test_acl_check_cmd_does_not_know_the_command_of_a_module():
-    assert "Invalid command" in Node().client().ask("EVAL redis.acl_check_cmd('JSON.GET','k') 0")
+    assert "Invalid command" in Node().client().ask("EVAL redis.acl_check_cmd('BF.ADD','k') 0")

@@ -48,8 +48,8 @@ def value_of(store: KvStore, key: bytes = b"k") -> Any:
 
 def test_every_type_is_tested_and_has_a_unique_documented_type_code() -> None:
     held = {family.type_name: family.type_code for family in registry.COLLECTIONS.values()}
-    # Streams are made of other things than names: test_streams.py has them.
-    assert sorted(held.keys() - {"stream"}) == TYPES == sorted(REMOVE) == sorted(READ)
+    # Streams and documents are made of other things than names, and have their own tests.
+    assert sorted(held.keys() - {"stream", "ReJSON-RL"}) == TYPES == sorted(REMOVE) == sorted(READ)
     assert len(set(held.values()) | {TYPE_STRING}) == len(held) + 1
     assert all(TYPE_STRING < code < CONTINUED for code in held.values())
     for name, code in held.items():

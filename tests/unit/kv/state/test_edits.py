@@ -69,6 +69,7 @@ ENLARGE = {
     "stream": [("XADD", None, f"2-{number}", "f", "v" * 40) for number in range(2, 60)],
     "geo": [("GEOADD", None, *(word for name in _MORE for word in ("50", "50", name)))],
     "hyperloglog": [("PFADD", None, *(b"%d" % number for number in range(3000)))],
+    "json": [("JSON.SET", None, "$.more", b'["%b"]' % b'","'.join(_MORE * 4))],
     "numbers": [("RPUSH", None, *(b"%d" % number for number in range(LARGE)))],
 }
 # These store a value that does not derive from the one that the key had.
@@ -82,7 +83,7 @@ WRITES = [row for row in ROWS if row.logged and row.group not in ("scripting", "
 
 def kinds_for(row):
     return (
-        ("hash", "list", "set", "sorted-set", "stream", "string")
+        ("hash", "list", "set", "sorted-set", "stream", "string", "json")
         if row.group == "generic"
         else (type_of(row),)
     )
