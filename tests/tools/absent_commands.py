@@ -32,7 +32,7 @@ ABSENT: Final = {
     "INCREX MSETEX": "not implemented; use a transaction or a script",
     "LATENCY|GRAPH": "`LATENCY HISTORY` returns the same data",
     "MIGRATE RESTORE-ASKING": ("nodes connect only to cluster members; use `DUMP` and `RESTORE`"),
-    "MODULE|LOAD|LOADEX|UNLOAD": "modules are not supported; use Lua scripts or functions",
+    "MODULE|LOAD|LOADEX|UNLOAD": "modules cannot be loaded; use Lua scripts or functions",
     "PSYNC REPLCONF REPLICAOF SLAVEOF SYNC": "nodes replicate through Raft only",
     "SHUTDOWN": "stop a node by sending its process a signal",
     "VADD VCARD VDIM VEMB VGETATTR VINFO VISMEMBER VLINKS VRANDMEMBER VRANGE VREM VSETATTR VSIM": (
@@ -49,7 +49,8 @@ _OPTIONS: Final = {
 }
 
 _TABLES: Final = """\
-raftkv supports {here} of the {theirs} commands and subcommands of Redis 8.8. It lacks these:
+raftkv supports {here} of the {theirs} commands and subcommands of Redis 8.8, not counting
+[JSON and its other loadable modules](#modules). It lacks these:
 
 | command | reason |
 |---|---|

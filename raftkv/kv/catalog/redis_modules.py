@@ -1,8 +1,22 @@
-"""Recognizes the commands of well-known Redis modules, for error messages."""
+"""The Redis modules that are built in, and the commands of other well-known ones."""
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
+
+from raftkv.kv.catalog.cluster_version import JSON_DOCUMENTS
+
+
+class Module(NamedTuple):
+    """A built-in module, with the name and version by which clients detect it."""
+
+    name: str
+    version: int
+    group: str  # of its rows in the command table
+    cluster_version: int
+
+
+MODULES: Final = (Module("ReJSON", 80000, "json", JSON_DOCUMENTS),)
 
 _PREFIXES: Final = tuple(
     b"FT. BF. CF. CMS. TOPK. TDIGEST. TS. GRAPH. AI. RG. CL. SEARCH. TIMESERIES.".split()
@@ -21,5 +35,5 @@ def with_module_hint(error: str, name: bytes) -> str:
     if name in _OMITTED:
         return f"{error.removesuffix(' ')} (raftkv does not support {name.decode()})"
     if name.startswith(_PREFIXES) or name in _VECTOR_SETS:
-        return f"{error.removesuffix(' ')} (raftkv has no modules)"
+        return f"{error.removesuffix(' ')} (raftkv lacks this module)"
     return error

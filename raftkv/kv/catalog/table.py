@@ -1471,10 +1471,10 @@ LATENCY|HELP
     List the subcommands
     v3 server 2.8.13 O(1); loading stale
 MODULE subcommand [argument ...]
-    Inspect modules, which raftkv does not support
+    Inspect the built-in modules
     v3 server 4.0.0 -; -; own harmless
 MODULE|LIST
-    Return an empty list: raftkv has no modules
+    List the built-in modules
     v3 server 4.0.0 O(N); admin noscript
 MODULE|HELP
     List the subcommands

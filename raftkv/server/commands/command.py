@@ -16,6 +16,7 @@ from raftkv.kv.acl.selectors import Use
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.key_specs import key_positions, name_of, takes_keys
+from raftkv.kv.catalog.redis_modules import MODULES
 from raftkv.kv.catalog.syntax import Argument, arguments_of
 from raftkv.kv.catalog.table import ROWS
 from raftkv.resp.encoder import NULL_ARRAY
@@ -153,6 +154,9 @@ def document(spec: CommandSpec) -> dict[bytes, object]:
         b"group": spec.group.encode(),
         b"complexity": spec.complexity.encode(),
     }
+    for module in MODULES:
+        if module.group == spec.group:
+            documentation[b"module"] = module.name.encode()
     if spec.syntax and not spec.subcommands:
         documentation[b"arguments"] = [_describe(one) for one in arguments_of(spec.syntax)]
     if spec.subcommands:
@@ -248,7 +252,8 @@ def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
         category = value.decode("utf-8", "surrogateescape").lower()
         return [spec.name.encode() for spec in specs if category in spec.categories]
     if kind == b"module":
-        return []
+        groups = [one.group for one in MODULES if one.name.lower().encode() == value.lower()]
+        return [spec.name.encode() for spec in specs if spec.group in groups]
     raise CommandError("ERR syntax error")
 
 

@@ -15,6 +15,7 @@ from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.cluster.topology import slot_map
 from raftkv.server.commands.client import check_client_name
 from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.modules import module_list
 
 _ONE_DATABASE = (
     "ERR only database 0 is available until all cluster members are upgraded: see "
@@ -172,7 +173,7 @@ def _greeting(context: CommandContext) -> dict[bytes, object]:
         b"id": context.client.id,
         b"mode": context.redis_mode.encode(),
         b"role": context.redis_role(follower="replica").encode(),
-        b"modules": [],
+        b"modules": module_list(context),
     }
 
 

@@ -1,4 +1,4 @@
-"""INFO, ROLE, TIME, MODULE LIST and LOLWUT: this node's identity and state in Redis' formats.
+"""INFO, ROLE, TIME and LOLWUT: this node's identity and state in Redis' formats.
 
 A function per INFO section returns its fields in order. A Redis field appears only if raftkv
 has an equivalent, or if monitoring tools require it (`loading`, `maxmemory`, ...), and its value is
@@ -18,7 +18,8 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.resp.encoder import Verbatim
 from raftkv.server.cluster.topology import cluster_node_id, shard_nodes, split_host_port
 from raftkv.server.commands.connection import REDIS_VERSION
-from raftkv.server.commands.context import CommandContext, help_handler
+from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.modules import usable_modules
 from raftkv.server.commands.raft import status_of
 from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, peak_bytes, resident_bytes
 from raftkv.server.push.sentinel_events import MASTER_NAME
@@ -199,6 +200,15 @@ def _cpu(_: CommandContext) -> Fields:
     return {"used_cpu_sys": f"{usage.ru_stime:.6f}", "used_cpu_user": f"{usage.ru_utime:.6f}"}
 
 
+def _modules(context: CommandContext) -> Fields:
+    # Every line has the same field name.
+    lines = [
+        f"name={one.name},ver={one.version},api=1,filters=0,usedby=[],using=[],options=[]"
+        for one in usable_modules(context)
+    ]
+    return {"module": "\r\nmodule:".join(lines)} if lines else {}
+
+
 def _commandstats(context: CommandContext) -> Fields:
     # Durations are 0: commands run in batches and are not timed individually.
     return {
@@ -255,6 +265,7 @@ _SECTIONS: dict[str, Callable[[CommandContext], Fields]] = {
     "stats": _stats,
     "replication": _replication,
     "cpu": _cpu,
+    "modules": _modules,
     "commandstats": _commandstats,
     "errorstats": _errorstats,
     "cluster": _cluster,
@@ -338,18 +349,6 @@ def handle_time(context: CommandContext, arguments: list[bytes]) -> object:
     return [b"%d" % (now_ms // 1000), b"%d" % (now_ms % 1000 * 1000)]
 
 
-MODULE_HELP = """MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
-LIST
-    Return an empty list; modules are not supported.
-HELP
-    Print this help."""
-
-
-def handle_module_list(context: CommandContext, arguments: list[bytes]) -> object:
-    """MODULE LIST"""
-    return []
-
-
 def handle_lolwut(context: CommandContext, arguments: list[bytes]) -> object:
     """LOLWUT [VERSION version]; returns only the version line, without Redis' artwork."""
     from raftkv import __version__
@@ -361,7 +360,5 @@ HANDLERS = {
     "info": handle_info,
     "role": handle_role,
     "time": handle_time,
-    "module|list": handle_module_list,
-    "module|help": help_handler(MODULE_HELP),
     "lolwut": handle_lolwut,
 }

@@ -21,7 +21,7 @@ def test_an_entry_serves_the_restricted_user_over_tls(production, via):
 
 
 @pytest.mark.parametrize("via", VIAS)
-def test_an_entry_says_that_there_are_no_modules(production, via):
+def test_an_entry_says_that_a_module_is_missing(production, via):
     request = ("BF.CARD", "key")
     script = ("EVAL", "return redis.pcall(unpack(ARGV))", 0, *request)
     with Wire(production.entry(via)) as wire:
@@ -29,7 +29,7 @@ def test_an_entry_says_that_there_are_no_modules(production, via):
             [request, script, ("MULTI",), request, ("EXEC",)]
         )
     for error in (alone, called, queued):
-        assert str(error).endswith("(raftkv has no modules)")
+        assert str(error).endswith("(raftkv lacks this module)")
 
 
 def test_the_urls_log_our_client_in(production):

@@ -181,7 +181,7 @@ ACCEPTED = (
     Difference("help texts are our own", ".* HELP|[A-Z]+", when=_with(b"HELP")),
     Difference(
         "they describe the server or the connection",
-        "INFO|ROLE|TIME|LASTSAVE|LOLWUT|HELLO|WAIT|CLIENT (ID|INFO|LIST)|MEMORY .*"
+        "INFO|ROLE|TIME|LASTSAVE|LOLWUT|HELLO|WAIT|MODULE LIST|CLIENT (ID|INFO|LIST)|MEMORY .*"
         "|SLOWLOG (GET|LEN)|LATENCY (DOCTOR|HISTOGRAM)|COMMAND( INFO| DOCS| COUNT| LIST)?"
         "|ACL (LIST|GETUSER|CAT|LOG)|FUNCTION STATS|OBJECT (ENCODING|IDLETIME|REFCOUNT)",
     ),

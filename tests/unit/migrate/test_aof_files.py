@@ -174,7 +174,7 @@ def test_keys_of_module_commands_are_left_out_with_the_reason():
     log, records = replay(log_of("BF.ADD filter a", "SET k 1"))
     assert list(records) == [(0, b"k")]
     assert list(log.left_out.keys) == [
-        "keys changed by BF.ADD, which cannot be replayed (raftkv has no modules)"
+        "keys changed by BF.ADD, which cannot be replayed (raftkv lacks this module)"
     ]
 
 

@@ -1,12 +1,13 @@
-"""A module's command gets the error for an unknown command, followed by the reason."""
+"""Clients can detect the built-in modules; the commands of others are unknown, with a reason."""
 
 import pytest
 
+from raftkv.kv.catalog.cluster_version import JSON_DOCUMENTS
 from tests.support.cluster.wire import encode
 from tests.support.differential.oracles import Oracle
 from tests.support.server.harness import Node
 
-HINT = "(raftkv has no modules)"
+HINT = "(raftkv lacks this module)"
 IN_SCRIPT = "ERR Unknown Redis command called from script"
 
 
@@ -40,3 +41,33 @@ def test_other_unknown_commands_get_no_reason(name):
 
 def test_acl_check_cmd_does_not_know_the_command_of_a_module():
     assert "Invalid command" in Node().client().ask("EVAL redis.acl_check_cmd('BF.ADD','k') 0")
+
+
+@pytest.mark.parametrize("name", ["JSON.RESP", "JSON.NUMPOWBY"])
+def test_an_omitted_json_command_is_named(name):
+    assert Node().client().ask(f"{name.lower()} k").endswith(f"(raftkv does not support {name})")
+
+
+@pytest.mark.parametrize(
+    ("version", "is_rising", "count"),
+    [(JSON_DOCUMENTS, False, 1), (JSON_DOCUMENTS - 1, True, 1), (JSON_DOCUMENTS - 1, False, 0)],
+)
+def test_json_is_reported_once_every_member_has_it(version, is_rising, count):
+    node = Node()
+    node.shared.store._keyspace.cluster_version = version
+    node.replica.cluster.is_raising_cluster_version = is_rising
+    client = node.client()
+    assert client.ask("INFO").count(b"# Modules\r\nmodule:name=ReJSON,ver=80000,") == count
+    listed = [{b"name": b"ReJSON", b"ver": 80000, b"path": b"", b"args": []}] * count
+    assert client.ask("HELLO 3")[b"modules"] == client.ask("MODULE LIST") == listed
+
+
+def test_command_describes_the_json_module():
+    client = Node().client_after("HELLO 3")
+    names = set(client.ask("COMMAND LIST FILTERBY PATTERN json.*"))
+    assert set(client.ask("COMMAND LIST FILTERBY MODULE ReJSON")) == names
+    assert set(client.ask("ACL CAT json")) == names - {b"json.debug"}
+    assert client.ask("COMMAND DOCS json.set")[b"json.set"][b"module"] == b"ReJSON"
+    described = client.ask("COMMAND INFO json.set json.mset json.mget json.debug|memory")
+    arities_and_keys = [(one[1], *one[3:6]) for one in described]
+    assert arities_and_keys == [(-4, 1, 1, 1), (-4, 1, -1, 3), (-3, 1, -2, 1), (-3, 2, 2, 1)]

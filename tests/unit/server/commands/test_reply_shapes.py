@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.cluster.wire import encode
+from tests.support.differential.oracles import Oracle
 from tests.support.differential.redis_process import Failed, RedisConnection, running_redis
 from tests.support.differential.replies import read_reply
 from tests.support.server.harness import Client, Node
@@ -75,7 +76,6 @@ SAME = [
     "LATENCY RESET command nope",
     "LATENCY DOCTOR",
     "LATENCY HISTOGRAM nope",
-    "MODULE LIST",
     "MODULE LIST x",
     "LOLWUT",
     "CONFIG SET slowlog-log-slower-than x",
@@ -160,6 +160,16 @@ def test_reply_shape_matches_redis(redis: RedisConnection, line: str, protocol: 
         theirs, ours = sorted(theirs[::2]), sorted(ours[::2])
         assert theirs == ours
     assert shape(ours) == shape(theirs)
+
+
+def test_a_module_is_described_with_the_fields_of_redis_8(oracles) -> None:
+    client, redis = Node().client(), oracles(Oracle.REDIS_8)
+    assert shape(ask(client, b"MODULE", b"LIST")[0]) == shape(redis.call(b"MODULE", b"LIST")[0])
+    ours, theirs = (
+        [field.partition(b"=")[0] for field in text.splitlines()[1].split(b",")]
+        for text in (ask(client, b"INFO", b"modules"), redis.call(b"INFO", b"modules"))
+    )
+    assert ours == theirs
 
 
 def test_clients_are_described_with_the_fields_of_redis(redis: RedisConnection) -> None:
