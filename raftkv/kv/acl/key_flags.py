@@ -86,6 +86,16 @@ def _of_delex(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
         yield KeyUse(position, int(Use.READ | Use.WRITE if len(args) > 2 else Use.WRITE))
 
 
+def _of_document(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
+    """Yield the access to set or delete JSON: write, and also read for a path below the root.
+
+    Whether such a path matches reveals the content.
+    """
+    for position in positions:
+        is_root = position + 1 == len(args) or args[position + 1] in (b"$", b".")
+        yield KeyUse(position, int(Use.WRITE if is_root else Use.READ | Use.WRITE))
+
+
 def _with_store(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
     """Yield the access that SORT and GEORADIUS need: read for the key, write for the STORE key.
 
@@ -113,6 +123,10 @@ _SPECIAL: Final[dict[bytes, Callable[[Sequence[bytes], list[int]], Iterator[KeyU
     b"BITFIELD": _of_bitfield,
     b"DELEX": _of_delex,
     b"DELIFEQ": _of_delex,
+    b"JSON.SET": _of_document,
+    b"JSON.MSET": _of_document,
+    b"JSON.DEL": _of_document,
+    b"JSON.FORGET": _of_document,
     b"SORT": _with_store,
     b"SORT_RO": _with_store,
     b"GEORADIUS": _with_store,
@@ -121,7 +135,9 @@ _SPECIAL: Final[dict[bytes, Callable[[Sequence[bytes], list[int]], Iterator[KeyU
     b"KV|WATCH": _of_watch,
 }
 # Special cases that need at most read and write access to a single key.
-_AT_MOST_BOTH: Final = frozenset((b"SET", b"BITFIELD", b"DELEX", b"DELIFEQ"))
+_AT_MOST_BOTH: Final = frozenset(
+    (b"SET", b"BITFIELD", b"DELEX", b"DELIFEQ", b"JSON.SET", b"JSON.DEL", b"JSON.FORGET")
+)
 # The maximum access needed by each command whose only key is its first argument.
 USES_OF_ONE_KEY: Final[dict[bytes, int]] = {
     name: int(Use.READ | Use.WRITE) if name in _AT_MOST_BOTH else first

@@ -1024,13 +1024,14 @@ XINFO|HELP
 
 JSON.SET key path value [NX | XX]
     Set a JSON document, or the values at a path
-    v7 json 8.0.0 O(N); write denyoom; keys RW access update; log JSON_SET_ROOT JSON_SET
+    v7 json 8.0.0 O(N); write denyoom; keys RW access update variable_flags; \
+    log JSON_SET_ROOT JSON_SET
     > k:new $ '{"a":1}' NX
     > k:1 $.n 2 XX
     > k:1 . [1]
 JSON.MSET key path value [key path value ...]
     Set values in several JSON documents at once
-    v7 json 8.0.0 O(N); write denyoom; keys RW access update; log JSON_MSET
+    v7 json 8.0.0 O(N); write denyoom; keys RW access update variable_flags; log JSON_MSET
     > k:1 $.n 2 k:new $ [1]
 JSON.MERGE key path value
     Apply a merge patch to the values at a path
@@ -1048,12 +1049,12 @@ JSON.MGET key [key ...] path
     > k:1 k:2 $.n
 JSON.DEL key [path]
     Delete a JSON document, or the values at a path
-    v7 json 8.0.0 O(N); write; keys RW access delete; log JSON_DEL_ROOT JSON_DEL
+    v7 json 8.0.0 O(N); write; keys RW access delete variable_flags; log JSON_DEL_ROOT JSON_DEL
     > k:1
     > k:1 $.n
 JSON.FORGET key [path]
     Delete a JSON document, or the values at a path (another name of JSON.DEL)
-    v7 json 8.0.0 O(N); write; keys RW access delete; log JSON_DEL_ROOT JSON_DEL
+    v7 json 8.0.0 O(N); write; keys RW access delete variable_flags; log JSON_DEL_ROOT JSON_DEL
     > k:1
     > k:1 $.n
 JSON.TYPE key [path]

@@ -78,7 +78,7 @@ def _keys_with_flags(request: Sequence[bytes]) -> Iterator[tuple[bytes, Flags]]:
         for number, (position, uses) in enumerate(keys):
             if number and name in _OF_SECOND_KEY:
                 flags = _OF_SECOND_KEY[name]
-            elif name == b"DELEX":
+            elif name in (b"DELEX", b"JSON.DEL", b"JSON.FORGET"):
                 flags = ("RW", "access", "delete") if uses & Use.READ else ("RM", "delete")
             elif not listed or "variable_flags" in listed or uses != keys[0].uses:
                 flags = _BY_USE[uses]
