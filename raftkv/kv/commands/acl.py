@@ -11,7 +11,7 @@ from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import COMMAND_RULES, AclChecker
+from raftkv.kv.acl.checker import COMMAND, COMMAND_RULES, AclChecker
 from raftkv.kv.acl.equivalents import with_implied_denials
 from raftkv.kv.acl.legacy_checker import LEGACY_ARITIES, LEGACY_COMMAND_RULES, LegacyAclChecker
 from raftkv.kv.acl.selectors import Selector
@@ -135,7 +135,13 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     if unknown:
         checker.deny_commands(unknown)
     refusal = checker.refusal(args)
-    return "OK" if refusal is None else refusal.explanation
+    if refusal is None:
+        return "OK"
+    container = refusal.subject.partition(b"|")[0]
+    if refusal.reason == COMMAND and container.upper() in unknown:
+        # A release that lacks a container takes its subcommand for an argument.
+        refusal = refusal._replace(subject=container)
+    return refusal.explanation
 
 
 OPERATIONS: Final = {

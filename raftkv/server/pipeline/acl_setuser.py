@@ -9,6 +9,7 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
+import re
 import secrets
 from functools import partial
 
@@ -16,6 +17,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.acl.passwords import SALT_BYTES
 from raftkv.kv.acl.setuser import has_password, prepared
 from raftkv.kv.acl.users import User
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.commands.acl import PreparedRequest
 from raftkv.seams import NOT_LEADER
 from raftkv.server.auth.accounts import Accounts
@@ -27,6 +29,12 @@ from raftkv.server.pipeline.request_pipeline import RequestPipeline
 
 # ACL SETUSER name ...
 _RULES_AT = 3
+# Older members ignore other rules on JSON, but would apply these to a logged ACL DRYRUN.
+_JSON_FIRST_ARGUMENT = re.compile(rb"(?:^|[(\s])[+-]json\.\w+\|", re.IGNORECASE)
+_NOT_UPGRADED = (
+    "ERR a rule cannot name a subcommand or argument of a JSON command until all cluster members "
+    "are upgraded: see raft_upgrade_waits_for in RAFT STATUS"
+)
 
 
 class UserChanges:
@@ -45,7 +53,12 @@ class UserChanges:
         user = self._accounts.find(args[2]) or User(0)
         salt = secrets.token_bytes(SALT_BYTES)
         rules = args[_RULES_AT:]
-        job = partial(_outcome, user, rules, salt)
+        replica = pipeline.context.replica
+        has_json = (
+            replica.store.cluster_version >= cluster_version.JSON_DOCUMENTS
+            or replica.cluster.is_raising_cluster_version
+        )
+        job = partial(_outcome, user, rules, salt, has_json=has_json)
         if has_password(rules):
             self._logins.worker.submit(job, partial(self._finish, run))
         else:
@@ -63,8 +76,13 @@ class UserChanges:
         self._flush_queue.flush_soon()
 
 
-def _outcome(user: User, rules: list[bytes], salt: bytes) -> list[bytes] | CommandError:
+def _outcome(
+    user: User, rules: list[bytes], salt: bytes, *, has_json: bool
+) -> list[bytes] | CommandError:
     try:
-        return prepared(user, rules, salt)
+        ready = prepared(user, rules, salt)
     except CommandError as error:
         return error
+    if not has_json and any(map(_JSON_FIRST_ARGUMENT.search, ready)):
+        return CommandError(_NOT_UPGRADED)
+    return ready
