@@ -395,4 +395,6 @@ def _unpacked(packed: Any) -> Any:
     kind = _LIST_KINDS.get(packed[0]) if packed and type(packed[0]) is int else None
     if kind is None:
         raise ValueError("stored result has an unknown kind")
+    if kind is ByProtocol and len(packed) != 3:
+        raise ValueError("stored result does not have one form for each protocol")
     return kind(map(_unpacked, packed[1:]))
