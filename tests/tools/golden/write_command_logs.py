@@ -31,6 +31,7 @@ from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Opcode
 from raftkv.kv.catalog.request_keys import qualify
 from raftkv.kv.commands.acl import PreparedRequest
+from raftkv.kv.commands.json.value import PIECE_BYTES
 from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.store import KvStore
 from raftkv.server.commands.registry import standard_commands
@@ -38,6 +39,7 @@ from tests.support.differential.catalog import CATALOG
 from tests.support.differential.draw import Draw
 from tests.support.differential.streams import newer_stream_request, stream_request
 from tests.support.kv.driver import scripting
+from tests.tools.golden import json_requests
 from tests.tools.golden.write_replies import OWN, later_requests
 
 START_MS = 1_700_000_000_000
@@ -477,10 +479,38 @@ def memory_limit():
     return log
 
 
+def json_documents(note=lambda _line: None):
+    """Every JSON command, then a snapshot with their edits and results; `note` gets each result."""
+    log, document = Log(cluster_version.VERSION_7), json_requests.DOCUMENT.encode()
+    create = [b"JSON.SET", b"d", b"$", document]
+    log.send(create, "SET string 1", "KV SESSION OPEN TTL 600000")
+    for words in json_requests.requests():
+        result, after = log.send(words, "JSON.GET d")
+        note(f"{b' '.join(words).decode()} -> {getattr(result, 'message', result)!r}")
+        if after != document:
+            note(f"    {after.decode()}")
+            log.send(create)
+    log.append([(*log.parse("JSON.SET d n 1")[:3], 10, b"1234", 0)])
+    for key, size in ((b"exact", PIECE_BYTES), (b"long", PIECE_BYTES + 9)):
+        log.send([b"JSON.SET", key, b"$", b'[1,"%b"]' % (b"x" * (size - 6))])
+    log.send("JSON.MSET long [0] 22 long [0] 333", "PEXPIRE long 900000", "MOVE long 3")
+    log.send([b"RESTORE", b"restored", b"0", *log.send("DUMP d")], "DUMP exact")
+    numbered = (
+        "KV ONCE 1 1 1 JSON.NUMINCRBY d $..n 1",
+        [*split("KV ONCE 1 2 1"), *transaction("JSON.TOGGLE d b", "JSON.TYPE d $.*")],
+    )
+    log.send(*numbered)
+    log.take_snapshot()
+    log.send(*numbered, "KV GET d", "MEMORY USAGE exact", "TYPE d", "OBJECT ENCODING d")
+    log.send([b"EVAL", CALL, *split("0 JSON.NUMINCRBY long [0] 1")], database=3, forwarded=True)
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
     new_in_version_4, new_in_version_5, gateway_sessions, caches, results_of_version_5,
     counted_chunks, logged_messages, commands_of_redis_8, newer_streams, memory_limit,
+    json_documents,
 )  # fmt: skip
 
 if __name__ == "__main__":

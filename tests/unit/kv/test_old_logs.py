@@ -13,9 +13,13 @@ from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.commands.mvcc_reads import entry_at
+from raftkv.kv.json import paths
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import load_snapshot, reload
+from raftkv.resp.encoder import encode
+from tests.support.kv.driver import finish, load_snapshot, reload
 from tests.support.repo import GOLDEN_KV
+from tests.tools.golden.write_command_logs import json_documents
 
 RELEASED = range(cluster_version.VERSION_1, cluster_version.LAST_RELEASED + 1)
 
@@ -121,6 +125,7 @@ def test_nodes_agree_after_an_upgrade_from_a_log_and_from_a_snapshot(level):
         "6-messages",
         "6-redis-8",
         "6-streams",
+        "7-json",
     ],
 )
 def test_the_additions_of_a_version_keep_their_format(name):
@@ -142,3 +147,35 @@ def test_the_logs_of_a_release_use_all_its_opcodes(level):
     known = {opcode for opcode in Opcode if cluster_version.INTRODUCED_IN.get(opcode, 0) <= level}
     # The log holds the effects of a script, never the script.
     assert known - used == {Opcode.EVAL, Opcode.EVAL_RO}
+
+
+def test_json_requests_keep_their_results():
+    """Unlike a replay, this covers the parser, which decides the text of numbers and strings."""
+    lines = []
+    json_documents(lines.append)
+    assert lines == (GOLDEN_KV / "json-results-7.txt").read_text("utf-8").splitlines()
+
+
+def codes_in(term):
+    if type(term) is not list:
+        return set()
+    return {one for one in term[:1] if type(one) is int}.union(*map(codes_in, term))
+
+
+def test_the_json_log_uses_every_opcode_and_path_code():
+    commands = [one for payload, _ in logs("7-json")[0] for one in decode_batch(payload).commands]
+    assert {one for one in Opcode if "JSON" in one.name} <= {one[0] for one in commands}
+    steps = [paths.unpack_path(one[5]).steps for one in commands if one[0] == Opcode.JSON_GET]
+    assert codes_in(steps) == {one for one in vars(paths).values() if type(one) is int}
+
+
+def test_the_json_snapshot_holds_past_versions_and_both_forms_of_a_result():
+    entries, _, (index, snapshot) = logs("7-json")
+    replayed, loaded, texts = KvStore(), load_snapshot(snapshot), {}
+    for end in range(2, index):
+        replay(replayed, entries[:end])
+        texts[replayed.revision] = replayed.held(b"d")[0].text
+    assert texts == {one: finish(entry_at(loaded._keyspace, b"d", one))[0].text for one in texts}
+    repeated = loaded.apply(index + 1, entries[index][0])[0]
+    assert encode(repeated, 2) == b"$7\r\n[2,3.5]\r\n"
+    assert encode(repeated, 3) == b"*2\r\n:2\r\n,3.5\r\n"
