@@ -191,7 +191,7 @@ def _first_beyond(command: Command, version: int) -> Opcode | None:
 
 
 def _refusal(opcode: Opcode) -> ErrorReply:
-    name = opcode.name.replace("_", " ")
+    name = "JSON" if "JSON" in opcode.name else opcode.name.replace("_", " ")
     return ErrorReply(
         f"ERR {name} is not available before all members of the cluster have been upgraded: "
         "see raft_upgrade_waits_for in RAFT STATUS"
