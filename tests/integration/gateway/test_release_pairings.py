@@ -101,3 +101,28 @@ def test_both_gateways_serve_their_clients_through_a_failover(tmp_path, nodes):
         for application in (old, new):
             application.check()
             application.check_worker()
+
+
+@pytest.mark.long  # the node decides what is a write, as the default tests of `batching` show
+def test_a_gateway_older_than_json_does_not_repeat_a_json_write(tmp_path):
+    source = require_release("0.5.0", tmp_path / "source")
+    with RealCluster(tmp_path / "cluster", overrides=STEADY) as cluster:
+        cluster.start_upgraded()
+        leader = cluster.wait_until_settled()
+        for line in re.findall(r"^ACL SETUSER .*", PAGE.read_text(), re.MULTILINE):
+            assert leader.call(*line.split()) == b"OK"
+        with ClusterGateway(cluster, source=source) as gateway:
+            gateway.wait_until_ready()
+            with Wire(gateway.address) as wire:
+                assert wire.call("JSON.SET", "k", "$", '{"n":0,"a":[]}') == b"OK"
+                # The followers get the entry only once the leader can no longer reply.
+                index = cluster.wait_until_converged()["last_index"]
+                for node in cluster.others(leader):
+                    node.pause()
+                wire.send(b"JSON.NUMINCRBY k $.n 1\r\nJSON.ARRAPPEND k $.a 7\r\n")
+                cluster.wait_until(lambda: leader.status()["last_index"] > index, "the entry")
+                leader.kill()
+                for node in cluster.others(leader):
+                    node.resume()
+                assert [wire.read(), wire.read()] == [b"[1]", [1]]
+                assert wire.call("JSON.GET", "k") == b'{"n":1,"a":[7]}'

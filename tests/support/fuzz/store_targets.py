@@ -8,12 +8,14 @@ from typing import Any
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
+from raftkv.kv.catalog.cluster_version import JSON_DOCUMENTS
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.rdb import dump_restore
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.cli.rdb import document
 from tests.support.fuzz.target import Script, Target, chunks
+from tests.support.kv.commands import command as parsed
 from tests.support.kv.driver import load_snapshot
 from tests.support.kv.redis_payloads import PAYLOADS
 from tests.support.repo import GOLDEN_KV
@@ -62,6 +64,18 @@ def run_batch(data: bytes) -> None:
     assert _image(load_snapshot(content)) == (content, image_hash)
 
 
+def _json_batch() -> bytes:
+    lines = (
+        'SET d $ {"n":1,"a":[2,"x"]}',
+        "NUMINCRBY d $..[?(@<2)] 1",
+        'MERGE d $ {"n":null}',
+        "ARRPOP d a",
+        "GET d $.a[:1]",
+    )
+    commands = [parsed(*f"JSON.{line}".split()) for line in lines]
+    return encode_batch(6, 7, 8, [(Opcode.SET_LEVEL, JSON_DOCUMENTS), *commands])
+
+
 def batch_seeds() -> list[bytes]:
     return [
         (GOLDEN_KV / "batch-1.bin").read_bytes(),
@@ -69,6 +83,7 @@ def batch_seeds() -> list[bytes]:
         (GOLDEN_KV / "batch-1-transactions.bin").read_bytes(),
         (GOLDEN_KV / "batch-2-sessions.bin").read_bytes(),
         encode_batch(1, 2, 3, []),
+        _json_batch(),
         encode_batch(
             6,
             7,
@@ -109,7 +124,9 @@ def run_image(data: bytes) -> None:
 def image_seeds() -> list[bytes]:
     names = ("image-1.bin", "image-2.bin", "image-2-leases.bin", "image-2-sessions.bin")
     golden = [(GOLDEN_KV / name).read_bytes() for name in (*names, "image-5-backups.bin")]
-    store = KvStore()
+    documents, store = KvStore(), KvStore()
+    documents.apply(1, _json_batch())
+    golden.append(_image(documents)[0])
     store.apply(1, encode_batch(9, 9, 9, [(Opcode.SET, b"key", b"17"), (Opcode.SET, b"k", b"")]))
     return [bytes((size,)) + content for size in (0, 5) for content in (*golden, _image(store)[0])]
 

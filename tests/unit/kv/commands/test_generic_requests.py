@@ -125,5 +125,5 @@ def test_every_random_key_has_a_seed_of_its_own() -> None:
 
 
 def test_each_command_has_one_parser() -> None:
-    names = [name for family in registry._DATA for name in family.PARSERS]
+    names = [name for family in (*registry._DATA, registry.requests) for name in family.PARSERS]
     assert sorted(names) == sorted(PARSERS)
