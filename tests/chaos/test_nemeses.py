@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos import failover
+from tests.support.cases import long
 from tests.support.chaos import network
 from tests.support.chaos.load import PLANTS
 from tests.support.deploy.hosts import Hosts
@@ -119,11 +120,11 @@ def test_a_power_cut_finds_what_a_weaker_sync_loses(tmp_path: Path) -> None:
     assert "the history is illegal" in last or "exited unexpectedly" in last
 
 
-@pytest.mark.parametrize("faults", [5, pytest.param(30, marks=pytest.mark.long)])
-def test_clients_of_a_resuming_gateway_notice_no_fault(faults: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize("faults", ["5", *long(["30", "10 --only kill freeze"])])
+def test_clients_of_a_resuming_gateway_notice_no_fault(faults: str, tmp_path: Path) -> None:
     require_node_package("ioredis")
-    limit_s = LIMIT_S + 20 * faults
-    code, last = run("resumed_clients", tmp_path, "--faults", str(faults), limit_s=limit_s)
+    limit_s = LIMIT_S + 20 * int(faults.split()[0])
+    code, last = run("resumed_clients", tmp_path, "--faults", *faults.split(), limit_s=limit_s)
     assert code == 0, last
 
 
