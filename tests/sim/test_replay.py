@@ -12,17 +12,18 @@ from pathlib import Path
 import pytest
 
 from tests.support.repo import ROOT
+from tests.support.sim.clients.workload import FIRST_JSON_SEED
 from tests.support.sim.cluster import SimCluster
 
 # The newest first, so that what is left out for want of time is the oldest.
 VERSIONS = tuple(f"3.{minor}" for minor in range(19, 10, -1))
-SEEDS = (1, 4)
+SEEDS = (1, 4, FIRST_JSON_SEED)
 PROGRAM = """
 import sys
 from tests.support.sim.run import run_seed
 for seed in map(int, sys.argv[1:]):
     report = run_seed(seed, duration_ms=8000)
-    print(report.trace_hash, report.steps, report.operations, report.crashes)
+    print(report.trace_hash, report.steps, report.operations, report.crashes, report.state_hash)
 """
 
 

@@ -7,7 +7,7 @@ import os
 import pytest
 
 from tests.support.cases import long, slow
-from tests.support.sim.clients.workload import command_names
+from tests.support.sim.clients.workload import FIRST_JSON_SEED, command_names
 from tests.support.sim.run import fault_kinds
 from tests.tools.sim.sweep import Goals, Totals, sweep
 
@@ -45,10 +45,17 @@ def test_simulated_clusters_keep_every_guarantee_under_faults(seeds: range, swee
     sweeps.check(seeds)
 
 
+@pytest.mark.parametrize("count", [*slow([1]), *long([16])])
+def test_json_documents_keep_every_guarantee_under_faults(count: int) -> None:
+    sweeps = Sweeps()
+    sweeps.check(range(FIRST_JSON_SEED, FIRST_JSON_SEED + count))
+    assert sweeps.totals.json_seeds > count / 2
+
+
 @pytest.mark.long
 def test_the_seeds_cover_every_fault_and_command(sweeps: Sweeps) -> None:
     pieces = [*SLOW, *LONG]
     for seeds in pieces:
         sweeps.check(seeds)
-    count = sum(map(len, pieces))
-    assert not sweeps.totals.shortcomings(fault_kinds(), Goals(), count, command_names())
+    seeds = [seed for piece in pieces for seed in piece]
+    assert not sweeps.totals.shortcomings(fault_kinds(), Goals(), len(seeds), command_names(seeds))

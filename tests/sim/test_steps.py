@@ -16,12 +16,14 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.streams.entries import ID_IS_SMALL, SETID_IS_SMALL
 from raftkv.kv.commands.streams.groups import NO_STREAM
+from raftkv.kv.json import splices
 from raftkv.kv.state.tombstones import Tombstones
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import apply_scripts, scripting
 from tests.support.linearizability.checker import check
 from tests.support.linearizability.history import History, Operation
+from tests.support.linearizability.rules.documents import ERRORS
 from tests.support.linearizability.rules.leases import NO_LEASE
 from tests.support.sim.clients.workload import FAMILIES, NOT_ASKED
 from tests.support.sim.steps.commands import Asker, Step
@@ -48,6 +50,8 @@ def play(
     """Let one client ask one thing after another."""
     world = World(seed)
     asker, store, scripts = Asker(world), store or KvStore(), scripting()
+    if "document" in family:
+        store._keyspace.raise_cluster_version(cluster_version.JSON_DOCUMENTS)
     asker.transactions.has_tokens = store.cluster_version >= cluster_version.TOMBSTONES
     steps, replies, operations = [], [], []
     last = asker.last_reads(family, KEY)
@@ -89,6 +93,8 @@ def test_a_store_alone_answers_as_the_models_say(family: str, seed: int) -> None
         if isinstance(reply, ErrorReply) and step.kind != "exists"
     }
     texts = {text for _, text in errors if not text.startswith(_TELLING)}
+    if "document" in family:
+        texts = {text for text in texts if not any(phrase in text for phrase in ERRORS)}
     assert not texts - EXPECTED_ERRORS, errors
 
 
@@ -100,6 +106,13 @@ def test_a_watch_that_misses_a_removed_key_is_noticed(forgets, monkeypatch) -> N
     store = KvStore()
     store._keyspace.raise_cluster_version(cluster_version.TOMBSTONES)
     assert check(play("watched group", 1, 400, store)[0]).is_ok != forgets
+
+
+@pytest.mark.slow
+@pytest.mark.pure
+def test_a_write_that_caches_wrong_marks_of_a_document_is_noticed(monkeypatch) -> None:
+    monkeypatch.setattr(splices, "marks_of", lambda text, _level: bytes(len(text)))
+    assert any(not check(play("document", seed, 200)[0]).is_ok for seed in SEEDS)
 
 
 @pytest.mark.slow
@@ -127,6 +140,8 @@ WRONG: dict[str, tuple[Opcode, Callable[[Any], Any]]] = {
     "leased": (Opcode.LEASE_DETACH, lambda reply: 1 - reply),
     "stream": (Opcode.XADD, lambda reply: b"7" + reply if isinstance(reply, bytes) else reply),
     "sketch": (Opcode.PFCOUNT, lambda reply: reply + 1),
+    "document": (Opcode.JSON_GET_ROOT, lambda reply: reply and reply.replace(b".0,", b",")),
+    "document group": (Opcode.JSON_MGET, lambda reply: reply[::-1]),
 }
 
 

@@ -42,7 +42,7 @@ Kinds are named after Redis commands; arguments without the key, and results:
 | delall, existsall | all keys | how many there were; only as such a step |
 | flush | - | "OK"; what FLUSHALL does to a key |
 
-Hashes, lists, sets, sorted sets, bits and leases have their kinds in the modules
+Hashes, lists, sets, sorted sets, bits, documents and leases have their kinds in the modules
 of `rules/`: named after the commands, with the arguments of these, elements that have no
 order sorted by name, pairs as lists of two, and errors as their text. Kinds on several
 keys are steps of a transaction, and name the other keys first.
@@ -75,6 +75,7 @@ from tests.support.linearizability.history import (
     value_text,
 )
 from tests.support.linearizability.rules.bitmaps import BIT_KINDS
+from tests.support.linearizability.rules.documents import DOCUMENT_KINDS
 from tests.support.linearizability.rules.hashes import HASH_KINDS, surviving
 from tests.support.linearizability.rules.leases import LEASE_KINDS
 from tests.support.linearizability.rules.lists import LIST_KINDS
@@ -91,6 +92,7 @@ ANYTIME = Window(0, FOREVER)
 _KINDS: dict[str, Kind] = {
     **STRING_KINDS,
     **BIT_KINDS,
+    **DOCUMENT_KINDS,
     **HASH_KINDS,
     **LEASE_KINDS,
     **LIST_KINDS,

@@ -75,6 +75,8 @@ class Report:
     faults: Counter[str]
     events: dict[str, int]
     trace_hash: int
+    state_hash: bytes
+    json_writes: int
     checks: Counter[str] = field(default_factory=Counter)
     commands: Counter[str] = field(default_factory=Counter)
 
@@ -238,9 +240,11 @@ def _run(
         parts_checked=len(result.parts),
         checks=cluster.invariants.checks,
         commands=workload.kinds(),
+        json_writes=workload.json_writes(),
         faults=faults,
         events=dict(cluster.events),
         trace_hash=cluster.world.trace_hash,
+        state_hash=cluster.data_nodes()[0].replica.store.state_hash,
     )
 
 

@@ -1,4 +1,7 @@
-"""Checks that seeds give the same trace hashes compiled and pure. Run it in a compiled tree."""
+"""Checks that seeds give the same trace and state hashes compiled and pure.
+
+Run it in a compiled tree. To compare Python versions, run it with `--print` on each.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ def traces(seeds: range, duration_ms: float) -> Iterator[str]:
     RandomGuard.tries_small_commands = False
     for seed in seeds:
         report = run_seed(seed, duration_ms=duration_ms)
-        yield f"seed {seed}: {report.steps} steps, trace hash {report.trace_hash:08x}"
+        yield (
+            f"seed {seed}: {report.steps} steps, {report.json_writes} JSON writes, "
+            f"trace hash {report.trace_hash:08x}, state hash {report.state_hash.hex()}"
+        )
 
 
 def count_differences(compiled: Iterator[str], pure: Iterator[str]) -> int:

@@ -77,6 +77,8 @@ class Totals:
     snapshots_installed: int = 0
     membership_changes: int = 0
     parts_checked: int = 0
+    json_writes: int = 0
+    json_seeds: int = 0
     checks: Counter[str] = field(default_factory=Counter)
     faults: Counter[str] = field(default_factory=Counter)
     commands: Counter[str] = field(default_factory=Counter)
@@ -98,6 +100,8 @@ class Totals:
         self.snapshots_installed += report.events.get("snapshot_installed", 0)
         self.membership_changes += report.membership_changes
         self.parts_checked += report.parts_checked
+        self.json_writes += report.json_writes
+        self.json_seeds += report.json_writes > 0
         self.checks += report.checks
         self.faults += report.faults
         self.commands += report.commands
@@ -222,6 +226,7 @@ def rows_of(totals: Totals, kinds: Iterable[str], elapsed_s: float) -> list[tupl
         ("  refused", f"{totals.refused:,}"),
         ("  of unknown outcome", f"{totals.unknown:,}"),
         ("kinds of command acknowledged", f"{len(totals.commands):,}"),
+        ("successful JSON writes", f"{totals.json_writes:,} in {totals.json_seeds:,} seeds"),
         ("histories judged, in parts", f"{totals.parts_checked:,}"),
         ("elections", f"{totals.elections:,}"),
         ("snapshots taken", f"{totals.snapshots_taken:,}"),
@@ -281,7 +286,7 @@ def main() -> int:
     started_s = time.monotonic()
     totals = sweep(seeds, options.jobs, loud=True, slow=options.slow)
     rows = rows_of(totals, fault_kinds(), time.monotonic() - started_s)
-    failures = totals.shortcomings(fault_kinds(), Goals(), len(seeds), command_names())
+    failures = totals.shortcomings(fault_kinds(), Goals(), len(seeds), command_names(seeds))
     print(text_table(rows))
     for failure in failures:
         print(f"NOT ENOUGH: {failure}")

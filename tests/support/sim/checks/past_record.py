@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from raftkv.kv.commands.generic import type_name
 from raftkv.kv.commands.hash_value import ExpiringHash
+from raftkv.kv.commands.json.value import Document
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.store import KvStore
@@ -128,6 +129,8 @@ def _kept(entry: Entry) -> Kept:
     if type(value) is Stream:
         # Clients see only the entries.
         content: Any = [[b"%d-%d" % one[:2], list(one[2])] for one in value.part(0, value.length)]
+    elif type(value) is Document:
+        content = value.text
     elif type_name(value) == "string":
         content = bytes(value)
     else:

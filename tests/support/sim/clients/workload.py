@@ -12,8 +12,9 @@ key, and DBSIZE is compared with a SCAN at the same moment.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from statistics import median_high
 from typing import Any
 
 from raftkv.kv.algorithms.hash_slots import key_slot
@@ -51,7 +52,7 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.KV_GET_AT, Opcode.HISTORY, Opcode.STREAM_HELP, Opcode.DUMP, Opcode.RESTORE),
     *(Opcode.LEASE_GRANT, Opcode.LEASE_SET, Opcode.LEASE_ATTACH, Opcode.LEASED),
     *(Opcode.EXEC_TIME, Opcode.EXEC_KEYS, Opcode.EXEC_SCAN, Opcode.BACKUP_DONE),
-    Opcode.LIMIT_MEMORY,
+    *(Opcode.LIMIT_MEMORY, Opcode.JSON_HELP),
     *(Opcode.SCRIPTED, Opcode.SCRIPT_LOAD, Opcode.SCRIPT_EXISTS, Opcode.SCRIPT_FLUSH),
     *(Opcode.EVAL_RO, Opcode.MOVE, Opcode.SWAPDB, Opcode.WATCH_TOKENS),
     *(Opcode.FUNCTION_LOAD, Opcode.FUNCTION_DELETE, Opcode.FUNCTION_FLUSH),
@@ -70,12 +71,17 @@ FAMILIES = (
     "register", "register", "mortal", "counter", "text", "group", "float",
     "hash", "list", "list group", "set", "set group", "sorted set", "sorted set group",
     "names", "bits", "bit group", "watched group", "leased",
-    "stream", "sketch",
+    "stream", "sketch", "document", "document group",
 )  # fmt: skip
 # Few keys, so that each is used often. Strings reveal most lost writes. Exact float sums cost the
 # store ten times as much as other commands.
 _WEIGHTS = (8, 8, 8, 5, 8, 8, 1, 3, 3, 3, 3, 3, 3, 3, 1, 2, 2, 6, 5, 5, 1)
 CLIENTS = 6
+# Lower seeds use no JSON documents, so those that tests record keep their runs. The others have
+# more clients, so that no other command becomes rarer.
+FIRST_JSON_SEED = 1000
+_JSON_WEIGHTS = (20, 8)
+_JSON_CLIENTS = 2
 # Client timeouts to choose from; the product replies within 4 s.
 PATIENCE_MS = (400, 1500, 6000)
 LEADER_WAIT_MS = 2000
@@ -83,9 +89,11 @@ LEADER_WAIT_MS = 2000
 _ROUNDING_MS = 2
 
 
-def command_names() -> list[str]:
-    """Return the names of all commands that the clients send."""
-    return [opcode.name for opcode in Opcode if opcode not in NOT_ASKED]
+def command_names(seeds: Sequence[int]) -> list[str]:
+    """Return the names of the commands that the clients send in at least half of these seeds."""
+    has_json = median_high(seeds) >= FIRST_JSON_SEED
+    names = [opcode.name for opcode in Opcode if opcode not in NOT_ASKED]
+    return [name for name in names if has_json or "JSON" not in name]
 
 
 @dataclass(slots=True, eq=False)
@@ -135,6 +143,10 @@ class Workload:
         self.running = True
         self.requests: list[Request] = []
         cluster.crash_listeners.append(self._connections_end)
+        self._weights: tuple[int, ...] = _WEIGHTS
+        if cluster.world.seed >= FIRST_JSON_SEED:
+            self._weights += _JSON_WEIGHTS
+            clients += _JSON_CLIENTS
         for number in range(clients):
             _Client(self, f"c{number}").rest()
 
@@ -163,7 +175,7 @@ class Workload:
             return self._ask_for_everything()
         steps = []
         for _ in range(count):
-            (slot,) = dice.choices(range(len(FAMILIES)), _WEIGHTS)
+            (slot,) = dice.choices(range(len(self._weights)), self._weights)
             key = self._keys.begin(slot)
             self._families[key] = FAMILIES[slot]
             steps.append(self.asker.ask(FAMILIES[slot], key))
@@ -171,7 +183,7 @@ class Workload:
 
     def _ask_for_everything(self) -> list[Step]:
         dice = self._world.random
-        keys = tuple(self._keys.key(slot) for slot in range(len(FAMILIES)))
+        keys = tuple(self._keys.key(slot) for slot in range(len(self._weights)))
 
         def step(command: Command, keys: tuple[str, ...] = keys) -> Step:
             return Step("everything", keys, (), command, lambda reply: reply)
@@ -427,6 +439,15 @@ class Workload:
     def refused_for_memory(self) -> int:
         """Count the commands that the memory limit rejected."""
         return sum(_is_out_of_memory(one) for request in self.requests for one in request.results)
+
+    def json_writes(self) -> int:
+        """Count the JSON writes that succeeded, without those in transactions and scripts."""
+        return sum(
+            step.is_write and "JSON" in Opcode(step.command[0]).name
+            for request in self.requests
+            for step, result in zip(request.steps, request.results, strict=False)
+            if result and not isinstance(result, ErrorReply)
+        )
 
     def kinds(self) -> Counter[str]:
         """Count the acknowledged commands by name."""

@@ -32,6 +32,7 @@ from tests.support.sim.steps.base import (
     plain,
 )
 from tests.support.sim.steps.bitmaps import BitSteps
+from tests.support.sim.steps.documents import DocumentSteps
 from tests.support.sim.steps.hashes import HashSteps
 from tests.support.sim.steps.leases import LeaseSteps
 from tests.support.sim.steps.lists import ListSteps
@@ -64,6 +65,7 @@ class Asker(Steps):
             make(world.random)
             for make in (
                 BitSteps,
+                DocumentSteps,
                 HashSteps,
                 LeaseSteps,
                 ListSteps,

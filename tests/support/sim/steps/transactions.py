@@ -71,8 +71,8 @@ class TransactionAsker:
         """Remember the values and revisions that a transaction read."""
         if command[0] != Opcode.EXEC or not isinstance(result, list) or not result:
             return
-        if isinstance(result[-1], list):
-            *_, last = _commands_of(command)
+        *_, last = _commands_of(command)
+        if last[0] in (Opcode.WATCH_TOKENS, Opcode.REVISIONS) and isinstance(result[-1], list):
             for name, value, revision in zip(last[1:], result, result[-1], strict=False):
                 key = name.decode()
                 group = key.rpartition(":")[0]
