@@ -226,7 +226,10 @@ def rows_of(totals: Totals, kinds: Iterable[str], elapsed_s: float) -> list[tupl
         ("  refused", f"{totals.refused:,}"),
         ("  of unknown outcome", f"{totals.unknown:,}"),
         ("kinds of command acknowledged", f"{len(totals.commands):,}"),
-        ("successful JSON writes", f"{totals.json_writes:,} in {totals.json_seeds:,} seeds"),
+        (
+            "JSON writes outside transactions",
+            f"{totals.json_writes:,} in {totals.json_seeds:,} seeds",
+        ),
         ("histories judged, in parts", f"{totals.parts_checked:,}"),
         ("elections", f"{totals.elections:,}"),
         ("snapshots taken", f"{totals.snapshots_taken:,}"),

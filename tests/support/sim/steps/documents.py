@@ -49,7 +49,8 @@ class DocumentSteps(Steps):
 
     def families(self) -> dict[str, Mix]:
         document: Mix = [
-            (self._replace, 10), (self._single, 60), (self._whole, 12), (self._scripted, 6),
+            (self._replace, 5), (self._single, 60), (self._whole, 18), (self._series, 25),
+            (self._scripted, 6),
             (self._restore, 3), (self._exists, 1), (self._expire, 2), (self._persist, 1),
         ]  # fmt: skip
         group: Mix = [(self._multi, 40), (self._mset, 28), (self._mget, 22), (self._move, 10)]
@@ -148,6 +149,12 @@ class DocumentSteps(Steps):
     def _whole(self, key: str) -> Step:
         return _step(key, "json.get", self._root())
 
+    def _series(self, key: str) -> Step:
+        """Read a document around several commands; faults often erase a single write unseen."""
+        create = _step(key, "json.set", "$", self._document(), "NX")
+        changes = [_step(key, *self._request()) for _ in range(5)]
+        return _together([create, self._whole(key), *changes, self._whole(key)])
+
     def _scripted(self, key: str) -> Step:
         kind, *arguments = self._request()
         words = encoded(map(str, (*kind.split(), key, *arguments)))
@@ -162,9 +169,7 @@ class DocumentSteps(Steps):
 
     def _multi(self, group: str) -> Step:
         makers = (self._replace, self._whole, *[self._single] * 4)
-        inside = [self._dice.choice(makers)(key) for key in self._some(group)]
-        steps = [(one.kind, *one.keys, *one.arguments) for one in inside]
-        return _transaction(steps, multi(*(one.command for one in inside)))
+        return _together([self._dice.choice(makers)(key) for key in self._some(group)])
 
     def _mset(self, group: str) -> Step:
         keys = self._some(group)
@@ -193,6 +198,11 @@ class DocumentSteps(Steps):
 
 def _step(key: str, kind: str, *arguments: Any) -> Step:
     return on_key(kind, key, arguments, command(*kind.split(), key, *arguments), _told)
+
+
+def _together(inside: list[Step]) -> Step:
+    steps = [(one.kind, *one.keys, *one.arguments) for one in inside]
+    return _transaction(steps, multi(*(one.command for one in inside)))
 
 
 def _transaction(steps: list[tuple[Any, ...]], whole: Command) -> Step:
