@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.repo import ROOT
-from tests.support.sim.clients.workload import FIRST_JSON_SEED
 from tests.support.sim.cluster import SimCluster
+from tests.support.sim.mix import FIRST_JSON_SEED
 
 # The newest first, so that what is left out for want of time is the oldest.
 VERSIONS = tuple(f"3.{minor}" for minor in range(19, 10, -1))

@@ -7,7 +7,8 @@ import os
 import pytest
 
 from tests.support.cases import long, slow
-from tests.support.sim.clients.workload import FIRST_JSON_SEED, command_names
+from tests.support.sim.clients.workload import command_names
+from tests.support.sim.mix import FIRST_JSON_SEED
 from tests.support.sim.run import fault_kinds
 from tests.tools.sim.sweep import Goals, Totals, sweep
 

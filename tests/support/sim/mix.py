@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from raftkv.config.schema import Limits
 
 KIB = 1024
+# Lower seeds use no JSON documents, so those that tests record keep their runs.
+FIRST_JSON_SEED = 1000
 
 
 @dataclass(frozen=True)
@@ -53,6 +55,7 @@ class Mix:
 def draw(seed: int) -> Mix:
     source = random.Random(f"mix of seed {seed}")
     snapshot_bytes = source.choice([KIB, 2 * KIB, 4 * KIB, 8 * KIB, 24 * KIB])
+    json_bytes = 4 * KIB if seed >= FIRST_JSON_SEED else 0
     limits = Limits(
         append_bytes_max=source.choice([64, 160, 320, KIB, 16 * KIB]),
         batch_commands_max=source.choice([1, 4, 4096]),
@@ -65,7 +68,7 @@ def draw(seed: int) -> Mix:
         # independent of them. Half of the seeds have no memory limit; some exceed it almost
         # constantly.
         maxmemory=random.Random(f"memory limit of seed {seed}").choice(
-            [0, 0, 0, 6 * KIB, 10 * KIB, 16 * KIB]
+            [0, 0, 0, *(size * KIB + json_bytes for size in (6, 10, 16))]
         ),
         # With 0, entries leave memory as soon as they are durable and applied.
         log_memory_bytes_max=random.Random(f"memory of seed {seed}").choice(

@@ -23,6 +23,7 @@ from raftkv.kv.catalog.table import ROWS, Row
 from raftkv.seams import Failure
 from raftkv.server.commands.registry import standard_commands
 from tests.support.sim.cluster import SimCluster, SimSlot, Violation
+from tests.support.sim.mix import FIRST_JSON_SEED
 from tests.support.sweep.cases import LONG_NUMBER, Case, Words, cases_of
 from tests.support.sweep.contexts import CALL
 from tests.support.sweep.examples import FIXTURES
@@ -63,6 +64,7 @@ class OddRequests:
         self.counts: Counter[str] = Counter()
         self._cluster = cluster
         self._dice = random.Random(f"odd requests of seed {seed}")
+        self._rows = [row for row in _ROWS if row.group != "json" or seed >= FIRST_JSON_SEED]
         self._session = self._number = 0
         self._left: list[Command] = []
         self._running = takes_part(seed)
@@ -101,7 +103,7 @@ class OddRequests:
     def _draw(self) -> list[Command]:
         """Pick a case. Its keys stay until the next one, so that snapshots contain them."""
         dice = self._dice
-        case, database = dice.choice(_cases_of(dice.choice(_ROWS))), dice.choice(DATABASES)
+        case, database = dice.choice(_cases_of(dice.choice(self._rows))), dice.choice(DATABASES)
         self._number += 1
         number = b"%d" % self._number
         wrapper = dice.choice(

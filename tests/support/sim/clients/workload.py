@@ -39,6 +39,7 @@ from tests.support.linearizability.retirement import KeyRetirement
 from tests.support.sim.clients.read_levels import read_at_some_level
 from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
 from tests.support.sim.faults.guard import STOPPED
+from tests.support.sim.mix import FIRST_JSON_SEED
 from tests.support.sim.steps.commands import VALUE_BYTES_MAX, Asker, Step
 
 LIMIT = VALUE_BYTES_MAX
@@ -77,9 +78,7 @@ FAMILIES = (
 # store ten times as much as other commands.
 _WEIGHTS = (8, 8, 8, 5, 8, 8, 1, 3, 3, 3, 3, 3, 3, 3, 1, 2, 2, 6, 5, 5, 1)
 CLIENTS = 6
-# Lower seeds use no JSON documents, so those that tests record keep their runs. The others have
-# more clients, so that no other command becomes rarer.
-FIRST_JSON_SEED = 1000
+# Seeds with JSON documents have more clients, so that no other command becomes rarer.
 _JSON_WEIGHTS = (20, 8)
 _JSON_CLIENTS = 2
 # Client timeouts to choose from; the product replies within 4 s.
