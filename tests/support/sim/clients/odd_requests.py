@@ -43,9 +43,10 @@ _ROWS = [
 
 
 @cache
-def _cases_of(row: Row) -> list[Case]:
+def _cases_of(row: Row, has_json: bool) -> list[Case]:
     # With the simulator's smallest entries, the long number would take a hundred chunks.
-    return [case for case in cases_of(row) if case.odd != LONG_NUMBER]
+    cases = [case for case in cases_of(row) if case.odd != LONG_NUMBER]
+    return [case for case in cases if has_json or "json" not in dict(case.keys).values()]
 
 
 def takes_part(seed: int) -> bool:
@@ -64,7 +65,8 @@ class OddRequests:
         self.counts: Counter[str] = Counter()
         self._cluster = cluster
         self._dice = random.Random(f"odd requests of seed {seed}")
-        self._rows = [row for row in _ROWS if row.group != "json" or seed >= FIRST_JSON_SEED]
+        self._has_json = seed >= FIRST_JSON_SEED
+        self._rows = [row for row in _ROWS if self._has_json or row.group != "json"]
         self._session = self._number = 0
         self._left: list[Command] = []
         self._running = takes_part(seed)
@@ -103,7 +105,8 @@ class OddRequests:
     def _draw(self) -> list[Command]:
         """Pick a case. Its keys stay until the next one, so that snapshots contain them."""
         dice = self._dice
-        case, database = dice.choice(_cases_of(dice.choice(self._rows))), dice.choice(DATABASES)
+        case = dice.choice(_cases_of(dice.choice(self._rows), self._has_json))
+        database = dice.choice(DATABASES)
         self._number += 1
         number = b"%d" % self._number
         wrapper = dice.choice(
