@@ -14,6 +14,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import COMMAND, COMMAND_RULES, AclChecker
 from raftkv.kv.acl.equivalents import with_implied_denials
 from raftkv.kv.acl.legacy_checker import LEGACY_ARITIES, LEGACY_COMMAND_RULES, LegacyAclChecker
+from raftkv.kv.acl.requests import requests_in
 from raftkv.kv.acl.selectors import Selector
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import Parser
@@ -137,10 +138,11 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     refusal = checker.refusal(args)
     if refusal is None:
         return "OK"
-    container = refusal.subject.partition(b"|")[0]
-    if refusal.reason == COMMAND and container.upper() in unknown:
+    denied = refusal.subject.upper()
+    if refusal.reason == COMMAND and denied.partition(b"|")[0] in unknown:
         # A release that lacks a container takes its subcommand for an argument.
-        refusal = refusal._replace(subject=container)
+        inner = next(one for its, one in requests_in(name_of(args), args) if its == denied)
+        refusal = refusal._replace(subject=inner[0].lower())
     return refusal.explanation
 
 

@@ -52,12 +52,14 @@ def test_a_wrapped_command_is_denied_until_every_member_knows_it(row):
 
 
 @pytest.mark.parametrize("rule", [b"+@all", b"+@json", b"+json.debug"])
-@pytest.mark.parametrize("rest", ["MEMORY k", "HELP", "OTHER", ""])
-def test_a_newer_container_is_denied_in_the_words_of_older_members(rule, rest):
+@pytest.mark.parametrize(
+    "line", ["json.debug memory k", "json.debug x", "json.debug", "json.debug|help"]
+)
+def test_a_newer_container_is_denied_in_the_words_of_older_members(rule, line):
     user = (int(Opcode.ACL_SETUSER), b"u", b"~*", b"+kv", rule)
-    asked = (int(Opcode.ACL_DRYRUN), b"u", *words(f"KV ONCE 1 1 1 JSON.DEBUG {rest}"))
+    asked = (int(Opcode.ACL_DRYRUN), b"u", *words(f"KV ONCE 1 1 1 {line}"))
     result = apply(store_at(cluster_version.VERSION_6), [user, asked])[1]
-    assert result == b"This user has no permissions to run the 'json.debug' command"
+    assert result == b"This user has no permissions to run the '%b' command" % words(line)[0]
 
 
 @pytest.mark.parametrize("rule", ["+JSON.GET|k", "-json.debug|memory", "(~* +json.debug|help)"])
