@@ -152,7 +152,7 @@ class Access:
             return ("&" + self._pattern()).encode()
         sign = random.choice("++-")
         if kind == "category":
-            return (sign + "@" + random.choice(CATEGORIES[:-2])).encode()
+            return (sign + "@" + random.choice(CATEGORIES[: CATEGORIES.index("json")])).encode()
         name = random.choice(self.names)
         if sign == "+" and "|" not in name and name not in CONTAINERS and random.random() < 0.1:
             name += "|" + random.choice(("0", "A", "b"))
