@@ -13,14 +13,7 @@ HELP
 
 
 def usable_modules(context: CommandContext) -> list[Module]:
-    """Return the modules that every member has, even if a new cluster has yet to log that."""
-    replica = context.node.replica
-    return [
-        one
-        for one in MODULES
-        if one.cluster_version <= replica.store.cluster_version
-        or replica.cluster.is_raising_cluster_version
-    ]
+    return [one for one in MODULES if context.node.replica.cluster.supports(one.cluster_version)]
 
 
 def module_list(context: CommandContext) -> list[object]:

@@ -53,11 +53,7 @@ class UserChanges:
         user = self._accounts.find(args[2]) or User(0)
         salt = secrets.token_bytes(SALT_BYTES)
         rules = args[_RULES_AT:]
-        replica = pipeline.context.replica
-        has_json = (
-            replica.store.cluster_version >= cluster_version.JSON_DOCUMENTS
-            or replica.cluster.is_raising_cluster_version
-        )
+        has_json = pipeline.context.replica.cluster.supports(cluster_version.JSON_DOCUMENTS)
         job = partial(_outcome, user, rules, salt, has_json=has_json)
         if has_password(rules):
             self._logins.worker.submit(job, partial(self._finish, run))

@@ -313,6 +313,9 @@ class FakeReplica:
         self.snapshot_requests.append(slot)
         self._schedule()
 
+    def supports(self, version: int) -> bool:
+        return self.store.cluster_version >= version or self.is_raising_cluster_version
+
     def transfer_leadership(self, target: NodeId | None, slot: Completion) -> None:
         self.transfers.append((target, slot))
 
