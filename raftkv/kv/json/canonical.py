@@ -52,7 +52,8 @@ def canonical(text: bytes, bytes_max: int = DOCUMENT_BYTES_MAX) -> bytes:
             shape = text.translate(_SHAPE)
             if shape.count(b"[") > DEPTH_MAX:
                 check_depth(text)
-            result = _encode(_value_of(text, shape))
+            # The copy drops the spare room of msgspec's buffer, up to half the text.
+            result = bytes(memoryview(_encode(_value_of(text, shape))))
         else:
             result = _LongText(text, bytes_max).converted()
     except UnicodeDecodeError:

@@ -1,6 +1,7 @@
 """Canonical text, compared with the standard library, also where windows cut it."""
 
 import json
+import tracemalloc
 from contextlib import contextmanager
 
 import pytest
@@ -68,6 +69,16 @@ def test_deep_text_is_rejected(opening, depth):
 def test_closing_brackets_cannot_hide_deep_text():
     for count in (20_000, 200_000):
         assert converted(b"[" + b"]" * count + b"[" * count + b"]") is None
+
+
+def test_the_result_holds_no_spare_memory():
+    text = json.dumps(["x" * 5000])
+    tracemalloc.start()
+    try:
+        kept = [canonical(text.encode()) for _ in range(100)]
+        assert tracemalloc.get_traced_memory()[0] < 1.2 * sum(map(len, kept))
+    finally:
+        tracemalloc.stop()
 
 
 def test_the_size_limit_also_holds_after_the_conversion():
