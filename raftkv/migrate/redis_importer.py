@@ -80,7 +80,7 @@ _DOCUMENT_REASONS: Final = {
     **_REASONS,
     # The source has validated the document, so this is the reply of an older release.
     BAD_DATA: _NEEDS_UPGRADE,
-    "ERR RESTORE JSON is not available": _NEEDS_UPGRADE,
+    "ERR JSON is not available": _NEEDS_UPGRADE,
     "ERR JSON exceeds": LARGE_DOCUMENTS,
     "ERR Protocol error": LARGE_DOCUMENTS,
 }
