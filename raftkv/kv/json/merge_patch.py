@@ -2,17 +2,41 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import Final
 
+from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.json.outline import NULL, OBJECT, Node, Outline
 from raftkv.kv.json.selection import bounded
-from raftkv.kv.json.splices import Splices
+from raftkv.kv.json.splices import Splices, outermost
 
 # Up to this many members are looked up one by one; for more, the target's members are listed.
 _FEW_MEMBERS: Final = 16
 
 
-def merge(splices: Splices, target: Node, patch: Outline, source: Node) -> None:
+def merge(splices: Splices, matches: list[Node], patch: Outline) -> None:
+    """Merge a patch into each match; as in Redis, into the inner ones first."""
+    matches = in_order(matches)
+    for target in outermost(matches):
+        start = target.start
+        inner = matches[bisect_left(matches, (start + 1,)) : bisect_left(matches, (target.end,))]
+        if not inner or patch.kind(patch.root) != OBJECT:
+            _merge(splices, target, patch, patch.root)
+            continue
+        # The changes may overlap, so they are made one after the other, to a copy of the target.
+        moved = []
+        for one in inner:
+            patch.visit(one)
+            level = one.level - target.level
+            moved.append(Node(one.start - start, one.end - start, level, one.head - start))
+        copy = Splices(splices.outline.text_of(target), splices.bytes_max)
+        merge(copy, moved, patch)
+        copy = Splices(copy.applied()[0], splices.bytes_max)
+        _merge(copy, copy.outline.root, patch, patch.root)
+        splices.replace(target, copy.applied()[0])
+
+
+def _merge(splices: Splices, target: Node, patch: Outline, source: Node) -> None:
     """Merge the value `source` of a patch into the value `target`."""
     outline = splices.outline
     if patch.kind(source) != OBJECT or outline.kind(target) != OBJECT:
@@ -32,7 +56,7 @@ def merge(splices: Splices, target: Node, patch: Outline, source: Node) -> None:
         elif member is None:
             added.append(name + _without_nulls(patch, change))
         else:
-            merge(splices, member, patch, change)
+            _merge(splices, member, patch, change)
     is_emptied = bool(removed) and splices.remove(removed) == outline.length(target)
     if added:
         splices.append(target, b",".join(added), is_emptied=is_emptied)

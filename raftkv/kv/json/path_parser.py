@@ -25,9 +25,9 @@ _INDEX_MAX: Final = 2**62
 # What Redis has and raftkv lacks, by the text at which parsing fails.
 _OMITTED: Final = (
     (re.compile(r"=~"), "the operator =~ is"),
-    (re.compile(r"(n?in|subsetof|anyof|noneof|size|sizeof|empty) "), "operators such as 'in' are"),
+    (re.compile(r"(n?in|subsetof|anyof|noneof|size|sizeof|empty)\b"), "operators such as 'in' are"),
     (re.compile(r"\w+\(|(?<=\w)\("), "functions are"),
-    (re.compile(r"[-+*/%] "), "arithmetic is"),
+    (re.compile(r"[-+*/%][ 0-9@$]"), "arithmetic is"),
 )
 
 

@@ -35,12 +35,12 @@ class Splices:
     they add.
     """
 
-    __slots__ = ("_added_bytes", "_bytes_max", "_splices", "outline")
+    __slots__ = ("_added_bytes", "_splices", "bytes_max", "outline")
 
     def __init__(self, text: bytes, bytes_max: int) -> None:
         self.outline = Outline(text)
         # A document may still shrink after the limit was lowered.
-        self._bytes_max = max(bytes_max, len(text))
+        self.bytes_max = max(bytes_max, len(text))
         self._added_bytes = 0
         self._splices: list[tuple[int, int, bytes, int]] = []
 
@@ -50,7 +50,7 @@ class Splices:
     def add(self, start: int, end: int, text: bytes = b"", level: int = 0) -> None:
         """Replace a part with `text`, which then lies inside `level` containers."""
         self._added_bytes += len(text)
-        if self._added_bytes > self._bytes_max:
+        if self._added_bytes > self.bytes_max:
             raise CommandError(TOO_LARGE)
         if len(self._splices) >= 2 * MATCHES_MAX:
             raise CommandError(TOO_MANY_MATCHES)
@@ -98,7 +98,7 @@ class Splices:
                 kept.append((start, end, text, level))
                 edit += (start + grown, start + grown + len(text), old[start:end])
                 position, grown = end, grown + len(text) - (end - start)
-        if len(old) + grown > self._bytes_max:
+        if len(old) + grown > self.bytes_max:
             raise CommandError(TOO_LARGE)
         new = _spliced(old, kept)
         if len(kept) <= _FEW_SPLICES and (marks := RECENT_MARKS.find(old)) is not None:
@@ -106,7 +106,7 @@ class Splices:
                 (start, end, bytes(len(text)) if level == _IN_STRING else marks_of(text, level))
                 for start, end, text, level in kept
             ]
-            RECENT_MARKS.add(new, _spliced(marks, parts))
+            RECENT_MARKS.add(new, _spliced(marks, parts), old)
         return new, [edit]
 
 

@@ -164,15 +164,14 @@ def merge(keyspace: Keyspace, command: Command) -> object:
     if not unpack_path(packed).steps and keyspace.find_for_write(key) is None:
         store(keyspace, key, None, value, keyspace.revision + 1)
         return OK
-    write, patch = _Write(keyspace, command, NOT_AT_ROOT), Outline(value)
-    targets = outermost(write.matches)
-    _check_depth(value, targets)
-    for target in targets:
-        merge_patch.merge(write.splices, target, patch, patch.root)
-    if not targets:
+    write = _Write(keyspace, command, NOT_AT_ROOT)
+    if write.matches:
+        _check_depth(value, write.matches)
+        merge_patch.merge(write.splices, write.matches, Outline(value))
+    else:
         _assign(write.splices, write.path, [], value)
     write.commit()
-    return OK if targets or write.splices else None
+    return OK if write.matches or write.splices else None
 
 
 def delete_root(keyspace: Keyspace, command: Command) -> object:

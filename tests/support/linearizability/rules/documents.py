@@ -232,7 +232,7 @@ def _set_all(cells: dict[str, Cell], _: str, arguments: Sequence[Any]) -> Value:
 
 
 def _merge(tree: _Tree, path: str, text: str) -> Value:
-    places = tree.outermost(path) if tree.top else []
+    places = sorted(tree.find(path), key=len, reverse=True) if tree.top else []
     for place in places:
         tree[place] = _patched(tree[place], json.loads(text))
     return "OK" if places else _add(tree, path, json.loads(text))

@@ -10,8 +10,10 @@ from raftkv.errors import CommandError
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.guard import GUARD
 from raftkv.kv.json.marks_cache import RECENT_MARKS
 from raftkv.kv.json.scanner import marks_of
+from raftkv.kv.json.splices import Splices
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply
 from tests.support.kv.json_trees import (
@@ -221,3 +223,31 @@ def test_a_deletion_removes_the_matches_and_their_commas(document, steps):
 @example({str(one): {} for one in range(30)}, {str(one): one % 3 or None for one in range(9, 40)})
 def test_a_merge_follows_rfc_7396(document, patch):
     _check_write(compact(document), ("MERGE k $", compact(patch)), merged(document, patch))
+
+
+@given(DOCUMENTS, STEPS, DOCUMENTS)
+@example({"a": {"b": {"b": 1}}, "b": [{"b": {"b": {}}}, {"b": 2}]}, [(True, ["b"])], {"f": 3})
+def test_a_merge_reaches_nested_matches_first(document, steps, patch):
+    tree = json.loads(compact(document))
+    found = {(id(parent), key): (parent, key) for parent, key in places(tree, steps)}
+    for parent, key in sorted(found.values(), key=lambda one: len(compact(one[0][one[1]]))):
+        parent[key] = merged(parent[key], patch)
+    if found:
+        _check_write(compact(document), ("MERGE k", path_text(steps), compact(patch)), tree)
+
+
+def test_dry_runs_and_writes_evict_no_marks_of_current_documents(monkeypatch):
+    def changed(text):
+        splices = Splices(text, 0)
+        splices.replace(splices.outline.element(splices.outline.root, 0), b"1")
+        return splices.applied()[0]
+
+    texts = [changed(compact([0] * 1000)) for _ in range(5)]
+    monkeypatch.delattr("raftkv.kv.json.marks_cache.marks_of")
+    for is_dry_run in (True, False) * 5:
+        monkeypatch.setattr(GUARD, "is_active", is_dry_run)
+        written = texts
+        for _ in range(20):
+            written = [changed(one) for one in written]
+        texts = texts if is_dry_run else written
+    assert all(RECENT_MARKS.find(one) == marks_of(one) for one in texts)
