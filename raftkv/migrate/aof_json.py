@@ -14,10 +14,13 @@ from typing import Any, Final
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.json.path_parser import parse_path
-from raftkv.kv.json.paths import NAME, unpack_path
+from raftkv.kv.json.paths import INDEX, NAME, unpack_path
 from raftkv.migrate.redis_records import Command
 
 DELETIONS: Final = (b"JSON.DEL", b"JSON.FORGET")
+# Redis repeats these for a value that their path matches twice; raftkv does not.
+_CUMULATIVE: Final = b"""JSON.NUMINCRBY JSON.NUMMULTBY JSON.TOGGLE JSON.STRAPPEND JSON.ARRAPPEND
+    JSON.ARRINSERT JSON.ARRPOP JSON.ARRTRIM""".split()
 _ROOTS: Final = (b"$", b".")
 
 
@@ -57,6 +60,9 @@ class JsonDialect(enum.Enum):
         # Redis resolves all paths before the first assignment.
         if name == b"JSON.MSET" and _may_overlap(_targets(command)):
             raise CommandError("servers differ on paths that may overlap")
+        has_path = len(command) > 2 + (name == b"JSON.STRAPPEND")
+        if name in _CUMULATIVE and has_path and _may_match_twice(command[2]):
+            raise CommandError("servers differ on paths that may match a value twice")
 
     def deletes_key(self, remaining: bytes | None) -> bool:
         """Whether the key goes when JSON.DEL leaves this text; raises `CommandError` if unknown."""
@@ -68,6 +74,17 @@ class JsonDialect(enum.Enum):
 
 def _targets(command: Command) -> list[tuple[bytes, bytes]]:
     return list(zip(command[1::3], command[2::3], strict=False))
+
+
+def _may_match_twice(text: bytes) -> bool:
+    steps = unpack_path(parse_path(text)).steps
+    for _, *selectors in steps:
+        distinct = {
+            one[1] for one in selectors if one[0] == NAME or (one[0] == INDEX and one[1] >= 0)
+        }
+        if len(selectors) > max(1, len(distinct)):
+            return True
+    return len([step for step in steps if step[0]]) > 1
 
 
 def _may_overlap(targets: list[tuple[bytes, bytes]]) -> bool:

@@ -223,6 +223,7 @@ def documents_after(server, lines):
         ),
         (NOTE, "JSON.MSET d $ 1 d . [1,2]; JSON.MSET d $[0] 3 d $[1] 4", [(b"[3,4]", LATER)]),
         (NOTE, "JSON.NUMPOWBY d a 2; JSON.DEL d $; JSON.SET d $ {} NX", [(b"{}", 0)]),
+        (NOTE, "JSON.NUMINCRBY d $..['a','b'] 1", [(b'{"a":2}', LATER)]),
         (REDIS_8, "JSON.FORGET d $.a", []),
         (REDIS_8, "JSON.DEL d $.a; JSON.SET d $ 2 NX", [(b"2", 0)]),
         (REDIS_8, "JSON.CLEAR d", [(b"{}", LATER)]),
@@ -248,6 +249,8 @@ def test_json_commands_have_the_effect_that_they_had_in_the_source(server, lines
         "JSON.MSET d $.b {} d $.b.c 1",
         "JSON.MSET d $.b 1 d $.* 2",
         "JSON.NUMPOWBY d $.a 2",
+        "JSON.NUMINCRBY d $['a','a'] 1",
+        "JSON.NUMINCRBY d $..*..a 1",
         "JSON.NUMINCRBY d $.a 9223372036854775807",
     ],
 )
