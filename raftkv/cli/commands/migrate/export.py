@@ -184,7 +184,8 @@ def _rdb_server(text: str) -> RdbServer:
 @click.option(
     "--match", metavar="PATTERN", help="Export only keys that match a pattern, such as user:*."
 )
-@click.option("--type", "kind", metavar="KIND", help="Export only keys of this type, such as hash.")
+@click.option("--type", "kind", metavar="KIND",
+              help="Export only keys of this type, such as hash or ReJSON-RL (JSON).")  # fmt: skip
 @click.option("--consistency", type=click.Choice(["store", "key"]),
               help="What is read at one moment; default: the store, "
                    "if possible and unfiltered.")  # fmt: skip
