@@ -73,9 +73,9 @@ def test_a_slow_entry_may_finish_at_the_next_start(node):
         node.spawn()
         node.cluster.wait_until(lambda: "hung" in node.log_since_start(), "the limit has passed")
         manager.take()
+        node.cluster.wait_until(manager.take, "systemd is notified")
         assert node.http("/livez")[0] == 200
         assert "busy" in node.http("/readyz")[1]
-        assert manager.take()
     assert "entry_interrupted" in node.log_since_start()
     node.cluster.wait_until_converged()
     assert node.call("EXISTS", "spin:7000", "other") == 1
