@@ -28,7 +28,7 @@ import msgspec
 
 from raftkv.encoding.text import as_json
 from raftkv.errors import RaftKvError
-from raftkv.kv.catalog.databases import DATABASES
+from raftkv.kv.catalog.databases import DATABASES, STAGING_PREFIX, STAGING_SUFFIX
 from raftkv.kv.rdb.reader import EXPIRING_HASHES, kind_of, open_value, read_items
 from raftkv.kv.rdb.streams import read_stream
 from raftkv.kv.state.entries import Value, is_string
@@ -49,8 +49,6 @@ LINE_TYPES = {**TYPES, "library": TYPES["string"]}
 _BY_LOWER_NAME = {name.lower(): name for name in LINE_TYPES}
 # Prefix of the key in which a value is assembled before it is renamed. Deterministic, so the next
 # import replaces the leftovers of an interrupted one.
-_STAGE_PREFIX = b"raftkv:import:"
-_STAGE_SUFFIX = b":raftkv:import"
 # Length of a SHA-256 digest in hexadecimal.
 _DIGEST_SIZE = 64
 
@@ -214,11 +212,11 @@ def staging_key(key: bytes, *, beside: bool = False) -> bytes:
         beside: Begin with that name, for a user who may write only keys with certain prefixes.
     """
     if beside:
-        return key + _STAGE_SUFFIX
+        return key + STAGING_SUFFIX
     if len(key) >= _DIGEST_SIZE:
         # Unhashed keys are shorter than a digest, so the two cannot collide.
         key = hashlib.sha256(key).hexdigest().encode()
-    return _STAGE_PREFIX + key
+    return STAGING_PREFIX + key
 
 
 def replay_commands(part: Part) -> list[Command]:

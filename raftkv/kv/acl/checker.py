@@ -324,6 +324,18 @@ class AclChecker:
         compiled = [one for one in self._selectors if name in one.commands]
         return lambda key: any(one.allows_key(client_name(key), Use.READ) for one in compiled)
 
+    def prefix_refusal(self, name: bytes, prefixes: Sequence[bytes]) -> AclRefusal | None:
+        """Deny a command unless one selector allows it, and reading under all these prefixes."""
+        denied = prefixes
+        for one in self._selectors:
+            if name in one.commands:
+                denied = [
+                    start for start in prefixes if not one.allows_range(start, prefix_end(start))
+                ]
+                if not denied:
+                    return None
+        return AclRefusal(KEY, denied[0] + b"*")
+
     def may_read(self, key: bytes) -> bool:
         """Whether the user may read a key, whose name includes any database prefix."""
         return any(one.allows_key(client_name(key), Use.READ) for one in self._selectors)

@@ -15,7 +15,7 @@ from raftkv.kv.catalog.table import ROWS
 # In Redis' order; the last two are specific to raftkv.
 _CATEGORIES: Final = """\
 keyspace read write set sortedset list hash string bitmap hyperloglog geo stream pubsub admin fast \
-slow blocking dangerous connection transaction scripting json kv raft"""
+slow blocking dangerous connection transaction scripting json search kv raft"""
 CATEGORIES: Final = tuple(_CATEGORIES.split())
 # By lower-case name; a subcommand is `container|subcommand`.
 CATEGORIES_OF: Final[Mapping[str, frozenset[str]]] = {

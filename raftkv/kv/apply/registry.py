@@ -24,6 +24,7 @@ from raftkv.kv.commands import (
     hash_value,
     hashes,
     hyperloglog,
+    indexes,
     leases,
     lists,
     messages,
@@ -69,6 +70,7 @@ _DATA: Final = (
     strings, counters, generic, expire, scan, hashes, hash_expire, sets, lists,
     sorted_sets, sorted_set_ranges, sorted_set_algebra, geo, hyperloglog, bitmaps, sort,
     entries, deletion, delivery, claims, groups, info, dump_restore, scripts, functions, acl,
+    indexes,
 )  # fmt: skip
 _OTHERS: Final = (
     exec_reads, mvcc_reads, ranges, leases, settings, backup_times, caches, messages, reads, writes,

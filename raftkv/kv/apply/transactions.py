@@ -26,6 +26,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
     CACHE_OPCODES,
     GROWING_OPCODES,
+    INDEX_OPCODES,
     OUT_OF_MEMORY,
     SESSION_OPCODES,
     SLICED_OPCODES,
@@ -70,7 +71,7 @@ _CHARGED_INSIDE: Final = frozenset(
 )
 # These change state that `Keyspace.roll_back` does not restore.
 _NEVER_ABORTED: Final = frozenset(
-    map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.SESSION_FENCE, Opcode.WHOLE))
+    map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.SESSION_FENCE, Opcode.WHOLE, *INDEX_OPCODES))
 )
 _EXEC: Final = int(Opcode.EXEC)
 _LEASE_REVOKE: Final = int(Opcode.LEASE_REVOKE)
@@ -87,7 +88,7 @@ _NEVER_INSIDE: Final = frozenset(
     (
         *(Opcode.EXEC, Opcode.TXN, Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET),
         *(Opcode.SET_LEVEL, Opcode.CONFIGURE, Opcode.SCAN, *SLICED_OPCODES, *SESSION_OPCODES),
-        *(Opcode.BACKUP_DONE, Opcode.EVICT, Opcode.LIMIT_MEMORY, *CACHE_OPCODES),
+        *(Opcode.BACKUP_DONE, Opcode.EVICT, Opcode.LIMIT_MEMORY, *CACHE_OPCODES, *INDEX_OPCODES),
     )
 )
 

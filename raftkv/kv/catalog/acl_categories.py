@@ -21,6 +21,7 @@ _BY_GROUP: Final = {
     "geo": "geo",
     "stream": "stream",
     "json": "json",
+    "search": "search",
     "hyperloglog": "hyperloglog",
     "generic": "keyspace",
     "transactions": "transaction",

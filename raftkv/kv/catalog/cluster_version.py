@@ -106,6 +106,7 @@ EXPECTED_BACKUPS: Final = VERSION_7  # a restored cluster remembers that backups
 LARGE_RESULTS: Final = VERSION_7  # the sessions of gateways keep results of any size that fits
 SETTLED_COUNTS: Final = VERSION_7  # the leader announces that it has restored all subscribers
 JSON_DOCUMENTS: Final = VERSION_7
+SEARCH_INDEXES: Final = VERSION_7
 
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1

@@ -26,6 +26,9 @@ RESERVED_NAME: Final = (
 )
 # While this key exists in any database, nodes warn of an unfinished restore in place.
 UNFINISHED_RESTORE: Final = b"raftkv:restore:unfinished"
+# An import assembles a large value under a name with one of these.
+STAGING_PREFIX: Final = b"raftkv:import:"
+STAGING_SUFFIX: Final = b":raftkv:import"
 
 _PREFIXES: Final = frozenset(
     MARK + bytes((_FIRST_NUMBER + database,)) for database in range(1, DATABASES)

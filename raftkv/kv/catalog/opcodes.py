@@ -47,6 +47,7 @@ _LEADER_OPCODES: Final = frozenset(
         *(Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET, Opcode.SET_LEVEL),
         *(Opcode.PART, Opcode.WHOLE, Opcode.MARK, Opcode.BACKUP_DONE, Opcode.SESSION_FENCE),
         *(Opcode.CACHE_SEED, Opcode.CACHE_FULL, Opcode.EVICT, Opcode.LIMIT_MEMORY),
+        Opcode.FT_DELETE,
     )
 )
 # Found only in old logs: no request is parsed into these any more.
@@ -103,9 +104,15 @@ ONCE_OPCODES: Final = (
     - {Opcode.CONFIGURE}
 )
 
+# Commands that change the definitions of indexes.
+INDEX_OPCODES: Final = frozenset((Opcode.FT_CREATE, Opcode.FT_DROPINDEX, Opcode.FT_DELETE))
+
+# Reads of the contents of an index, which the store does not hold.
+SEARCH_OPCODES: Final = frozenset((Opcode.FT_SEARCH, Opcode.FT_INFO))
+
 # Reads that examine many keys or changes, and so run incrementally over a consistent view.
 SLICED_OPCODES: Final = frozenset(
-    (Opcode.KEYS, Opcode.COUNTKEYSINSLOT, Opcode.KV_GET_AT, Opcode.KV_RANGE)
+    (Opcode.KEYS, Opcode.COUNTKEYSINSLOT, Opcode.KV_GET_AT, Opcode.KV_RANGE, *SEARCH_OPCODES)
 )
 
 

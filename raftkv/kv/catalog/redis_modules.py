@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftkv.kv.catalog.cluster_version import JSON_DOCUMENTS
+from raftkv.kv.catalog.cluster_version import JSON_DOCUMENTS, SEARCH_INDEXES
+from raftkv.kv.catalog.option_reader import shown
 
 
 class Module(NamedTuple):
@@ -16,10 +17,13 @@ class Module(NamedTuple):
     cluster_version: int
 
 
-MODULES: Final = (Module("ReJSON", 80000, "json", JSON_DOCUMENTS),)
+MODULES: Final = (
+    Module("ReJSON", 80000, "json", JSON_DOCUMENTS),
+    Module("search", 21020, "search", SEARCH_INDEXES),
+)
 
 _PREFIXES: Final = tuple(
-    b"FT. BF. CF. CMS. TOPK. TDIGEST. TS. GRAPH. AI. RG. CL. SEARCH. TIMESERIES.".split()
+    b"BF. CF. CMS. TOPK. TDIGEST. TS. GRAPH. AI. RG. CL. SEARCH. TIMESERIES.".split()
 )
 _VECTOR_SETS: Final = frozenset(
     b"""VADD VCARD VDIM VEMB VGETATTR VINFO VISMEMBER VLINKS VRANDMEMBER VRANGE VREM VSETATTR
@@ -32,8 +36,8 @@ _NAME_BYTES_MAX: Final = 32
 def with_module_hint(error: str, name: bytes) -> str:
     """Return the error for an unknown command, followed by the reason if it is a module's."""
     name = name[:_NAME_BYTES_MAX].upper()
-    if name in _OMITTED:
-        return f"{error.removesuffix(' ')} (raftkv does not support {name.decode()})"
+    if name in _OMITTED or name.startswith(b"FT."):
+        return f"{error.removesuffix(' ')} (raftkv does not support {shown(name)})"
     if name.startswith(_PREFIXES) or name in _VECTOR_SETS:
         return f"{error.removesuffix(' ')} (raftkv lacks this module)"
     return error

@@ -360,6 +360,14 @@ class Opcode(enum.IntEnum):
     JSON_HELP = 424
     RESTORE_JSON = 430
 
+    # Search: 440 to 459.
+    FT_CREATE = 440
+    FT_DROPINDEX = 441
+    FT_DELETE = 442
+    FT_LIST = 443
+    FT_SEARCH = 444
+    FT_INFO = 445
+
 
 _COMMANDS: Final = """\
 SET key value [NX | XX | IFEQ value | IFNE value] [GET] \
@@ -1127,6 +1135,24 @@ JSON.DEBUG|MEMORY key [path]
 JSON.DEBUG|HELP
     List the subcommands
     v7 json 8.0.0 O(1); loading stale; own read
+
+FT.CREATE index [option ...] SCHEMA field type [argument ...]
+    Create a search index on hashes or JSON documents
+    v7 search 8.0.0 O(N); write denyoom noscript; log FT_CREATE; own outside audited
+    > i ON HASH PREFIX 1 k: SCHEMA f TAG
+FT.DROPINDEX index [DD]
+    Drop a search index, and optionally delete its documents
+    v7 search 8.0.0 O(N); write noscript; log FT_DROPINDEX; own outside audited
+FT.SEARCH index query [option ...]
+    Return the documents that match a query
+    v7 search 8.0.0 O(N); readonly noscript; own sliced
+    > i * LIMIT 0 1
+FT.INFO index
+    Return the definition and the size of a search index
+    v7 search 8.0.0 O(1); readonly noscript; own sliced
+FT._LIST
+    List the search indexes
+    v7 search 8.0.0 O(N); readonly
 
 GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]
     Add members with coordinates to a sorted set, or update their coordinates

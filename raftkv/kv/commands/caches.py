@@ -88,7 +88,7 @@ def evict(keyspace: Keyspace, command: Command) -> object:
         # Attaching a lease does not change the revision.
         if keyspace.leases.bound and keyspace.lease_of(key):
             continue
-        if _awaits_expiry(entry, keyspace.log_time_ms):
+        if awaits_expiry(entry, keyspace.log_time_ms):
             continue
         keyspace.remove(key)
         evicted[cache] += 1
@@ -102,7 +102,7 @@ def evict(keyspace: Keyspace, command: Command) -> object:
     return count
 
 
-def _awaits_expiry(entry: Entry, now_ms: int) -> bool:
+def awaits_expiry(entry: Entry, now_ms: int) -> bool:
     """Whether a key or one of its fields has expired. Apply may remove more than its dry run."""
     value = entry[VALUE]
     return 0 < entry[DEADLINE] <= now_ms or (

@@ -44,7 +44,7 @@ from raftkv.kv.state.database_counts import (
     stored_count,
 )
 from raftkv.kv.state.entries import DEADLINE, VALUE, Bucket
-from raftkv.kv.state.flushing import flush_all, flush_database, leave_tombstones
+from raftkv.kv.state.flushing import drop_indexes, flush_all, flush_database, leave_tombstones
 from raftkv.kv.state.keyspace import Keyspace
 
 SlicedHandler: TypeAlias = Callable[[Keyspace, Command], Generator[None, None, object]]
@@ -364,6 +364,9 @@ def flush(keyspace: Keyspace, command: Command) -> object:
         flush_database(keyspace, command[1])
     elif flush_all(keyspace):
         keyspace.revision += 1
+    if keyspace.system.indexes and not any(command[1:]):
+        drop_indexes(keyspace)
+        keyspace.revision = revision + 1
     keyspace.local.flush_count += keyspace.revision > revision
     return OK
 

@@ -337,7 +337,7 @@ class DryRun:
         copied, usage = keyspace.batch.copied_bytes, keyspace.batch.usage.save()
         published, random_state = len(scripting.messages), keyspace.batch.random_state
         scripts, users = keyspace.system.scripts, keyspace.system.users
-        chunks = keyspace.system.chunks
+        chunks, indexes = keyspace.system.chunks, keyspace.system.indexes
         result = self._execute(command, holds_scripts=holds_scripts)
         if type(result) is ErrorReply and self._must_pin(command, result):
             if opcode == _WHOLE:
@@ -346,6 +346,7 @@ class DryRun:
                 return DryRunResult(refusal, size=_FILLS_ENTRY)
             keyspace.batch.copied_bytes, keyspace.batch.random_state = copied, random_state
             keyspace.system.scripts, keyspace.system.users = scripts, users
+            keyspace.system.indexes = indexes
             keyspace.batch.usage.restore(usage)
             del scripting.messages[published:]
             return DryRunResult(_refused(command, result))

@@ -32,6 +32,7 @@ from raftkv.kv.snapshot.writer import (
     PIECE_END,
     PIECE_HEADER,
     PIECE_HISTORY,
+    PIECE_INDEX,
     PIECE_KEYS,
     PIECE_LEASES,
     PIECE_META,
@@ -51,6 +52,7 @@ from raftkv.kv.state.buckets import BUCKET_COUNT, bucket_of
 from raftkv.kv.state.collection import Collection
 from raftkv.kv.state.entries import Bucket
 from raftkv.kv.state.history import History
+from raftkv.kv.state.indexes import Definition, Schema
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.leases import Lease, fits_snapshot
 from raftkv.kv.state.script_cache import digest_of, unpack_library
@@ -77,6 +79,7 @@ _USERS: Final = msgspec.msgpack.Decoder(tuple[int, bool, list[bytes]])
 _BACKUP_TIMES: Final = msgspec.msgpack.Decoder(tuple[int, int])
 _SETTINGS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes, bytes | None, bytes | None]])
 _OLD_SETTINGS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes, bytes | None]])
+_INDEX: Final = msgspec.msgpack.Decoder(tuple[bytes, Schema, int | None])
 _TOMBSTONES: Final = msgspec.msgpack.Decoder(
     list[tuple[int, int | None, int, list[int], list[int]]]
 )
@@ -234,6 +237,10 @@ class SnapshotLoader:
             self._take_backup_times(body, meta.log_time_ms)
         elif kind == PIECE_CACHES and meta.level >= cluster_version.CACHES:
             self._keyspace.set_caches(decode_caches(body))
+        elif kind == PIECE_INDEX and meta.level >= cluster_version.SEARCH_INDEXES:
+            name, schema, dropped_at = _INDEX.decode(body)
+            system = self._keyspace.system
+            system.indexes = {**system.indexes, name: Definition(schema, dropped_at)}
         elif kind == PIECE_TOMBSTONES and meta.level >= cluster_version.TOMBSTONES:
             for row in _TOMBSTONES.decode(body):
                 self._keyspace.tombstones.load(row)

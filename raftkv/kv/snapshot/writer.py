@@ -20,6 +20,7 @@ The pieces are, in order:
   nil], ...]`.
 * Backup times, if one was reported: `[time of the backup, time of the archive]`.
 * Cache rules, if there have ever been any: see `snapshot.caches`.
+* One piece per search index, by name: `[name, schema, revision of its drop or nil]`.
 * Tombstones, if any: `[[database, shard or nil, floor, [hash, ...], [revision, ...]], ...]`.
 * One piece per chunk of an incomplete command: `[log time at which it is discarded, chunk]`.
 * End, once: `[number of keys, including expired ones]`.
@@ -82,6 +83,7 @@ PIECE_SETTINGS: Final = 10
 PIECE_BACKUP_TIMES: Final = 11
 PIECE_CACHES: Final = 12
 PIECE_TOMBSTONES: Final = 13
+PIECE_INDEX: Final = 14
 # Marks a library in a scripts piece.
 SCRIPT_LIBRARY: Final = 2
 # Type code of the previous entry in a change that created its key.
@@ -276,6 +278,8 @@ class StateSnapshot:
             yield from self._piece(PIECE_BACKUP_TIMES, self._view.backup_times)
         if self._view.caches.had_rules:
             yield from self._piece(PIECE_CACHES, piece_of_caches(self._view.caches))
+        for name, definition in sorted(self._view.indexes.items()):
+            yield from self._piece(PIECE_INDEX, (name, *definition))
         for shards in _grouped(map(_tombstone_part, self._tombstones)):
             yield from self._piece(PIECE_TOMBSTONES, shards)
         for ends_ms, parts, _ in self._view.command_chunks.values():

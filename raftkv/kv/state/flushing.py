@@ -39,6 +39,13 @@ def leave_tombstones(keyspace: Keyspace, flushed: int | None) -> None:
                 removals[key] = keyspace.buckets[number][key][MODIFY_REVISION]
 
 
+@uninterruptible
+def drop_indexes(keyspace: Keyspace) -> None:
+    """Drop all indexes, in a way that a rollback undoes. The command must take a revision."""
+    _flush_keys(keyspace, [])
+    keyspace.system.indexes = {}
+
+
 def flush_database(keyspace: Keyspace, database: int) -> None:
     """Remove every key of one database, under one revision."""
     if not has_other_databases(keyspace):
@@ -162,6 +169,7 @@ def _begin_flush(keyspace: Keyspace) -> None:
         keyspace.field_deadlines,
         keyspace.databases,
         keyspace.dataset.used,
+        keyspace.system.indexes,
     )
     keyspace.undo.records.append((None, before, 0, None))
 

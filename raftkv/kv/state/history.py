@@ -143,8 +143,9 @@ class History:
         dropped_bytes: Bytes dropped or flushed since lazy free last caught up; not replicated.
         dropped_keys: Keys that dropped changes created or deleted, for `sorted_keys` to replay.
             None if there is no such index, or after a gap; not replicated.
-        on_dropped: Is called with each dropped chunk, for `changed_keys`.
+        on_dropped: Each is called with each dropped chunk, for `changed_keys`.
         cut_count: Number of calls of `cut`; not replicated.
+        gap_count: Those of them that left a gap in database 0.
     """
 
     __slots__ = (
@@ -166,6 +167,7 @@ class History:
         "dropped_bytes",
         "dropped_keys",
         "dropped_plain",
+        "gap_count",
         "on_dropped",
         "recent",
         "revision",
@@ -182,8 +184,8 @@ class History:
         self.recent: Chunk = []
         self.dropped: list[Chunk] = []
         self.dropped_plain: list[Chunk] = []
-        self.dropped_bytes = self.cut_count = 0
-        self.on_dropped: Callable[[Chunk], None] | None = None
+        self.dropped_bytes = self.cut_count = self.gap_count = 0
+        self.on_dropped: list[Callable[[Chunk], None]] = []
         self.dropped_keys: list[bytes] | None = None
         self._is_cut_back = False
         self._spared: SparedChanges | None = None
@@ -481,8 +483,8 @@ class History:
         self.change_count -= len(chunk)
         self.byte_count -= size
         self.dropped_bytes += size
-        if self.on_dropped is not None:
-            self.on_dropped(chunk)
+        for notify in self.on_dropped:
+            notify(chunk)
         if self.dropped_keys is not None:
             self.dropped_keys += [
                 key for _, kind, key, before, _ in chunk if before is None or kind != PUT
@@ -497,6 +499,8 @@ class History:
         self._is_cut_back = False
         self.dropped_keys = None
         self.cut_count += 1
+        if databases is None or 0 in databases:
+            self.gap_count += 1
         start = self.compacted
         chunks = self._drop(revision)[0] if revision > start else []
         if databases is None or revision <= start:

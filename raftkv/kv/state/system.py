@@ -8,6 +8,7 @@ from typing import Any, TypeAlias
 from raftkv.kv.acl.users import Users
 from raftkv.kv.state.backup_times import BackupTimes
 from raftkv.kv.state.caches import Caches
+from raftkv.kv.state.indexes import Definitions
 from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.state.sessions import Sessions
 from raftkv.kv.state.settings import Settings
@@ -29,10 +30,20 @@ class SystemState:
         settings: Settings of the whole cluster; changed by `commands.settings`.
         backup_times: What backup tools have reported; changed by `commands.backup_times`.
         caches: Cache rules; changed through `Keyspace.set_caches`.
+        indexes: Definitions of search indexes; changed by `commands.indexes` and by flushes.
         chunks: Large commands that are still incomplete; changed by `apply.chunked_commands`.
     """
 
-    __slots__ = ("backup_times", "caches", "chunks", "scripts", "sessions", "settings", "users")
+    __slots__ = (
+        "backup_times",
+        "caches",
+        "chunks",
+        "indexes",
+        "scripts",
+        "sessions",
+        "settings",
+        "users",
+    )
 
     def __init__(self) -> None:
         self.users = Users()
@@ -41,4 +52,5 @@ class SystemState:
         self.settings: Settings = {}
         self.backup_times = BackupTimes()
         self.caches = Caches()
+        self.indexes: Definitions = {}
         self.chunks: CommandChunks = {}

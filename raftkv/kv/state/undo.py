@@ -22,6 +22,7 @@ from raftkv.kv.state.edits import (
 from raftkv.kv.state.entries import VALUE, Bucket, Entry, Value
 from raftkv.kv.state.entry_memory import FLUSH_BYTES
 from raftkv.kv.state.history import DELETE, EXPIRE, PUT, History
+from raftkv.kv.state.indexes import Definitions
 from raftkv.kv.state.lazyfree import LazyFree
 
 # Intermediate versions are dropped each time this many bytes have been written.
@@ -65,6 +66,7 @@ class BeforeFlush(NamedTuple):
     field_deadlines: FieldDeadlines
     databases: DatabaseIndex | None
     dataset_bytes: int
+    indexes: Definitions
 
 
 class UndoLog:

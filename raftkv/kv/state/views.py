@@ -37,7 +37,7 @@ class View:
     """The store as it was when `Keyspace.view` was called, while writes continue.
 
     Read the buckets in order, each once, then close the view. The attributes `log_time_ms`,
-    `leases`, `sessions`, `scripts`, `users`, `settings`, `caches`, `backup_times` and
+    `leases`, `sessions`, `scripts`, `users`, `settings`, `caches`, `indexes`, `backup_times` and
     `command_chunks` are frozen at the same moment.
 
     Attributes:
@@ -55,6 +55,7 @@ class View:
         "backup_times",
         "caches",
         "command_chunks",
+        "indexes",
         "leases",
         "log_time_ms",
         "noted",
@@ -91,6 +92,7 @@ class View:
         self.settings = system.settings
         self.backup_times = system.backup_times
         self.caches = system.caches
+        self.indexes = system.indexes
         self.command_chunks = system.chunks
 
     def note(self, buckets: list[Bucket], number: int, key: bytes, before: Entry | None) -> None:

@@ -1,0 +1,97 @@
+"""The definitions of search indexes. Their contents are not replicated; see `raftkv.search`.
+
+The log and snapshots hold a `Schema` as nested MessagePack arrays, in the order of the attributes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
+
+import msgspec
+
+from raftkv.kv.catalog.databases import MARK, STAGING_PREFIX, STAGING_SUFFIX
+
+# Limits; part of the log format.
+INDEXES_MAX: Final = 1024
+DIMENSIONS_MAX: Final = 32768
+
+ELEMENT_BYTES: Final = {
+    "FLOAT16": 2, "BFLOAT16": 2, "FLOAT32": 4, "FLOAT64": 8, "INT8": 1, "UINT8": 1,
+}  # fmt: skip
+_NEVER_INDEXED: Final = (MARK, STAGING_PREFIX)
+
+
+class Vector(msgspec.Struct, frozen=True, array_like=True):
+    """The options of a vector field. `algorithm` and `tuning` are only reported."""
+
+    algorithm: str
+    element_type: str
+    dimensions: Annotated[int, msgspec.Meta(ge=1, le=DIMENSIONS_MAX)]
+    metric: str
+    tuning: tuple[tuple[str, bytes], ...]
+
+    @property
+    def byte_count(self) -> int:
+        return self.dimensions * ELEMENT_BYTES[self.element_type]
+
+
+class Field(msgspec.Struct, frozen=True, array_like=True):
+    """One field of a schema.
+
+    Attributes:
+        path: The field of a hash, or a JSON path.
+        name: What queries call it.
+        type: TAG, TEXT, NUMERIC, GEO or VECTOR.
+        flags: Options without a value, such as SORTABLE.
+        separator: Splits the value of a tag field, unless it is empty.
+        weight: Multiplies the frequency of the words in a text field.
+    """
+
+    path: bytes
+    name: bytes
+    type: str
+    flags: tuple[str, ...] = ()
+    separator: bytes = b""
+    weight: float = 1.0
+    vector: Vector | None = None
+
+
+class Schema(msgspec.Struct, frozen=True, array_like=True):
+    """What FT.CREATE defines. Without `stop_words`, the default ones apply."""
+
+    key_type: Literal["HASH", "JSON"]
+    prefixes: Annotated[tuple[bytes, ...], msgspec.Meta(min_length=1)]
+    score: float
+    stop_words: tuple[bytes, ...] | None
+    fields: tuple[Field, ...]
+
+    def covers(self, key: bytes) -> bool:
+        """Whether the index applies to a stored key."""
+        return key.startswith(self.prefixes) and is_indexable(key)
+
+    def packed(self) -> bytes:
+        return msgspec.msgpack.encode(self)
+
+
+class Definition(NamedTuple):
+    """An index.
+
+    Attributes:
+        schema: The same object for as long as the index exists.
+        dropped_at: The revision at which FT.DROPINDEX DD was applied. The leader deletes the
+            documents that have not changed since, and then the index.
+    """
+
+    schema: Schema
+    dropped_at: int | None = None
+
+
+Definitions: TypeAlias = Mapping[bytes, Definition]
+
+unpack_schema: Final = msgspec.msgpack.Decoder(Schema).decode
+
+
+def is_indexable(key: bytes) -> bool:
+    """Whether a stored key is in database 0, and not one in which an import assembles a value."""
+    return not key.startswith(_NEVER_INDEXED) and not key.endswith(STAGING_SUFFIX)
