@@ -22,12 +22,22 @@ from raftkv.types.cluster import (
     Term,
     WriteSequence,
 )
-from raftkv.types.replies import ByProtocol, Decimals, Members, NullArray, PairList, Pairs, Table
+from raftkv.types.replies import (
+    ByProtocol,
+    Decimals,
+    EncodedReply,
+    Members,
+    NullArray,
+    PairList,
+    Pairs,
+    Table,
+)
 from raftkv.types.status import (
     CLOCK_ERROR_MS_MAX,
     NEAR_LIMIT_SHARE,
     CacheStatus,
     FileStats,
+    IndexStatus,
     PeerStatus,
     SnapshotStats,
     Status,
@@ -42,4 +52,5 @@ __all__ = [
     "ByProtocol",
     "Table", "NullArray", "PeerStatus", "CLOCK_ERROR_MS_MAX", "NEAR_LIMIT_SHARE", "size_text",
     "duration_text", "SnapshotStats", "Status", "CacheStatus", "LeaderTime", "FileStats",
+    "EncodedReply", "IndexStatus",
 ]  # fmt: skip

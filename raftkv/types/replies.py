@@ -43,3 +43,9 @@ class ByProtocol(list[object]):
     """Two forms of one reply: the first for RESP2, the second for RESP3."""
 
     __slots__ = ()
+
+
+class EncodedReply(list[bytes]):
+    """The parts of one reply that is already encoded in the client's protocol."""
+
+    __slots__ = ()

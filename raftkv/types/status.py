@@ -116,6 +116,31 @@ class CacheStatus:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class IndexStatus:
+    """A search index on one node.
+
+    Attributes:
+        progress: Of its build, from 0 to 1.
+        failures: Documents that are left out, because a value does not fit its field.
+        used_bytes: Estimated memory, without the documents.
+        backlog: Changed keys that are not indexed yet.
+        searches: Those executed since the build.
+        error: Why the node cannot hold the index; empty if it can.
+    """
+
+    name: bytes
+    is_built: bool
+    progress: float
+    documents: int
+    failures: int
+    terms: int
+    used_bytes: int
+    backlog: int
+    searches: int
+    error: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
     """Immutable view of a node, for INFO, RAFT STATUS, health checks and the CLI.
 

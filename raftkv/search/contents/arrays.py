@@ -1,0 +1,17 @@
+"""The types of the arrays with one element for each slot."""
+
+from __future__ import annotations
+
+from array import array
+from typing import Any, TypeAlias
+
+import numpy as np
+from numpy.typing import NDArray
+
+Mask: TypeAlias = NDArray[np.bool_]
+Numbers: TypeAlias = NDArray[Any]
+
+
+def picked(numbers: array[Any], where: Numbers | slice) -> Numbers:
+    """Return a copy of some elements. An `array` cannot grow while numpy has a view of it."""
+    return np.array(np.frombuffer(numbers, numbers.typecode)[where])

@@ -1,0 +1,197 @@
+"""Finds the documents that a query matches, and their scores."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from functools import partial
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from raftkv.search.contents import distances
+from raftkv.search.contents.arrays import Mask, Numbers, picked
+from raftkv.search.contents.index import Index
+from raftkv.search.contents.ordering import by_number
+from raftkv.search.contents.rows import RowColumn
+from raftkv.search.contents.terms import TermColumn, TextColumn
+from raftkv.search.query import nodes
+from raftkv.search.query.nodes import Node
+from raftkv.search.steps import Steps, chunks
+
+# The usual parameters of BM25.
+_K1: Final = 1.2
+_B: Final = 0.75
+# These cost less after others have narrowed the search.
+_SCANS: Final = (nodes.Between, nodes.Circle, nodes.Within, nodes.Phrase)
+
+
+class Matches(NamedTuple):
+    """Documents, and a score for each slot, which means nothing outside `mask`; None for 0."""
+
+    mask: Mask
+    scores: Numbers | None = None
+
+
+class Matcher:
+    """Evaluates one query.
+
+    Attributes:
+        distances: Those that the query names, for each slot; NaN where there is none.
+    """
+
+    def __init__(self, index: Index, *, needs_scores: bool) -> None:
+        self.distances: dict[bytes, Numbers] = {}
+        self._index = index
+        self._needs_scores = needs_scores
+        self._size = len(index.keys)
+
+    def match(self, node: Node, within: Mask) -> Steps[Matches]:
+        """Return the matches among `within`. Masks and scores are never changed in place."""
+        yield 10 + self._size // 512
+        match node:
+            case nodes.And(parts):
+                scores = None
+                for part in sorted(parts, key=lambda part: isinstance(part, _SCANS)):
+                    found = yield from self.match(part, within)
+                    within, scores = found.mask, _added(scores, found)
+                return Matches(within, scores)
+            case nodes.Or(parts):
+                mask, scores = np.zeros_like(within), None
+                for part in parts:
+                    found = yield from self.match(part, within)
+                    mask, scores = mask | found.mask, _added(scores, found)
+                return Matches(mask, scores)
+            case nodes.Not(part):
+                return Matches(within & ~(yield from self.match(part, within)).mask)
+            case nodes.Optional(part):
+                return Matches(within, _added(None, (yield from self.match(part, within))))
+            case nodes.Weighted(part, weight):
+                mask, scores = yield from self.match(part, within)
+                # The bound keeps nested weights finite.
+                return Matches(mask, None if scores is None else np.fmin(scores * weight, 1e200))
+        return (yield from self._condition(node, within))
+
+    def _condition(self, node: Node, within: Mask) -> Steps[Matches]:
+        match node:
+            case nodes.Terms():
+                return (yield from self._terms(node, within))
+            case nodes.Phrase():
+                return (yield from self._phrase(node, within))
+            case nodes.Missing(field):
+                return Matches(within & self._index.without(field))
+            case nodes.Between(field) | nodes.Circle(field) if "NOINDEX" in field.flags:
+                return Matches(np.zeros_like(within))
+            case nodes.Between(field, low, high):
+                outside = yield from self._index.column(field, RowColumn).lowest(
+                    lambda rows: ~((rows[:, 0] >= low) & (rows[:, 0] <= high)), within
+                )
+                return Matches(outside == 0)
+            case nodes.Circle(field, center, meters):
+                measure = partial(distances.meters_from, center)
+                found = yield from self._index.column(field, RowColumn).lowest(measure, within)
+                return Matches(found <= meters)
+            case nodes.Within():
+                found = yield from self._distances(node, within)
+                found[found > node.radius] = np.nan
+                return Matches(~np.isnan(found))
+        assert isinstance(node, nodes.Nearest)
+        among = yield from self.match(node.among, within)
+        found = yield from self._distances(node, among.mask)
+        slots, mask = np.flatnonzero(~np.isnan(found)), np.zeros_like(within)
+        mask[(yield from by_number(self._index, slots, found[slots], range(node.count)))] = True
+        return Matches(mask, among.scores)
+
+    def _distances(self, node: nodes.Similar, within: Mask) -> Steps[Numbers]:
+        vector = node.field.vector
+        assert vector is not None
+        target = distances.vector_row(vector, node.vector)
+        measure = partial(distances.vector_distances, vector.metric, target)
+        found = yield from self._index.column(node.field, RowColumn).lowest(measure, within)
+        if node.name is not None:
+            self.distances[node.name] = found
+        return found
+
+    def _terms(self, node: nodes.Terms, within: Mask) -> Steps[Matches]:
+        mask, frequencies = np.zeros_like(within), None
+        for field in node.fields:
+            column = self._index.column(field, TermColumn)
+            counts = np.zeros(self._size) if self._needs_scores and field.type == "TEXT" else None
+            for slots, own in column.postings((yield from _expanded(node, column))):
+                mask[slots] = True
+                if counts is not None:
+                    np.add.at(counts, slots, own.astype(np.float64))
+                yield 10 + min(len(slots), 2000) + len(slots) // 64
+            if counts is not None:
+                counts *= field.weight
+                frequencies = counts if frequencies is None else frequencies + counts
+            yield 5 + self._size // 512
+        if frequencies is None:
+            return Matches(mask & within)
+        holders, mask = int(np.count_nonzero(mask)), mask & within
+        return Matches(mask, (yield from self._bm25(frequencies, holders, np.flatnonzero(mask))))
+
+    def _bm25(self, frequencies: Numbers, holders: int, slots: Numbers) -> Steps[Numbers]:
+        """Turn the frequencies of a term, which `holders` documents have, into scores."""
+        index = self._index
+        lengths, total = np.zeros(len(slots)), 0
+        for field in index.schema.fields:
+            if field.type == "TEXT":
+                column = index.column(field, TextColumn)
+                lengths += picked(column.lengths, slots)
+                total += column.total_length
+                yield 20 + len(slots) // 32
+        rarity = math.log(1 + (len(index) - holders + 0.5) / (holders + 0.5))
+        own, damping = frequencies[slots], _K1 * (1 - _B + _B * lengths * len(index) / (total or 1))
+        frequencies[slots] = index.schema.score * rarity * own * (_K1 + 1) / (own + damping)
+        return frequencies
+
+    def _phrase(self, node: nodes.Phrase, within: Mask) -> Steps[Matches]:
+        words = nodes.And([nodes.Exact(node.fields, [word]) for word in dict.fromkeys(node.words)])
+        found, mask = (yield from self.match(words, within)), np.zeros_like(within)
+        for field in node.fields:
+            column = self._index.column(field, TextColumn)
+            mask[(yield from column.with_phrase(node.words, np.flatnonzero(found.mask)))] = True
+        return Matches(mask, found.scores)
+
+
+def _added(scores: Numbers | None, found: Matches) -> Numbers | None:
+    if found.scores is None:
+        return scores
+    own: Numbers = found.scores * found.mask
+    return own if scores is None else scores + own
+
+
+def _expanded(node: nodes.Terms, column: TermColumn) -> Steps[list[str]]:
+    """Return the terms that a node stands for."""
+    if isinstance(node, nodes.Exact):
+        return node.texts
+    if isinstance(node, nodes.Stemmed):
+        assert isinstance(column, TextColumn)
+        yield 30 + len(node.text)
+        return column.forms_of(node.text)
+    if isinstance(node, nodes.Affix) and not node.is_open_before:
+        return (yield from _similar(node, column.starting_with(node.text)))
+    found = yield from _similar(node, column.terms)
+    has_trie = isinstance(node, nodes.Affix) and "WITHSUFFIXTRIE" in column.field.flags
+    if isinstance(column, TextColumn) and not has_trie:
+        # Redis keeps stems among its terms, each after a plus sign: `*run` finds "running".
+        for stem in (yield from _similar(node, map("+".__add__, column.stems))):
+            found += column.stems[stem[1:]]
+            yield 2
+    return found
+
+
+def _similar(node: nodes.Terms, candidates: Iterable[str]) -> Steps[list[str]]:
+    found: list[str] = []
+    match node:
+        case nodes.Affix(_, text, _, is_open_after):
+            test = str.__contains__ if is_open_after else str.endswith
+            for terms in chunks(candidates):
+                found += [term for term in terms if test(term, text)]
+                yield len(terms) // 2 + sum(map(len, terms)) // 256
+        case nodes.Fuzzy(_, text, distance):
+            for terms in chunks(candidates, 8192 // (len(text) + 4)):
+                found += distances.near_words(text, terms, distance)
+                yield 20 * len(text) + len(terms) * (1 + len(text) ** 2 // 128)
+    return found

@@ -1,0 +1,267 @@
+"""Tag and text fields: for each term, the documents that have it."""
+
+from __future__ import annotations
+
+import sys
+from array import array
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from itertools import takewhile
+from typing import Final
+
+import numpy as np
+from snowballstemmer.english_stemmer import EnglishStemmer
+from sortedcontainers import SortedList
+
+from raftkv.kv.state.indexes import Field
+from raftkv.search.contents.arrays import Numbers
+from raftkv.search.steps import Steps, chunks
+from raftkv.search.words import encoded, tags_in, words_in
+
+# A posting is one integer: the slot, followed by these bits for the term's frequency.
+_FREQUENCY_BITS: Final = 24
+_FREQUENCY_MAX: Final = (1 << _FREQUENCY_BITS) - 1
+# Estimates of memory: a term beside its text, its array, an element of that, and a stem.
+_TERM_BYTES: Final = 130
+_ARRAY_BYTES: Final = 80
+_POSTING_BYTES: Final = 10
+_STEM_BYTES: Final = 150
+# Redis does not stem the shorter words of documents. The stemmer is too slow for longer ones.
+_STEMMED_BYTES_MIN: Final = 4
+_STEMMED_LENGTH_MAX: Final = 256
+# Every English suffix ends with one of these.
+_STEM_ENDINGS: Final = tuple("cdegilmnrsty'")
+_STEP_COST: Final = 1000
+_WINDOW: Final = 4096
+
+# Not `snowballstemmer.stemmer`, which prefers PyStemmer if any version of that is installed.
+_stem: Final = lru_cache(maxsize=4096)(EnglishStemmer().stemWord)
+
+
+def _may_have_stem(word: str) -> bool:
+    return word.endswith(_STEM_ENDINGS) and len(word) <= _STEMMED_LENGTH_MAX
+
+
+def stem_of(word: str) -> str:
+    return str(_stem(word)) if _may_have_stem(word) else word
+
+
+class TermColumn:
+    """The postings of one field.
+
+    Attributes:
+        terms: All terms, in order.
+        byte_count: Estimated memory.
+    """
+
+    def __init__(self, field: Field) -> None:
+        self.field = field
+        self.terms: SortedList[str] = SortedList()
+        self.byte_count = 0
+        # A single posting, or several in order.
+        self._postings: dict[str, int | array[int]] = {}
+
+    def tables(self) -> list[object]:
+        return [self._postings, vars(self.terms)]
+
+    def postings(self, terms: Iterable[str]) -> Iterator[tuple[Numbers, Numbers]]:
+        """Yield the slots that have these terms, and the frequencies. A slot may recur."""
+        found = array("q")
+        for count, term in enumerate(terms, 1):
+            postings = self._postings.get(term, ())
+            found.extend((postings,) if isinstance(postings, int) else postings)
+            if len(found) >= _WINDOW or count % _WINDOW == 0:
+                yield _unpacked(found)
+                found = array("q")
+        if found:
+            yield _unpacked(found)
+
+    def starting_with(self, prefix: str) -> Iterator[str]:
+        return takewhile(lambda term: term.startswith(prefix), self.terms.irange(prefix))
+
+    def _add(self, slot: int, terms: Iterable[tuple[str, int]]) -> Steps[None]:
+        """Add occurrences of terms to a document."""
+        base, cost = slot << _FREQUENCY_BITS, 2
+        for term, count in terms:
+            postings = self._postings.get(term)
+            cost += 2
+            if postings is None:
+                self._postings[term] = base + count
+                cost += self._note_term(term, 1)
+            elif isinstance(postings, int):
+                if postings >> _FREQUENCY_BITS == slot:
+                    self._postings[term] = min(postings + count, base + _FREQUENCY_MAX)
+                else:
+                    self._postings[term] = array("q", sorted((postings, base + count)))
+                    self.byte_count += _ARRAY_BYTES + _POSTING_BYTES
+            elif postings[-1] < base:
+                postings.append(base + count)
+                self.byte_count += _POSTING_BYTES
+            elif postings[at := bisect_left(postings, base)] >> _FREQUENCY_BITS == slot:
+                postings[at] = min(postings[at] + count, base + _FREQUENCY_MAX)
+            else:
+                postings.insert(at, base + count)
+                self.byte_count += _POSTING_BYTES
+                cost += 1 + (len(postings) - at) // 1024
+            if cost > _STEP_COST:
+                yield cost
+                cost = 0
+        yield cost
+
+    def _remove(self, slot: int, terms: Iterable[str]) -> Steps[None]:
+        """Remove terms from a document, if it still has them."""
+        base, cost = slot << _FREQUENCY_BITS, 2
+        for term in terms:
+            postings = self._postings.get(term, -1)
+            cost += 2
+            if isinstance(postings, int):
+                if postings >> _FREQUENCY_BITS == slot:
+                    del self._postings[term]
+                    cost += self._note_term(term, -1)
+            else:
+                at = bisect_left(postings, base, 0, len(postings) - 1)
+                if postings[at] >> _FREQUENCY_BITS == slot:
+                    del postings[at]
+                    self.byte_count -= _POSTING_BYTES
+                    cost += 1 + (len(postings) - at) // 1024
+                if len(postings) == 1:
+                    self._postings[term] = postings[0]
+                    self.byte_count -= _ARRAY_BYTES
+            if cost > _STEP_COST:
+                yield cost
+                cost = 0
+        yield cost
+
+    def _note_term(self, term: str, sign: int) -> int:
+        """Record that a term has appeared (1) or disappeared (-1); return the cost."""
+        (self.terms.add if sign > 0 else self.terms.remove)(term)
+        self.byte_count += sign * (_TERM_BYTES + len(term))
+        return 5
+
+
+def _unpacked(postings: array[int]) -> tuple[Numbers, Numbers]:
+    packed = np.array(postings, np.int64)
+    return packed >> _FREQUENCY_BITS, packed & _FREQUENCY_MAX
+
+
+class TagColumn(TermColumn):
+    """A tag field."""
+
+    def __init__(self, field: Field) -> None:
+        super().__init__(field)
+        self._values: list[str | tuple[str, ...]] = []
+
+    def tables(self) -> list[object]:
+        return [self._values, *super().tables()]
+
+    def add_slot(self) -> None:
+        self._values.append(())
+
+    def values_of(self, slot: int) -> tuple[str, ...]:
+        values = self._values[slot]
+        return (values,) if isinstance(values, str) else values
+
+    def put(self, slot: int, values: list[str]) -> Steps[None]:
+        field, old, new = self.field, self.values_of(slot), tuple(values)
+        if old == new:
+            return
+        self._values[slot] = new[0] if len(new) == 1 else new
+        self.byte_count += sum(map(sys.getsizeof, new)) - sum(map(sys.getsizeof, old))
+        if "NOINDEX" in field.flags:
+            return
+        for value in old:
+            for tags in tags_in(field, value):
+                yield from self._remove(slot, tags)
+        has_empty = "INDEXEMPTY" in field.flags
+        for value in new:
+            for tags in tags_in(field, value):
+                yield from self._add(slot, [(tag, 0) for tag in tags if tag or has_empty])
+                yield 3 + len(tags)
+
+
+class TextColumn(TermColumn):
+    """A text field.
+
+    Attributes:
+        lengths: The number of words in each document.
+        total_length: Their sum.
+        stems: The terms that differ from their stem, by that stem.
+    """
+
+    def __init__(self, field: Field, stop_words: frozenset[str]) -> None:
+        super().__init__(field)
+        self._stop_words = stop_words
+        self.lengths = array("q")
+        self.total_length = 0
+        self.stems: dict[str, tuple[str, ...]] = {}
+        # Each document's words between zero bytes, for phrases and removal. Two separate values.
+        self._texts: list[str] = []
+
+    def tables(self) -> list[object]:
+        return [self._texts, self.stems, *super().tables()]
+
+    def add_slot(self) -> None:
+        self._texts.append("")
+        self.lengths.append(0)
+
+    def put(self, slot: int, values: list[str]) -> Steps[None]:
+        parts: list[str] = []
+        length, has_empty = 0, "INDEXEMPTY" in self.field.flags and "" in values
+        for value in () if "NOINDEX" in self.field.flags else values:
+            parts.append("\0")
+            for words in words_in(value, self._stop_words):
+                parts.append("\0".join([*words, ""]))
+                length += len(words)
+                yield 6 + min(len(value), _WINDOW) // 8
+        old, new = self._texts[slot], "".join(parts)
+        if old == new and "INDEXEMPTY" not in self.field.flags:
+            return
+        for words in _split(old):
+            yield from self._remove(slot, dict.fromkeys(words))
+        for words in _split(new):
+            counts = Counter(filter(None, words))
+            yield from self._add(slot, counts.items())
+            yield 5 + len(words) // 4
+        if has_empty and new:
+            yield from self._add(slot, [("", 1)])
+        self.byte_count += sys.getsizeof(new) * bool(new) - sys.getsizeof(old) * bool(old)
+        self.total_length += length - self.lengths[slot]
+        self._texts[slot], self.lengths[slot] = new, length
+
+    def _note_term(self, term: str, sign: int) -> int:
+        cost = super()._note_term(term, sign)
+        if "NOSTEM" in self.field.flags or not _may_have_stem(term):
+            return cost
+        if len(encoded(term)) >= _STEMMED_BYTES_MIN and (stem := stem_of(term)) != term:
+            others = tuple(one for one in self.stems.pop(stem, ()) if one != term)
+            if others or sign > 0:
+                self.stems[stem] = (*others, term) if sign > 0 else others
+            self.byte_count += sign * _STEM_BYTES
+        return cost + 30 + 3 * len(term)
+
+    def forms_of(self, word: str) -> list[str]:
+        """Return the terms that a word of a query stands for."""
+        if "NOSTEM" in self.field.flags:
+            return [word]
+        stem = stem_of(word)
+        return [*dict.fromkeys((word, stem, *self.stems.get(stem, ())))]
+
+    def with_phrase(self, words: list[str], slots: Numbers) -> Steps[list[int]]:
+        """Return those of the slots in which these words follow each other."""
+        phrase, found = "\0".join(["", *words, ""]), []
+        for chunk in chunks(slots.tolist(), 16):
+            texts = [self._texts[slot] for slot in chunk]
+            found += [slot for slot, text in zip(chunk, texts, strict=True) if phrase in text]
+            yield 8 + sum(map(len, texts)) // 256
+        return found
+
+
+def _split(text: str) -> Iterator[list[str]]:
+    start = 0
+    while start < len(text):
+        end = text.find("\0", start + _WINDOW)
+        end = len(text) if end < 0 else end
+        yield text[start:end].split("\0")
+        start = end

@@ -1,0 +1,168 @@
+"""All indexes of one node: follows the store, and shares each turn's slice among them."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from typing import Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.catalog.opcodes import ErrorReply
+from raftkv.kv.catalog.option_reader import shown
+from raftkv.kv.commands.indexes import UNKNOWN_INDEX
+from raftkv.kv.state.changed_keys import ChangedKeys
+from raftkv.kv.state.entries import Entry
+from raftkv.kv.state.indexes import Definitions, is_indexable
+from raftkv.kv.store import KvStore
+from raftkv.search.indexer import Indexer, Shared
+from raftkv.search.requests import Request
+from raftkv.search.steps import Steps, release
+
+# The cost of a slice. It grows with the backlog, which slows writes to the pace of indexing.
+SLICE_COST: Final = 3000
+_SLICE_COST_MAX: Final = 20_000
+_COST_PER_CHANGE: Final = 4
+_EXPIRY_INTERVAL_MS: Final = 20
+
+
+class SearchEngine:
+    """Each turn calls `follow` and then `work`, with no change of the store in between.
+
+    Attributes:
+        indexers: By the name of their index.
+    """
+
+    def __init__(self, shared: Shared) -> None:
+        self.indexers: dict[bytes, Indexer] = {}
+        self._shared = shared
+        self._store: KvStore | None = None
+        self._definitions: Definitions = {}
+        self._changes: ChangedKeys | None = None
+        self._gap_count = self._expiry_ms = 0
+        # The indexers by the length of a prefix, and then by that prefix.
+        self._routes: dict[int, dict[bytes, list[Indexer]]] = {}
+        # The indexers that have work, in the order of their turns.
+        self._busy: dict[Indexer, None] = {}
+        self._unrouted: deque[Request] = deque()
+        self._garbage: deque[Steps[None]] = deque()
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self._busy or self._unrouted or self._garbage)
+
+    def submit(self, request: Request) -> None:
+        """Answer a request from the store's current state, or a later one."""
+        self._unrouted.append(request)
+
+    def follow(self, store: KvStore) -> None:
+        """Hand the store's changes and the new requests to the indexers."""
+        if store is not self._store or store.history.gap_count != self._gap_count:
+            self._define(store, {})
+            self._store, self._gap_count = store, store.history.gap_count
+        if store.indexes is not self._definitions:
+            self._define(store, store.indexes)
+        if self._changes is not None and (keys := self._changes.take_names()):
+            self._distribute(store, keys)
+        while self._unrouted:
+            self._route(store, self._unrouted.popleft())
+        if self._busy and self._shared.now_ms >= self._expiry_ms:
+            self._expiry_ms = self._shared.now_ms + _EXPIRY_INTERVAL_MS
+            for indexer in self._busy:
+                indexer.expire()
+
+    def _define(self, store: KvStore, definitions: Definitions) -> None:
+        self._definitions = definitions
+        for name, indexer in [*self.indexers.items()]:
+            if name not in definitions or definitions[name].schema is not indexer.schema:
+                self._discard(name)
+        for name, definition in definitions.items():
+            if name not in self.indexers:
+                indexer = self.indexers[name] = Indexer(
+                    name, definition.schema, store, self._shared
+                )
+                self._busy[indexer] = None
+        self._update_routes(store)
+
+    def _update_routes(self, store: KvStore) -> None:
+        self._routes = {}
+        for indexer in self.indexers.values():
+            for prefix in () if indexer.error else indexer.schema.prefixes:
+                self._routes.setdefault(len(prefix), {}).setdefault(prefix, []).append(indexer)
+        if self._routes:
+            self._changes = self._changes or store.follow_changes(with_leases=False)
+        elif self._changes is not None:
+            self._changes.close()
+            self._changes = None
+
+    def _discard(self, name: bytes) -> None:
+        indexer = self.indexers.pop(name)
+        self._busy.pop(indexer, None)
+        self._unrouted += indexer.close()
+        self._garbage.append(release(indexer.tables()))
+
+    def reset(self, name: bytes, error: str = "") -> None:
+        """Free an index, and build it again; or with an `error`, refuse its searches."""
+        store, schema = self._store, self.indexers[name].schema
+        assert store is not None
+        self._discard(name)
+        indexer = self.indexers[name] = Indexer(name, schema, store, self._shared)
+        indexer.error = error
+        if not error:
+            self._busy[indexer] = None
+        self._update_routes(store)
+
+    def _distribute(self, store: KvStore, keys: list[bytes]) -> None:
+        for length, indexers in self._routes.items():
+            changed: defaultdict[bytes, dict[bytes, Entry | None]] = defaultdict(dict)
+            for key in keys:
+                if key[:length] in indexers and is_indexable(key):
+                    changed[key[:length]][key] = store.held(key)
+            for prefix, entries in changed.items():
+                for indexer in indexers[prefix]:
+                    indexer.changed.update(entries)
+                    self._busy[indexer] = None
+
+    def _route(self, store: KvStore, request: Request) -> None:
+        indexer = self.indexers.get(request.name)
+        try:
+            if indexer is None:
+                missing = f"ERR {shown(request.name)}: no such index"
+                raise CommandError(UNKNOWN_INDEX if request.query is None else missing)
+            request.authorize(store, indexer.schema)
+        except CommandError as error:
+            request.finish(ErrorReply(error.message))
+            return
+        indexer.waiting.append(request)
+        if indexer.error:
+            indexer.expire()
+        else:
+            self._busy[indexer] = None
+
+    def work(self) -> None:
+        """Do one slice of work. The package `contents` should be loaded, which takes long."""
+        backlog = sum([indexer.backlog for indexer in self._busy if indexer.is_built])
+        budget = min(SLICE_COST + _COST_PER_CHANGE * backlog, _SLICE_COST_MAX)
+        while self._busy and budget > 0:
+            indexer = next(iter(self._busy))
+            del self._busy[indexer]
+            try:
+                cost, has_more = indexer.advance(budget)
+            except Exception as error:
+                # Every node would meet the same error, so it must not stop this one.
+                self._shared.report(indexer.name, error)
+                self.reset(indexer.name, f"indexing failed with {type(error).__name__}")
+                return
+            budget -= cost
+            if has_more:
+                self._busy[indexer] = None
+        budget = SLICE_COST
+        while self._garbage and budget > 0:
+            if (freed := next(self._garbage[0], None)) is None:
+                self._garbage.popleft()
+            budget -= freed or 1
+
+    def close(self) -> list[Request]:
+        """Stop all work, and return the unfinished requests."""
+        if self._store is not None:
+            self._define(self._store, {})
+        requests, self._unrouted = [*self._unrouted], deque()
+        return requests

@@ -1,0 +1,253 @@
+"""Parses the parts of a query that do not nest: words, tags, ranges, vectors and attributes."""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms.geohash import Point
+from raftkv.kv.catalog.option_reader import number_in, shown, unsupported
+from raftkv.kv.state.indexes import Field, Schema
+from raftkv.search.documents import is_on_map
+from raftkv.search.query import lexer, nodes
+from raftkv.search.query.lexer import AFFIX, PARAMETER, QUOTED, TERMS, WORD, Tokens
+from raftkv.search.query.nodes import Node, Scope
+from raftkv.search.query.options import Options
+from raftkv.search.steps import Steps
+from raftkv.search.words import encoded, folded, lowered, phrase_words, stop_words_of, unescaped
+
+_METERS: Final = {"m": 1.0, "km": 1000.0, "mi": 1609.34, "ft": 0.3048}
+# These tune an approximate search, so an exact one has no use for them.
+_TUNING: Final = ("EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE")
+_AFFIX_BYTES_MIN: Final = 2
+_FUZZY_DISTANCE_MAX: Final = 3
+# Limits.
+FUZZY_LENGTH_MAX: Final = 100
+DISTANCES_MAX: Final = 16
+_WEIGHT_MAX: Final = 1e15
+
+
+class Conditions:
+    """Each method consumes the rule that it is named after. None stands for a stop word."""
+
+    def __init__(self, tokens: Tokens, schema: Schema, options: Options) -> None:
+        self._tokens = tokens
+        self._fields = {field.name: field for field in schema.fields}
+        self._stop_words = stop_words_of(schema)
+        self._options = options
+        self._distance_names: set[bytes] = set()
+
+    def field(self, token: str, kind: str = "") -> Field:
+        name = encoded(unescaped(token.removeprefix("@")))
+        if name not in self._fields:
+            raise CommandError(f"ERR Unknown field `{shown(name)}`")
+        field = self._fields[name]
+        if kind and field.type != kind:
+            raise self._tokens.error(f"`{shown(name)}` is a {field.type} field, not a {kind} field")
+        return field
+
+    @property
+    def at_stop_word(self) -> bool:
+        return self._tokens.kind in TERMS and lowered(self._tokens.text) in self._stop_words
+
+    def missing(self) -> Node:
+        tokens = self._tokens
+        tokens.advance()
+        tokens.expect("(")
+        field = self.field(tokens.expect(lexer.FIELD))
+        if "INDEXMISSING" not in field.flags or self._options.dialect == 1:
+            raise CommandError(
+                f"ERR 'ismissing' requires field '{shown(field.name)}' to be defined with "
+                "'INDEXMISSING', and DIALECT 2"
+            )
+        tokens.expect(")")
+        return nodes.Missing(field)
+
+    # ------------------------------------------------------------ words and tags
+
+    def text(self, scope: Scope) -> Steps[Node | None]:
+        tokens = self._tokens
+        if tokens.kind in (AFFIX, lexer.PATTERN):
+            return self._affix(scope)
+        if tokens.kind == "%":
+            return self._fuzzy(scope)
+        if tokens.kind == QUOTED:
+            text = tokens.advance()[1:-1]
+            return _phrase(scope, phrase_words(text) if text else [""])
+        if self._options.dialect == 1 and tokens.take('"'):
+            words = yield from self._word_list()
+            tokens.expect('"')
+            return _phrase(scope, [*map(lowered, words)])
+        is_stop_word, word = self.at_stop_word, lowered(tokens.term())
+        if is_stop_word:
+            return None
+        is_verbatim = "VERBATIM" in self._options.flags or not word
+        return _exact(scope, [word]) if is_verbatim else nodes.Stemmed(scope, word)
+
+    def _word_list(self) -> Steps[list[str]]:
+        """Redis drops stop words from such a list, except from its first two places."""
+        words = [self._tokens.term()]
+        while self._tokens.kind in TERMS:
+            if len(words) > 1 and self.at_stop_word:
+                self._tokens.advance()
+            else:
+                words.append(self._tokens.term())
+            yield self._tokens.take_cost()
+        return words
+
+    def _affix(self, scope: Scope) -> Node:
+        if self._tokens.kind == lexer.PATTERN:
+            raise unsupported("wildcard patterns such as w'a?c'")
+        token = self._tokens.advance()
+        head = token.removesuffix("*")
+        is_open_after = head != token and (len(head) - len(head.rstrip("\\"))) % 2 == 0
+        text = self._tokens.value_of((head if is_open_after else token).removeprefix("*"))
+        if not scope or len(encoded(text)) < _AFFIX_BYTES_MIN:
+            return nodes.Or([])
+        return nodes.Affix(scope, folded(scope[0], text), token[0] == "*", is_open_after)
+
+    def _fuzzy(self, scope: Scope) -> Node:
+        tokens, distance = self._tokens, 0
+        while distance < _FUZZY_DISTANCE_MAX and tokens.take("%"):
+            distance += 1
+        if len(word := lowered(tokens.term())) > FUZZY_LENGTH_MAX:
+            raise tokens.error(f"a fuzzy word can have at most {FUZZY_LENGTH_MAX} characters")
+        for _ in range(distance):
+            tokens.expect("%")
+        return nodes.Fuzzy(scope, word, distance)
+
+    def tags(self, name: str) -> Steps[Node]:
+        tokens, field = self._tokens, self.field(name, "TAG")
+        tags, affixes = [], []
+        while True:
+            if tokens.kind in (AFFIX, lexer.PATTERN):
+                affixes.append(self._affix((field,)))
+            elif tokens.kind == QUOTED:
+                tags.append(folded(field, tokens.value_of(tokens.advance())))
+            else:
+                tags.append(folded(field, " ".join((yield from self._word_list()))))
+            yield tokens.take_cost()
+            if tokens.expect("|", "}") == "}":
+                exact = _exact((field,), tags)
+                return nodes.Or([exact, *affixes]) if affixes else exact
+
+    # ------------------------------------------------------------ numbers and places
+
+    def range(self, name: str) -> Node:
+        tokens, kind = self._tokens, self.field(name).type
+        node: Node
+        if kind == "VECTOR":
+            self._keyword("VECTOR_RANGE")
+            if (radius := tokens.number()) < 0:
+                raise tokens.error("the radius is negative")
+            node = nodes.Within(*self._vector(name), None, radius)
+        elif kind == "GEO":
+            center, radius = Point(tokens.number(), tokens.number()), tokens.number()
+            unit = _METERS.get(tokens.term().lower())
+            if unit is None or radius <= 0 or not is_on_map(center):
+                raise tokens.error("expected longitude, latitude, radius, and m, km, mi or ft")
+            node = nodes.Circle(self.field(name), center, radius * unit)
+        else:
+            field, is_open = self.field(name, "NUMERIC"), tokens.kind == "("
+            low = self._bound(math.inf)
+            high = low if tokens.kind == "]" and not is_open else self._bound(-math.inf)
+            node = nodes.Between(field, low, high)
+        tokens.expect("]")
+        return node
+
+    def _bound(self, inwards: float) -> float:
+        is_open = self._tokens.take("(")
+        return _beyond(self._tokens.number(), inwards) if is_open else self._tokens.number()
+
+    def comparison(self) -> Node:
+        token = self._tokens.advance()
+        operator = token[-2:] if token.endswith("=") else token[-1]
+        field = self.field(token.removesuffix(operator).rstrip(), "NUMERIC")
+        number = self._tokens.number()
+        if operator in ("==", "!="):
+            equal = nodes.Between(field, number, number)
+            return equal if operator == "==" else nodes.Not(equal)
+        far = math.inf if operator[0] == ">" else -math.inf
+        near = number if operator[1:] else _beyond(number, far)
+        return nodes.Between(field, near, far) if far > 0 else nodes.Between(field, far, near)
+
+    # ------------------------------------------------------------ vectors and attributes
+
+    def _keyword(self, keyword: str) -> None:
+        if self._tokens.text.upper() != keyword:
+            raise self._tokens.error(f"expected {keyword}")
+        self._tokens.advance()
+
+    def _vector(self, name: str) -> tuple[Field, bytes]:
+        field = self.field(name, "VECTOR")
+        blob = self._tokens.parameter(self._tokens.expect(PARAMETER))
+        assert field.vector is not None
+        if len(blob) != field.vector.byte_count:
+            raise CommandError(
+                f"ERR query vector blob size ({len(blob)}) does not match index's expected size "
+                f"({field.vector.byte_count})"
+            )
+        return field, blob
+
+    def nearest(self, among: Node) -> Steps[Node]:
+        tokens = self._tokens
+        tokens.expect("[")
+        self._keyword("KNN")
+        if (count := tokens.number()) < 0 or not count.is_integer():
+            raise tokens.error("the count of KNN must be an integer, and not negative")
+        node = nodes.Nearest(*self._vector(tokens.expect(lexer.FIELD)), None, int(count), among)
+        while not tokens.take("]"):
+            self._vector_option(node, tokens.expect(WORD).upper(), tokens.term())
+            yield tokens.take_cost()
+        if tokens.take("=>") and (yield from self.attributes(node)) is not node:
+            raise unsupported("$weight on KNN")
+        node.name = node.name or b"__%b_score" % node.field.name
+        return node
+
+    def attributes(self, node: Node | None) -> Steps[Node | None]:
+        tokens, weight = self._tokens, None
+        tokens.expect("{")
+        while not tokens.take("}"):
+            name = tokens.expect(PARAMETER)[1:]
+            tokens.expect(":")
+            value = tokens.term()
+            if name.upper() == "WEIGHT":
+                weight = number_in(encoded(value))
+                if weight is None or not 0 <= weight <= _WEIGHT_MAX:
+                    raise tokens.error(f"$weight must be a number from 0 to {_WEIGHT_MAX:g}")
+            elif isinstance(node, nodes.Similar):
+                self._vector_option(node, name.upper(), value)
+            else:
+                raise unsupported(f"the attribute ${shown(encoded(name))} here")
+            if tokens.kind != "}":
+                tokens.expect(";")
+            yield tokens.take_cost()
+        return node if node is None or weight is None else nodes.Weighted(node, weight)
+
+    def _vector_option(self, node: nodes.Similar, option: str, value: str) -> None:
+        if option in ("AS", "YIELD_DISTANCE_AS"):
+            name = encoded(value)
+            if name in self._fields or name in self._distance_names or node.name is not None:
+                raise CommandError(f"ERR Property `{shown(name)}` already exists")
+            if len(self._distance_names) >= DISTANCES_MAX:
+                raise CommandError(f"ERR a query can return at most {DISTANCES_MAX} distances")
+            self._distance_names.add(name)
+            node.name = name
+        elif option not in _TUNING:
+            raise unsupported(f"the option {shown(encoded(option))} of a vector query")
+
+
+def _beyond(number: float, direction: float) -> float:
+    """Convert an exclusive bound to an inclusive one. Nothing lies beyond an infinity."""
+    return math.nan if number == direction else math.nextafter(number, direction)
+
+
+def _phrase(scope: Scope, words: list[str]) -> Node:
+    return nodes.Phrase(scope, words) if len(words) > 1 else _exact(scope, words)
+
+
+def _exact(scope: Scope, texts: list[str]) -> Node:
+    if "" in texts and not any("INDEXEMPTY" in field.flags for field in scope):
+        raise CommandError("ERR a query for an empty string needs a field with INDEXEMPTY")
+    return nodes.Exact(scope, texts)
