@@ -65,6 +65,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "clients_refused": logging.WARNING,
     "clock_error": logging.WARNING,
     "command_failed": logging.ERROR,
+    "search_failed": logging.ERROR,
     "gateway_silent": logging.WARNING,
     "handing_over": logging.WARNING,
     "handover_failed": logging.WARNING,

@@ -23,6 +23,7 @@ from raftkv.replica.read_turns import ReadTurns
 from raftkv.replica.reads.expiry import CANNOT_EXPIRE, LISTING_OPCODES, ExpiryCheck
 from raftkv.replica.reads.follower_reads import BEHIND, FollowerReads
 from raftkv.replica.reads.linearizable import Read, ReadQueue, Round
+from raftkv.replica.search_manager import SearchManager
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN, Completion, Failure
 from raftkv.types import Index, LeaderTime, Term
 
@@ -45,6 +46,7 @@ class ReadPath:
         context: ReplicaContext,
         clock: BatchClock,
         incremental: IncrementalWork,
+        search: SearchManager,
         group_commit_clients_min: int,
         stopwatch: Stopwatch | None,
     ) -> None:
@@ -56,7 +58,8 @@ class ReadPath:
         self.rounds = ReadQueue(timeout_ms, stopwatch)
         self.group_commit = GroupCommit(group_commit_clients_min)
         self.follower = FollowerReads(timeout_ms)
-        self._turns = ReadTurns(incremental, context.wake)
+        self._search = search
+        self._turns = ReadTurns(incremental, search.read, context.wake)
         self._awaited: Collection[bytes] = ()
 
     def read(self, commands: Sequence[Command], completion: Completion) -> None:
@@ -327,10 +330,12 @@ class ReadPath:
         self.rounds.postpone(stalled_ms)
         self.follower.postpone(stalled_ms)
         self._turns.postpone(stalled_ms)
+        self._search.postpone(stalled_ms)
 
     def close(self) -> None:
         """Fail the waiting requests, because the node is stopping."""
         self._turns.close(SHUTTING_DOWN)
+        self._search.close(SHUTTING_DOWN)
         self.follower.close(SHUTTING_DOWN)
 
 

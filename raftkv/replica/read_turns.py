@@ -14,7 +14,7 @@ from typing import Final
 from msgspec import Struct
 
 from raftkv.kv.acl.users import Users
-from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
+from raftkv.kv.catalog.opcodes import SEARCH_OPCODES, Command, ErrorReply, Opcode
 from raftkv.kv.guard import GUARD
 from raftkv.kv.store import KvStore, ReadProgress
 from raftkv.replica.incremental_work import IncrementalWork
@@ -46,10 +46,16 @@ class ReadTurns:
         overdue: The same for the clients whose first read waits for an entry.
     """
 
-    def __init__(self, incremental: IncrementalWork, wake: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        incremental: IncrementalWork,
+        search: Callable[[Command, Completion], None],
+        wake: Callable[[], None],
+    ) -> None:
         self.waiting: dict[int, deque[_Unfinished]] = {}
         self.overdue: dict[int, deque[_Unfinished]] = {}
         self._incremental = incremental
+        self._search = search
         self._wake = wake
 
     def serve_all(self, store: KvStore, reads: Sequence[Read], check: ExpiryCheck | None) -> None:
@@ -154,7 +160,10 @@ class ReadTurns:
             if command[0] not in LISTING_OPCODES:
                 deliver(read.completion, [check.refusal])
                 return True
-        self._incremental.add(store.sliced(command), read.completion)
+        if command[0] in SEARCH_OPCODES:
+            self._search(command, read.completion)
+        else:
+            self._incremental.add(store.sliced(command), read.completion)
         self._wake()
         return True
 

@@ -39,6 +39,7 @@ from raftkv.replica.peer_input import PeerInput
 from raftkv.replica.ports import Collector, RandomSource, ReplicaListener, Stopped, Stopwatches
 from raftkv.replica.read_path import ReadPath
 from raftkv.replica.recovery import Recovered
+from raftkv.replica.search_manager import SearchManager
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.status import build_status
 from raftkv.replica.write_path import WritePath
@@ -140,8 +141,14 @@ class Replica:
         self.writes = WritePath(
             context, cluster.version_upgrade, random, group_commit_clients_min, stopwatches.write
         )
+        self.search = SearchManager(context, self.writes.propose)
         self.reads = ReadPath(
-            context, self.writes.clock, incremental, group_commit_clients_min, stopwatches.read
+            context,
+            self.writes.clock,
+            incremental,
+            self.search,
+            group_commit_clients_min,
+            stopwatches.read,
         )
         self.snapshots = snapshots = SnapshotManager(
             context,
@@ -241,6 +248,8 @@ class Replica:
                 tracer.applied(ready)
             stalls.is_applying = False
         has_news |= self._answer(ready, now_ms)
+        if self.search.is_active or self.store.indexes:
+            has_news |= self.search.turn(now_ms)
         has_news |= self._housekeeping.turn(ready, now_ms)
         if has_news or self._housekeeping.is_freeing:
             self._housekeeping.tidy_store()

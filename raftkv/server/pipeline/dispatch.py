@@ -16,12 +16,20 @@ from functools import partial
 from typing import Final, Protocol
 
 from raftkv.errors import CommandError
-from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, ErrorReply, InfoKind, Opcode
+from raftkv.kv.catalog.opcodes import (
+    OUT_OF_MEMORY,
+    SEARCH_OPCODES,
+    Command,
+    ErrorReply,
+    InfoKind,
+    Opcode,
+)
 from raftkv.kv.catalog.result_keys import client_result
 from raftkv.kv.commands.acl import UnpreparedError
 from raftkv.kv.guard import GUARD
 from raftkv.kv.lua.dry_run import as_user, has_script
 from raftkv.resp.encoder import Push, Series, encode, encode_error
+from raftkv.search.requests import Reader
 from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.auth.provisional import UNCONFIRMED
@@ -250,6 +258,9 @@ class RequestDispatcher:
         except CommandError as error:
             raise ArgumentError(error.message) from None
         acl_checker = session.acl_checker
+        if spec.kind == _SLICED and command[0] in SEARCH_OPCODES:
+            user = self._replica.store.users.by_name.get(session.user)
+            return spec, (*command, Reader(session.protocol, acl_checker, session.user, user))
         if acl_checker is None:
             return spec, command
         if (shown := acl_checker.shown_keys(spec.name.upper().encode())) is not None:

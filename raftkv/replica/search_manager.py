@@ -1,0 +1,190 @@
+"""Runs `raftkv.search` in the replica's turns, and on the leader completes FT.DROPINDEX DD."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import traceback
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
+from raftkv.kv.catalog.option_reader import shown
+from raftkv.kv.state.entries import Entry
+from raftkv.kv.state.indexes import Definition, Definitions
+from raftkv.kv.store import KvStore
+from raftkv.replica.context import ReplicaContext
+from raftkv.replica.writes.chunked_proposals import asker_of
+from raftkv.replica.writes.delivery import deliver
+from raftkv.replica.writes.witness_store import NO_DATA
+from raftkv.seams import Completion, Failure
+from raftkv.search.deletion import deletions
+from raftkv.search.engine import SLICE_COST, SearchEngine
+from raftkv.search.indexer import Shared
+from raftkv.search.query.options import parse_options
+from raftkv.search.requests import Request
+from raftkv.types import IndexStatus
+
+_RETRY_MS: Final = 200
+
+
+def _load() -> None:
+    # Searches do not use BLAS, which would start a thread and reserve memory for each core.
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+    importlib.import_module("raftkv.search.contents.results")
+
+
+def _finish(completion: Completion, result: object) -> None:
+    if isinstance(result, Failure):
+        completion.fail(result)
+    else:
+        deliver(completion, [result])
+
+
+class _Deletion:
+    """The leader's progress with one index; it receives the outcome of each command."""
+
+    def __init__(self, name: bytes, definition: Definition, steps: Iterator[int | Command]) -> None:
+        self.name, self.definition, self.steps = name, definition, steps
+        self.is_in_flight = self.has_failed = False
+
+    def resolve(self, results: Sequence[object]) -> None:
+        self.is_in_flight, self.has_failed = False, isinstance(results[0], ErrorReply)
+
+    def fail(self, _failure: Failure) -> None:
+        self.has_failed = True
+
+
+class SearchManager:
+    """Owns all that a node knows about indexes besides their definitions.
+
+    Attributes:
+        is_active: `turn` has work even if the store has no index.
+    """
+
+    def __init__(
+        self, context: ReplicaContext, propose: Callable[[Sequence[Command], Completion], None]
+    ) -> None:
+        timing = context.config.timing
+        self.is_active = False
+        self._context = context
+        self._propose = propose
+        self._shared = Shared(timing.request_timeout_ms, timing.command_timeout_ms, self._report)
+        self.engine = SearchEngine(self._shared)
+        self._is_loading = self._is_loaded = False
+        self._load_error = ""
+        self._stalled_ms = self._retry_ms = 0
+        self._deletion: _Deletion | None = None
+        # The last definitions among which none was being dropped.
+        self._settled: Definitions = {}
+
+    def statuses(self) -> tuple[IndexStatus, ...]:
+        return tuple(one.status() for _, one in sorted(self.engine.indexers.items()))
+
+    def read(self, command: Command, completion: Completion) -> None:
+        """Execute FT.SEARCH or FT.INFO, whose read barrier has passed."""
+        if self._context.core.is_witness:
+            deliver(completion, [NO_DATA])
+            return
+        try:
+            options = parse_options(command[3:-1])
+        except CommandError as error:
+            deliver(completion, [ErrorReply(error.message)])
+            return
+        request = Request(
+            name=command[1],
+            query=command[2] if command[0] == Opcode.FT_SEARCH else None,
+            options=options,
+            reader=command[-1],
+            finish=partial(_finish, completion),
+            is_abandoned=partial(getattr, asker_of(completion), "is_closed", False),
+            since_ms=self._context.clock.now_ms() - self._stalled_ms,
+        )
+        self.engine.submit(request)
+        self.is_active = True
+
+    def postpone(self, stalled_ms: int) -> None:
+        """Extend all deadlines by the time that this node was blocked."""
+        self._stalled_ms += stalled_ms
+
+    def close(self, failure: Failure) -> None:
+        """Fail the unfinished requests."""
+        for request in self.engine.close():
+            request.finish(failure)
+
+    def turn(self, now_ms: int) -> bool:
+        """Do a slice of work; return whether a request may have ended."""
+        context, engine = self._context, self.engine
+        if context.core.is_witness:
+            return False
+        had_work = engine.has_work
+        self._shared.now_ms = now_ms - self._stalled_ms
+        engine.follow(context.store)
+        if engine.has_work and self._is_prepared():
+            engine.work()
+            if engine.has_work:
+                context.wake()
+        if not context.core.has_own_noop:
+            self._deletion = None
+        elif context.store.indexes is not self._settled and now_ms >= self._retry_ms:
+            self._delete(context.store, now_ms)
+        self.is_active = bool(engine.indexers) or engine.has_work
+        return had_work
+
+    def _is_prepared(self) -> bool:
+        """Import the libraries on a worker; on this thread, that would delay every client."""
+        if not self._is_loading:
+            self._is_loading = True
+            self._context.background.submit(_load, self._note_loaded)
+        if self._load_error:
+            for name in [name for name, one in self.engine.indexers.items() if not one.error]:
+                self.engine.reset(name, self._load_error)
+        return self._is_loaded
+
+    def _note_loaded(self, error: BaseException | None) -> None:
+        self._is_loaded = True
+        if error is not None:
+            self._load_error = "numpy or the stemmer cannot be imported; see the node's log"
+            self._report(b"", error)
+        self._context.wake()
+
+    def _report(self, name: bytes, error: BaseException) -> None:
+        # Other messages could quote a document.
+        reason = repr(error) if self._load_error else type(error).__name__
+        frames = "".join(traceback.format_tb(error.__traceback__, -4))
+        self._context.observer.event(
+            "search_failed", search_index=shown(name), error=reason, trace=frames
+        )
+
+    def _delete(self, store: KvStore, now_ms: int) -> None:
+        deletion = self._deletion
+        if deletion is None or store.indexes.get(deletion.name) is not deletion.definition:
+            deletion = self._deletion = self._next_deletion(store)
+        if deletion is None:
+            self._settled = store.indexes
+        elif deletion.has_failed:
+            self._deletion, self._retry_ms = None, now_ms + _RETRY_MS
+        elif not deletion.is_in_flight:
+            self._context.wake()
+            cost = 0
+            for step in deletion.steps:
+                if not isinstance(step, int):
+                    deletion.is_in_flight = True
+                    self._propose((step,), deletion)
+                    return
+                if (cost := cost + step) >= SLICE_COST:
+                    return
+            self._deletion = None
+
+    def _next_deletion(self, store: KvStore) -> _Deletion | None:
+        for name, definition in store.indexes.items():
+            if definition.dropped_at is not None:
+                steps = deletions(store, name, definition, partial(self._is_indexed, name))
+                return _Deletion(name, definition, steps)
+        return None
+
+    def _is_indexed(self, name: bytes, key: bytes, entry: Entry) -> bool:
+        index = self.engine.indexers[name].index
+        return index is not None and index.has(key, entry)
