@@ -26,8 +26,9 @@ from raftkv.search.words import decoded
 # Limit: JSON values that the path of one field examines, which happens in one step.
 VISITS_MAX: Final = 100_000
 _VISIT_BYTES: Final = 4096
-# Longer text is not decoded in one call.
-_DECODED_BYTES_MAX: Final = 256 * 1024
+# Limits: the text that one call may decode to find a member, and to list all children.
+_DECODED_BYTES_MAX: Final = 4 * 1024 * 1024
+_LISTED_BYTES_MAX: Final = 128 * 1024
 _NUMBER_BYTES_MAX: Final = 32
 _POINT_BYTES_MAX: Final = 128
 _members: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
@@ -117,14 +118,18 @@ class JsonFields:
     def _matches(self, path: bytes, *, unpacks: bool = False) -> list[bytes]:
         """Return the text of each match; with `unpacks`, the elements of a single array."""
         steps, names = _path_of(path)
-        if names is None or len(self._text) > _DECODED_BYTES_MAX:
-            return self._selected(steps, unpacks) if steps or unpacks else [self._text]
-        found = [self._text]
+        found = None if names is None else self._follow([self._text], names)
+        if unpacks and found is not None and len(found) == 1 and found[0].startswith(b"["):
+            found = self._follow(found, (None,))
+        return self._selected(steps, unpacks) if found is None else found
+
+    def _follow(self, found: list[bytes], names: tuple[str | None, ...]) -> list[bytes] | None:
+        """Follow a simple path much faster than `_selected`; None if the text is too long."""
         for name in names:
+            if sum(map(len, found)) > (_LISTED_BYTES_MAX if name is None else _DECODED_BYTES_MAX):
+                return None
             found = [child for text in found for child in self._children(text, name)]
-        if unpacks and len(found) == 1 and found[0].startswith(b"["):
-            found = self._children(found[0], None)
-        self.cost += 4 + 2 * len(found)
+            self.cost += 4 + 2 * len(found)
         return found
 
     def _children(self, text: bytes, name: str | None) -> list[bytes]:

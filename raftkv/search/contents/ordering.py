@@ -7,7 +7,8 @@ last in both directions.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
@@ -17,11 +18,11 @@ from raftkv.kv.state.indexes import Field
 from raftkv.search.contents.arrays import Numbers, picked
 from raftkv.search.contents.index import Index
 from raftkv.search.contents.rows import RowColumn
-from raftkv.search.contents.terms import TagColumn
+from raftkv.search.contents.terms import TermColumn
 from raftkv.search.steps import Steps, chunks, release
 from raftkv.search.words import decoded
 
-_RUN_ITEMS: Final = 1024
+_LONG_TEXT: Final = 1024
 _FEW_ITEMS: Final = 64
 
 
@@ -36,7 +37,10 @@ def by_number(
         if wanted := range(max(first, 0), min(end, len(own))):
             values = np.zeros(len(own)) if group is lacks else numbers[group]
             own, values, wanted = yield from _narrowed(index, own, values, wanted, descending)
-            found += yield from _sorted(index, own.tolist(), values.tolist(), wanted, descending)
+            sorter = _Sorter(index, wanted, descending)
+            for chunk in chunks(zip(values.tolist(), own.tolist(), strict=True)):
+                yield sorter.add(chunk)
+            found += yield from sorter.page()
         count = int(np.count_nonzero(group))
         first, end = first - count, end - count
     return found
@@ -73,45 +77,55 @@ def by_field(
     if field.type == "NUMERIC" and is_held:
         numbers = index.column(field, RowColumn).first_numbers(slots)
         return (yield from by_number(index, slots, numbers, page, descending=descending))
-    tags = index.column(field, TagColumn) if field.type == "TAG" and is_held else None
+    is_kept = (field.type == "TAG" and is_held) or (field.type == "TEXT" and is_sortable)
+    column = index.column(field, TermColumn) if is_kept else None
     folds = is_sortable and "UNF" not in field.flags
-    values: list[object] = []
-    for slot in (listed := slots.tolist()):
-        own, cost = _stored(index, slot, field) if tags is None else (tags.values_of(slot), 2)
-        value = "" if not own else own[0].casefold() if folds else own[0]
-        values.append((bool(own) == descending, value))
-        yield cost
-    found = yield from _sorted(index, listed, values, page, descending)
-    yield from release([values])
-    return found
+    sorter = _Sorter(index, page, descending)
+    for chunk in chunks(slots.tolist()):
+        values = []
+        for slot in chunk:
+            own = column.values_of(slot) if column else (yield from _stored(index, slot, field))
+            value = "" if not own else own[0].casefold() if folds else own[0]
+            values.append((bool(own) == descending, value))
+            if folds and len(value) > _LONG_TEXT:
+                yield len(value) // 128
+        yield len(chunk) + sorter.add(zip(values, chunk, strict=True))
+    return (yield from sorter.page())
 
 
-def _stored(index: Index, slot: int, field: Field) -> tuple[Sequence[Any], int]:
-    """Read a field from its document; also return the cost."""
+def _stored(index: Index, slot: int, field: Field) -> Steps[Sequence[Any]]:
+    """Read a field from its document."""
     fields = index.fields(slot)
-    values: Sequence[Any]
+    values: Sequence[Any] = ()
     if field.type == "GEO":
         values = [decoded(text) for text in fields.returned(field.path) if text is not None]
     else:
-        try:
+        # A field with NOINDEX was not validated.
+        with suppress(ValueError):
             values = fields.values(field) or ()
-        except ValueError:
-            values = ()
-    return values, 5 + fields.cost
+    yield 5 + fields.cost
+    return values
 
 
-def _sorted(
-    index: Index, slots: list[int], values: list[Any], page: range, descending: bool
-) -> Steps[list[int]]:
-    keys, created, runs = index.keys, index.created, []
-    first, end = min(page.start, len(slots)), min(page.stop, len(slots))
-    for chunk in chunks(zip(values, slots, strict=True), _RUN_ITEMS):
-        run = [(value, created[slot], keys[slot], slot) for value, slot in chunk]
-        runs.append(sorted(run, reverse=descending)[:end])
-        yield 2 * len(chunk)
-    found: list[int] = []
-    for rows in chunks(islice(heapq.merge(*runs, reverse=descending), end)):
-        found += [row[-1] for row in rows]
-        yield 3 * len(rows)
-    yield from release(runs)
-    return found[first:]
+class _Sorter:
+    """A merge sort that keeps of each run only what can be on the page."""
+
+    def __init__(self, index: Index, page: range, descending: bool) -> None:
+        self._index, self._page, self._descending = index, page, descending
+        self._runs: list[list[tuple[Any, int, bytes, int]]] = []
+
+    def add(self, values_and_slots: Iterable[tuple[Any, int]]) -> int:
+        """Add a short run, and return the cost."""
+        keys, created = self._index.keys, self._index.created
+        run = [(value, created[slot], keys[slot], slot) for value, slot in values_and_slots]
+        self._runs.append(sorted(run, reverse=self._descending)[: self._page.stop])
+        return 3 * len(run)
+
+    def page(self) -> Steps[list[int]]:
+        found: list[int] = []
+        merged = heapq.merge(*self._runs, reverse=self._descending)
+        for rows in chunks(islice(merged, min(self._page.stop, len(self._index.keys)))):
+            found += [row[-1] for row in rows]
+            yield 4 * len(rows)
+        yield from release(self._runs)
+        return found[self._page.start :]

@@ -62,9 +62,22 @@ class TermColumn:
         self.byte_count = 0
         # A single posting, or several in order.
         self._postings: dict[str, int | array[int]] = {}
+        self._values: list[str | tuple[str, ...]] = []
 
     def tables(self) -> list[object]:
-        return [self._postings, vars(self.terms)]
+        return [self._values, self._postings, vars(self.terms)]
+
+    def add_slot(self) -> None:
+        self._values.append(())
+
+    def values_of(self, slot: int) -> tuple[str, ...]:
+        """Return the values of a tag field, or the first one of a sortable text field."""
+        values = self._values[slot]
+        return (values,) if isinstance(values, str) else values
+
+    def _keep(self, slot: int, values: tuple[str, ...]) -> None:
+        old, self._values[slot] = self.values_of(slot), values[0] if len(values) == 1 else values
+        self.byte_count += sum(map(sys.getsizeof, values)) - sum(map(sys.getsizeof, old))
 
     def postings(self, terms: Iterable[str]) -> Iterator[tuple[Numbers, Numbers]]:
         """Yield the slots that have these terms, and the frequencies. A slot may recur."""
@@ -149,26 +162,11 @@ def _unpacked(postings: array[int]) -> tuple[Numbers, Numbers]:
 class TagColumn(TermColumn):
     """A tag field."""
 
-    def __init__(self, field: Field) -> None:
-        super().__init__(field)
-        self._values: list[str | tuple[str, ...]] = []
-
-    def tables(self) -> list[object]:
-        return [self._values, *super().tables()]
-
-    def add_slot(self) -> None:
-        self._values.append(())
-
-    def values_of(self, slot: int) -> tuple[str, ...]:
-        values = self._values[slot]
-        return (values,) if isinstance(values, str) else values
-
     def put(self, slot: int, values: list[str]) -> Steps[None]:
         field, old, new = self.field, self.values_of(slot), tuple(values)
         if old == new:
             return
-        self._values[slot] = new[0] if len(new) == 1 else new
-        self.byte_count += sum(map(sys.getsizeof, new)) - sum(map(sys.getsizeof, old))
+        self._keep(slot, new)
         if "NOINDEX" in field.flags:
             return
         for value in old:
@@ -196,17 +194,21 @@ class TextColumn(TermColumn):
         self.lengths = array("q")
         self.total_length = 0
         self.stems: dict[str, tuple[str, ...]] = {}
-        # Each document's words between zero bytes, for phrases and removal. Two separate values.
+        # Each document's words for phrases and removal. A zero byte precedes each value of the
+        # field, and follows each word.
         self._texts: list[str] = []
 
     def tables(self) -> list[object]:
         return [self._texts, self.stems, *super().tables()]
 
     def add_slot(self) -> None:
+        super().add_slot()
         self._texts.append("")
         self.lengths.append(0)
 
     def put(self, slot: int, values: list[str]) -> Steps[None]:
+        if "SORTABLE" in self.field.flags:
+            self._keep(slot, tuple(values[:1]))
         parts: list[str] = []
         length, has_empty = 0, "INDEXEMPTY" in self.field.flags and "" in values
         for value in () if "NOINDEX" in self.field.flags else values:

@@ -86,7 +86,9 @@ class Tokens:
         found = self._pattern.search(self._query, self._end, limit + 2)
         assert found is not None
         assert found.lastgroup is not None
-        if found.end() > limit:
+        # A skipped quote may have its partner beyond the limit.
+        has_quote = self._options.dialect > 1 and "'" in self._query[self._end : found.start()]
+        if found.end() > limit or (has_quote and self._query.find("'", limit) >= 0):
             raise self.error(f"a term can have at most {TOKEN_LENGTH_MAX} characters")
         self._cost += 5 + found.end() - self._end
         self._start, self._end, self.text = found.start(), found.end(), found[0]
