@@ -8,6 +8,7 @@ from tests.support.fuzz import (
     file_targets,
     json_targets,
     remote_targets,
+    search_targets,
     store_targets,
     wire_targets,
 )
@@ -20,4 +21,5 @@ TARGETS = {
     **backup_targets.TARGETS,
     **store_targets.TARGETS,
     **json_targets.TARGETS,
+    **search_targets.TARGETS,
 }

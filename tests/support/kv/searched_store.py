@@ -1,0 +1,89 @@
+"""A store with a search engine, whose turns and clocks the test controls."""
+
+import shlex
+import struct
+
+import hiredis
+
+import raftkv.search.contents.results  # noqa: F401 (the first test would be timed with the import)
+from raftkv.errors import CommandError
+from raftkv.kv.catalog.opcodes import ErrorReply
+from raftkv.resp.encoder import encode
+from raftkv.search.engine import SearchEngine
+from raftkv.search.indexer import Shared
+from raftkv.search.query.options import parse_options
+from raftkv.search.requests import Reader, Request
+from raftkv.types import EncodedReply
+from tests.support.kv.commands import command
+from tests.support.kv.driver import apply, store_at
+
+
+def floats(*numbers):
+    return struct.pack(f"<{len(numbers)}f", *numbers)
+
+
+def _raise(_name, error):
+    raise error
+
+
+def _bytes(word):
+    return word if isinstance(word, bytes) else str(word).encode()
+
+
+class SearchedStore:
+    """Has the index `i`. Arguments are one text, quoted as in a shell, and further words."""
+
+    def __init__(self, definition):
+        self.store, self.shared = store_at(), Shared(4000, 90_000, _raise)
+        self.engine = SearchEngine(self.shared)
+        self.write(f"FT.CREATE i {definition}")
+
+    @property
+    def indexer(self):
+        return self.engine.indexers[b"i"]
+
+    def write(self, line, *words):
+        (result,) = apply(self.store, [command(*shlex.split(line), *words)])
+        assert not isinstance(result, ErrorReply), result
+
+    def turn(self):
+        self.engine.follow(self.store)
+        self.engine.work()
+
+    def settle(self):
+        self.turn()
+        while self.engine.has_work:
+            self.turn()
+
+    def submit(self, query, line="", *words, protocol=2):
+        """Return a list that will receive the decoded reply. The query None is FT.INFO."""
+        replies = []
+
+        def finish(result):
+            reader = hiredis.Reader(encoding="utf-8", errors="replace", replyError=CommandError)
+            is_encoded = isinstance(result, EncodedReply)
+            if isinstance(result, ErrorReply):
+                result = CommandError(result.message)
+            reader.feed(b"".join(result) if is_encoded else encode(result, protocol))
+            replies.append(reader.gets())
+            assert not reader.has_data()
+
+        options = parse_options([*map(_bytes, ("DIALECT", 2, *shlex.split(line), *words))])
+        query, sender = None if query is None else _bytes(query), Reader(protocol, None, b"", None)
+        self.engine.submit(Request(b"i", query, options, sender, finish, bool, self.shared.now_ms))
+        return replies
+
+    def search(self, *arguments, protocol=2):
+        replies = self.submit(*arguments, protocol=protocol)
+        self.settle()
+        (reply,) = replies
+        if isinstance(reply, CommandError):
+            raise reply
+        return reply
+
+    def keys(self, query, line="", *words):
+        """Return the keys of a result in its order, separated by spaces."""
+        return " ".join(self.search(query, f"NOCONTENT LIMIT 0 1000 {line}", *words)[1:])
+
+    def info(self):
+        return self.search(None, protocol=3)
