@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.kv.acl.command_sets import NAMES, covered_by
-from raftkv.kv.acl.equivalents import with_implied_denials
+from raftkv.kv.acl.equivalents import with_implied_denials, with_implied_grants
 from raftkv.kv.acl.key_flags import USES_OF_ONE_KEY, KeyUse, key_uses
 from raftkv.kv.acl.requests import (
     CHANNELS,
@@ -421,5 +421,6 @@ class CheckerCache:
             name = self._names.get(number)
             if name is None:
                 return None
-            self._checkers[number] = AclChecker(with_implied_denials(self.users.by_name[name]))
+            user = with_implied_denials(self.users.by_name[name])
+            self._checkers[number] = AclChecker(with_implied_grants(user))
         return self._checkers[number]

@@ -1,7 +1,7 @@
-"""Extends a rule that denies a command of Redis to the RAFT subcommand that does the same.
+"""Adds the rules that a user's rules imply. Stored rules do not change.
 
-Rules that were written for Redis, such as `+@all -config`, know nothing of RAFT. Stored rules do
-not change, and a rule that grants the subcommand by its own name prevails.
+Rules that were written for Redis, such as `+@all -config`, know nothing of RAFT. So one that denies
+a command also denies the RAFT subcommand that does the same, unless that is granted by name.
 """
 
 from __future__ import annotations
@@ -31,6 +31,26 @@ EQUIVALENTS: Final = {
 def with_implied_denials(user: User) -> User:
     """Return the user whose rules are to be enforced."""
     return user._replace(selectors=tuple(map(_extended, user.selectors)))
+
+
+def with_implied_grants(user: User) -> User:
+    """Allow MODULE LIST wherever FT.SEARCH is allowed, unless it is denied by name.
+
+    Libraries send it to detect search. It is in @admin, although HELLO returns the same list.
+    """
+    return user._replace(selectors=tuple(map(_with_module_list, user.selectors)))
+
+
+def _with_module_list(selector: Selector) -> Selector:
+    rules = [rule.decode("utf-8", "replace") for rule in selector.commands]
+    names, _ = selector.allowed()
+    if (
+        "module|list" in names
+        or "ft.search" not in names
+        or _is_denied_by_name("module|list", rules)
+    ):
+        return selector
+    return selector._replace(commands=(*selector.commands, b"+module|list"))
 
 
 def _extended(selector: Selector) -> Selector:

@@ -12,7 +12,7 @@ from typing import Final
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import COMMAND, COMMAND_RULES, AclChecker
-from raftkv.kv.acl.equivalents import with_implied_denials
+from raftkv.kv.acl.equivalents import with_implied_denials, with_implied_grants
 from raftkv.kv.acl.legacy_checker import LEGACY_ARITIES, LEGACY_COMMAND_RULES, LegacyAclChecker
 from raftkv.kv.acl.requests import requests_in
 from raftkv.kv.acl.selectors import Selector
@@ -132,6 +132,8 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
         raise CommandError(f"ERR wrong number of arguments for '{known}' command")
     if keyspace.cluster_version >= cluster_version.DRYRUN_IMPLIED_DENIALS:
         user = with_implied_denials(user)
+    if keyspace.cluster_version >= cluster_version.SEARCH_INDEXES:
+        user = with_implied_grants(user)
     checker = LegacyAclChecker(user) if is_legacy else AclChecker(user, command_rules=rules)
     if unknown:
         checker.deny_commands(unknown)
