@@ -19,6 +19,7 @@ from raftkv.kv.lua.host import ScriptHost
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.state.history import History
+from raftkv.kv.state.indexes import Definitions
 from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.state.settings import Settings
 from raftkv.kv.status import StoreStatus
@@ -88,6 +89,11 @@ class Store(Protocol):
     @property
     def settings(self) -> Settings:
         """The settings of the whole cluster."""
+        ...
+
+    @property
+    def indexes(self) -> Definitions:
+        """The definitions of the search indexes."""
         ...
 
     @property

@@ -50,6 +50,7 @@ from raftkv.server.pipeline.acl_setuser import UserChanges
 from raftkv.server.pipeline.audit import note_script
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.dispatch import RequestDispatcher
+from raftkv.server.pipeline.drop_wait import DropWait
 from raftkv.server.pipeline.internal_requests import InternalRequests
 from raftkv.server.pipeline.leader_wait import LeaderWait
 from raftkv.server.pipeline.remote_execution import RemoteCaller
@@ -125,6 +126,7 @@ class Service(Generic[C]):
             statistics=self.statistics,
             observer=observer,
         )
+        self._drops = DropWait(self.leader_tracker, clock, timing.request_timeout_ms)
         self.context = context = PipelineContext(
             replica=replica,
             config=config,
@@ -136,6 +138,7 @@ class Service(Generic[C]):
             flush_queue=self.flush_queue,
             client_memory=self.clients.memory,
             holding=LeaderWait(self.leader_tracker, timing.request_timeout_ms),
+            drops=self._drops,
             accounts=self.accounts,
             denials=AclLog(clock, self.statistics),
         )
@@ -296,6 +299,8 @@ class Service(Generic[C]):
             self.context.holding.retry()
         if self.peers.forwarder.lost:
             self.peers.forwarder.settle()
+        if self._drops.waiting:
+            self._drops.settle()
         self.push.send_changes()
         try:
             self.blocked.serve()
@@ -360,6 +365,7 @@ class Service(Generic[C]):
         self.client_services.pauses.end()
         self.context.holding.retry()
         self.blocked.end_all(SHUTTING_DOWN)
+        self._drops.settle()
         shutting_down = CommandError(f"NOTAPPLIED {SHUTTING_DOWN.reason}")
         for client in self.clients.all():
             if client.pipeline.backlog.blocked is not None:
@@ -379,6 +385,7 @@ class Service(Generic[C]):
         self.peers.forwarder.expire(now_ms)
         self.peers.relay.tick()
         self.context.holding.expire(now_ms)
+        self._drops.settle()
         self.push.tracking.tick()
         self.peers.tick(now_ms)
         self.client_services.activity.tick(now_ms)

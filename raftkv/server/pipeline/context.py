@@ -16,6 +16,7 @@ from raftkv.server.clients.client_eviction import ClientMemory
 from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.server.command_table import CommandTable
+from raftkv.server.pipeline.drop_wait import DropWait
 from raftkv.server.pipeline.leader_wait import LeaderWait
 from raftkv.server.ports import Replica
 from raftkv.server.statistics import ServerStatistics
@@ -36,6 +37,7 @@ class PipelineContext:
         flush_queue: Schedules the flushing of replies.
         client_memory: The memory that all clients use.
         holding: Retries requests that wait for a leader.
+        drops: Delays the replies to FT.DROPINDEX.
         accounts: Users and their permissions.
         denials: The ACL log.
     """
@@ -50,6 +52,7 @@ class PipelineContext:
     flush_queue: FlushQueue
     client_memory: ClientMemory
     holding: LeaderWait
+    drops: DropWait
     accounts: Accounts
     denials: AclLog
 

@@ -50,6 +50,7 @@ from raftkv.server.pipeline.audit import AuditedRun, note_for
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.follower_routes import FollowerRoutes, note_refusal, refuse
 from raftkv.server.pipeline.forwarding import Forwarder
+from raftkv.server.pipeline.index_run import IndexRun
 from raftkv.server.pipeline.multi_exec import MultiExec
 from raftkv.server.pipeline.pubsub_waits import PubSubWaits
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
@@ -363,7 +364,7 @@ class RequestDispatcher:
                 return 0
         run = run_of(pipeline, single)
         run.logged = True
-        if changes_users(command):
+        if changes_users(command) or isinstance(run, IndexRun):
             pipeline.backlog.wait_for(run)
             pipeline.wait(requests, position + 1)
         pipeline.propose(pipeline.for_log([command]), pipeline.begin(run))

@@ -28,6 +28,7 @@ from raftkv.server.pipeline.acl_check import changes_users
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.forward_groups import ForwardGroup, user_of
 from raftkv.server.pipeline.forwarding import Forwarder
+from raftkv.server.pipeline.index_run import IndexRun
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
 from raftkv.server.pipeline.router import RequestRoute, reads_locally
 from raftkv.server.pipeline.run_builder import blocked_run, is_audited, run_of
@@ -171,7 +172,7 @@ class FollowerRoutes:
             pipeline.was_forwarded = True
             if changes_users(command):
                 pipeline.has_stale_user = pipeline.session.user in requests[position]
-            elif spec.kind not in _FORWARDED_ALONE:
+            elif spec.kind not in _FORWARDED_ALONE and not isinstance(run, IndexRun):
                 return 1
             # The result of a WATCH decides a later EXEC, and no request may overtake a blocked one.
             pipeline.backlog.wait_for(run)

@@ -35,6 +35,7 @@ from raftkv.server.clients.leader_refusals import LINK_LOST, refusal_among
 from raftkv.server.clients.multi import WatchRun
 from raftkv.server.clients.runs import Run
 from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.pipeline.drop_wait import WAIT_MS_MAX
 from raftkv.server.pipeline.forward_frames import (
     ANONYMOUS,
     ANSWERED,
@@ -52,10 +53,11 @@ from raftkv.server.pipeline.forward_frames import (
 )
 from raftkv.server.pipeline.forward_groups import MALFORMED, JoinedRun, forward_bytes
 from raftkv.server.pipeline.forward_recovery import LostForwards, Sent
+from raftkv.server.pipeline.index_run import IndexRun
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FORWARD, PEER_FORWARD_REPLIES, PEER_FORWARDS
 
-_RECOVERABLE: Final = (Run, JoinedRun)
+_RECOVERABLE: Final = (Run, JoinedRun, IndexRun)
 _TOO_LARGE_REASON: Final = "reply too large to be proxied"
 _TOO_MANY_ARGUMENTS: Final = Failure(
     f"more than {OLD_REQUEST_ARGUMENTS_MAX} arguments cannot be proxied until all members have "
@@ -195,12 +197,18 @@ class Forwarder:
             if isinstance(run, BlockedRun):
                 # It may also use up its own timeout; without one, it waits for ever.
                 is_overdue = 0 < run.pop.timeout_ms <= late_ms
+            elif isinstance(run, IndexRun) and run.is_drop and self._waits_on_leader(sent):
+                is_overdue = late_ms >= WAIT_MS_MAX
             else:
                 is_overdue = late_ms >= 0
             if is_overdue:
                 self._lose(number, "timeout")
         if self.lost:
             self.settle()
+
+    def _waits_on_leader(self, sent: Sent) -> bool:
+        """Whether the leader delays its reply to this FT.DROPINDEX; see `drop_wait`."""
+        return self._context.leader_tracker.is_witness and sent.term == self._replica.term
 
     def settle(self) -> None:
         """Complete forwarded requests whose replies were lost but whose outcome is in the log."""

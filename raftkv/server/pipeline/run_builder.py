@@ -13,7 +13,7 @@ from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import Command
+from raftkv.kv.catalog.opcodes import INDEX_OPCODES, Command
 from raftkv.seams import Completion
 from raftkv.server.blocking.blocked_clients import BlockedClients, BlockedRun
 from raftkv.server.blocking.requests import blocking_pop
@@ -22,6 +22,7 @@ from raftkv.server.clients.runs import Run, SlicedRun
 from raftkv.server.command_table import INVALID_SPEC, CommandSpec, Kind
 from raftkv.server.pipeline.audit import AuditedRun, note_for
 from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.pipeline.index_run import IndexRun, without_once
 from raftkv.server.pipeline.ownership import restrict_scripts
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
 
@@ -194,9 +195,11 @@ def run_of(pipeline: RequestPipeline, single: Single) -> Run:
 
     Audited commands, incremental reads and WATCH need a subclass of `Run`.
     """
-    requests, position, spec, _ = single
+    requests, position, spec, command = single
     if is_audited(spec, requests[position]):
         note = note_for(pipeline.context.observer, pipeline, requests[position])
+        if command and without_once(command)[0] in INDEX_OPCODES:
+            return IndexRun(pipeline, single, note)
         return AuditedRun(pipeline, requests, position, note)
     if spec.kind == _WATCH and pipeline.transaction is not None:
         return WatchRun(pipeline, requests, position, pipeline.transaction)
