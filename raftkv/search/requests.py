@@ -54,6 +54,8 @@ class Request(Struct, eq=False):
         if store.users.by_name.get(name) != user:
             raise CommandError(_ACL_CHANGED)
         command = b"FT.INFO" if self.query is None else b"FT.SEARCH"
-        if checker is not None and (refusal := checker.prefix_refusal(command, schema.prefixes)):
+        if checker is not None and (
+            refusal := checker.index_refusal(command, self.name, schema.prefixes)
+        ):
             store.note_denied(name, refusal)
             raise CommandError(refusal.message)

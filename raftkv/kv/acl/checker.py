@@ -186,6 +186,12 @@ class _CompiledSelector:
             if allowed & uses == uses and not MARK.startswith(one[: len(MARK)])
         ]
 
+    def allows_prefix(self, prefix: bytes, uses: int) -> bool:
+        """Whether one pattern grants all the access in `uses` to every key with this prefix."""
+        return self.has_all_keys or any(
+            allowed & uses == uses and prefix.startswith(one) for one, allowed in self._prefixes
+        )
+
     def allows_range(self, start: bytes, end: bytes) -> bool:
         """Whether all keys from `start` up to `end` may be read; an empty `end` means no limit."""
         return self.has_all_keys or any(
@@ -324,17 +330,26 @@ class AclChecker:
         compiled = [one for one in self._selectors if name in one.commands]
         return lambda key: any(one.allows_key(client_name(key), Use.READ) for one in compiled)
 
-    def prefix_refusal(self, name: bytes, prefixes: Sequence[bytes]) -> AclRefusal | None:
-        """Deny a command unless one selector allows it, and reading under all these prefixes."""
-        denied = prefixes
+    def index_refusal(
+        self, name: bytes, index: bytes, prefixes: Sequence[bytes], *, deletes: bool = False
+    ) -> AclRefusal | None:
+        """Check a command on a search index; part of the log format.
+
+        One selector must allow the command, and reading under all prefixes. If it `deletes`, that
+        one must also allow writing there, and DEL.
+        """
+        uses = int(Use.READ | Use.WRITE if deletes else Use.READ)
+        refusal = AclRefusal(COMMAND, name.lower())
         for one in self._selectors:
-            if name in one.commands:
-                denied = [
-                    start for start in prefixes if not one.allows_range(start, prefix_end(start))
-                ]
-                if not denied:
-                    return None
-        return AclRefusal(KEY, denied[0] + b"*")
+            if not one.allows_command(name, (name, index)):
+                continue
+            if denied := [start for start in prefixes if not one.allows_prefix(start, uses)]:
+                refusal = AclRefusal(KEY, denied[0] + b"*")
+            elif deletes and b"DEL" not in one.commands:
+                refusal = AclRefusal(COMMAND, b"del")
+            else:
+                return None
+        return refusal
 
     def may_read(self, key: bytes) -> bool:
         """Whether the user may read a key, whose name includes any database prefix."""

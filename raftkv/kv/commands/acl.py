@@ -23,6 +23,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.catalog.syntax import shape_of
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.catalog.utf8 import quoted
+from raftkv.kv.commands.indexes import dry_run_refusal
 from raftkv.kv.commands.operation import NO_KEYS, Operation
 from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
@@ -138,6 +139,9 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     if unknown:
         checker.deny_commands(unknown)
     refusal = checker.refusal(args)
+    if refusal is None and keyspace.cluster_version >= cluster_version.SEARCH_INDEXES:
+        for request in requests_in(name_of(args), args):
+            refusal = refusal or dry_run_refusal(keyspace, checker, *request)
     if refusal is None:
         return "OK"
     denied = refusal.subject.upper()

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
+from raftkv.kv.acl.checker import AclChecker, AclRefusal
+from raftkv.kv.acl.users import User
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.catalog.option_reader import shown, unsupported
 from raftkv.kv.commands.caches import awaits_expiry
 from raftkv.kv.commands.index_schema import parse_schema
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Keys, Operation
 from raftkv.kv.state.entries import MODIFY_REVISION
-from raftkv.kv.state.indexes import INDEXES_MAX, Definition, unpack_schema
+from raftkv.kv.state.indexes import INDEXES_MAX, Definition, Schema, unpack_schema
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members
 
@@ -21,6 +23,7 @@ from raftkv.types import Members
 INDEX_EXISTS: Final = "Index already exists"
 UNKNOWN_INDEX: Final = "Unknown index name"
 _NAME_BYTES_MAX: Final = 1024
+_ON_AN_INDEX: Final = (b"FT.SEARCH", b"FT.INFO", b"FT.DROPINDEX")
 
 
 def parse_create(arguments: list[bytes], _limits: Limits) -> Command:
@@ -31,16 +34,17 @@ def parse_create(arguments: list[bytes], _limits: Limits) -> Command:
 
 
 def create(keyspace: Keyspace, command: Command) -> object:
-    """Define an index. Operands: name, packed schema."""
-    _, name, packed = command
+    """Define an index. Operands: name, packed schema, then optionally a user name."""
+    _, name, packed = command[:3]
     if type(name) is not bytes:
         raise TypeError("a logged index has a name of an invalid type")
-    indexes = keyspace.system.indexes
+    indexes, schema = keyspace.system.indexes, unpack_schema(packed)
+    _authorize(keyspace, command, b"FT.CREATE", schema, deletes=False)
     if name in indexes:
         raise CommandError(INDEX_EXISTS)
     if len(indexes) >= INDEXES_MAX:
         raise CommandError(f"ERR a cluster can have at most {INDEXES_MAX} indexes")
-    keyspace.system.indexes = {**indexes, name: Definition(unpack_schema(packed))}
+    keyspace.system.indexes = {**indexes, name: Definition(schema)}
     return OK
 
 
@@ -56,18 +60,49 @@ def parse_drop(arguments: list[bytes], _limits: Limits) -> Command:
 def drop(keyspace: Keyspace, command: Command) -> object:
     """Drop an index, or have the leader delete its documents and drop it then.
 
-    Operands: name, 1 to delete the documents.
+    Operands: name, 1 to delete the documents, then optionally a user name.
     """
-    _, name, with_documents = command
+    _, name, with_documents = command[:3]
     indexes = dict(keyspace.system.indexes)
     if name not in indexes:
         raise CommandError(UNKNOWN_INDEX)
+    _authorize(
+        keyspace, command, b"FT.DROPINDEX", indexes[name].schema, deletes=bool(with_documents)
+    )
     if with_documents:
         indexes[name] = indexes[name]._replace(dropped_at=keyspace.revision)
     elif indexes[name].dropped_at is None:
         del indexes[name]
     keyspace.system.indexes = indexes
     return OK
+
+
+def _authorize(
+    keyspace: Keyspace, command: Command, name: bytes, schema: Schema, *, deletes: bool
+) -> None:
+    """Check the command's user, if any. Before apply, the name could be another index's."""
+    for user in command[3:]:
+        checker = AclChecker(keyspace.system.users.by_name.get(user) or User(0))
+        if refusal := checker.index_refusal(name, command[1], schema.prefixes, deletes=deletes):
+            keyspace.local.note_denied(user, refusal)
+            raise CommandError(refusal.message)
+
+
+def dry_run_refusal(
+    keyspace: Keyspace, checker: AclChecker, name: bytes, args: Sequence[bytes]
+) -> AclRefusal | None:
+    """Check the prefixes of any request's index, for ACL DRYRUN; part of the log format."""
+    if name == b"FT.CREATE":
+        try:
+            schema = parse_schema(args[2:])
+        except CommandError:
+            return None
+    elif name in _ON_AN_INDEX and len(args) > 1 and args[1] in keyspace.system.indexes:
+        schema = keyspace.system.indexes[args[1]].schema
+    else:
+        return None
+    deletes = name == b"FT.DROPINDEX" and any(args[2:])
+    return checker.index_refusal(name, args[1], schema.prefixes, deletes=deletes)
 
 
 def delete_documents(keyspace: Keyspace, command: Command) -> object:

@@ -2,8 +2,8 @@
 
 A session belongs to the user who opened it, and revoking a lease requires write permission on the
 keys attached to it at that moment. KEYS and SCAN in a transaction list only the keys that the user
-may read. From cluster version 4 on, the store checks all this; the leader only names the user. The
-layouts are in `kv.apply.exactly_once`, `kv.commands.leases` and `kv.commands.exec_reads`.
+may read, and changing an index requires access to its prefixes. From cluster version 4 on, the
+store checks all this; the leader only names the user. The handlers' docstrings give the layouts.
 """
 
 from __future__ import annotations
@@ -21,7 +21,9 @@ _OUTCOME: Final = int(Opcode.OUTCOME)
 _OPEN: Final = int(Opcode.SESSION_OPEN)
 _INFO: Final = int(Opcode.SESSION_INFO)
 _LIST: Final = int(Opcode.SESSION_LIST)
-_WITH_USER_NAME: Final = LISTING_OPCODES | {int(Opcode.LEASE_REVOKE)}
+_WITH_USER_NAME: Final = LISTING_OPCODES | frozenset(
+    map(int, (Opcode.LEASE_REVOKE, Opcode.FT_CREATE, Opcode.FT_DROPINDEX))
+)
 _FOR_THE_OWNER: Final = frozenset(
     map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.SESSION_KEEPALIVE, Opcode.SESSION_CLOSE))
 )
