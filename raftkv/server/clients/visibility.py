@@ -1,7 +1,7 @@
 """Decides which requests of other clients a user may see in MONITOR, SLOWLOG and RAFT TOP.
 
 A request reveals keys and values, so the viewer must be allowed both to send it and to read every
-key in it. A script may write its arguments to any key.
+key in it. A script may write its arguments to any key, and a query may quote any document.
 """
 
 from __future__ import annotations
@@ -13,7 +13,9 @@ from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.acl.requests import requests_in
 from raftkv.kv.catalog.key_specs import key_positions, name_of
 
-_SCRIPTS: Final = frozenset(b"EVAL EVALSHA FCALL EVAL_RO EVALSHA_RO FCALL_RO".split())
+_OF_ANY_KEY: Final = frozenset(
+    b"EVAL EVALSHA FCALL EVAL_RO EVALSHA_RO FCALL_RO FT.SEARCH FT.CREATE".split()
+)
 
 
 def may_see(
@@ -32,7 +34,7 @@ def may_see(
         return False
     if acl_checker.may_read_all_keys:
         return True
-    if not is_whole or any(name in _SCRIPTS for name, _ in requests_in(name_of(args), args)):
+    if not is_whole or any(name in _OF_ANY_KEY for name, _ in requests_in(name_of(args), args)):
         return False
     return all(
         acl_checker.may_read(args[position])
