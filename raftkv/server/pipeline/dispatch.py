@@ -16,20 +16,12 @@ from functools import partial
 from typing import Final, Protocol
 
 from raftkv.errors import CommandError
-from raftkv.kv.catalog.opcodes import (
-    OUT_OF_MEMORY,
-    SEARCH_OPCODES,
-    Command,
-    ErrorReply,
-    InfoKind,
-    Opcode,
-)
+from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, ErrorReply, InfoKind, Opcode
 from raftkv.kv.catalog.result_keys import client_result
 from raftkv.kv.commands.acl import UnpreparedError
 from raftkv.kv.guard import GUARD
 from raftkv.kv.lua.dry_run import as_user, has_script
 from raftkv.resp.encoder import Push, Series, encode, encode_error
-from raftkv.search.requests import Reader
 from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.auth.provisional import UNCONFIRMED
@@ -56,6 +48,7 @@ from raftkv.server.pipeline.pubsub_waits import PubSubWaits
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
 from raftkv.server.pipeline.router import RequestRoute, route
 from raftkv.server.pipeline.run_builder import blocked_run, run_of
+from raftkv.server.pipeline.search_commands import for_index
 
 _LOCAL: Final = int(Kind.LOCAL)
 _SLICED: Final = int(Kind.SLICED)
@@ -259,9 +252,8 @@ class RequestDispatcher:
         except CommandError as error:
             raise ArgumentError(error.message) from None
         acl_checker = session.acl_checker
-        if spec.kind == _SLICED and command[0] in SEARCH_OPCODES:
-            user = self._replica.store.users.by_name.get(session.user)
-            return spec, (*command, Reader(session.protocol, acl_checker, session.user, user))
+        if spec.kind == _SLICED or spec.is_audited:
+            command = for_index(command, session, self._leader_tracker)
         if acl_checker is None:
             return spec, command
         if (shown := acl_checker.shown_keys(spec.name.upper().encode())) is not None:
