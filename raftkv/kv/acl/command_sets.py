@@ -34,6 +34,9 @@ arnext arop arring arscan arseek arset bgrewriteaof debug digest failover hotkey
 msetex pfdebug pfselftest psync replconf replicaof restore-asking shutdown slaveof sync trimslots
 vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim waitaof
 xackdel xcfgset xdelex xidmprecord xnack json.numpowby json.resp
+ft.aggregate ft.aliasadd ft.aliasdel ft.aliasupdate ft.alter ft.config ft.cursor ft.dictadd
+ft.dictdel ft.dictdump ft.drop ft.explain ft.explaincli ft.hybrid ft.profile ft.spellcheck ft.sugadd
+ft.sugdel ft.sugget ft.suglen ft.syndump ft.synupdate ft.tagvals
 """
 _ABSENT_SUBCOMMANDS: Final = {
     "cluster": """

@@ -29,11 +29,11 @@ from raftkv.server.pipeline.request_pipeline import RequestPipeline
 
 # ACL SETUSER name ...
 _RULES_AT = 3
-# Older members ignore other rules on JSON, but would apply these to a logged ACL DRYRUN.
-_JSON_FIRST_ARGUMENT = re.compile(rb"(?:^|[(\s])[+-]json\.\w+\|", re.IGNORECASE)
+# Older members ignore other rules on modules, but would apply these to a logged ACL DRYRUN.
+_MODULE_FIRST_ARGUMENT = re.compile(rb"(?:^|[(\s])[+-](?:json|ft)\.\w+\|", re.IGNORECASE)
 _NOT_UPGRADED = (
-    "ERR a rule cannot name a subcommand or argument of a JSON command until all cluster members "
-    "are upgraded: see raft_upgrade_waits_for in RAFT STATUS"
+    "ERR a rule cannot name a subcommand or argument of a JSON or FT command until all cluster "
+    "members are upgraded: see raft_upgrade_waits_for in RAFT STATUS"
 )
 
 
@@ -53,8 +53,8 @@ class UserChanges:
         user = self._accounts.find(args[2]) or User(0)
         salt = secrets.token_bytes(SALT_BYTES)
         rules = args[_RULES_AT:]
-        has_json = pipeline.context.replica.cluster.supports(cluster_version.JSON_DOCUMENTS)
-        job = partial(_outcome, user, rules, salt, has_json=has_json)
+        is_upgraded = pipeline.context.replica.cluster.supports(cluster_version.JSON_DOCUMENTS)
+        job = partial(_outcome, user, rules, salt, is_upgraded=is_upgraded)
         if has_password(rules):
             self._logins.worker.submit(job, partial(self._finish, run))
         else:
@@ -73,12 +73,12 @@ class UserChanges:
 
 
 def _outcome(
-    user: User, rules: list[bytes], salt: bytes, *, has_json: bool
+    user: User, rules: list[bytes], salt: bytes, *, is_upgraded: bool
 ) -> list[bytes] | CommandError:
     try:
         ready = prepared(user, rules, salt)
     except CommandError as error:
         return error
-    if not has_json and any(map(_JSON_FIRST_ARGUMENT.search, ready)):
+    if not is_upgraded and any(map(_MODULE_FIRST_ARGUMENT.search, ready)):
         return CommandError(_NOT_UPGRADED)
     return ready

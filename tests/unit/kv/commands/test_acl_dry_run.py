@@ -62,12 +62,14 @@ def test_a_newer_container_is_denied_in_the_words_of_older_members(rule, line):
     assert result == b"This user has no permissions to run the '%b' command" % words(line)[0]
 
 
-@pytest.mark.parametrize("rule", ["+JSON.GET|k", "-json.debug|memory", "(~* +json.debug|help)"])
+@pytest.mark.parametrize(
+    "rule", ["+JSON.GET|k", "+ft.search|i", "-json.debug|memory", "(~* +json.debug|help)"]
+)
 def test_a_rule_that_older_members_would_misread_needs_the_upgrade(rule):
     node = Node()
     node.shared.store._keyspace.cluster_version = cluster_version.VERSION_6
     client, request = node.client(), encode("ACL", "SETUSER", "u", rule)
-    assert client.ask("ACL SETUSER u +@json -json.del") == b"OK"
+    assert client.ask("ACL SETUSER u +@json -json.del +@search -ft.info -ft.aggregate") == b"OK"
     assert "are upgraded" in client.ask(request)
     node.shared.apply([(int(Opcode.SET_LEVEL), cluster_version.JSON_DOCUMENTS)])
     assert client.ask(request) == b"OK"
