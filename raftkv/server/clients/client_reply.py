@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from raftkv.resp.elements import split_values
 from raftkv.server.clients.reply_queue import ReplyQueue
+from raftkv.server.clients.runs import SlicedRun
 
 
 class MutedReplies(ReplyQueue):
@@ -62,9 +63,10 @@ class SkippedReply(ReplyQueue):
         if not self._left or not self.queue:
             return super().take()
         messages, self.ready = self.ready, []
-        if self.is_amid_reply:
-            # The skipped reply is encoded incrementally; discarding the encoder leaves it empty.
-            self.queue[0].slices = None
+        head = self.queue[0]
+        if self.is_amid_reply or (isinstance(head, SlicedRun) and head.replies):
+            # The skipped reply may be long, so empty it instead of looking for its end.
+            head.slices, head.replies = None, []
             self._left = 0
             return messages + super().take()
         parts = super().take()

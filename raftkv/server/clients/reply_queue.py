@@ -31,7 +31,7 @@ from raftkv.resp.encoder import (
 from raftkv.seams import NO_LEADER, NOT_LEADER, Failure
 from raftkv.server.clients.leader_refusals import NO_LEADER_REPLY, NOT_LEADER_REPLY
 from raftkv.server.clients.multi import AnsweredRequest, MultiState
-from raftkv.server.clients.runs import Run
+from raftkv.server.clients.runs import Run, SlicedRun
 from raftkv.server.command_table import ErrorCounts
 
 # Limit: bytes of immediate replies that may wait for earlier requests.
@@ -301,10 +301,12 @@ class ReplyQueue:
         own.sizes = [(copied + shared, copied + count * _ELEMENT_BYTES)]
 
     def _next_slice(self, run: Run) -> list[bytes] | None:
-        """Return more of a long reply. Another node's is cut up to fit the output limit."""
+        """Return more of a long reply. An encoded one is cut up to fit the output limit."""
         if run.slices is None:
             replies, share = run.replies or [], self._bytes_max // 4
             size = sum(map(len, replies))
+            if isinstance(run, SlicedRun):
+                share = min(share, _PIECE_BYTES_MAX)
             if size <= share or not run.end or self.needs_whole_replies:
                 return None
             run.slices = _cut(replies, min(_PIECE_BYTES_MAX, share))
