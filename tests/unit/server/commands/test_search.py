@@ -1,0 +1,170 @@
+"""Search commands work with the ACL, databases, transactions, upgrades and long replies."""
+
+from functools import partial
+
+import pytest
+
+from raftkv.config.schema import Limits
+from raftkv.kv.catalog.cluster_version import SEARCH_INDEXES
+from tests.support.server.resumed import ResumedClient
+from tests.support.server.simulated import ServedCluster
+
+CREATE = "FT.CREATE i PREFIX 2 a: b: SCHEMA t TAG"
+SEARCH, INFO, DROP = "FT.SEARCH i @t:{secret}", "FT.INFO i", "FT.DROPINDEX i DD"
+FOUND = [1, b"b:1", [b"t", b"secret"]]
+CALL = "EVAL return(redis.pcall(unpack(ARGV))) 0"
+DENIED = "NOPERM this user has no permissions to access one of the keys used as arguments"
+ROUTES = ["leader", "follower", "stale", "gateway"]
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    return ServedCluster()
+
+
+@pytest.fixture
+def admin(cluster):
+    ask = connect(cluster, "leader")
+    assert ask("FLUSHALL", CREATE, "HSET b:1 t secret", "ACL LOG RESET", SEARCH)[-1] == FOUND
+    return ask
+
+
+def connect(cluster, via, rules=""):
+    if via == "gateway":
+        ask = ResumedClient(cluster).ask
+    else:
+        ask = partial(cluster.ask, cluster.client(via.replace("stale", "follower")))
+    if via == "stale":
+        assert ask("READONLY") == [b"OK"]
+    if rules:
+        cluster.set_user("u", f"reset on nopass {rules}")
+        assert ask("AUTH u any") == [b"OK"]
+    return ask
+
+
+@pytest.mark.parametrize("via", ROUTES)
+def test_an_application_may_detect_and_use_search(cluster, admin, via):
+    ask = connect(cluster, via, "~* &* +@all -@admin")
+    replies = ask("MODULE LIST", "COMMAND INFO ft.search", "FT._LIST", INFO, SEARCH, DROP, CREATE)
+    assert str not in map(type, replies)
+    assert admin("DBSIZE") == [0]
+
+
+@pytest.mark.parametrize("via", ROUTES)
+def test_a_user_who_may_not_read_one_prefix_gets_nothing(cluster, admin, via):
+    admin("FT.CREATE all SCHEMA t TAG")
+    ask = connect(cluster, via, "+@all ~a:* %W~b:* (+@all ~b:*)")
+    requests = [SEARCH, INFO, DROP, CREATE, "FT.SEARCH i @none:(", "FT.SEARCH all *"]
+    assert ask(*requests) == [DENIED] * len(requests)
+    assert all(b"to access" in one for one in admin(*(f"ACL DRYRUN u {r}" for r in requests)))
+    assert admin(SEARCH) == [FOUND]
+    assert b"a:*" in [one[one.index(b"object") + 1] for one in admin("ACL LOG")[0]]
+
+
+def test_a_numbered_drop_is_checked_too(cluster, admin):
+    ask = connect(cluster, "follower", "+@all ~a:* %R~b:*")
+    once = f"KV ONCE {ask('KV SESSION OPEN')[0]} 1 1 {DROP}"
+    assert ask(once, SEARCH) == [DENIED, FOUND]
+    assert b"'b:*' key" in admin(f"ACL DRYRUN u {once}")[0]
+
+
+@pytest.mark.parametrize("via", ["leader", "stale"])
+def test_a_search_that_waits_fails_if_the_user_loses_the_prefix(cluster, admin, monkeypatch, via):
+    cluster.set_user("u", "reset on nopass +@all ~*")
+    client = cluster.client(via.replace("stale", "follower"), "u")
+    with monkeypatch.context() as patch:
+        patch.setattr(client.node.replica.search, "_is_prepared", lambda: False)
+        cluster.send(client, "READONLY", SEARCH)
+        cluster.sim.run(20)
+        cluster.set_user("u", "resetkeys ~a:*")
+    assert cluster.replies(client)[1].startswith(("NOTAPPLIED the ACL changed", "NOPERM"))
+    assert admin(SEARCH) == [FOUND]
+
+
+def test_the_slow_log_and_monitors_hide_queries_from_a_restricted_user(cluster, admin):
+    ask, monitor = connect(cluster, "leader", "+@all ~a:*"), cluster.client("leader", "u")
+    cluster.ask(monitor, "MONITOR")
+    admin("CONFIG SET slowlog-log-slower-than 0", SEARCH, "GET a:1")
+    cluster.sim.run(100)
+    assert "secret" in str(admin("SLOWLOG GET"))
+    for seen in map(str, (monitor.replies(), ask("SLOWLOG GET"))):
+        assert ("a:1" in seen, "secret" in seen) == (True, False)
+    monitor.lose()
+
+
+@pytest.mark.parametrize("via", ROUTES)
+def test_other_databases_have_no_indexes(cluster, admin, via):
+    ask = connect(cluster, via)
+    _, created, *others = ask("SELECT 1", CREATE, SEARCH, INFO, DROP)
+    assert created == "Cannot create index on db != 0"
+    assert others == ["ERR search indexes exist only in database 0"] * 3
+    assert ask("FLUSHDB", "SELECT 0", SEARCH)[-1] == FOUND
+    assert admin("SELECT 1", f"KV ONCE 1 1 1 {DROP}")[1] == others[0]
+
+
+def test_transactions_and_scripts_may_only_list_indexes(admin):
+    for one in (CREATE, SEARCH, INFO, DROP):
+        counted = f"{len(one.split())} {one}"
+        _, queued, aborted = admin("MULTI", one, "EXEC")
+        assert aborted.startswith("EXECABORT")
+        wrapped = (f"KV TXN 0 1 {counted} 0", f"KV EXEC 0 1 {counted}", f"{CALL} {one}")
+        for reply in (queued, *admin(*wrapped, f"KV EVAL 1 {CALL} {one}")):
+            assert "not allowed" in str(reply)
+    assert admin("MULTI", "FT._LIST", "EXEC", f"{CALL} FT._LIST")[2:] == [[[b"i"]], [b"i"]]
+
+
+def test_deleted_documents_reach_subscribers_watchers_and_caches(cluster, admin):
+    admin("CONFIG SET notify-keyspace-events Eg")
+    client = cluster.client("leader")
+    requests = ("SUBSCRIBE __keyevent@0__:del", "KV WATCH KEY b:1", "CLIENT TRACKING ON")
+    cluster.ask(client, "HELLO 3", *requests, "HGET b:1 t")
+    admin(DROP)
+    cluster.sim.run(100)
+    assert ["b:1" in str(one) for one in client.replies()] == [True] * 3
+    client.lose()
+
+
+@pytest.mark.usefixtures("admin")
+def test_a_gateway_resends_searches_among_writes(cluster):
+    client = ResumedClient(cluster)
+    count, add = "FT.SEARCH i * LIMIT 0 0", "HINCRBY a:1 n 1"
+    client.lose_answer(count, add, count, "FT.INFO none", add)
+    client.start()
+    cluster.sim.run_until(client.receive)
+    client.lose_answer()
+    assert client.replies() == [[1], 1, [2], "Unknown index name", 2]
+
+
+@pytest.mark.slow
+def test_a_result_may_exceed_the_output_buffer():
+    cluster = ServedCluster(limits=Limits(value_bytes_max=1 << 17, output_buffer_bytes_max=1 << 18))
+    value, search = "x" * 70_000, "FT.SEARCH i *"
+    connect(cluster, "leader")(CREATE, *(f"HSET a:{n} v {value}" for n in range(10)))
+    cluster.sim.run_until(cluster.sim.converged)
+    for via in ROUTES:
+        ask = connect(cluster, via)
+        found, pong = ask(search, "PING")
+        assert (found[2::2], pong) == ([[b"v", value.encode()]] * 10, b"PONG")
+        if via != "gateway":
+            assert ask("CLIENT REPLY SKIP", search, "PING") == [b"PONG"]
+            assert ask("CLIENT REPLY OFF", search, "CLIENT REPLY ON") == [b"OK"]
+
+
+def test_search_needs_the_upgrade():
+    cluster = ServedCluster()
+    for server in cluster.servers.values():
+        # A member of unknown version holds the upgrade back.
+        for name in cluster.servers:
+            server.replica.cluster.version_upgrade.lost(name)
+        server.replica.store._keyspace.cluster_version = SEARCH_INDEXES - 1
+    for via in ("leader", "follower", "gateway"):
+        ask = connect(cluster, via)
+        for requests in (
+            [CREATE],
+            [SEARCH],
+            [INFO],
+            [DROP],
+            ["MULTI", "DEL k", "FT._LIST", "EXEC"],
+        ):
+            assert "have been upgraded" in str(ask(*requests)[-1]), requests
+        assert ask("FT._LIST", "MODULE LIST") == [[], []]
