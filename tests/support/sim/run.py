@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from raftkv.engine.core import RaftCore
-from raftkv.replica.snapshots.snapshotter import PATIENCE_MS
 from raftkv.types import ChangeKind
 from tests.support.linearizability.history import Outcome
 from tests.support.sim import disk, network
@@ -40,19 +39,17 @@ from tests.support.sim.faults.nemesis import Nemesis
 from tests.support.sim.faults.stalls import StallNemesis
 from tests.support.sim.mix import draw
 from tests.support.sim.node import EFFECTS
+from tests.support.sim.time_limits import (
+    ANSWER_MS,
+    CONVERGE_MS,
+    ELECT_MS,
+    SETTLE_MS,
+    SNAPSHOT_ANSWER_MS,
+)
 
 # Simulated time under faults, not counting recovery.
 DURATION_MS = 60_000
 OPERATIONS_MIN = 300
-# Time for the nemeses' last scheduled actions, such as disk repairs and restarts.
-SETTLE_MS = 1_500
-# Time limits for a cluster without faults. Requests time out after 4 s.
-ELECT_MS = 10_000
-CONVERGE_MS = 30_000
-ANSWER_MS = 6_000
-# On a node that was never added, a snapshot waits in vain for confirmation. A second one queues
-# after it and waits equally long.
-SNAPSHOT_ANSWER_MS = ANSWER_MS + 2 * PATIENCE_MS
 
 
 @dataclass

@@ -25,7 +25,7 @@ from tests.support.sim.disasters.successor import ask
 from tests.support.sim.faults.guard import RandomGuard
 from tests.support.sim.faults.versions import Versions
 from tests.support.sim.mix import KIB, draw
-from tests.support.sim.run import SNAPSHOT_ANSWER_MS
+from tests.support.sim.time_limits import SNAPSHOT_ANSWER_MS
 
 # A victim counts under a reason only if nothing else protects it. All but the forged ones are the
 # leaders' own choice.

@@ -16,7 +16,7 @@ from tests.support.sim.disasters.role_checks import RoleChecks
 from tests.support.sim.disasters.timeline import State
 from tests.support.sim.faults.versions import Versions
 from tests.support.sim.mix import KIB, Mix, draw
-from tests.support.sim.run import CONVERGE_MS, ELECT_MS
+from tests.support.sim.time_limits import CONVERGE_MS, ELECT_MS
 from tests.support.sim.world import START_MS, WALL_START_MS
 
 HEARTBEAT_MS = 90

@@ -16,7 +16,7 @@ from tests.support.sim.disasters.life import Life, Run
 from tests.support.sim.disasters.successor import start_successor
 from tests.support.sim.disasters.timeline import State
 from tests.support.sim.disk import SimDisk
-from tests.support.sim.run import CONVERGE_MS
+from tests.support.sim.time_limits import CONVERGE_MS
 from tests.support.sim.workers import Crash
 from tests.support.sim.world import WALL_START_MS
 from tests.support.storage.crashing_disk import PLENTY_BYTES

@@ -21,7 +21,7 @@ from tests.support.sim.cluster import Violation
 from tests.support.sim.disasters.life import Mixture, converge, start
 from tests.support.sim.disasters.role_checks import RoleChecks
 from tests.support.sim.disasters.stories import suffer
-from tests.support.sim.run import CONVERGE_MS
+from tests.support.sim.time_limits import CONVERGE_MS
 
 MESSAGE_GOALS = (
     "messages_checked", "subscribers_resumed", "subscribers_moved", "subscribers_not_resumed",

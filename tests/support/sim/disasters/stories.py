@@ -37,7 +37,7 @@ from tests.support.sim.faults.encryption_keys import hand_out_keys
 from tests.support.sim.faults.hardware import HardwareNemesis
 from tests.support.sim.faults.scenarios import around
 from tests.support.sim.mix import draw
-from tests.support.sim.run import ANSWER_MS, ELECT_MS, SETTLE_MS
+from tests.support.sim.time_limits import ANSWER_MS, ELECT_MS, SETTLE_MS
 
 # Each survives the loss of a disk.
 MIXTURES = (

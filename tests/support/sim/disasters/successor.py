@@ -11,7 +11,7 @@ from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.watch_index import KeyWatch
 from tests.support.sim.cluster import SimCluster, SimSlot, Violation
 from tests.support.sim.disasters.life import Life, await_leader
-from tests.support.sim.run import ELECT_MS
+from tests.support.sim.time_limits import ELECT_MS
 
 # Clients that hold numbers as doubles would round larger ones.
 NUMBER_LIMIT = 2**53
