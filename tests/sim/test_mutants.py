@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.sim.mix import FIRST_SEARCH_SEED
 from tests.support.sim.planted.registry import all_mutants
 from tests.tools.sim.mutants import caught_by, first_finding, listing
 from tests.tools.sim.short_hunt import finders, first_failure
@@ -59,6 +60,8 @@ QUICK = {
     "busy confirms": 1,
     "busy acknowledges": 0,
     "busy frees vote": 0,
+    "index stale": FIRST_SEARCH_SEED,
+    "index keeps deleted": FIRST_SEARCH_SEED,
 }
 MORE_SEEDS = 15
 

@@ -16,6 +16,8 @@ from raftkv.config.schema import Limits
 KIB = 1024
 # Lower seeds use no JSON documents, so those that tests record keep their runs.
 FIRST_JSON_SEED = 1000
+# Lower seeds do not search.
+FIRST_SEARCH_SEED = 7_600_000
 
 
 @dataclass(frozen=True)

@@ -23,6 +23,7 @@ from tests.support.sim.clients.sessions import SessionClients
 from tests.support.sim.clients.watches import Watchers
 from tests.support.sim.clients.workload import Workload
 from tests.support.sim.cluster import SimCluster, Violation
+from tests.support.sim.disasters.life import Run
 from tests.support.sim.faults import (
     encryption_keys,
     guard,
@@ -37,8 +38,9 @@ from tests.support.sim.faults.hardware import HardwareNemesis
 from tests.support.sim.faults.membership import MembershipNemesis
 from tests.support.sim.faults.nemesis import Nemesis
 from tests.support.sim.faults.stalls import StallNemesis
-from tests.support.sim.mix import draw
+from tests.support.sim.mix import FIRST_SEARCH_SEED, draw
 from tests.support.sim.node import EFFECTS
+from tests.support.sim.search.story import changing_documents
 from tests.support.sim.time_limits import (
     ANSWER_MS,
     CONVERGE_MS,
@@ -110,7 +112,7 @@ def run_seed(
     history: Path | None = None,
     slow: bool = False,
 ) -> Report:
-    """Run one cluster under faults and check it.
+    """Run one cluster under faults and check it; from `FIRST_SEARCH_SEED` on, two.
 
     Args:
         seed: Determines the whole run.
@@ -137,14 +139,23 @@ def run_seed(
     if mix.is_encrypted:
         hand_out_keys(cluster)
     limits = guard.RandomGuard(seed)
+    searched, started_s = None, time.process_time()
     try:
+        if seed >= FIRST_SEARCH_SEED:
+            searched = changing_documents(Run(seed, core_class, verbose))
+            cluster.world.note(b"%d" % searched.world.trace_hash)
         with limits.installed():
-            return _run(cluster, seed, duration_ms, history, limits, slow=slow)
+            report = _run(cluster, seed, duration_ms, history, limits, slow=slow)
     except Violation as error:
         raise Violation(
             f"{error.detail} (replay: {replay_command(seed, duration_ms, slow=slow)})",
             invariant=error.invariant,
         ) from error
+    if searched is not None:
+        report.checks += searched.invariants.checks
+        report.faults += searched.noted
+        report.cpu_s = time.process_time() - started_s
+    return report
 
 
 def _run(

@@ -19,7 +19,7 @@ from tests.support.sim.run import DURATION_MS, run_seed
 
 
 def traces(seeds: range, duration_ms: float) -> Iterator[str]:
-    RandomGuard.tries_small_commands = False
+    RandomGuard.patches_compiled_code = False
     for seed in seeds:
         report = run_seed(seed, duration_ms=duration_ms)
         yield (

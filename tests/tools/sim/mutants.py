@@ -120,6 +120,7 @@ def seed_that_finds(name: str, seeds: Iterable[int]) -> int | None:
 
 def _hunt(arguments: tuple[str, int, int]) -> Finding:
     name, first, count = arguments
+    first = max(first, all_mutants()[name].first_seed)
     gc.disable()
     return first_finding(name, range(first, first + count))
 

@@ -33,6 +33,8 @@ from tests.support.sim.run import (
     replay_command,
     run_seed,
 )
+from tests.support.sim.search.readers import EQUALS_SCAN
+from tests.support.sim.search.story import SEARCH_GOALS
 
 SAY_EVERY_S = 20
 # `Goals` apply to this many seeds, and scale down for fewer.
@@ -79,6 +81,7 @@ class Totals:
     parts_checked: int = 0
     json_writes: int = 0
     json_seeds: int = 0
+    search_seeds: int = 0
     checks: Counter[str] = field(default_factory=Counter)
     faults: Counter[str] = field(default_factory=Counter)
     commands: Counter[str] = field(default_factory=Counter)
@@ -102,6 +105,7 @@ class Totals:
         self.parts_checked += report.parts_checked
         self.json_writes += report.json_writes
         self.json_seeds += report.json_writes > 0
+        self.search_seeds += report.checks[EQUALS_SCAN] > 0
         self.checks += report.checks
         self.faults += report.faults
         self.commands += report.commands
@@ -149,6 +153,8 @@ class Totals:
             for name in sorted(commands)
             if self.commands[name] < math.floor(goals.each_command * share)
         ]
+        if self.search_seeds:
+            found += [f"{name}: never occurred" for name in SEARCH_GOALS if not self.faults[name]]
         if self.acknowledged_share < goals.acknowledged_share:
             found.append(f"only {self.acknowledged_share:.0%} of the operations were acknowledged")
         return found
@@ -229,6 +235,10 @@ def rows_of(totals: Totals, kinds: Iterable[str], elapsed_s: float) -> list[tupl
         (
             "JSON writes outside transactions",
             f"{totals.json_writes:,} in {totals.json_seeds:,} seeds",
+        ),
+        (
+            "searches compared with a scan",
+            f"{totals.checks[EQUALS_SCAN]:,} in {totals.search_seeds:,} seeds",
         ),
         ("histories judged, in parts", f"{totals.parts_checked:,}"),
         ("elections", f"{totals.elections:,}"),

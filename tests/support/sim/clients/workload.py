@@ -63,6 +63,9 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.PART, Opcode.WHOLE, Opcode.MARK),
     # The stories in `caches` cover these.
     *(Opcode.CACHE_ADD, Opcode.CACHE_REMOVE, Opcode.CACHE_SEED, Opcode.CACHE_FULL, Opcode.EVICT),
+    # `search` covers these.
+    *(Opcode.FT_CREATE, Opcode.FT_DROPINDEX, Opcode.FT_DELETE),
+    *(Opcode.FT_LIST, Opcode.FT_INFO, Opcode.FT_SEARCH),
     Opcode.PUBLISH,  # `disasters.messages` covers it.
     # Other replies of reads that are asked. Members of earlier releases would refuse them.
     *(Opcode.HSCAN_NOVALUES, Opcode.ZRANK_WITHSCORE, Opcode.XREAD_LAST),

@@ -29,8 +29,8 @@ class RandomGuard:
     """Fires inside `installed`, until `stop`."""
 
     is_client_read = False
-    # Has no effect on compiled code, which calls `cost_of` directly.
-    tries_small_commands = True
+    # Whether to make patches that the compiled build ignores; it calls `cost_of` directly.
+    patches_compiled_code = True
 
     def __init__(self, seed: int) -> None:
         self.fired: Counter[str] = Counter()
@@ -71,7 +71,7 @@ class RandomGuard:
             return UNKNOWN if is_wrapped and len(commands[0]) % 3 == 0 else cost_of(commands)
 
         run = replace_method(GUARD, "run", ticking)
-        if self.tries_small_commands:
+        if self.patches_compiled_code:
             dry_run.cost_of = proposals.cost_of = doubting
         try:
             yield

@@ -17,7 +17,7 @@ from raftkv.engine.core import RaftCore
 from tests.support.engine.parts import core_with
 
 _MODULES = ("consensus", "reads", "history", "past_reads", "watches", "versions", "sessions",
-            "scripts", "acl", "encryption", "chunks", "stalls")  # fmt: skip
+            "scripts", "acl", "encryption", "chunks", "stalls", "search")  # fmt: skip
 
 Plant = Callable[[], AbstractContextManager[type[RaftCore]]]
 
@@ -30,11 +30,13 @@ class Mutant:
         name: Name on the command line and the generated page.
         rule: The rule that the bug breaks, in one line.
         plant: Context manager that installs the bug and yields the core class to run.
+        first_seed: Lower seeds cannot find it.
     """
 
     name: str
     rule: str
     plant: Plant
+    first_seed: int
 
 
 _MUTANTS: dict[str, Mutant] = {}
@@ -47,9 +49,9 @@ def all_mutants() -> dict[str, Mutant]:
     return _MUTANTS
 
 
-def mutant(name: str, rule: str) -> Callable[[Plant], Plant]:
+def mutant(name: str, rule: str, first_seed: int = 0) -> Callable[[Plant], Plant]:
     def add(plant: Plant) -> Plant:
-        _MUTANTS[name] = Mutant(name, rule, plant)
+        _MUTANTS[name] = Mutant(name, rule, plant, first_seed)
         return plant
 
     return add
