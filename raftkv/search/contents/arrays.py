@@ -14,4 +14,5 @@ Numbers: TypeAlias = NDArray[Any]
 
 def picked(numbers: array[Any], where: Numbers | slice) -> Numbers:
     """Return a copy of some elements. An `array` cannot grow while numpy has a view of it."""
-    return np.array(np.frombuffer(numbers, numbers.typecode)[where])
+    found: Numbers = np.frombuffer(numbers, numbers.typecode)[where]
+    return found.copy() if isinstance(where, slice) else found

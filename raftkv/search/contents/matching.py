@@ -121,7 +121,7 @@ class Matcher:
                 mask[slots] = True
                 if counts is not None:
                     np.add.at(counts, slots, own.astype(np.float64))
-                yield 10 + min(len(slots), 2000) + len(slots) // 64
+                yield 200 + len(slots) // 32
             if counts is not None:
                 counts *= field.weight
                 frequencies = counts if frequencies is None else frequencies + counts

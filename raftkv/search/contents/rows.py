@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import pairwise
 from typing import Any, Final
 
 import numpy as np
@@ -78,30 +79,39 @@ class RowColumn:
 
     def lowest(self, measure: Callable[[Numbers], Numbers], within: Mask) -> Steps[Numbers]:
         """Return the lowest measure of each slot's rows; NaN without rows, or outside `within`."""
-        found = np.full(len(within), np.nan)
-        # The last element stands for the slot of free rows.
-        slots = picked(self._slots, slice(None))
-        wanted = np.append(within, False)[slots]
-        yield 20 + len(slots) // 128
-        for number, block in enumerate(self._blocks):
-            start = number * self._block_rows
-            (positions,) = wanted[start : start + len(block)].nonzero()
-            if not len(positions):
-                yield 2
-                continue
+        if self._had_several:
+            # The last element stands for the slot of free rows.
+            rows = np.flatnonzero(np.append(within, False)[picked(self._slots, slice(None))])
+        else:
+            rows = np.sort(picked(self._first_rows, within), kind="stable")
+            rows = rows[rows.searchsorted(0) :]
+        measures = np.empty(len(rows))
+        yield 30 + len(rows) // 32
+        for block, part, positions in self._parts(rows):
             with np.errstate(all="ignore"):
-                if 2 * len(positions) > len(block):
-                    measures = measure(block[: positions[-1] + 1])[positions]
+                if len(positions) == len(block):
+                    measures[part] = measure(block)
+                elif 2 * len(positions) > len(block):
+                    measures[part] = measure(block[: positions[-1] + 1])[positions]
                 else:
-                    measures = measure(block[positions])
-                # A vector that is not a number is the farthest.
-                measures = np.fmin(measures, np.inf, dtype=np.float64)
-                if self._had_several:
-                    np.fmin.at(found, slots[start + positions], measures)
-                else:
-                    found[slots[start + positions]] = measures
-            yield 20 + len(positions) * (self._width + 64) // 1024
+                    measures[part] = measure(block[positions])
+            yield 15 + len(positions) * (self._width + 64) // 1024
+        # A vector that is not a number is the farthest.
+        measures[np.isnan(measures)] = np.inf
+        found = np.full(len(within), np.nan)
+        if self._had_several:
+            np.fmin.at(found, picked(self._slots, rows), measures)
+        else:
+            found[picked(self._slots, rows)] = measures
         return found
+
+    def _parts(self, rows: Numbers) -> Iterator[tuple[Numbers, slice, Numbers]]:
+        """Yield each block that has some of these sorted rows, which ones, and where."""
+        bounds = rows.searchsorted(np.arange(len(self._blocks) + 1) * self._block_rows).tolist()
+        for number, (first, end) in enumerate(pairwise(bounds)):
+            if first < end:
+                positions = rows[first:end] - number * self._block_rows
+                yield self._blocks[number], slice(first, end), positions
 
     def first_numbers(self, slots: Numbers) -> Numbers:
         """Return the first number of each of these slots, or NaN."""

@@ -17,7 +17,7 @@ from sortedcontainers import SortedList
 
 from raftkv.kv.state.indexes import Field
 from raftkv.search.contents.arrays import Numbers
-from raftkv.search.steps import Steps, chunks
+from raftkv.search.steps import CHUNK_ITEMS, Steps, chunks
 from raftkv.search.words import encoded, tags_in, words_in
 
 # A posting is one integer: the slot, followed by these bits for the term's frequency.
@@ -83,9 +83,12 @@ class TermColumn:
         """Yield the slots that have these terms, and the frequencies. A slot may recur."""
         found = array("q")
         for count, term in enumerate(terms, 1):
-            postings = self._postings.get(term, ())
-            found.extend((postings,) if isinstance(postings, int) else postings)
-            if len(found) >= _WINDOW or count % _WINDOW == 0:
+            postings = self._postings.get(term)
+            if isinstance(postings, int):
+                found.append(postings)
+            elif postings is not None:
+                found += postings
+            if len(found) >= _WINDOW or count % CHUNK_ITEMS == 0:
                 yield _unpacked(found)
                 found = array("q")
         if found:
