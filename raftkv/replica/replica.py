@@ -250,6 +250,9 @@ class Replica:
         has_news |= self._answer(ready, now_ms)
         if self.search.is_active or self.store.indexes:
             has_news |= self.search.turn(now_ms)
+            self.writes.headroom.slow_down(
+                self.search.engine.lagging_prefixes(), self.store, now_ms
+            )
         has_news |= self._housekeeping.turn(ready, now_ms)
         if has_news or self._housekeeping.is_freeing:
             self._housekeeping.tidy_store()

@@ -17,9 +17,9 @@ from raftkv.search.indexer import Indexer, Shared
 from raftkv.search.requests import Request
 from raftkv.search.steps import Steps, release
 
-# The cost of a slice. It grows with the backlog, which slows writes to the pace of indexing.
+# The cost of a slice. It grows with the backlog, so that a busy follower keeps up.
 SLICE_COST: Final = 3000
-_SLICE_COST_MAX: Final = 20_000
+_SLICE_COST_MAX: Final = 10_000
 _COST_PER_CHANGE: Final = 4
 _EXPIRY_INTERVAL_MS: Final = 20
 
@@ -48,6 +48,12 @@ class SearchEngine:
     @property
     def has_work(self) -> bool:
         return bool(self._busy or self._unrouted or self._garbage)
+
+    def lagging_prefixes(self) -> tuple[bytes, ...]:
+        """Return the prefixes whose writes should wait, or searches would run out of time."""
+        return tuple(
+            [start for one in self._busy if one.is_behind for start in one.schema.prefixes]
+        )
 
     def submit(self, request: Request) -> None:
         """Answer a request from the store's current state, or a later one."""

@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 # Limit: the searches of one index that take turns. Each holds several arrays.
 _RUNNING_MAX: Final = 8
 _TURN_COST: Final = 1000
+# The cost of a backlog that slows writers, and the weight of one key in the average cost.
+_BACKLOG_COST: Final = 100_000
+_COST_WEIGHT: Final = 1 / 16
 # FT.INFO reports the progress of a build that lasts longer.
 _INFO_WAIT_MS: Final = 1000
 
@@ -80,11 +83,17 @@ class Indexer:
         self._running: deque[tuple[Request, Steps[object]]] = deque()
         self._steps: Steps[None] | None = None
         self._scanned_buckets = self._searches = 0
+        self._key_cost = 0.0
 
     @property
     def backlog(self) -> int:
         """The number of changed keys that are not indexed yet."""
         return len(self.changed) + len(self._round)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether writes have outpaced indexing, which no search holds up."""
+        return self.is_built and not self._running and self.backlog * self._key_cost > _BACKLOG_COST
 
     def status(self) -> IndexStatus:
         index = self.index
@@ -157,7 +166,10 @@ class Indexer:
         has_expired = bool(self._admitted) and store.holds_expired
         lost_keys = store.lost_keys() if has_expired else ()
         while self._round:
-            yield from index.put(*self._round.popitem())
+            self._key_cost *= 1 - _COST_WEIGHT
+            for cost in index.put(*self._round.popitem()):
+                self._key_cost += cost * _COST_WEIGHT
+                yield cost
         if has_expired:
             yield from index.expire()
         for keys in chunks(lost_keys):

@@ -1,7 +1,8 @@
 """Makes writes wait for eviction, before they could use up the headroom above `maxmemory`.
 
 The wait always ends: the leader evicts until the dataset is within `maxmemory`, or withdraws the
-headroom. The requests of one client keep their order.
+headroom. Writes to a search index that is behind wait here too, for a bounded time. The requests of
+one client keep their order.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ class HeadroomQueue:
     """Passes requests to `Batches` while their growth fits.
 
     Attributes:
-        is_enabled: This node leads, and has headroom or is paused. Otherwise nothing waits here.
+        is_enabled: This node leads, and has a reason to make requests wait.
         is_paused: All requests wait, so that the next victims are up to date; set before `turn`.
         is_full: So much is waiting that the server should stop reading.
         proposed_capacity: A capacity that is not yet applied, but already holds here; or 0.
@@ -60,6 +61,7 @@ class HeadroomQueue:
         self, config: Config, core: RaftCore, batches: Batches, wake: Callable[[], None]
     ) -> None:
         self.is_enabled = self.is_paused = self.is_full = False
+        self._slowed_prefixes: tuple[bytes, ...] = ()
         self.proposed_capacity = 0
         self._reserved_bytes = _RESERVED_BYTES
         self._core = core
@@ -82,11 +84,21 @@ class HeadroomQueue:
         self._offer(run, growth_of(run[1]), self._now_ms)
 
     def _offer(self, run: WriteRun, growth: int, arrived_ms: int) -> bool:
-        if (self._waiting and client_of(run) in self._clients) or not self._fits(run[1], growth):
+        if (
+            (self._waiting and client_of(run) in self._clients)
+            or not self._fits(run[1], growth)
+            or (self._slowed_prefixes and self._is_slowed(run[1], arrived_ms))
+        ):
             self._push(run, growth, arrived_ms)
             return False
         self._pass_on(run, growth)
         return True
+
+    def _is_slowed(self, commands: list[Command], arrived_ms: int) -> bool:
+        return self._now_ms - arrived_ms < self._wait_ms_max // 2 and any(
+            type(operand) is bytes and operand.startswith(self._slowed_prefixes)
+            for operand in chain.from_iterable(commands)
+        )
 
     def _fits(self, commands: list[Command], growth: int) -> bool:
         if self.is_paused:
@@ -101,13 +113,19 @@ class HeadroomQueue:
             for operand in chain.from_iterable(commands)
         )
 
+    def slow_down(self, prefixes: tuple[bytes, ...], store: KvStore, now_ms: int) -> None:
+        """Delay the requests that name a key with one of these prefixes; call it in every turn."""
+        if prefixes or self._slowed_prefixes:
+            self._slowed_prefixes = prefixes
+            self.turn(store, now_ms)
+
     def turn(self, store: KvStore, now_ms: int) -> None:
         """Pass on what fits now."""
         batches, unapplied, waiting = self._batches, self._unapplied, self._waiting
         has_headroom = (
             store.dataset.limit or self.proposed_capacity
         ) and store.caches.headroom_bytes
-        if not (self._core.serves and (has_headroom or self.is_paused)):
+        if not (self._core.serves and (has_headroom or self.is_paused or self._slowed_prefixes)):
             if self.is_enabled:
                 self.disable()
             return
@@ -119,7 +137,7 @@ class HeadroomQueue:
         capacity = self.proposed_capacity or store.dataset.capacity or UNLIMITED
         headroom = headroom_above(capacity)
         self._reserved_bytes = min(_RESERVED_BYTES, headroom // 4)
-        limit = min(store.dataset.maxmemory or UNLIMITED, capacity)
+        limit = min(store.dataset.maxmemory or UNLIMITED, capacity) if has_headroom else UNLIMITED
         self._room = limit + min(_SHARED_BYTES, headroom // 2) - store.dataset.used
         self._room -= self._unlogged_bytes + sum(growth for _, growth in unapplied)
         if waiting and not self.is_paused:
