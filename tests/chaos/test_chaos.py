@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos import (
+    agents,
     bit_rot,
     cache_flood,
     exactly_once,
@@ -27,6 +28,7 @@ from tests.chaos import (
 )
 from tests.support.cases import long
 from tests.support.programs import (
+    PYTHON_OF_SEARCH_APPS,
     require_application,
     require_commit,
     require_node_package,
@@ -89,6 +91,12 @@ def test_job_queues_lose_no_job(library: str, assert_passes) -> None:
     require = {"sidekiq": require_tool, "rq": require_application, "bullmq": require_node_package}
     require[library](library)
     assert_passes(job_queues, f"--only {library} --seed 4500000")
+
+
+@pytest.mark.parametrize("faults", ["1 --only kill", *long(["10"])])
+def test_langgraph_gets_every_answer_right_through_faults(faults: str, assert_passes) -> None:
+    require_application("langgraph", PYTHON_OF_SEARCH_APPS)
+    assert_passes(agents, f"--faults {faults} --seed 1")
 
 
 @pytest.mark.long

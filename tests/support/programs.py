@@ -18,6 +18,10 @@ import pytest
 from tests.support.releases import RELEASES, check_out
 from tests.support.repo import ROOT
 
+PYTHON_OF_SEARCH_APPS = os.environ.get("PYTHON_OF_SEARCH_APPS", sys.executable)
+# Keeps LangGraph from sending traces to a developer's account. It overrides the similar variables.
+NO_TRACING = {"LANGSMITH_TRACING_V2": "false"}
+
 # The reason for a skip, by the variable that holds the path of a server.
 MISSING_SERVERS = {
     variable: f"{variable} does not name a {server}"
@@ -83,9 +87,9 @@ def require_node_package(name: str) -> None:
         report_absence(name)
 
 
-def require_application(name: str) -> None:
-    """Skip the test unless the interpreter in `PYTHON_OF_APPS` can import this module."""
-    command = [os.environ.get("PYTHON_OF_APPS", sys.executable), "-c", f"import {name}"]
+def require_application(name: str, python: str = "") -> None:
+    """Skip the test unless `python`, by default `PYTHON_OF_APPS`, can import this module."""
+    command = [python or os.environ.get("PYTHON_OF_APPS", sys.executable), "-c", f"import {name}"]
     if subprocess.run(command, capture_output=True, check=False).returncode != 0:
         report_absence(name)
 

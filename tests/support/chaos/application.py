@@ -80,9 +80,9 @@ class DefaultClients(Application):
         self._records.mkdir()
         self._processes: list[subprocess.Popen[bytes]] = []
 
-    def launch(self, program: str, *arguments: object) -> None:
+    def launch(self, program: str, *arguments: object, python: str = PYTHON) -> None:
         """Start a program that must run until the end."""
-        interpreter = "node" if program.endswith(".js") else PYTHON
+        interpreter = "node" if program.endswith(".js") else python
         self._processes.append(self.start(interpreter, _CLIENTS / program, *arguments))
 
     def lines(self, name: str) -> list[str]:
