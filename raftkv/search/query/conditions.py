@@ -249,5 +249,5 @@ def _phrase(scope: Scope, words: list[str]) -> Node:
 
 def _exact(scope: Scope, texts: list[str]) -> Node:
     if "" in texts and not any("INDEXEMPTY" in field.flags for field in scope):
-        raise CommandError("ERR a query for an empty string needs a field with INDEXEMPTY")
+        raise CommandError("ERR Use `INDEXEMPTY` in field creation to query for empty strings")
     return nodes.Exact(scope, texts)
