@@ -35,6 +35,7 @@ _NAMES: Final[dict[int, str]] = {
     **{Opcode[name]: row.name.replace("|", " ") for row in reversed(ROWS) for name in row.logged},
     **{Opcode[row.name]: row.name for row in ROWS if row.name in Opcode.__members__},
     Opcode.WHOLE: "a large command",
+    Opcode.FT_DELETE: "FT.DROPINDEX DD",
 }
 
 
@@ -52,6 +53,7 @@ class Contents(NamedTuple):
     users: list[bytes]
     scripts: int
     libraries: list[bytes]
+    indexes: list[bytes]
 
 
 class Finding(NamedTuple):
@@ -87,6 +89,7 @@ def contents_of(store: KvStore) -> Contents:
         users=sorted(store.users.by_name),
         scripts=len(store.scripts.loaded) + len(store.scripts.passing),
         libraries=sorted(store.scripts.libraries),
+        indexes=sorted(store.indexes),
     )
 
 

@@ -20,6 +20,7 @@ from raftkv.backup.offline.replay import NEWEST, Moment
 from raftkv.backup.records import UNREADABLE, BackupError
 from raftkv.backup.source import Backup, BackupHistory
 from raftkv.backup.verification import is_short, verify_history
+from raftkv.encoding.text import printable
 from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.kv.apply.batch_codec import encode_batch
@@ -181,6 +182,11 @@ def _replayed(backup: Backup, moment: Moment) -> PastState | RaftKvError | None:
             f"unverified from revision {unverified_from} on: no later state hash of the cluster "
             "is recorded, or can be reached"
         )
+    warnings += (
+        f"search index {printable(name)} was being dropped with DD; that drop is not continued"
+        for name, one in store.indexes.items()
+        if one.dropped_at is not None
+    )
     time_ms = moment.time_ms or time_ms
     return PastState(store, revision, time_ms, backup.header, tuple(warnings), unverified_from)
 
@@ -227,6 +233,8 @@ def restored_cluster(
     for name, password in sorted(changes.passwords.items()):
         _set_password(state.store, name, password, token)
     settle_deadlines(state, token.time_ms, keeps_ttls=changes.keeps_ttls)
+    # FT.DROPINDEX DD takes no revision, so the last state with all documents already includes it.
+    state.store.cancel_drops()
     return begin_cluster(state.store, members, token)
 
 

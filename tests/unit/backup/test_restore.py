@@ -14,8 +14,10 @@ from raftkv.backup.records import BackupError
 from raftkv.backup.restore import Changes, restored_cluster, state_at
 from raftkv.backup.source import open_backups
 from raftkv.deploy.cluster_files import local_members
+from raftkv.kv.catalog.cluster_version import SEARCH_INDEXES
+from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.storage.encryption_keys import NO_KEYS
-from tests.support.backups import START_MS, flip_bit, sample, write_sample_archive
+from tests.support.backups import START_MS, LoggedStore, flip_bit, sample, write_sample_archive
 from tests.support.kv.commands import parsed
 
 RANGES = (
@@ -142,3 +144,20 @@ def test_a_deadline_that_has_passed_removes_its_key_unless_remaining_times_are_k
     assert read(store, "PEXPIRETIME soon") == later_ms + HOUR_MS - 3500
     # A clock that is behind the backup shortens nothing.
     assert read(restored(backups, 1, keeps_ttls=True), "PEXPIRETIME soon") == deadline_ms
+
+
+def test_the_revision_before_a_drop_with_documents_has_the_index_and_deletes_nothing(tmp_path):
+    logged, writer = LoggedStore(), ArchiveWriter(tmp_path, NO_KEYS)
+    logged.write((int(Opcode.SET_LEVEL), SEARCH_INDEXES))
+    logged.start_span(writer)
+    logged.write("HSET k t a", "FT.CREATE i SCHEMA t TAG")
+    indexes = logged.store.indexes
+    logged.write("FT.DROPINDEX i DD", (int(Opcode.FT_DELETE), b"i", 1, 1, b"k"))
+    logged.append_to(writer)
+    writer.close()
+    state = state_at(open_backups(str(tmp_path), NO_KEYS), Moment(revision=1))
+    assert "index i was being dropped" in state.warnings[0]
+    members = state.header.meta.configuration.members
+    token = new_token(state.store, members, wall_ms=START_MS, random=random.Random(1))
+    store = restored_cluster(state, members, token, Changes(False, {})).store
+    assert (store.indexes, read(store, "HGET k t")) == (indexes, b"a")
