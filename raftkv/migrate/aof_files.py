@@ -112,6 +112,7 @@ class AppendOnlyLog:
         self.libraries: list[bytes] = []
         self._wanted = wanted_databases(database)
         self._replay = AofReplay(now_ms, self.left_out)
+        self.indexes = None if database else self._replay.indexes
         self._progress = progress
         self._earlier_bytes = self._position = self._reported = 0
 
@@ -134,6 +135,7 @@ class AppendOnlyLog:
                 self._advance(saved.position)
             self._advance(saved.position)
             self._replay.json_dialect = JsonDialect.of(saved.versions)
+            self._replay.indexes.update(saved.indexes or {})
             for code in saved.libraries:
                 self._replay.add_library(code)
         end = self._read_commands(stream)

@@ -34,8 +34,10 @@ from raftkv.kv.rdb.reader import (
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.scripts import functions
 from raftkv.kv.store import KvStore
+from raftkv.migrate.aof_indexes import change_indexes
 from raftkv.migrate.aof_json import DELETIONS, JsonDialect
 from raftkv.migrate.deadlines import replaced_keys, timed
+from raftkv.migrate.indexes import Indexes
 from raftkv.migrate.jsonl import LINE_BYTES_MAX
 from raftkv.migrate.redis_records import PRODUCERS, UNREADABLE, Command, LeftOut, Record
 
@@ -108,6 +110,7 @@ class AofReplay:
         from raftkv.server.commands.registry import standard_commands
 
         self.libraries: dict[bytes, bytes] = {}
+        self.indexes: Indexes = {}
         self.json_dialect = JsonDialect.UNKNOWN
         self._now_ms = now_ms
         self._left_out = left_out
@@ -144,6 +147,8 @@ class AofReplay:
         Raises:
             RaftKvError: It is malformed in a way that makes the rest of the log meaningless.
         """
+        if change_indexes(self.indexes, logged, self._selected, self._left_out):
+            return
         if _names_producer(logged) and len(logged) > 1:
             self._databases[self._selected].with_producers.add(logged[1])
         for command in _equivalent(logged, self.json_dialect):
@@ -154,6 +159,8 @@ class AofReplay:
 
     def _execute(self, name: bytes, command: Command) -> None:
         databases = self._databases
+        if name == b"FLUSHALL" or (name == b"FLUSHDB" and not self._selected):
+            self.indexes.clear()
         if name == b"SELECT":
             (self._selected,) = _numbers(command, command[1:], 1)
         elif name == b"SWAPDB":

@@ -11,6 +11,7 @@ from raftkv.kv.algorithms.glob_match import Matcher
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.state.entries import VALUE, Entry, own_deadline
+from raftkv.migrate.indexes import Indexes
 from raftkv.migrate.redis_records import LeftOut, Record, batches_of
 
 
@@ -50,6 +51,7 @@ class BackupKeys:
     Attributes:
         by_database: The keys to copy, by their new database and with their new names.
         total: Their number.
+        covering: The names of the past search indexes that apply to them, which are not copied.
         outcomes: The keys by what became of them. At first these are only the `expired`, and the
             `leased`, which are left out because no lease would ever remove a copy.
     """
@@ -67,6 +69,7 @@ class BackupKeys:
         """
         self.left_out = LeftOut()
         self.libraries: list[bytes] = []
+        self.indexes: Indexes | None = None
         self.outcomes: defaultdict[str, list[TargetKey]] = defaultdict(list)
         self.by_database: dict[int, list[tuple[bytes, Entry]]] = {}
         store = state.store
@@ -80,6 +83,11 @@ class BackupKeys:
                 self.by_database.setdefault(name.db, []).append((name.key, entry))
         self.outcomes["expired"] += wanted.values()
         self.total = sum(map(len, self.by_database.values()))
+        self.covering = [
+            name
+            for name, one in sorted(store.indexes.items())
+            if any(one.schema.covers(key) for key, _ in self.by_database.get(0, ()))
+        ]
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         """Yield batches of records. There is no offset: an interrupted copy is simply repeated."""

@@ -19,6 +19,7 @@ from raftkv.encoding.text import count_of, printable
 from raftkv.errors import RaftKvError
 from raftkv.kv.rdb.reader import STRING
 from raftkv.kv.rdb.writer import write_string
+from raftkv.migrate.indexes import Indexes
 from raftkv.migrate.json_stream import JsonStream
 from raftkv.migrate.redis_records import (
     BATCH_BYTES,
@@ -98,6 +99,7 @@ class DumpFile:
         self._lost = DumpLeftOut()
         self.left_out: LeftOut = self._lost
         self.libraries: list[bytes] = []
+        self.indexes: Indexes | None = None
         self._maker: Maker = maker
         self._json = JsonStream(stream, encoding=encoding, offset=offset)
         self._resume_offset = offset

@@ -1,4 +1,4 @@
-"""Encodes the keys and function libraries of an export as JSON lines, Redis commands or RDB."""
+"""Encodes the keys, libraries and indexes of an export as JSON lines, Redis commands or RDB."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from raftkv.backup.records import FileKind, RecordReader, RecordWriter
 from raftkv.client.protocol import encode_request
 from raftkv.kv.algorithms.crc64 import crc64
 from raftkv.kv.commands.hash_value import ExpiringHash
+from raftkv.kv.commands.index_schema import arguments_of
 from raftkv.kv.commands.json.value import Document
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.writer import (
@@ -22,8 +23,11 @@ from raftkv.kv.rdb.writer import (
     write_value,
 )
 from raftkv.kv.state.entries import Value
+from raftkv.kv.state.indexes import Schema
 from raftkv.migrate.exporter import ExportReport
+from raftkv.migrate.indexes import create_command
 from raftkv.migrate.jsonl import Part, line_of, parts_of_value, replay_commands
+from raftkv.migrate.rdb_indexes import INDEX_FIELD
 from raftkv.migrate.rdb_server import RdbServer, top_level_globals
 from raftkv.migrate.streams import (
     has_ambiguous_item,
@@ -45,6 +49,7 @@ _RDB_READERS: Final = {
 _NEEDS_JSON: Final = "JSON documents need a server with the JSON module"
 # RDB opcodes.
 _FUNCTION, _DEADLINE_MS, _DATABASE, _END = b"\xf5", b"\xfc", b"\xfe", b"\xff"
+_AUXILIARY: Final = b"\xfa"
 _BLOCK_BYTES: Final = 256 * 1024
 
 
@@ -83,10 +88,17 @@ class TextWriter:
             self._put(part)
         self._report.keys += 1
 
-    def finish(self, libraries: dict[bytes, bytes]) -> None:
+    def finish(self, libraries: dict[bytes, bytes], indexes: dict[bytes, Schema]) -> None:
+        self._report.indexes = len(indexes)
         self._report.libraries = len(libraries)
         for name, code in sorted(libraries.items()):
             self._put(Part(name, "library", [code]))
+        if indexes and not self._is_json:
+            self._report.warn("search indexes need a server with the search module")
+            # A resumed export does not know which database the file has selected.
+            self._write(encode_request((b"SELECT", b"0")))
+        for name, schema in indexes.items():
+            self._put(Part(name, "index", arguments_of(schema)))
 
     def _put(self, part: Part) -> None:
         if self._is_json:
@@ -204,13 +216,21 @@ class RdbWriter:
             else:
                 yield name, code
 
-    def finish(self, libraries: dict[bytes, bytes]) -> None:
+    def finish(self, libraries: dict[bytes, bytes], indexes: dict[bytes, Schema]) -> None:
+        self._report.indexes = len(indexes)
         libraries = dict(self._loadable(libraries))
         self._report.libraries = len(libraries)
         version = max(self._version, _WITH_STREAMS if libraries else _PLAIN)
         self._report.rdb_version = version
         self._report.rdb_readers = self._only_reader or _RDB_READERS[version]
         head = [(b"VALKEY%03d" if version == _OF_VALKEY else b"REDIS%04d") % version]
+        for name, schema in indexes.items():
+            self._report.warn(
+                "only raftkv reads the search indexes in this file; "
+                "--format resp also creates them on Redis"
+            )
+            command = encode_request(create_command(name, schema))
+            head.append(_AUXILIARY + write_string(INDEX_FIELD) + write_string(command))
         head += (_FUNCTION + write_string(code) for _, code in sorted(libraries.items()))
         self._blocks.write(b"")
         self._temporary.seek(0)

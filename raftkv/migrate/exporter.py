@@ -18,10 +18,13 @@ from raftkv.kv.catalog.databases import DATABASES, client_name, database_of, pre
 from raftkv.kv.snapshot.key_reader import KeyReader
 from raftkv.kv.state.edits import type_name
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline
+from raftkv.kv.state.indexes import Definitions, Schema
 from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.store import KvStore
+from raftkv.migrate.indexes import UNNAMED, about, read_indexes, schemas_of
 from raftkv.migrate.jsonl import staging_key
 from raftkv.migrate.redis_records import Clients, LeftOut
+from raftkv.migrate.staging import sender
 from raftkv.migrate.whole_values import WholeKey, at_leader, read_keys
 
 # An export cursor is database * _DATABASE + SCAN cursor.
@@ -53,6 +56,7 @@ class ExportReport:
 
     keys: int = 0
     libraries: int = 0
+    indexes: int = 0
     leased: int = 0
     left_out: LeftOut = field(default_factory=LeftOut)
     warnings: list[str] = field(default_factory=list)
@@ -78,6 +82,7 @@ class State(NamedTuple):
     sizes: Counter[int]
     leased: set[bytes]
     scripts: ScriptCache
+    definitions: Definitions
     entries: Callable[[Callable[[bytes], bool]], Iterator[tuple[bytes, Entry]]]
 
     @classmethod
@@ -85,7 +90,7 @@ class State(NamedTuple):
         sizes = Counter(database_of(prefix_in(key)) for key, _, _ in store.entries())
         leased = {key for key, _, lease_id in store.entries() if lease_id}
         return cls(
-            store.revision, time_ms, sizes, leased, store.scripts,
+            store.revision, time_ms, sizes, leased, store.scripts, store.indexes,
             lambda wanted: ((key, entry) for key, entry, _ in store.entries() if wanted(key)),
         )  # fmt: skip
 
@@ -105,7 +110,7 @@ class State(NamedTuple):
         list(survey.entries(read()))
         assert survey.meta is not None
         return cls(
-            survey.meta.revision, time_ms, sizes, survey.leased, survey.scripts,
+            survey.meta.revision, time_ms, sizes, survey.leased, survey.scripts, survey.indexes,
             lambda wanted: KeyReader(wanted).entries(read()),
         )  # fmt: skip
 
@@ -115,6 +120,9 @@ class State(NamedTuple):
     def libraries(self, _report: ExportReport) -> dict[bytes, bytes]:
         """Return the source code of the function libraries, by name."""
         return {name: one.text for name, one in self.scripts.libraries.items()}
+
+    def indexes(self, _report: ExportReport) -> dict[bytes, Schema]:
+        return schemas_of(self.definitions)
 
     def keys(self, wanted: Filter, report: ExportReport) -> Iterator[WholeKey]:
         """Yield the keys that had not expired at this moment."""
@@ -168,6 +176,19 @@ class Scan(NamedTuple):
                 report.left_out.refused.append(f"function libraries: {error}")
             return {}
         return {one[b"library_name"]: one[b"library_code"] for one in listed}
+
+    def indexes(self, report: ExportReport) -> dict[bytes, Schema]:
+        """Return the search indexes that the user may read, and report the others."""
+        try:
+            found = read_indexes(sender(self.clients(0)))
+        except (CommandError, NotAppliedError) as error:
+            found = {UNNAMED: str(error)}
+        for name, one in found.items():
+            if isinstance(one, str) and one.startswith("NOPERM"):
+                report.warn(about(name, f"not exported: {one}"))
+            elif isinstance(one, str):
+                report.left_out.refused.append(about(name, one))
+        return {name: one for name, one in found.items() if isinstance(one, Schema)}
 
     def pages(
         self, wanted: Filter, report: ExportReport, *, cursor: int, count: int

@@ -35,7 +35,9 @@ from raftkv.kv.catalog.databases import (
     prefix_in,
 )
 from raftkv.kv.catalog.key_specs import key_positions
+from raftkv.kv.state.indexes import Schema
 from raftkv.migrate.deadlines import ExpiryWatch
+from raftkv.migrate.indexes import OTHER_DATABASE, schema_or_reason
 from raftkv.migrate.jsonl import (
     LINE_BYTES_MAX,
     LINE_TYPES,
@@ -51,6 +53,7 @@ from raftkv.migrate.staging import (
     KeyWrite,
     Outcome,
     Staging,
+    import_index,
     is_denied,
     is_staged,
     may_retry,
@@ -205,13 +208,17 @@ class Importer:
         for part, line in checked_parts(lines.read_from(last)):
             client, location = self._clients(part.database), (part.key, part.database)
             is_repeated = location in staged and (staged[location] or is_staged(part))
-            if batch and (part.more or is_repeated):
+            if batch and (part.more or is_repeated or part.kind == "index"):
                 self._send_keys(batch, last)
                 batch, staged, size = [], {}, 0
             last = line.end
             if large is not None and not part.number:
                 run_steps(client, [large.discard()])
                 large = None
+            if part.kind == "index":
+                self.counts.indexes += self._import_index(part)
+                self._finish([], last)
+                continue
             if part.more or part.number:
                 large = large or self._write_of(part)
                 (outcome,) = run_steps(client, [large.add(part)])
@@ -229,6 +236,10 @@ class Importer:
             run_steps(client, [large.discard()])
             raise RaftKvError(f"{last}: {UNFINISHED_KEY}")
         self._send_keys(batch, last)
+
+    def _import_index(self, part: Part) -> bool:
+        keeps = self._staging.keep_existing
+        return import_index(self._clients(0), part.key, index_in(part), self.left_out, keeps=keeps)
 
     def _write_of(self, part: Part) -> KeyWrite:
         # Beside its key, a staging key falls under the same cache rule.
@@ -289,9 +300,14 @@ class Importer:
             if request is None:
                 self._send_commands(batch)
                 return
-            if batch and request.database != batch[0].database:
+            index = _index_created_by(request)
+            if batch and (index or request.database != batch[0].database):
                 self._send_commands(batch)
                 batch, count, size = [], 0, 0
+            if index:
+                self.counts.indexes += self._import_index(index)
+                self.offset += request.size
+                continue
             batch.append(request)
             count, size = count + len(request.commands), size + request.size
             if count >= _BATCH_COMMANDS or size >= _BATCH_BYTES:
@@ -386,12 +402,24 @@ def checked_parts(lines: Iterable[InputLine]) -> Iterator[tuple[Part, InputLine]
                     f"{line.begin}: the parts of a key that spans several lines are missing or "
                     "out of order"
                 )
-        if part.more and LINE_TYPES[part.kind].is_text:
+        if part.more and (LINE_TYPES[part.kind].is_text or part.kind == "index"):
             raise RaftKvError(
                 f"{line.begin}: a {part.kind} is split over several lines; only collections can be"
             )
         expected = (location, part.kind, part.number + 1) if part.more else None
         yield part, line
+
+
+def index_in(part: Part) -> Schema | str:
+    """Return the schema in a part of the type `index`, or why it cannot be created."""
+    return OTHER_DATABASE if part.database else schema_or_reason(part.items)
+
+
+def _index_created_by(request: _FileRequest) -> Part | None:
+    command = request.commands[0] if request.commands and not request.is_transaction else ()
+    if len(command) < 2 or command[0].upper() != b"FT.CREATE":
+        return None
+    return Part(command[1], "index", [*command[2:]], database=request.database)
 
 
 def _located_key(key: bytes, database: int) -> tuple[bytes, int]:

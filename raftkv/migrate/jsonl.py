@@ -12,6 +12,7 @@ A key is one `Part`, or several if it is a large collection. Each JSON line hold
 * In a multi-part key, all parts but the first have `part`, numbered from 1, and all but the last
   have `"more": true`.
 * The type `library` is not a key: it has the name and the source code of a function library.
+* Nor is `index`: it has the name of a search index, and the further arguments of FT.CREATE.
 
 This module also splits values into parts, and builds the commands that recreate a key.
 """
@@ -45,7 +46,7 @@ LINE_BYTES_MAX = 1024 * 1024 * 1024
 _ANNOTATION_BYTES_MAX = 1024
 
 # The types that a line may have. The code of a library is written like a string.
-LINE_TYPES = {**TYPES, "library": TYPES["string"]}
+LINE_TYPES = {**TYPES, "library": TYPES["string"], "index": TYPES["list"]}
 _BY_LOWER_NAME = {name.lower(): name for name in LINE_TYPES}
 # Prefix of the key in which a value is assembled before it is renamed. Deterministic, so the next
 # import replaces the leftovers of an interrupted one.
@@ -225,6 +226,8 @@ def replay_commands(part: Part) -> list[Command]:
         return [set_command(part)]
     if part.kind == "library":
         return [library_command(part.items[0], replace=True)]
+    if part.kind == "index":
+        return [(b"FT.CREATE", part.key, *part.items)]
     commands: list[Command] = [] if part.number else [(b"DEL", part.key)]
     commands += fill_commands(part.key, part)
     if not part.more and part.expires_at_ms:

@@ -14,6 +14,8 @@ from raftkv.errors import ProtocolError, RaftKvError
 from raftkv.kv.algorithms.crc64 import crc64
 from raftkv.kv.rdb.reader import RdbReader, read_length, read_string
 from raftkv.kv.rdb.skip import UNKNOWN_TYPE, skip_module_data, skip_string, skip_value
+from raftkv.migrate.indexes import Indexes
+from raftkv.migrate.rdb_indexes import INDEX_FIELD, index_in_field, indexes_in_module_data
 from raftkv.migrate.redis_records import (
     BATCH_BYTES,
     BATCH_KEYS,
@@ -89,7 +91,7 @@ class _FileReader(RdbReader):
         return data
 
     def claim(self, items: int, size: int) -> None:
-        """Enforce no size limit, as only keys and function libraries are decompressed here."""
+        """Enforce no size limit, as no values of keys are decompressed here."""
 
     def taken(self) -> bytes:
         """Return the bytes read since the last call."""
@@ -127,6 +129,8 @@ class RdbFile:
         """
         self.left_out = LeftOut(one_database=database is not None)
         self.libraries: list[bytes] = []
+        self._indexes: Indexes = {}
+        self.indexes = None if database else self._indexes
         self.of_valkey = False
         self.versions: dict[bytes, bytes] = {}
         self._stream = stream
@@ -228,6 +232,8 @@ class RdbFile:
         elif code == _NOTE:
             if (name := read_string(reader)) in (b"redis-ver", b"valkey-ver"):
                 self.versions[name] = read_string(reader)
+            elif name == INDEX_FIELD:
+                self._indexes.update(index_in_field(read_string(reader)))
             else:
                 skip_string(reader)
         elif code == _FUNCTION:
@@ -237,8 +243,7 @@ class RdbFile:
                 reader.take(_KEY_NOTE_NAME_BYTES)
                 skip_module_data(reader)
         elif code == _MODULE_DATA:
-            read_length(reader)
-            skip_module_data(reader)
+            self._indexes.update(indexes_in_module_data(reader))
         else:
             raise ProtocolError(f"unknown RDB opcode {code}")
 

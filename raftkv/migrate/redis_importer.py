@@ -34,6 +34,7 @@ from raftkv.kv.rdb.reader import (
     read_string,
 )
 from raftkv.migrate.data_types import TYPES
+from raftkv.migrate.indexes import OTHER_DATABASE, about
 from raftkv.migrate.jsonl import library_command, parts_of
 from raftkv.migrate.redis_records import (
     LARGE_DOCUMENTS,
@@ -51,6 +52,7 @@ from raftkv.migrate.staging import (
     Staging,
     WriteGuard,
     execute,
+    import_index,
     is_denied,
     repeated,
     run_steps,
@@ -139,7 +141,7 @@ class RedisImporter:
         self.offset = offset
 
     def run(self) -> None:
-        """Import all keys and function libraries of the source.
+        """Import all keys, function libraries and search indexes of the source.
 
         Raises:
             RaftKvError: The source failed, or the cluster returned an error that is not specific to
@@ -157,6 +159,13 @@ class RedisImporter:
             self.left_out.functions = len(self._source.libraries)
         else:
             self._send_libraries()
+        for name, schema in (self._source.indexes or {}).items():
+            if self._into:
+                self.left_out.notes.append(about(name, OTHER_DATABASE))
+            else:
+                self.counts.indexes += import_index(
+                    self._clients(0), name, schema, self.left_out, keeps=self._keep_existing
+                )
 
     def _send_libraries(self) -> None:
         """Load the function libraries; each replaces only the one with the same name."""

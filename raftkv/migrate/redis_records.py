@@ -18,6 +18,7 @@ from raftkv.kv.rdb.convert import has_producers, to_supported_encoding
 from raftkv.kv.rdb.reader import DOCUMENT_HEAD, MODULE, kind_of, open_value, read_items
 from raftkv.kv.rdb.skip import ARRAY
 from raftkv.kv.rdb.writer import write_value
+from raftkv.migrate.indexes import Indexes
 
 Command = tuple[bytes, ...]
 # Returns the client of a database.
@@ -64,6 +65,7 @@ class LeftOut:
         one_database: Only one database was requested.
         functions: Number of function libraries skipped because they belong to no database.
         refused: Other problems, such as rejected function libraries.
+        notes: What is or may be missing without making the import incomplete.
         commands_at: Offset of the AOF commands that follow the RDB data; 0 if there are none.
         hides_databases: The source refused to show any database but 0.
         hides_libraries: The source refused to show its function libraries.
@@ -76,6 +78,7 @@ class LeftOut:
     one_database: bool = False
     functions: int = 0
     refused: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
     commands_at: int = 0
     hides_databases: bool = False
     hides_libraries: bool = False
@@ -132,6 +135,7 @@ class LeftOut:
         if self.functions:
             yield f"function libraries: {self.functions:,}; import without --db to include them"
         yield from self.refused
+        yield from self.notes
         if self.commands_at:
             yield (
                 f"commands after the RDB data; --offset {self.commands_at} imports them, and --aof "
@@ -153,10 +157,12 @@ class ImportSource(Protocol):
     Attributes:
         left_out: What the source contains but does not yield.
         libraries: Source code of the function libraries; complete once all groups are read.
+        indexes: The search indexes, likewise; None if they are not selected, or cannot be listed.
     """
 
     left_out: LeftOut
     libraries: list[bytes]
+    indexes: Indexes | None
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         """Yield batches of records, each with the offset to resume from after it."""

@@ -30,9 +30,11 @@ from raftkv.client.retry_policy import ExchangeStatus
 from raftkv.errors import RaftKvError, RequestError
 from raftkv.kv.rdb.dump_restore import FOOTER_BYTES, is_of_valkey
 from raftkv.kv.rdb.reader import RdbReader, read_string
+from raftkv.migrate.indexes import SYNONYMS, Indexes, about, read_indexes
 from raftkv.migrate.redis_records import (
     BATCH_BYTES,
     BATCH_KEYS,
+    Command,
     LeftOut,
     Record,
     wanted_databases,
@@ -53,6 +55,9 @@ _NAME_BITS: Final = 32
 # Limit: databases that are tried one by one if INFO is not permitted.
 _DATABASES_MAX: Final = 1024
 _FORBIDDEN: Final = "keys that the user of the source may not read"
+_NOT_IN_INFO: Final = (
+    "aliases, PHONETIC and TEMPORARY, if a search index has them: only an RDB file shows these"
+)
 
 
 class RedisAddress(NamedTuple):
@@ -160,6 +165,7 @@ class RedisSource:
             self._select(database or 0)
             self._read_info(database)
             self.libraries = self._read_libraries()
+            self.indexes = None if database else self._read_indexes()
             self._begin_at(offset, database)
         except BaseException:
             self.close()
@@ -209,7 +215,7 @@ class RedisSource:
         if not info:
             info, counts = self._hello(), self._count_keys(database)
         # A raftkv node also reports cluster mode and a role, but answers for all keys.
-        is_redis = "raftkv_version" not in info
+        self._is_redis = is_redis = "raftkv_version" not in info
         self.is_part = is_redis and info.get("cluster_enabled") == "1"
         if is_redis:
             self._check_role(info, has_keys=any(counts.values()))
@@ -295,6 +301,29 @@ class RedisSource:
             reader.take(1)
             libraries.append(read_string(reader))
         return libraries
+
+    def _read_indexes(self) -> Indexes | None:
+        def send(command: Command) -> Any:
+            return self._execute_all([command])[0]
+
+        self._select(0)
+        try:
+            indexes = read_indexes(send)
+        except RequestError as error:
+            info = send((b"INFO", b"modules"))
+            if isinstance(info, bytes) and b"search_number_of_indexes:0" in info:
+                return {}
+            self.left_out.refused.append(f"search indexes, if there are any: {error}")
+            return None
+        if indexes and self._is_redis:
+            self.left_out.notes.append(_NOT_IN_INFO)
+            for name in indexes:
+                synonyms = send((b"FT.SYNDUMP", name))
+                if _is_forbidden(synonyms):
+                    self.left_out.notes.append(about(name, f"its synonyms, if any: {synonyms}"))
+                elif synonyms and not isinstance(synonyms, RequestError):
+                    indexes[name] = SYNONYMS
+        return indexes
 
     def visible_slots(self) -> set[int] | None:
         """Return the hash slots of which a scan finds every key; None for all.

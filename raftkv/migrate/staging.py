@@ -23,8 +23,10 @@ from raftkv import Client
 from raftkv.client.sessions import FENCED
 from raftkv.errors import CommandError, IndefiniteError, NotAppliedError, RaftKvError, RequestError
 from raftkv.kv.commands.generic import NO_SUCH_KEY
+from raftkv.kv.state.indexes import Schema
+from raftkv.migrate.indexes import CONFLICT, Send, about, create_index
 from raftkv.migrate.jsonl import Part, fill_commands, library_command, set_command, staging_key
-from raftkv.migrate.redis_records import Command
+from raftkv.migrate.redis_records import Command, LeftOut
 from raftkv.migrate.streams import flat_commands
 
 _T = TypeVar("_T")
@@ -78,6 +80,7 @@ class Counts:
         expired: Keys skipped because they had expired.
         empty: Keys skipped because they had no elements.
         libraries: Function libraries loaded.
+        indexes: Search indexes created, or found to exist.
         failed: Commands that the cluster rejected.
         failures: The first few of their errors.
     """
@@ -87,6 +90,7 @@ class Counts:
     expired: int = 0
     empty: int = 0
     libraries: int = 0
+    indexes: int = 0
     failed: int = 0
     failures: list[str] = field(default_factory=list)
 
@@ -323,6 +327,22 @@ def execute(client: Client[bytes], commands: Sequence[Command]) -> list[Any]:
         if isinstance(reply, RequestError) and _is_unsettled(reply):
             raise reply
     return replies
+
+
+def sender(client: Client[bytes]) -> Send:
+    """Return a function that sends an idempotent command until its outcome is known."""
+    return lambda command: repeated(lambda: execute(client, [command]))[0]
+
+
+def import_index(
+    client: Client[bytes], name: bytes, schema: Schema | str, left_out: LeftOut, *, keeps: bool
+) -> bool:
+    """Create an index, or report why not. With `keeps`, a conflict is no failure."""
+    reason = schema if isinstance(schema, str) else create_index(sender(client), name, schema)
+    if reason:
+        lines = left_out.notes if keeps and reason == CONFLICT else left_out.refused
+        lines.append(about(name, reason))
+    return not reason
 
 
 def repeated(ask: Callable[[], _T], tries: int = 1) -> _T:

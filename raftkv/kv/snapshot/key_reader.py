@@ -12,6 +12,7 @@ from raftkv.kv.apply.registry import COLLECTIONS
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.snapshot.writer import (
     PIECE_CACHES,
+    PIECE_INDEX,
     PIECE_KEYS,
     PIECE_LEASES,
     PIECE_META,
@@ -20,6 +21,7 @@ from raftkv.kv.snapshot.writer import (
 )
 from raftkv.kv.state.caches import Caches
 from raftkv.kv.state.entries import Bucket, Entry
+from raftkv.kv.state.indexes import Definitions
 from raftkv.kv.state.script_cache import ScriptCache
 
 
@@ -47,6 +49,10 @@ class KeyReader(SnapshotLoader):
     def caches(self) -> Caches:
         return self._keyspace.system.caches
 
+    @property
+    def indexes(self) -> Definitions:
+        return self._keyspace.system.indexes
+
     def entries(self, data: Iterable[bytes]) -> Iterator[tuple[bytes, Entry]]:
         """Yield the wanted keys, expired or not. Raises like `feed`."""
         for piece in data:
@@ -56,7 +62,7 @@ class KeyReader(SnapshotLoader):
         self._expect_whole()
 
     def _take(self, kind: int, body: memoryview) -> None:
-        if kind in (PIECE_META, PIECE_KEYS, PIECE_LEASES, PIECE_SCRIPTS, PIECE_CACHES):
+        if kind in (PIECE_META, PIECE_KEYS, PIECE_LEASES, PIECE_SCRIPTS, PIECE_CACHES, PIECE_INDEX):
             super()._take(kind, body)
 
     def _take_keys(self, body: memoryview) -> None:

@@ -31,6 +31,7 @@ from raftkv.migrate.compare.values import (
     compare,
     decoded,
 )
+from raftkv.migrate.indexes import Indexes, about, are_equivalent, read_indexes
 from raftkv.migrate.redis_records import (
     BATCH_KEYS,
     PRODUCERS,
@@ -40,6 +41,7 @@ from raftkv.migrate.redis_records import (
     Record,
     wanted_databases,
 )
+from raftkv.migrate.staging import sender
 
 
 class ComparisonScope(NamedTuple):
@@ -63,6 +65,7 @@ class SourceComparison:
         scope: What is compared.
         findings: The result for each key.
         libraries: The result for each function library, by name.
+        indexes: That for each search index.
         gaps: What was not compared, other than the keys that are `unchecked` in `findings`.
     """
 
@@ -71,6 +74,7 @@ class SourceComparison:
     ) -> None:
         self.findings = findings
         self.libraries: dict[bytes, KeyFinding] = {}
+        self.indexes: dict[bytes, KeyFinding] = {}
         self.gaps: list[str] = []
         self._clients = clients
         self.scope = scope
@@ -99,6 +103,8 @@ class SourceComparison:
                 self.gaps.append(f"keys that only the cluster has in database {database}: {error}")
         if self.scope.database is None and not source.left_out.hides_libraries:
             self._compare_libraries(source.libraries)
+        if not self.scope.database and source.indexes is not None:
+            self._compare_indexes(source.indexes)
 
     def _target(self, database: int) -> int:
         return database if self.scope.database is None else self.scope.database
@@ -108,7 +114,8 @@ class SourceComparison:
 
     def _note_gaps(self, source: ImportSource) -> None:
         left_out = source.left_out
-        self.gaps += replace(left_out, keys=Counter(), databases=Counter(), commands_at=0).lines()
+        rest = replace(left_out, keys=Counter(), databases=Counter(), notes=[], commands_at=0)
+        self.gaps += rest.lines()
         if streams := left_out.keys[PRODUCERS]:
             self.gaps.append(f"the idempotent producers (IDMP) of {count_of(streams, 'stream')}")
         if left_out.commands_at:
@@ -175,6 +182,23 @@ class SourceComparison:
                 is_due = isinstance(deadline, int) and timing.is_due(deadline)
                 finding = KeyFinding("expired") if is_due else EXTRA
                 self.findings.put(database, key, finding, is_scanned=True)
+
+    def _compare_indexes(self, theirs: Indexes) -> None:
+        try:
+            ours = read_indexes(sender(self._clients(0)))
+        except CommandError as error:
+            self.gaps.append(f"the cluster's search indexes: {error}")
+            return
+        for name in sorted(theirs if self.scope.keep_existing else theirs | ours):
+            source, cluster = theirs.get(name), ours.get(name)
+            if isinstance(source, str) or isinstance(cluster, str):
+                self.gaps.append(about(name, source if isinstance(source, str) else cluster))
+            elif source is None or cluster is None:
+                self.indexes[name] = MISSING if source else EXTRA
+            elif are_equivalent(source, cluster):
+                self.indexes[name] = EQUAL
+            else:
+                self.indexes[name] = self._unless_kept(KeyFinding("value", "the schema differs"))
 
     def _compare_libraries(self, libraries: Iterable[bytes]) -> None:
         try:

@@ -8,7 +8,8 @@ from typing import BinaryIO, Final
 from raftkv.errors import RaftKvError
 from raftkv.kv.rdb.writer import write_value
 from raftkv.migrate.aof_replay import AofReplay
-from raftkv.migrate.importer import UNFINISHED_KEY, checked_parts
+from raftkv.migrate.importer import UNFINISHED_KEY, checked_parts, index_in
+from raftkv.migrate.indexes import Indexes
 from raftkv.migrate.jsonl import LINE_BYTES_MAX, Part, replay_commands
 from raftkv.migrate.redis_records import BATCH_BYTES, BATCH_KEYS, LeftOut, Record
 from raftkv.migrate.text_lines import LinePosition, TextLines
@@ -23,6 +24,8 @@ class JsonlSource:
     def __init__(self, stream: BinaryIO, *, now_ms: int) -> None:
         self.left_out = LeftOut()
         self.libraries: list[bytes] = []
+        self._indexes: Indexes = {}
+        self.indexes: Indexes | None = self._indexes
         self._lines = TextLines(stream, offset=0, limit=LINE_BYTES_MAX)
         self._replay = AofReplay(now_ms, self.left_out)
         self._has_elements = False
@@ -42,6 +45,9 @@ class JsonlSource:
         yield end.offset, self._take()
 
     def _add(self, part: Part) -> None:
+        if part.kind == "index":
+            self._indexes.setdefault(part.key, index_in(part))
+            return
         if part.kind == "library":
             self._replay.add_library(part.items[0])
             return

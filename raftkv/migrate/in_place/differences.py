@@ -15,10 +15,12 @@ from raftkv.kv.commands.hash_value import Hash
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.state.caches import Caches
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline, value_bytes
+from raftkv.kv.state.indexes import Definition
 from raftkv.migrate.backup_keys import TargetKey
 from raftkv.migrate.compare.values import EQUAL, Timing, compare, decoded
 from raftkv.migrate.in_place.markers import ProgressBits, is_marker, read_marker
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
+from raftkv.migrate.indexes import schemas_of
 from raftkv.migrate.redis_records import Record
 
 
@@ -34,6 +36,7 @@ class Differences:
         gone: Like `missing`, but an earlier run has restored them; a worker may have drained them.
         evicted: See `excuse_evictions`.
         equal: The number of equal keys.
+        indexes: The search indexes that differ, each with `create`, `drop` or `replace`.
     """
 
     extra: list[bytes] = field(default_factory=list)
@@ -43,6 +46,11 @@ class Differences:
     gone: list[bytes] = field(default_factory=list)
     evicted: list[bytes] = field(default_factory=list)
     equal: int = 0
+    indexes: dict[bytes, str] = field(default_factory=dict)
+
+    @property
+    def differs(self) -> bool:
+        return bool(self.count or self.indexes)
 
     @property
     def count(self) -> int:
@@ -73,6 +81,7 @@ class PastKeys:
         expired: The keys that have expired since the moment.
         is_partly_restored: The moment is in the middle of another restore in place.
         progress: Which of the keys have been written.
+        schemas: The search indexes of that moment.
     """
 
     def __init__(self, state: PastState, database: int | None, *, keeps_ttls: bool) -> None:
@@ -84,6 +93,7 @@ class PastKeys:
         self._now_ms = 0
         self.expired: list[bytes] = []
         self.is_partly_restored = False
+        self.schemas = schemas_of(state.store.indexes)
         # Also expired and leased keys, so that every run numbers them alike.
         names = (key for key, _, _ in state.store.entries())
         self.progress = ProgressBits(filter(self._covers, names), state.revision)
@@ -131,6 +141,11 @@ class PastKeys:
                 found.changed[key] = value_bytes(past[VALUE]) - value_bytes(entry[VALUE])
         for key in unseen:
             (found.gone if self.progress.was_restored(key) else found.missing).append(key)
+        for name in () if self._database else sorted({*self.schemas, *cluster.indexes}):
+            if name not in self.schemas:
+                found.indexes[name] = "drop"
+            elif cluster.indexes.get(name) != Definition(self.schemas[name]):
+                found.indexes[name] = "replace" if name in cluster.indexes else "create"
         return found
 
     def changed_libraries(self, cluster: ClusterSnapshot) -> list[bytes]:

@@ -50,6 +50,7 @@ class ClusterSnapshot:
         self.leased = survey.leased
         self.caches = survey.caches
         self.scripts = survey.scripts
+        self.indexes = survey.indexes
 
     def entries(self, is_wanted: Callable[[bytes], bool]) -> Iterator[tuple[bytes, Entry]]:
         """Yield the wanted keys, expired or not."""

@@ -1,4 +1,4 @@
-"""Sends the writes of a restore in place: the marker, the deletions, then the values.
+"""Sends the writes of a restore in place: the marker, the deletions, the values, the indexes.
 
 Invariants: only `extra` keys are deleted. Any other is replaced atomically, or stays as it is. No
 key changes unless the backup holds its present revision.
@@ -13,6 +13,7 @@ from operator import attrgetter
 
 from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.catalog.databases import UNFINISHED_RESTORE, prefix_in, prefix_of
+from raftkv.kv.commands.indexes import UNKNOWN_INDEX
 from raftkv.migrate.compare.values import quoted
 from raftkv.migrate.in_place.differences import Differences, PastKeys, located
 from raftkv.migrate.in_place.guarded_importer import (
@@ -22,8 +23,9 @@ from raftkv.migrate.in_place.guarded_importer import (
     lease_probe,
 )
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
+from raftkv.migrate.indexes import Indexes, about, are_equivalent, create_index, read_index
 from raftkv.migrate.redis_records import BATCH_KEYS, Clients, Command, LeftOut, Record, batches_of
-from raftkv.migrate.staging import execute, repeated, transaction
+from raftkv.migrate.staging import execute, repeated, sender, transaction
 
 
 class PlanWriter:
@@ -41,6 +43,7 @@ class PlanWriter:
     ) -> None:
         self.left_out = LeftOut()
         self.libraries: list[bytes] = []
+        self.indexes: Indexes | None = None
         self.refused: set[bytes] = set()
         self.left: set[bytes] = set()
         self._clients = clients
@@ -84,6 +87,23 @@ class PlanWriter:
         importer.run()
         self.refused = importer.refused
         self.left |= importer.left
+        for name in self._plan.indexes:
+            if reason := self._restore_index(name):
+                self.left_out.refused.append(about(name, reason))
+
+    def _restore_index(self, name: bytes) -> str:
+        """Drop an index if the backup holds it, and create the past one; return why that failed."""
+        send = sender(self._clients(0))
+        saved, past = self._backup.indexes.get(name), self._past.schemas.get(name)
+        if saved is not None and (present := read_index(send, name)) != UNKNOWN_INDEX:
+            if isinstance(present, str):
+                return present
+            if not are_equivalent(present, saved.schema):
+                return "it has changed since the backup"
+            reply = send((b"FT.DROPINDEX", name))
+            if isinstance(reply, RaftKvError) and str(reply) != UNKNOWN_INDEX:
+                return str(reply)
+        return create_index(send, name, past) if past else ""
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         # Neighbours have their bits in the same progress key.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import struct
+
 from raftkv.client.protocol import encode_request
 from raftkv.kv.algorithms.crc64 import crc64
 from raftkv.kv.rdb.listpack import pack_items
@@ -32,6 +34,12 @@ NOTE = b"\xfa\x09redis-ver\x057.0.0"
 MODULE_DATA = b"\xf7\x81" + b"\x11" * 8 + b"\x02\x01\x02\x07\0"
 LIBRARY = b"#!lua name=lib\nredis.register_function('one', function() return 1 end)"
 FUNCTION = b"\xf5" + text(LIBRARY)
+SCHEMA = (
+    "ON JSON PREFIX 2 a: b: SCORE 0.5 STOPWORDS 1 of SCHEMA $.t AS t TEXT WEIGHT 2 NOSTEM "
+    "$.g TAG CASESENSITIVE INDEXEMPTY $.s TAG SEPARATOR | $.n NUMERIC SORTABLE $.p GEO NOINDEX "
+    "$.f VECTOR FLAT 6 TYPE FLOAT64 DIM 3 DISTANCE_METRIC IP INDEXMISSING $.h VECTOR HNSW 12 "
+    "TYPE FLOAT32 DIM 4 DISTANCE_METRIC COSINE M 8 EF_CONSTRUCTION 100 EF_RUNTIME 20"
+)
 
 
 def entry(key: bytes, value: bytes, expires_at_ms: int = 0) -> bytes:
@@ -55,6 +63,19 @@ def string(data: bytes) -> bytes:
 
 def document(data: bytes, encoding: int = 3, fields: bytes = b"") -> bytes:
     return b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c%c\x05%b%b\0" % (encoding, text(data), fields)
+
+
+def search_data(version: int, *values: str | bytes | float) -> bytes:
+    """Return auxiliary data of the module type ft_index0. A `str` is written as a C string."""
+    data = b"\xf7\x81" + (0x7EDFE29DD7B1D000 | version).to_bytes(8)
+    for one in (1, *values):
+        if isinstance(one, int):
+            data += b"\x02\x81" + one.to_bytes(8, signed=True)
+        elif isinstance(one, float):
+            data += b"\x04" + struct.pack("<d", one)
+        else:
+            data += b"\x05" + text(one.encode() + b"\0" if isinstance(one, str) else one)
+    return data + b"\0"
 
 
 def log_of(*lines: str) -> bytes:

@@ -7,6 +7,7 @@ import json
 
 import pytest
 
+from raftkv.kv.commands.index_schema import parse_schema
 from raftkv.kv.rdb.listpack import listpack, pack_items
 from raftkv.kv.store import KvStore
 from raftkv.migrate.export_formats import RdbWriter, TextWriter
@@ -14,7 +15,7 @@ from raftkv.migrate.exporter import ExportReport, Filter, State
 from raftkv.migrate.rdb_file import RdbFile
 from raftkv.migrate.rdb_server import RdbServer
 from raftkv.migrate.whole_values import WholeKey
-from tests.support.cli.rdb import LIBRARY
+from tests.support.cli.rdb import LIBRARY, SCHEMA
 from tests.support.cli.runner import run_command
 from tests.support.client.store_driver import TABLE
 from tests.support.kv.commands import LIMITS
@@ -37,7 +38,7 @@ def keys_after(*lines, time_ms=1000):
     return sorted(state.keys(Filter(), ExportReport()))
 
 
-def written(keys, format_, libraries=None):
+def written(keys, format_, libraries=None, indexes=None):
     output, report = io.BytesIO(), ExportReport()
     if format_ == "jsonl":
         writer = TextWriter(output.write, report, format_)
@@ -46,7 +47,7 @@ def written(keys, format_, libraries=None):
         writer = RdbWriter(output.write, report, io.BytesIO(), server=server, keys_repeat=True)
     for one in keys:
         writer.add(one)
-    writer.finish(libraries or {})
+    writer.finish(libraries or {}, indexes or {})
     return output.getvalue(), report
 
 
@@ -65,6 +66,13 @@ def test_the_files_of_documents_stay_as_they_are(name, suffix):
     data, report = written(keys, name)
     assert data == (GOLDEN / "export" / f"documents.{suffix}").read_bytes()
     assert any("JSON module" in one for one in report.warnings) == (suffix == "rdb")
+
+
+@pytest.mark.parametrize(("name", "suffix"), [("jsonl", "jsonl"), ("any", "rdb")])
+def test_the_files_of_indexes_stay_as_they_are(name, suffix):
+    data, report = written([], name, indexes={b"i": parse_schema(SCHEMA.encode().split())})
+    assert data == (GOLDEN / "export" / f"indexes.{suffix}").read_bytes()
+    assert any("only raftkv" in one for one in report.warnings) == (suffix == "rdb")
 
 
 @pytest.mark.parametrize(

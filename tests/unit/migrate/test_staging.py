@@ -58,6 +58,7 @@ class Disturbed:
 class OneRecord:
     def __init__(self, record: Record) -> None:
         self.left_out, self.libraries, self._record = LeftOut(), [], record
+        self.indexes = None
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         yield 0, [self._record]

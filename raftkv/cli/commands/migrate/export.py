@@ -208,7 +208,7 @@ def export(
     consistency: str | None, force: bool, restart: bool, backup: str | None, at: str | None,
     history: int | None, keys: DataKeys, data_dir: str | None, data_key_file: str, target: Target,
 ) -> None:  # fmt: skip
-    """Write all keys and function libraries to FILE, or to standard output.
+    """Write all keys, function libraries and search indexes to FILE, or to standard output.
 
     For a user who may take backups, the export is the whole store at one moment. For others, and
     with --match or --type, each key is as it was at some moment during the run. After an
@@ -263,7 +263,7 @@ def _write(
     target: Target, *, restart: bool,
 ) -> ExportReport:  # fmt: skip
     from raftkv.migrate.export_formats import RdbWriter, TextWriter
-    from raftkv.migrate.exporter import Filter, Scan
+    from raftkv.migrate.exporter import ExportReport, Filter, Scan
 
     wanted = Filter(request["match"], request["type"])
     is_scan, is_rdb = isinstance(source, Scan), request["format"] == "rdb"
@@ -299,7 +299,12 @@ def _write(
             if can_resume:
                 output.page_done(cursor)
         show(report.keys)
-        writer.finish(source.libraries(report) if wanted == Filter() else {})
+        if wanted == Filter():
+            writer.finish(source.libraries(report), source.indexes(report))
+        else:
+            writer.finish({}, {})
+            if names := ", ".join(map(printable, source.indexes(ExportReport()))):
+                report.warn(f"--match and --type omit the search indexes: {names}")
         output.finish()
     return report
 
@@ -315,7 +320,7 @@ def _show(
         "keys": report.keys, "leased": report.leased, "libraries": report.libraries,
         "consistency": "key", "revision": None, "time": None, "rdb_version": report.rdb_version,
         "left_out": dict(report.left_out.keys), "refused": report.left_out.refused,
-        "warnings": report.warnings,
+        "warnings": report.warnings, "indexes": report.indexes,
     }  # fmt: skip
     phrases = [f"exported {counted(report.keys, 'key')}"]
     if report.leased:
@@ -324,6 +329,8 @@ def _show(
     short = "; ".join(phrases)
     if report.libraries:
         phrases.append(f"function libraries: {report.libraries}")
+    if report.indexes:
+        phrases.append(f"search indexes: {report.indexes}")
     if isinstance(source, State):
         time = format_time(source.time_ms)
         facts |= {"consistency": "store", "revision": source.revision, "time": time}

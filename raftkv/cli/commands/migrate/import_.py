@@ -145,6 +145,9 @@ def _report(importer: Importer | RedisImporter, seconds: float, target: Target) 
     if counts.libraries:
         text += f", function libraries: {counts.libraries}"
         shown["libraries"] = counts.libraries
+    if counts.indexes:
+        text += f", search indexes: {counts.indexes}"
+        shown["indexes"] = counts.indexes
     if isinstance(importer, RedisImporter) or importer.left_out.is_incomplete:
         shown |= importer.left_out.as_json()
     summarise(shown, target, text, err=False)

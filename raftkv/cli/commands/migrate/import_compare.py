@@ -72,9 +72,10 @@ def _list_problems(comparison: SourceComparison, target: Target) -> None:
 
     for database, key, finding in comparison.findings.problems():
         show({"db": database, "key": key}, f"db {database} {quoted(key)}", finding)
-    for name, finding in comparison.libraries.items():
-        if finding.outcome in DIFFERENCES:
-            show({"library": name}, f"library {quoted(name)}", finding)
+    for kind, findings in (("library", comparison.libraries), ("index", comparison.indexes)):
+        for name, finding in findings.items():
+            if finding.outcome in DIFFERENCES:
+                show({kind: name}, f"{kind} {quoted(name)}", finding)
     for gap in comparison.gaps:
         label = click.style("not compared:", fg="yellow")
         click.echo(f"{label} {terminal.printable_text(gap)}", err=True)
@@ -84,7 +85,8 @@ def _summarise(comparison: SourceComparison, target: Target) -> bool:
     """Print the verdict and the counts; return whether the cluster matches the source."""
     keys = comparison.findings.counts()
     libraries = Counter(finding.outcome for finding in comparison.libraries.values())
-    differs = any(keys[outcome] or libraries[outcome] for outcome in DIFFERENCES)
+    indexes = Counter(finding.outcome for finding in comparison.indexes.values())
+    differs = any(outcome in keys + libraries + indexes for outcome in DIFFERENCES)
     is_complete = not (keys["unchecked"] or comparison.gaps)
     if differs:
         verdict = "different" if is_complete else "different and incomplete"
@@ -95,10 +97,12 @@ def _summarise(comparison: SourceComparison, target: Target) -> bool:
     text = f"{verdict}: {counted(keys.total(), 'key')}{_itemized(keys)}"
     if libraries:
         text += f", function libraries: {libraries.total():,}{_itemized(libraries)}"
+    if indexes:
+        text += f", search indexes: {indexes.total():,}{_itemized(indexes)}"
     matches = is_complete and not differs
     shown = {
         "matches": matches, "complete": is_complete, "keys": keys, "libraries": libraries,
-        "not_compared": comparison.gaps,
+        "indexes": indexes, "not_compared": comparison.gaps,
     }  # fmt: skip
     summarise(shown, target, text, err=False)
     return matches

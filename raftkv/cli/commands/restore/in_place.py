@@ -72,8 +72,9 @@ def restore_in_place(
             cluster, plan = run.preview()
         if options.dry_run:
             return
-        if plan.count:
-            action = f"Change {counted(plan.count, 'key')} of"
+        if plan.differs:
+            indexes = " and the search indexes" if plan.indexes else ""
+            action = f"Change {counted(plan.count, 'key')}{indexes} of"
             target.confirm(action, "Nothing was changed.", yes=options.yes, reads_pipe=True)
             run.restore(plan.count)
         else:
@@ -159,6 +160,12 @@ class _InPlaceRun:
         self._clients = open_clients(self._target, self._stack, exactly_once=is_writing)
 
     def _plan(self, cluster: ClusterSnapshot) -> Differences:
+        for name, one in cluster.indexes.items():
+            if one.dropped_at is not None and not self._options.database:
+                raise RaftKvError(
+                    f"FT.DROPINDEX DD is still deleting the documents of {quoted(name)}; "
+                    "wait until FT._LIST no longer shows it"
+                )
         self._past.advance(_time_ms(self._clients))
         is_continued = any(map(self._is_own, cluster.markers.values()))
         self._past.progress.resume(cluster.progress if is_continued else {})
@@ -207,14 +214,14 @@ class _InPlaceRun:
             found = self._past.compare(after)
         found.excuse_evictions(before.caches, after.caches, writer.refused)
         self._report.result(found, has_written=True, left=writer.left)
-        if found.count:
+        if found.differs:
             causes = [f"the cluster refused {line}" for line in writer.left_out.lines()]
             if (others := found.count - len(writer.refused)) > 0:
                 causes.append(
                     f"{counted(others, 'key')} changed meanwhile; stop all writers. The next run "
                     "saves their writes in a further backup"
                 )
-            raise RaftKvError("\n".join(causes))
+            raise RaftKvError("\n".join(causes) or "search indexes changed meanwhile")
         remove_markers(self._clients, after, self._options.database)
 
     @contextlib.contextmanager

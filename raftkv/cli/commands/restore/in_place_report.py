@@ -69,13 +69,15 @@ class InPlaceReport:
             )
         if self._as_json:
             self._echo_json(
-                "plan", keys, names=is_dry, equal=plan.equal, blocked_clients=blocked_clients
-            )
+                "plan", keys, names=is_dry, equal=plan.equal, blocked_clients=blocked_clients,
+                indexes=_index_rows(plan),
+            )  # fmt: skip
         else:
             click.echo(f"To take {self._scope} back to {self._moment}:")
             _list(keys, is_whole=is_dry)
+            _list_indexes(plan)
             click.echo(f"  Already equal: {counted(plan.equal, 'key')}")
-        if plan.count:
+        if plan.differs:
             click.echo(_CAUTION, err=self._as_json)
         if is_dry and not self._as_json:
             click.echo("This is a dry run; nothing was changed.")
@@ -111,9 +113,12 @@ class InPlaceReport:
             "leased": found.leased, "evicted": found.evicted, "gone": found.gone,
         }  # fmt: skip
         if self._as_json:
-            self._echo_json("result", keys, names=True, equal=found.equal, matches=not found.count)
+            self._echo_json(
+                "result", keys, names=True, equal=found.equal, matches=not found.differs,
+                indexes=_index_rows(found),
+            )  # fmt: skip
             return
-        if found.count:
+        if found.differs:
             click.echo(f"Compared: {self._scope} differs from {self._moment}:")
         else:
             click.echo(
@@ -123,6 +128,7 @@ class InPlaceReport:
             )
         others = {kind: set(some) - left for kind, some in differing.items()}
         _list({**keys, **others}, is_whole=False)
+        _list_indexes(found)
         if found.gone and not found.count:
             click.echo("To bring those back after all, use --keys instead of --in-place.")
 
@@ -135,6 +141,15 @@ class InPlaceReport:
                 if some
             }
         terminal.echo_json({"step": step, **self._facts, **fields})
+
+
+def _index_rows(found: Differences) -> list[dict[str, object]]:
+    return [{"index": name, "action": action} for name, action in found.indexes.items()]
+
+
+def _list_indexes(found: Differences) -> None:
+    for name, action in found.indexes.items():
+        terminal.echo_value(f"  Search index to {action}: {quoted(name)}")
 
 
 def _list(keys: _Keys, *, is_whole: bool) -> None:

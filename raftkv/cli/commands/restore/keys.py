@@ -11,9 +11,12 @@ from raftkv.cli import terminal
 from raftkv.cli.transfers import shown_progress
 from raftkv.encoding.text import count_of, printable
 from raftkv.errors import IndefiniteError, RaftKvError
+from raftkv.kv.commands.indexes import UNKNOWN_INDEX
 from raftkv.migrate.backup_keys import BackupKeys, TargetKey
+from raftkv.migrate.indexes import about, read_index
 from raftkv.migrate.redis_importer import RedisImporter
 from raftkv.migrate.redis_records import BATCH_KEYS, Clients
+from raftkv.migrate.staging import sender
 
 _NAMES_SHOWN: Final = 20
 _OUTCOMES: Final = {
@@ -45,6 +48,9 @@ def copy(clients: Clients, keys: BackupKeys, *, replaces: bool) -> None:
             raise (IndefiniteError if is_unknown else RaftKvError)(
                 f"{str(error) or 'interrupted'}\n{done}; the command can be repeated"
             ) from None
+    for name in keys.covering:
+        if read_index(sender(clients(0)), name) == UNKNOWN_INDEX:
+            keys.left_out.notes.append(about(name, "--keys copies no index; --in-place does"))
 
 
 def preview(clients: Clients, keys: BackupKeys, *, replaces: bool) -> None:

@@ -1,0 +1,154 @@
+"""Reads the definitions of search indexes from a server, compares them, and creates them.
+
+Every source is translated into arguments of FT.CREATE, so that its parser alone decides what is
+supported.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, TypeAlias
+
+from msgspec.structs import replace
+
+from raftkv.encoding.text import printable
+from raftkv.errors import CommandError, RaftKvError
+from raftkv.kv.commands.index_schema import arguments_of, parse_schema
+from raftkv.kv.commands.indexes import INDEX_EXISTS, UNKNOWN_INDEX
+from raftkv.kv.state.indexes import Definitions, Schema
+
+# By name: the schema, or why the index cannot be copied.
+Indexes: TypeAlias = dict[bytes, Schema | str]
+# Sends one command, and returns its reply or error.
+Send: TypeAlias = Callable[[tuple[bytes, ...]], Any]
+
+# Stands for indexes whose names are unknown.
+UNNAMED: Final = b"*"
+CONFLICT: Final = "the cluster has a different index of this name; FT.DROPINDEX removes it"
+OTHER_DATABASE: Final = "only database 0 can have indexes"
+SYNONYMS: Final = "raftkv does not support synonyms"
+# The options of FT.CREATE that FT.INFO calls otherwise.
+_OPTIONS: Final = {
+    b"key_type": b"ON", b"default_score": b"SCORE", b"default_language": b"LANGUAGE",
+    b"data_type": b"TYPE",
+}  # fmt: skip
+
+
+def schemas_of(definitions: Definitions) -> dict[bytes, Schema]:
+    """Return the schemas of a store. An unfinished FT.DROPINDEX DD is not copied."""
+    return {name: one.schema for name, one in sorted(definitions.items())}
+
+
+def schema_or_reason(arguments: Sequence[bytes]) -> Schema | str:
+    try:
+        return parse_schema(arguments)
+    except CommandError as error:
+        return str(error).removeprefix("ERR ")
+
+
+def alias_of(name: bytes) -> str:
+    return f"it is an alias of {printable(name)}, and raftkv does not support aliases"
+
+
+def about(name: bytes, reason: object) -> str:
+    """Return a line for a report."""
+    return f"search index {printable(name)}: {reason}"
+
+
+def with_count(arguments: Sequence[bytes]) -> list[bytes]:
+    return [b"%d" % len(arguments), *arguments]
+
+
+def create_command(name: bytes, schema: Schema) -> tuple[bytes, ...]:
+    return (b"FT.CREATE", name, *arguments_of(schema))
+
+
+def are_equivalent(first: Schema, second: Schema) -> bool:
+    """Compare schemas, except in what changes no result and what Redis does not keep or show."""
+    return _essence(first) == _essence(second)
+
+
+def _essence(schema: Schema) -> tuple[object, ...]:
+    words = schema.stop_words and {word.lower() for word in schema.stop_words}
+    fields = [
+        replace(one, vector=one.vector and replace(one.vector, tuning=())) for one in schema.fields
+    ]
+    return schema.key_type, set(schema.prefixes), schema.score, words, fields
+
+
+def create_index(send: Send, name: bytes, schema: Schema) -> str:
+    """Create an index unless an equivalent one exists. Return why that failed, or ''."""
+    reply = send(create_command(name, schema))
+    if not isinstance(reply, RaftKvError):
+        return ""
+    if _lacks_search(reply):
+        return "indexes need raftkv 0.6.0 on every member of the cluster"
+    present = read_index(send, name)
+    if isinstance(present, Schema):
+        return "" if are_equivalent(present, schema) else CONFLICT
+    return f"{reply}, and cannot be read: {present}" if str(reply) == INDEX_EXISTS else str(reply)
+
+
+def read_indexes(send: Send) -> Indexes:
+    """Return the indexes of Redis or raftkv, or raise the error that FT._LIST got."""
+    names = send((b"FT._LIST",))
+    if isinstance(names, RaftKvError):
+        if _lacks_search(names):
+            return {}
+        raise names
+    found = {name: read_index(send, name) for name in sorted(map(_word, names))}
+    return {name: one for name, one in found.items() if one != UNKNOWN_INDEX}
+
+
+def read_index(send: Send, name: bytes) -> Schema | str:
+    reply = send((b"FT.INFO", name))
+    if isinstance(reply, RaftKvError):
+        return str(reply)
+    try:
+        return schema_or_reason([*_arguments_in(_mapping(reply))])
+    except (LookupError, TypeError, ValueError):
+        return "FT.INFO does not show its whole definition in a known form; try an RDB file"
+
+
+def _lacks_search(error: RaftKvError) -> bool:
+    return "unknown command" in str(error).lower() or "have been upgraded" in str(error)
+
+
+def _arguments_in(info: dict[bytes, Any]) -> Iterator[bytes]:
+    # Redis omits a score of 0. INDEXALL and MAXTEXTFIELDS only choose its data structures.
+    for name, value in ({b"default_score": 0} | _mapping(info[b"index_definition"])).items():
+        if name == b"prefixes":
+            yield from (b"PREFIX", *with_count(_words(value)))
+        elif name != b"indexes_all":
+            yield from (_OPTIONS.get(name, name), _word(value))
+    yield from (one for one in _words(info[b"index_options"]) if one != b"MAXTEXTFIELDS")
+    if b"stopwords_list" in info:
+        yield from (b"STOPWORDS", *with_count(_words(info[b"stopwords_list"])))
+    yield b"SCHEMA"
+    for attribute in info[b"attributes"]:
+        _, path, _, name, _, kind, *options = _words(attribute)
+        if kind == b"VECTOR":
+            end = len(options) - (options[-1] == b"INDEXMISSING")
+            vector = [_OPTIONS.get(one, one) for one in options[2:end]]
+            options = [options[1], *with_count(vector), *options[end:]]
+        elif options[:2] == [b"SEPARATOR", b""]:
+            del options[:2]
+        yield from (path, b"AS", name, kind, *options)
+
+
+def _mapping(reply: Any) -> dict[bytes, Any]:
+    pairs = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=True)
+    return {_word(name): value for name, value in pairs}
+
+
+def _words(reply: Any) -> list[bytes]:
+    """Return a list, or a RESP3 map with flags, as the strings that RESP2 has."""
+    if isinstance(reply, dict):
+        named = _mapping(reply)
+        flags = named.pop(b"flags", [])
+        reply = [*(one for pair in named.items() for one in pair), *flags]
+    return [*map(_word, reply)]
+
+
+def _word(reply: object) -> bytes:
+    return reply if isinstance(reply, bytes) else str(reply).encode()
