@@ -190,7 +190,9 @@ def test_random_data_comes_from_a_real_server_and_goes_back(client, run, tmp_pat
 def test_every_server_starts_on_a_file_without_field_deadlines(client, run, tmp_path, name):
     client.hset("h", {"f": "v"})
     client.execute("HPEXPIREAT", "h", LATER_MS, "FIELDS", 1, "f")
+    client.execute("FT.CREATE", "i", "SCHEMA", "f", "TAG")
     result = run("export", tmp_path / "dump.rdb", "--rdb-for", "any", code=1)
+    assert "search indexes: 1" in result.stdout
     assert "left out: 1 key, such as h: the deadlines of hash fields" in result.stderr
     assert "RDB 9" in result.stdout
     with running_redis(SERVERS[name](), "--dir", str(tmp_path)) as server:
