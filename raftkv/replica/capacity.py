@@ -5,13 +5,15 @@ deletions have freed inside the process. The system does not show the last part,
 from how much more the process once held. It may be useless for values of another size; the process
 then grows into the reserve, and the further it does, the less that part counts.
 
+Search indexes are no part of the dataset, but are expected to grow in proportion to it.
+
 From cluster version 6, a node tells its peers its capacity in a frame.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -41,6 +43,22 @@ def ceiling_above(capacity: int) -> int:
     return capacity + margin_of(capacity) // 4
 
 
+class IndexBytes(NamedTuple):
+    """The estimated memory of a node's search indexes.
+
+    Attributes:
+        building: That of unfinished builds, which make way for data.
+        expected: What the built ones will add for the writes that they have yet to index.
+    """
+
+    built: int = 0
+    building: int = 0
+    expected: int = 0
+
+
+_NO_INDEXES: Final = IndexBytes()
+
+
 class _Mark:
     """The process is known to hold `held` accounted bytes within `used` real ones."""
 
@@ -68,11 +86,13 @@ class CapacityEstimate:
         capacity: The result of the last `update`.
         limit_name: The limit that decided it.
         limit_bytes: Its size.
+        rooms: By limit, how much more the process can hold; negative inside the reserve.
     """
 
     def __init__(self) -> None:
         self.capacity = self.limit_bytes = UNLIMITED
         self.limit_name = ""
+        self.rooms: dict[str, int] = {}
         # By limit: when the process held the most, and when it last grew much nearer to the limit.
         self._marks: dict[str, tuple[_Mark, _Mark]] = {}
         self._heaps: dict[str, _Mark] = {}
@@ -82,12 +102,24 @@ class CapacityEstimate:
         """Whether the process is near its limit even without data."""
         return self.capacity <= CAPACITY_BYTES_MIN
 
-    def update(self, readings: Readings, dataset: int, held: int) -> None:
+    def update(
+        self, readings: Readings, dataset: int, held: int, indexes: IndexBytes = _NO_INDEXES
+    ) -> None:
         """Take a measurement; `held` is the dataset plus what can make way for it, like history."""
-        self.capacity, self.limit_name, self.limit_bytes = min(
-            (self._capacity(name, limit, used, dataset, held), name, limit)
+        extra = indexes.built + indexes.building
+        self.rooms = {
+            name: self._room(name, limit, used, dataset + extra, held + extra)
             for name, limit, used in readings
+        }
+        room, self.limit_name, self.limit_bytes = min(
+            (self.rooms[name], name, limit) for name, limit, _ in readings
         )
+        room += indexes.building - indexes.expected
+        if room > 0:
+            # An index keeps its tables when documents go, so a small dataset shows no proportion.
+            size = max(dataset, room // 4, 1)
+            room = room * size // (size + indexes.built)
+        self.capacity = max(CAPACITY_BYTES_MIN, dataset + room)
 
     def note_free_heap(self, readings: Readings, held: int, free: int) -> None:
         """Count the allocator's free blocks, which a ulimit sees as used even after trimming."""
@@ -97,7 +129,7 @@ class CapacityEstimate:
             if name.startswith("ulimit") and limit - used > left_min:
                 self._heaps[name] = _Mark(used, held + free)
 
-    def _capacity(self, name: str, limit: int, used: int, dataset: int, held: int) -> int:
+    def _room(self, name: str, limit: int, used: int, dataset: int, held: int) -> int:
         now = _Mark(used, held)
         peak, latest = self._marks.get(name, (now, now))
         heap = self._heaps.get(name, peak)
@@ -111,8 +143,7 @@ class CapacityEstimate:
         reusable = max(mark.reusable(limit, used, dataset) for mark in (peak, latest, heap))
         free = limit - margin_of(limit) - used
         # Deleting what took the process into its reserve must be more than enough to resume.
-        room = max(reusable + free, latest.reusable(limit, used, held) + free // 2)
-        return max(CAPACITY_BYTES_MIN, dataset + room)
+        return max(reusable + free, latest.reusable(limit, used, held) + free // 2)
 
 
 class _Report(msgspec.Struct, array_like=True, frozen=True):

@@ -13,6 +13,7 @@ from raftkv.replica.durable_log import DurableLog
 from raftkv.replica.files.repair import FileRepair
 from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.memory_manager import MemoryManager
+from raftkv.replica.search_manager import SearchManager
 from raftkv.replica.slow_disk import SlowDisk
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.write_path import WritePath
@@ -45,6 +46,7 @@ class Housekeeping:
         files: FileRepair,
         writes: WritePath,
         incremental: IncrementalWork,
+        search: SearchManager,
     ) -> None:
         config, limits = context.config, context.config.limits
         self._context = context
@@ -58,7 +60,7 @@ class Housekeeping:
         self._upkeep_ms = 0
         self.is_freeing = False
         self.caches = CacheManager(context, writes)
-        self.memory = MemoryManager(context, writes)
+        self.memory = MemoryManager(context, writes, search.memory)
         self.slow_disk = SlowDisk(context, log.durability, cluster.fitness)
         self._leader_proposals = (
             self._snapshots.checkpoints,

@@ -27,6 +27,7 @@ from raftkv.replica.capacity import (
 )
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.fitness import RECOVERED_MS
+from raftkv.replica.index_memory import IndexMemory
 from raftkv.replica.write_path import WritePath
 from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration, Member, NodeId, size_text
@@ -53,7 +54,7 @@ class MemoryManager(LeaderProposal):
 
     gap_ms = _NEAR_INTERVAL_MS
 
-    def __init__(self, context: ReplicaContext, writes: WritePath) -> None:
+    def __init__(self, context: ReplicaContext, writes: WritePath, indexes: IndexMemory) -> None:
         super().__init__()
         self._gauge: Gauge | None = None
         self._reclaim: Callable[[], None] | None = None
@@ -62,6 +63,7 @@ class MemoryManager(LeaderProposal):
         self._context = context
         self._core = context.core
         self._writes = writes
+        self._indexes = indexes
         self._is_enabled = context.config.limits.memory_guard
         # These capacities are 0 or absent while the dataset is far from them.
         self._own = 0
@@ -78,12 +80,13 @@ class MemoryManager(LeaderProposal):
         """
         if self._is_enabled and not self._core.is_witness:
             self._gauge, self._reclaim = gauge, reclaim
+            self._indexes.may_load = False
 
     def note_loaded(self, store: KvStore) -> None:
         """Call before `store` replaces the current one, whose memory can then be reused."""
         if (gauge := self._gauge) is not None:
             held = _held_bytes(store) + _held_bytes(self._context.store)
-            self.estimate.update(gauge(False), store.dataset.used, held)
+            self.estimate.update(gauge(False), store.dataset.used, held, self._indexes.measure())
 
     @property
     def is_tight(self) -> bool:
@@ -95,7 +98,8 @@ class MemoryManager(LeaderProposal):
     def note_free_heap(self, free_bytes: int) -> None:
         """Learn how much of the process's mapped memory its allocator has free."""
         if (gauge := self._gauge) is not None:
-            held = _held_bytes(self._context.store)
+            indexes = self._indexes.measure()
+            held = _held_bytes(self._context.store) + indexes.built + indexes.building
             self.estimate.note_free_heap(gauge(False), held, free_bytes)
 
     def linked(self, node: NodeId) -> None:
@@ -112,7 +116,7 @@ class MemoryManager(LeaderProposal):
 
     def is_due(self, now_ms: int) -> bool:
         """Whether to call `measure`."""
-        return self._gauge is not None and now_ms >= self._measure_ms
+        return self._gauge is not None and (now_ms >= self._measure_ms or self._indexes.is_awaited)
 
     def measure(self, now_ms: int, evictable_bytes: int) -> None:
         """Update this node's capacity, and tell the peers if it has changed."""
@@ -124,18 +128,22 @@ class MemoryManager(LeaderProposal):
         self._kept_bytes = dataset - evictable_bytes
         readings = gauge(self._measurements % _MEASUREMENTS_PER_REREAD == 0)
         self._measurements += 1
-        self.estimate.update(readings, dataset, _held_bytes(store))
+        indexes = self._indexes.measure()
+        self.estimate.update(readings, dataset, _held_bytes(store), indexes)
         if not self.shortage and self._shortage(self.estimate.capacity):
             # A leader hands over at once, so first rule out memory that buffers have left behind.
             reclaim()
-            self.estimate.update(gauge(False), dataset, _held_bytes(store))
+            readings = gauge(False)
+            self.estimate.update(readings, dataset, _held_bytes(store), indexes)
+        self._indexes.enforce(readings, self.estimate, now_ms)
         capacity = self.estimate.capacity
         far_bytes = max(_FAR_BYTES, capacity // 5)
         if capacity - dataset > (far_bytes * 5 // 4 if self._own else far_bytes):
             self._own = 0
         elif _differs(self._own, capacity, dataset):
             self._own = capacity
-        self._measure_ms = now_ms + (_NEAR_INTERVAL_MS if self._own else _FAR_INTERVAL_MS)
+        is_near = self._own > 0 or indexes.building > 0
+        self._measure_ms = now_ms + (_NEAR_INTERVAL_MS if is_near else _FAR_INTERVAL_MS)
         self.shortage = self._shortage(capacity)
         if store.cluster_version >= cluster_version.MEMORY_CAPACITY:
             for node in [node for node, told in self._told.items() if told != self._own]:

@@ -103,7 +103,7 @@ class Replica:
             network: Links to the other members.
             syncer: Runs fsync jobs, one at a time.
             background: Runs all other blocking jobs, one at a time.
-            checker: Runs the reads that check the files.
+            checker: Runs the reads that check the files, and imports. No write waits for it.
             observer: Receives log events.
             random: Source of batch seeds; the engine has its own reference to it.
             wake: Schedules a call to `turn`.
@@ -141,7 +141,8 @@ class Replica:
         self.writes = WritePath(
             context, cluster.version_upgrade, random, group_commit_clients_min, stopwatches.write
         )
-        self.search = SearchManager(context, self.writes.propose)
+        checker = GuardedWorker(checker, context.fail)
+        self.search = SearchManager(context, self.writes.propose, checker)
         self.reads = ReadPath(
             context,
             self.writes.clock,
@@ -164,7 +165,7 @@ class Replica:
             snapshots=recovered.snapshots,
             schedule=snapshots.schedule,
             disk_id=recovered.identity.disk_id,
-            worker=GuardedWorker(checker, context.fail),
+            worker=checker,
             device=device,
         )
         report_unfit = partial(cluster.fitness.report, "damage")
@@ -186,6 +187,7 @@ class Replica:
             files=self.files,
             writes=self.writes,
             incremental=incremental,
+            search=self.search,
         )
         self.memory = self._housekeeping.memory
         self.peers = PeerInput(context, log, cluster, snapshots, self._housekeeping)

@@ -16,10 +16,11 @@ from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.indexes import Definition, Definitions
 from raftkv.kv.store import KvStore
 from raftkv.replica.context import ReplicaContext
+from raftkv.replica.index_memory import IndexMemory
 from raftkv.replica.writes.chunked_proposals import asker_of
 from raftkv.replica.writes.delivery import deliver
 from raftkv.replica.writes.witness_store import NO_DATA
-from raftkv.seams import Completion, Failure
+from raftkv.seams import Completion, Failure, Worker
 from raftkv.search.deletion import deletions
 from raftkv.search.engine import SLICE_COST, SearchEngine
 from raftkv.search.indexer import Shared
@@ -32,7 +33,7 @@ _RETRY_MS: Final = 200
 
 def _load() -> None:
     # Searches do not use BLAS, which would start a thread and reserve memory for each core.
-    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+    os.environ["OPENBLAS_NUM_THREADS"] = "1"
     importlib.import_module("raftkv.search.contents.results")
 
 
@@ -65,14 +66,19 @@ class SearchManager:
     """
 
     def __init__(
-        self, context: ReplicaContext, propose: Callable[[Sequence[Command], Completion], None]
+        self,
+        context: ReplicaContext,
+        propose: Callable[[Sequence[Command], Completion], None],
+        loader: Worker,
     ) -> None:
         timing = context.config.timing
         self.is_active = False
         self._context = context
         self._propose = propose
+        self._loader = loader
         self._shared = Shared(timing.request_timeout_ms, timing.command_timeout_ms, self._report)
         self.engine = SearchEngine(self._shared)
+        self.memory = IndexMemory(context, self.engine, self._shared.replies)
         self._is_loading = self._is_loaded = False
         self._load_error = ""
         self._stalled_ms = self._retry_ms = 0
@@ -136,11 +142,15 @@ class SearchManager:
     def _is_prepared(self) -> bool:
         """Import the libraries on a worker; on this thread, that would delay every client."""
         if not self._is_loading:
+            if not self.memory.may_load:
+                # Freeing indexes that were never begun needs no library.
+                return not self.memory.is_awaited
             self._is_loading = True
-            self._context.background.submit(_load, self._note_loaded)
+            self._loader.submit(_load, self._note_loaded)
         if self._load_error:
             for name in [name for name, one in self.engine.indexers.items() if not one.error]:
                 self.engine.reset(name, self._load_error)
+                self.memory.forget(name)
         return self._is_loaded
 
     def _note_loaded(self, error: BaseException | None) -> None:
@@ -151,6 +161,10 @@ class SearchManager:
         self._context.wake()
 
     def _report(self, name: bytes, error: BaseException) -> None:
+        if isinstance(error, MemoryError) and name in self.engine.indexers:
+            self.memory.note_shortage(self.engine.indexers[name])
+        else:
+            self.memory.forget(name)
         # Other messages could quote a document.
         reason = repr(error) if self._load_error else type(error).__name__
         frames = "".join(traceback.format_tb(error.__traceback__, -4))
