@@ -76,6 +76,7 @@ class NodeMonitor:
             process_memory.resident_bytes,
             context.stalls.announced,
             observer,
+            replica.search.tables,
         )
         self.meter = CommandMeter(
             config,

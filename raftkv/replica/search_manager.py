@@ -89,6 +89,11 @@ class SearchManager:
     def statuses(self) -> tuple[IndexStatus, ...]:
         return tuple(one.status() for _, one in sorted(self.engine.indexers.items()))
 
+    def tables(self) -> list[object]:
+        """Return the containers that grow with the indexes."""
+        tables = (table for one in self.engine.indexers.values() for table in one.tables())
+        return [table for table in tables if type(table) in (list, dict)]
+
     def read(self, command: Command, completion: Completion) -> None:
         """Execute FT.SEARCH or FT.INFO, whose read barrier has passed."""
         if self._context.core.is_witness:

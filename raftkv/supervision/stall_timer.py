@@ -28,9 +28,16 @@ TICK_S: Final = 0.01
 
 # The innermost stack frame in one of these modules decides. Other modules count as part of their
 # caller.
-_NEVER_SENDING: Final = ("raftkv.kv.", "raftkv.resp.", safe_point.__name__)
+_NEVER_SENDING: Final = (
+    "raftkv.kv.",
+    "raftkv.resp.",
+    "raftkv.search.contents.",
+    "raftkv.search.documents",
+    safe_point.__name__,
+)
 _INTERRUPTIBLE: Final = (
     *_NEVER_SENDING,
+    "raftkv.search.",
     "raftkv.server.",
     "raftkv.supervision.",
     "raftkv.replica.",

@@ -1,8 +1,8 @@
 """Frees the reference cycles that outlived the passes of `gc_timer`, without scanning the store.
 
 Only a full collection finds them. That is one call, which would visit every key and element. The
-store's data has no cycles, so it is first untracked, in slices: the collector then ignores it, and
-reference counting still frees it. The pause that remains does not grow with the store.
+data of the store and its indexes has no cycles, so it is first untracked, in slices: the collector
+then ignores it, and reference counting still frees it. The remaining pause does not grow with it.
 
 Invariant: untracking can at worst keep garbage. The collector takes whatever an untracked object
 refers to as alive.
@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
+from array import array
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from ctypes import PYFUNCTYPE, py_object, pythonapi
@@ -36,9 +37,11 @@ SLICE_REFERENCES: Final = 20_000
 _SLICE_FACTOR_MAX: Final = 8
 _REFERENCES_PER_UNTRACK: Final = 8
 _OBJECTS_PER_STEP: Final = 32
+_REFERENCES_PER_STEP: Final = 4096
 # A round that untracked more was long enough for writes to add many, so another one follows. The
 # bound doubles with each round, so that they end under any load.
 LAST_ROUND_OBJECTS: Final = 20_000
+_CONTAINERS: Final = (tuple, list, dict, set, frozenset, array)
 
 
 class FullCollector:
@@ -50,6 +53,7 @@ class FullCollector:
         resident_bytes: Returns the size of the process.
         announced: Makes the peers wait for this node while the block runs.
         observer: Notified of each collection.
+        index_tables: Returns the lists and dictionaries of the search indexes.
     """
 
     def __init__(
@@ -59,9 +63,11 @@ class FullCollector:
         resident_bytes: Callable[[], int],
         announced: Callable[[], AbstractContextManager[None]],
         observer: Observer,
+        index_tables: Callable[[], list[object]] = list,
     ) -> None:
         self._loop = loop
         self._store = store
+        self._index_tables = index_tables
         self._resident_bytes = resident_bytes
         self._announced = announced
         self._observer = observer
@@ -103,29 +109,36 @@ class FullCollector:
         while True:
             position = untracked = work = 0
             pending: list[object] = []
-            tables = self._store().tables()
-            while pending or position < len(tables):
+            referents: list[object] = []
+            tables = self._tables()
+            while pending or referents or position < len(tables):
                 if pending:
                     step = [one for one in pending[-_OBJECTS_PER_STEP:] if _is_data(one)]
                     del pending[-_OBJECTS_PER_STEP:]
+                elif referents:
+                    step = []
                 else:
                     step = [tables[position]]
                     position += 1
                 for one in step:
                     untrack(one)
                 untracked += len(step)
-                work += _REFERENCES_PER_UNTRACK * len(step) + _queue_referents(step, pending)
+                referents += gc.get_referents(*step)
+                work += _REFERENCES_PER_UNTRACK * len(step) + _queue_tracked(referents, pending)
                 if work >= SLICE_REFERENCES * min(factor, _SLICE_FACTOR_MAX):
                     # After a flush, these references would keep the tables from lazy free.
                     del tables, step
                     yield True
-                    tables, work = self._store().tables(), 0
+                    tables, work = self._tables(), 0
             if untracked <= LAST_ROUND_OBJECTS * factor:
                 break
             factor *= 2
         # Before Python 3.14, a write makes a dictionary tracked again.
         for table in tables:
             untrack(table)
+
+    def _tables(self) -> list[object]:
+        return [*self._store().tables(), *self._index_tables()]
 
     def _collect(self) -> None:
         begun_s = self._loop.time()
@@ -139,17 +152,18 @@ class FullCollector:
         self.start()
 
 
-def _queue_referents(objects: list[object], pending: list[object]) -> int:
-    """Queue the tracked objects that these refer to; return the number of all references."""
-    referents = gc.get_referents(*objects)
-    pending += filter(gc.is_tracked, referents)
-    return len(referents)
+def _queue_tracked(referents: list[object], pending: list[object]) -> int:
+    """Take some of `referents`, and queue those that are tracked; return how many were taken."""
+    taken = referents[-_REFERENCES_PER_STEP:]
+    del referents[-_REFERENCES_PER_STEP:]
+    pending += filter(gc.is_tracked, taken)
+    return len(taken)
 
 
 def _is_data(one: object) -> bool:
     """Whether an object is data, unlike the classes and functions that data may refer to."""
     kind = type(one)
-    return kind in (tuple, list, dict, set, frozenset) or kind.__module__.startswith("raftkv.kv.")
+    return kind in _CONTAINERS or kind.__module__.startswith("raftkv.kv.")
 
 
 def _untrack_function() -> Callable[[object], None]:
