@@ -339,6 +339,10 @@ class RaftCore:
         """Return a key that is greatest for the peer that could serve soonest as the leader."""
         return self._engine.transfer.successor_rank(node_id)
 
+    def set_goes_last(self, goes_last: bool) -> None:
+        """Give the other voters a head start in elections, or stop doing so."""
+        self._engine.local.goes_last = goes_last
+
     def hello(self) -> PeerHello:
         """Return this node's state for the handshake of a new link."""
         engine = self._engine

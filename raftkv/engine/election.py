@@ -395,7 +395,7 @@ class Election:
         is_needed = self._needed_ms > self._detector.leader_contact_ms
         if self._proposals.apply_backlog or (self._local.is_witness and not is_needed):
             return None
-        due_ms = self._succession.due_ms(goes_last=self._local.is_witness)
+        due_ms = self._succession.due_ms(goes_last=self._local.is_witness or self._local.goes_last)
         return None if due_ms is None else max(due_ms, self._free_ms())
 
     def _timeout_ms(self) -> int:
@@ -407,6 +407,8 @@ class Election:
         """
         deadline_ms = int(self._raft.election_deadline_s * 1000) + 1 + self._detector.leader_hold_ms
         if self._local.is_witness and self._needed_ms <= self._detector.leader_contact_ms:
+            deadline_ms += self._settings.election_timeout_max_ms
+        if self._local.goes_last:
             deadline_ms += self._settings.election_timeout_max_ms
         if self._proposals.apply_backlog:
             deadline_ms += 2 * self._settings.election_timeout_max_ms

@@ -52,6 +52,7 @@ class LocalNode:
         ready: Collects effects until the end of the next step, which returns it.
         disk_full: A leader must propose nothing that needs this disk.
         refuses_commands: It is also too full for the entries that are already on their way.
+        goes_last: Another voter would serve better, and gets a head start in elections.
     """
 
     def __init__(
@@ -74,7 +75,7 @@ class LocalNode:
         self.log_time_ms = 0
         self.leader_time: LeaderTime | None = None
         self.ready = Ready(log.last_sequence)
-        self.disk_full = self.refuses_commands = False
+        self.disk_full = self.refuses_commands = self.goes_last = False
 
     def send(
         self, node_id: NodeId, message: messages.Message, depends: WriteSequence | None = None

@@ -2,6 +2,9 @@
 
 A node sends its report when it changes and on each new link, and a report is forgotten with its
 link. Nothing here affects safety: an unfit node votes, and can be elected.
+
+A node that lacks a search index is fit, or each FT.CREATE would move the lead to the fastest
+builder. It is only the last choice among fit nodes.
 """
 
 from __future__ import annotations
@@ -17,7 +20,8 @@ from raftkv.replica.context import ReplicaContext
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FITNESS
 
-Cause = Literal["disk", "memory", "damage", "lua", "slow"]
+Cause = Literal["disk", "memory", "damage", "lua", "slow", "search"]
+_NO_ILLNESS: Final = ("lua", "search")
 
 # After this long, a node counts as if it had never been ill.
 RECOVERED_MS: Final = 3_600_000
@@ -40,8 +44,8 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def is_ill(self) -> bool:
-        """Whether it has a cause that comes and goes, which is any but the lack of Lua."""
-        return any(cause != "lua" for cause in self.causes)
+        """Whether it has a cause other than the lack of Lua or of an index."""
+        return any(cause not in _NO_ILLNESS for cause in self.causes)
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(Report)
@@ -77,7 +81,7 @@ class Fitness:
         self._context = context
         self._reasons: dict[Cause, str] = {}
         self._well_since_ms = context.clock.now_ms() - RECOVERED_MS
-        self._is_stopping = False
+        self._is_stopping = self._lacks_index = False
         self._sync_ms: int | None = None
         self._linked: set[NodeId] = set()
         self._untold: set[NodeId] = set()
@@ -95,6 +99,22 @@ class Fitness:
             self._reasons[cause] = reason
         elif self._reasons.pop(cause, "") and cause != "lua":
             self._well_since_ms = self._context.clock.now_ms()
+
+    def report_indexes(self, *, lacks_one: bool) -> None:
+        """Set whether a search index is not built. Call regularly, since the peers change too."""
+        if lacks_one != self._lacks_index:
+            self._lacks_index = lacks_one
+            self._untold |= self._linked
+        self._context.core.set_goes_last(lacks_one and self._has_better_successor())
+
+    def _has_better_successor(self) -> bool:
+        """Whether a fit voter with all indexes could succeed the leader."""
+        core = self._context.core
+        voters = {one.id for one in core.configuration.data_voters if one.id != core.leader_id}
+        return any(
+            node in voters and is_fit(report, needs_lua=False) and "search" not in report.causes
+            for node, (report, _) in self._peers.items()
+        )
 
     def report_sync_time(self, sync_ms: int) -> None:
         """Set the typical time of this node's syncs. Repeating is cheap."""
@@ -118,7 +138,8 @@ class Fitness:
     def own(self) -> Report:
         """Return this node's current report."""
         well_ms = min(RECOVERED_MS, self._context.clock.now_ms() - self._well_since_ms)
-        return Report(tuple(sorted(self._reasons)), well_ms, self._is_stopping, self._sync_ms)
+        causes = [*self._reasons, *(["search"] if self._lacks_index else [])]
+        return Report(tuple(sorted(causes)), well_ms, self._is_stopping, self._sync_ms)
 
     def fit_peers(self, now_ms: int) -> dict[NodeId, int]:
         """Return the peers that are fit to replace this node, and for how long each was well."""
@@ -129,6 +150,7 @@ class Fitness:
             node: report.well_ms + now_ms - arrived_ms
             for node, (report, arrived_ms) in self._peers.items()
             if is_fit(report, needs_lua=needs_lua)
+            and (own.is_ill or self._lacks_index or "search" not in report.causes)
         }
 
     # ----------------------------------------------------------------- warnings
@@ -179,7 +201,8 @@ class Fitness:
             is_fit(report, needs_lua=False),
             is_fit(report, needs_lua=True),
         )
-        return PeerFitness(node, ranked.count(False), report.sync_ms or 0)
+        unfitness = 2 * ranked.count(False) + ("search" in report.causes)
+        return PeerFitness(node, unfitness, report.sync_ms or 0)
 
     def turn(self) -> None:
         """Send this node's report to the peers that lack it, and log a change."""

@@ -89,6 +89,11 @@ class SearchManager:
     def statuses(self) -> tuple[IndexStatus, ...]:
         return tuple(one.status() for _, one in sorted(self.engine.indexers.items()))
 
+    @property
+    def lacks_index(self) -> bool:
+        """Whether an index is being built, or is not available."""
+        return not all(one.is_built for one in self.engine.indexers.values())
+
     def tables(self) -> list[object]:
         """Return the containers that grow with the indexes."""
         tables = (table for one in self.engine.indexers.values() for table in one.tables())
