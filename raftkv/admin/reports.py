@@ -19,6 +19,8 @@ from raftkv.types import NodeId, Status
 
 # Shorter times without a response are reported as 0: they are the normal gap between messages.
 SILENCE_MS_MIN = 1000
+# Limit: the search indexes in a report, which is sent several times a second.
+INDEXES_MAX = 64
 
 
 class PeerReport(msgspec.Struct, frozen=True):
@@ -58,6 +60,18 @@ class CacheReport(msgspec.Struct, frozen=True):
     hits: int = 0
     misses: int = 0
     evicted_keys: int = 0
+
+
+class IndexReport(msgspec.Struct, frozen=True):
+    """One search index, as in `IndexStatus`, with its name as in /metrics."""
+
+    name: str
+    state: str = ""
+    progress: float = 0.0
+    documents: int = 0
+    failures: int = 0
+    used_bytes: int = 0
+    searches: int = 0
 
 
 class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -106,6 +120,8 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     dataset_full: bool = False
     evictable_bytes: int = 0
     caches: list[CacheReport] = []
+    search_indexes: list[IndexReport] = []
+    search_index_count: int = 0
     disk_full: bool = False
     disk_used_bytes: int = 0
     disk_free_bytes: int = 0
@@ -190,6 +206,19 @@ def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeRepo
             CacheReport(**dict[str, Any](asdict(rule), prefix=prefix_label(rule.prefix)))
             for rule in status.caches
         ],
+        search_indexes=[
+            IndexReport(
+                name=prefix_label(index.name),
+                state=index.state,
+                progress=index.progress,
+                documents=index.documents,
+                failures=index.failures,
+                used_bytes=index.used_bytes,
+                searches=index.searches,
+            )
+            for index in status.search_indexes[:INDEXES_MAX]
+        ],
+        search_index_count=len(status.search_indexes),
         disk_full=status.disk_full,
         disk_used_bytes=extras.disk_used_bytes,
         disk_free_bytes=extras.disk_free_bytes,

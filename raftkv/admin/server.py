@@ -103,6 +103,9 @@ def unready_reasons(
         reasons.append(f"behind: {status.lag_entries} committed entries are not applied yet")
     elif status.is_behind and not reasons:
         reasons.append("behind: waiting for the leader's commit index")
+    # Only after a start: all nodes build a new index at once.
+    if status.is_warming and status.search_builds:
+        reasons.append(f"indexing: building {status.search_builds} of its search indexes")
     return reasons
 
 
@@ -121,6 +124,7 @@ def status_document(status: Status) -> dict[str, object]:
     document["apply_lag_entries"] = status.lag_entries
     document["dataset_full"] = status.dataset_full
     document["caches"] = as_json(document["caches"])
+    document["search_indexes"] = as_json(document["search_indexes"])
     document["warnings"] = list(status.warnings)
     return document
 

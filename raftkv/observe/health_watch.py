@@ -39,6 +39,7 @@ _EVENTS: Final = {
     "settings": ("settings_ignored", "settings_agree"),
     "slow_disk": ("disk_slow", "disk_recovered"),
     "lag": ("node_behind", "node_caught_up"),
+    "search": ("search_unavailable", "search_available"),
 }
 # These wait, because a node that has just started or joined may not have applied the whole log.
 _REPLAY_CHECKS: Final = 3

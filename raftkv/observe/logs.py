@@ -66,6 +66,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "clock_error": logging.WARNING,
     "command_failed": logging.ERROR,
     "search_failed": logging.ERROR,
+    "search_unavailable": logging.WARNING,
     "gateway_silent": logging.WARNING,
     "handing_over": logging.WARNING,
     "handover_failed": logging.WARNING,

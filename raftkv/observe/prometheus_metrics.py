@@ -185,9 +185,23 @@ _CACHE_METRICS: Final[Mapping[str, tuple[str, str]]] = {
 }
 _CACHE_LABELS: Final = ("db", "prefix")
 
-# Name -> (help text, labels). One sample per cache, peer, role, event or node.
+# Name -> (help text, field of `IndexStatus`).
+_SEARCH_METRICS: Final[Mapping[str, tuple[str, str]]] = {
+    "raftkv_search_backlog_keys": ("Changed keys that the index has yet to take in", "backlog"),
+    "raftkv_search_bytes": ("Estimated memory of the index, without its documents", "used_bytes"),
+    "raftkv_search_documents": ("Number of documents in the index", "documents"),
+    "raftkv_search_failed_documents": (
+        "Documents left out, because a value does not fit its field",
+        "failures",
+    ),
+    "raftkv_search_queries_total": ("Searches of the index on this node", "searches"),
+    "raftkv_search_ready": ("1 if the index is built; 0 while building or unavailable", "is_built"),
+}
+
+# Name -> (help text, labels). One sample per cache, index, peer, role, event or node.
 LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     **{name: (meaning, _CACHE_LABELS) for name, (meaning, _) in _CACHE_METRICS.items()},
+    **{name: (meaning, ("index",)) for name, (meaning, _) in _SEARCH_METRICS.items()},
     "raftkv_disk_missing_bytes": (
         "Disk space that must be freed before the log can start a new segment; "
         "0 when there is enough",
@@ -214,7 +228,7 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     "raftkv_warning": (
         "1 while the node's status has a warning of this kind: majority, disk, maxmemory, memory, "
         "peer, clock, backup, archive, settings, restore, pin, voters, lag, fitness, lua, damage, "
-        "slow_disk, certificate or password",
+        "slow_disk, search, certificate or password",
         ("kind",),
     ),
 }
@@ -329,6 +343,7 @@ class _NodeCollector(Collector):
             warning.add_metric([subject], float(bool(text)))
         yield warning
         yield from _cache_families(status)
+        yield from _search_families(status)
         yield from _peer_families(status)
         yield self._event_family()
         for group in self._groups:
@@ -379,6 +394,16 @@ def _cache_families(status: Status) -> Iterator[Metric]:
         for rule in status.caches:
             if rule.bytes_max:
                 family.add_metric([str(rule.db), prefix_label(rule.prefix)], getattr(rule, field))
+        yield family
+
+
+def _search_families(status: Status) -> Iterator[Metric]:
+    indexes = {prefix_label(index.name): index for index in status.search_indexes}
+    for name, (meaning, field) in _SEARCH_METRICS.items():
+        kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+        family = kind(name, meaning, labels=("index",))
+        for label, index in indexes.items():
+            family.add_metric([label], float(getattr(index, field)))
         yield family
 
 

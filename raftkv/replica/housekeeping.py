@@ -136,6 +136,7 @@ class Housekeeping:
                     self._writes.propose((command,), kind)
         self._writes.headroom.expire(now_ms)
         cluster.check(now_ms)
+        self._search.note_builds(now_ms, is_behind=cluster.catch_up.is_behind)
         if core.is_witness:
             # Its log is also compacted between snapshots.
             snapshots.compactor.cut_wal()

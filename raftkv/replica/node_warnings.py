@@ -1,4 +1,4 @@
-"""Warnings for a node's status: about backups, restores, and what the replica cannot see itself.
+"""Warnings for a node's status: about backups, restores, indexes, and what the replica cannot see.
 
 Those about backups name the limit and not the age, so that all nodes have the same text, which is
 shown once. A backup or archive `is_expected` once this cluster, or the one from whose data it was
@@ -7,13 +7,15 @@ made, has reported one.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, Literal
 
 from raftkv.config.schema import BackupConfig
+from raftkv.encoding.text import prefix_label
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import DATABASES, UNFINISHED_RESTORE, prefix_of
 from raftkv.kv.store import KvStore
-from raftkv.types import duration_text
+from raftkv.types import IndexStatus, duration_text
 
 Kind = Literal["certificate", "memory", "password", "peer"]
 
@@ -87,3 +89,15 @@ def restore_warning(store: KvStore) -> str:
                 f"{database} names the undo backup"
             )
     return ""
+
+
+def search_warning(indexes: Sequence[IndexStatus]) -> str:
+    """Return a warning if this node cannot hold a search index."""
+    failed = [index for index in indexes if index.error]
+    if not failed:
+        return ""
+    others = f" and {len(failed) - 1} more" if failed[1:] else ""
+    return (
+        f"cannot search the index {prefix_label(failed[0].name)}{others}: {failed[0].error}; "
+        "correct that, or drop the index"
+    )

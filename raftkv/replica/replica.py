@@ -562,4 +562,5 @@ class Replica:
             self._housekeeping.caches,
             self.memory,
             self._housekeeping.slow_disk,
+            self.search,
         )

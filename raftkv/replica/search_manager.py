@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
+from raftkv.encoding.text import prefix_label
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
-from raftkv.kv.catalog.option_reader import shown
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.indexes import Definition, Definitions
 from raftkv.kv.store import KvStore
@@ -23,7 +23,7 @@ from raftkv.replica.writes.witness_store import NO_DATA
 from raftkv.seams import Completion, Failure, Worker
 from raftkv.search.deletion import deletions
 from raftkv.search.engine import SLICE_COST, SearchEngine
-from raftkv.search.indexer import Shared
+from raftkv.search.indexer import Indexer, Shared
 from raftkv.search.query.options import parse_options
 from raftkv.search.requests import Request
 from raftkv.types import IndexStatus
@@ -63,6 +63,7 @@ class SearchManager:
 
     Attributes:
         is_active: `turn` has work even if the store has no index.
+        is_warming: Since its start, this node has always been behind or building an index.
     """
 
     def __init__(
@@ -73,6 +74,7 @@ class SearchManager:
     ) -> None:
         timing = context.config.timing
         self.is_active = False
+        self.is_warming = True
         self._context = context
         self._propose = propose
         self._loader = loader
@@ -83,11 +85,35 @@ class SearchManager:
         self._load_error = ""
         self._stalled_ms = self._retry_ms = 0
         self._deletion: _Deletion | None = None
+        # When each build began; None once its end is logged.
+        self._builds: dict[Indexer, int | None] = {}
+        self._statuses: tuple[IndexStatus, ...] | None = None
         # The last definitions among which none was being dropped.
         self._settled: Definitions = {}
 
     def statuses(self) -> tuple[IndexStatus, ...]:
-        return tuple(one.status() for _, one in sorted(self.engine.indexers.items()))
+        """Return the indexes by name. One INFO asks many times, so they are kept for a turn."""
+        if self._statuses is None:
+            self._statuses = tuple(one.status() for _, one in sorted(self.engine.indexers.items()))
+        return self._statuses
+
+    def note_builds(self, now_ms: int, *, is_behind: bool) -> None:
+        """Log the builds that have finished, and update `is_warming`."""
+        known, self._builds, is_building = self._builds, {}, False
+        for indexer in self.engine.indexers.values():
+            begun_ms = known.get(indexer, now_ms)
+            self._builds[indexer] = None if indexer.is_built else begun_ms
+            is_building |= not (indexer.is_built or indexer.error)
+            if indexer.is_built and begun_ms is not None:
+                status = indexer.status()
+                self._context.observer.event(
+                    "search_index_built",
+                    search_index=prefix_label(status.name),
+                    documents=status.documents,
+                    used_bytes=status.used_bytes,
+                    duration_ms=now_ms - begun_ms,
+                )
+        self.is_warming = self.is_warming and (is_behind or is_building)
 
     @property
     def lacks_index(self) -> bool:
@@ -147,6 +173,7 @@ class SearchManager:
         elif context.store.indexes is not self._settled and now_ms >= self._retry_ms:
             self._delete(context.store, now_ms)
         self.is_active = bool(engine.indexers) or engine.has_work
+        self._statuses = None
         return had_work
 
     def _is_prepared(self) -> bool:
@@ -179,7 +206,7 @@ class SearchManager:
         reason = repr(error) if self._load_error else type(error).__name__
         frames = "".join(traceback.format_tb(error.__traceback__, -4))
         self._context.observer.event(
-            "search_failed", search_index=shown(name), error=reason, trace=frames
+            "search_failed", search_index=prefix_label(name), error=reason, trace=frames
         )
 
     def _delete(self, store: KvStore, now_ms: int) -> None:

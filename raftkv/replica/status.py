@@ -15,7 +15,9 @@ from raftkv.replica.node_warnings import (
     archive_warning,
     backup_warning,
     restore_warning,
+    search_warning,
 )
+from raftkv.replica.search_manager import SearchManager
 from raftkv.replica.slow_disk import SlowDisk
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.writes.settings import settings_warning
@@ -37,6 +39,7 @@ def build_status(
     caches: CacheManager,
     memory: MemoryManager,
     slow_disk: SlowDisk,
+    search: SearchManager,
 ) -> Status:
     """Return what this node currently knows about itself and its peers."""
     config, core, store, clock = context.config, context.core, context.store, context.clock
@@ -78,6 +81,9 @@ def build_status(
         evicted_keys=store.caches.evicted_total,
         evictable_bytes=caches.evictable_bytes(),
         headroom_bytes=store.caches.headroom_bytes,
+        search_indexes=search.statuses(),
+        search_warning=search_warning(search.statuses()),
+        is_warming=search.is_warming,
         disk_full=space.full,
         disk_missing_bytes=space.missing_bytes,
         sync_ms=slow_disk.sync_ms,

@@ -139,6 +139,10 @@ class IndexStatus:
     searches: int
     error: str
 
+    @property
+    def state(self) -> str:
+        return "unavailable" if self.error else "ready" if self.is_built else "building"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
@@ -194,6 +198,8 @@ class Status:
         archive_warning: Set if `backup.archive_lag_seconds_max` is exceeded.
         settings_warning: Set if the cluster ignores a changed value or the cache rules of the file.
         restore_warning: Set while a restore in place is unfinished.
+        search_warning: Set if one of `search_indexes` is unavailable.
+        is_warming: Since its start, this node has always been behind or building an index.
         saving: Snapshot statistics.
         ttl_ms_average: Estimated average TTL of the keys that have one.
         keyspace_hits: Reads on this node that found their key.
@@ -270,6 +276,14 @@ class Status:
     capacity_bytes: int = 0
     node_capacity_bytes: int = 0
     evicted_keys: int = 0
+    search_indexes: tuple[IndexStatus, ...] = ()
+    search_warning: str = ""
+    is_warming: bool = False
+
+    @property
+    def search_builds(self) -> int:
+        """Number of search indexes that this node is building."""
+        return sum(index.state == "building" for index in self.search_indexes)
 
     @property
     def leader(self) -> Member | None:
@@ -405,6 +419,7 @@ class Status:
             "lag": self.lag_warning,
             "fitness": self.fitness_warning,
             "lua": self.lua_warning,
+            "search": self.search_warning,
         }
 
     @property

@@ -39,6 +39,8 @@ def _why_behind(node: ProbeResult, goal_index: int, synced_index: int) -> str:
     voters = {str(one["id"]): one.get("connected", 1) for one in node.members if one.get("voter")}
     if node.status.node_id in voters and not all(voters.values()):
         return f"not linked to {', '.join(name for name in voters if not voters[name])}"
+    if builds := node.status.fields.get("search_builds"):
+        return f"building {builds} of its search indexes"
     return str(node.status.fields.get("lag_warning") or "")
 
 

@@ -253,6 +253,24 @@ def _caches(context: CommandContext) -> Fields:
     }
 
 
+def _search(context: CommandContext) -> Fields:
+    indexes = context.node.replica.status().search_indexes
+    if not indexes:
+        return {}
+    fields: Fields = {
+        "search_number_of_indexes": len(indexes),
+        "search_used_memory_indexes": sum(index.used_bytes for index in indexes),
+    }
+    for position, index in enumerate(indexes):
+        fields[f"search_index{position}"] = (
+            f"name={prefix_label(index.name, kept='')},state={index.state},"
+            f"progress={index.progress:.2f},documents={index.documents},failures={index.failures},"
+            f"terms={index.terms},used_bytes={index.used_bytes},backlog={index.backlog},"
+            f"searches={index.searches}"
+        )
+    return fields
+
+
 def _raft(context: CommandContext) -> Fields:
     return dict(status_of(context))
 
@@ -271,6 +289,7 @@ _SECTIONS: dict[str, Callable[[CommandContext], Fields]] = {
     "cluster": _cluster,
     "keyspace": _keyspace,
     "caches": _caches,
+    "search": _search,
     "raft": _raft,
 }
 _DEFAULT = tuple(name for name in _SECTIONS if name != "commandstats")
@@ -295,7 +314,7 @@ def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
     sections = []
     for name in _requested_sections(arguments[1:] or [b"default"]):
         fields = _SECTIONS[name](context)
-        if name == "caches" and not fields:
+        if name in ("caches", "search") and not fields:
             continue
         lines = "".join(f"{field}:{value}\r\n" for field, value in fields.items())
         title = "CPU" if name == "cpu" else name.capitalize()

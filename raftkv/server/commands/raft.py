@@ -167,6 +167,8 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
         "raft_voters_warning": status.voters_warning,
         "raft_sync_ms": status.sync_ms,
         "raft_slow_disk_warning": status.slow_disk_warning,
+        "raft_search_builds": status.search_builds,
+        "raft_search_warning": status.search_warning,
     }
 
 

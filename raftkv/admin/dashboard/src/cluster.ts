@@ -24,6 +24,17 @@ export interface MemberReport {
   role?: string;
 }
 
+export interface IndexReport {
+  /** Percent-encoded. */
+  name: string;
+  state: string;
+  progress: number;
+  documents: number;
+  failures: number;
+  used_bytes: number;
+  searches: number;
+}
+
 export interface CacheReport {
   db: number;
   /** Percent-encoded. */
@@ -75,6 +86,9 @@ export interface Node {
   dataset_full?: boolean;
   evictable_bytes?: number;
   caches?: CacheReport[];
+  /** The first of `search_index_count`, by name. */
+  search_indexes?: IndexReport[];
+  search_index_count?: number;
   disk_full: boolean;
   disk_used_bytes: number;
   disk_free_bytes: number;

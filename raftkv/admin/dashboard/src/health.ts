@@ -324,6 +324,7 @@ const OWN_KINDS = ["majority", "peer", "disk", "maxmemory"];
 const WARNING_TITLES: Record<string, string> = {
   memory: "Memory is running out on",
   slow_disk: "The disk is slow on",
+  search: "A search index is unavailable on",
   clock: "The clock is wrong on",
   certificate: "A certificate needs attention on",
   backup: "A backup is overdue, according to",

@@ -1,8 +1,9 @@
-// The Cluster view: a summary, and tables of the nodes and the caches.
+// The Cluster view: a summary, and tables of the nodes, the caches and the search indexes.
 
 import {
   type CacheReport,
   type Cluster,
+  type IndexReport,
   type Node,
   cachesOf,
   isAlive,
@@ -27,6 +28,7 @@ export function ClusterView({ cluster }: { cluster: Cluster }) {
       <Facts cluster={cluster} />
       <Nodes cluster={cluster} />
       <Caches rules={cachesOf(cluster)} />
+      <Indexes cluster={cluster} />
     </>
   );
 }
@@ -273,6 +275,59 @@ function CacheRow({ rule }: { rule: CacheReport }) {
       {cells.map((cell, position) => (
         <td key={position} data-name={CACHE_COLUMNS[position + 2]?.[0]} className="number" data-unknown={!isCache}>
           {isCache ? cell : "–"}
+        </td>
+      ))}
+    </tr>
+  );
+}
+
+const INDEX_COLUMNS: [string, string][] = [
+  ["Index", ""],
+  ["State", "Each data node builds its own copy"],
+  ["Documents", ""],
+  ["Left out", "Documents with a value that does not fit its field"],
+  ["Memory", "An estimate for one node, without the documents"],
+  ["Searches", "On all responding nodes since they built the index"],
+];
+
+function Indexes({ cluster }: { cluster: Cluster }) {
+  const { search_indexes: indexes = [], search_index_count: total = 0 } = dataReporterOf(cluster) ?? {};
+  if (indexes.length === 0) return null;
+  return (
+    <div className="scroll caches">
+      <table className="nodes">
+        <caption>Search indexes{total > indexes.length && ` (the first ${indexes.length} of ${count(total)})`}</caption>
+        <Head columns={INDEX_COLUMNS} />
+        <tbody>
+          {indexes.map((index) => (
+            <IndexRow key={index.name} index={index} nodes={cluster.nodes.filter(isAlive)} />
+          ))}
+        </tbody>
+      </table>
+    </div>
+  );
+}
+
+function IndexRow({ index, nodes }: { index: IndexReport; nodes: Node[] }) {
+  const copies = nodes.flatMap(({ id, search_indexes = [] }) =>
+    search_indexes.filter((one) => one.name === index.name).map((one) => ({ ...one, id })),
+  );
+  const state = ["unavailable", "building"].find((worst) => copies.some((one) => one.state === worst)) ?? "ready";
+  const places = copies
+    .filter((one) => one.state === state)
+    .map((one) => (state === "building" ? `${one.id} (${Math.floor(100 * one.progress)}%)` : one.id));
+  const kind = state === "ready" ? "follower" : state === "building" ? "busy" : "down";
+  const searches = copies.reduce((sum, one) => sum + one.searches, 0);
+  const cells = [count(index.documents), count(index.failures), bytes(index.used_bytes), count(searches)];
+  return (
+    <tr>
+      <th scope="row">{index.name || '""'}</th>
+      <td data-name="State">
+        <Badge kind={kind} text={state} more={`on ${list(places)}`} />
+      </td>
+      {cells.map((cell, position) => (
+        <td key={position} data-name={INDEX_COLUMNS[position + 2]?.[0]} className="number">
+          {cell}
         </td>
       ))}
     </tr>
