@@ -65,7 +65,7 @@ class TermColumn:
         self._values: list[str | tuple[str, ...]] = []
 
     def tables(self) -> list[object]:
-        return [self._values, self._postings, vars(self.terms)]
+        return [self._values, self._postings, *vars(self.terms)["_lists"]]
 
     def add_slot(self) -> None:
         self._values.append(())
