@@ -182,7 +182,7 @@ class Election:
         state = self._members.peers[node_id]
         if self._members.is_observer:
             return
-        if self._local.is_witness and not self._is_up_to_date(message):
+        if self._goes_last and not self._is_up_to_date(message):
             self._needed_ms = self._local.now_ms
         if not self._may_answer(message):
             if not self._is_up_to_date(message):
@@ -379,6 +379,11 @@ class Election:
 
     # ------------------------------------------------------------------- timers
 
+    @property
+    def _goes_last(self) -> bool:
+        """Whether this node is a witness, or holds back in elections like one."""
+        return self._local.is_witness or self._local.goes_last
+
     def due_ms(self) -> int:
         """Return when to ask for pre-votes next."""
         turn_ms, timeout_ms = self._turn_due_ms(), self._timeout_ms()
@@ -393,9 +398,9 @@ class Election:
         if not self._succession.is_leader_gone or not self._members.quorum_view.own:
             return None
         is_needed = self._needed_ms > self._detector.leader_contact_ms
-        if self._proposals.apply_backlog or (self._local.is_witness and not is_needed):
+        if self._proposals.apply_backlog or (self._goes_last and not is_needed):
             return None
-        due_ms = self._succession.due_ms(goes_last=self._local.is_witness or self._local.goes_last)
+        due_ms = self._succession.due_ms(goes_last=self._goes_last)
         return None if due_ms is None else max(due_ms, self._free_ms())
 
     def _timeout_ms(self) -> int:
@@ -406,9 +411,7 @@ class Election:
         but only for a time: its log may be the only complete one.
         """
         deadline_ms = int(self._raft.election_deadline_s * 1000) + 1 + self._detector.leader_hold_ms
-        if self._local.is_witness and self._needed_ms <= self._detector.leader_contact_ms:
-            deadline_ms += self._settings.election_timeout_max_ms
-        if self._local.goes_last:
+        if self._goes_last and self._needed_ms <= self._detector.leader_contact_ms:
             deadline_ms += self._settings.election_timeout_max_ms
         if self._proposals.apply_backlog:
             deadline_ms += 2 * self._settings.election_timeout_max_ms
