@@ -284,3 +284,22 @@ def test_two_limited_nodes_of_three_keep_running(tmp_path, witnesses):
     with limited(tmp_path, count=2, roles=RoleCounts(witnesses=witnesses)) as cluster:
         assert flood(cluster["n3"].client) > 1500
         check_all_agree(cluster)
+
+
+def test_an_index_that_does_not_fit_is_given_up_until_it_does(tmp_path):
+    def wait_for(state):
+        wait_until(lambda: f"state={state}" in node.info("search").get("search_index0", ""), state)
+
+    with limited(tmp_path, size=1) as cluster:
+        node = cluster.wait_for_leader()
+        for number in range(50):
+            node.call("HSET", number, "v", b"abcd" * 32768)
+        # Each field has its own copy of the vectors: 200 MiB in all.
+        vector = "VECTOR FLAT 6 TYPE FLOAT32 DIM 32768 DISTANCE_METRIC L2"
+        fields = " ".join(f"v AS v{number} {vector}" for number in range(32)).split()
+        assert node.call("FT.CREATE", "idx", "SCHEMA", *fields) == b"OK"
+        wait_for("unavailable")
+        assert "too little memory (ulimit -v)" in str(node.call("FT.SEARCH", "idx", "*"))
+        assert node.call("SET", "k", "v") == b"OK"
+        assert node.call("DEL", *range(1, 50)) == 49
+        wait_for("ready")

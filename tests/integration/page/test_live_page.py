@@ -105,6 +105,19 @@ def test_caches_are_shown_with_the_reads_of_all_nodes(cluster: RealCluster, page
     check_every_view(page, ["Cluster"])
 
 
+def test_search_indexes_are_shown_with_their_nodes(cluster: RealCluster, page: Page) -> None:
+    cluster.wait_until_upgraded()
+    leader = cluster.wait_for_leader()
+    leader.call("HSET", "book:1", "year", 1999)
+    for name in (b"books", b"<b>\xff" + b"long" * 50):
+        leader.call("FT.CREATE", name, "PREFIX", 1, "book:", "SCHEMA", "year", "NUMERIC")
+    page.goto(f"http://{cluster.others(leader)[0].admin}/")
+    rows = page.get_by_role("table", name="Search indexes").get_by_role("row")
+    for text in ("books", "%3Cb%3E%FFlong"):
+        rows.filter(has_text=text).filter(has_text="ready").get_by_text("n3").wait_for()
+    check_every_view(page, ["Cluster"])
+
+
 def test_load_is_shown_as_it_comes(cluster: RealCluster, page: Page) -> None:
     leader = cluster.wait_for_leader()
     page.goto(f"http://{cluster.others(leader)[0].admin}/#now")

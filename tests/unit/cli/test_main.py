@@ -141,6 +141,16 @@ def test_a_command_imports_only_what_it_needs(arguments: list[str], unwanted: li
     assert not set(unwanted) & set(loaded)
 
 
+@pytest.mark.slow
+def test_no_command_imports_the_search_libraries() -> None:
+    program = (
+        "import pkgutil, sys, raftkv.cli as cli\n"
+        "for one in pkgutil.walk_packages(cli.__path__, 'raftkv.cli.'): __import__(one.name)\n"
+        "assert not {'numpy', 'snowballstemmer'} & {*sys.modules}"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
 def test_ctrl_c_during_imports_exits_silently() -> None:
     interrupted = (
         "import sys, runpy\n"

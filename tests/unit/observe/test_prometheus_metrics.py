@@ -112,7 +112,9 @@ def test_event_role_and_peer_metrics_have_labels() -> None:
     assert ("raftkv_peer_applied_index", n3) not in samples
     assert samples["raftkv_peer_lag_entries", n2] == 2
     shown = {name for name, _ in samples}
-    assert {name for name in LABELLED_METRICS if "_cache_" not in name} <= shown
+    assert {
+        name for name in LABELLED_METRICS if name.split("_")[1] not in ("cache", "search")
+    } <= shown
 
 
 def test_each_cache_has_its_own_short_labels() -> None:

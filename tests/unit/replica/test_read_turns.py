@@ -40,7 +40,12 @@ def store(monkeypatch):
 
 
 def test_clients_alternate_and_no_get_overtakes_its_own_client(store):
-    turns, heavy, other, light = ReadTurns(IncrementalWork(), int), Client(), Client(), Client()
+    turns, heavy, other, light = (
+        ReadTurns(IncrementalWork(), print, int),
+        Client(),
+        Client(),
+        Client(),
+    )
     reads = [heavy.read(SLOW, SLOW, SLOW), heavy.read(GET), other.read(SLOW), light.read(GET)]
     turns.serve_all(store, reads, None)
     assert light.replies == [None]
@@ -51,7 +56,7 @@ def test_clients_alternate_and_no_get_overtakes_its_own_client(store):
 
 
 def test_waiting_reads_end_with_an_acl_change_or_with_their_connection(store):
-    turns, revoked, gone = ReadTurns(IncrementalWork(), int), Client(), Client()
+    turns, revoked, gone = ReadTurns(IncrementalWork(), print, int), Client(), Client()
     other, revoked.user_name = Client(), b"user"
     turns.serve_all(store, [revoked.read(SLOW, GET), gone.read(SLOW), other.read(SLOW)], None)
     gone.is_closed = True

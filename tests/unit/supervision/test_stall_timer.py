@@ -46,6 +46,8 @@ def called_through(modules: str, action):
         ("asyncio.runners raftkv.system.safe_point", True),
         ("raftkv.replica.replica raftkv.encoding.framing", not IS_COMPILED),
         ("asyncio.runners raftkv.supervision.command_meter", not IS_COMPILED),
+        ("asyncio.runners raftkv.search.words", True),
+        ("asyncio.runners raftkv.search.contents.terms snowballstemmer.basestemmer", True),
         ("asyncio.runners", False),
         ("raftkv.admin.server", False),
     ],

@@ -13,6 +13,7 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.log.group_commit import GROUP_COMMIT_CLIENTS_MIN
 from raftkv.replica.read_path import ReadPath
+from raftkv.replica.search_manager import SearchManager
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN
 from raftkv.types import Index, LeaderTime, Term, WriteSequence
 from tests.support.fakes import FakeClock
@@ -74,7 +75,8 @@ def read_path() -> ReadPath:
         time_keeper=SimpleNamespace(present_ms=int),
     )
     batch_clock = SimpleNamespace(read=lambda now_ms, store: LeaderTime(now_ms, now_ms))
-    return ReadPath(context, batch_clock, IncrementalWork(), GROUP_COMMIT_CLIENTS_MIN, None)
+    search = SearchManager(context, print, None)
+    return ReadPath(context, batch_clock, IncrementalWork(), search, GROUP_COMMIT_CLIENTS_MIN, None)
 
 
 def test_a_read_under_a_lease_is_answered_at_once() -> None:

@@ -20,6 +20,8 @@ from raftkv.replica.runtime.full_collection import (
     SLICE_INTERVAL_S,
     FullCollector,
 )
+from raftkv.search.engine import SearchEngine
+from raftkv.search.indexer import Shared
 from tests.support.kv.commands import command
 from tests.support.kv.driver import apply, check_invariants, snapshot_bytes, store_at
 
@@ -37,10 +39,16 @@ class Process:
     def __init__(self) -> None:
         self.store = store_at(NEWEST)
         self.size = 0
+        self.search = SearchEngine(Shared(1000, 1000, print))
         self.scanned: list[int] = []
         gc.unfreeze()
         gc.collect()
-        FullCollector(self, lambda: self.store, lambda: self.size, self.announced, self).start()
+        FullCollector(
+            self, lambda: self.store, lambda: self.size, self.announced, self, self.tables
+        ).start()
+
+    def tables(self):
+        return [table for one in self.search.indexers.values() for table in one.tables()]
 
     def call_later(self, delay_s, callback, *arguments):
         self.delay_s, self.fire = delay_s, partial(callback, *arguments)
@@ -125,6 +133,17 @@ def test_a_collection_does_not_scan_the_store(process):
     assert filled - empty < count
     assert snapshot_bytes(process.store) == before
     check_invariants(process.store)
+
+
+def test_a_collection_does_not_scan_an_index(process):
+    process.write("FT.CREATE idx SCHEMA t TEXT g TAG n NUMERIC")
+    for count in (2, 6000):
+        process.write(*(f"HSET k{n} t w{n // 2} g g{n // 2} n {n}" for n in range(count)))
+        process.search.follow(process.store)
+        while process.search.has_work:
+            process.search.work()
+        process.collect()
+    assert process.scanned[1] - process.scanned[0] < 1000
 
 
 def test_writes_between_the_slices_are_not_scanned_either(process, monkeypatch):

@@ -142,3 +142,13 @@ def test_waiting_fails_if_a_stopped_node_would_leave_a_much_slower_disk_in_the_m
     result = run("health", "--wait", "--timeout", "0.001")
     assert result.exit_code == bool(slow_node)
     assert (f"{slow_node}: its disk is slow" in result.stdout) == bool(slow_node)
+
+
+def test_only_waiting_fails_while_a_node_builds_an_index(run, cluster):
+    for node in cluster.nodes:
+        node.status = {b"raft_commit_index": 9, b"raft_applied_index": 9}
+    cluster.nodes[2].status[b"raft_search_builds"] = 2
+    result = run("health", "--wait", "--timeout", "0.001")
+    assert result.exit_code == 1
+    assert "n3: building 2 of its search indexes" in result.stdout
+    assert run("health", "--strict").exit_code == 0
