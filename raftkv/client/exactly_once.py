@@ -317,6 +317,8 @@ def _resolve(
     for (position, request), reply in zip(waiting, replies, strict=True):
         outcome = outcome_of(reply)
         if isinstance(outcome, Outcome):
+            if request.args[0].upper() == b"FT.DROPINDEX" and reply_of(outcome) == b"OK":
+                continue  # Its own reply would also say that the documents are deleted.
             results[position] = reply_of(outcome)
             request.finish()
         elif is_expired(outcome):

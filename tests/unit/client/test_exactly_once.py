@@ -249,6 +249,16 @@ class TestDeadline:
         assert cluster.keys[b"n"] == b"2"
 
     @pytest.mark.usefixtures("paused_time")
+    def test_a_drop_that_is_only_known_to_have_begun_is_indefinite(self, cluster, connect):
+        client = connect(cluster.addresses, exactly_once=True, deadline_s=1)
+        client.execute("FT.CREATE", "i", "SCHEMA", "t", "TAG")
+        cluster.sessions.once_refusal = "NOTAPPLIED overloaded"
+        cluster.nodes[0].acts.append("drop after")
+        with pytest.raises(IndefiniteError) as caught:
+            client.execute("FT.DROPINDEX", "i", "DD")
+        assert client.outcome(caught.value).applied
+
+    @pytest.mark.usefixtures("paused_time")
     def test_a_write_that_never_arrived_is_fenced_and_fails_definitely(
         self, cluster: FakeCluster, connect: Connect
     ) -> None:
