@@ -506,11 +506,38 @@ def json_documents(note=lambda _line: None):
     return log
 
 
+def search_indexes():
+    """Every option of a schema, and a snapshot in the middle of a drop."""
+    log = Log(cluster_version.VERSION_7)
+    log.send("KV SESSION OPEN TTL 600000", "ACL SETUSER u +@all ~d:* %R~e:*")
+    hashes = (
+        "FT.CREATE h PREFIX 2 d: e: SCORE 0.5 STOPWORDS 1 the SCHEMA n NUMERIC SORTABLE NOINDEX "
+        "t AS tag TAG SEPARATOR ; CASESENSITIVE INDEXEMPTY INDEXMISSING g GEO "
+        "x TEXT WEIGHT 2.5 NOSTEM WITHSUFFIXTRIE SORTABLE UNF"
+    )
+    vectors = (
+        "FT.CREATE j ON JSON SCHEMA $.t[*] AS t TAG "
+        "$.v VECTOR HNSW 10 TYPE FLOAT32 DIM 384 DISTANCE_METRIC COSINE M 16 EPSILON 0.01"
+    )
+    drop = "FT.DROPINDEX h DD"
+    log.append([(*log.parse(one), b"u") for one in (hashes, vectors, drop)])
+    log.send(*(f"ACL DRYRUN u {one}" for one in (hashes, vectors, drop, "FT.SEARCH h *")))
+    log.send(hashes, vectors, "FT.DROPINDEX none", *(f"HSET d:{n} t a" for n in range(3)))
+    head = (int(Opcode.FT_DELETE), b"h", log.store.revision)
+    log.send(f"KV ONCE 1 1 1 {drop}", "FT.DROPINDEX h", "HSET d:2 t b", "FT._LIST")
+    log.append([(*head, 0, b"d:0")])
+    log.take_snapshot()
+    log.append([(*head, 1, b"d:1", b"d:2")] * 2)
+    log.send(hashes, f"KV ONCE 1 1 1 {drop}", "FT.DROPINDEX j", "FT._LIST", "DBSIZE")
+    log.send("FLUSHDB", "FT._LIST", hashes, "FLUSHALL", vectors)
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
     new_in_version_4, new_in_version_5, gateway_sessions, caches, results_of_version_5,
     counted_chunks, logged_messages, commands_of_redis_8, newer_streams, memory_limit,
-    json_documents,
+    json_documents, search_indexes,
 )  # fmt: skip
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Writes the golden log of JSON documents, and its results as text, into tests/golden/kv.
+"""Writes the golden logs of JSON and of search, and the results of JSON, into tests/golden/kv.
 
     python -m tests.tools.golden.write_json
 
@@ -10,10 +10,11 @@ import zlib
 import msgspec
 
 from tests.support.repo import GOLDEN_KV
-from tests.tools.golden.write_command_logs import json_documents
+from tests.tools.golden.write_command_logs import json_documents, search_indexes
 
 if __name__ == "__main__":
     lines = []
-    log = json_documents(lines.append).finish()
-    (GOLDEN_KV / "log-7-json.bin").write_bytes(zlib.compress(msgspec.msgpack.encode(log), 9))
+    for name, log in (("json", json_documents(lines.append)), ("search", search_indexes())):
+        packed = zlib.compress(msgspec.msgpack.encode(log.finish()), 9)
+        (GOLDEN_KV / f"log-7-{name}.bin").write_bytes(packed)
     (GOLDEN_KV / "json-results-7.txt").write_text("\n".join(lines) + "\n", "utf-8")

@@ -19,7 +19,7 @@ from raftkv.kv.store import KvStore
 from raftkv.resp.encoder import encode
 from tests.support.kv.driver import finish, load_snapshot, reload
 from tests.support.repo import GOLDEN_KV
-from tests.tools.golden.write_command_logs import json_documents
+from tests.tools.golden.write_command_logs import json_documents, search_indexes
 
 RELEASED = range(cluster_version.VERSION_1, cluster_version.LAST_RELEASED + 1)
 
@@ -126,6 +126,7 @@ def test_nodes_agree_after_an_upgrade_from_a_log_and_from_a_snapshot(level):
         "6-redis-8",
         "6-streams",
         "7-json",
+        "7-search",
     ],
 )
 def test_the_additions_of_a_version_keep_their_format(name):
@@ -154,6 +155,10 @@ def test_json_requests_keep_their_results():
     lines = []
     json_documents(lines.append)
     assert lines == (GOLDEN_KV / "json-results-7.txt").read_text("utf-8").splitlines()
+
+
+def test_index_definitions_are_parsed_into_the_same_entries():
+    assert [one[0] for one in search_indexes().entries] == [one[0] for one in logs("7-search")[0]]
 
 
 def codes_in(term):
