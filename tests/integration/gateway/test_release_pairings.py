@@ -7,6 +7,7 @@ import pytest
 import redis
 from redis.cache import CacheConfig
 
+from raftkv.deploy.cluster_files import RoleCounts
 from tests.support.cases import long
 from tests.support.cluster.gateways import ClusterGateway
 from tests.support.cluster.one_url import PAGE
@@ -126,3 +127,37 @@ def test_a_gateway_older_than_json_does_not_repeat_a_json_write(tmp_path):
                     node.resume()
                 assert [wire.read(), wire.read()] == [b"[1]", [1]]
                 assert wire.call("JSON.GET", "k") == b'{"n":1,"a":[7]}'
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
+def test_an_older_gateway_resumes_searches_and_a_long_drop(tmp_path, release):
+    source, count = require_release(release, tmp_path / "source"), 20_000
+    create, drop = b"FT.CREATE i PREFIX 1 d: SCHEMA t TAG\r\n", b"FT.DROPINDEX i DD\r\n"
+    search = b"FT.SEARCH i * LIMIT 0 0\r\n"
+    roles, overrides = RoleCounts(witnesses=1), (*STEADY, "writes.on_follower=proxy")
+    with RealCluster(tmp_path / "cluster", size=4, roles=roles, overrides=overrides) as cluster:
+        cluster.start_upgraded()
+        leader = cluster.wait_until_settled()
+        for line in re.findall(r"^ACL SETUSER .*", PAGE.read_text(), re.MULTILINE):
+            assert leader.call(*line.split()) == b"OK"
+        with ClusterGateway(cluster, source=source) as gateway:
+            gateway.wait_until_ready()
+            with Wire(gateway.address) as wire, Wire(gateway.address) as reader:
+                assert wire.call("AUTH", "app", "APP_PASSWORD") == b"OK"
+                assert reader.call(*"FT.CREATE j PREFIX 1 e: SCHEMA t TAG".split()) == b"OK"
+                for first in range(0, count, 1000):
+                    wire.send(b"".join(b"HSET d:%d t a\r\n" % (first + n) for n in range(1000)))
+                    assert sum(wire.read() for _ in range(1000)) == 1000
+                wire.send(create + drop + create + search + b"HSET d:1 t a\r\n" + search)
+                cluster.wait_until(lambda: leader.call("DBSIZE") < count, "the first deletions")
+                assert leader.call("DBSIZE") > 1
+                leader.pause()
+                reader.send(b"FT.SEARCH j *\r\n")
+                leader.kill()
+                assert reader.read() == [0]
+                cluster.wait_until(lambda: reader.call("DBSIZE") <= 1, "the last deletions")
+                assert [wire.read() for _ in range(6)] == [b"OK", b"OK", b"OK", [0], 1, [1]]
+        with Wire(cluster["n4"].client) as witness:
+            witness.send(drop + create + search)
+            assert [witness.read() for _ in range(3)] == [b"OK", b"OK", [0]]
