@@ -14,7 +14,7 @@ from tests.support.server.harness import Node
 
 pytestmark = pytest.mark.slow
 
-SHARED_CATEGORIES = [one for one in CATEGORIES if one not in ("json", "kv", "raft")]
+SHARED_CATEGORIES = [one for one in CATEGORIES if one not in ("json", "search", "kv", "raft")]
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ def test_every_command_of_the_store_is_drawn() -> None:
     parsed = {
         spec.name.split("|")[0]
         for spec in TABLE.all()
-        if hasattr(spec, "parse") and spec.group not in ("stream", "json")
+        if hasattr(spec, "parse") and spec.group not in ("stream", "json", "search")
     }
     drawn = {name for oracle in Oracle for name in catalog_of(oracle)}
     assert parsed - ours == {name for name in drawn if SHARED[name].group != "stream"}

@@ -16,6 +16,7 @@ TITLES = {
     "sorted-set": "Sorted sets",
     "stream": "Streams",
     "json": "JSON",
+    "search": "Search",
     "geo": "Geospatial indexes",
     "hyperloglog": "HyperLogLog",
     "bitmap": "Bitmaps",

@@ -43,7 +43,7 @@ def test_redis_py_understands_the_answers(cluster: RealCluster) -> None:
         assert client.bgsave()
         cluster.wait_until(lambda: client.lastsave() > before, "a snapshot")
         assert client.save()
-        assert [one[b"name"] for one in client.module_list()] == [b"ReJSON"]
+        assert [one[b"name"] for one in client.module_list()] == [b"ReJSON", b"search"]
         assert client.info()["modules"][0]["ver"] == 80000
         assert int(client.client_list()[0]["tot-mem"]) >= 0
         assert client.client_tracking_off()

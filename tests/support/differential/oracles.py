@@ -57,8 +57,12 @@ NEWER_OPTIONS = {
 
 
 def is_own(row: Row) -> bool:
-    """Whether no server has a command. They lack the JSON module, and do not run as sentinels."""
-    return row.group == "json" or row.name.partition("|")[0] in ("KV", "RAFT", "SENTINEL")
+    """Whether no server has a command. They lack the modules, and do not run as sentinels."""
+    return row.group in ("json", "search") or row.name.partition("|")[0] in (
+        "KV",
+        "RAFT",
+        "SENTINEL",
+    )
 
 
 # The rows that some server has, by their names in COMMAND LIST.

@@ -13,7 +13,7 @@ IN_SCRIPT = "ERR Unknown Redis command called from script"
 
 @pytest.mark.parametrize(
     "name",
-    ["ft._list", "BF.ADD", "CF.ADD", "CMS.INFO", "TOPK.ADD", "TDIGEST.ADD", "Ts.Add"],
+    ["BF.ADD", "CF.ADD", "CMS.INFO", "TOPK.ADD", "TDIGEST.ADD", "Ts.Add"],
 )
 def test_the_reason_is_given_alone_in_scripts_and_in_transactions(name):
     client = Node().client()
@@ -43,8 +43,8 @@ def test_acl_check_cmd_does_not_know_the_command_of_a_module():
     assert "Invalid command" in Node().client().ask("EVAL redis.acl_check_cmd('BF.ADD','k') 0")
 
 
-@pytest.mark.parametrize("name", ["JSON.RESP", "JSON.NUMPOWBY"])
-def test_an_omitted_json_command_is_named(name):
+@pytest.mark.parametrize("name", ["JSON.RESP", "JSON.NUMPOWBY", "FT.AGGREGATE"])
+def test_an_omitted_command_is_named(name):
     assert Node().client().ask(f"{name.lower()} k").endswith(f"(raftkv does not support {name})")
 
 
@@ -52,13 +52,16 @@ def test_an_omitted_json_command_is_named(name):
     ("version", "is_rising", "count"),
     [(JSON_DOCUMENTS, False, 1), (JSON_DOCUMENTS - 1, True, 1), (JSON_DOCUMENTS - 1, False, 0)],
 )
-def test_json_is_reported_once_every_member_has_it(version, is_rising, count):
+def test_modules_are_reported_once_every_member_has_them(version, is_rising, count):
     node = Node()
     node.shared.store._keyspace.cluster_version = version
     node.replica.cluster.is_raising_cluster_version = is_rising
     client = node.client()
     assert client.ask("INFO").count(b"# Modules\r\nmodule:name=ReJSON,ver=80000,") == count
-    listed = [{b"name": b"ReJSON", b"ver": 80000, b"path": b"", b"args": []}] * count
+    modules = [(b"ReJSON", 80000), (b"search", 21020)] * count
+    listed = [
+        {b"name": name, b"ver": number, b"path": b"", b"args": []} for name, number in modules
+    ]
     assert client.ask("HELLO 3")[b"modules"] == client.ask("MODULE LIST") == listed
 
 

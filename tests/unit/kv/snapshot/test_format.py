@@ -62,7 +62,16 @@ KEYSPACE_DERIVED = {
     "undo",  # empty between batches; when it is shortened is not observable
     "views",  # of this process
 }
-SYSTEM_IN_IMAGE = {"caches", "backup_times", "chunks", "scripts", "sessions", "settings", "users"}
+SYSTEM_IN_IMAGE = {
+    "indexes",
+    "caches",
+    "backup_times",
+    "chunks",
+    "scripts",
+    "sessions",
+    "settings",
+    "users",
+}
 BATCH_DERIVED = {
     "copied_bytes",
     "expired",

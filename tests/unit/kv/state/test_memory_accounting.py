@@ -201,6 +201,6 @@ def test_the_commands_that_are_refused_are_those_of_redis(spec: CommandSpec) -> 
             # These refuse their inner commands that would add data.
             continue
         if "blocking" not in spec.flags or spec.name in ("blmove", "brpoplpush"):
-            stores = opcode in (Opcode.SORT_STORE, Opcode.GEOSEARCHSTORE)
+            stores = opcode in (Opcode.SORT_STORE, Opcode.GEOSEARCHSTORE, Opcode.FT_CREATE)
             assert (opcode in GROWING_OPCODES) == (spec.grows or stores), spec.name
     assert GROWING_OPCODES <= WRITE_OPCODES
