@@ -61,11 +61,13 @@ class AclRefusal(NamedTuple):
         reason: `command`, `key` or `channel`; `auth` if the client has not logged in.
         subject: The name of the denied command, key or channel.
         option: The SORT option (BY or GET) that could read any key, if that is the cause.
+        stage: Where the store denied an index: in a `read`, or in `apply`.
     """
 
     reason: str
     subject: bytes
     option: str = ""
+    stage: str = ""
 
     @property
     def message(self) -> str:

@@ -84,7 +84,7 @@ def _authorize(
     for user in command[3:]:
         checker = AclChecker(keyspace.system.users.by_name.get(user) or User(0))
         if refusal := checker.index_refusal(name, command[1], schema.prefixes, deletes=deletes):
-            keyspace.local.note_denied(user, refusal)
+            keyspace.local.note_denied(user, refusal._replace(stage="apply"))
             raise CommandError(refusal.message)
 
 

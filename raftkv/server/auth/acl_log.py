@@ -115,14 +115,14 @@ class AclLog:
         del self.entries[_ENTRIES_MAX:]
 
     def add_from_store(self, refusal: AclRefusal, *, user: bytes, leads: bool) -> None:
-        """Record an ACL denial that occurred inside a script or while applying a log entry.
+        """Record an ACL denial that occurred in a script, in a search, or while applying a log entry.
 
         Only the leader records denials from log entries, because every node applies each entry, and
         does so again after a restart.
         """
-        if refusal.reason not in (SESSION, LEASE):
+        if refusal.reason not in (SESSION, LEASE) and not refusal.stage:
             self.add(refusal, user=user, context="lua")
-        elif leads:
+        elif leads or refusal.stage == "read":
             self.add(refusal, user=user, context="toplevel")
 
     def clear(self) -> None:

@@ -25,7 +25,7 @@ def cluster():
 @pytest.fixture
 def admin(cluster):
     ask = connect(cluster, "leader")
-    assert ask("FLUSHALL", CREATE, "HSET b:1 t secret", "ACL LOG RESET", SEARCH)[-1] == FOUND
+    assert ask("FLUSHALL", CREATE, "HSET b:1 t secret", SEARCH)[-1] == FOUND
     return ask
 
 
@@ -42,6 +42,7 @@ def connect(cluster, via, rules=""):
     return ask
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("via", ROUTES)
 def test_an_application_may_detect_and_use_search(cluster, admin, via):
     ask = connect(cluster, via, "~* &* +@all -@admin")
@@ -52,13 +53,18 @@ def test_an_application_may_detect_and_use_search(cluster, admin, via):
 
 @pytest.mark.parametrize("via", ROUTES)
 def test_a_user_who_may_not_read_one_prefix_gets_nothing(cluster, admin, via):
+    for server in cluster.servers.values():
+        server.service.context.denials.clear()
     admin("FT.CREATE all SCHEMA t TAG")
     ask = connect(cluster, via, "+@all ~a:* %W~b:* (+@all ~b:*)")
     requests = [SEARCH, INFO, DROP, CREATE, "FT.SEARCH i @none:(", "FT.SEARCH all *"]
     assert ask(*requests) == [DENIED] * len(requests)
     assert all(b"to access" in one for one in admin(*(f"ACL DRYRUN u {r}" for r in requests)))
     assert admin(SEARCH) == [FOUND]
-    assert b"a:*" in [one[one.index(b"object") + 1] for one in admin("ACL LOG")[0]]
+    logs = [server.service.context.denials for server in cluster.servers.values()]
+    entries = [one for log in logs for one in log.entries]
+    assert {(one.reason, one.context) for one in entries} == {("key", "toplevel")}
+    assert sum(one.count for one in entries) == len(requests)
 
 
 def test_a_numbered_drop_is_checked_too(cluster, admin):
