@@ -20,6 +20,7 @@ from raftkv.seams import Clock, Failure
 from raftkv.server.clients.runs import Run
 from raftkv.server.cluster.leader_tracker import LeaderTracker
 
+# Limit: the wait while the number of keys does not fall.
 WAIT_MS_MAX: Final = 120_000
 _UNFINISHED: Final = encode_error("UNKNOWN the index may not be dropped yet; see FT._LIST")
 _ANY_READ: Final = (int(Opcode.ACL_USERS),)
@@ -29,12 +30,14 @@ class _Drop(Struct, eq=False):
     """One delayed reply; it receives the outcome of a follower's request for the read index.
 
     Attributes:
+        key_count: The number of keys at `since_ms`.
         led_ms: When this node last knew a leader.
         is_applied: This node's store includes the command.
     """
 
     run: Run
     name: bytes
+    key_count: int
     since_ms: int
     led_ms: int
     is_applied: bool
@@ -57,8 +60,8 @@ class DropWait:
         self._timeout_ms = request_timeout_ms
 
     def add(self, run: Run, name: bytes, *, is_applied: bool) -> None:
-        now_ms = self._clock.now_ms()
-        self.waiting.append(_Drop(run, name, now_ms, now_ms, is_applied))
+        now_ms, key_count = self._clock.now_ms(), self._node.replica.store.status.key_count
+        self.waiting.append(_Drop(run, name, key_count, now_ms, now_ms, is_applied))
 
     def settle(self) -> None:
         """Complete the requests whose index is gone, or that cannot wait any longer."""
@@ -78,5 +81,8 @@ class DropWait:
             node.replica.reads.read_by_index((_ANY_READ,), drop)
         if node.leads or node.leader is not None:
             drop.led_ms = now_ms
-        is_late = now_ms >= min(drop.led_ms + self._timeout_ms, drop.since_ms + WAIT_MS_MAX)
-        return _UNFINISHED if is_late or node.draining else b""
+        if now_ms >= drop.since_ms + WAIT_MS_MAX:
+            if (key_count := node.replica.store.status.key_count) >= drop.key_count:
+                return _UNFINISHED
+            drop.key_count, drop.since_ms = key_count, now_ms
+        return _UNFINISHED if now_ms >= drop.led_ms + self._timeout_ms or node.draining else b""

@@ -97,3 +97,14 @@ def test_a_drop_that_cannot_finish_is_unknown(cluster, monkeypatch, cause):
     else:
         monkeypatch.setattr(drop_wait, "WAIT_MS_MAX", 100)
     assert [one.split()[0] for one in cluster.replies(client)] == ["UNKNOWN", "NOTAPPLIED"]
+
+
+def test_a_drop_waits_for_as_long_as_keys_disappear(cluster, monkeypatch, resume):
+    monkeypatch.setattr(drop_wait, "WAIT_MS_MAX", 300)
+    client = cluster.client("leader")
+    cluster.send(client, DROP)
+    await_mark(cluster)
+    cluster.ask(cluster.client("leader"), "DEL d:1")
+    cluster.sim.run(450)
+    resume()
+    assert cluster.replies(client) == [b"OK"]
