@@ -89,7 +89,7 @@ DOORS = {
     "pysyncobj": {"raftkv.engine.library"},
     "rich": {"raftkv.cli"},
     "psutil": {"raftkv.server.diagnostics.process_memory"},
-    "sortedcontainers": {"raftkv.kv", "raftkv.server.blocking.wait_queues"},
+    "sortedcontainers": {"raftkv.kv", "raftkv.search", "raftkv.server.blocking.wait_queues"},
 }
 
 

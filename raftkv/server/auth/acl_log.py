@@ -115,7 +115,7 @@ class AclLog:
         del self.entries[_ENTRIES_MAX:]
 
     def add_from_store(self, refusal: AclRefusal, *, user: bytes, leads: bool) -> None:
-        """Record an ACL denial that occurred in a script, in a search, or while applying a log entry.
+        """Record an ACL denial in a script, in a search, or while applying a log entry.
 
         Only the leader records denials from log entries, because every node applies each entry, and
         does so again after a restart.

@@ -106,7 +106,7 @@ HISTORY_IN_IMAGE = {
     *("byte_count", "bytes_kept", "change_count", "compacted", "revision", "revisions_kept"),
 }
 HISTORY_DERIVED = {
-    *("cut_count", "on_dropped"),  # for the LRU order
+    *("cut_count", "gap_count", "on_dropped"),  # for the LRU order
     *("_edited", "_released"),  # caches
     "_chunk_bytes",  # from the changes
     "_recent_bytes",  # from the changes
