@@ -7,14 +7,18 @@ import pytest
 from raftkv.kv.apply.registry import SLICED_HANDLERS
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import Failure
+from raftkv.search.requests import Reader
 from tests.support.replica.fakes import TestSlot
 from tests.support.sim.healthy_cluster import healthy
 
+READER = Reader(2, None, b"default", None)
 SLICED = {
     Opcode.KEYS: (b"*",),
     Opcode.COUNTKEYSINSLOT: (0,),
     Opcode.KV_GET_AT: (b"k", 0),
     Opcode.KV_RANGE: (b"", b"", 10, None, 0),
+    Opcode.FT_SEARCH: (b"idx", b"*", READER),
+    Opcode.FT_INFO: (b"idx", READER),
 }
 
 
