@@ -78,7 +78,11 @@ def _parse_field(reader: OptionReader, is_json: bool) -> Field:
         parse_path(path)
     vector = _parse_vector(reader) if kind == "VECTOR" else None
     separator, weight, given = b"," if kind == "TAG" and not is_json else b"", 1.0, set()
-    while option := reader.take(*_OPTIONS[kind]):
+    options: Sequence[str] = _OPTIONS[kind]
+    while option := reader.take(*options):
+        if option in ("SORTABLE", "NOINDEX"):
+            # As in Redis, these words are now the name of the next field.
+            options = [one for one in options if one not in ("WEIGHT", "SEPARATOR")]
         if option == "WEIGHT":
             weight = reader.number(option)
         elif option != "SEPARATOR":

@@ -168,3 +168,9 @@ def test_oversized_reply_fails_and_frees_its_memory():
     with pytest.raises(CommandError, match="LIMIT or RETURN"):
         store.search("*")
     assert (store.search("*", "LIMIT 1 1")[:2], store.shared.replies.used) == ([2, "b"], 0)
+
+
+def test_field_after_a_sortable_one_may_be_named_weight():
+    store = SearchedStore("SCHEMA name TEXT SORTABLE weight NUMERIC")
+    store.write("HSET k weight 3")
+    assert store.keys("@weight:[3]") == "k"
