@@ -25,7 +25,7 @@ def _without_barrier(reads, command, completion, **_):
 
 DEFECTS = {
     "trimming": (ChangedKeys, "_save_unread", lambda *_: None, "equal_a_scan"),
-    "expiry": (Index, "expire", lambda _: (), "equal_a_scan"),
+    "expiry": (Index, "expire", lambda _: (), "equal_a_scan|searches_do_not_fail"),
     "leases": (KvStore, "lost_keys", lambda _: (), "equal_a_scan"),
     "overdue": (KvStore, "sliced_meets_overdue", lambda *_: False, "do_not_see_expired"),
     "barrier": (ReadPath, "read_sliced", _without_barrier, "are_linearizable|do_not_see_expired"),
