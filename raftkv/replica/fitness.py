@@ -4,7 +4,7 @@ A node sends its report when it changes and on each new link, and a report is fo
 link. Nothing here affects safety: an unfit node votes, and can be elected.
 
 A node that lacks a search index is fit, or each FT.CREATE would move the lead to the fastest
-builder. It is only the last choice among fit nodes.
+builder. It is only the last choice among fit nodes, and hands over if it has given an index up.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class Fitness:
         self._context = context
         self._reasons: dict[Cause, str] = {}
         self._well_since_ms = context.clock.now_ms() - RECOVERED_MS
-        self._is_stopping = self._lacks_index = False
+        self._is_stopping = self._lacks_index = self.has_lost_index = False
         self._sync_ms: int | None = None
         self._linked: set[NodeId] = set()
         self._untold: set[NodeId] = set()
@@ -100,8 +100,9 @@ class Fitness:
         elif self._reasons.pop(cause, "") and cause != "lua":
             self._well_since_ms = self._context.clock.now_ms()
 
-    def report_indexes(self, *, lacks_one: bool) -> None:
+    def report_indexes(self, *, lacks_one: bool, has_lost_one: bool) -> None:
         """Set whether a search index is not built. Call regularly, since the peers change too."""
+        self.has_lost_index = has_lost_one
         if lacks_one != self._lacks_index:
             self._lacks_index = lacks_one
             self._untold |= self._linked
@@ -146,11 +147,12 @@ class Fitness:
         own = self.own()
         # Clients lose nothing if an ill leader without Lua hands over to a node without it.
         needs_lua = not (own.is_ill and "lua" in own.causes)
+        is_building = self._lacks_index and not self.has_lost_index
         return {
             node: report.well_ms + now_ms - arrived_ms
             for node, (report, arrived_ms) in self._peers.items()
             if is_fit(report, needs_lua=needs_lua)
-            and (own.is_ill or self._lacks_index or "search" not in report.causes)
+            and (own.is_ill or is_building or "search" not in report.causes)
         }
 
     # ----------------------------------------------------------------- warnings

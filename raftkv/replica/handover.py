@@ -43,6 +43,8 @@ class LeaderHandover:
     def turn(self, now_ms: int, *, is_urgent: bool) -> None:
         """Begin a transfer if this node leads, is unfit, and has a successor."""
         context, core, reason = self._context, self._context.core, self._fitness.reason
+        if not reason and self._fitness.has_lost_index:
+            reason = "a search index is not available"
         if not reason:
             self._fit_ms = now_ms
             return

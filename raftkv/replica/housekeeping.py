@@ -147,7 +147,9 @@ class Housekeeping:
         if self.memory.is_due(now_ms):
             self.memory.measure(now_ms, self.caches.evictable_bytes())
             cluster.fitness.report("memory", self.memory.unfit_reason(now_ms))
-        cluster.fitness.report_indexes(lacks_one=self._search.lacks_index)
+        cluster.fitness.report_indexes(
+            lacks_one=self._search.lacks_index, has_lost_one=self._search.has_lost_index
+        )
         cluster.fitness.turn()
         is_urgent = space.is_running_out or self._files.is_active or bool(self.memory.shortage)
         cluster.handover.turn(now_ms, is_urgent=is_urgent)

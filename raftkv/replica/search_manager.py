@@ -120,6 +120,11 @@ class SearchManager:
         """Whether an index is being built, or is not available."""
         return not all(one.is_built for one in self.engine.indexers.values())
 
+    @property
+    def has_lost_index(self) -> bool:
+        """Whether an index is not available."""
+        return any(one.error for one in self.engine.indexers.values())
+
     def tables(self) -> list[object]:
         """Return the containers that grow with the indexes."""
         tables = (table for one in self.engine.indexers.values() for table in one.tables())

@@ -145,3 +145,13 @@ def test_a_restarted_node_is_ready_once_it_has_built_its_indexes(cluster):
     assert reason.startswith("indexing")
     node.replica.search.memory.may_load = True
     cluster.run_until(lambda: not unready_reasons(node.replica.status(), draining=False))
+
+
+def test_a_leader_that_has_given_an_index_up_hands_over_only_to_a_node_with_it(cluster):
+    create(cluster)
+    first, last = followers_of(cluster)
+    for nodes in ((leader_of(cluster), first), (last,)):
+        for node in reversed(nodes):
+            node.replica.search.engine.reset(b"idx", "no room")
+            cluster.run(500)
+        assert cluster.leader() is last
