@@ -146,8 +146,7 @@ def test_an_older_gateway_resumes_searches_and_a_long_drop(tmp_path, release):
             with Wire(gateway.address) as wire, Wire(gateway.address) as reader:
                 assert wire.call("AUTH", "app", "APP_PASSWORD") == b"OK"
                 assert (
-                    reader.call(*["FT.CREATE", "j", "PREFIX", "1", "e:", "SCHEMA", "t", "TAG"])
-                    == b"OK"
+                    reader.call("FT.CREATE", "j", "PREFIX", 1, "e:", "SCHEMA", "t", "TAG") == b"OK"
                 )
                 for first in range(0, count, 1000):
                     wire.send(b"".join(b"HSET d:%d t a\r\n" % (first + n) for n in range(1000)))
