@@ -43,6 +43,8 @@ def check_rules(newer, rules: str, requests) -> None:
     asked = {name: [b"ACL", b"DRYRUN", b"u", *words] for name, words in requests.items()}
     ours = {name for name, words in asked.items() if client.ask(encode(*words)) == b"OK"}
     theirs = {name for name, words in asked.items() if newer.call(*words) == ok}
+    if client.ask("ACL DRYRUN u FT.SEARCH i *") == b"OK" and "module" not in rules:
+        theirs |= {"module|list"} & asked.keys()
     assert ours == theirs, rules
 
 

@@ -85,8 +85,8 @@ def test_every_listed_command_on_a_key_meets_a_huge_value():
     states = {state.kind: state for state in STATES.values() if state.kind != "keys"}
     met = {one[0] for state in states.values() for one in listed_for(state)}
     on_keys = {one for one in listed if OPERATIONS[one].keys != NO_KEYS}
-    # Only the leader proposes it.
-    assert {Opcode(one).name for one in on_keys - met} == {"EVICT"}
+    # Only the leader proposes these.
+    assert {Opcode(one).name for one in on_keys - met} == {"EVICT", "FT_DELETE"}
 
 
 @pytest.mark.parametrize(
