@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from functools import lru_cache
+from operator import length_hint
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -23,12 +24,14 @@ from raftkv.kv.state.indexes import Field, Schema, Vector
 from raftkv.search.steps import Steps
 from raftkv.search.words import decoded
 
-# Limit: JSON values that the path of one field examines, which happens in one step.
+# Limits: the JSON values that the path of one field examines, and all values of one document.
 VISITS_MAX: Final = 100_000
+VALUE_BYTES_MAX: Final = 96 * 1024 * 1024
 _VISIT_BYTES: Final = 4096
-# Limits: the text that one call may decode to find a member, and to list all children.
+_VALUE_BYTES: Final = 64
+# Longer text is not decoded in one call.
 _DECODED_BYTES_MAX: Final = 4 * 1024 * 1024
-_LISTED_BYTES_MAX: Final = 128 * 1024
+_STEP_COST: Final = 500
 _NUMBER_BYTES_MAX: Final = 32
 _POINT_BYTES_MAX: Final = 128
 _members: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
@@ -45,23 +48,15 @@ class InvalidDocumentError(Exception):
 
 
 class HashFields:
-    """A hash without its expired fields.
-
-    Attributes:
-        cost: Of all reads so far.
-    """
+    """A hash without its expired fields."""
 
     def __init__(self, value: Hash) -> None:
         self._hash = value
-        self.cost = 0
 
-    def get(self, path: bytes) -> bytes | None:
-        value = self._hash.get(path)
-        self.cost += 3 + len(value or b"") // 1024
-        return value
-
-    def values(self, field: Field) -> Values:
-        value = self.get(field.path)
+    def values(self, field: Field) -> Steps[Values]:
+        """Read a field; raise `ValueError` if it does not fit its type."""
+        value = self._hash.get(field.path)
+        yield 4 + len(value or b"") // 256
         if value is None:
             return None
         if field.vector is None:
@@ -70,9 +65,10 @@ class HashFields:
             raise ValueError
         return [value]
 
-    def returned(self, path: bytes) -> list[bytes | None]:
+    def returned(self, path: bytes) -> Steps[list[bytes | None]]:
         """Return what FT.SEARCH shows for a path, or an empty list."""
-        value = self.get(path)
+        yield 3
+        value = self._hash.get(path)
         return [] if value is None else [value]
 
     def content(self) -> Iterator[tuple[bytes, bytes]]:
@@ -97,80 +93,81 @@ def _path_of(text: bytes) -> _Path:
     return _Path(steps, tuple(names))
 
 
+def _check_visits(count: int) -> None:
+    if count > VISITS_MAX:
+        raise CommandError(f"ERR a path of an index examines over {VISITS_MAX} values")
+
+
 class _LimitedOutline(Outline):
     visits = 0
 
     def visit(self, node: Node) -> None:
         self.visits += 1 + (node.end - node.head) // _VISIT_BYTES
-        if self.visits > VISITS_MAX:
-            raise CommandError(f"ERR a path of an index examines over {VISITS_MAX} values")
+        _check_visits(self.visits)
 
 
 class JsonFields:
-    """Like `HashFields`, for a JSON document."""
+    """Like `HashFields`, for a JSON document. A path that exceeds a limit raises `CommandError`."""
 
     def __init__(self, text: bytes) -> None:
         self._text = text
-        self._objects: dict[bytes, dict[str, msgspec.Raw]] = {}
         self._outline: _LimitedOutline | None = None
-        self.cost = 0
+        self._root_members: dict[str, msgspec.Raw] | None = None
 
-    def _matches(self, path: bytes, *, unpacks: bool = False) -> list[bytes]:
-        """Return the text of each match; with `unpacks`, the elements of a single array."""
+    def _matches(self, path: bytes) -> Steps[list[bytes]]:
+        """Return the text of each match."""
         steps, names = _path_of(path)
-        found = None if names is None else self._follow([self._text], names)
-        if unpacks and found is not None and len(found) == 1 and found[0].startswith(b"["):
-            found = self._follow(found, (None,))
-        return self._selected(steps, unpacks) if found is None else found
-
-    def _follow(self, found: list[bytes], names: tuple[str | None, ...]) -> list[bytes] | None:
-        """Follow a simple path much faster than `_selected`; None if the text is too long."""
+        if names is None or (names and len(self._text) > _DECODED_BYTES_MAX):
+            self._outline = self._outline or _LimitedOutline(self._text)
+            return (yield from _selected(self._outline, steps))
+        found = [self._text]
         for name in names:
-            if sum(map(len, found)) > (_LISTED_BYTES_MAX if name is None else _DECODED_BYTES_MAX):
-                return None
-            found = [child for text in found for child in self._children(text, name)]
-            self.cost += 4 + 2 * len(found)
+            found = yield from self._children(found, name)
         return found
 
-    def _children(self, text: bytes, name: str | None) -> list[bytes]:
-        if not text.startswith(b"{"):
-            return [*map(bytes, _elements(text))] if name is None and text[:1] == b"[" else []
-        if (members := self._objects.get(text)) is None:
-            members = self._objects[text] = _members(text)
-            self.cost += 2 + len(text) // 256 + len(members) // 4
-        if name is None:
-            return [*map(bytes, members.values())]
-        return [bytes(members[name])] if name in members else []
+    def _children(self, texts: list[bytes], name: str | None) -> Steps[list[bytes]]:
+        """Take one step of a simple path, much faster than `_selected`."""
+        found: list[bytes] = []
+        for text in texts:
+            children: Collection[msgspec.Raw] = ()
+            if text.startswith(b"{"):
+                if text is not self._text or (members := self._root_members) is None:
+                    members = _members(text)
+                    yield len(text) // 256 + len(members) // 4
+                if text is self._text:
+                    self._root_members = members
+                if name is None:
+                    children = members.values()
+                elif name in members:
+                    children = (members[name],)
+            elif name is None and text.startswith(b"["):
+                children = _elements(text)
+                yield len(text) // 256 + len(children) // 8
+            _check_visits(len(found) + len(children))
+            found += map(bytes, children)
+            yield 5 + len(children) // 4
+        return found
 
-    def _selected(self, steps: list[Any], unpacks: bool) -> list[bytes]:
-        if self._outline is None:
-            self._outline = _LimitedOutline(self._text)
-            self.cost += 40 + len(self._text) // 40
-        outline = self._outline
-        outline.visits = 0
-        try:
-            nodes = select(outline, steps)
-            if unpacks and len(nodes) == 1 and self._text.startswith(b"[", nodes[0].start):
-                nodes = [*outline.children(nodes[0])]
-        finally:
-            self.cost += 20 + 4 * outline.visits
-        if sum(node.end - node.start for node in nodes) > len(self._text) + _DECODED_BYTES_MAX:
-            raise CommandError("ERR a path of an index matches the same values too often")
-        return [outline.text_of(node) for node in nodes]
-
-    def values(self, field: Field) -> Values:
-        found = self._matches(field.path, unpacks=field.vector is None)
+    def values(self, field: Field) -> Steps[Values]:
+        found, vector = (yield from self._matches(field.path)), field.vector
         if not found:
-            return [] if self._matches(field.path) else None
-        if field.vector is None:
-            return [_json_scalar(field, text) for text in found if text != b"null"]
-        if found[0][:1] not in b"[n":
+            return None
+        if vector is not None and found[0][:1] not in b"[n":
             found = [b"[%b]" % b",".join(found)]
-        self.cost += len(found) * field.vector.dimensions // 8
-        return [_json_vector(field.vector, text) for text in found if text != b"null"]
+        elif vector is None and len(found) == 1 and found[0].startswith(b"["):
+            found = yield from JsonFields(found[0])._matches(b"$[*]")
+        values, cost = [], 0
+        for text in filter(b"null".__ne__, found):
+            values.append(_json_vector(vector, text) if vector else _json_scalar(field, text))
+            if (cost := cost + 3 + len(text) // 64) > _STEP_COST:
+                yield cost
+                cost = 0
+        yield cost
+        return values
 
-    def returned(self, path: bytes) -> list[bytes | None]:
-        for text in self._matches(path):
+    def returned(self, path: bytes) -> Steps[list[bytes | None]]:
+        for text in (yield from self._matches(path)):
+            yield len(text) // 256
             if text.startswith(b'"'):
                 return [string_of(text)]
             if text in (b"true", b"false", b"null"):
@@ -180,6 +177,20 @@ class JsonFields:
 
     def content(self) -> Iterator[tuple[bytes, bytes]]:
         yield b"$", self._text
+
+
+def _selected(outline: _LimitedOutline, steps: list[Any]) -> Steps[list[bytes]]:
+    """Follow any path in a text of any length, in one step."""
+    outline.visits, size = 0, len(outline.text)
+    try:
+        nodes = select(outline, steps)
+    except CommandError:
+        yield VISITS_MAX
+        raise
+    yield 50 + size // 40 + 4 * outline.visits
+    if sum(node.end - node.start for node in nodes) > size + _DECODED_BYTES_MAX:
+        raise CommandError("ERR a path of an index matches the same values too often")
+    return [outline.text_of(node) for node in nodes]
 
 
 Fields: TypeAlias = HashFields | JsonFields
@@ -197,21 +208,23 @@ def fields_of(schema: Schema, entry: Entry | None, now_ms: int) -> Fields | None
 
 def extract(schema: Schema, fields: Fields) -> Steps[list[Values]]:
     """Return the values of each field, or raise `InvalidDocumentError`."""
-    found = []
+    found, size = [], 0
     for field in schema.fields:
         is_unused = "NOINDEX" in field.flags and "SORTABLE" not in field.flags
         try:
-            found.append(None if is_unused else fields.values(field))
+            values = None if is_unused else (yield from fields.values(field))
         except (ValueError, msgspec.DecodeError, CommandError) as error:
-            yield fields.cost
             reason = f": {error.message[4:]}" if isinstance(error, CommandError) else ""
             raise InvalidDocumentError(
                 f"Invalid {field.type.lower()} value in field `{shown(field.name)}`{reason}"
             ) from None
-        if fields.cost > 500:
-            yield fields.cost
-            fields.cost = 0
-    yield fields.cost + len(found)
+        found.append(values)
+        if values:
+            # Any number of fields may copy the same large value.
+            width = _NUMBER_BYTES_MAX if isinstance(values[0], list) else 1
+            size += _VALUE_BYTES * len(values) + width * sum(map(length_hint, values))
+            if size > VALUE_BYTES_MAX:
+                raise InvalidDocumentError(f"The indexed values exceed {VALUE_BYTES_MAX} bytes")
     return found
 
 

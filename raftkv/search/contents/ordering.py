@@ -22,7 +22,8 @@ from raftkv.search.contents.terms import TermColumn
 from raftkv.search.steps import Steps, chunks, release
 from raftkv.search.words import decoded
 
-_LONG_TEXT: Final = 1024
+# Limit: the characters of a text that are compared, since sorting copies them.
+SORTED_LENGTH_MAX: Final = 1024
 _FEW_ITEMS: Final = 64
 
 
@@ -85,10 +86,10 @@ def by_field(
         values = []
         for slot in chunk:
             own = column.values_of(slot) if column else (yield from _stored(index, slot, field))
-            value = "" if not own else own[0].casefold() if folds else own[0]
-            values.append((bool(own) == descending, value))
-            if folds and len(value) > _LONG_TEXT:
-                yield len(value) // 128
+            value = own[0] if own else ""
+            if isinstance(value, str):
+                value = value[:SORTED_LENGTH_MAX]
+            values.append((bool(own) == descending, value.casefold() if folds else value))
         yield len(chunk) + sorter.add(zip(values, chunk, strict=True))
     return (yield from sorter.page())
 
@@ -98,12 +99,13 @@ def _stored(index: Index, slot: int, field: Field) -> Steps[Sequence[Any]]:
     fields = index.fields(slot)
     values: Sequence[Any] = ()
     if field.type == "GEO":
-        values = [decoded(text) for text in fields.returned(field.path) if text is not None]
+        texts = yield from fields.returned(field.path)
+        values = [decoded(text) for text in texts if text is not None]
     else:
         # A field with NOINDEX was not validated.
         with suppress(ValueError):
-            values = fields.values(field) or ()
-    yield 5 + fields.cost
+            values = (yield from fields.values(field)) or ()
+    yield 5
     return values
 
 

@@ -93,12 +93,10 @@ class _ContentReader:
             if not math.isnan(distances[slot]):
                 content[name] = b"%.12g" % distances[slot]
         for name, path in self._paths.items():
-            for value in fields.returned(path):
+            for value in (yield from fields.returned(path)):
                 content[name] = value
                 size += len(value or b"")
                 reply.check_room(size)
-            yield fields.cost
-            fields.cost = 0
         if self._is_whole:
             for count, (name, value) in enumerate(fields.content(), 1):
                 content.setdefault(name, value)

@@ -173,13 +173,16 @@ class TagColumn(TermColumn):
         if "NOINDEX" in field.flags:
             return
         for value in old:
+            yield len(value) // 128
             for tags in tags_in(field, value):
                 yield from self._remove(slot, tags)
         has_empty = "INDEXEMPTY" in field.flags
         for value in new:
+            yield 3 + len(value) // 128
             for tags in tags_in(field, value):
                 yield from self._add(slot, [(tag, 0) for tag in tags if tag or has_empty])
-                yield 3 + len(tags)
+                if len(tags) > 1:
+                    yield len(tags)
 
 
 class TextColumn(TermColumn):

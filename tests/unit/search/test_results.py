@@ -174,3 +174,12 @@ def test_field_after_a_sortable_one_may_be_named_weight():
     store = SearchedStore("SCHEMA name TEXT SORTABLE weight NUMERIC")
     store.write("HSET k weight 3")
     assert store.keys("@weight:[3]") == "k"
+
+
+@pytest.mark.usefixtures("_any_length")
+@pytest.mark.parametrize(("limit", "value"), [("VISITS_MAX", 9), ("VALUE_BYTES_MAX", 1000)])
+def test_document_beyond_a_limit_counts_as_a_failure(monkeypatch, limit, value):
+    monkeypatch.setattr(documents, limit, value)
+    store = SearchedStore("ON JSON SCHEMA $ AS a NUMERIC $ AS b NUMERIC")
+    store.write("JSON.SET k $", [1] * 10)
+    assert f" {value} " in store.info()["Index Errors"]["last indexing error"]

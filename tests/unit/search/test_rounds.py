@@ -161,3 +161,20 @@ def test_followed_index_equals_a_new_one(writes):
     followed = answers()
     store.engine.reset(b"i")
     assert followed == answers()
+
+
+@pytest.mark.parametrize(
+    ("schema", "value"),
+    [
+        ("$[*].a AS a NUMERIC", "[" + '{"b":1},' * 5000 + "{}]"),
+        (" ".join(f"$ AS g{number} TAG" for number in range(8)), f'"{"A" * 300_000}"'),
+    ],
+    ids=["long array", "long tags"],
+)
+def test_large_values_take_many_turns(schema, value):
+    store = SearchedStore(f"ON JSON SCHEMA {schema}")
+    store.settle()
+    store.write("JSON.SET k $", value)
+    for _ in range(5):
+        store.turn()
+    assert (store.engine.has_work, store.keys("*")) == (True, "k")
