@@ -121,6 +121,8 @@ def measure(cluster, wire, options):
     wire.call("GET", "key")
     for name in ("tag", "nearest ten"):
         figures[f"{name}, first after a failover, ms"].append(search_ms(wire, *QUERIES[name]))
+    probed("drop with documents", timed_ms, wire, "FT.DROPINDEX", "i", "DD")
+    assert wire.call("KEYS", "d:*") == []
     return figures, problems
 
 
