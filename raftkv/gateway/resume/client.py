@@ -357,6 +357,8 @@ class ResumedClient(asyncio.Protocol):
             self.write(conversation.invalidation())
             self.advance()
         else:
+            for part in conversation.release_before(kind, body):
+                self.write(part)
             self.write(conversation.receive(kind, count, body))
             if kind == frames.ANSWER:
                 self._awaits_node = False

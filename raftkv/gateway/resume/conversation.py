@@ -9,6 +9,7 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from raftkv.errors import ProtocolError
@@ -20,6 +21,7 @@ from raftkv.resp.gateway_frames import Frame, FrameReader, encode_batch, encode_
 
 # A larger answer is passed on as it arrives, and the connection closes if it breaks off.
 ANSWER_BYTES_MAX: Final = 16 * 1024 * 1024
+_JOINED_BYTES_MAX: Final = 2 * 1024 * 1024
 # A request may be what breaks its link or stops its leader, so it is not sent for ever.
 LOSSES_MAX: Final = 16
 LEADERS_MAX: Final = 4
@@ -76,10 +78,11 @@ class Conversation:
         self._terms: set[int] = set()
         # The incomplete answer.
         self._changes: list[Frame] = []
-        self._replies = bytearray()
+        self._replies: list[bytes] = []
+        self._reply_bytes = 0
 
     def held_bytes(self) -> int:
-        held = len(self._settings) + len(self._transaction) + len(self._replies)
+        held = len(self._settings) + len(self._transaction) + self._reply_bytes
         held += len(self._options) + self._subscription_bytes
         return held + self.queue.held_bytes() + (len(self.batch.body) if self.batch else 0)
 
@@ -127,11 +130,13 @@ class Conversation:
         if kind == frames.ANSWER:
             return self._complete(batch, count, self._take_replies(body) if self._replies else body)
         if kind == frames.REPLIES:
-            is_large = batch.is_passed_on or len(self._replies) + len(body) > ANSWER_BYTES_MAX
+            is_large = batch.is_passed_on or self._reply_bytes + len(body) > ANSWER_BYTES_MAX
             if is_large and not batch.is_in_doubt:
                 batch.is_passed_on = True
                 return self._take_replies(body)
-            self._replies += body
+            if body:
+                self._replies.append(body)
+                self._reply_bytes += len(body)
         elif kind == frames.BLOCKED:
             self._blocked = encode_frame(kind, 0, body)
             self._note_progress()
@@ -139,10 +144,23 @@ class Conversation:
             raise ProtocolError(f"unknown gateway frame {kind}")
         return b""
 
+    def release_before(self, kind: int, body: bytes) -> Sequence[bytes]:
+        """Return the parts of a long answer that `receive` would join, delaying other clients."""
+        batch = self.batch
+        if self._reply_bytes <= _JOINED_BYTES_MAX or batch is None or batch.is_in_doubt:
+            return ()
+        is_large = self._reply_bytes + len(body) > ANSWER_BYTES_MAX
+        if kind == frames.ANSWER or (kind == frames.REPLIES and is_large):
+            batch.is_passed_on = True
+            return self._take_parts()
+        return ()
+
+    def _take_parts(self) -> list[bytes]:
+        parts, self._replies, self._reply_bytes = self._replies, [], 0
+        return parts
+
     def _take_replies(self, rest: bytes) -> bytes:
-        replies = b"".join((self._replies, rest))
-        self._replies.clear()
-        return replies
+        return b"".join((*self._take_parts(), rest))
 
     def _complete(self, batch: RequestBatch, answered: int, replies: bytes) -> bytes:
         if self._changes:
@@ -209,7 +227,7 @@ class Conversation:
     def link_lost(self, term: int) -> str:
         """Drop the incomplete answer; return why the client cannot be resumed, or ""."""
         self._changes.clear()
-        self._replies.clear()
+        self._take_parts()
         batch = self.batch
         if self.flags & frames.NOT_RESUMABLE:
             return "unprotected"
