@@ -33,7 +33,7 @@ from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, Failure, Network
 from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.leader_refusals import LINK_LOST, refusal_among
 from raftkv.server.clients.multi import WatchRun
-from raftkv.server.clients.runs import Run
+from raftkv.server.clients.runs import Run, SlicedRun
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.drop_wait import WAIT_MS_MAX
 from raftkv.server.pipeline.forward_frames import (
@@ -199,12 +199,24 @@ class Forwarder:
                 is_overdue = 0 < run.pop.timeout_ms <= late_ms
             elif isinstance(run, IndexRun) and run.is_drop and self._waits_on_leader(sent):
                 is_overdue = late_ms >= WAIT_MS_MAX
+            elif late_ms >= 0 and self._is_searching(sent):
+                is_overdue = late_ms >= self._context.config.timing.command_timeout_ms
             else:
                 is_overdue = late_ms >= 0
             if is_overdue:
                 self._lose(number, "timeout")
         if self.lost:
             self.settle()
+
+    def _is_searching(self, sent: Sent) -> bool:
+        """Whether the present leader has this search; it enforces the search's own timeout."""
+        run, leader = sent.run, self._context.leader_tracker.leader
+        return (
+            isinstance(run, SlicedRun)
+            and run.requests[run.first][0].upper() == b"FT.SEARCH"
+            and leader is not None
+            and sent.term == self._replica.term
+        )
 
     def _waits_on_leader(self, sent: Sent) -> bool:
         """Whether the leader delays its reply to this FT.DROPINDEX; see `drop_wait`."""

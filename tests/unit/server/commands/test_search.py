@@ -6,6 +6,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.cluster_version import SEARCH_INDEXES
+from raftkv.replica.search_manager import SearchManager
 from tests.support.server.resumed import ResumedClient
 from tests.support.server.simulated import ServedCluster
 
@@ -174,3 +175,19 @@ def test_search_needs_the_upgrade():
         ):
             assert "have been upgraded" in str(ask(*requests)[-1]), requests
         assert ask("FT._LIST", "MODULE LIST") == [[], []]
+
+
+@pytest.mark.usefixtures("admin")
+def test_a_forwarded_search_may_outlast_the_request_timeout(cluster, monkeypatch):
+    def work_once(manager):
+        manager.engine.work()
+        monkeypatch.setattr(SearchManager, "_work", lambda _: None)
+
+    client = cluster.client("follower")
+    cluster.sim.run(200)
+    monkeypatch.setattr(SearchManager, "_work", work_once)
+    cluster.send(client, f"{SEARCH}{'|@t:{x}' * 50} TIMEOUT 0")
+    cluster.sim.run(client.node.service.config.timing.request_timeout_ms + 200)
+    assert client.replies() == []
+    monkeypatch.undo()
+    assert cluster.replies(client) == [FOUND]
