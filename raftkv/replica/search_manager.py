@@ -29,6 +29,9 @@ from raftkv.search.requests import Request
 from raftkv.types import IndexStatus
 
 _RETRY_MS: Final = 200
+# Another client's request takes about ten turns on all nodes, and waits for this work in each.
+_WORK_MS_MAX: Final = 5
+_SLICES_PER_MS: Final = 3
 
 
 def _load() -> None:
@@ -84,6 +87,7 @@ class SearchManager:
         self._is_loading = self._is_loaded = False
         self._load_error = ""
         self._stalled_ms = self._retry_ms = 0
+        self._worked_ms = context.clock.now_ms()
         self._deletion: _Deletion | None = None
         # When each build began; None once its end is logged.
         self._builds: dict[Indexer, int | None] = {}
@@ -170,9 +174,7 @@ class SearchManager:
         self._shared.now_ms = now_ms - self._stalled_ms
         engine.follow(context.store)
         if engine.has_work and self._is_prepared():
-            engine.work()
-            if engine.has_work:
-                context.wake()
+            self._work()
         if not context.core.has_own_noop:
             self._deletion = None
         elif context.store.indexes is not self._settled and now_ms >= self._retry_ms:
@@ -180,6 +182,21 @@ class SearchManager:
         self.is_active = bool(engine.indexers) or engine.has_work
         self._statuses = None
         return had_work
+
+    def _work(self) -> None:
+        """Work for 2 ms, and half of the time since the last call, so that a busy node keeps up."""
+        clock = self._context.clock
+        begun_ms = clock.now_ms()
+        allowed_ms = min(2 + (begun_ms - self._worked_ms) // 2, _WORK_MS_MAX)
+        # The simulator's clock stands still meanwhile.
+        for _ in range(_SLICES_PER_MS * allowed_ms):
+            self.engine.work()
+            self._worked_ms = clock.now_ms()
+            if not self.engine.has_work:
+                return
+            if self._worked_ms - begun_ms >= allowed_ms:
+                break
+        self._context.wake()
 
     def _is_prepared(self) -> bool:
         """Import the libraries on a worker; on this thread, that would delay every client."""
@@ -230,7 +247,7 @@ class SearchManager:
                     deletion.is_in_flight = True
                     self._propose((step,), deletion)
                     return
-                if (cost := cost + step) >= SLICE_COST:
+                if (cost := cost + step) >= _SLICES_PER_MS * SLICE_COST:
                     return
             self._deletion = None
 

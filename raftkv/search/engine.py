@@ -1,4 +1,4 @@
-"""All indexes of one node: follows the store, and shares each turn's slice among them."""
+"""All indexes of one node: follows the store, and shares the slices of work among them."""
 
 from __future__ import annotations
 
@@ -17,10 +17,7 @@ from raftkv.search.indexer import Indexer, Shared
 from raftkv.search.requests import Request
 from raftkv.search.steps import Steps, release
 
-# The cost of a slice. It grows with the backlog, so that a busy follower keeps up.
-SLICE_COST: Final = 3000
-_SLICE_COST_MAX: Final = 10_000
-_COST_PER_CHANGE: Final = 4
+SLICE_COST: Final = 500
 _EXPIRY_INTERVAL_MS: Final = 20
 
 
@@ -125,7 +122,9 @@ class SearchEngine:
             for prefix, entries in changed.items():
                 for indexer in indexers[prefix]:
                     indexer.changed.update(entries)
-                    self._busy[indexer] = None
+                    # An index that is being dropped catches up only for a request.
+                    if self._definitions[indexer.name].dropped_at is None:
+                        self._busy[indexer] = None
 
     def _route(self, store: KvStore, request: Request) -> None:
         indexer = self.indexers.get(request.name)
@@ -145,8 +144,7 @@ class SearchEngine:
 
     def work(self) -> None:
         """Do one slice of work. The package `contents` should be loaded, which takes long."""
-        backlog = sum([indexer.backlog for indexer in self._busy if indexer.is_built])
-        budget = min(SLICE_COST + _COST_PER_CHANGE * backlog, _SLICE_COST_MAX)
+        budget = SLICE_COST
         while self._busy and budget > 0:
             indexer = next(iter(self._busy))
             del self._busy[indexer]

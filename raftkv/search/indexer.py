@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 # Limit: the searches of one index that take turns. Each holds several arrays.
 _RUNNING_MAX: Final = 8
-_TURN_COST: Final = 1000
+_TURN_COST: Final = 500
 # The cost of a backlog that slows writers, and the weight of one key in the average cost.
 _BACKLOG_COST: Final = 100_000
 _COST_WEIGHT: Final = 1 / 16
@@ -54,7 +54,7 @@ class Shared:
         self, request_ms: int, command_ms: int, report: Callable[[bytes, Exception], None]
     ) -> None:
         self.now_ms = 0
-        # Both are below the time after which a forwarded request fails without a reason.
+        # Like the request timeout, both are below the time after which clients give up.
         self.wait_ms, self.run_ms = request_ms * 7 // 8, request_ms * 3 // 4
         self.run_ms_max = command_ms
         self.report = report
@@ -196,7 +196,7 @@ class Indexer:
 
     def _take_turn(self) -> int:
         """Advance the next running request, and return the cost."""
-        (request, steps), cost = self._running.popleft(), 100
+        (request, steps), cost = self._running.popleft(), 20
         try:
             self._check_time(request)
             while cost < _TURN_COST:

@@ -6,6 +6,7 @@ on its place in the block. Equal vectors must have equal distances, or ties woul
 
 from __future__ import annotations
 
+import math
 from typing import Any, Final
 
 import numpy as np
@@ -32,7 +33,7 @@ def vector_row(vector: Vector, value: bytes | list[float]) -> Numbers:
             row = np.array(value, _TYPES[vector.element_type])
         if vector.metric == "COSINE":
             row = row.astype(np.float64)
-            row /= np.sqrt((row * row).sum()) or 1
+            row /= math.sqrt(np.add.reduce(row * row)) or 1
         return row.astype(row_type(vector))
 
 

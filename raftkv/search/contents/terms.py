@@ -33,7 +33,7 @@ _STEMMED_BYTES_MIN: Final = 4
 _STEMMED_LENGTH_MAX: Final = 256
 # Every English suffix ends with one of these.
 _STEM_ENDINGS: Final = tuple("cdegilmnrsty'")
-_STEP_COST: Final = 1000
+_STEP_COST: Final = 300
 _WINDOW: Final = 4096
 
 # Not `snowballstemmer.stemmer`, which prefers PyStemmer if any version of that is installed.
@@ -247,7 +247,7 @@ class TextColumn(TermColumn):
             if others or sign > 0:
                 self.stems[stem] = (*others, term) if sign > 0 else others
             self.byte_count += sign * _STEM_BYTES
-        return cost + 30 + 3 * len(term)
+        return cost + 50 + 5 * len(term)
 
     def forms_of(self, word: str) -> list[str]:
         """Return the terms that a word of a query stands for."""

@@ -4,7 +4,7 @@
 
 Three nodes serve through the resuming gateway. A document has two tags, a number, twenty words and
 a vector of 384 dimensions. Each round builds the index, scans it, drops it and rests, while another
-process sends GETs and SETs. Exits with 1 if that causes an election or an error.
+process sends 100 GETs a second. Exits with 1 if that causes an election or an error.
 """
 
 import argparse
@@ -93,7 +93,7 @@ def measure(cluster, wire, options):
     term, empty_bytes = leader.status()["term"], resident_bytes(leader.pid)
 
     def probed(name, work, *arguments):
-        with LatencyProbe(wire.address) as probe:
+        with LatencyProbe(wire.address, "--only-get", "--rate=100") as probe:
             begun_s = time.perf_counter()
             result = work(*arguments)
             figures[f"{name}, s"].append(time.perf_counter() - begun_s)

@@ -27,8 +27,8 @@ def store():
 
 @pytest.fixture
 def _single_steps(monkeypatch):
-    monkeypatch.setattr(engine, "_SLICE_COST_MAX", 1)
-    monkeypatch.setattr(indexer, "_TURN_COST", 101)
+    monkeypatch.setattr(engine, "SLICE_COST", 1)
+    monkeypatch.setattr(indexer, "_TURN_COST", 21)
 
 
 @pytest.mark.usefixtures("_single_steps")

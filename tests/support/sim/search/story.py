@@ -41,7 +41,7 @@ _MIXTURES = (Mixture(3), Mixture(3), Mixture(2, 1), Mixture(2, 1, 1))
 @contextmanager
 def _scaled_down(dice: random.Random) -> Iterator[None]:
     """Shorten the slices, so that writes come between those of builds, searches and drops."""
-    slice_cost, turn_cost = dice.choice([(40, 140), (150, 200), (engine.SLICE_COST, 1000)])
+    slice_cost, turn_cost = dice.choice([(10, 40), (50, 100), (engine.SLICE_COST, 500)])
     expired_keys = 1 if RandomGuard.patches_compiled_code else store.EXPIRE_SLICE_KEYS
     with (
         patched(engine, SLICE_COST=slice_cost),

@@ -1,6 +1,6 @@
 """An open-loop client that measures latency from the time each request was due.
 
-    python -m tests.tools.bench.harness.latency_probe HOST:PORT [--rate 250]
+    python -m tests.tools.bench.harness.latency_probe HOST:PORT [--rate 250] [--only-get]
 
 Alternates SET and GET of one key over several connections until standard input ends. Prints one
 line when it starts, and finally JSON with `errors` and `samples`; each sample is [due time in
@@ -36,13 +36,18 @@ class LatencyProbe:
         errors: Error replies; set on exit.
     """
 
-    def __init__(self, address: str) -> None:
-        self._address = address
+    def __init__(self, address: str, *options: str) -> None:
+        self._arguments = address, *options
         self.samples: list[tuple[float, float]] = []
         self.errors: list[str] = []
 
     def __enter__(self) -> LatencyProbe:
-        command = [sys.executable, "-m", "tests.tools.bench.harness.latency_probe", self._address]
+        command = [
+            sys.executable,
+            "-m",
+            "tests.tools.bench.harness.latency_probe",
+            *self._arguments,
+        ]
         self._process = subprocess.Popen(
             command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
@@ -73,11 +78,11 @@ class _Asking:
         self.due: deque[float] = deque()
 
 
-def ask(address: str, rate: float) -> dict[str, Any]:
+def ask(address: str, rate: float, only_get: bool = False) -> dict[str, Any]:
     """Send requests until standard input ends."""
     samples: list[tuple[float, float]] = []
     errors: list[str] = []
-    requests = itertools.cycle((encode("SET", KEY, "1"), encode("GET", KEY)))
+    requests = itertools.cycle((encode("SET", KEY, "1"), encode("GET", KEY))[only_get:])
     connections = [_Asking(address) for _ in range(CONNECTIONS)]
     print("asks", flush=True)
     due_s = time.monotonic() + 1 / rate
@@ -126,8 +131,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("address")
     parser.add_argument("--rate", type=float, default=RATE)
+    parser.add_argument("--only-get", action="store_true")
     options = parser.parse_args()
-    print(json.dumps(ask(options.address, options.rate)))
+    print(json.dumps(ask(options.address, options.rate, options.only_get)))
 
 
 if __name__ == "__main__":
