@@ -307,6 +307,14 @@ def test_a_very_large_answer_is_passed_on_as_the_client_reads(served, monkeypatc
         assert statistics().buffer_bytes < 8 << 20
 
 
+@pytest.mark.parametrize("count", [8, 40])
+def test_a_long_answer_that_is_written_in_parts_keeps_its_order(served, count):
+    wire, _ = served
+    values = [b"%05d" % number * 100_000 for number in range(count)]
+    wire.pipeline([("RPUSH", "long", value) for value in values])
+    assert wire.pipeline([("LRANGE", "long", 0, -1), ("DEL", "long")]) == [values, 1]
+
+
 def test_the_client_with_the_largest_buffer_is_closed_at_the_limit(node, monkeypatch):
     monkeypatch.setattr(resumer, "BUFFER_BYTES_MAX", 1 << 20)
     with serving([node.client]) as (gateway, statistics), Wire(gateway.address) as wire:
