@@ -50,6 +50,8 @@ class InvalidDocumentError(Exception):
 class HashFields:
     """A hash without its expired fields."""
 
+    __slots__ = ("_hash",)
+
     def __init__(self, value: Hash) -> None:
         self._hash = value
 
@@ -108,6 +110,8 @@ class _LimitedOutline(Outline):
 
 class JsonFields:
     """Like `HashFields`, for a JSON document. A path that exceeds a limit raises `CommandError`."""
+
+    __slots__ = ("_outline", "_root_members", "_text")
 
     def __init__(self, text: bytes) -> None:
         self._text = text

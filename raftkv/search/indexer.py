@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, ErrorReply
@@ -45,7 +45,7 @@ class Shared:
     Attributes:
         now_ms: Monotonic time of this turn, without the time for which the node was blocked.
         wait_ms: How long a request may wait for its index.
-        run_ms: How long a search may then run, without TIMEOUT.
+        run_ms: How long a search may then hold it, without TIMEOUT.
         run_ms_max: The same with it.
         report: Logs an unexpected error of an index.
     """
@@ -59,6 +59,12 @@ class Shared:
         self.run_ms_max = command_ms
         self.report = report
         self.replies = ReplyMemory()
+
+
+class _Job(NamedTuple):
+    request: Request
+    reply: SearchReply
+    steps: Steps[object]
 
 
 class Indexer:
@@ -80,7 +86,9 @@ class Indexer:
         self._store, self._shared = store, shared
         self._round: dict[bytes, Entry | None] = {}
         self._admitted: deque[Request] = deque()
-        self._running: deque[tuple[Request, Steps[object]]] = deque()
+        self._running: deque[_Job] = deque()
+        # These only write their replies, so rounds go on beside them.
+        self._replying: deque[_Job] = deque()
         self._steps: Steps[None] | None = None
         self._scanned_buckets = self._searches = 0
         self._key_cost = 0.0
@@ -115,24 +123,25 @@ class Indexer:
 
     def close(self) -> list[Request]:
         """Stop all work, and return the unfinished requests."""
-        for _, steps in self._running:
-            steps.close()
+        for job in (jobs := self._running + self._replying):
+            job.steps.close()
         self._steps = None
-        return [*(request for request, _ in self._running), *self._admitted, *self.waiting]
+        return [*(job.request for job in jobs), *self._admitted, *self.waiting]
 
     def advance(self, budget: int) -> tuple[int, bool]:
         """Work for about `budget`; return the cost, and whether work remains.
 
         `changed` must be complete up to the store's revision.
         """
-        cost = 0
+        cost = self._take_turn(self._replying) if self._replying else 0
+        budget += cost
         self._steps = self._steps or self._work()
         for step in self._steps:
             cost += step
             if cost >= budget:
                 return cost, True
         self._steps = None
-        return cost, False
+        return cost, bool(self._replying)
 
     # ------------------------------------------------------------ indexing
 
@@ -191,14 +200,16 @@ class Indexer:
             if self._admitted and len(self._running) < _RUNNING_MAX:
                 request = self._admitted.popleft()
                 request.since_ms = self._shared.now_ms
-                self._running.appendleft((request, self._execute(index, request)))
-            yield self._take_turn()
+                reply = SearchReply(request.reader.protocol, self._shared.replies)
+                self._running.appendleft(_Job(request, reply, self._execute(index, request, reply)))
+            yield self._take_turn(self._running)
 
-    def _take_turn(self) -> int:
-        """Advance the next running request, and return the cost."""
-        (request, steps), cost = self._running.popleft(), 20
+    def _take_turn(self, jobs: deque[_Job]) -> int:
+        """Advance the next job, and return the cost."""
+        request, reply, steps = job = jobs.popleft()
+        cost = 20
         try:
-            self._check_time(request)
+            self._check_time(request, holds_index=jobs is self._running)
             while cost < _TURN_COST:
                 cost += next(steps)
         except StopIteration as stop:
@@ -209,15 +220,18 @@ class Indexer:
             self._shared.report(self.name, error)
             result = INTERNAL_ERROR
         else:
-            self._running.append((request, steps))
+            may_leave = reply.has_begun and len(self._replying) < _RUNNING_MAX
+            (self._replying if may_leave else jobs).append(job)
             return cost
         steps.close()
         request.finish(result)
         return cost
 
-    def _check_time(self, request: Request) -> None:
+    def _check_time(self, request: Request, *, holds_index: bool) -> None:
         shared, asked_ms = self._shared, request.options.timeout_ms
-        limit_ms = shared.run_ms if asked_ms is None else asked_ms or shared.run_ms_max
+        limit_ms = (
+            shared.run_ms if asked_ms is None and holds_index else asked_ms or shared.run_ms_max
+        )
         limit_ms = min(limit_ms, shared.run_ms_max)
         if shared.now_ms - request.since_ms > limit_ms or request.is_abandoned():
             raise CommandError(
@@ -225,14 +239,14 @@ class Indexer:
                 "narrow it, or raise TIMEOUT"
             )
 
-    def _execute(self, index: Index, request: Request) -> Steps[object]:
+    def _execute(self, index: Index, request: Request, reply: SearchReply) -> Steps[object]:
         from raftkv.search.contents.results import search
 
         if request.query is None:
             return self._info(request, self.status())
         request.authorize(self._store, self.schema)
         self._searches += 1
-        with closing(SearchReply(request.reader.protocol, self._shared.replies)) as reply:
+        with closing(reply):
             yield from search(index, request.query, request.options, reply, self._store.find)
         return reply.parts
 

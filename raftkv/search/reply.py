@@ -36,6 +36,10 @@ class SearchReply:
         self._buffer = bytearray()
         self._size = self._total = self._width = 0
 
+    @property
+    def has_begun(self) -> bool:
+        return self._width > 0
+
     def begin(self, total: int, count: int, width: int) -> None:
         """Begin `count` of `total` results, each with `width` of key, score and content."""
         self._total, self._width = total, width

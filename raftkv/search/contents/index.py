@@ -83,6 +83,7 @@ class Index:
         return np.array(self._missing[field.name], np.uint8).view(np.bool_)
 
     def fields(self, slot: int) -> Fields:
+        """Return a reader of a document, which later changes do not affect."""
         fields = fields_of(self.schema, self._entries[slot], self.now_ms)
         assert fields is not None
         return fields

@@ -1,8 +1,9 @@
-"""Executes FT.SEARCH on an index that stands still, and encodes the reply."""
+"""Executes FT.SEARCH on an index, and encodes the reply."""
 
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable
 
 import numpy as np
@@ -13,10 +14,11 @@ from raftkv.search.contents.arrays import Numbers
 from raftkv.search.contents.index import Index
 from raftkv.search.contents.matching import Matcher
 from raftkv.search.contents.ordering import by_field, by_number
+from raftkv.search.documents import Fields
 from raftkv.search.query.options import Options
 from raftkv.search.query.parser import parse_query
 from raftkv.search.reply import Content, SearchReply
-from raftkv.search.steps import CHUNK_ITEMS, Steps
+from raftkv.search.steps import CHUNK_ITEMS, Steps, chunks
 
 
 def search(
@@ -26,7 +28,10 @@ def search(
     reply: SearchReply,
     note_read: Callable[[bytes], object],
 ) -> Steps[None]:
-    """Write the result to `reply`, and pass its keys to `note_read`. Raises `CommandError`."""
+    """Write the result to `reply`, and pass its keys to `note_read`. Raises `CommandError`.
+
+    The index must stand still until the reply has begun.
+    """
     root = yield from parse_query(query, index.schema, options)
     has_scores = "WITHSCORES" in options.flags
     needs_scores = options.count > 0 and (has_scores or options.sort_by is None)
@@ -35,11 +40,16 @@ def search(
     slots = np.flatnonzero(mask)
     page = yield from _page(index, slots, scores, matcher.distances, options)
     reader = _ContentReader(index, options, matcher.distances) if options.has_content else None
+    hits: deque[tuple[int, bytes, Fields]] = deque()
+    for chunk in chunks(page, 128):
+        hits += [(slot, index.keys[slot], index.fields(slot)) for slot in chunk]
+        yield 3 * len(chunk)
     reply.begin(len(slots), len(page), 1 + has_scores + options.has_content)
-    for slot in page:
-        note_read(key := index.keys[slot])
+    while hits:
+        slot, key, fields = hits.popleft()
+        note_read(key)
         score = None if not has_scores else 0.0 if scores is None else float(scores[slot])
-        content = None if reader is None else (yield from reader.read(slot, reply))
+        content = None if reader is None else (yield from reader.read(slot, fields, reply))
         yield from reply.add(key, score, content)
     reply.end()
 
@@ -70,7 +80,6 @@ class _ContentReader:
     """Reads what a reply shows of a document: distances, the sorted field, and then the others."""
 
     def __init__(self, index: Index, options: Options, distances: dict[bytes, Numbers]) -> None:
-        self._index = index
         self._is_whole = options.returned is None
         paths = {field.name: field.path for field in index.schema.fields}
         first = [*distances, *filter(None, [options.sort_by])]
@@ -86,8 +95,8 @@ class _ContentReader:
             if source not in distances and (is_hash or source in paths or source.startswith(b"$"))
         }
 
-    def read(self, slot: int, reply: SearchReply) -> Steps[Content]:
-        fields, size = self._index.fields(slot), 0
+    def read(self, slot: int, fields: Fields, reply: SearchReply) -> Steps[Content]:
+        size = 0
         content: Content = {}
         for name, distances in self._distances.items():
             if not math.isnan(distances[slot]):

@@ -178,3 +178,19 @@ def test_large_values_take_many_turns(schema, value):
     for _ in range(5):
         store.turn()
     assert (store.engine.has_work, store.keys("*")) == (True, "k")
+
+
+def test_long_reply_keeps_its_revision_and_holds_up_no_later_search(store):
+    apply(store.store, [command("HSET", number, "g", "old") for number in range(500)])
+    long = store.submit("*", "LIMIT 0 999 RETURN 1 g")
+    while not store.indexer._replying:
+        store.turn()
+    store.write("DEL 499")
+    store.write("HSET new g new")
+    store.shared.now_ms = 5000
+    later = store.submit("@g:{new}", "NOCONTENT")
+    while not later:
+        store.turn()
+    assert (later, long) == ([[1, "new"]], [])
+    store.settle()
+    assert long[0][-2:] == ["499", ["g", "old"]]
