@@ -41,11 +41,11 @@ _MIXTURES = (Mixture(3), Mixture(3), Mixture(2, 1), Mixture(2, 1, 1))
 @contextmanager
 def _scaled_down(dice: random.Random) -> Iterator[None]:
     """Shorten the slices, so that writes come between those of builds, searches and drops."""
-    slice_cost, turn_cost = dice.choice([(10, 40), (50, 100), (engine.SLICE_COST, 500)])
+    slice_cost, turn_cost = dice.choice([(40, 60), (150, 120), (3000, 500)])
     expired_keys = 1 if RandomGuard.patches_compiled_code else store.EXPIRE_SLICE_KEYS
     with (
         patched(engine, SLICE_COST=slice_cost),
-        patched(search_manager, SLICE_COST=slice_cost),
+        patched(search_manager, SLICE_COST=slice_cost, _WORK_MS_MAX=1, _SLICES_PER_MS=1),
         patched(indexer, _TURN_COST=turn_cost),
         patched(deletion, _KEYS_MAX=dice.choice([1, deletion._KEYS_MAX])),
         patched(store, EXPIRE_SLICE_KEYS=expired_keys),
