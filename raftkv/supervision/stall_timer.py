@@ -33,6 +33,7 @@ _NEVER_SENDING: Final = (
     "raftkv.resp.",
     "raftkv.search.contents.",
     "raftkv.search.documents",
+    "raftkv.search.words",
     safe_point.__name__,
 )
 _INTERRUPTIBLE: Final = (
