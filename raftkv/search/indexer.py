@@ -217,6 +217,7 @@ class Indexer:
         except CommandError as error:
             result = ErrorReply(error.message)
         except Exception as error:
+            # A search changes nothing, so its failure need not affect the index or the node.
             self._shared.report(self.name, error)
             result = INTERNAL_ERROR
         else:

@@ -1,6 +1,6 @@
 """Delays the OK of FT.DROPINDEX until the index is gone, so that the client can create it again.
 
-With DD, the logged command only marks the index, and whoever leads then deletes the documents. The
+With DD, the logged command only marks the index, and the leader then deletes the documents. The
 client's own node watches its store, so the wait outlasts a leader. A witness has no indexes, so the
 leader waits in its place.
 
