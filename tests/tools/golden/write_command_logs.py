@@ -404,11 +404,11 @@ def upgrade_to_version_5():
 
 
 def counted_chunks():
-    """A chunked command that spans the switch to version 6; then a whole and an incomplete one."""
+    """A chunked command that spans an upgrade from version 5; a whole and an incomplete one."""
     log = Log(cluster_version.VERSION_5)
     command = log.parse("SADD set " + " ".join(f"member{number}" for number in range(8)))
     log.append(list(cut(command, 1, lambda: 21)))
-    log.append([(int(Opcode.SET_LEVEL), cluster_version.VERSION_6), (int(Opcode.WHOLE), 1)])
+    log.append([(int(Opcode.SET_LEVEL), cluster_version.NEWEST), (int(Opcode.WHOLE), 1)])
     whole, incomplete = (list(cut(command, number, lambda: 21)) for number in (2, 3))
     log.append([*whole, *incomplete[:-1]])
     log.take_snapshot()
@@ -418,9 +418,9 @@ def counted_chunks():
 
 
 def logged_messages():
-    """The switch to version 6, `durable-pubsub`, and messages before and after a snapshot."""
+    """An upgrade from version 5, `durable-pubsub`, and messages before and after a snapshot."""
     log = Log(cluster_version.VERSION_5)
-    log.append([(int(Opcode.SET_LEVEL), cluster_version.VERSION_6)])
+    log.append([(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
     log.append([(int(Opcode.CONFIGURE), 0, b"durable-pubsub", b"yes")])
     message = (int(Opcode.PUBLISH), b"channel", b"text", 0, 2)
     log.append([message, (int(Opcode.EXEC), 0, 1, len(message), *message)])
@@ -533,11 +533,45 @@ def search_indexes():
     return log
 
 
+def memory_ceiling():
+    """What the ceiling undoes, and what consumers and leases may add above it."""
+    log, long_name = Log(), "n" * 500
+    log.send("KV SESSION OPEN TTL 600000", "SET k v", "HSET h f v", "RPUSH wait a b c")
+    log.send(*(f"XADD s {number} f v" for number in range(1, 301)), "XGROUP CREATE s g 0")
+    log.append([(int(Opcode.LIMIT_MEMORY), 500_000, 600_000)])
+    log.send("SETRANGE big 700000 x", transaction("DEL k", "SETRANGE big 700000 x"), "GET k")
+    log.append([(int(Opcode.LIMIT_MEMORY), 1000, 2000)])
+    log.take_snapshot()
+    rename = f"RENAME k {long_name}"
+    log.send(rename, f"KV ONCE 1 1 1 {rename}", "EXPIRE k 900", "HEXPIRE h 900 FIELDS 1 f")
+    log.send([b"EVAL", CALL, b"0", *split(rename)], forwarded=True)
+    log.send(transaction(rename), transaction("LPOP wait", rename))
+    log.send(*["XREADGROUP GROUP g c COUNT 60 STREAMS s >"] * 3, "XACK s g 1", "XPENDING s g")
+    log.send(*["KV LEASE GRANT 60000"] * 2200)
+    log.append([(int(Opcode.LIMIT_MEMORY), 0)])
+    log.send("SETRANGE big 700000 x", "KV LEASE GRANT 60000")
+    return log
+
+
+def large_results():
+    """A gateway's results fill their budget; then a read and a write find no room for theirs."""
+    log, field = Log(), session_field(1)
+    log.append([(int(Opcode.SESSION_OPEN), 120_000, GATEWAY_OWNER)])
+    requests = ("SETRANGE big 1100000 x", *["GET big"] * 95, "GETDEL big")
+    batch = [(int(Opcode.ONCE), field, n, 1, *log.parse(one)) for n, one in enumerate(requests, 1)]
+    log.append(batch[:2])
+    log.take_snapshot()
+    log.append(batch[1:])
+    log.append([(int(Opcode.SESSION_FENCE), field, 1, len(batch)), *batch[-2:]])
+    log.append([(int(Opcode.SESSION_FENCE), field, len(batch) + 1, 0)])
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
     new_in_version_4, new_in_version_5, gateway_sessions, caches, results_of_version_5,
     counted_chunks, logged_messages, commands_of_redis_8, newer_streams, memory_limit,
-    json_documents, search_indexes,
+    json_documents, search_indexes, memory_ceiling, large_results,
 )  # fmt: skip
 
 if __name__ == "__main__":

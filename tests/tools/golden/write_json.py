@@ -2,7 +2,7 @@
 
     python -m tests.tools.golden.write_json
 
-Once cluster version 7 is released, these files must not change.
+Cluster version 7 is released, so these files must not change.
 """
 
 import zlib

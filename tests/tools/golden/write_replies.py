@@ -19,10 +19,16 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.acl import PreparedRequest
 from raftkv.resp.encoder import encode
+from raftkv.search.engine import SearchEngine
+from raftkv.search.indexer import Shared
+from raftkv.search.query.options import parse_options
+from raftkv.search.requests import Reader, Request
+from raftkv.types import EncodedReply
 from tests.support.differential.catalog import CATALOG
 from tests.support.differential.draw import Draw
 from tests.support.differential.store_under_test import StoreUnderTest
 from tests.support.kv.driver import apply
+from tests.tools.golden import json_requests
 
 START_MS = 1_700_000_000_000
 ROUNDS = 16
@@ -205,6 +211,26 @@ XACKDEL s g ACKED IDS 2 1 9
 XDELEX s ACKED IDS 2 2 9
 XTRIM s MAXLEN 0 DELREF
 """
+INDEXES = """
+FT.CREATE h PREFIX 1 h: SCHEMA t TAG n NUMERIC SORTABLE x TEXT g GEO
+FT.CREATE j ON JSON SCHEMA $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2
+HSET h:1 t red,blue n 1 x 'running dogs' g 13.4,52.5
+HSET h:2 t blue n 2.5 x 'a dog sleeps' g 2.3,48.9
+JSON.SET j:1 $ '{"v":[1]}'
+JSON.SET j:2 $ '{"v":[3]}'
+FT._LIST
+FT.SEARCH h *
+FT.SEARCH h * LIMIT 0 0
+FT.SEARCH h @t:{blue} SORTBY n DESC LIMIT 0 1 RETURN 3 n AS number
+FT.SEARCH h '@n:[(1 +inf] -@t:{red}' NOCONTENT
+FT.SEARCH h 'run | slee*' RETURN 1 x
+FT.SEARCH h '@g:[13 52 100 km]' NOCONTENT
+FT.SEARCH h @t:{none}
+FT.SEARCH h @t:{
+FT.SEARCH j * RETURN 1 $.v
+FT.SEARCH j '*=>[KNN 2 @v $zero AS d]' PARAMS 2 zero \0\0\0\0 SORTBY d DIALECT 2
+FT.DROPINDEX j
+"""
 LIBRARY = (
     b"#!lua name=counters\n"
     b"redis.register_function('bump', function(keys) return redis.call('INCR', keys[1]) end)"
@@ -239,6 +265,31 @@ def requests(store):
     yield from later_requests()
     for line in filter(None, (ADDED_IN_0_3_0 + ADDED_IN_0_4_0 + ADDED_IN_0_5_0).splitlines()):
         yield line.encode().split()
+    yield from added_in_0_6_0()
+
+
+def added_in_0_6_0():
+    """Yield each request of JSON and search in both protocols, which alternate."""
+    create = [b"JSON.SET", b"d", b"$", json_requests.DOCUMENT.encode()]
+    yield [b"SET", b"string", b"1"]
+    for words in json_requests.requests():
+        yield from (create, words, [b"JSON.FORGET", b"d"]) * 2
+    yield [b"FLUSHALL"]
+    for line in INDEXES.strip().splitlines():
+        yield from [[word.encode() for word in shlex.split(line)]] * 2
+
+
+def search(store, words):
+    """Return the reply to FT.SEARCH, which the store alone cannot give."""
+    engine, results = SearchEngine(Shared(4000, 90_000, print)), []
+    options, reader = parse_options(words[3:]), Reader(store.protocol, None, b"", None)
+    engine.follow(store.store)
+    engine.submit(Request(words[1], words[2], options, reader, results.append, bool, 0))
+    while engine.has_work:
+        engine.follow(store.store)
+        engine.work()
+    (result,) = results
+    return b"".join(result) if isinstance(result, EncodedReply) else encode(result, store.protocol)
 
 
 def replies(asked=None):
@@ -258,7 +309,10 @@ def replies(asked=None):
     told = []
     for number, words in enumerate(requests(kinds) if asked is None else asked):
         store.protocol = 2 + number % 2
-        (reply,) = store.pipeline_at(START_MS + number, [words])
+        if words[0] == b"FT.SEARCH":
+            reply = search(store, words)
+        else:
+            (reply,) = store.pipeline_at(START_MS + number, [words])
         told.append((store.protocol, list(words), reply))
     return told
 

@@ -12,7 +12,7 @@ import pytest
 from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.catalog.opcodes import SEARCH_OPCODES, Opcode
 from raftkv.kv.commands.mvcc_reads import entry_at
 from raftkv.kv.json import paths
 from raftkv.kv.store import KvStore
@@ -146,8 +146,8 @@ def test_the_logs_of_a_release_use_all_its_opcodes(level):
                 inner = commands_inside(command) if is_nested else []
                 used |= {one[0] for one in (command, *inner)}
     known = {opcode for opcode in Opcode if cluster_version.INTRODUCED_IN.get(opcode, 0) <= level}
-    # The log holds the effects of a script, never the script.
-    assert known - used == {Opcode.EVAL, Opcode.EVAL_RO}
+    # The log holds the effects of a script, never the script, and no search.
+    assert known - used == {Opcode.EVAL, Opcode.EVAL_RO} | (known & SEARCH_OPCODES)
 
 
 def test_json_requests_keep_their_results():
