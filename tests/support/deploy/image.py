@@ -104,7 +104,7 @@ class Image:
 
     def _run(self, stage, script, variables):
         # There is no chroot here, so every absolute path is moved into the stage.
-        script = re.sub(r"(?<=\s)/", f"{stage}/", script)
+        script = re.sub(r"(?<=[\s'])/", f"{stage}/", script)
         if "pip install" in script and not self._installs:
             environment = Path(re.search(r"-m venv (\S+)", script)[1])
             environment.mkdir(parents=True)
