@@ -30,6 +30,8 @@ MISSING_SERVERS = {
         ("REDIS_8_OF_TESTS", "redis-server 8.8"),
         ("VALKEY_OF_TESTS", "valkey-server 9.1"),
         ("SEAWEEDFS_OF_TESTS", "weed 4.18"),
+        ("HELM_OF_TESTS", "helm 4.2"),
+        ("KUBERNETES_OF_TESTS", "directory in which to build Kubernetes"),
     )
 }
 
@@ -56,6 +58,10 @@ def require_valkey() -> str:
 
 def require_seaweedfs() -> str:
     return _require_server("SEAWEEDFS_OF_TESTS")
+
+
+def require_helm() -> str:
+    return _require_server("HELM_OF_TESTS")
 
 
 def _require_server(variable: str) -> str:

@@ -82,11 +82,19 @@ def _cache():
     return cache
 
 
-def _own_cgroup():
+def own_cgroup():
     """Return this process' control group, or None if systemd could not be given one below it."""
     mount = re.search(r"^\S+ (\S+) cgroup2 rw", Path("/proc/mounts").read_text(), re.M)
     own = re.search(r"^0::(.*)", Path("/proc/self/cgroup").read_text(), re.M)
     return Path(mount[1] + own[1]) if mount and own else None
+
+
+def remove_cgroup(cgroup):
+    """Remove a control group and those below it, once their processes have ended."""
+    events = cgroup / "cgroup.events"
+    wait_until(lambda: "populated 0" in events.read_text(), "the last process", WAIT_S)
+    for path, _, _ in os.walk(cgroup, topdown=False):
+        os.rmdir(path)
 
 
 class Host:
@@ -104,7 +112,7 @@ class Host:
             *(site.getsitepackages()[0], "/opt/site", "ro"),
             *(_cache(), "/opt/cache", "rw"),
         ]
-        self._cgroup = _own_cgroup() / f"raftkv-{os.urandom(8).hex()}"
+        self._cgroup = own_cgroup() / f"raftkv-{os.urandom(8).hex()}"
         self._cgroup.mkdir()
         variables = " ".join(f"{name}={value}" for name, value in _FOR_SERVICES.items())
         self._process = subprocess.Popen(
@@ -131,10 +139,7 @@ class Host:
         self._process.kill()
         self._process.communicate(timeout=WAIT_S)
         self._process = None
-        events = self._cgroup / "cgroup.events"
-        wait_until(lambda: "populated 0" in events.read_text(), "the last process", WAIT_S)
-        for path, _, _ in os.walk(self._cgroup, topdown=False):
-            os.rmdir(path)
+        remove_cgroup(self._cgroup)
 
     @property
     def is_on(self):
@@ -216,7 +221,7 @@ class Hosts:
     def __init__(self, nodes, others=(), *, shares_network=False):
         assert not shares_network or (is_inside() and not nodes and not others)
         self.shares_network = shares_network
-        if os.geteuid() != 0 or _own_cgroup() is None:
+        if os.geteuid() != 0 or own_cgroup() is None:
             report_absence("root, which machines with their own users need,")
         for program in ("useradd", "runuser", "systemctl"):
             require_tool(program)
