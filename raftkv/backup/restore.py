@@ -239,17 +239,21 @@ def restored_cluster(
 
 
 def _set_password(store: KvStore, name: bytes, password: bytes, token: Token) -> None:
-    shown = name.decode(errors="backslashreplace")
     if name not in store.users.by_name:
+        shown = name.decode(errors="backslashreplace")
         raise BackupError(f"a new password needs an existing user, but there was no {shown!r}")
+    salt = blake2b(str(token).encode() + name, digest_size=SALT_BYTES).digest()
+    set_user(store, name, (b"resetpass", b"$" + derive(redis_hash(password), salt)))
+
+
+def set_user(store: KvStore, name: bytes, rules: Sequence[bytes]) -> None:
+    """Apply ACL rules, as the log holds them, to a past state. Raises `BackupError`."""
     if store.cluster_version < cluster_version.USERS:
         raise BackupError(
             f"users need cluster version 3, but the backup has {store.cluster_version}; "
             "set security.password_file instead"
         )
-    salt = blake2b(str(token).encode() + name, digest_size=SALT_BYTES).digest()
-    rules = (b"resetpass", b"$" + derive(redis_hash(password), salt))
     payload = encode_batch(0, 0, 0, [(int(Opcode.ACL_SETUSER), name, *rules)])
     (result,) = store.apply(store.applied_index + 1, payload)
     if isinstance(result, ErrorReply):
-        raise BackupError(f"cannot set the password of {shown!r}: {result.message}")
+        raise BackupError(f"cannot change the user {printable(name)}: {result.message}")

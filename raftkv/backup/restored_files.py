@@ -159,6 +159,13 @@ def writing_member(
         disk.unlock()
 
 
+def remove_unfinished(directory: Path) -> None:
+    """Remove what an unfinished restore has written, but not its marker."""
+    for name in {*os.listdir(directory)} - _HARMLESS - {RESTORE_MARKER}:
+        path = directory / name
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+
+
 @contextlib.contextmanager
 def _emptied_on_failure(directory: Path, *, keeps_marker: bool = False) -> Iterator[None]:
     """Remove what a failed block wrote into an empty directory, and the marker last."""
@@ -166,9 +173,7 @@ def _emptied_on_failure(directory: Path, *, keeps_marker: bool = False) -> Itera
         yield
     except BaseException:
         with contextlib.suppress(OSError):
-            for name in {*os.listdir(directory)} - _HARMLESS - {RESTORE_MARKER}:
-                path = directory / name
-                shutil.rmtree(path) if path.is_dir() else path.unlink()
+            remove_unfinished(directory)
             if not keeps_marker:
                 (directory / RESTORE_MARKER).unlink()
         raise

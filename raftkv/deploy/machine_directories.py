@@ -82,9 +82,7 @@ def write_for_new_cluster(directory: Path, cluster: ClusterFiles, *, tls: bool) 
     """
     authority, passwords = [CA_NAME] if tls else [], user_passwords(directory)
     with _file_errors(directory):
-        users = b"# Created when the cluster is founded. Later changes here have no effect.\n"
-        for user, rules in USER_RULES.items():
-            users += f"user {user} on #{redis_hash(passwords[user]).decode()} {rules}\n".encode()
+        users = users_file(passwords)
         shared = _read(directory, names.PEER_SECRET_NAME, names.PASSWORD_NAME, names.PROFILE_NAME)
         for member, config in zip(cluster.members, cluster.configs, strict=True):
             own = {CONFIG_NAME: config.read_bytes(), USERS_NAME: users}
@@ -223,6 +221,14 @@ def check_keeps_keys(path: Path, new: bytes) -> None:
             f"{path}: has the key {min(lost)}, which its replacement lacks. Copy that line to the "
             f"other {path.name}, or delete it if no data needs it"
         ])  # fmt: skip
+
+
+def users_file(passwords: Mapping[str, bytes]) -> bytes:
+    """Return the content of `security.users_file` for the users in `USER_RULES`."""
+    text = "# Created when the cluster is founded. Later changes here have no effect.\n"
+    for user, rules in USER_RULES.items():
+        text += f"user {user} on #{redis_hash(passwords[user]).decode()} {rules}\n"
+    return text.encode()
 
 
 def password_file(directory: Path, user: str) -> Path:
