@@ -1,4 +1,4 @@
-# After a change: kubectl rollout restart statefulset/raftkv
+# Written from the Helm chart by `python -m tests.tools.manifests`.
 apiVersion: v1
 kind: ConfigMap
 metadata:

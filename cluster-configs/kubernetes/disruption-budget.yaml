@@ -1,3 +1,4 @@
+# Written from the Helm chart by `python -m tests.tools.manifests`.
 # Draining a machine evicts a pod only while all the others are ready.
 apiVersion: policy/v1
 kind: PodDisruptionBudget

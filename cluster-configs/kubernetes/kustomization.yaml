@@ -1,4 +1,4 @@
-# kubectl apply -k cluster-configs/kubernetes. Guide: docs/howto/containers.md.
+# kubectl apply -k cluster-configs/kubernetes. Guide: docs/reference/kubernetes.md#without-helm.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,5 +1,5 @@
 # A patch that turns the pods into maintenance pods: the same image, volumes and variables, but no
-# node. Guide: docs/howto/containers.md#maintenance-pods.
+# node. Guide: docs/reference/kubernetes.md#without-helm.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

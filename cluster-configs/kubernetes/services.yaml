@@ -1,3 +1,4 @@
+# Written from the Helm chart by `python -m tests.tools.manifests`.
 # Gives each pod the name under which the cluster knows it.
 apiVersion: v1
 kind: Service

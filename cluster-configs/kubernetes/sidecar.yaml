@@ -1,5 +1,5 @@
 # An example of an application with a resuming gateway in its pod, for Kubernetes 1.29 or later.
-# Guide: docs/howto/one-url.md.
+# Guide: docs/reference/kubernetes.md#without-helm.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

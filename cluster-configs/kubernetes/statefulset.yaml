@@ -1,3 +1,4 @@
+# Written from the Helm chart by `python -m tests.tools.manifests`.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -20,15 +21,15 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
+        runAsGroup: 10001
+        runAsUser: 10001
         # Otherwise every start makes the data files accessible to the group.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      terminationGracePeriodSeconds: 30
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -46,7 +47,11 @@ spec:
       containers:
         - name: raftkv
           image: raftkv
-          args: [start, --config, /etc/raftkv/config/node.toml]
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            readOnlyRootFilesystem: true
+          terminationMessagePolicy: FallbackToLogsOnError
           env:
             - name: RAFTKV_NODE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -70,6 +75,11 @@ spec:
             - {name: client, containerPort: 7001}
             - {name: peer, containerPort: 7101}
             - {name: admin, containerPort: 7201}
+          args: [start, --config, /etc/raftkv/config/node.toml]
+          lifecycle:
+            # Lets the Service stop sending new clients before the node stops.
+            preStop:
+              exec: {command: [sleep, "3"]}
           # /livez needs no leader, and passes during a recovery that makes progress.
           startupProbe:
             httpGet: {path: /livez, port: admin}
@@ -90,19 +100,13 @@ spec:
             failureThreshold: 4
             # A node that has just started needs a second to learn how far behind it is.
             successThreshold: 3
-          lifecycle:
-            # Lets the Service stop sending new clients before the node stops.
-            preStop:
-              exec: {command: [sleep, "3"]}
           # No processor limit: a throttled leader misses its heartbeats.
           resources:
-            requests: {cpu: "1", memory: 2Gi}
-            limits: {memory: 2Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            capabilities: {drop: [ALL]}
-            readOnlyRootFilesystem: true
-          terminationMessagePolicy: FallbackToLogsOnError
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
+              memory: 2Gi
           volumeMounts:
             - {name: data, mountPath: /var/lib/raftkv}
             - {name: config, mountPath: /etc/raftkv/config, readOnly: true}

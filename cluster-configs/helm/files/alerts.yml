@@ -1,0 +1,251 @@
+# Alert rules for raftkv. They need the job and the label that prometheus.yml sets.
+# Critical: writes are refused, or data is at risk. Warning: act before that happens.
+groups:
+  - name: raftkv-availability
+    rules:
+      - alert: RaftkvNoLeader
+        expr: |
+          count by (raftkv_cluster) (up{job="raftkv"})
+          unless on (raftkv_cluster) raftkv_has_leader == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Cluster {{ $labels.raftkv_cluster }} has no leader and takes no writes.
+          runbook: docs/howto/monitor.md#raftkvnoleader
+
+      - alert: RaftkvTwoClusters
+        expr: |
+          count by (raftkv_cluster) (count by (raftkv_cluster, cluster) (raftkv_info{cluster!=""})) > 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The nodes of {{ $labels.raftkv_cluster }} belong to {{ $value }} different clusters.
+          runbook: docs/howto/monitor.md#raftkvtwoclusters
+
+      - alert: RaftkvNodeDown
+        expr: up{job="raftkv"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} does not answer.
+          runbook: docs/howto/monitor.md#raftkvnodedown
+
+      - alert: RaftkvPeerUnreachable
+        expr: count by (raftkv_cluster, peer) (raftkv_peer_connected == 0)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Member {{ $labels.peer }} of {{ $labels.raftkv_cluster }} has no link to {{ $value }} of
+            the others.
+          runbook: docs/howto/monitor.md#raftkvpeerunreachable
+
+      # A rolling restart of five nodes may need five elections.
+      - alert: RaftkvFrequentElections
+        expr: max by (raftkv_cluster) (changes(raftkv_term[10m])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Cluster {{ $labels.raftkv_cluster }} has had {{ $value }} elections in ten minutes.
+          runbook: docs/howto/monitor.md#raftkvfrequentelections
+
+      - alert: RaftkvFollowerBehind
+        expr: |
+          (
+            raftkv_peer_match_index < ignoring (peer) group_left raftkv_commit_index offset 1m
+            or raftkv_peer_applied_index < ignoring (peer) group_left raftkv_applied_index offset 1m
+          )
+          and raftkv_peer_connected == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Member {{ $labels.peer }} of {{ $labels.raftkv_cluster }} is more than a minute behind
+            the leader.
+          runbook: docs/howto/monitor.md#raftkvfollowerbehind
+
+      - alert: RaftkvStateDiffers
+        expr: increase(raftkv_events_total{event="state_differs"}[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} has found a peer whose data
+            differs from its own.
+          runbook: docs/howto/monitor.md#raftkvstatediffers
+
+  - name: raftkv-capacity
+    rules:
+      # Only the leader counts: a witness has no data, and a follower's may be old.
+      # Caches shrink to make room. Nodes of 0.3.0 have none, and lack their metric.
+      - alert: RaftkvMaxmemoryNear
+        expr: |
+          max by (raftkv_cluster) (
+            (raftkv_dataset_bytes - raftkv_dataset_evictable_bytes or raftkv_dataset_bytes)
+            / (raftkv_dataset_bytes_max > 0) >= 0.9
+            and ignoring (role) raftkv_role{role="leader"} == 1
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Cluster {{ $labels.raftkv_cluster }} uses {{ $value | humanizePercentage }} of
+            maxmemory for data that cannot be evicted.
+          runbook: docs/howto/monitor.md#raftkvmaxmemorynear
+
+      # The range keeps the alert steady while deletions and writes alternate at the limit.
+      - alert: RaftkvMaxmemoryReached
+        expr: |
+          max by (raftkv_cluster) (
+            max_over_time(raftkv_dataset_full[1m]) == 1
+            and ignoring (role) raftkv_role{role="leader"} == 1
+          )
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Cluster {{ $labels.raftkv_cluster }} has reached maxmemory, or the memory of its nodes,
+            and refuses writes that add data.
+          runbook: docs/howto/monitor.md#raftkvmaxmemoryreached
+
+      - alert: RaftkvMemoryNearLimit
+        expr: |
+          raftkv_memory_used_bytes / raftkv_memory_limit_bytes
+          and ignoring (kind) raftkv_warning{kind="memory"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} uses
+            {{ $value | humanizePercentage }} of its memory limit.
+          runbook: docs/howto/monitor.md#raftkvmemorynearlimit
+
+      - alert: RaftkvDiskNearlyFull
+        expr: raftkv_disk_missing_bytes > 0 unless ignoring (path) raftkv_disk_full == 1
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} needs
+            {{ $value | humanize1024 }}B more in {{ $labels.path }}.
+          runbook: docs/howto/monitor.md#raftkvdisknearlyfull
+
+      - alert: RaftkvDiskFull
+        expr: raftkv_disk_full == 1
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} has a full disk and stores
+            no writes.
+          runbook: docs/howto/monitor.md#raftkvdiskfull
+
+      - alert: RaftkvFileDamaged
+        expr: >-
+          raftkv_warning{kind="damage"} == 1
+          or ignoring (kind, event) increase(raftkv_events_total{event="file_damaged"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} has found a damaged or
+            missing file, or cannot check its files.
+          runbook: docs/howto/monitor.md#raftkvfiledamaged
+
+      - alert: RaftkvSlowSync
+        expr: histogram_quantile(0.9, rate(raftkv_sync_seconds_bucket[2m])) > 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} needs
+            {{ $value | humanizeDuration }} or more for one disk sync in ten.
+          runbook: docs/howto/monitor.md#raftkvslowsync
+
+      # The share of time by which the event loop runs late; 0.25 is a mean delay of 33 ms.
+      - alert: RaftkvOverloaded
+        expr: rate(raftkv_loop_lag_seconds_sum[1m]) > 0.25
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} is too busy to answer
+            promptly.
+          runbook: docs/howto/monitor.md#raftkvoverloaded
+
+      - alert: RaftkvClientsThrottled
+        expr: avg_over_time(raftkv_clients_connections_throttled[1m]) >= 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} gets more requests than it
+            can execute, and makes clients wait.
+          runbook: docs/howto/monitor.md#raftkvclientsthrottled
+
+      - alert: RaftkvClientsRefused
+        expr: increase(raftkv_clients_connections_refused_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} refuses connections because
+            it has too many.
+          runbook: docs/howto/monitor.md#raftkvclientsrefused
+
+  - name: raftkv-upkeep
+    rules:
+      # The node's own warning allows for certificates with a short life.
+      - alert: RaftkvCertificateExpires
+        expr: |
+          raftkv_warning{kind="certificate"} == 1 unless ignoring (kind) raftkv_tls_files_refused == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            A certificate of node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} expires
+            soon, or has expired.
+          runbook: docs/howto/monitor.md#raftkvcertificateexpires
+
+      - alert: RaftkvCredentialsRefused
+        expr: raftkv_tls_files_refused == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} cannot use its changed TLS
+            or secret files.
+          runbook: docs/howto/monitor.md#raftkvcredentialsrefused
+
+      # A stall can put the cluster's time a second or two behind, which it makes up slowly.
+      - alert: RaftkvClockWrong
+        expr: abs(raftkv_clock_error_seconds) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The clock of node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} is off by
+            {{ $value | humanizeDuration }}.
+          runbook: docs/howto/monitor.md#raftkvclockwrong
+
+      # These two need the ages in [backup]. A node without a leader may have missed a report.
+      - alert: RaftkvBackupOverdue
+        expr: |
+          max by (raftkv_cluster) (
+            raftkv_warning{kind="backup"} == 1 and ignoring (kind) raftkv_has_leader == 1
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The last backup of {{ $labels.raftkv_cluster }} is too old, or there is none.
+          runbook: docs/howto/monitor.md#raftkvbackupoverdue
+
+      - alert: RaftkvArchiveBehind
+        expr: |
+          max by (raftkv_cluster) (
+            raftkv_warning{kind="archive"} == 1 and ignoring (kind) raftkv_has_leader == 1
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The archive of {{ $labels.raftkv_cluster }} is too far behind, or there is none.
+          runbook: docs/howto/monitor.md#raftkvarchivebehind

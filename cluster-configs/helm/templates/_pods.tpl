@@ -1,0 +1,217 @@
+{{/* The parts that several pods share. */}}
+
+{{- define "raftkv.image" -}}
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- end }}
+
+{{- define "raftkv.container" -}}
+{{ include "raftkv.image" . }}
+securityContext:
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL]}
+  readOnlyRootFilesystem: true
+terminationMessagePolicy: FallbackToLogsOnError
+{{- end }}
+
+{{/* Takes a component. The caller continues the spec. */}}
+{{- define "raftkv.pod" -}}
+{{- $values := (first .).Values -}}
+metadata:
+  labels:
+    {{- include "raftkv.labels" . | nindent 4 }}
+  {{- with $values.podAnnotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  securityContext:
+    runAsNonRoot: true
+    {{- with $values.podSecurityContext }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+    # Otherwise every start makes the data files accessible to the group.
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: {type: RuntimeDefault}
+  {{- with $values.podSpec }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+  {{- with $values.image.pullSecrets }}
+  imagePullSecrets:
+    {{- range . }}
+    - name: {{ quote . }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- define "raftkv.claim" -}}
+accessModes: [ReadWriteOnce]
+{{- with .Values.storage.className }}
+storageClassName: {{ quote . }}
+{{- end }}
+resources:
+  requests: {storage: {{ .Values.storage.size }}}
+{{- end }}
+
+{{- define "raftkv.passwordKey" -}}
+{{ if ne . "default" }}{{ . }}-{{ end }}password
+{{- end }}
+
+{{/* Takes a user. The variables with which commands log in. */}}
+{{- define "raftkv.login" -}}
+- {name: RAFTKV_NODES, value: {{ include "raftkv.addresses" (first .) | quote }}}
+- {name: RAFTKV_USER, value: {{ last . }}}
+- {name: RAFTKV_PASSWORD_FILE, value: /etc/raftkv/secrets/{{ include "raftkv.passwordKey" (last .) }}}
+{{- if (first .).Values.tls.enabled }}
+- {name: RAFTKV_CACERT, value: /etc/raftkv/secrets/ca.crt}
+{{- end }}
+{{- end }}
+
+{{/* Takes users. A volume with their passwords and the CA, for one container of any user. */}}
+{{- define "raftkv.loginVolume" -}}
+- name: raftkv-login
+  projected:
+    sources:
+      - secret:
+          name: {{ include "raftkv.secret" (first .) }}
+          items:
+            {{- range rest . }}
+            - {key: {{ include "raftkv.passwordKey" . }}, path: {{ include "raftkv.passwordKey" . }}}
+            {{- end }}
+      {{- if (first .).Values.tls.enabled }}
+      - secret:
+          name: {{ include "raftkv.tlsSecret" (list (first .) 0) }}
+          items: [{key: ca.crt, path: ca.crt}]
+      {{- end }}
+{{- end }}
+
+{{- define "raftkv.s3Variables" -}}
+{{- with .Values.s3 -}}
+S3_URL: {{ trimSuffix "/" .url | quote }}
+KEY_FILE: /etc/raftkv/s3/backup.keys
+CACHE_DIRECTORY: /var/cache/raftkv
+TMPDIR: /var/cache/raftkv
+{{- with .endpoint }}
+AWS_ENDPOINT_URL_S3: {{ quote . }}
+{{- end }}
+{{- with .region }}
+AWS_DEFAULT_REGION: {{ quote . }}
+{{- end }}
+{{- if .privateCA }}
+AWS_CA_BUNDLE: /etc/raftkv/s3/ca.crt
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "raftkv.s3Credentials" -}}
+{{- range list "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" }}
+- name: {{ . }}
+  valueFrom:
+    secretKeyRef: {name: {{ $.Values.s3.secret }}, key: {{ . }}, optional: true}
+{{- end }}
+{{- end }}
+
+{{/* Optional, because a node with data must start without it. */}}
+{{- define "raftkv.s3Volumes" -}}
+- name: s3
+  secret: {secretName: {{ .Values.s3.secret }}, defaultMode: 288, optional: true}
+- {name: cache, emptyDir: {}}
+{{- end }}
+
+{{/*
+A pod that runs one command. Takes a dict: root, component, command, users (the first logs in),
+and isJob or hasClaim.
+*/}}
+{{- define "raftkv.toolPod" -}}
+{{- $values := .root.Values -}}
+{{ include "raftkv.pod" (list .root .component) }}
+  {{- if .isJob }}
+  restartPolicy: Never
+  {{- end }}
+  containers:
+    - name: {{ .component }}
+      {{- include "raftkv.container" .root | nindent 6 }}
+      command: {{ toJson .command }}
+      env:
+        {{- include "raftkv.login" (list .root (first .users)) | nindent 8 }}
+      {{- if $values.s3.url }}
+        {{- include "raftkv.s3Credentials" .root | trim | nindent 8 }}
+        - {name: S3_CHECKSUM, value: {{ include "raftkv.s3Variables" .root | adler32sum | quote }}}
+      envFrom:
+        - configMapRef: {name: {{ include "raftkv.name" .root }}-s3}
+      {{- end }}
+      # At times it loads the data.
+      resources:
+        requests: {cpu: 10m, memory: 128Mi}
+        {{- with $values.resources.limits }}
+        limits: {{ toJson . }}
+        {{- end }}
+      {{- if .hasClaim }}
+      workingDir: /var/lib/raftkv
+      {{- end }}
+      volumeMounts:
+        - {name: raftkv-login, mountPath: /etc/raftkv/secrets, readOnly: true}
+        {{- if $values.s3.url }}
+        - {name: s3, mountPath: /etc/raftkv/s3, readOnly: true}
+        - {name: cache, mountPath: /var/cache/raftkv}
+        {{- end }}
+        {{- if .hasClaim }}
+        - {name: undo, mountPath: /var/lib/raftkv}
+        {{- end }}
+  volumes:
+    {{- include "raftkv.loginVolume" (prepend .users .root) | nindent 4 }}
+    {{- if $values.s3.url }}
+    {{- include "raftkv.s3Volumes" .root | nindent 4 }}
+    {{- end }}
+{{- end }}
+
+{{/* What the sidecar and the gateway's Deployment share. The caller continues the mounts. */}}
+{{- define "raftkv.gateway" -}}
+env:
+  {{- include "raftkv.login" (list . "gateway") | nindent 2 }}
+startupProbe:
+  httpGet: {path: /readyz, port: 7279}
+  periodSeconds: 1
+  failureThreshold: 300
+livenessProbe:
+  httpGet: {path: /livez, port: 7279}
+  timeoutSeconds: 5
+  failureThreshold: 6
+resources: {{ toJson .Values.gateway.resources }}
+volumeMounts:
+  - {name: raftkv-login, mountPath: /etc/raftkv/secrets, readOnly: true}
+{{- end }}
+
+{{/* Without a readiness probe: an election would take every application pod out of service. */}}
+{{- define "raftkv.sidecar" -}}
+spec:
+  template:
+    metadata:
+      labels: { {{- include "raftkv.name" . }}-client: "true"}
+    spec:
+      initContainers:
+        - name: raftkv-gateway
+          {{- include "raftkv.image" . | nindent 10 }}
+          restartPolicy: Always
+          args: [gateway, --resume, --listen, "127.0.0.1:6379", --metrics, "0.0.0.0:7279"]
+          securityContext:
+            runAsNonRoot: true
+            {{- with dig "runAsUser" "" (.Values.podSecurityContext | default dict) }}
+            runAsUser: {{ int64 . }}
+            {{- end }}
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            readOnlyRootFilesystem: true
+            seccompProfile: {type: RuntimeDefault}
+          {{- include "raftkv.gateway" . | nindent 10 }}
+      volumes:
+        {{- include "raftkv.loginVolume" (list . "gateway") | nindent 8 }}
+      {{- with .Values.image.pullSecrets }}
+      imagePullSecrets:
+        {{- range . }}
+        - name: {{ quote . }}
+        {{- end }}
+      {{- end }}
+{{- end }}

@@ -1,0 +1,50 @@
+{{- $name := include "raftkv.name" . }}
+{{- $cluster := printf "%s/%s" .Release.Namespace $name }}
+{{- if .Values.metrics.serviceMonitor }}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  {{- include "raftkv.metadata" (list . "") | nindent 2 }}
+    {{- with .Values.metrics.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "raftkv.labels" (list . "") | nindent 6 }}
+  endpoints:
+    # Only the headless Service has this port, and it also lists nodes that are not ready.
+    - port: admin
+      interval: 15s
+      {{- if .Values.tls.enabled }}
+      scheme: https
+      tlsConfig:
+        serverName: {{ $name }}.{{ .Release.Namespace }}.svc
+        ca:
+          secret: {name: {{ include "raftkv.tlsSecret" (list . 0) }}, key: ca.crt}
+      {{- end }}
+      # As the rules and the dashboard need them.
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: raftkv}
+        - {action: replace, targetLabel: raftkv_cluster, replacement: {{ quote $cluster }}}
+        - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+    {{- if .Values.gateway.enabled }}
+    - port: metrics
+      interval: 15s
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: raftkv-gateway}
+        - {action: replace, targetLabel: raftkv_cluster, replacement: {{ quote $cluster }}}
+    {{- end }}
+{{- end }}
+{{- if .Values.metrics.rules }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  {{- include "raftkv.metadata" (list . "") | nindent 2 }}
+    {{- with .Values.metrics.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  {{- .Files.Get "files/alerts.yml" | nindent 2 }}
+{{- end }}

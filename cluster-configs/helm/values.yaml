@@ -1,0 +1,100 @@
+# Guide: docs/howto/containers.md. Details: docs/reference/kubernetes.md.
+
+image:
+  # Where you pushed it.
+  repository: raftkv
+  # By default, the version of the chart.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+# 3 or 5. It cannot change later.
+nodes: 3
+# With `preferred`, nodes may share a machine, and so fail together.
+antiAffinity: required
+storage:
+  size: 10Gi
+  # By default, the default class.
+  className: ""
+# Raise it together with the memory below, which the backups get too.
+maxmemory: 512mb
+# No processor limit: a throttled leader misses its heartbeats.
+resources:
+  requests: {cpu: "1", memory: 2Gi}
+  limits: {memory: 2Gi}
+# Other settings of the nodes, such as {limits: {clients_max: 20000}}.
+config: {}
+
+# Your Secret with peer.secret, password, app-password, gateway-password and backup-password.
+# By default, one is generated. Tools that only render templates, such as Argo CD, need this.
+existingSecret: ""
+
+tls:
+  # Each node needs a Secret POD-tls, with tls.crt, tls.key and ca.crt.
+  enabled: false
+  # Has cert-manager issue them, such as {name: my-ca, kind: ClusterIssuer}.
+  issuerRef: {}
+  # Other names for them, such as {raftkv-0: first, raftkv-gateway: front}.
+  secrets: {}
+
+s3:
+  # Turns on backups, such as to s3://backups/raftkv. Each cluster needs its own.
+  url: ""
+  # Your Secret with backup.keys; unless a role gives access, also with AWS_ACCESS_KEY_ID and
+  # AWS_SECRET_ACCESS_KEY.
+  secret: raftkv-s3
+  endpoint: ""
+  region: ""
+  # Trusts ca.crt in that Secret.
+  privateCA: false
+  schedule: "0 3 * * *"
+  # The number of nightly backups.
+  keep: 14
+  # Any moment of the period can be restored. It needs a store with conditional writes.
+  archive: true
+  period: 14d
+
+# Fills the empty volumes of a new cluster, once.
+restore:
+  # An archive or a backup, outside s3.url.
+  from: ""
+  # A time, or a revision; by default the newest state.
+  at: ""
+
+# A Deployment, for applications that cannot have the sidecar.
+gateway:
+  enabled: false
+  replicas: 2
+  # Also those of the sidecar.
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+
+networkPolicy:
+  enabled: true
+  # Who may connect, besides the pods of this namespace with the label RELEASE-client=true.
+  clients: []
+  # Who may reach the metrics and the live page, with metrics.serviceMonitor or without.
+  monitoring:
+    - namespaceSelector:
+        matchLabels: {kubernetes.io/metadata.name: monitoring}
+
+# For the Prometheus operator.
+metrics:
+  serviceMonitor: false
+  # They cover every cluster that Prometheus scrapes, so turn them on in one release.
+  rules: false
+  # The labels by which Prometheus selects both.
+  labels: {}
+
+# For all pods.
+podAnnotations: {}
+# Fields of their spec: nodeSelector, tolerations, priorityClassName, serviceAccountName.
+podSpec: {}
+podSecurityContext:
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+
+# The pods mount their volumes, but run no node.
+maintenance: false
