@@ -2,7 +2,7 @@
 """Plays the container file, the compose file and the life of the StatefulSet with processes.
 
 Needs root. Everything runs in private namespaces, and the commands for secrets and restore are
-those of docs/howto/containers.md.
+those of docs/reference/kubernetes.md.
 """
 
 import argparse
@@ -31,7 +31,7 @@ from tests.support.deploy.kubernetes import ADDRESSES, NAMESPACE, Kubernetes, do
 from tests.support.deploy.sandbox import WAIT_S, Names, wait_until
 from tests.support.repo import PACKAGE, ROOT
 
-GUIDE = (ROOT / "docs" / "howto" / "containers.md").read_text(encoding="utf-8")
+GUIDE = (ROOT / "docs" / "reference" / "kubernetes.md").read_text(encoding="utf-8")
 SERVICE = f"raftkv.{NAMESPACE}.svc:7001"
 BEGUN_S = time.monotonic()
 
@@ -147,7 +147,7 @@ class StatefulSetLife:
     def __init__(self, kubernetes):
         self.kubernetes = kubernetes
         self.pods = kubernetes.pods
-        script = re.search(r"^ *(mkdir .*?)^ *kubectl create secret", GUIDE, re.S | re.M)[1]
+        script = re.search(r"^ *(mkdir -m 0700 secrets.*?)^kubectl", GUIDE, re.S | re.M)[1]
         subprocess.run(
             ["bash", "-ec", f'raftkv() {{ "$0" -m raftkv "$@"; }}\n{script}', sys.executable],
             cwd=kubernetes.directory, env=node_environment(), check=True, timeout=WAIT_S,
