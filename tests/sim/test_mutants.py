@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.sim.mix import FIRST_SEARCH_SEED
 from tests.support.sim.planted.registry import all_mutants
-from tests.tools.sim.mutants import caught_by, first_finding, listing
+from tests.tools.sim.mutants import STORY_BUGS, caught_by, first_finding, listing
 from tests.tools.sim.short_hunt import finders, first_failure
 
 # Name and the seed that found it first.
@@ -79,6 +79,12 @@ def test_a_planted_bug_fails_a_short_test(name: str) -> None:
     assert first_failure(name, [finders()[name]]), (
         "run python -m tests.tools.sim.short_hunt --write"
     )
+
+
+def test_every_bug_patches_code_that_exists() -> None:
+    for bug in (*all_mutants().values(), *STORY_BUGS.values()):
+        with bug.plant():
+            pass
 
 
 def test_every_name_is_a_mutant() -> None:

@@ -115,9 +115,8 @@ def _forget_past_rules(keyspace: Keyspace, command: Command) -> object:
     return result
 
 
-def _follow_only_the_history(changes: ChangedKeys, keyspace: Keyspace) -> None:
-    _FOLLOW(changes, keyspace)
-    keyspace.local.lease_changes = None
+def _follow_only_the_history(changes: ChangedKeys, keyspace: Keyspace, **_: bool) -> None:
+    _FOLLOW(changes, keyspace, with_leases=False)
 
 
 def _begin_without_rules(held: KvStore, *arguments: Any) -> None:
@@ -155,12 +154,12 @@ CACHE_BUGS: dict[str, Bug] = {
     ),
     "evict expired": Bug(
         "an expired key is left to expiry",
-        replacing(caches, _awaits_expiry=_has_expired_fields),
+        replacing(caches, awaits_expiry=_has_expired_fields),
         changing_caches, 0, "stale_victims_stay",
     ),
     "evict expired fields": Bug(
         "a hash with expired fields is left to expiry",
-        replacing(caches, _awaits_expiry=lambda one, ms: 0 < one[DEADLINE] <= ms),
+        replacing(caches, awaits_expiry=lambda one, ms: 0 < one[DEADLINE] <= ms),
         changing_caches, 0, "stale_victims_stay",
     ),
     "evict after dry run": Bug(
