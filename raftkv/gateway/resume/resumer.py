@@ -248,7 +248,9 @@ class Resumer:
             now_s = time.monotonic()
             if recheck:
                 recheck.second_passed(int(now_s))
-            links = 0 if self.watch.leader is None else _IDLE_LINKS_PER_SWEEP
+            # Idle clients that queued for a turn would make later requests miss their deadline.
+            may_link = self.watch.leader is not None and not self.link_turns.locked()
+            links = _IDLE_LINKS_PER_SWEEP if may_link else 0
             if not self.memory.has_room:
                 self.memory.measure()
             leader = self.watch.leader
