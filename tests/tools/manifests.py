@@ -22,7 +22,7 @@ PLAIN = {
     "metadata": "name: raftkv{{ with last . }}-{{ . }}{{ end }}",
     "image": "image: raftkv",
     "addresses": "$(RAFTKV_NODE_ID).$(DOMAIN):7001",
-    **dict.fromkeys(("prepare", "furtherVolumes", "nodeCount"), OMITTED),
+    **dict.fromkeys(("prepare", "furtherVolumes", "fixedValues"), OMITTED),
     **dict.fromkeys(("nodeSettings", "furtherMounts"), f"\n{OMITTED}"),
 }
 

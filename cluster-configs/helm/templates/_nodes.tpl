@@ -109,7 +109,7 @@ initContainers:
       {{- end }}
 {{- end }}
 
-{{- define "raftkv.nodeCount" -}}
-# Kubernetes refuses a change of this, and so of `nodes`, also from tools that only render.
-annotations: {raftkv/nodes: {{ quote .Values.nodes }}}
+{{- define "raftkv.fixedValues" -}}
+# Kubernetes refuses a change of these values, also from tools that only render.
+annotations: {raftkv/nodes: {{ quote .Values.nodes }}, raftkv/tls: {{ quote .Values.tls.enabled }}}
 {{- end }}

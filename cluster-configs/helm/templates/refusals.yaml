@@ -18,6 +18,10 @@
 {{- if ne (hasKey (first .spec.template.spec.containers) "command") $.Values.maintenance }}
 {{- fail "maintenance cannot change in a rolling update. See docs/reference/kubernetes.md#stop-all-nodes" }}
 {{- end }}
+{{- $url := dig "data" "S3_URL" "" (lookup "v1" "ConfigMap" $.Release.Namespace (print $name "-s3")) }}
+{{- if and $.Values.restore.from (dig "status" "readyReplicas" 0 .) (ne $url (trimSuffix "/" $.Values.s3.url)) }}
+{{- fail "Remove restore.from to change the s3.url of a running cluster. To restore, see docs/howto/containers.md#restore-everything" }}
+{{- end }}
 {{- end }}
 {{- if and (or .Values.tls.issuerRef .Values.tls.secrets) (not .Values.tls.enabled) }}
 {{- fail "tls.issuerRef and tls.secrets need tls.enabled=true." }}

@@ -39,6 +39,18 @@ data:
   {{- toYaml $data | nindent 2 }}
 {{- end }}
 
+{{- /* Another Secret changes no user, and a rollback would leave its password in the URLs. */}}
+{{- range dig "spec" "template" "spec" "volumes" list (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- if eq .name "secrets" }}
+{{- $used := .secret.secretName }}
+{{- range $key, $value := (lookup "v1" "Secret" $.Release.Namespace $used).data }}
+{{- if and (has $key $keys) (ne $value (get $data $key)) }}
+{{- fail (printf "%s in the Secret %s must equal that in %s, which the cluster uses. See docs/reference/kubernetes.md#secrets" $key $secret $used) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- with get $data "app-password" }}
 {{- /* As a node reads the file: its first line that is neither blank nor a comment. */}}
 {{- $text := b64dec . | trimPrefix "\ufeff" }}

@@ -97,6 +97,6 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: data
-        {{- include "raftkv.nodeCount" . | nindent 8 }}
+        {{- include "raftkv.fixedValues" . | nindent 8 }}
       spec:
         {{- include "raftkv.claim" . | nindent 8 }}

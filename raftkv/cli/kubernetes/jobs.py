@@ -98,17 +98,32 @@ def check_release(release: Release, *, keep: int, archives: bool) -> None:
             # The operator may have replaced these users.
             terminal.echo_warning(_refused(user, error))
     if release.s3_url:
-        await_cluster(release, BACKUP_USER)
-        release.backup_keys()
-        with contextlib.closing(release.open_prefix()) as prefix:
-            names = [name for name, _ in prefix.objects()]
-            if release.restore_from:
-                _check_restored(release, prefix, names, cluster_id)
-            if archives:
-                _await_archive(release, prefix, cluster_id)
-        if not any(map(is_nightly_backup, names)):
-            take_backup(release, keep)
+        _check_backups(release, cluster_id, keep=keep, archives=archives)
+    with release.target(GATEWAY_USER).open() as client:
+        voters = sum(bool(member.get("voter")) for member in client.members())
+    if voters < len(release.addresses):
+        raise RaftKvError(
+            f"only {voters} of {len(release.addresses)} nodes vote; add and promote the others: "
+            "docs/reference/kubernetes.md#recover-from-one-volume"
+        )
     click.echo(f"Cluster {cluster_id} is ready.")
+
+
+def _check_backups(release: Release, cluster_id: str, *, keep: int, archives: bool) -> None:
+    await_cluster(release, BACKUP_USER)
+    keys = release.backup_keys()
+    with contextlib.closing(release.open_prefix()) as prefix:
+        names = [name for name, _ in prefix.objects()]
+        if archives:
+            _await_archive(release, prefix, cluster_id)
+        if newest := max(filter(is_nightly_backup, names), default=""):
+            (backup,) = open_backups(prefix.url_of(newest), keys, deadline_s=STORE_DEADLINE_S)
+            _check_owner(backup.name, backup.header.cluster_id, cluster_id)
+        else:
+            take_backup(release, keep)
+        # After the backup, which keeps a leftover restore.from from ever filling empty volumes.
+        if release.restore_from:
+            _check_restored(release, prefix, names, cluster_id)
 
 
 def _refused(user: str, error: RaftKvError) -> str:
@@ -119,8 +134,9 @@ def _check_restored(release: Release, prefix: Prefix, names: list[str], cluster_
     restored = {read_text(prefix, one) for one in names if one.startswith(f"{RESTORED_NODES}/")}
     if restored != {cluster_id} or read_text(prefix, RESTORE_SOURCE) != release.restore_source:
         raise RaftKvError(
-            f"{release.restore_source} was not restored, because the volumes had data, which is "
-            f"unchanged. To keep it, remove restore.from; otherwise see {GUIDE}#restore-everything"
+            f"{release.s3_url} records no restore of {release.restore_source} for this cluster, "
+            "whose data is unchanged. To keep it, remove restore.from; otherwise see "
+            f"{GUIDE}#restore-everything"
         )
 
 
@@ -140,7 +156,11 @@ def _await_archive(release: Release, prefix: Prefix, cluster_id: str) -> None:
                 return newest.header.cluster_id
         raise RaftKvError(f"{url} does not advance; see the log of the archive's pod")
 
-    if (found := _retried(archived_cluster, math.inf)) != cluster_id:
+    _check_owner(url, _retried(archived_cluster, math.inf), cluster_id)
+
+
+def _check_owner(url: str, found: str, cluster_id: str) -> None:
+    if found != cluster_id:
         raise RaftKvError(
             f"{url} belongs to cluster {found}; this one, {cluster_id}, needs its own s3.url"
         )

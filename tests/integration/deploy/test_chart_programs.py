@@ -99,8 +99,30 @@ def test_a_restored_cluster_has_the_passwords_of_the_secret_and_gets_a_backup(po
     names = dict(pods.prefix.objects())
     assert sum(map(is_nightly_backup, names)) == 1
     assert RESTORE_START not in names
-    with pytest.raises(RaftKvError, match="at 2 was not restored"):
+    with pytest.raises(RaftKvError, match=r"records no restore of \S+ at 2"):
         jobs.check_release(pods.release._replace(restore_at="2"), keep=1, archives=False)
+
+
+def test_a_prefix_that_changed_after_the_restore_does_not_repeat_it(pods):
+    pods.restore_and_start()
+    pods.release = pods.release._replace(s3_url=f"{pods.release.s3_url}-2")
+    with pytest.raises(RaftKvError, match=r"remove restore\.from"):
+        jobs.check_release(pods.release, keep=1, archives=False)
+    for number in range(3):
+        pods.lose(number)
+    with pytest.raises(RaftKvError, match="belongs to a cluster"):
+        pods.prepare(0)
+
+
+def test_the_check_fails_for_another_clusters_backup_and_for_a_missing_voter(pods):
+    pods.restore_and_start()
+    pods.prefix.put("raftkv-20310517T030000Z.backup", sample().backup(sample_keys()))
+    with pytest.raises(RaftKvError, match="needs its own"):
+        jobs.check_release(pods.release, keep=1, archives=False)
+    addresses = (*pods.release.addresses, f"127.0.0.1:{pods.cluster.base_port + 3}")
+    larger = pods.release._replace(addresses=addresses, s3_url="")
+    with pytest.raises(RaftKvError, match="only 3 of 4"):
+        jobs.check_release(larger, keep=1, archives=False)
 
 
 def test_no_replaced_volume_is_restored_again(pods):

@@ -170,8 +170,15 @@ def test_three_commands_connect_an_application(operator):
 def test_changes_that_cannot_roll_out_are_refused(operator):
     assert "containers.md#update" in operator.refused(f"{UPGRADE} --set nodes=5")
     assert "#stop-all-nodes" in operator.refused(f"{UPGRADE} --set tls.enabled=true")
-    render = "helm template raftkv cluster-configs/helm --set nodes=5 -s templates/statefulset.yaml"
-    assert "Forbidden" in operator.refused(f"{render} | kubectl apply --dry-run=server -f -")
+    operator.run(blocks("Secrets")[0])
+    assert "must equal" in operator.refused(f"{UPGRADE} --set existingSecret=my-raftkv")
+    apply = (
+        "helm template raftkv cluster-configs/helm --set {} -s templates/statefulset.yaml"
+        " | kubectl apply --dry-run=server -f -"
+    )
+    operator.run(apply.format("nodes=3"))
+    for change in ("nodes=5", "tls.enabled=true"):
+        assert "Forbidden" in operator.refused(apply.format(change))
 
 
 def test_a_reinstall_keeps_data_and_secrets(operator):
@@ -260,6 +267,7 @@ def test_a_restore_follows_the_loss_of_the_namespace(operator):
 
 def test_no_upgrade_rollback_or_replaced_volume_repeats_the_restore(operator):
     cluster_id = operator.health()["cluster_id"]
+    assert "Remove restore.from" in operator.refused(f"{UPGRADE} --set s3.url=s3://backups/other")
     operator.restart_nodes_with(f"{UPGRADE} --set maxmemory=700mb")
     operator.replace_volume("raftkv-0")
     operator.restart_nodes_with("helm rollback raftkv 1 --wait")
@@ -273,6 +281,15 @@ def test_maintenance_pods_can_read_their_volumes(operator):
     operator.run(blocks("Stop all nodes")[0])
     command = "kubectl exec raftkv-0 -- raftkv backup inspect /var/lib/raftkv/data"
     operator.wait_until(lambda: "cluster id" in operator.run(command, check=False), "the pod runs")
+
+
+def test_one_volume_recovers_the_cluster(operator):
+    recover, restart, add = blocks("Recover from one volume")
+    token = re.search(r"--token (\w+)", operator.run(recover))[1]
+    operator.run(f"{recover.strip()} --token {token}")
+    operator.run("sed -i s/raftkv-2/raftkv-3/ raftkv.yaml\n" + restart + add)
+    assert operator.health()["answering"] == 3
+    assert operator.raftkv("get after") == "undo"
 
 
 def test_pods_that_have_lost_all_volumes_refuse_to_start(operator):
