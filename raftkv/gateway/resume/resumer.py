@@ -268,9 +268,15 @@ class Resumer:
                 elif client.stalled_since_s is None:
                     client.stalled_since_s = now_s
                 elif now_s - client.stalled_since_s >= self.hold_s:
-                    failure = "" if self.watch.leader is None else client.failure
-                    why = failure or self._discovery.problems() or "no leader elected"
+                    why = self._cause_of_stall(client.failure)
                     client.close("no_leader", f"CLUSTERDOWN no leader serves the gateway ({why})")
+
+    def _cause_of_stall(self, link_failure: str) -> str:
+        leader, problems = self.watch.leader, self._discovery.problems()
+        if leader is None:
+            return problems or "no leader elected"
+        overdue = f"{leader.node.address} leads, but this client's link was not ready in time"
+        return link_failure or problems or overdue
 
 
 def _is_silent(node: WatchedNode, now_s: float) -> bool:

@@ -1,6 +1,8 @@
-"""The order in which a resuming gateway links its clients."""
+"""How a resuming gateway treats the clients that have no link."""
 
 import asyncio
+import contextlib
+import math
 
 import pytest
 
@@ -10,6 +12,10 @@ from raftkv.gateway.resume.linker import Linker
 from raftkv.gateway.resume.resumer import Resumer
 from raftkv.gateway.statistics import Counters
 from tests.support.waiting import until
+
+pytestmark = [pytest.mark.pure, pytest.mark.asyncio]
+
+LEADER = Leader(WatchedNode("n1:1"), ("n1", 1), "cluster")
 
 
 class IdleClient:
@@ -27,22 +33,45 @@ class IdleClient:
         return True
 
 
-@pytest.mark.pure
-@pytest.mark.asyncio
-async def test_idle_clients_do_not_queue_for_links_ahead_of_later_requests():
-    discovery, client = Discovery([], None, None, is_exposed=False), IdleClient()
+class OverdueClient(IdleClient):
+    is_stalled = True
+    stalled_since_s = -math.inf
+    failure = error = ""
+
+    def close(self, _reason, error):
+        self.error = error
+
+
+@contextlib.contextmanager
+def resumer_without_free_turn(client, leader):
     resumer = Resumer(
-        discovery, Linker(None, None), Counters(),
+        Discovery([], None, None, is_exposed=False), Linker(None, None), Counters(),
         listen_tls=None, hold_s=30, clients_max=10, read_ahead_bytes_max=1000,
     )  # fmt: skip
-    resumer.watch.leader = Leader(WatchedNode("n1:1"), ("n1", 1), "cluster")
+    resumer.watch.leader = leader
     resumer.clients.add(client)
     resumer.link_turns = asyncio.Semaphore(0)
     sweep = asyncio.create_task(resumer._sweep())
     try:
+        yield resumer
+    finally:
+        sweep.cancel()
+
+
+async def test_idle_clients_do_not_queue_for_links_ahead_of_later_requests():
+    client = IdleClient()
+    with resumer_without_free_turn(client, LEADER) as resumer:
         await until(lambda: client.was_swept)
         assert not client.is_linking
         resumer.link_turns.release()
         await until(lambda: client.is_linking)
-    finally:
-        sweep.cancel()
+
+
+@pytest.mark.parametrize(
+    ("leader", "cause"), [(None, "no leader elected"), (LEADER, "n1:1 leads, but")]
+)
+async def test_error_after_the_wait_says_whether_there_is_a_leader(leader, cause):
+    client = OverdueClient()
+    with resumer_without_free_turn(client, leader):
+        await until(lambda: client.error)
+    assert cause in client.error
