@@ -17,6 +17,18 @@ PAGES = [
 ]
 # Added to the guide's commands, because there is one small machine.
 ONE_MACHINE = "--set antiAffinity=preferred,resources.requests.cpu=10m"
+ONE_MACHINE_PATCH = """
+patches:
+  - target: {kind: StatefulSet}
+    patch: |
+      - {op: remove, path: /spec/template/spec/affinity}
+      - {op: replace, path: /spec/template/spec/containers/0/resources/requests/cpu, value: 10m}
+"""
+UPLOAD = """
+import boto3
+client = boto3.client("s3")
+client.put_object(Bucket="backups", Key="last.backup", Body=open("last.backup", "rb"))
+"""
 NODES = "-l app.kubernetes.io/component=node"
 UPGRADE = f"helm upgrade raftkv cluster-configs/helm {ONE_MACHINE} --reuse-values --wait"
 # It exits at the first error or wrong count. A client from `from_url` resends nothing.
@@ -44,7 +56,7 @@ WORKER = {
 
 
 def blocks(heading):
-    (section,) = re.findall(rf"(?s)# {heading}\n(.*?)\n##", "".join(PAGES))
+    (section,) = re.findall(rf"(?s)# {heading}\n(.*?)(?:\n##|\Z)", "".join(PAGES))
     found = re.findall(r"(?ms)^```\w*\n(.*?)^```$", section)
     return [
         one.replace("cluster-configs/helm", f"cluster-configs/helm {ONE_MACHINE}") for one in found
@@ -96,6 +108,10 @@ class Operator:
             kubectl label namespace shop pod-security.kubernetes.io/enforce=restricted
             kubectl config set-context --current --namespace shop
         """)
+
+    def save_values(self, values):
+        values = values.replace("https://s3.example.net", self.run("echo $AWS_ENDPOINT_URL"))
+        self.run("cat > raftkv.yaml", stdin=values)
 
     def connect(self):
         pod = {"containers": [WORKER], "terminationGracePeriodSeconds": 1}
@@ -196,8 +212,7 @@ def test_a_reinstall_keeps_data_and_secrets(operator):
 def test_an_install_with_tls_and_s3_ends_with_backups(operator):
     operator.new_namespace()
     files, secrets, values, install = blocks("Install with TLS and S3")
-    values = values.replace("https://s3.example.net", operator.run("echo $AWS_ENDPOINT_URL"))
-    operator.run("cat > raftkv.yaml", stdin=values)
+    operator.save_values(values)
     operator.run(files + secrets + install)
     operator.raftkv("health --strict")
     for job in ("backup", "verify"):
@@ -297,3 +312,20 @@ def test_pods_that_have_lost_all_volumes_refuse_to_start(operator):
     operator.refused(blocks("Restore everything")[0].replace("1h", "20s"))
     log = "kubectl logs raftkv-0 -c prepare"
     operator.wait_until(lambda: "belongs to a cluster" in operator.run(log, check=False), "refusal")
+
+
+def test_a_million_keys_move_from_the_plain_manifests_to_the_chart(operator):
+    operator.new_namespace()
+    operator.run("cat >> cluster-configs/kubernetes/kustomization.yaml", stdin=ONE_MACHINE_PATCH)
+    operator.run(blocks("Without Helm")[0])
+    operator.raftkv("bench get --keys 1000000 --fill --duration 1")
+    operator.run(blocks("Move to the chart")[0])
+    operator.run("/opt/raftkv/bin/python", stdin=UPLOAD)
+    operator.new_namespace()
+    files, secrets, values, _ = blocks("Install with TLS and S3")
+    operator.save_values(values.replace("backups/raftkv", "backups/moved"))
+    operator.run(f"rm -rf certs\n{files}cp secrets/backup.keys .\n{secrets}")
+    operator.run(blocks("Restore everything")[0].replace("raftkv/archive", "last.backup"))
+    operator.raftkv("health --strict")
+    assert operator.raftkv("dbsize") == "1000000"
+    operator.connect()
