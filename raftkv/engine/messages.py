@@ -12,6 +12,7 @@ write that no quorum holds. The round lets the leader rewind only once per burst
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -241,6 +242,15 @@ def is_reply(body: bytes) -> bool:
     """Whether `body` is an AppendReply or a RoundReply, according to its tag."""
     # An array of fewer than sixteen elements takes one byte, and so does the tag.
     return body[1:2] in (b"\x03", b"\x04")
+
+
+def with_log_time(body: bytes, present_ms: Callable[[], int]) -> bytes:
+    """Give a VoteReply the current log time; return other messages unchanged."""
+    if body[1:2] != b"\x06":
+        return body
+    vote = _DECODER.decode(body)
+    assert type(vote) is VoteReply
+    return encode(replace(vote, log_time_ms=present_ms()))
 
 
 def entry_count(body: bytes) -> int:

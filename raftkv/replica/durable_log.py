@@ -29,7 +29,7 @@ class DurableLog:
         self._context = context
         self._core = core
         self.inbox = Inbox(inbox_bytes_max)
-        self.outbox = Outbox(context.network, core.log.synced)
+        self.outbox = Outbox(context.network, core.log.synced, context.time_keeper.present_ms)
         self.durability = Durability(
             settings=settings,
             core=core,

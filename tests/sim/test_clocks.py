@@ -151,3 +151,23 @@ def test_a_node_that_believes_its_wall_clock_is_noticed(monkeypatch: pytest.Monk
     monkeypatch.setattr(TimeKeeper, "log_time_ms", lambda self, _now_ms: self._clock.wall_ms())
     wrong = [-HOUR_MS, -HOUR_MS, -HOUR_MS, HOUR_MS, HOUR_MS]
     assert life_of_a_lock_ms(started(wrong), 20_000, 6) < 19_000
+
+
+def log_time_lag_ms(cluster: SimCluster) -> int:
+    leader = leader_of(cluster)
+    time = leader.replica.writes.clock.read(leader.clock.now_ms(), leader.replica.store)
+    return leader.clock.wall_ms() - time.log_time_ms
+
+
+def test_votes_that_wait_for_a_disk_do_not_set_log_time_back() -> None:
+    cluster = started([0, 0, 0])
+    ask(cluster, lock(1))
+    for node in cluster.nodes.values():
+        node.sync_delay_ms = 200
+    # Moves the syncs to their thread: the simulated clock stands still during one on the loop.
+    for _ in range(4):
+        ask(cluster, lock(1))
+    before_ms = log_time_lag_ms(cluster)
+    leader_of(cluster).crash(power_cut=False)
+    cluster.run_until(lambda: cluster.leader() is not None)
+    assert abs(log_time_lag_ms(cluster) - before_ms) < HEARTBEAT_MS

@@ -12,7 +12,9 @@ not by time.
 
 from __future__ import annotations
 
-from raftkv.engine.messages import Message, subject
+from collections.abc import Callable
+
+from raftkv.engine.messages import Message, subject, with_log_time
 from raftkv.engine.ready import OutgoingMessage
 from raftkv.seams import Network
 from raftkv.types import NodeId, WriteSequence
@@ -28,8 +30,11 @@ class Outbox:
         synced: Sequence number up to which all WAL writes are durable.
     """
 
-    def __init__(self, network: Network, synced: WriteSequence) -> None:
+    def __init__(
+        self, network: Network, synced: WriteSequence, present_ms: Callable[[], int]
+    ) -> None:
         self._network = network
+        self._present_ms = present_ms
         self.synced = synced
         # In posting order. If several messages to a peer wait for the same write, the keys of all
         # but one include `subject(body)` to tell them apart.
@@ -70,7 +75,9 @@ class Outbox:
         for key, message in list(self._held.items()):
             if message.depends <= synced:
                 del self._held[key]
-                self._network.send(message.node, PEER_RAFT, message.body)
+                # The old estimate in a delayed vote would set the next leader's log time back.
+                body = with_log_time(message.body, self._present_ms)
+                self._network.send(message.node, PEER_RAFT, body)
 
     def forget(self, node: NodeId) -> None:
         """Drop the queued messages for a peer whose connection was lost."""

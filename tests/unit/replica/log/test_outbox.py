@@ -36,7 +36,7 @@ def message(depends: int, node: str = "B", said: Message | None = None) -> Outgo
 
 def outbox(synced: int = 5) -> tuple[Outbox, FakeNetwork]:
     network = FakeNetwork()
-    return Outbox(network, WriteSequence(synced)), network
+    return Outbox(network, WriteSequence(synced), lambda: 0), network
 
 
 def sent(network: FakeNetwork) -> list[Message]:
