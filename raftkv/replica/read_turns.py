@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from msgspec import Struct
@@ -49,7 +50,7 @@ class ReadTurns:
     def __init__(
         self,
         incremental: IncrementalWork,
-        search: Callable[[Command, Completion], None],
+        search: Callable[[Command, Completion, Callable[[KvStore], bool]], None],
         wake: Callable[[], None],
     ) -> None:
         self.waiting: dict[int, deque[_Unfinished]] = {}
@@ -161,10 +162,17 @@ class ReadTurns:
                 deliver(read.completion, [check.refusal])
                 return True
         if command[0] in SEARCH_OPCODES:
-            self._search(command, read.completion)
+            self._search(command, read.completion, partial(self._withdraw_search, read, check))
         else:
             self._incremental.add(store.sliced(command), read.completion)
         self._wake()
+        return True
+
+    def _withdraw_search(self, read: Read, check: ExpiryCheck | None, store: KvStore) -> bool:
+        """Serve a search anew if an overdue key was written while it waited for its index."""
+        if check is None or not store.sliced_meets_overdue(read.commands[0], check.time):
+            return False
+        self.serve(store, read, check)
         return True
 
     def _execute(self, store: KvStore, read: Read, progress: ReadProgress) -> list[object]:

@@ -134,7 +134,9 @@ class SearchManager:
         tables = (table for one in self.engine.indexers.values() for table in one.tables())
         return [table for table in tables if type(table) in (list, dict)]
 
-    def read(self, command: Command, completion: Completion) -> None:
+    def read(
+        self, command: Command, completion: Completion, withdraw: Callable[[KvStore], bool]
+    ) -> None:
         """Execute FT.SEARCH or FT.INFO, whose read barrier has passed."""
         if self._context.core.is_witness:
             deliver(completion, [NO_DATA])
@@ -152,6 +154,7 @@ class SearchManager:
             finish=partial(_finish, completion),
             is_abandoned=partial(getattr, asker_of(completion), "is_closed", False),
             since_ms=self._context.clock.now_ms() - self._stalled_ms,
+            withdraw=withdraw,
         )
         self.engine.submit(request)
         self.is_active = True

@@ -190,8 +190,10 @@ class Indexer:
 
     def _admit(self) -> None:
         """Assign the waiting requests to the store's current state."""
-        self._admitted += self.waiting
-        self.waiting.clear()
+        while self.waiting:
+            request = self.waiting.popleft()
+            if request.withdraw is None or not request.withdraw(self._store):
+                self._admitted.append(request)
 
     def _serve(self, index: Index) -> Steps[None]:
         while self._admitted or self._running:

@@ -38,6 +38,8 @@ class Request(Struct, eq=False):
         finish: Receives the result, once.
         is_abandoned: Whether the client has gone.
         since_ms: When it began to wait, and later when it began to run.
+        withdraw: Gets the state that it is about to see. Returns True if the sender has taken it
+            back, to submit it later.
     """
 
     name: bytes
@@ -47,6 +49,7 @@ class Request(Struct, eq=False):
     finish: Callable[[object], None]
     is_abandoned: Callable[[], bool]
     since_ms: int
+    withdraw: Callable[[KvStore], bool] | None = None
 
     def authorize(self, store: KvStore, schema: Schema) -> None:
         """Raise `CommandError` unless the user may now read every key that the index covers."""

@@ -1,4 +1,4 @@
-"""A linearizable read waits for a quorum, whichever way it is executed."""
+"""Requests that wait: for a quorum, an index or a dry run."""
 
 from __future__ import annotations
 
@@ -6,12 +6,15 @@ import pytest
 
 from raftkv.kv.apply.registry import SLICED_HANDLERS
 from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.replica.search_manager import SearchManager
 from raftkv.seams import Failure
 from raftkv.search.requests import Reader
+from tests.support.kv.commands import command
 from tests.support.replica.fakes import TestSlot
-from tests.support.sim.healthy_cluster import healthy
+from tests.support.sim.healthy_cluster import call, healthy, submit, write
+from tests.support.sim.planted.registry import patched
 
-READER = Reader(2, None, b"default", None)
+READER = Reader(2, None, b"reader", None)
 SLICED = {
     Opcode.KEYS: (b"*",),
     Opcode.COUNTKEYSINSLOT: (0,),
@@ -38,3 +41,25 @@ def test_a_leader_that_is_cut_off_answers_no_read_of_the_whole_store(opcode):
     assert isinstance(read(), list)
     cluster.network.stall((leader.name, name) for name in cluster.nodes if name != leader.name)
     assert isinstance(read(), Failure)
+
+
+@pytest.mark.pure
+def test_a_search_omits_a_key_that_became_overdue_while_it_waited_for_its_index():
+    cluster = healthy(11)
+    replica, slot = cluster.leader().replica, TestSlot()
+    index = command("FT.CREATE", "idx", "SCHEMA", "color", "TAG")
+    call(cluster, replica.writes.propose, [index])
+    cluster.run(500)
+    for node in cluster.nodes.values():
+        node.sync_delay_ms = 100
+    # After one slow sync, the next ones no longer block reads.
+    write(cluster)
+    call(cluster, replica.writes.propose, [command("HSET", "doc", "color", "red")])
+    expiring = submit(replica.writes.propose, [command("PEXPIRE", "doc", 1)])
+    cluster.run(20)
+    with patched(SearchManager, _work=lambda _: None):
+        search = (int(Opcode.FT_SEARCH), *SLICED[Opcode.FT_SEARCH])
+        replica.reads.read_sliced(search, slot, linearizable=True)
+        cluster.run_until(lambda: bool(expiring))
+    cluster.run_until(lambda: bool(slot.answers))
+    assert b"".join(slot.answer[0]) == b"*1\r\n:0\r\n"
