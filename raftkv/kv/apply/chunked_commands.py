@@ -30,7 +30,7 @@ from raftkv.kv.state.system import CommandChunks
 # These limits decide what is discarded, and so are part of the log format. This one is how long to
 # wait for the next chunk, in log time.
 KEPT_MS: Final = 60_000
-# Incomplete commands kept at a time; a leader sends only one at a time.
+# Incomplete commands kept at a time; a leader sends one at a time, but several may await WHOLE.
 KEPT_MAX: Final = 16
 
 TOO_LATE: Final = "ERR not executed: its parts were too long on their way"

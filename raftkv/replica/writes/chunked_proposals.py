@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from raftkv.kv.apply.chunked_commands import cut
+from raftkv.kv.apply.chunked_commands import KEPT_MAX, cut
 from raftkv.kv.apply.small_commands import stay_small
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, READ_TIMEOUT, Completion, Failure
@@ -30,6 +30,8 @@ _SMALL_CHUNK_DIVISOR: Final = 4
 _SCHEDULE_DIVISOR: Final = 3
 # Chunks in flight when progress is below half of that rate, as on slow disks.
 _IN_FLIGHT_LATE_MAX: Final = 16
+# Commands that await their WHOLE. The nodes keep twice as many, which includes abandoned ones.
+_UNEXECUTED_MAX: Final = KEPT_MAX // 2
 # The commands of one run, and what receives their results.
 WriteRun = tuple[Completion, list[Command]]
 
@@ -181,6 +183,13 @@ class ChunkedRuns:
                 return True
         return False
 
+    def has_room_beside(self, queued: Sequence[WriteRun]) -> bool:
+        """Whether the next request may be sent without displacing the chunks of queued ones."""
+        if not self.waiting or self.waiting[0].sent:
+            return True
+        count = sum(_count_chunked(commands) for _, commands in queued)
+        return not count or count + _count_chunked(self.waiting[0].commands) <= _UNEXECUTED_MAX
+
     def take(self, now_ms: int) -> tuple[list[tuple[ChunkedRun, Command]], ChunkedRun | None]:
         """Return the chunks that may be sent now, or else the request that is now complete."""
         parts: list[tuple[ChunkedRun, Command]] = []
@@ -230,6 +239,10 @@ class ChunkedRuns:
     def next_deadline_ms(self) -> int | None:
         """Return the next deadline for `expire`."""
         return self.waiting[0].since_ms + self._timeout_ms if self.waiting else None
+
+
+def _count_chunked(commands: Sequence[Command]) -> int:
+    return sum(command[0] == _WHOLE for command in commands)
 
 
 def _fail(run: ChunkedRun, failure: Failure) -> None:

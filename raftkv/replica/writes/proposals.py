@@ -174,7 +174,8 @@ class Batches:
     def take_chunks(self, now_ms: int, encode: Encode) -> list[Proposal]:
         """Continue a large request, while the queue waits for another dry run."""
         proposals: list[Proposal] = []
-        self._take_large(now_ms, encode, proposals, may_overtake=False)
+        if self._large.has_room_beside(self.queued):
+            self._take_large(now_ms, encode, proposals, may_overtake=False)
         return proposals
 
     def _encode_groups(

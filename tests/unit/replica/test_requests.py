@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from raftkv.config.schema import Limits
 from raftkv.kv.apply.registry import SLICED_HANDLERS
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.search_manager import SearchManager
@@ -63,3 +64,18 @@ def test_a_search_omits_a_key_that_became_overdue_while_it_waited_for_its_index(
         cluster.run_until(lambda: bool(expiring))
     cluster.run_until(lambda: bool(slot.answers))
     assert b"".join(slot.answer[0]) == b"*1\r\n:0\r\n"
+
+
+@pytest.mark.slow
+def test_large_writes_that_queue_for_dry_runs_keep_their_chunks():
+    limits = Limits(batch_bytes_max=2048, append_bytes_max=65536)
+    cluster = healthy(11, limits=limits)
+    propose, document = cluster.leader().replica.writes.propose, b'"%b"' % (b"x" * 3000)
+    for node in cluster.nodes.values():
+        node.sync_delay_ms = 5
+    script = command("EVAL", "redis.call('SET', 'k', string.rep('x', 3000))", 0)
+    answers = [submit(propose, [command("JSON.SET", key, "$", document)]) for key in range(30)]
+    for _ in range(150):
+        submit(propose, [script])
+    cluster.run_until(lambda: all(answers))
+    assert answers == [[["OK"]]] * 30
