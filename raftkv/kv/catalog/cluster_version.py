@@ -34,9 +34,11 @@ VERSION_5: Final = 5
 VERSION_6: Final = 6
 # Release 0.6.0.
 VERSION_7: Final = 7
+# Release 0.7.0, in development.
+VERSION_8: Final = 8
 
 LAST_RELEASED: Final = VERSION_7
-NEWEST: Final = VERSION_7
+NEWEST: Final = VERSION_8
 
 # Each feature, with the first version that has it. Other modules compare with these names only.
 HISTORY: Final = VERSION_2
