@@ -1,7 +1,8 @@
 """A client connection that outlives its links to the nodes.
 
 It sends its `Conversation` over one link at a time. Where that cannot continue safely, it closes
-without a reply, which tells the client no more than a lost node would.
+without a reply, which tells the client no more than a lost node would. `client_state` has its
+states.
 
 Like a node, it reads ahead for a client that reads no reply until it has sent its whole pipeline.
 """
@@ -16,6 +17,14 @@ import time
 from typing import Final, Protocol, cast
 
 from raftkv.gateway.discovery import WatchedNode
+from raftkv.gateway.resume.client_state import (
+    CLOSED,
+    LEAVING,
+    SERVING,
+    ClientEvent,
+    ClientState,
+    state_after,
+)
 from raftkv.gateway.resume.conversation import Conversation
 from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
 from raftkv.gateway.resume.linker import Linker, addresses_of
@@ -90,6 +99,7 @@ class ResumedClient(asyncio.Protocol):
             ProtocolError: `saved` is damaged.
         """
         self._host = host
+        self._state: ClientState = SERVING
         self._pool = host.watch.pool
         self._conversation = Conversation(self._pool)
         self._memory = host.memory
@@ -103,14 +113,14 @@ class ResumedClient(asyncio.Protocol):
         self._is_relayed_subscriber = self._is_cache_empty = False
         self._restores = 0  # attempts since the last that succeeded
         self._lost_s = 0.0
-        self._awaits_node = self._input_has_ended = self._is_finishing = self._is_closed = False
+        self._awaits_node = self._input_has_ended = False
         self._is_gone = False  # its socket has closed
         self._is_reading = self._is_writable = True
         self._stall: OutputStall | None = None  # while it is not writable
         self._has_read_ahead = False  # since the last `check_output`
         self._inherited_cluster_id: str | None = None
         self._unsent: UnsentOutput | None = None
-        self._is_leaving = self._is_unblocking = False  # see `leave`
+        self._is_unblocking = False  # see `leave`
         self._inherited_output: list[bytes] | None = None
         if saved is not None:
             self._conversation.take_over(saved.conversation)
@@ -161,7 +171,7 @@ class ResumedClient(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         queue = self._conversation.queue
-        must_wait = self._awaits_node or self._is_finishing or not self._is_writable
+        must_wait = self._awaits_node or self._state is not SERVING or not self._is_writable
         if self._link is None or self.is_relayed or must_wait:
             queue.ahead.add(data)
         else:
@@ -203,7 +213,7 @@ class ResumedClient(asyncio.Protocol):
         if self._unsent is not None and not self._is_gone:
             self._unsent.trim(self._transport.get_write_buffer_size())
         stall = self._stall
-        if stall is None or self._is_closed:
+        if stall is None or self._state is CLOSED:
             return
         stall.look(elapsed_ms)
         idle_ms = stall.count_idle(elapsed_ms)
@@ -232,7 +242,7 @@ class ResumedClient(asyncio.Protocol):
     def _update_reading(self) -> None:
         # A client reads no notice either, until it has sent all.
         is_stuck = self._notices.is_open or (self._stall is not None and self._stall.is_stuck)
-        is_wanted = not self._is_leaving and (
+        is_wanted = self._state is not LEAVING and (
             self._conversation.queue.unparsed_bytes < _BUFFER_BYTES
             or (is_stuck and not self._read_ahead_obstacle())
         )
@@ -301,7 +311,7 @@ class ResumedClient(asyncio.Protocol):
 
     def advance(self) -> None:
         """Send what can be sent, and read from the client if there is room."""
-        if self._is_closed:
+        if self._state is CLOSED:
             return
         link, queue = self._link, self._conversation.queue
         if link is None:
@@ -318,9 +328,9 @@ class ResumedClient(asyncio.Protocol):
 
     def _send_batch(self, link: NodeLink) -> None:
         conversation = self._conversation
-        batch = conversation.batch
-        if batch is None and (self._is_finishing or not conversation.queue.fill()):
-            error = None if self._is_finishing else conversation.queue.error
+        batch, is_serving = conversation.batch, self._state is SERVING
+        if batch is None and not (is_serving and conversation.queue.fill()):
+            error = conversation.queue.error if is_serving else None
             if error or self._input_has_ended:
                 self.close(error=f"ERR {error}" if error else "")
             return
@@ -391,7 +401,7 @@ class ResumedClient(asyncio.Protocol):
 
     def pending_setup(self, leader: Leader) -> PendingSetup | None:
         """Return a request that any node may answer, if this latest leader would admit it."""
-        is_ending = self._is_closed or self._is_finishing or self._input_has_ended
+        is_ending = self._state is not SERVING or self._input_has_ended
         if is_ending or self.is_relayed or not self._is_writable:
             return None
         if self._host.linker.refusal(leader, self._verified_by):
@@ -411,7 +421,7 @@ class ResumedClient(asyncio.Protocol):
 
     def start_link(self) -> bool:
         """Begin to open a link; return False if none is needed."""
-        if self._link or self._linking or self._is_closed or self._is_leaving:
+        if self._link or self._linking or self._state is CLOSED or self._state is LEAVING:
             return False
         self._linking = asyncio.create_task(self._open_link())
         return True
@@ -470,11 +480,11 @@ class ResumedClient(asyncio.Protocol):
             self.close("cluster_changed")
         elif previous is not None and leader.limits is None and not self.is_relayed:
             self.close("unprotected")
-        return not self._is_closed
+        return self._state is not CLOSED
 
     def leader_changed(self, leader: Leader) -> None:
         """Move to a new leader, even if the previous one has not closed the link."""
-        if self._is_closed or not self._may_use(leader) or self.is_relayed:
+        if self._state is CLOSED or not self._may_use(leader) or self.is_relayed:
             return
         if self._link is not None:
             self.link_lost()
@@ -517,7 +527,8 @@ class ResumedClient(asyncio.Protocol):
     @property
     def is_ending(self) -> bool:
         """Whether it would close soon, even without a restart."""
-        return self._is_closed or self._input_has_ended or bool(self._conversation.queue.error)
+        has_error = bool(self._conversation.queue.error)
+        return self._state is CLOSED or self._input_has_ended or has_error
 
     @property
     def can_be_handed_over(self) -> bool:
@@ -529,7 +540,7 @@ class ResumedClient(asyncio.Protocol):
         if not self.can_be_handed_over:
             self.finish()
             return
-        self._is_finishing = self._is_leaving = True
+        self._state = state_after(self._state, ClientEvent.LEAVE)
         self._update_reading()
         link, conversation = self._link, self._conversation
         is_known = self._leader is not None and self._leader.protocol >= frames.COUNTS_PROTOCOL
@@ -586,7 +597,7 @@ class ResumedClient(asyncio.Protocol):
 
     def finish(self) -> None:
         """Close after the answer to the batch in flight."""
-        self._is_finishing = True
+        self._state = state_after(self._state, ClientEvent.FINISH)
         if self._conversation.batch is None:
             self.close()
         else:
@@ -594,7 +605,7 @@ class ResumedClient(asyncio.Protocol):
 
     def close(self, reason: str = "", error: str = "") -> None:
         """Close after the replies so far. `error` is sent only if no request can have run."""
-        if self._is_closed:
+        if self._state is CLOSED:
             return
         if reason:
             self._host.note_closing(reason, error)
@@ -615,7 +626,7 @@ class ResumedClient(asyncio.Protocol):
             self._transport.abort()
 
     def _release(self) -> None:
-        self._is_closed = True
+        self._state = state_after(self._state, ClientEvent.CLOSE)
         self._drop_link()
         self._pool.waiting.pop(self.advance, None)
         self._host.watch.restore_report.settle(self)
