@@ -17,7 +17,8 @@ COMPILED: Final = _names("""
     encoding: framing
     engine: core election engine failure_detector follower leader_transfer local_node log
     engine: log_on_disk membership messages proposals read_index ready replication rounds staleness
-    gateway.resume: client conversation memory_limit node_link notices request_queue session_pool
+    gateway.resume: client client_socket conversation memory_limit node_link notices request_queue
+    gateway.resume: session_pool
     kv: guard status store
     kv.acl: checker legacy_checker requests
     kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map

@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import socket
 import time
 from typing import Final, Protocol, cast
 
 from raftkv.gateway.discovery import WatchedNode
+from raftkv.gateway.resume.client_socket import ClientSocket
 from raftkv.gateway.resume.client_state import (
     CLOSED,
     LEAVING,
@@ -34,7 +34,6 @@ from raftkv.gateway.resume.notices import Notices
 from raftkv.gateway.resume.outage_setup import PendingSetup, pending_in, take_answer
 from raftkv.gateway.resume.saved_state import SavedClient
 from raftkv.gateway.resume.session_pool import NO_SESSION
-from raftkv.gateway.resume.unsent_output import UnsentOutput
 from raftkv.gateway.statistics import Counters
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.kv.catalog.table import ROWS
@@ -42,7 +41,7 @@ from raftkv.resp import gateway_frames as frames
 from raftkv.resp.encoder import encode_error
 from raftkv.resp.gateway_frames import encode_frame
 from raftkv.transport.keepalive import keep_alive
-from raftkv.transport.output_stall import DEADLOCKED_MS, OutputStall, close_or_reset
+from raftkv.transport.output_stall import DEADLOCKED_MS
 
 # Reading pauses beyond this much unparsed input; no batch starts beyond this much unread output.
 _BUFFER_BYTES: Final = 1024 * 1024
@@ -88,7 +87,6 @@ class ResumedClient(asyncio.Protocol):
         failure: Why the last attempt to open a link failed.
     """
 
-    _transport: asyncio.Transport
     _addresses: tuple[bytes, ...]
     issuer: object
 
@@ -100,6 +98,7 @@ class ResumedClient(asyncio.Protocol):
         """
         self._host = host
         self._state: ClientState = SERVING
+        self._socket = ClientSocket()
         self._pool = host.watch.pool
         self._conversation = Conversation(self._pool)
         self._memory = host.memory
@@ -114,12 +113,7 @@ class ResumedClient(asyncio.Protocol):
         self._restores = 0  # attempts since the last that succeeded
         self._lost_s = 0.0
         self._awaits_node = self._input_has_ended = False
-        self._is_gone = False  # its socket has closed
-        self._is_reading = self._is_writable = True
-        self._stall: OutputStall | None = None  # while it is not writable
-        self._has_read_ahead = False  # since the last `check_output`
         self._inherited_cluster_id: str | None = None
-        self._unsent: UnsentOutput | None = None
         self._is_unblocking = False  # see `leave`
         self._inherited_output: list[bytes] | None = None
         if saved is not None:
@@ -131,7 +125,11 @@ class ResumedClient(asyncio.Protocol):
     def is_stalled(self) -> bool:
         """Whether a request waits for a leader, a link, a session or a fence."""
         queue, batch = self._conversation.queue, self._conversation.batch
-        if self.is_relayed or not self._is_writable or not (queue.requests or queue.unparsed):
+        if (
+            self.is_relayed
+            or not self._socket.is_writable
+            or not (queue.requests or queue.unparsed)
+        ):
             return False
         return batch is None or batch.is_in_doubt or self._host.watch.leader is None
 
@@ -145,9 +143,7 @@ class ResumedClient(asyncio.Protocol):
         return bool(self._conversation.subscriptions) and not self.is_relayed
 
     def held_bytes(self) -> int:
-        held = self._conversation.held_bytes()
-        if not self._is_gone:
-            held += self._transport.get_write_buffer_size()
+        held = self._conversation.held_bytes() + self._socket.unsent_bytes
         if (link := self._link) is not None:
             held += link.reader.held_bytes + link.transport.get_write_buffer_size()
         return held
@@ -155,8 +151,7 @@ class ResumedClient(asyncio.Protocol):
     # ------------------------------------------------------------ the client's socket
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-        self._transport.set_write_buffer_limits(high=_BUFFER_BYTES)
+        self._socket.attach(cast(asyncio.Transport, transport), _BUFFER_BYTES)
         with contextlib.suppress(OSError):
             keep_alive(transport.get_extra_info("socket"))
         self.issuer = (transport.get_extra_info("peercert") or {}).get("issuer")
@@ -164,27 +159,26 @@ class ResumedClient(asyncio.Protocol):
         self._addresses = addresses_of(transport)
         inherited, self._inherited_output = self._inherited_output, None
         for data in inherited or ():
-            self._push(data)
+            self._socket.write(data)
         self._host.opened(self)
         if inherited is None or self._needs_link:
             self.start_link()
 
     def data_received(self, data: bytes) -> None:
         queue = self._conversation.queue
-        must_wait = self._awaits_node or self._state is not SERVING or not self._is_writable
+        must_wait = self._awaits_node or self._state is not SERVING or not self._socket.is_writable
         if self._link is None or self.is_relayed or must_wait:
             queue.ahead.add(data)
         else:
             queue.add_due(data)
-        if self._stall is not None:
-            self._stall.note_input()
-            self._has_read_ahead = True
+        if not self._socket.is_writable:
+            self._socket.note_input()
         self.advance()
         self._memory.note_growth(len(data))
 
     def eof_received(self) -> bool:
         self._end_input()
-        return self._transport.can_write_eof()
+        return self._socket.transport.can_write_eof()
 
     def _end_input(self) -> None:
         """Answer what has arrived. As on a node, requests that wait for a leader are dropped."""
@@ -198,31 +192,30 @@ class ResumedClient(asyncio.Protocol):
         self.advance()
 
     def pause_writing(self) -> None:
-        self._is_writable, self._stall = False, OutputStall(self._transport)
+        self._socket.set_writable(is_writable=False)
         if self._link is not None:
             self._link.set_reading(is_wanted=False)
 
     def resume_writing(self) -> None:
-        self._is_writable, self._stall = True, None
+        self._socket.set_writable(is_writable=True)
         if self._link is not None:
             self._link.set_reading(is_wanted=True)
         self.advance()
 
     def check_output(self, elapsed_ms: int) -> None:
         """Read ahead if the client reads nothing; close it if that cannot end its wait."""
-        if self._unsent is not None and not self._is_gone:
-            self._unsent.trim(self._transport.get_write_buffer_size())
-        stall = self._stall
+        self._socket.forget_sent_output()
+        stall = self._socket.stall
         if stall is None or self._state is CLOSED:
             return
         stall.look(elapsed_ms)
         idle_ms = stall.count_idle(elapsed_ms)
         self._update_reading()
-        if self._has_read_ahead and self._link is not None and self._conversation.batch is not None:
+        has_read_ahead = self._socket.take_has_read_ahead()
+        if has_read_ahead and self._link is not None and self._conversation.batch is not None:
             # The node cannot see that the client is still sending, and would find it too slow.
             self._link.read_once()
-        self._has_read_ahead = False
-        if idle_ms > DEADLOCKED_MS and not self._is_reading and stall.may_wait_to_send:
+        if idle_ms > DEADLOCKED_MS and not self._socket.is_reading and stall.may_wait_to_send:
             why = self._read_ahead_obstacle()
             self._host.note_closing("stuck", f"it sends without reading its replies, and {why}")
             self.abort()
@@ -240,36 +233,22 @@ class ResumedClient(asyncio.Protocol):
         return "" if has_room else "the memory that clients share is full; see --read-ahead"
 
     def _update_reading(self) -> None:
+        stall = self._socket.stall
         # A client reads no notice either, until it has sent all.
-        is_stuck = self._notices.is_open or (self._stall is not None and self._stall.is_stuck)
+        is_stuck = self._notices.is_open or (stall is not None and stall.is_stuck)
         is_wanted = self._state is not LEAVING and (
             self._conversation.queue.unparsed_bytes < _BUFFER_BYTES
             or (is_stuck and not self._read_ahead_obstacle())
         )
-        if is_wanted != self._is_reading and not (self._is_gone or self._transport.is_closing()):
-            self._is_reading = is_wanted
-            (self._transport.resume_reading if is_wanted else self._transport.pause_reading)()
+        self._socket.set_reading(is_wanted=is_wanted)
 
     def write(self, data: bytes) -> None:
         """Pass on replies or messages."""
-        if data and not (self._is_gone or self._transport.is_closing()):
+        if data:
             if self._notices.is_open:
-                self._push(self._notices.failed_over())
+                self._socket.write(self._notices.failed_over())
             self._is_cache_empty = False
-            self._transport.write(data)
-            if buffered := self._transport.get_write_buffer_size():
-                self._note_unsent(data, buffered)
-
-    def _push(self, data: bytes) -> None:
-        if data and not (self._is_gone or self._transport.is_closing()):
-            self._transport.write(data)
-            if buffered := self._transport.get_write_buffer_size():
-                self._note_unsent(data, buffered)
-
-    def _note_unsent(self, data: bytes, buffered: int) -> None:
-        if self._verified_by is None:
-            self._unsent = self._unsent or UnsentOutput()
-            self._unsent.add(data, buffered)
+            self._socket.write(data)
 
     def report_outage(self, now_s: float, *, is_leader_silent: bool) -> None:
         """Keep a waiting client from timing out, and a cache from serving stale values."""
@@ -278,11 +257,13 @@ class ResumedClient(asyncio.Protocol):
             return
         if is_leader_silent:
             self._empty_cache()
-        if conversation.flags & frames.WANTS_NOTICES and self._is_writable:
+        if conversation.flags & frames.WANTS_NOTICES and self._socket.is_writable:
             waits = self.is_stalled or (
                 batch is not None and (is_leader_silent or self._is_overdue(now_s))
             )
-            self._push(self._notices.failing_over(now_s) if waits else self._notices.failed_over())
+            self._socket.write(
+                self._notices.failing_over(now_s) if waits else self._notices.failed_over()
+            )
             self._update_reading()
 
     def _is_overdue(self, now_s: float) -> bool:
@@ -294,14 +275,14 @@ class ResumedClient(asyncio.Protocol):
     def _empty_cache(self) -> None:
         if not self._is_cache_empty:
             self._is_cache_empty = True
-            self._push(self._conversation.invalidation())
+            self._socket.write(self._conversation.invalidation())
 
     def connection_lost(self, error: Exception | None) -> None:
         """Go on with the requests of a client that did not wait for replies, as a node would."""
-        self._is_gone = True
+        self._socket.is_gone = True
         queue = self._conversation.queue
         # What was read ahead is dropped: its client waited for replies, and may send it again.
-        is_short = self._is_writable and queue.unparsed_bytes < 2 * _BUFFER_BYTES
+        is_short = self._socket.is_writable and queue.unparsed_bytes < 2 * _BUFFER_BYTES
         if (queue.requests or queue.unparsed) and is_short:
             self._end_input()
         else:
@@ -321,9 +302,9 @@ class ResumedClient(asyncio.Protocol):
                 link.send(queue.take_relayed())
             if self._input_has_ended and not (queue.requests or queue.unparsed):
                 link.end_output()
-        elif not self._awaits_node and self._is_writable:
+        elif not self._awaits_node and self._socket.is_writable:
             self._send_batch(link)
-        if queue.unparsed or not self._is_reading:
+        if queue.unparsed or not self._socket.is_reading:
             self._update_reading()
 
     def _send_batch(self, link: NodeLink) -> None:
@@ -355,7 +336,7 @@ class ResumedClient(asyncio.Protocol):
         elif kind == frames.RELAY:
             conversation.receive(frames.ANSWER, 0, b"")
             self._note_relayed(name_of(conversation.queue.requests[0]))
-            self._push(self._notices.failed_over())
+            self._socket.write(self._notices.failed_over())
             self.write(body)
             self._relay("command", encode_frame(frames.RELAY))
         elif kind == frames.RESTORED:
@@ -402,7 +383,7 @@ class ResumedClient(asyncio.Protocol):
     def pending_setup(self, leader: Leader) -> PendingSetup | None:
         """Return a request that any node may answer, if this latest leader would admit it."""
         is_ending = self._state is not SERVING or self._input_has_ended
-        if is_ending or self.is_relayed or not self._is_writable:
+        if is_ending or self.is_relayed or not self._socket.is_writable:
             return None
         if self._host.linker.refusal(leader, self._verified_by):
             return None
@@ -457,7 +438,7 @@ class ResumedClient(asyncio.Protocol):
             if is_resumed and not state:
                 host.counters.resumed += 1
             link.send(state + (encode_frame(frames.END_OF_INPUT) if self._input_has_ended else b""))
-        if not self._is_writable:
+        if not self._socket.is_writable:
             link.set_reading(is_wanted=False)
         link.serve(self, self._memory)
         self.advance()
@@ -564,33 +545,29 @@ class ResumedClient(asyncio.Protocol):
         if not self.can_be_handed_over:
             return False
         is_due = self._link and self._conversation.batch and self._host.watch.leader
-        return not (self._is_writable and (is_due or self._transport.get_write_buffer_size()))
+        return not (self._socket.is_writable and (is_due or self._socket.unsent_bytes))
 
     def hand_over(self) -> tuple[socket.socket, SavedClient] | None:
         """Stop serving it, and return its socket and state; None if it cannot continue."""
         if self._link is not None and self.can_be_handed_over:
             self.link_lost()
-        if not self.can_be_handed_over or self._transport.is_closing():
+        if not self.can_be_handed_over or not self._socket.is_open:
             return None
         self._empty_cache()
         if self._conversation.flags & frames.WANTS_NOTICES and not self._conversation.subscriptions:
             # Even if it is idle: until the next process runs, nobody would see its request.
-            self._push(self._notices.failing_over(time.monotonic()))
+            self._socket.write(self._notices.failing_over(time.monotonic()))
         try:
-            connection = socket.socket(
-                fileno=os.dup(self._transport.get_extra_info("socket").fileno())
-            )
+            connection, unsent = self._socket.copy()
         except OSError:
             return None
-        buffered = self._transport.get_write_buffer_size()
-        unsent = self._unsent.last(buffered) if self._unsent else []
         conversation = self._conversation.hand_over()
         self.abort()
         return connection, SavedClient(self._cluster_id, conversation, unsent, self._notices.count)
 
     def discard(self) -> None:
         """Give up an inherited client whose socket could not be used."""
-        self._is_gone = True
+        self._socket.is_gone = True
         self._release()
 
     # ------------------------------------------------------------ closing
@@ -616,14 +593,12 @@ class ResumedClient(asyncio.Protocol):
         if error and self._conversation.batch is None and not self.is_relayed:
             self.write(encode_error(error))
         self._release()
-        if not self._is_gone:
-            close_or_reset(self._transport, asyncio.get_running_loop().call_later)
+        self._socket.close()
 
     def abort(self) -> None:
         """Close at once, and discard the unread replies."""
         self._release()
-        if not self._is_gone:
-            self._transport.abort()
+        self._socket.abort()
 
     def _release(self) -> None:
         self._state = state_after(self._state, ClientEvent.CLOSE)
@@ -634,5 +609,5 @@ class ResumedClient(asyncio.Protocol):
         self._conversation = Conversation(self._pool)
         if self._leader is not None:
             self._leader.node.clients.discard(self)
-        if self._is_gone:
+        if self._socket.is_gone:
             self._host.closed(self)

@@ -1,0 +1,103 @@
+"""The socket of a gateway's client: whether it is read, and what it could not send yet."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+
+from raftkv.gateway.resume.unsent_output import UnsentOutput
+from raftkv.transport.output_stall import OutputStall, close_or_reset
+
+
+class ClientSocket:
+    """Controls the flow on one accepted socket. Its methods are safe after the socket has closed.
+
+    Attributes:
+        is_gone: The socket has closed.
+        is_reading: The gateway reads the client's requests.
+        is_writable: The client reads its replies fast enough to get more.
+        stall: Watches the output while the socket is not writable.
+    """
+
+    transport: asyncio.Transport
+
+    def __init__(self) -> None:
+        self.is_gone = False
+        self.is_reading = self.is_writable = True
+        self.stall: OutputStall | None = None
+        self._has_read_ahead = self._is_tls = False
+        self._unsent: UnsentOutput | None = None
+
+    def attach(self, transport: asyncio.Transport, buffer_bytes: int) -> None:
+        """Use this transport, which stays writable until it holds `buffer_bytes` of output."""
+        self.transport = transport
+        self._is_tls = transport.get_extra_info("sslcontext") is not None
+        transport.set_write_buffer_limits(high=buffer_bytes)
+
+    @property
+    def is_open(self) -> bool:
+        return not (self.is_gone or self.transport.is_closing())
+
+    # ------------------------------------------------------------ input
+
+    def set_reading(self, *, is_wanted: bool) -> None:
+        if is_wanted != self.is_reading and self.is_open:
+            self.is_reading = is_wanted
+            (self.transport.resume_reading if is_wanted else self.transport.pause_reading)()
+
+    def note_input(self) -> None:
+        """Record that the client has sent something while the socket is not writable."""
+        if self.stall is not None:
+            self.stall.note_input()
+            self._has_read_ahead = True
+
+    def take_has_read_ahead(self) -> bool:
+        """Return whether `note_input` has recorded input since the last call."""
+        has_read_ahead, self._has_read_ahead = self._has_read_ahead, False
+        return has_read_ahead
+
+    # ------------------------------------------------------------ output
+
+    def set_writable(self, *, is_writable: bool) -> None:
+        self.is_writable = is_writable
+        self.stall = None if is_writable else OutputStall(self.transport)
+
+    @property
+    def unsent_bytes(self) -> int:
+        return 0 if self.is_gone else self.transport.get_write_buffer_size()
+
+    def write(self, data: bytes) -> None:
+        """Send data, and keep what the kernel does not take, for the gateway's next process."""
+        transport = self.transport
+        if data and not (self.is_gone or transport.is_closing()):
+            transport.write(data)
+            # A client with TLS is never handed over.
+            if not self._is_tls and (buffered := transport.get_write_buffer_size()):
+                unsent = self._unsent = self._unsent or UnsentOutput()
+                unsent.add(data, buffered)
+
+    def forget_sent_output(self) -> None:
+        if (unsent := self._unsent) is not None and not self.is_gone:
+            unsent.trim(self.transport.get_write_buffer_size())
+
+    # ------------------------------------------------------------ closing
+
+    def copy(self) -> tuple[socket.socket, list[bytes]]:
+        """Return a socket that outlives this one, and the output that it must still send.
+
+        Raises:
+            OSError: The process has no free descriptor.
+        """
+        copied = socket.socket(fileno=os.dup(self.transport.get_extra_info("socket").fileno()))
+        unsent = self._unsent
+        return copied, unsent.last(self.unsent_bytes) if unsent else []
+
+    def close(self) -> None:
+        """Close after the output so far."""
+        if not self.is_gone:
+            close_or_reset(self.transport, asyncio.get_running_loop().call_later)
+
+    def abort(self) -> None:
+        if not self.is_gone:
+            self.transport.abort()
