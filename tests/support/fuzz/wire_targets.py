@@ -24,6 +24,8 @@ from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.replica import fitness
 from raftkv.replica.capacity import decode_capacity, encode_capacity
 from raftkv.replica.snapshots import corruption_check, transfer
+from raftkv.resp import trunk_frames
+from raftkv.resp.multiplexer import WINDOW_BYTES_MAX, Multiplexer
 from raftkv.resp.parser import LINE_BYTES_MAX, RequestParser
 from raftkv.resp.scanner import scan_requests
 from raftkv.server.pipeline.forward_frames import decode_replies, decode_reply
@@ -489,7 +491,45 @@ def handover_seeds() -> list[bytes]:
     return [ast.literal_eval((GOLDEN / "gateway-handover-v7.txt").read_text())]
 
 
+def run_trunk(data: bytes) -> None:
+    """Either end refuses malformed frames, keeps its windows, and writes frames that are valid."""
+    script = Script(data)
+    is_gateway = bool(script.number() % 2)
+    end = Multiplexer(is_gateway=is_gateway)
+    flows = [end.open() for _ in range(3 * is_gateway)]
+    output = b""
+    with contextlib.suppress(ProtocolError):
+        while script:
+            action, flow = script.number(), flows[script.number() % len(flows)] if flows else None
+            if flow is None or action % 8 < 4:
+                # Repeating the input reaches the limits of windows.
+                received = script.some() * (1 + 40 * (action >> 7))
+                flows += [one for one in end.receive(received) if one not in flows]
+            elif action % 8 == 4:
+                end.write(flow, bytes(script.number(2) * 8))
+            else:
+                (end.read, end.close, end.reset)[action % 8 - 5](flow)
+            assert all(len(one.inbox) <= one.window <= WINDOW_BYTES_MAX for one in flows)
+            assert all(one.credit >= 0 and one.unsent_bytes >= 0 for one in flows)
+            output += end.take_output([])
+    position = 0
+    while position < len(output):
+        kind, _, value = trunk_frames.HEADER.unpack_from(output, position)
+        is_data = kind == trunk_frames.DATA
+        assert trunk_frames.DATA <= kind <= trunk_frames.RETIRE
+        assert not is_data or 0 < value <= trunk_frames.CHUNK_BYTES
+        position += trunk_frames.HEADER_BYTES + value * is_data
+    assert position == len(output)
+
+
+def trunk_seeds() -> list[bytes]:
+    sample = ast.literal_eval((GOLDEN / "gateway-trunk-v8.txt").read_text())
+    to_node = b"\0\0" + some(sample["gateway"]) + b"\4\0\xff\xff\5\0\6\0"
+    return [to_node, b"\1\4\0\xff\xff\0\0" + some(sample["node"]) + b"\5\0\7\1"]
+
+
 TARGETS = {
+    "gateway-trunk": Target(run_trunk, trunk_seeds),
     "gateway-handover": Target(run_handover, handover_seeds),
     "requests": Target(run_requests, request_seeds),
     "frames": Target(run_frames, frame_seeds),
