@@ -68,6 +68,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "search_failed": logging.ERROR,
     "search_unavailable": logging.WARNING,
     "gateway_silent": logging.WARNING,
+    "trunk_failed": logging.WARNING,
     "handing_over": logging.WARNING,
     "handover_failed": logging.WARNING,
     "unfit_to_lead": logging.WARNING,

@@ -1,6 +1,6 @@
 """The frames between a resuming gateway and the leader; see docs/internals/gateway.md.
 
-A connection carries them after `RAFT GATEWAY CONNECT`. Each is a header and a body.
+A link carries them after `RAFT GATEWAY CONNECT`. Each is a header and a body.
 """
 
 from __future__ import annotations
@@ -11,11 +11,13 @@ from typing import Final
 from raftkv.errors import ProtocolError
 
 # What gateway and node announce to each other. It does not depend on the cluster's version.
-PROTOCOL: Final = 7
+PROTOCOL: Final = 8
 # That of release 0.4.0, which announces none.
 FIRST_PROTOCOL: Final = 5
 # The first with RAFT GATEWAY RESTORED, and with AWAY.
 COUNTS_PROTOCOL: Final = 7
+# The first with RAFT GATEWAY TRUNK.
+TRUNK_PROTOCOL: Final = 8
 
 # A mark, the kind, a count whose meaning depends on the kind, and the size of the body.
 HEADER: Final = struct.Struct("<cBHQ")

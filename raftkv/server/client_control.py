@@ -55,6 +55,7 @@ NO_PASSWORD_SET: Final = (
 class ManagedConnection(OpenClient, ListedConnection, Limited, PausableClient, Protocol):
     """What the service and `ClientHandle` need from `net.connection.ClientConnection`."""
 
+    carrier: ManagedConnection | None
     certificate_name: str
     trace: Trace | None
     writable: bool
@@ -84,6 +85,9 @@ class ClientServices:
     """Owns what the node keeps about its clients, and updates it as they come, change and go.
 
     Handlers never see this object.
+
+    Attributes:
+        open_trunk: Makes a connection a trunk; set by the listener.
     """
 
     def __init__(
@@ -99,6 +103,7 @@ class ClientServices:
         self.push = push
         self.tracking = push.tracking
         self.accounts = context.accounts
+        self.open_trunk: Callable[[ManagedConnection], None] = close_after_replies
         table, clock = context.table, context.clock
         # The session and first number of the latest batches that gateways have resent.
         self.resent_batches: deque[tuple[int, int]] = deque(maxlen=SESSIONS_MAX)
@@ -126,7 +131,10 @@ class ClientServices:
 
     def connected(self, client: ManagedConnection) -> None:
         """Assign a new client its user, and include it in a pause, MONITOR or RAFT TOP."""
-        self.assign_initial_user(client)
+        if client.carrier is None:
+            self.assign_initial_user(client)
+        else:
+            self._lend_login(client.carrier.session, client)
         own = self.context.replica.configuration.member(self.context.replica.node_id)
         if own is not None and own.role is MemberRole.OBSERVER:
             client.session.is_on_observer = client.session.proxied = True
@@ -136,6 +144,14 @@ class ClientServices:
             self.monitors.listen_to(client)
         if self.activity:
             self.activity.include(client)
+
+    def _lend_login(self, trunk: ConnectionSession, stream: ManagedConnection) -> None:
+        """Let a new stream act as its gateway, outside the quotas, until it gets its client."""
+        if trunk.is_logged_in:
+            self.accounts.log_in(stream.session, trunk.user, trunk.user_number)
+        else:
+            self.accounts.admit(stream.session)
+        self.quotas.exempt(stream)
 
     def disconnected(self, client: ManagedConnection) -> None:
         """Remove a closed connection from all that have installed a request hook."""
@@ -211,6 +227,7 @@ class ClientServices:
             seconds=self.clients.seconds,
             is_monitor=connection in self.monitors,
             tracked=self.tracking.of(connection),
+            is_trunk=connection in self.clients.trunks,
         )
 
     def last_command(self, connection: ManagedConnection) -> bytes:
@@ -329,6 +346,29 @@ class ClientHandle:
             raise CommandError("NOTAPPLIED no room for spare connections")
         services.clients.spares[connection] = None
 
+    @property
+    def is_stream(self) -> bool:
+        return self._connection.carrier is not None
+
+    @property
+    def is_trunk(self) -> bool:
+        return self._connection in self._services.clients.trunks
+
+    def become_trunk(self) -> None:
+        """Carry the streams of a gateway after the current reply, outside the quotas.
+
+        Raises:
+            CommandError: The node has no room for another trunk.
+        """
+        connection, services = self._connection, self._services
+        if not services.clients.has_room_for_trunks:
+            raise CommandError("ERR max number of trunks reached")
+        usage = connection.usage
+        services.quotas.exempt(connection, usage.request_count, usage.bytes_received)
+        services.clients.spares.pop(connection, None)
+        services.clients.trunks.add(connection)
+        services.open_trunk(connection)
+
     def _clear(self) -> None:
         connection, services = self._connection, self._services
         self.mailbox.clear()
@@ -366,6 +406,8 @@ class ClientHandle:
                 services.accounts.log_in(self.session, user, outcome, unconfirmed)
                 if self.session.gateway:
                     self.session.password = password
+                else:
+                    self.session.password_record = services.logins.record_of(user, password) or b""
                 if refusal := services.quotas.place(connection):
                     run.resolve([CommandError(refusal)])
                     close_after_replies(connection)

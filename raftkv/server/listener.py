@@ -23,6 +23,7 @@ from raftkv.server.commands.registry import standard_commands
 from raftkv.server.diagnostics.long_commands import STOP_WAIT_MS
 from raftkv.server.net.connection import ClientConnection, ClientService
 from raftkv.server.net.tls_connection import TlsConnection
+from raftkv.server.net.trunks import Trunks
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.service import Service
 from raftkv.server.statistics import ServerStatistics
@@ -100,6 +101,8 @@ class ClientListener:
             )
             self._certificate_recheck = CertificateRecheck(tls, self._tls_clients)
             self.service.gateway_sessions.trusted_cas = lambda: tls().get_ca_certs(binary_form=True)
+        self._trunks = Trunks(self.service, tls)
+        self.service.client_services.open_trunk = self._trunks.open
         self._timer: asyncio.TimerHandle | None = None
         self._backlog = BacklogAcceptor(lambda: ClientConnection(self.service))
         self._network = network
@@ -179,8 +182,10 @@ class ClientListener:
             self._abandoned.pop().abort()
         self.service.tick()
         self._backlog.accept(self._plain_descriptors())
-        if self._certificate_recheck is not None and self.service.clients.seconds != seconds:
-            self._certificate_recheck.second_passed(self.service.clients.seconds)
+        if self.service.clients.seconds != seconds:
+            self._trunks.second_passed()
+            if self._certificate_recheck is not None:
+                self._certificate_recheck.second_passed(self.service.clients.seconds)
 
     def urgent_requests(self) -> list[UrgentRequests]:
         """Return what serves each client port during a long command."""
@@ -236,7 +241,9 @@ class ClientListener:
             self._timer.cancel()
             self._timer = None
         self.service.client_services.hand_back_to_gateways()
-        for connection in self.service.clients.all():
+        clients = self.service.clients
+        # Trunks go last, so that they carry the last frames of their streams.
+        for connection in sorted(clients.all(), key=clients.trunks.__contains__):
             connection.abort()
         if self._server is not None:
             self._server.close()

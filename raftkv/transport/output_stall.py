@@ -14,6 +14,8 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
+from raftkv.transport.trunk import Stream
+
 if sys.platform != "win32":
     import fcntl
     import termios
@@ -50,7 +52,7 @@ class OutputStall:
     def look(self, elapsed_ms: int = 0) -> None:
         """Update `is_stuck`."""
         # The transport's buffer shrinks only after megabytes have been read; the kernel's, sooner.
-        buffered, queued = self._transport.get_write_buffer_size(), _unsent_bytes(self._transport)
+        buffered, queued = self._transport.get_write_buffer_size(), _progress(self._transport)
         if buffered < self._buffered or queued != self._queued:
             self._unread_ms = self._idle_ms = 0
         else:
@@ -72,8 +74,7 @@ class OutputStall:
     @property
     def may_wait_to_send(self) -> bool:
         """Whether so much input is unread that the peer may be blocked; True if that is unknown."""
-        unread = -1 if sys.platform == "win32" else _ask(self._transport, termios.FIONREAD)
-        return not 0 <= unread < _UNREAD_BYTES_MIN
+        return not 0 <= _unread_bytes(self._transport) < _UNREAD_BYTES_MIN
 
 
 def close_or_reset(transport: asyncio.Transport, call_later: CallLater) -> None:
@@ -97,6 +98,23 @@ def _watch_closing(transport: asyncio.Transport, stall: OutputStall, call_later:
             _watch_closing(transport, stall, call_later)
 
     call_later(_CLOSING_CHECK_MS / 1000, check)
+
+
+def _progress(transport: asyncio.Transport) -> int:
+    """Return a number that changes when output moves below the transport's own buffer."""
+    stream: object = transport
+    if not isinstance(stream, Stream):
+        return _unsent_bytes(transport)
+    shared = stream.congested_transport
+    return stream.progress + (0 if shared is None else _unsent_bytes(shared))
+
+
+def _unread_bytes(transport: asyncio.Transport) -> int:
+    """Return how much input waits below the transport, or -1 if that is unknown."""
+    stream: object = transport
+    if isinstance(stream, Stream):
+        return stream.get_read_buffer_size()
+    return -1 if sys.platform == "win32" else _ask(transport, termios.FIONREAD)
 
 
 def _unsent_bytes(transport: asyncio.Transport) -> int:

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import contextlib
 import re
+import ssl
 import warnings
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 if TYPE_CHECKING:
+    import asyncio
+
     from cryptography import x509
 
 _DAY_S: Final = 86_400
@@ -54,6 +57,18 @@ def issuer_expiries(files: Sequence[tuple[str, bytes]]) -> list[CertificateExpir
             CertificateExpiry(ends_s, ends_s - _WARNING_S, what, "renew or replace the CA")
         )
     return found
+
+
+def peer_expiry_s(transport: asyncio.BaseTransport) -> int | None:
+    """Return when the peer's certificate or one of its CAs expires; None without a certificate."""
+    own = transport.get_extra_info("peercert")
+    if not own:
+        return None
+    # Python 3.11 has no public way to the verified chain. Without it, only the certificate counts.
+    session = getattr(transport.get_extra_info("ssl_object"), "_sslobj", None)
+    chain: Sequence[Any] = getattr(session, "get_verified_chain", list)() or ()
+    certificates = [own, *(one.get_info() for one in chain)]
+    return min(int(ssl.cert_time_to_seconds(one["notAfter"])) for one in certificates)
 
 
 def why_out_of_date(chain: Sequence[CertificateExpiry], now_s: int) -> str:

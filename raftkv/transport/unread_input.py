@@ -7,7 +7,7 @@ import select
 
 
 def has_unread_input(transport: asyncio.Transport) -> bool:
-    """Whether the socket or its TLS layer holds input, or the end of the input."""
+    """Whether a stream or a TLS layer holds input, or the socket has input or its end."""
     buffered = getattr(transport, "get_read_buffer_size", None)
     if buffered is not None and buffered():
         return True

@@ -125,6 +125,15 @@ class Accounts:
         session.acl_checker = None if acl_checker is None or acl_checker.is_free else acl_checker
         return is_there or not session.is_logged_in
 
+    def would_admit_again(self, session: ConnectionSession) -> bool:
+        """Whether the password or certificate of a session would still log in as its user."""
+        if not session.is_logged_in:
+            return self.is_open
+        user, record = self.find(session.user), session.password_record
+        if user is None or user.number != session.user_number or not user.is_on:
+            return False
+        return record is None or user.needs_no_password or record in user.passwords
+
     def _is_provisional(self, session: ConnectionSession) -> bool:
         if self._is_new:
             return True

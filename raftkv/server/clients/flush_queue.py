@@ -52,7 +52,8 @@ class FlushQueue:
         self.call_later: Callable[[float, Callable[[], None]], object] = _leave_to_the_tick
         self.end_turn = end_turn
         self.after_flush: Callable[[], None] | None = None
-        self._is_scheduled = False
+        self._is_scheduled = self._is_flushing = False
+        self._writers: list[Callable[[], None]] = []
 
     def flush_soon(self) -> None:
         """Schedule a flush for the next loop iteration; repeated calls schedule only one."""
@@ -63,11 +64,24 @@ class FlushQueue:
         self._is_scheduled = False
         self.end_turn()
 
+    def after_replies(self, write: Callable[[], None]) -> None:
+        """Call `write` at the end of the flush in progress, or else in the next loop iteration."""
+        if self._is_flushing:
+            self._writers.append(write)
+        else:
+            self.call_soon(write)
+
     def write_all(self) -> None:
         """Flush each queued pipeline once."""
         dirty, self.dirty = self.dirty, []
-        for pipeline in dirty:
-            pipeline.flush()
+        self._is_flushing = True
+        try:
+            for pipeline in dirty:
+                pipeline.flush()
+        finally:
+            self._is_flushing = False
+            while self._writers:
+                self._writers.pop()()
         if self.after_flush is not None:
             callback, self.after_flush = self.after_flush, None
             callback()

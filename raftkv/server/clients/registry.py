@@ -68,8 +68,10 @@ class ClientRegistry(Generic[C]):
 
     Attributes:
         by_number: Open connections by CLIENT ID.
-        spares: Idle connections that gateways keep for a failover. They are closed long before a
-            client could be refused for them.
+        spares: Idle connections that gateways of 0.6.0 keep for a failover. They are closed long
+            before a client could be refused for them.
+        trunks: The connections that carry streams. They need a descriptor, but are no clients.
+        streams: The clients in those. They count towards `clients_max`, but need no descriptor.
         stalled: Clients that are not reading their replies.
         memory: Accounts for incomplete requests and unread replies.
         throttle: Delays input while too much is in flight.
@@ -92,6 +94,8 @@ class ClientRegistry(Generic[C]):
     ) -> None:
         self.by_number: dict[int, C] = {}
         self.spares: dict[C, None] = {}
+        self.trunks: set[C] = set()
+        self.streams: set[C] = set()
         self.stalled: dict[C, OutputStall] = {}
         self.memory = ClientMemory(limits.maxmemory_clients, self._evicted)
         self.throttle = Throttle(flush_queue)
@@ -115,8 +119,8 @@ class ClientRegistry(Generic[C]):
     # ------------------------------------------------- connecting and closing
 
     def __len__(self) -> int:
-        """Return the number of clients, excluding spares and those that have disconnected."""
-        return len(self.by_number) - len(self._left) - len(self.spares)
+        """Return the number of clients, without spares, trunks and those that have disconnected."""
+        return len(self.by_number) - len(self._left) - len(self.spares) - len(self.trunks)
 
     def all(self) -> list[C]:
         """Return a copy of the open connections, so the set may change during iteration."""
@@ -127,23 +131,28 @@ class ClientRegistry(Generic[C]):
         """The maximum number of client connections that is currently in effect."""
         return min(self.clients_max, self.clients_possible)
 
-    @property
-    def is_full(self) -> bool:
-        """Whether the connection limit is reached, not counting disconnected clients."""
-        count = len(self.by_number)
-        left = min(len(self._left), LEFT_MAX)
-        return count - left - len(self.spares) >= self.clients_max or count >= self.clients_possible
+    def is_full(self, *, for_stream: bool) -> bool:
+        """Whether a new connection would exceed a limit, not counting disconnected clients."""
+        if len(self) + max(len(self._left) - LEFT_MAX, 0) >= self.clients_max:
+            return True
+        return not for_stream and len(self.by_number) - len(self.streams) >= self.clients_possible
 
     @property
     def has_room_for_spares(self) -> bool:
         return 2 * len(self.by_number) <= self.places
 
-    def add(self, client: C) -> None:
+    @property
+    def has_room_for_trunks(self) -> bool:
+        return len(self.trunks) < self.places
+
+    def add(self, client: C, *, is_stream: bool = False) -> None:
         """Register a client under a new, never reused CLIENT ID."""
         self._statistics.connections_accepted += 1
         self._last_number += 1
         client.number = self._last_number
         self.by_number[client.number] = client
+        if is_stream:
+            self.streams.add(client)
         if self.spares and not self.has_room_for_spares:
             # At once: a request that has already arrived could make it a client's link.
             spare, _ = self.spares.popitem()
@@ -174,6 +183,8 @@ class ClientRegistry(Generic[C]):
         """Unregister a closed connection."""
         self.let_go(client)
         self.spares.pop(client, None)
+        self.trunks.discard(client)
+        self.streams.discard(client)
         self.by_number.pop(client.number, None)
         self._left.discard(client.number)
         if self.emptied is not None and not self.by_number:
@@ -189,6 +200,7 @@ class ClientRegistry(Generic[C]):
         """Queue a disconnected client for closing; a few are closed per loop iteration."""
         self._left.add(client.number)
         self.spares.pop(client, None)
+        self.trunks.discard(client)
         self._leaving.append(client)
         if not self._close_scheduled:
             self._close_scheduled = self._flush_queue.call_soon(self._close_some) is not None
@@ -239,7 +251,7 @@ class ClientRegistry(Generic[C]):
         if self.idle_seconds_max:
             for client in self.all():
                 idle_seconds = self.seconds - client.usage.active_second
-                is_idle = idle_seconds > self.idle_seconds_max and client not in self.spares
-                if is_idle and client.is_unused:
+                is_standby = client in self.spares or client in self.trunks
+                if idle_seconds > self.idle_seconds_max and client.is_unused and not is_standby:
                     self._statistics.connections_closed_idle += 1
                     client.close()

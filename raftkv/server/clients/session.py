@@ -55,6 +55,8 @@ class ConnectionSession:
         user_number: Distinguishes the user from a later one with the same name.
         is_logged_in: The client has authenticated as `user`; otherwise it acts as `default`.
         password: That of its login, if a gateway has to repeat it on the next leader.
+        password_record: The stored hash that its password has matched; empty if its user needed
+            none, and None if it has sent none.
         unconfirmed: The login, as long as it is provisional.
         acl_checker: The user's ACL checker, set by `accounts`; None if everything is allowed.
         is_tls: The client connected over TLS, so it can use only TLS addresses.
@@ -93,6 +95,7 @@ class ConnectionSession:
         "library_version",
         "name",
         "password",
+        "password_record",
         "protocol",
         "proxied",
         "readonly",
@@ -127,6 +130,7 @@ class ConnectionSession:
         self.user_number = 0
         self.is_logged_in = False
         self.password = b""
+        self.password_record: bytes | None = None
         self.unconfirmed: UnconfirmedLogin | None = None
         self.name = b""
         self.proxied = (

@@ -18,17 +18,13 @@ _ID_BYTES_MAX: Final = 64
 
 
 def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
-    """RAFT GATEWAY INFO | CONNECT | OPEN | RENEW | CLOSE | RESTORED | AWAIT | SPARE | SETUP ..."""
+    """RAFT GATEWAY INFO|CONNECT|OPEN|RENEW|CLOSE|RESTORED|AWAIT|SPARE|SETUP|TRUNK ..."""
     node, session = context.node, context.client.session
     action, operands = arguments[2].upper(), arguments[3:]
-    if session.gateway or session.is_page:
+    if session.gateway or session.is_page or context.client.is_trunk:
         raise CommandError("ERR RAFT GATEWAY needs a direct connection to a client port")
-    if action == b"AWAIT" and not operands:
-        context.client.exempt_from_quotas()
-        return DeferredResult(node.lead_polls.add)
-    if action == b"SPARE" and not operands:
-        context.client.keep_as_spare()
-        return "OK"
+    if action in (b"AWAIT", b"SPARE", b"TRUNK") and not operands:
+        return _stand_by(context, action)
     if action == b"SETUP" and len(operands) == 4:
         return _set_up(context, operands)
     if not node.leader_tracker.leads or node.leader_tracker.draining:
@@ -57,6 +53,18 @@ def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
     if action == b"CLOSE":
         return DeferredResult(partial(sessions.close, numbers))
     raise CommandError(SYNTAX_ERROR)
+
+
+def _stand_by(context: CommandContext, action: bytes) -> object:
+    """Keep a connection that any node accepts from a gateway, and that serves no client yet."""
+    client = context.client
+    if client.is_stream:
+        raise CommandError(f"ERR RAFT GATEWAY {action.decode()} cannot be sent in a stream")
+    if action == b"AWAIT":
+        client.exempt_from_quotas()
+        return DeferredResult(context.node.lead_polls.add)
+    (client.become_trunk if action == b"TRUNK" else client.keep_as_spare)()
+    return "OK"
 
 
 def _describe(context: CommandContext) -> list[object]:

@@ -88,6 +88,7 @@ def describe(
     seconds: int,
     is_monitor: bool,
     tracked: TrackedClient | None,
+    is_trunk: bool,
 ) -> bytes:
     """Return the CLIENT LIST line of a connection at the clock second `seconds`."""
     session, mailbox, usage = connection.session, connection.mailbox, connection.usage
@@ -120,7 +121,7 @@ def describe(
     )  # fmt: skip
     if session.gateway:
         line += b" resumable=%d gateway=%b" % (_is_resumable(connection), local_address)
-    return line + b"\n"
+    return line + (b" trunk=1\n" if is_trunk else b"\n")
 
 
 def without_extra_fields(lines: bytes) -> bytes:

@@ -20,6 +20,7 @@ from raftkv.kv.catalog.databases import MARK
 from raftkv.resp.encoder import encode_error
 from raftkv.resp.parser import TLS_PROBLEM, Request, RequestParser
 from raftkv.server.auth.rate_limiter import Quota
+from raftkv.server.client_control import ManagedConnection
 from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.request_hooks import HookOrder, Hooks, RequestHook, with_hook
 from raftkv.server.clients.select_db import SEAM_BYTES, SelectedDatabase, may_hold_prefix
@@ -76,6 +77,7 @@ class ClientConnection(asyncio.Protocol):
         quotas: The user and address quotas that it is charged to, if any.
         trace: The RAFT TRACE in progress or last completed, if any.
         certificate_name: Common name in the client's certificate, if any.
+        carrier: The connection of the trunk in which this one is a stream, if it is one.
     """
 
     certificate_name = ""
@@ -89,6 +91,7 @@ class ClientConnection(asyncio.Protocol):
         "_previous_tail",
         "_transport",
         "_unchecked_max",
+        "carrier",
         "client_address",
         "local_address",
         "mailbox",
@@ -127,6 +130,7 @@ class ClientConnection(asyncio.Protocol):
         self._intake = Intake(service, self.pipeline)
         self.quotas: tuple[Quota, ...] = ()
         self.trace: Trace | None = None
+        self.carrier: ManagedConnection | None = None
         self.number = 0
         self.client_address = self.local_address = ""
         self.usage = ClientUsage(service.clients.seconds)
@@ -140,13 +144,14 @@ class ClientConnection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         opened = transport.get_extra_info("socket")
         is_short = opened is not None and is_reserved(opened.fileno(), Port.CLIENT)
-        if clients.is_full or is_short or draining:
+        is_stream = self.carrier is not None
+        if clients.is_full(for_stream=is_stream) or is_short or draining:
             clients.refuse(draining=draining)
             self._transport.write(SHUTTING_DOWN_REPLY if draining else CLIENTS_MAX_REPLY)
             self._transport.close()
             self._transport = None
             return
-        clients.add(self)
+        clients.add(self, is_stream=is_stream)
         self.client_address = _address(transport.get_extra_info("peername"))
         self.local_address = _address(transport.get_extra_info("sockname"))
         if opened is not None:
@@ -308,7 +313,7 @@ class ClientConnection(asyncio.Protocol):
             self._link.given_up()
             return False
         is_early = not (self.writable or pipeline.ending or pipeline.backlog.waits_long)
-        if is_early and not self.session.is_tls:
+        if is_early and (self.carrier is not None or not self.session.is_tls):
             # It was read ahead. The transport reports it again when reading resumes.
             self._intake.has_ended = True
             self.update_reading()
@@ -549,6 +554,20 @@ class ClientConnection(asyncio.Protocol):
         self.restore_database(0)
         link_type = SetupLink if self.session.is_setting_up else GatewayLink
         self._parser = self._link = link_type(self, self.service.client_services, gateway)
+
+    def release_transport(self) -> asyncio.Transport | None:
+        """Give the transport away, ready to be read; None if the connection still needs it."""
+        transport = self._transport
+        is_free = self.is_unused and self.writable and not self.pipeline.ending
+        if transport is None or transport.is_closing() or self._parser.carried or not is_free:
+            return None
+        if not self._intake.is_reading:
+            transport.resume_reading()
+        return transport
+
+    def use_transport(self, transport: asyncio.Transport) -> None:
+        """Take a stand-in for the transport that was released."""
+        self._transport = transport
 
     def recheck_gateway(self) -> None:
         if self._link is not None:

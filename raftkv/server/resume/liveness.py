@@ -2,6 +2,7 @@
 
 A gateway names itself on its links and on its own connection, where it asks for INFO each second.
 Input on any of them shows that it lives. Release 0.4.0 names no id, and gets TCP keepalive instead.
+A trunk can fail while its gateway lives, so only input on the trunk counts for the links in it.
 
 Invariants:
 * Only a link that can be resumed is ended. The others are passed over by blocking commands, until
@@ -42,7 +43,7 @@ class GatewayLiveness:
         # Not by CLIENT ID: a link takes that of its client.
         self._watched: dict[ManagedConnection, None] = {}
         self._probed: set[ManagedConnection] = set()  # those with the short keepalive
-        self._silences: dict[bytes, _Silence] = {}
+        self._silences: dict[object, _Silence] = {}
         self._due_ms = 0
 
     def watch(self, client_id: int) -> None:
@@ -56,9 +57,12 @@ class GatewayLiveness:
         by_number = self._services.clients.by_number
         self._watched = {one: None for one in self._watched if by_number.get(one.number) is one}
         self._probed.intersection_update(self._watched)
-        gateways: defaultdict[bytes, list[ManagedConnection]] = defaultdict(list)
+        gateways: defaultdict[object, list[ManagedConnection]] = defaultdict(list)
         for connection in self._watched:
-            gateways[connection.session.gateway_id].append(connection)
+            trunk = connection.carrier
+            if trunk is not None and trunk not in gateways:
+                gateways[trunk].append(trunk)
+            gateways[connection.session.gateway_id if trunk is None else trunk].append(connection)
         for link in gateways.pop(b"", ()):
             self._choose_keepalive(link)
         self._silences = {

@@ -84,8 +84,11 @@ class FakeTransport:
     def set_write_buffer_limits(self, high: int) -> None:
         self.high = high
 
+    def set_protocol(self, protocol: asyncio.Protocol) -> None:
+        self.protocol = protocol
+
     def get_extra_info(self, name: str) -> Any:
-        if name in ("socket", "sslcontext"):
+        if name in ("socket", "sslcontext", "peercert"):
             return None
         return (self.address, 50000) if name == "peername" else ("127.0.0.1", 7001)
 
