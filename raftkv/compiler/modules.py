@@ -18,7 +18,7 @@ COMPILED: Final = _names("""
     engine: core election engine failure_detector follower leader_transfer local_node log
     engine: log_on_disk membership messages proposals read_index ready replication rounds staleness
     gateway.resume: client client_socket conversation memory_limit node_link notices request_queue
-    gateway.resume: session_pool
+    gateway.resume: session_pool trunks
     kv: guard status store
     kv.acl: checker legacy_checker requests
     kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map
@@ -49,7 +49,7 @@ COMPILED: Final = _names("""
     replica.writes: apply chunked_proposals delivery headroom history_compaction in_flight
     replica.writes: leader_proposals proposals script_barrier settings witness_store
     replica.writes: write_turns
-    resp: encoder gateway_frames parser scanner
+    resp: encoder gateway_frames multiplexer parser scanner trunk_frames
     server: command_table peer_services service statistics
     server.auth: accounts initial_password provisional
     server.blocking: blocked_clients wait_queues
@@ -58,14 +58,14 @@ COMPILED: Final = _names("""
     server.cluster: leader_tracker
     server.commands: kv
     server.diagnostics: slowlog slowlog_sampler
-    server.net: connection intake tls_connection websocket_connection
+    server.net: connection intake tls_connection trunks websocket_connection
     server.pipeline: acl_check audit backlog dispatch forward_frames forward_groups forward_recovery
     server.pipeline: forwarding multi_exec numbering relay request_pipeline router run_builder
     server.pipeline: follower_routes index_run
     server.push: delivery
     server.resume: batching connection_state gateway_link push_state setup_link
     storage: wal wal_format wal_reader wal_segments wal_state
-    transport: frames link link_timers mesh read_ahead
+    transport: frames link link_timers mesh read_ahead trunk
     types: build
 """)
 

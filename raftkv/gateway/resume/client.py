@@ -145,7 +145,7 @@ class ResumedClient(asyncio.Protocol):
     def held_bytes(self) -> int:
         held = self._conversation.held_bytes() + self._socket.unsent_bytes
         if (link := self._link) is not None:
-            held += link.reader.held_bytes + link.transport.get_write_buffer_size()
+            held += link.held_bytes()
         return held
 
     # ------------------------------------------------------------ the client's socket
@@ -473,6 +473,11 @@ class ResumedClient(asyncio.Protocol):
             self._drop_link()
             self.start_link()
         self._lost_s = 0.0
+
+    @property
+    def needs_this_link(self) -> bool:
+        is_resumable = self._conversation.is_protected and not self.is_relayed
+        return not (is_resumable or self._socket.is_gone)
 
     def link_lost(self) -> None:
         assert self._leader is not None

@@ -224,17 +224,23 @@ class Conversation:
         # Otherwise each QUIT would cost a session.
         return self._complete(batch, 0, replies) if batch is not None and has_ended else replies
 
+    @property
+    def is_protected(self) -> bool:
+        """Whether it could continue on another link, if this one were lost now."""
+        batch = self.batch
+        if self.flags & frames.NOT_RESUMABLE:
+            return False
+        return batch is None or not (batch.session is NO_SESSION or batch.is_passed_on)
+
     def link_lost(self, term: int) -> str:
         """Drop the incomplete answer; return why the client cannot be resumed, or ""."""
         self._changes.clear()
         self._take_parts()
         batch = self.batch
-        if self.flags & frames.NOT_RESUMABLE:
+        if not self.is_protected:
             return "unprotected"
         if batch is None:
             return ""
-        if batch.session is NO_SESSION or batch.is_passed_on:
-            return "unprotected"
         if not batch.is_in_doubt:
             self._terms.add(term)
         batch.is_in_doubt = True

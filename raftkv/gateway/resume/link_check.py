@@ -1,4 +1,4 @@
-"""Tests whether the gateway could serve a new client, by opening a link to the leader.
+"""Tests whether the gateway could serve a new client, by opening a connection to the leader.
 
 Connections that are open outlast a changed password, an expired certificate and a full leader, so
 only a new one can tell.
@@ -65,7 +65,7 @@ class LinkCheck:
     async def _check(self, leader: Leader) -> str:
         address = leader.node.address
         try:
-            link = await self._linker.open(leader, OWN_ADDRESSES, is_resumed=False)
+            link = await self._linker.open(leader, OWN_ADDRESSES, is_resumed=False, may_share=False)
         except ssl.SSLError as error:
             return unreachable(address, explained(error))
         except OSError as error:

@@ -14,13 +14,16 @@ from raftkv.client.tls import Tls, server_name
 from raftkv.gateway.probe import REPLY_S
 from raftkv.gateway.resume.leader_watch import Leader
 from raftkv.gateway.resume.node_link import NodeLink
-from raftkv.gateway.resume.spare_links import SpareLinks
+from raftkv.gateway.resume.trunks import Endpoint, Trunks
 from raftkv.gateway.routing import ProbeAnswer
-from raftkv.resp.gateway_frames import FIRST_PROTOCOL, PROTOCOL
+from raftkv.resp.gateway_frames import FIRST_PROTOCOL, PROTOCOL, TRUNK_PROTOCOL
+from raftkv.transport.trunk import Trunk
 
 # For a client without an IP address; see `addresses_of`.
 OWN_ADDRESSES: Final = (b"0", b"", b"0")
-_TEMPORARY: Final = (b"-NOTAPPLIED", b"-CLUSTERDOWN", b"-UNKNOWN", b"-LOADING")
+_TRUNK: Final = (b"RAFT", b"GATEWAY", b"TRUNK")
+_UNCONFIRMED: Final = b"-CLUSTERDOWN"
+_TEMPORARY: Final = (b"-NOTAPPLIED", _UNCONFIRMED, b"-UNKNOWN", b"-LOADING")
 _FULL: Final = b"-ERR max number of clients"
 
 
@@ -29,14 +32,14 @@ class Linker:
 
     Attributes:
         on_outcome: Called after each attempt, with whether it gave a link.
-        spares: Connections that are ready for a failover.
+        trunks: The connections that links share, at the nodes that accept them.
     """
 
     def __init__(self, login: Login | None, tls: Tls | None) -> None:
         self.login = login
         self._tls = tls
         self.on_outcome: Callable[[bool], None] = lambda _is_served: None
-        self.spares = SpareLinks(self._open_spare, lambda: tls and tls.context())
+        self.trunks = Trunks(self._open_trunk, lambda: (self.login, tls and tls.context()))
 
     def refusal(self, leader: Leader, verified_by: ssl.SSLContext | None) -> str:
         """Return why a client that was accepted with this context must not be served, or ""."""
@@ -52,15 +55,18 @@ class Linker:
         return ""
 
     async def open(
-        self, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool
-    ) -> NodeLink | str:
+        self, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool,
+        may_share: bool = True,
+    ) -> NodeLink | str:  # fmt: skip
         """Return a link for a client, or the node's refusal.
+
+        With `may_share`, the link is a stream of the leader's trunk if the leader accepts one.
 
         Raises:
             OSError: Another attempt may succeed.
         """
         try:
-            link = await self._open(leader, addresses, is_resumed=is_resumed)
+            link = await self._open(leader, addresses, is_resumed=is_resumed, may_share=may_share)
         except OSError:
             self.on_outcome(False)
             raise
@@ -68,30 +74,44 @@ class Linker:
         return link
 
     async def _open(
-        self, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool
+        self, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool, may_share: bool
     ) -> NodeLink | str:
-        spare = self.spares.take(leader.node) if is_resumed and leader.limits else None
+        address, endpoint, trunk = leader.node.address, leader.endpoint, None
         async with asyncio.timeout(REPLY_S):
-            link = spare or await self._connect(leader.node.address, leader.endpoint)
             if leader.limits is None:
-                return link
+                return await self._connect(address, endpoint)
+            if may_share and leader.protocol >= TRUNK_PROTOCOL:
+                # If the leader refuses a trunk, a socket tells the client why, or serves it.
+                trunk = await self.trunks.to_leader(address, endpoint)
             request = _connect_request(leader, addresses, is_resumed=is_resumed)
-            requests = [encode_request(request)] if spare else self._after_login(request)
-            try:
-                replies = await link.exchange(requests)
-                if spare and replies != [b"+OK"]:
-                    # Only a new connection can tell why; the other spares would fare the same.
-                    self.spares.drop(leader.node)
-                    raise ConnectionError("a spare connection has broken")
-                refusal = _refusal_in(replies, len(requests), is_resumed=is_resumed)
-            except BaseException:
-                link.abort()
-                raise
+            link, replies, expected = await self._ask(trunk, address, endpoint, request)
+        try:
+            refusal = _refusal_in(replies, expected, is_resumed=is_resumed)
+        except ConnectionError:
+            link.abort()
+            raise
         if refusal:
             link.abort()
         return refusal or link
 
-    async def _connect(self, address: str, endpoint: tuple[str, int]) -> NodeLink:
+    async def _ask(
+        self, trunk: Trunk | None, address: str, endpoint: Endpoint, request: tuple[bytes, ...]
+    ) -> tuple[NodeLink, list[bytes], int]:
+        """Send a request on a new link; return the link, the replies, and how many were due."""
+        requests = [encode_request(request)]
+        if trunk is not None:
+            trunk.open(link := NodeLink())
+        else:
+            link = await self._connect(address, endpoint)
+            if self.login is not None:
+                requests.insert(0, encode_request((b"AUTH", *self.login)))
+        try:
+            return link, await link.exchange(requests), len(requests)
+        except BaseException:
+            link.abort()
+            raise
+
+    async def _connect(self, address: str, endpoint: Endpoint) -> NodeLink:
         tls = self._tls
         _, link = await asyncio.get_running_loop().create_connection(
             NodeLink,
@@ -101,37 +121,29 @@ class Linker:
         )
         return link
 
-    async def _open_spare(self, address: str, endpoint: tuple[str, int]) -> NodeLink | None:
-        return await self._open_with(address, endpoint, b"SPARE")
+    async def _open_trunk(self, address: str, endpoint: Endpoint) -> NodeLink | None:
+        """Return a connection on which a node has accepted a trunk; None if the node refuses."""
+        async with asyncio.timeout(REPLY_S):
+            link, replies, expected = await self._ask(None, address, endpoint, _TRUNK)
+        if replies[expected - 1 :] == [b"+OK"]:
+            return link
+        link.abort()
+        if not replies or any(reply.startswith(_UNCONFIRMED) for reply in replies):
+            raise ConnectionError(
+                decode_text(replies[0][1:]) if replies else "closed by the server"
+            )
+        return None
 
     async def open_for_setup(self, node: ProbeAnswer, addresses: tuple[bytes, ...]) -> NodeLink:
         """Return a link on which a node answers only a client's setup; raise `OSError` if not."""
-        operands = (node.cluster_id.encode(), *addresses)
-        link = await self._open_with(node.address, node.endpoint, b"SETUP", *operands)
-        if link is None:
+        request = (b"RAFT", b"GATEWAY", b"SETUP", node.cluster_id.encode(), *addresses)
+        trunk = self.trunks.existing(node.address, node.endpoint)
+        async with asyncio.timeout(REPLY_S):
+            link, replies, expected = await self._ask(trunk, node.address, node.endpoint, request)
+        if replies[expected - 1 :] != [b"+OK"]:
+            link.abort()
             raise ConnectionError(f"{node.address} does not answer setup")
         return link
-
-    async def _open_with(
-        self, address: str, endpoint: tuple[str, int], *words: bytes
-    ) -> NodeLink | None:
-        """Return a connection on which a node has accepted this RAFT GATEWAY request."""
-        requests = self._after_login((b"RAFT", b"GATEWAY", *words))
-        async with asyncio.timeout(REPLY_S):
-            link = await self._connect(address, endpoint)
-            try:
-                replies = await link.exchange(requests)
-            except BaseException:
-                link.abort()
-                raise
-        if replies[len(requests) - 1 :] == [b"+OK"]:
-            return link
-        link.abort()
-        return None
-
-    def _after_login(self, request: tuple[bytes, ...]) -> list[bytes]:
-        logins = [] if self.login is None else [encode_request((b"AUTH", *self.login))]
-        return [*logins, encode_request(request)]
 
 
 def _connect_request(

@@ -1,4 +1,7 @@
-"""One client's connection to the leader: the handshake, and then frames or relayed bytes."""
+"""One client's link to the leader: the handshake, and then frames or relayed bytes.
+
+Its transport is a stream of a trunk, or a socket if the leader accepts no trunk.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +13,18 @@ from raftkv.errors import ProtocolError
 from raftkv.gateway.resume.memory_limit import MemoryLimit
 from raftkv.resp.gateway_frames import FrameReader
 from raftkv.transport.keepalive import probe_eagerly
+from raftkv.transport.trunk import Stream
 
 _HANDSHAKE_BYTES_MAX: Final = 64 * 1024
 
 
 class LinkClient(Protocol):
     """The client that a link serves."""
+
+    @property
+    def needs_this_link(self) -> bool:
+        """Whether losing the link now would close a client that could still be served on it."""
+        ...
 
     def frame_received(self, kind: int, count: int, body: bytes) -> None: ...
 
@@ -59,6 +68,16 @@ class NodeLink(asyncio.Protocol):
     def is_lost(self) -> bool:
         return self._is_lost or self.transport.is_closing()
 
+    def take_early_input(self) -> bytes:
+        """Return the input that has followed the replies of `exchange`."""
+        early, self._early = self._early, b""
+        return early
+
+    def held_bytes(self) -> int:
+        stream: object = self.transport
+        unread = stream.get_read_buffer_size() if isinstance(stream, Stream) else 0
+        return self.reader.held_bytes + unread + self.transport.get_write_buffer_size()
+
     def serve(self, owner: LinkClient, memory: MemoryLimit | None = None) -> None:
         self._owner, self._memory = owner, memory
         if self._early:
@@ -67,7 +86,10 @@ class NodeLink(asyncio.Protocol):
             self.connection_lost(None)
 
     def send(self, data: bytes) -> None:
-        if not self.transport.is_closing():
+        stream: object = self.transport
+        # Writing would drop the frames that the node has sent before it closed the stream.
+        is_pointless = isinstance(stream, Stream) and stream.is_peer_gone and not self.is_relay
+        if not (is_pointless or self.transport.is_closing()):
             self.transport.write(data)
 
     def read_once(self) -> None:
@@ -81,7 +103,7 @@ class NodeLink(asyncio.Protocol):
             (self.transport.resume_reading if is_wanted else self.transport.pause_reading)()
 
     def end_output(self) -> None:
-        """Pass on a relayed client's EOF. TLS cannot stay half-closed."""
+        """Pass on a relayed client's EOF. A socket with TLS cannot stay half-closed."""
         if not self.transport.is_closing():
             (self.transport.write_eof if self.transport.can_write_eof() else self.transport.close)()
 
@@ -90,10 +112,17 @@ class NodeLink(asyncio.Protocol):
         self.reader.clear()
         self.transport.abort()
 
+    def leave_silent_trunk(self) -> None:
+        """Close the link, so that its client resumes on another, unless the client cannot."""
+        owner = self._owner
+        if owner is None or not owner.needs_this_link:
+            self.transport.abort()
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
-        with contextlib.suppress(OSError):
-            probe_eagerly(transport.get_extra_info("socket"))
+        if (opened := transport.get_extra_info("socket")) is not None:
+            with contextlib.suppress(OSError):
+                probe_eagerly(opened)
 
     def data_received(self, data: bytes) -> None:
         owner = self._owner
@@ -115,6 +144,10 @@ class NodeLink(asyncio.Protocol):
                 self.transport.abort()
             if self._memory is not None:
                 self._memory.note_growth(len(data))
+
+    def input_kept(self, size: int) -> None:
+        if self._memory is not None:
+            self._memory.note_growth(size)
 
     def pause_writing(self) -> None:
         self.is_writable = False

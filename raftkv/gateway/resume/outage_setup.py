@@ -187,6 +187,8 @@ class _DeclinedError(Exception):
 class _Exchange:
     """Owns a link, and waits for its frames."""
 
+    needs_this_link = False
+
     def __init__(self, link: NodeLink) -> None:
         self._link = link
         self._frames: asyncio.Queue[Frame | None] = asyncio.Queue()

@@ -22,7 +22,6 @@ from raftkv.gateway.resume.memory_limit import MemoryLimit
 from raftkv.gateway.resume.outage_setup import OutageSetup
 from raftkv.gateway.resume.saved_state import SavedClient, SavedSession
 from raftkv.gateway.resume.session_pool import Session
-from raftkv.gateway.resume.spare_links import Demand
 from raftkv.gateway.statistics import CLOSE_REASONS, Counters
 from raftkv.transport.tls_recheck import CertificateRecheck
 
@@ -30,7 +29,7 @@ from raftkv.transport.tls_recheck import CertificateRecheck
 BUFFER_BYTES_MAX: Final = 512 * 1024 * 1024
 _SWEEP_S: Final = 0.25
 _IDLE_LINKS_PER_SWEEP: Final = 32
-# Many more TLS handshakes at once can all time out, again and again.
+# Without a trunk, many more TLS handshakes at once can all time out, again and again.
 _LINKS_OPENING_MAX: Final = 256
 # How long a gateway that stops waits for answers in flight, and then for its sessions to close.
 _DRAIN_S: Final = 1.0
@@ -75,8 +74,7 @@ class Resumer:
             BUFFER_BYTES_MAX // 32,
             lambda: self.note_closing("memory", ""),
         )
-        linker.spares.demand = self._demand_for_spares
-        discovery.companions.append(linker.spares.keep_at)
+        discovery.companions.append(linker.trunks.keep_at)
         self._discovery = discovery
         self._listen_tls = listen_tls
         self.hold_s = hold_s
@@ -167,6 +165,7 @@ class Resumer:
             limit_s = _HURRIED_S if kept else _DRAIN_S
             await asyncio.wait(tasks, timeout=limit_s, return_when=asyncio.FIRST_COMPLETED)
         self.link_check.stop()
+        self.linker.trunks.close()
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -208,10 +207,6 @@ class Resumer:
             self._warned_s[subject] = now_s
             _log.warning("%s", text)
 
-    def _demand_for_spares(self) -> Demand:
-        count = len(self.clients)
-        return Demand(count, self._clients_max - count, self.watch.leader is not None)
-
     def _leader_changed(self, leader: Leader) -> None:
         if self._inherited_from - {leader.cluster_id}:
             # In this cluster, the same ids may belong to other sessions.
@@ -219,7 +214,7 @@ class Resumer:
             self.watch.pool.to_close.clear()
         self._inherited_from.clear()
         self.link_check.follow(leader)
-        self.linker.spares.leader_changed()
+        self.linker.trunks.leader_changed(leader.node.address)
         self._setup.leader_changed(leader)
         if refusal := self.refusal(leader):
             _log.error("the gateway cannot serve clients: %s", refusal)

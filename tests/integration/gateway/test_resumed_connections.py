@@ -486,7 +486,7 @@ def test_a_killed_leader_is_replaced_without_a_timeout_a_probe_or_a_handshake(
         for wire in wires:
             assert wire.call("AUTH", "app", "APP_PASSWORD") == b"OK"
         linker = gateway._resumer.linker
-        wait_until(lambda: sorted(map(len, linker.spares._links.values())) == [0, 5, 5])
+        wait_until(lambda: all(one.all for one in linker.trunks._nodes.values()))
         monkeypatch.setattr(discovery, "_IDLE_S", 3600)
         monkeypatch.setattr(discovery.Discovery, "_hurry", lambda *_: None)
         since_s = time.monotonic()
