@@ -347,6 +347,11 @@ class ClientHandle:
         services.clients.spares[connection] = None
 
     @property
+    def refusal(self) -> str:
+        """The error with which the connection is about to be closed, as by a quota; or ""."""
+        return self._connection.pipeline.farewell[1:].decode(errors="replace").rstrip()
+
+    @property
     def is_stream(self) -> bool:
         return self._connection.carrier is not None
 

@@ -23,6 +23,9 @@ def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
     action, operands = arguments[2].upper(), arguments[3:]
     if session.gateway or session.is_page or context.client.is_trunk:
         raise CommandError("ERR RAFT GATEWAY needs a direct connection to a client port")
+    if refusal := context.client.refusal:
+        # After an OK, the gateway would pass this error on to a client that it could have resumed.
+        raise CommandError(refusal)
     if action in (b"AWAIT", b"SPARE", b"TRUNK") and not operands:
         return _stand_by(context, action)
     if action == b"SETUP" and len(operands) == 4:

@@ -266,6 +266,8 @@ class GatewayLink:
                 self._restored()
                 return
             self._is_busy = True
+            # Until its login is checked, it would take a place of `default` from a new client.
+            self._services.quotas.exempt(connection)
             host = connection.client_address.rpartition(":")[0]
             checked = partial(self._login_checked, login)
             self._services.logins.begin(

@@ -10,6 +10,7 @@ from raftkv.resp.gateway_frames import encode_batch, encode_frame
 from raftkv.server.net.trunks import StreamConnection
 from raftkv.transport import trunk as trunk_module
 from tests.support.cluster.wire import encode
+from tests.support.server.resumed import ResumedClient
 from tests.support.server.simulated import ServedCluster
 from tests.support.server.trunks import GatewayTrunk
 
@@ -352,3 +353,27 @@ def test_the_disk_watchdog_gets_the_socket_of_a_trunk(trunk):
     streams_of(trunk, 1)
     trunk.transport.get_extra_info = lambda _name: Socket()
     assert [one.abandon() for one in trunk.service.clients.all()] == [77, -1]
+
+
+def test_resumed_clients_with_a_login_leave_the_quota_of_default_to_new_clients(cluster):
+    cluster.set_user("app", "~* +@all")
+    client = ResumedClient(cluster)
+    client.ask("AUTH app any")
+    trunk = GatewayTrunk(cluster)
+    operate(cluster, "CONFIG SET user-clients-max 3")
+    for flow in [trunk.connect(is_resumed=True)[0] for _ in range(3)]:
+        trunk.multiplexer.write(flow, client.conversation.saved_state())
+    # The logins are still being checked.
+    trunk.run(0)
+    assert not cluster.client("leader").connection.pipeline.ending
+
+
+def test_a_link_on_a_connection_that_a_quota_has_refused_gets_that_error(cluster):
+    """A gateway repeats a refused CONNECT. After an OK, it would close its client instead."""
+    assert cluster.ask(cluster.client("leader"), "CONFIG SET user-clients-max 1") == [b"OK"]
+    cluster_id = cluster.server("leader").replica.configuration.cluster_id
+    for action in (f"CONNECT {cluster_id} 6379 10.0.0.9 7 1", "TRUNK"):
+        client = cluster.client("leader")
+        cluster.send(client, f"RAFT GATEWAY {action}")
+        cluster.sim.run(10)
+        assert client.transport.written.startswith(b"-ERR max number of clients")
