@@ -29,7 +29,7 @@ from raftkv.server.blocking.blocked_clients import BlockedClients
 from raftkv.server.blocking.requests import with_last_ids
 from raftkv.server.clients.deferred_publishes import DeferredPublishes
 from raftkv.server.clients.flush_queue import Flushable
-from raftkv.server.clients.leader_refusals import NO_LEADER_REPLY, NOT_LEADER_REPLY
+from raftkv.server.clients.leader_refusals import NOT_LEADER_REPLY
 from raftkv.server.clients.multi import AnsweredRequest
 from raftkv.server.clients.redirect_close import RedirectedClients
 from raftkv.server.clients.reply_queue import is_large
@@ -40,7 +40,12 @@ from raftkv.server.pipeline.acl_check import AclCheck, changes_users
 from raftkv.server.pipeline.acl_setuser import UserChanges
 from raftkv.server.pipeline.audit import AuditedRun, note_for
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.follower_routes import FollowerRoutes, note_refusal, refuse
+from raftkv.server.pipeline.follower_routes import (
+    FollowerRoutes,
+    leaderless_reply,
+    note_refusal,
+    refuse,
+)
 from raftkv.server.pipeline.forwarding import Forwarder
 from raftkv.server.pipeline.index_run import IndexRun
 from raftkv.server.pipeline.multi_exec import MultiExec
@@ -152,7 +157,7 @@ class RequestDispatcher:
             RequestRoute.DEFER: self._defer,
             RequestRoute.AWAIT_LEADER: self._await_leader,
             RequestRoute.REFUSE_GROWTH: self._refuse_growth,
-            RequestRoute.REFUSE_LEADERLESS: _refuse_with(NO_LEADER_REPLY),
+            RequestRoute.REFUSE_LEADERLESS: self._refuse_leaderless,
             RequestRoute.REFUSE_DRAINING: _refuse_with(SHUTTING_DOWN_REPLY),
             RequestRoute.REFUSE_RELAYED: _refuse_with(NOT_LEADER_REPLY),
             RequestRoute.REFUSE_LOCAL: self._refuse_local,
@@ -279,9 +284,7 @@ class RequestDispatcher:
         if self._table.logs_messages and spec.group == "pubsub":
             way = self._pubsub_waits.delay(pipeline, spec, requests, position)
             if way is not RequestRoute.HERE:
-                return (
-                    0 if way is RequestRoute.WAIT else refuse(pipeline, arguments, NO_LEADER_REPLY)
-                )
+                return 0 if way is RequestRoute.WAIT else self._refuse_leaderless(pipeline, single)
         spec.calls += 1
         selected = pipeline.session.selected
         note = note_for(self._context.observer, pipeline, arguments) if spec.is_audited else None
@@ -443,6 +446,10 @@ class RequestDispatcher:
         requests, position, _, _ = single
         pipeline.hold(requests, position)
         return 0
+
+    def _refuse_leaderless(self, pipeline: RequestPipeline, single: Single) -> int:
+        requests, position, _, _ = single
+        return refuse(pipeline, requests[position], leaderless_reply(self._leader_tracker))
 
     def _last_id(self, key: bytes) -> bytes:
         """Return the id of a stream's last entry, as read from the leader's own store."""

@@ -13,7 +13,6 @@ from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply
 from raftkv.kv.state.settings import COMMAND_TIMEOUT, limit_in_force
 from raftkv.resp.encoder import encode
 from raftkv.server.auth.acl_log import DeniedError
-from raftkv.server.clients.leader_refusals import NO_LEADER_REPLY
 from raftkv.server.clients.multi import (
     ABORTED,
     QUEUED,
@@ -28,6 +27,7 @@ from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.server.pipeline.acl_check import AclCheck
 from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.pipeline.follower_routes import leaderless_reply
 from raftkv.server.pipeline.pubsub_waits import PubSubWaits, counts_subscribers
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
 from raftkv.server.pipeline.router import RequestRoute
@@ -190,8 +190,9 @@ class MultiExec:
             self._table.count_failure(requests[position])
             pipeline.reply_error(CommandError(ABORTED))
         elif way is RequestRoute.REFUSE_LEADERLESS:
-            pipeline.refuse_rest(NO_LEADER_REPLY)
-            pipeline.replies.add(NO_LEADER_REPLY)
+            refusal = leaderless_reply(self._leader_tracker)
+            pipeline.refuse_rest(refusal)
+            pipeline.replies.add(refusal)
         elif has_lost_watch:
             pipeline.replies.add(encode(NullArray(), pipeline.session.protocol))
         elif len(local) == len(queue) and not watched and not any(map(publishes, local)):

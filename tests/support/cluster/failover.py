@@ -57,7 +57,7 @@ _LOST = (
 )
 _REFUSED = (
     "(ResponseError|SimpleError|ReplyError|ErrorReply|ClusterDownError): "
-    "(UNKNOWN|NOTAPPLIED|CLUSTERDOWN|no leader elected)"
+    "(UNKNOWN|NOTAPPLIED|CLUSTERDOWN|no leader elected|the leader is catching up)"
 )
 EXPECTED_ERROR = re.compile(f"{_LOST}|{_REFUSED}")
 

@@ -36,7 +36,7 @@ SENTINEL_NAME = MASTER_NAME.decode()
 PAUSE_S = 0.01
 # On a busy machine, a change of leader may interrupt the type checks or the last read; any other
 # error is a bug. The libraries' own errors are known by class, because their texts vary.
-_LEADER_LOST = re.compile("UNKNOWN|NOTAPPLIED|CLUSTERDOWN|no leader elected|Connection")
+_LEADER_LOST = re.compile("UNKNOWN|NOTAPPLIED|CLUSTERDOWN|no leader elected|catching up|Connection")
 _LEADER_LOST_CLASSES = frozenset(("ConnectionError", "TimeoutError", "ClusterDownError"))
 _ATTEMPTS_S = 60.0
 

@@ -21,6 +21,7 @@ FAILOVER = [
     CLOSE,
     CLOSE,
     "-CLUSTERDOWN no leader elected",
+    "-CLUSTERDOWN the leader is catching up with its log",
     "-UNKNOWN link to the leader lost",
     f"-{NOT_KEPT.message}",
     f"-NOTAPPLIED {AFTER_UNKNOWN}",
