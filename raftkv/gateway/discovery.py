@@ -3,6 +3,9 @@
 The configured addresses are always probed, and the others for as long as they are members or have
 clients. A connection is given to a node only after that node has answered a probe sent since the
 client arrived, so a leader that has just died or hangs gets none.
+
+While connections wait, the nodes are probed more often, except those that will announce their own
+election in a long poll.
 """
 
 from __future__ import annotations
@@ -50,6 +53,7 @@ class WatchedNode:
         problem: Why the last probe failed or was refused; empty if it succeeded.
         clients: The connections relayed to this node.
         stranded_since_s: Since when it has been silent or leaderless while another node leads.
+        polled_since_s: Since when it holds a long poll that it answers once it leads, or None.
         wake: Set to probe it now.
     """
 
@@ -59,6 +63,7 @@ class WatchedNode:
         self.problem = ""
         self.clients: set[RelayedClient] = set()
         self.stranded_since_s: float | None = None
+        self.polled_since_s: float | None = None
         self.wake = asyncio.Event()
 
     @property
@@ -66,6 +71,17 @@ class WatchedNode:
         """Whether it last answered as a voter with data that is not the leader."""
         status = None if self.report is None or self.problem else self.report.status
         return bool(status and status.role in ("follower", "candidate") and not status.is_witness)
+
+    @property
+    def announces_election(self) -> bool:
+        """Whether a long poll will tell when it leads.
+
+        A poll that is older than the probe's connection may have been lost in a restart.
+        """
+        report, since_s = self.report, self.polled_since_s
+        if report is None or since_s is None:
+            return False
+        return self.may_lead_next and report.connected_s <= since_s
 
 
 class Discovery:
@@ -188,9 +204,13 @@ class Discovery:
 
     def _hurry(self, now_s: float) -> None:
         if now_s >= self._urgent_until_s:
-            for node in self._nodes.values():
+            for node in filter(self._needs_urgent_probes, self._nodes.values()):
                 node.wake.set()
         self._urgent_until_s = now_s + 2 * _URGENT_S
+
+    def _needs_urgent_probes(self, node: WatchedNode) -> bool:
+        # Only the other nodes can tell that one which refused the login has been elected.
+        return not node.announces_election or any(one.refusal for one in self._all_reports())
 
     def _awaits_first_answers(self, now_s: float) -> bool:
         return now_s - self._started_s < _FIRST_ANSWERS_S and not all(
@@ -232,6 +252,7 @@ class Discovery:
                 finally:
                     silence.cancel()
                 is_urgent = time.monotonic() < self._urgent_until_s
+                is_urgent = is_urgent and self._needs_urgent_probes(node)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(_URGENT_S if is_urgent else _IDLE_S):
                         await node.wake.wait()

@@ -45,6 +45,7 @@ class Probe:
         self._tls = tls
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._endpoint = ("", 0)
+        self._connected_s = 0.0
         self._is_open = False
         self._needs_login = False
         self._login_due_s = 0.0
@@ -81,6 +82,7 @@ class Probe:
                 except ConnectionError:
                     self.close()  # The node may have closed only this connection.
             await self._connect()
+            self._connected_s = time.monotonic()
             (pong,) = await self.exchange([(b"PING",)])
             self._is_open = not str(pong).startswith("NOAUTH")
             await self._check_cluster()
@@ -143,6 +145,7 @@ class Probe:
             address=self._address,
             endpoint=self._endpoint,
             asked_s=asked_s,
+            connected_s=self._connected_s,
             status=status,
             named_cluster=named or "",
             refusal="" if refusal is None else self._login_error or _text(refusal),

@@ -27,6 +27,7 @@ class ProbeAnswer:
         address: `host:port` as configured or advertised.
         endpoint: IP address and port that answered; a host name may have several.
         asked_s: When the probe was sent.
+        connected_s: When the connection on which it was sent was opened.
         status: None if the node rejected the query.
         refusal: The error that it replied with instead.
         named_cluster: The cluster id that it gave all the same.
@@ -38,6 +39,7 @@ class ProbeAnswer:
     address: str
     endpoint: tuple[str, int]
     asked_s: float
+    connected_s: float = 0.0
     status: NodeStatus | None = None
     refusal: str = ""
     named_cluster: str = ""

@@ -34,6 +34,9 @@ class FakeNode:
         self.session_requests = []
         self.logins = []
         self.is_cut_off = self.is_new = False
+        self.takes_polls = False  # As from release 0.6.0.
+        self.polls = []
+        self.probe_count = 0
         self.running = asyncio.Event()
         self.running.set()
         self._writers = {}
@@ -49,6 +52,15 @@ class FakeNode:
         self.running.set()
         await asyncio.gather(*self._writers.values())
 
+    def answer_polls(self, reply):
+        while self.polls:
+            self.polls.pop().write(reply)
+
+    def lose_probes(self):
+        """Close all connections but the polls, whose loss a gateway learns only by sending."""
+        for writer in self._writers.keys() - set(self.polls):
+            writer.transport.abort()
+
     async def _serve(self, reader, writer):
         self._writers[writer] = asyncio.current_task()
         parser, session = hiredis.Reader(), set()
@@ -58,6 +70,9 @@ class FakeNode:
                 if not data.startswith(MARK):  # Batches get no answer.
                     parser.feed(data)
                 while not writer.is_closing() and (request := parser.gets()):
+                    if self.takes_polls and request == [b"RAFT", b"GATEWAY", b"AWAIT"]:
+                        self.polls.append(writer)
+                        continue
                     writer.write(self._reply(request, session))
                     await writer.drain()
 
@@ -82,6 +97,7 @@ class FakeNode:
             case [b"PING"]:
                 return b"+PONG\r\n"
             case [b"RAFT", b"STATUS"]:
+                self.probe_count += 1
                 role = "leader" if leader == self.id else "follower"
                 return _encode(
                     {"raft_role": role, "raft_term": cluster.term, "raft_leader_id": leader}

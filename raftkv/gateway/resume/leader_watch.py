@@ -61,13 +61,8 @@ class LeadPoll:
         probe = self._discovery.probe_of(node.address)
         is_taken = False
         try:
-            await probe.ask()
-            leads = 0
-            while leads == 0:
-                (leads,) = await probe.exchange([(b"RAFT", b"GATEWAY", b"AWAIT")])
-            if leads == 1:
+            if await _is_elected(node, probe):
                 self._offered[node] = probe
-                node.wake.set()
                 try:
                     await asyncio.sleep(_POLL_RETRY_S)
                 finally:
@@ -77,6 +72,25 @@ class LeadPoll:
             if not is_taken:
                 probe.close()
         await asyncio.sleep(_REFUSED_S)
+
+
+async def _is_elected(node: WatchedNode, probe: Probe) -> bool:
+    """Poll a node until it leads; return False if it refuses."""
+    # Without a leader, the node may be holding the poll only until one has confirmed the login.
+    is_accepted = not (await probe.ask()).is_leaderless
+    try:
+        while True:
+            asked_s = time.monotonic()
+            node.polled_since_s = asked_s if is_accepted else None
+            if (leads := await _ask(probe, b"AWAIT")) != 0:
+                return bool(leads == 1)
+            is_accepted = True
+            # A node that is stopping ends each poll at once.
+            if (pause_s := asked_s + _POLL_RETRY_S - time.monotonic()) > 0:
+                await asyncio.sleep(pause_s)
+    finally:
+        node.polled_since_s = None
+        node.wake.set()
 
 
 @dataclass(frozen=True, slots=True)
