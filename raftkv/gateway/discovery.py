@@ -180,6 +180,15 @@ class Discovery:
             probe.use_login(login)
         return ""
 
+    async def reaches_leader(self) -> bool:
+        """Whether there is a leader that still answers."""
+        if self.leader is not None:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_SILENT_S):
+                    await self.next_node(leader_only=True)
+                    return True
+        return False
+
     async def next_node(self, *, leader_only: bool = False) -> tuple[WatchedNode, ProbeAnswer]:
         """Return the best node for a new connection, once it has answered a fresh probe."""
         arrived_s = time.monotonic()

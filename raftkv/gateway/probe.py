@@ -40,7 +40,7 @@ class Probe:
 
     def __init__(self, address: str, login: Login | None, tls: Tls | None, pin: str | None) -> None:
         self._pin = pin
-        self._address = address
+        self.address = address
         self._login = login
         self._tls = tls
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
@@ -93,7 +93,7 @@ class Probe:
             raise
 
     async def _connect(self) -> None:
-        host, port = split_address(self._address)
+        host, port = split_address(self.address)
         # Not cached: clients are sent to the address that is found here.
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         failure: OSError = ConnectionError("the host name resolves to no address")
@@ -102,7 +102,7 @@ class Probe:
             try:
                 async with asyncio.timeout(CONNECT_S):
                     connected = await SocketAddress(family, target).connect()
-                self._streams = await open_streams(connected, self._address, self._tls, REPLY_S)
+                self._streams = await open_streams(connected, self.address, self._tls, REPLY_S)
                 return
             except OSError as error:
                 failure = error
@@ -137,12 +137,12 @@ class Probe:
         asked_s = time.monotonic()
         reply, members, routing = await self.exchange(_QUESTIONS)
         refusal = next((one for one in (reply, members) if isinstance(one, Exception)), None)
-        status = None if isinstance(reply, Exception) else status_from_reply(self._address, reply)
+        status = None if isinstance(reply, Exception) else status_from_reply(self.address, reply)
         if status is not None and status.error:
             raise ProtocolError(status.error)
         named = None if status else cluster_in(*await self.exchange([ASK_CLUSTER_ID]))
         return ProbeAnswer(
-            address=self._address,
+            address=self.address,
             endpoint=self._endpoint,
             asked_s=asked_s,
             connected_s=self._connected_s,

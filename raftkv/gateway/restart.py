@@ -12,13 +12,15 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, NoReturn
 
 from raftkv.gateway.activation import FIRST_DESCRIPTOR, OWN_NAME, PARCEL_NAME
 from raftkv.gateway.resume.saved_state import VERSION
 
 CHECK_OPTION: Final = "--check-restart"
+# Tells the check whether the old process has a leader. Release 0.6.0 would refuse an option.
+_LEADER_VARIABLE: Final = "_RAFTKV_HAS_LEADER"
 _CHECK_S: Final = 60.0
 _POLL_S: Final = 0.02
 _STORE_S: Final = 5.0
@@ -48,12 +50,29 @@ def _own_command() -> list[str]:
     return sys.argv if is_script else [sys.executable, *sys.orig_argv[1:]]
 
 
-async def obstacle_to_exec() -> str:
-    """Try the installed program with this one's options and files; return why it fails, or ""."""
+def caller_has_leader(environment: Mapping[str, str]) -> bool | None:
+    """In the check, whether the old process has a leader. Release 0.6.0 does not say."""
+    return {"0": False, "1": True}.get(environment.get(_LEADER_VARIABLE, ""))
+
+
+async def obstacle_to_exec(reaches_leader: Callable[[], Awaitable[bool]]) -> str:
+    """Try the installed program with this one's options and files; return why it fails, or "".
+
+    It must be able to log in, unless this process reaches no leader either.
+    """
+    if await reaches_leader():
+        obstacle = await _try_program(has_leader=True)
+        if not obstacle or await reaches_leader():
+            return obstacle
+    return await _try_program(has_leader=False)
+
+
+async def _try_program(*, has_leader: bool) -> str:
     try:
         # Unlike uvloop, this passes on no descriptors.
         trial = subprocess.Popen(  # noqa: ASYNC220
             [*_own_command(), CHECK_OPTION, str(VERSION)], text=True, errors="replace",
+            env=os.environ | {_LEADER_VARIABLE: str(int(has_leader))},
             stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE,
         )  # fmt: skip
     except OSError as error:

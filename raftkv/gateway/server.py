@@ -25,6 +25,7 @@ from raftkv.config.value_types import is_loopback
 from raftkv.gateway.activation import address_of
 from raftkv.gateway.discovery import Discovery
 from raftkv.gateway.handover import Handover
+from raftkv.gateway.login_check import login_problem
 from raftkv.gateway.probe import CONNECT_S
 from raftkv.gateway.relay import ClientEnd, NodeEnd
 from raftkv.gateway.resume.client import ResumedClient
@@ -97,7 +98,7 @@ class Gateway:
         sockets: Sequence[socket.socket] = (),
         owns_sockets: bool = False,
     ) -> None:
-        addresses = parse_addresses(nodes)
+        addresses = self._nodes = parse_addresses(nodes)
         own = [*map(address_of, sockets)] or [listen]
         if taken := set(own).intersection(addresses):
             raise ValueError(f"the gateway cannot listen on {min(taken)}, the address of a node")
@@ -168,6 +169,23 @@ class Gateway:
             self._resumer.linker.login = login
             self._resumer.link_check.check_soon()
         return refusal
+
+    async def reaches_leader(self) -> bool:
+        """Whether there is a leader that still answers."""
+        return await self._discovery.reaches_leader()
+
+    async def try_login(self, *, has_leader: bool | None) -> str:
+        """Before `start`, return why this gateway should not replace one that runs, or "".
+
+        Args:
+            has_leader: Whether that one reaches a leader; None if it has not said.
+        """
+        resume = self._resumer is not None
+        # A plain gateway serves clients even without a login, so it may never have had one.
+        if has_leader is False or (has_leader is None and not resume):
+            return ""
+        probes = map(self._discovery.probe_of, self._nodes)
+        return await login_problem(probes, resume=resume, must_answer=bool(has_leader))
 
     def statistics(self) -> Statistics:
         counters, resumer = self._counters, self._resumer

@@ -35,6 +35,7 @@ class FakeNode:
         self.logins = []
         self.is_cut_off = self.is_new = False
         self.takes_polls = False  # As from release 0.6.0.
+        self.may_resume = True
         self.polls = []
         self.probe_count = 0
         self.running = asyncio.Event()
@@ -108,6 +109,8 @@ class FakeNode:
                 return _encode(cluster.routing)
             case [b"RAFT", b"GATEWAY", *_] if not self.cluster_id:  # As in release 0.3.0.
                 return b"-ERR unknown subcommand 'GATEWAY'. Try RAFT HELP.\r\n"
+            case [b"RAFT", b"GATEWAY", *_] if not self.may_resume:
+                return b"-NOPERM this user has no permissions to run the 'raft|gateway' command\r\n"
             case [b"RAFT", b"GATEWAY", b"INFO"]:
                 return b"*5\r\n%b:1\r\n:99\r\n:99\r\n$-1\r\n" % _encode(self.cluster_id)
             case [b"RAFT", b"GATEWAY", b"CONNECT", *_]:

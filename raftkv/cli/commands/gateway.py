@@ -81,8 +81,8 @@ class _Formatter(logging.Formatter):
 @click.option("--metrics", metavar="HOST:PORT", help="Serve /metrics, /livez and /readyz here.")
 @click.option(
     restart.CHECK_OPTION, "state_version", type=int, metavar="VERSION",
-    help="Used by SIGUSR2: only check the options, and that this release can read clients' state "
-    "of this version.",
+    help="Used by SIGUSR2: only check the options, the login, and that this release can read "
+    "clients' state of this version.",
 )  # fmt: skip
 @target_options
 def gateway(
@@ -147,7 +147,7 @@ def gateway(
     import uvloop  # Not installed on Windows, where the help must still load.
 
     if state_version is not None:
-        _check_restart(state_version, metrics)
+        _check_restart(server, state_version, metrics)
         return
     password = PasswordFile(target.password_file, server) if target.password_file else None
     service = _GatewayService(server, certificate, password, resume=resume, as_json=target.json)
@@ -155,12 +155,14 @@ def gateway(
         runner.run(service.run(metrics, parcels))
 
 
-def _check_restart(state_version: int, metrics: str | None) -> None:
+def _check_restart(server: Gateway, state_version: int, metrics: str | None) -> None:
     """Raise unless this program could take over from a gateway with the same options."""
     if state_version not in READABLE_VERSIONS:
         raise click.UsageError(f"this release cannot read a state of version {state_version}.")
     if metrics is not None:
         import raftkv.admin.gateway_port  # noqa: F401
+    if problem := asyncio.run(server.try_login(has_leader=restart.caller_has_leader(os.environ))):
+        raise click.ClickException(f"it cannot log in: {terminal.printable_text(problem)}")
 
 
 def _inherited(parcels: list[socket.socket]) -> handover.Handover:
@@ -300,7 +302,7 @@ class _GatewayService:
         while True:
             await self._exec_is_wanted.wait()
             self._exec_is_wanted.clear()
-            if obstacle := await restart.obstacle_to_exec():
+            if obstacle := await restart.obstacle_to_exec(self._server.reaches_leader):
                 _log.error("not restarting, because the installed program fails: %s", obstacle)
             elif self._password and (refusal := await self._password.reload()):
                 _log.error("not restarting, because of the changed password file: %s", refusal)

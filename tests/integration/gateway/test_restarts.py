@@ -1,6 +1,7 @@
 """A gateway's clients stay connected while it restarts. tests/chaos has runs under systemd."""
 
 import contextlib
+import json
 import os
 import shutil
 import signal
@@ -13,6 +14,7 @@ from raftkv.gateway import handover
 from tests.support.cluster.gateways import ClusterGateway
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import Endpoint, Wire, call, encode
+from tests.support.free_ports import free_port
 from tests.support.repo import ROOT
 
 pytestmark = [
@@ -264,3 +266,47 @@ def test_a_plain_gateway_keeps_only_its_port(cluster, node, stack):
         gateway.restart()
         assert is_closed(wire)
     assert call(address, "INCR", "n") == 1
+
+
+class ProfiledGateway(ClusterGateway):
+    """Takes its nodes and its login from a profile, as the shipped unit does."""
+
+    def __init__(self, cluster):
+        super().__init__(cluster)
+        self.profile = cluster.directory / "gateway.toml"
+        self._settings = {
+            "nodes": [f"rediss://{address}" for address in cluster.addresses],
+            "cacert": str(cluster.app.cacert),
+            "user": "gateway",
+            "password_file": str(self.password_file),
+        }
+        self.write_profile()
+
+    def write_profile(self, **changes):
+        settings = self._settings | changes
+        self.profile.write_text("".join(f"{k} = {json.dumps(v)}\n" for k, v in settings.items()))
+
+    def _arguments(self, _overrides):
+        addresses = ["--listen", self.address, "--metrics", self._metrics]
+        return ["gateway", "--profile", str(self.profile), "--resume", *addresses]
+
+
+def test_sigusr2_is_refused_after_a_typo_in_the_profile(cluster, node, stack, connect, tmp_path):
+    gateway = stack.enter_context(ProfiledGateway(cluster))
+    gateway.wait_until_ready()
+    wire = connect(gateway)
+    (tmp_path / "other").write_text("ANOTHER_PASSWORD\n")
+    (tmp_path / "other").chmod(0o600)
+    port = free_port()
+    for cause, typo in {
+        "WRONGPASS": {"user": "gatewya"},
+        "log in.*WRONGPASS": {"password_file": str(tmp_path / "other")},
+        f"127.0.0.1:{port}": {"nodes": [f"rediss://127.0.0.1:{port}"]},
+        "not to the pinned": {"cluster_id": "f" * 32},
+    }.items():
+        gateway.write_profile(**typo)
+        gateway.log_start = gateway.log.stat().st_size
+        gateway.signal(signal.SIGUSR2)
+        gateway.wait_until(lambda: gateway.has_logged("(not )?restarting"))
+        assert gateway.has_logged(f"not restarting.*{cause}"), gateway.log.read_text()
+        assert wire.call("PING") == b"PONG"
