@@ -97,6 +97,8 @@ class Discovery:
 
     Attributes:
         leader: Address of the leader; None if no node that answers is the leader.
+        expected_cluster: The pin, or the cluster of the inherited clients. At the start, its leader
+            is followed without waiting for the other nodes.
         on_leader: Called with the address of each new leader.
         companions: Each runs for every node while that is probed. Add them before `start`.
     """
@@ -112,6 +114,7 @@ class Discovery:
         needs_proxying: bool = True,
     ) -> None:
         self.leader: str | None = None
+        self.expected_cluster = pin
         self.on_leader: Callable[[str], None] = lambda _address: None
         self.companions: list[Callable[[WatchedNode], Coroutine[Any, Any, None]]] = []
         self._configured = tuple(addresses)
@@ -126,6 +129,7 @@ class Discovery:
         self._needs_proxying = needs_proxying
         self._members: tuple[str, ...] = ()
         self._nodes: dict[str, WatchedNode] = {}
+        self._idle_probes: dict[WatchedNode, Probe] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._changed = asyncio.Event()
         self._leaderless_since_s: float | None = None
@@ -161,6 +165,10 @@ class Discovery:
         self._probes.add(probe)
         return probe
 
+    def take_probe(self, node: WatchedNode) -> Probe | None:
+        """Give away the connection on which a node is probed, unless it awaits an answer."""
+        return self._idle_probes.pop(node, None)
+
     async def change_login(self, login: Login) -> str:
         """Use another login if the best node that answers accepts it; otherwise return why not."""
         reports = sorted(
@@ -195,7 +203,10 @@ class Discovery:
         while True:
             now_s, since_s = time.monotonic(), self._leaderless_since_s
             waited_s = 0.0 if since_s is None else now_s - since_s
-            reports = [] if self._awaits_first_answers(now_s) else self._reports()
+            reports = self._reports()
+            if self._awaits_first_answers(now_s):
+                expected = self.expected_cluster if leader_only else None
+                reports = [one for one in reports if one.cluster_id == expected]
             report = (
                 find_leader(reports) if leader_only else choose_node(reports, leaderless_s=waited_s)
             )
@@ -214,7 +225,8 @@ class Discovery:
     def _hurry(self, now_s: float) -> None:
         if now_s >= self._urgent_until_s:
             for node in filter(self._needs_urgent_probes, self._nodes.values()):
-                node.wake.set()
+                if node.report or node.problem:  # Otherwise its first probe is under way.
+                    node.wake.set()
         self._urgent_until_s = now_s + 2 * _URGENT_S
 
     def _needs_urgent_probes(self, node: WatchedNode) -> bool:
@@ -248,24 +260,33 @@ class Discovery:
 
     async def _watch(self, node: WatchedNode) -> None:
         address = node.address
-        with contextlib.closing(self.probe_of(address)) as probe:
+        try:
             while address in self._configured or address in self._members or node.clients:
                 node.wake.clear()
-                silence = asyncio.create_task(self._record_silence(node))
-                try:
-                    report = await probe.ask()
-                except (OSError, ProtocolError, UnicodeError) as error:
-                    self._record(node, None, unreachable(address, error))
-                else:
-                    self._record(node, report, report.refusal and f"{address}: {report.refusal}")
-                finally:
-                    silence.cancel()
+                await self._probe(node)
                 is_urgent = time.monotonic() < self._urgent_until_s
                 is_urgent = is_urgent and self._needs_urgent_probes(node)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(_URGENT_S if is_urgent else _IDLE_S):
                         await node.wake.wait()
+        finally:
+            if probe := self.take_probe(node):
+                probe.close()
         del self._nodes[address]
+
+    async def _probe(self, node: WatchedNode) -> None:
+        address = node.address
+        probe = self.take_probe(node) or self.probe_of(address)
+        silence = asyncio.create_task(self._record_silence(node))
+        try:
+            report = await probe.ask()
+        except (OSError, ProtocolError, UnicodeError) as error:
+            self._record(node, None, unreachable(address, error))
+        else:
+            self._record(node, report, report.refusal and f"{address}: {report.refusal}")
+        finally:
+            silence.cancel()
+            self._idle_probes[node] = probe
 
     async def _record_silence(self, node: WatchedNode) -> None:
         await asyncio.sleep(_SILENT_S)

@@ -254,6 +254,9 @@ class Gateway:
             handover.close()
         else:
             _log.info("taking over %d clients", len(handover.clients))
+            clusters = (saved.cluster_id for _, saved in handover.clients if saved.cluster_id)
+            if self._discovery.expected_cluster is None:
+                self._discovery.expected_cluster = next(clusters, None)
             await self._resumer.take_over(handover.clients)
 
     def copy_sockets(self) -> list[socket.socket]:

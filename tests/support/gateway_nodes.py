@@ -36,6 +36,7 @@ class FakeNode:
         self.is_cut_off = self.is_new = False
         self.takes_polls = False  # As from release 0.6.0.
         self.may_resume = True
+        self.conversations = []  # The requests of each connection.
         self.polls = []
         self.probe_count = 0
         self.running = asyncio.Event()
@@ -65,12 +66,14 @@ class FakeNode:
     async def _serve(self, reader, writer):
         self._writers[writer] = asyncio.current_task()
         parser, session = hiredis.Reader(), set()
+        self.conversations.append(conversation := [])
         with contextlib.suppress(OSError), contextlib.closing(writer):
             while self._server.is_serving() and (data := await reader.read(65536)):
                 await self.running.wait()
                 if not data.startswith(MARK):  # Batches get no answer.
                     parser.feed(data)
                 while not writer.is_closing() and (request := parser.gets()):
+                    conversation.append(request)
                     if self.takes_polls and request == [b"RAFT", b"GATEWAY", b"AWAIT"]:
                         self.polls.append(writer)
                         continue
@@ -100,9 +103,8 @@ class FakeNode:
             case [b"RAFT", b"STATUS"]:
                 self.probe_count += 1
                 role = "leader" if leader == self.id else "follower"
-                return _encode(
-                    {"raft_role": role, "raft_term": cluster.term, "raft_leader_id": leader}
-                )
+                status = {"raft_role": role, "raft_term": cluster.term, "raft_leader_id": leader}
+                return _encode(status | {"raft_cluster_id": self.cluster_id})
             case [b"RAFT", b"MEMBERS"]:
                 return _encode([{"client": node.address} for node in cluster.members])
             case [b"RAFT", b"ROUTING"]:

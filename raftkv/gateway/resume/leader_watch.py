@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import secrets
+import os
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -136,7 +136,7 @@ class LeaderWatch:
         self._wake = asyncio.Event()
         self.pool = SessionPool(self._wake.set)
         self.restore_report = RestoreReport(self._wake.set)
-        self._id = secrets.randbits(63)
+        self._id = int.from_bytes(os.urandom(8)) >> 1
         self._discovery = discovery
         self._poll = LeadPoll(discovery)
         self._on_leader = on_leader
@@ -145,6 +145,7 @@ class LeaderWatch:
         self._confirmation = asyncio.Event()
         self._address: str | None = None
         self._following: asyncio.Task[None] | None = None
+        self._is_starting = True
         self._is_closing = False
         discovery.on_leader = self._leader_found
 
@@ -181,7 +182,10 @@ class LeaderWatch:
     async def _follow(self) -> None:
         node, _ = await self._discovery.next_node(leader_only=True)
         self._address = node.address
-        with contextlib.closing(self._poll.take(node)) as probe:
+        # The clients of a previous process should not wait for a second handshake.
+        found_by = self._discovery.take_probe(node) if self._is_starting else None
+        self._is_starting = False
+        with contextlib.closing(found_by or self._poll.take(node)) as probe:
             report = await probe.ask()
             own_id: tuple[int, ...] = ()
             while report.status is None or report.status.is_leader:

@@ -2,11 +2,14 @@
 
 import asyncio
 import contextlib
+import socket
 
 import pytest
 
-from raftkv.gateway import discovery
+from raftkv.gateway import discovery, probe
+from raftkv.gateway.handover import Handover
 from raftkv.gateway.resume import leader_watch
+from raftkv.gateway.resume.saved_state import SavedClient, SavedConversation
 from raftkv.gateway.server import Gateway
 from tests.support.gateway_nodes import FakeNodes, until
 
@@ -110,3 +113,47 @@ async def test_a_plain_gateway_probes_every_node_while_a_connection_waits():
         async with Gateway(cluster.addresses) as gateway:
             await cluster.connect(gateway.address)
             await asyncio.gather(*(until_probed(node, 10) for node in cluster.nodes))
+
+
+@contextlib.asynccontextmanager
+async def restarted(cluster, inherited, **options):
+    """Yield a gateway that has inherited an idle client of this cluster."""
+    near, far = socket.socketpair()
+    saved = SavedClient(inherited, SavedConversation(b"", 0, True, [], [], None, 0.0, b""), [], 0)
+    gateway = Gateway(cluster.addresses, resume=True, **options)
+    with far:
+        await gateway.start(lambda: Handover([], [(near, saved)]))
+        try:
+            yield gateway
+        finally:
+            await gateway.close()
+
+
+@pytest.mark.parametrize(
+    ("inherited", "pin", "waits"),
+    [(CLUSTER_ID, None, False), (None, CLUSTER_ID, False), ("d" * 32, None, True)],
+    ids=["inherited", "pinned", "unknown"],
+)
+async def test_a_start_waits_for_a_silent_node_only_if_the_cluster_is_unknown(
+    monkeypatch, inherited, pin, waits
+):
+    monkeypatch.setattr(discovery, "_FIRST_ANSWERS_S", 600)
+    monkeypatch.setattr(discovery, "_SILENT_S", 600)
+    monkeypatch.setattr(probe, "REPLY_S", 600)
+    async with nodes_with_sessions() as cluster:
+        cluster.nodes[0].running.clear()
+        async with restarted(cluster, inherited, cluster_id=pin) as gateway:
+            if waits:
+                await until_probed(cluster.nodes[1], 10)
+                assert gateway.unready_reason
+                cluster.nodes[0].running.set()
+            await until(lambda: not gateway.unready_reason)
+
+
+async def test_the_first_leader_is_confirmed_on_the_connection_that_found_it(monkeypatch):
+    monkeypatch.setattr(discovery, "_URGENT_S", 600)
+    async with nodes_with_sessions() as cluster:
+        async with Gateway(cluster.addresses, resume=True) as gateway:
+            await until(lambda: not gateway.unready_reason)
+        first = cluster.nodes[1].conversations[0]
+        assert [b"RAFT", b"GATEWAY", b"INFO"] in first
