@@ -10,9 +10,10 @@ Only the event loop thread may call them, unless a method says that a worker may
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeVar, runtime_checkable
+from typing import TYPE_CHECKING, Protocol, TypeVar, runtime_checkable
 
-from raftkv.types import NodeId
+if TYPE_CHECKING:
+    from raftkv.types import NodeId
 
 T = TypeVar("T")
 

@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from typing import Final
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
 from raftkv.admin.plain_http import HttpExchange, json_response, request_line, response
 from raftkv.gateway.server import Gateway
-from raftkv.gateway.tls import ListenerTls
-from raftkv.observe.prometheus_metrics import CONTENT_TYPE, GroupMetrics, MetricGroup
 from raftkv.seams import Observer
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
+
+if TYPE_CHECKING:
+    from raftkv.gateway.tls import ListenerTls
+    from raftkv.observe.prometheus_metrics import GroupMetrics
 
 # Named without their prefix `raftkv_gateway_`.
 GATEWAY_METRICS: Final[Mapping[str, str]] = {
@@ -81,9 +84,8 @@ class GatewayPort:
         self, address: str, gateway: Gateway, tls: ListenerTls | None, observer: Observer
     ) -> None:
         self._gateway = gateway
-        self._metrics = GroupMetrics(
-            MetricGroup("gateway", lambda: _read_metrics(gateway, tls), GATEWAY_METRICS)
-        )
+        self._tls = tls
+        self._metrics: GroupMetrics | None = None
         self._connections: list[asyncio.Transport] = []
         self._listener = SocketListener(
             address,
@@ -101,12 +103,21 @@ class GatewayPort:
         for transport in tuple(self._connections):
             transport.abort()
 
+    def _scrape(self, method: bytes) -> bytes:
+        # Imported lazily: the port opens while the clients of a previous process wait.
+        from raftkv.observe.prometheus_metrics import CONTENT_TYPE, GroupMetrics, MetricGroup
+
+        if self._metrics is None:
+            read = partial(_read_metrics, self._gateway, self._tls)
+            self._metrics = GroupMetrics(MetricGroup("gateway", read, GATEWAY_METRICS))
+        return response(method, "200 OK", CONTENT_TYPE, self._metrics.text())
+
     def _respond(self, request: bytes) -> bytes:
         method, path = request_line(request)
         if method not in (b"GET", b"HEAD"):
             return json_response(method, "501 Not Implemented", {"error": "use GET or HEAD"})
         if path == b"/metrics":
-            return response(method, "200 OK", CONTENT_TYPE, self._metrics.text())
+            return self._scrape(method)
         if path == b"/livez":
             return json_response(method, "200 OK", {"live": True})
         if path == b"/readyz":

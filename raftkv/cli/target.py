@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 
-from raftkv import Client
 from raftkv.cli import terminal
 from raftkv.client.protocol import Login, parse_login
 
 if TYPE_CHECKING:
+    from raftkv import Client
     from raftkv.client.tls import Tls
 
 # Fail fast when the cluster is unreachable.
@@ -67,6 +67,8 @@ class Target:
             exactly_once: For bulk writes. A single command is not worth a session; exit code 5
                 reports an unknown outcome instead.
         """
+        from raftkv import Client  # imported lazily: the gateway needs none
+
         try:
             return Client(
                 self.addresses,

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import sys
 import textwrap
 from collections.abc import Sequence
@@ -118,7 +117,7 @@ def echo_notes(notes: Sequence[Note], *, err: bool = False) -> None:
         click.secho(printable_text(note.text), fg="yellow", err=err)
         if note.remedy:
             is_screen = (sys.stderr if err else sys.stdout).isatty()
-            width = shutil.get_terminal_size().columns if is_screen else sys.maxsize
+            width = _columns() if is_screen else sys.maxsize
             click.echo(indented(printable_text(note.remedy), width), err=err)
 
 
@@ -171,7 +170,7 @@ def rich_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], *, title:
 
     lines = [columns, *[[cell_text(cell) for cell in row] for row in rows]]
     width = 1 + sum(max(map(len, column)) + 3 for column in zip(*lines, strict=False))
-    fits = width <= shutil.get_terminal_size().columns
+    fits = width <= _columns()
     table = Table(
         box=box.ROUNDED if fits else None, pad_edge=fits,
         title=title or None, title_justify="left", header_style="bold",
@@ -198,3 +197,9 @@ def echo_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> None:
     from rich.console import Console
 
     Console().print(rich_table(columns, rows))
+
+
+def _columns() -> int:
+    import shutil  # imported lazily, for a faster start
+
+    return shutil.get_terminal_size().columns

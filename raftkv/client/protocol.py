@@ -25,7 +25,6 @@ from raftkv.errors import (
     ProtocolError,
     RequestError,
 )
-from raftkv.kv.catalog.databases import DATABASES
 
 Argument = bytes | bytearray | memoryview | str | int | float
 
@@ -310,6 +309,8 @@ def parse_database(nodes: str | Iterable[str]) -> int:
     Raises:
         ValueError: They select different databases, or one that is not from 0 to 15.
     """
+    from raftkv.kv.catalog.databases import DATABASES  # imported lazily, for a faster start
+
     text = named_database(nodes) or "0"
     if not text.isascii() or not text.isdigit() or int(text) >= DATABASES:
         raise ValueError(f"database must be from 0 to {DATABASES - 1}, got {text!r}")

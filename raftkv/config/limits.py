@@ -5,13 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, NamedTuple
 
+from raftkv.config.defaults import READ_AHEAD_BYTES_MAX as READ_AHEAD_BYTES_MAX
 from raftkv.config.units import parse_quantity
 from raftkv.config.value_types import GIB, KIB, MIB, Number, Switch, UserOverrides
 
 # The default of `request_arguments_max` up to release 0.2.0.
 OLD_REQUEST_ARGUMENTS_MAX = 65_536
-# The default of nodes and of the resuming gateway.
-READ_AHEAD_BYTES_MAX = 256 * MIB
 
 
 class QuotaLimits(NamedTuple):

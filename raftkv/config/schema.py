@@ -13,6 +13,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Annotated
 
+from raftkv.config.addresses import is_loopback, is_wildcard, split_address
 from raftkv.config.cache_rules import CacheRule
 from raftkv.config.limits import Limits
 from raftkv.config.value_types import (
@@ -29,10 +30,7 @@ from raftkv.config.value_types import (
     NumberPair,
     SettingKind,
     Switch,
-    is_loopback,
     is_node_id,
-    is_wildcard,
-    split_address,
 )
 from raftkv.types import Member, NodeId
 

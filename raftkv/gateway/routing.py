@@ -10,9 +10,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftkv.client.status import NodeStatus
-from raftkv.kv.catalog.cluster_version import GATEWAY_SESSIONS, PROVISIONAL_SETUP
 from raftkv.types.cluster_ids import RESTORED_REVISION_MIN
 
+# As in `kv.catalog.cluster_version`, which would load the command table at the start.
+GATEWAY_SESSIONS: Final = 5
+PROVISIONAL_SETUP: Final = 7
 # How long new connections wait for a leader before they are sent to another node.
 ELECTION_S: Final = 3.0
 # A node that is silent or leaderless this long, while another node leads, loses its connections.

@@ -20,8 +20,8 @@ from typing import Final, Self
 
 from raftkv.client.protocol import Login, encode_text, parse_addresses, split_address
 from raftkv.client.tls import Tls
-from raftkv.config.limits import READ_AHEAD_BYTES_MAX
-from raftkv.config.value_types import is_loopback
+from raftkv.config.addresses import is_loopback
+from raftkv.config.defaults import READ_AHEAD_BYTES_MAX
 from raftkv.gateway.activation import address_of
 from raftkv.gateway.discovery import Discovery
 from raftkv.gateway.handover import Handover

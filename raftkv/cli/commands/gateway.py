@@ -1,10 +1,15 @@
-"""`raftkv gateway`: runs the gateway in the foreground until it is stopped."""
+"""`raftkv gateway`: runs the gateway in the foreground until it is stopped.
+
+During a restart, clients wait for everything that this module imports. So what they do not need is
+imported where it is used, and by `_load_the_rest` soon after the start.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import errno
+import importlib
 import json
 import logging
 import os
@@ -12,23 +17,27 @@ import signal
 import socket
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
 import click
 
 from raftkv.cli import terminal
 from raftkv.cli.options import Target, target_options
-from raftkv.config.limits import READ_AHEAD_BYTES_MAX
-from raftkv.config.units import parse_quantity
-from raftkv.config.value_types import split_address
+from raftkv.config.addresses import split_address
+from raftkv.config.defaults import READ_AHEAD_BYTES_MAX
 from raftkv.gateway import handover, restart
 from raftkv.gateway.activation import address_of, passed_sockets
 from raftkv.gateway.password import PasswordFile
 from raftkv.gateway.resume.saved_state import READABLE_VERSIONS
 from raftkv.gateway.server import CLIENTS_MAX_DEFAULT, Gateway, LoggingObserver
-from raftkv.gateway.tls import ListenerTls
 from raftkv.supervision.systemd import Notifier
 from raftkv.transport.fd_limit import clients_possible
 
+if TYPE_CHECKING:
+    from raftkv.gateway.tls import ListenerTls
+
+# How long inherited clients have the process to themselves.
+_SETTLE_S = 1.0
 _RELOAD_S = 5.0
 _READINESS_S = 0.1
 
@@ -159,10 +168,25 @@ def _check_restart(server: Gateway, state_version: int, metrics: str | None) -> 
     """Raise unless this program could take over from a gateway with the same options."""
     if state_version not in READABLE_VERSIONS:
         raise click.UsageError(f"this release cannot read a state of version {state_version}.")
-    if metrics is not None:
-        import raftkv.admin.gateway_port  # noqa: F401
+    _load_the_rest(metrics)
     if problem := asyncio.run(server.try_login(has_leader=restart.caller_has_leader(os.environ))):
         raise click.ClickException(f"it cannot log in: {terminal.printable_text(problem)}")
+
+
+def _load_the_rest(metrics: str | None) -> None:
+    """Import what a running gateway may need, before another release replaces the files."""
+    importlib.import_module("raftkv.kv.catalog.key_specs")
+    if metrics is not None:
+        importlib.import_module("raftkv.admin.gateway_port")
+        importlib.import_module("raftkv.observe.prometheus_metrics")
+
+
+async def _load_later(metrics: str | None) -> None:
+    await asyncio.sleep(_SETTLE_S)
+    try:
+        await asyncio.to_thread(_load_the_rest, metrics)  # The event loop goes on serving.
+    except ImportError as error:
+        _log.error("the installed program is incomplete: %s", error)
 
 
 def _inherited(parcels: list[socket.socket]) -> handover.Handover:
@@ -185,6 +209,8 @@ def _read_ahead_bytes(text: str | None, *, resume: bool) -> int:
         return READ_AHEAD_BYTES_MAX
     if not resume:
         raise click.UsageError("--read-ahead needs --resume; without it, the nodes' limit applies.")
+    from raftkv.config.units import parse_quantity
+
     with contextlib.suppress(ValueError):
         if (size := parse_quantity(text, "bytes")) >= 0:
             return size
@@ -218,6 +244,8 @@ def _certificate(
     if not (cert and key):
         missing = [name for name in ("--listen-cert", "--listen-key") if name not in given]
         raise click.UsageError(f"{given[0]} needs {' and '.join(missing)}.")
+    from raftkv.gateway.tls import ListenerTls
+
     return ListenerTls(cert, key, ca)
 
 
@@ -251,7 +279,7 @@ class _GatewayService:
         restart.accept_signals()
         async with contextlib.AsyncExitStack() as stack:
             if metrics is not None:
-                from raftkv.admin.gateway_port import GatewayPort  # Slow to import.
+                from raftkv.admin.gateway_port import GatewayPort
 
                 port = GatewayPort(metrics, server, self._certificate, LoggingObserver())
                 with self._listening_on(metrics):
@@ -260,6 +288,7 @@ class _GatewayService:
             with self._listening_on(server.address):
                 await server.start(lambda: _inherited(parcels))
             stack.push_async_callback(server.close)
+            stack.callback(asyncio.create_task(_load_later(metrics)).cancel)
             # After SIGUSR2, the terminal or the pipe of the first start may be long gone.
             with contextlib.suppress(OSError):
                 if self._as_json:

@@ -8,7 +8,7 @@ Does no I/O; `leader_watch` opens, renews and closes the sessions.
 
 from __future__ import annotations
 
-import secrets
+import os
 from collections.abc import Callable
 from typing import Final
 
@@ -132,7 +132,7 @@ class SessionPool:
         """Add the sessions that the cluster has granted."""
         # A cluster that has lost the end of its log grants an id again. With numbers far apart,
         # one holder finds the session expired, instead of getting the other's results.
-        sessions = [Session(id_, asked_s, 1 + secrets.randbits(48)) for id_ in ids]
+        sessions = [Session(id_, asked_s, 1 + int.from_bytes(os.urandom(6))) for id_ in ids]
         self._all.update(sessions)
         self._free += sessions
         self.is_refused = not ids

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -310,3 +311,29 @@ def test_sigusr2_is_refused_after_a_typo_in_the_profile(cluster, node, stack, co
         gateway.wait_until(lambda: gateway.has_logged("(not )?restarting"))
         assert gateway.has_logged(f"not restarting.*{cause}"), gateway.log.read_text()
         assert wire.call("PING") == b"PONG"
+
+
+# Modules and packages that a process does not need to resume clients.
+LOADED_LATER = (
+    "aiohttp", "cryptography", "prometheus_client", "raftkv.client._sync", "raftkv.config.schema",
+    "raftkv.gateway.tls", "raftkv.observe", "raftkv.server", "raftkv.types.cluster",
+    "raftkv.types.status", "raftkv.kv.catalog.opcodes", "rich",
+)  # fmt: skip
+
+
+def test_clients_are_taken_over_before_anything_else_is_loaded(
+    cluster, node, stack, connect, monkeypatch
+):
+    monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
+    gateway = stack.enter_context(ProfiledGateway(cluster))
+    gateway.wait_until_ready()
+    wire = connect(gateway)
+    gateway.restart()
+    assert wire.call("INCR", "n") == 1
+    output = gateway.log.read_text().rpartition("handing over")[2].partition("taking over")[0]
+    loaded = re.findall(r"^import time:.*\| +(\S+)$", output, re.MULTILINE)
+    assert "raftkv.gateway.server" in loaded
+    assert not set(LOADED_LATER).intersection(loaded)
+    # A later import could find the files of another release.
+    gateway.wait_until(lambda: "prometheus_client" in gateway.log.read_text().split("taking")[-1])
+    assert gateway.metric("resumed_total") == 1

@@ -1,0 +1,26 @@
+"""What the gateway knows without the command table agrees with it."""
+
+import pytest
+
+from raftkv.gateway import routing
+from raftkv.gateway.resume.command_names import BLOCKING, logged_name, may_block
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.table import ROWS
+
+pytestmark = pytest.mark.pure
+
+
+def test_the_blocking_commands_are_those_of_the_table():
+    assert {row.name.encode() for row in ROWS if "blocking" in row.flags} == BLOCKING
+    assert all(may_block([name.lower(), b"key"]) for name in BLOCKING)
+    assert not [name for name in BLOCKING if b"|" in name]
+
+
+def test_the_cluster_versions_are_those_of_the_catalogue():
+    assert routing.GATEWAY_SESSIONS == cluster_version.GATEWAY_SESSIONS
+    assert routing.PROVISIONAL_SETUP == cluster_version.PROVISIONAL_SETUP
+
+
+def test_only_known_names_are_logged():
+    assert logged_name([b"client", b"reply", b"off"]) == "CLIENT REPLY"
+    assert logged_name([b"secret\xff"]) == "a newer command"
