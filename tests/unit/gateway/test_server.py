@@ -347,6 +347,23 @@ async def test_a_restart_closes_the_clients_that_are_out_of_place(runner, cluste
     assert not [one for one in cluster.nodes[1].session_requests if b"17" in one]
 
 
+@on_the_loop
+async def test_a_request_is_dropped_if_its_client_closes_during_a_restart(runner, cluster):
+    for node in cluster.nodes:
+        node.cluster_id = "c" * 32
+    near, far = socket.socketpair()
+    idle = SavedConversation(b"", 0, True, [], [], None, 0.0, b"")
+    gateway = Gateway(cluster.addresses, resume=True)
+    with far:
+        far.sendall(encode("INCR", "n"))
+        far.shutdown(socket.SHUT_WR)
+        await gateway.start(lambda: Handover([], [(near, SavedClient("c" * 32, idle, [], 0))]))
+        await until(lambda: not gateway.unready_reason)
+        statistics = gateway.statistics()
+        await gateway.close()
+        assert (statistics.resumable, statistics.resumed_total, far.recv(1)) == (0, 0, b"")
+
+
 @pytest.mark.parametrize("reply", [b"", b"*2\r\n$1\r\nq\r\n$1\r\na\r\n"], ids=["none", "job"])
 @on_the_loop
 async def test_a_wait_that_a_restart_ends_is_answered_or_handed_over(runner, cluster, reply):
