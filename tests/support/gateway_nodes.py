@@ -109,19 +109,22 @@ class FakeNode:
                 return _encode([{"client": node.address} for node in cluster.members])
             case [b"RAFT", b"ROUTING"]:
                 return _encode(cluster.routing)
-            case [b"RAFT", b"GATEWAY", *_] if not self.cluster_id:  # As in release 0.3.0.
-                return b"-ERR unknown subcommand 'GATEWAY'. Try RAFT HELP.\r\n"
-            case [b"RAFT", b"GATEWAY", *_] if not self.may_resume:
-                return b"-NOPERM this user has no permissions to run the 'raft|gateway' command\r\n"
-            case [b"RAFT", b"GATEWAY", b"INFO"]:
-                return b"*5\r\n%b:1\r\n:99\r\n:99\r\n$-1\r\n" % _encode(self.cluster_id)
-            case [b"RAFT", b"GATEWAY", b"CONNECT", *_]:
-                return b"+OK\r\n"
             case [b"RAFT", b"GATEWAY", *_]:
-                self.session_requests.append(request)
-                return b"*1\r\n:1\r\n"
+                return self._reply_to_gateway(request)
         self.requests.append(request)
         return b"" if request == [b"HANG"] else _encode(request[1] if request[1:] else self.id)
+
+    def _reply_to_gateway(self, request):
+        if not self.cluster_id:  # As in release 0.3.0.
+            return b"-ERR unknown subcommand 'GATEWAY'. Try RAFT HELP.\r\n"
+        if not self.may_resume:
+            return b"-NOPERM this user has no permissions to run the 'raft|gateway' command\r\n"
+        if request[2:] == [b"INFO"]:
+            return b"*5\r\n%b:1\r\n:99\r\n:99\r\n$-1\r\n" % _encode(self.cluster_id)
+        if request[2] == b"CONNECT":
+            return b"+OK\r\n"
+        self.session_requests.append(request)
+        return b"*1\r\n:1\r\n"
 
 
 class FakeNodes:
