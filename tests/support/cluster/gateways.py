@@ -8,11 +8,22 @@ import json
 import re
 import signal
 import sys
+from pathlib import Path
 
 from raftkv.deploy.node_process import GatewayProcess
 from tests.support.cluster.processes import WAIT_S, node_environment
+from tests.support.cluster.wire import Access, Endpoint
 from tests.support.free_ports import free_port
 from tests.support.waiting import wait_until
+
+
+class PlainAccess(Access):
+    """A login without TLS."""
+
+    context = None
+
+
+PLAIN_APP = PlainAccess(Path(), "app", "APP_PASSWORD")
 
 
 class ClusterGateway(GatewayProcess):
@@ -21,12 +32,14 @@ class ClusterGateway(GatewayProcess):
     Args:
         inside: Command prefix that runs it in a network namespace.
         source: The directory with its raftkv package, if not this tree.
+        path: A Unix socket to listen on, in place of a port on loopback.
     """
 
-    def __init__(self, cluster, *options, name="resuming", inside=(), source=None):
+    def __init__(self, cluster, *options, name="resuming", inside=(), source=None, path=""):
         self.password_file = cluster.directory / f"{name}-password"
         self.password_file.write_text("GATEWAY_PASSWORD\n")
-        self.address, self._metrics = (f"127.0.0.1:{free_port()}" for _ in range(2))
+        self.address = str(path) or f"127.0.0.1:{free_port()}"
+        self._metrics = f"127.0.0.1:{free_port()}"
         self._inside, self._source = inside, source
         if hasattr(cluster, "app"):
             options = ("--cacert", cluster.app.cacert, *options)
@@ -38,6 +51,10 @@ class ClusterGateway(GatewayProcess):
     @property
     def app_url(self):
         return f"redis://app:APP_PASSWORD@{self.address}"
+
+    @property
+    def app_entry(self):
+        return Endpoint(self.address, PLAIN_APP)
 
     def __enter__(self):
         self.spawn()
