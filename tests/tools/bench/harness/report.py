@@ -106,6 +106,12 @@ def table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     return "\n".join("| " + " | ".join(line) + " |" for line in lines) + "\n"
 
 
+def beside_last(columns: Sequence[Sequence[float]]) -> list[str]:
+    """Return the median and range of each column, and the ratio of its median to the last."""
+    *others, last = map(Spread.of, columns)
+    return [*(f"{one.text(0)}; {one.median / last.median:.2f}" for one in others), last.text(0)]
+
+
 def number(value: float | None, digits: int = 2) -> str:
     """Return a number for a table; a dash for an unknown one."""
     return "-" if value is None else f"{value:,.{digits}f}"

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import resource
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 
@@ -16,6 +18,21 @@ def processor_s(pid: int) -> float:
 def resident_bytes(pid: int) -> int:
     """Return the resident memory of a process."""
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * resource.getpagesize()
+
+
+def wait_until_connected(pids: Sequence[int], quiet_s: float) -> None:
+    """Wait until these processes have gained no file descriptor for `quiet_s`.
+
+    A gateway of 0.6.0 opens spare connections for some seconds after its clients have come.
+    """
+
+    def count() -> int:
+        return sum(len(os.listdir(f"/proc/{pid}/fd")) for pid in pids)
+
+    before = -1
+    while (now := count()) > before:
+        before = now
+        time.sleep(quiet_s)
 
 
 def written_bytes(pid: int) -> int:
