@@ -10,6 +10,8 @@ each. Variants use the compiled tree, if there is one. Servers that are not in t
 
 Ratios are taken within a round, and the tables have the medians of all rounds. Processor time is
 that of the servers alone; the leader's share limits a cluster whose nodes have a machine each.
+`deployed` runs four workloads on the production profile: directly with TLS, and through a gateway
+whose clients use no TLS. A connection for each request also goes to a cluster without TLS.
 `memory` is the growth of one fresh node's resident set, and `heap` what each further item takes in
 a store of this checkout. `harness.durations` describes the other parts.
 
@@ -41,6 +43,8 @@ from tests.support.kv.driver import apply, store_at
 from tests.tools.bench.harness import durations, plot, report
 from tests.tools.bench.harness.contenders import (
     Contender,
+    Deployed,
+    DeployedGateway,
     Etcd,
     RaftKv,
     Redis,
@@ -50,6 +54,7 @@ from tests.tools.bench.harness.contenders import (
 )
 from tests.tools.bench.harness.cost_workloads import (
     CORE,
+    DEPLOYED,
     GROUPS,
     SHAPES,
     WORKS,
@@ -63,10 +68,11 @@ from tests.tools.bench.harness.loads import KEYS, TIMEOUT_S
 from tests.tools.bench.harness.report import Spread, number, table
 from tests.tools.bench.harness.trees import COMPILED, PURE, add_tree_options, chosen_trees
 from tests.tools.bench.harness.usage import processor_s, resident_bytes
-from tests.tools.bench.harness.variants import SETTINGS, all_variants
+from tests.tools.bench.harness.variants import SETTINGS, Acl, all_variants
 
 RESTART_KEYS = (100_000, 1_000_000)
 KILLS = 20
+DEPLOYED_KEYS = 2_000
 FOLLOWERS_APPLY_S = 0.1
 ETCD_TURN_S = 1.5
 IDLE_S = 10.0
@@ -123,6 +129,7 @@ def measure(server: Contender, work: Work, scale: float) -> Cost:
         return _charged(server, lambda: _load_etcd(server, work))
     count = max(1, int(work.count * scale) // work.clients) * work.clients
     with work.prepared(server.address_for(work), count) as run:
+        server.settle()
         cost = _charged(server, lambda: (run(), count))
     wait_for_snapshot(server)  # or it would slow down the next server's turn
     return cost
@@ -259,9 +266,25 @@ def _figure_table(costs: Costs) -> str:
     return table([*columns, "leader", "each follower", "gateways"], rows)
 
 
+def _spread_table(costs: Costs) -> str:
+    digits = {"rate": 0, "p50_ms": 3, "leader_us": 0, "gateway_us": 0}
+
+    def cell(turns: list[Cost], metric: str) -> str:
+        spread = Spread.of([getattr(cost, metric) for cost in turns])
+        return spread.text(digits[metric]) if spread.most else "-"
+
+    rows = [
+        [work, name, *(cell(turns, metric) for metric in digits)]
+        for work, by_server in costs.items() for name, turns in by_server.items()
+    ]  # fmt: skip
+    return table(
+        ["workload", "as deployed", "per second", "p50, ms", "leader, µs", "gateway"], rows
+    )
+
+
 # -------------------------------------------------------------------- the parts
 
-PARTS = ("workloads", "memory", "heap", "idle", "failover", "restart", "cli")
+PARTS = ("workloads", "memory", "heap", "deployed", "idle", "failover", "restart", "cli")
 # The measurements of a part by row and server, and their tables.
 Result = tuple[dict[str, dict[str, Any]], str]
 
@@ -331,6 +354,22 @@ class Benchmark:
             (options.out / "costs.svg").write_text(picture, encoding="utf-8")
         ratios = [_ratio_table(costs, *pair) for pair in self._compared(builds)]
         return costs, "\n".join([_figure_table(costs), *filter(None, ratios)])
+
+    def deployed(self) -> Result:
+        options, wanted = self._options, []
+        for name, source in self._sources.items():
+            tree = Deployed(3, SETTINGS).of_tree(name, source)
+            wanted += [tree, DeployedGateway(tree, 1)]
+        builds = [name for name in (COMPILED, PURE) if name in self._sources]
+        plain = Acl("").of_tree(f"{builds[0]}, without TLS", self._sources[builds[0]])
+        with running([*wanted, plain], self._directory) as servers:
+            for server in servers:
+                server.fill(DEPLOYED_KEYS)
+            works = _selected(DEPLOYED, options.only)
+            costs = measure_rounds(servers, works, options.rounds, options.scale)
+        pairs = [*self._compared(builds), (through_gateways(builds[0]), plain.name)]
+        ratios = [_ratio_table(costs, *pair) for pair in pairs]
+        return costs, "\n".join([_spread_table(costs), *filter(None, ratios)])
 
     def _compared(self, builds: list[str]) -> list[tuple[str, str]]:
         """Return the pairs of servers that get a table of ratios, if both ran."""
@@ -419,7 +458,7 @@ def _parse_options() -> argparse.Namespace:
     add("--scale", type=float, default=1.0, help="multiplies the requests, keys and kills")
     add("--quick", action="store_true", help="a smoke test, without etcd")
     options = parser.parse_args()
-    if not _selected([*WORKS, *SHAPES], options.only):
+    if not _selected([*WORKS, *DEPLOYED, *SHAPES], options.only):
         parser.error(f"no workload or shape has {options.only!r} in its name")
     options.parts = options.parts or (PARTS[:3] if options.only else PARTS)
     if options.quick:

@@ -21,14 +21,18 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
 
+from tests.support.cluster.gateways import ClusterGateway
 from tests.support.cluster.processes import RealCluster, node_environment
+from tests.support.cluster.production import ProductionCluster, Profile
 from tests.support.cluster.wire import Wire, call
 from tests.support.free_ports import free_port
 from tests.support.repo import ROOT
-from tests.tools.bench.harness.cost_workloads import MAIN, Work
+from tests.tools.bench.harness.cost_workloads import MAIN, VALUE, Work, checked
 from tests.tools.bench.harness.loads import VALUE_BYTES, bench_command, run_program
+from tests.tools.bench.harness.usage import wait_until_connected
 
 START_S = 30.0
+QUIET_S = 0.5
 # Where to look for etcd's own client; Debian's golang-etcd-server-dev puts it in the first.
 GO_PATH = ("/usr/share/gocode", *filter(None, os.environ.get("GOPATH", "").split(":")))
 ETCD_LOAD = ROOT / "tests" / "tools" / "bench" / "harness" / "etcd_load" / "main.go"
@@ -81,6 +85,9 @@ class Contender(abc.ABC):
 
     def pids(self) -> list[int]:
         return self._pids
+
+    def settle(self) -> None:  # noqa: B027
+        """Wait for the end of the work that new clients cause in the background."""
 
     def fill(self, keys: int) -> None:
         """Write every key once, so that reads hit and the store has its full size."""
@@ -187,6 +194,38 @@ class ResumingGateways(Contender):
 
     def pids(self) -> list[int]:
         return [*self._nodes.pids(), *self._pids]
+
+
+class Deployed(RaftKv):
+    """A cluster on the production profile. Clients use TLS, and log in as `app`."""
+
+    def start(self, directory: Path) -> None:
+        profile = Profile(source=self.source)
+        self.cluster = ProductionCluster(directory, profile, overrides=self._overrides)
+        self.cleanup.enter_context(self.cluster).start()
+
+    def fill(self, keys: int) -> None:
+        with Wire(self.cluster.entry("leader")) as wire:
+            checked(wire.pipeline([("SET", f"key:{one:012}", VALUE) for one in range(keys)]))
+
+    def address_for(self, work: Work) -> str:
+        return self.cluster.entry("leader")
+
+
+class DeployedGateway(ResumingGateways):
+    """The gateway of a `Deployed` cluster. Its clients log in as `app`, without TLS."""
+
+    def start(self, directory: Path) -> None:
+        gateway = ClusterGateway(self._nodes.cluster, source=self._nodes.source)
+        self.cleanup.enter_context(gateway).wait_until_ready()
+        self.gateways.append(gateway.app_entry)
+        self._pids.append(gateway.pid)
+
+    def address_for(self, work: Work) -> str:
+        return self.gateways[0]
+
+    def settle(self) -> None:
+        wait_until_connected(self._pids, QUIET_S)
 
 
 def through_gateways(tree: str, count: int = 1) -> str:

@@ -9,6 +9,7 @@ import abc
 import contextlib
 import json
 import os
+import selectors
 import ssl
 import statistics
 import subprocess
@@ -197,9 +198,52 @@ class Exchange(Work):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Connect(Work):
-    """A new connection for one PING."""
+class Steady(Work):
+    """Clients that each send their next request as soon as they have a reply.
 
+    Unlike with redis-benchmark, their handshakes and logins are not measured.
+    """
+
+    request: Callable[[int], Request]
+
+    @contextlib.contextmanager
+    def prepared(self, address: str, count: int) -> Iterator[Callable[[], Timing]]:
+        requests = [encode(*self.request(number)) for number in range(count)]
+
+        def run(count: int = count) -> Timing:
+            latencies, sent, unsent = [], {}, iter(requests[:count])
+
+            def send(wire: Wire) -> None:
+                if request := next(unsent, None):
+                    sent[wire] = time.perf_counter()
+                    wire.send(request)
+
+            started = time.perf_counter()
+            for wire in wires:
+                send(wire)
+            while sent:
+                if not (ready := selector.select(TIMEOUT_S)):
+                    raise RuntimeError(f"{self.name} gets no reply")
+                for key, _ in ready:
+                    checked([key.data.read()])
+                    latencies.append(time.perf_counter() - sent.pop(key.data))
+                    send(key.data)
+            return Timing.of(latencies, time.perf_counter() - started)
+
+        with contextlib.ExitStack() as stack:
+            selector = stack.enter_context(selectors.DefaultSelector())
+            wires = [stack.enter_context(Wire(address)) for _ in range(self.clients)]
+            for wire in wires:
+                selector.register(wire.socket, selectors.EVENT_READ, wire)
+            run(self.clients)  # A gateway may open a session for a client's first write.
+            yield run
+
+
+@dataclass(frozen=True, kw_only=True)
+class Connect(Work):
+    """A new connection for one request, after the login if the address has one."""
+
+    request: Request = ("PING",)
     clients: int = 1
     tls: ssl.SSLContext | None = None
 
@@ -210,7 +254,7 @@ class Connect(Work):
             for _ in range(count):
                 started = time.perf_counter()
                 with Wire(address, self.tls) as wire:
-                    checked([wire.call("PING")])
+                    checked([wire.call(*self.request)])
                 latencies.append(time.perf_counter() - started)
             return Timing.of(latencies, sum(latencies))
 
@@ -274,9 +318,17 @@ def _store_session(number: int) -> list[Request]:
     ]  # fmt: skip
 
 
+def _set(number: int) -> Request:
+    return ("SET", f"key:{number:012}", VALUE)
+
+
+def _get(number: int) -> Request:
+    return ("GET", f"key:{number:012}")
+
+
 def _set_or_script(number: int) -> list[Request]:
     if number % 10:
-        return [("SET", f"key:{number:012}", VALUE)]
+        return [_set(number)]
     return [("EVAL", RATE_LIMITER, 1, f"hits:{number}", 3600)]
 
 
@@ -325,10 +377,8 @@ WORKS: tuple[Work, ...] = (
     Exchange(name="Lua sliding-window limiter", count=4_000, requests=_slide_window,
              setup=("DEL", *WINDOWS)),
     Connect(name="new connection", count=200),
-    Exchange(name="GET in lockstep", count=20_000,
-             requests=lambda number: [("GET", f"key:{number:012}")]),
-    Exchange(name="SET in lockstep", count=10_000,
-             requests=lambda number: [("SET", f"key:{number:012}", VALUE)]),
+    Exchange(name="GET in lockstep", count=20_000, requests=lambda number: [_get(number)]),
+    Exchange(name="SET in lockstep", count=10_000, requests=lambda number: [_set(number)]),
     Exchange(name="SET in lockstep with 10 % scripts", count=10_000, requests=_set_or_script),
     Queue(name="queue with BRPOP", count=3_000),
     Exchange(name="MULTI of 3", count=3_000, requests=_store_session),
@@ -341,6 +391,14 @@ WORKS: tuple[Work, ...] = (
     Job(name="BullMQ job", count=150, library="bullmq"),
     Job(name="BullMQ job, 50 at once", count=1_000, library="bullmq", clients=50),
 )  # fmt: skip
+# The workloads of the part `deployed`.
+EACH_REQUEST = Connect(name="connect, AUTH, GET, close", count=200, request=_get(0))
+DEPLOYED: tuple[Work, ...] = (
+    EACH_REQUEST,
+    Steady(name="SET", count=15_000, request=_set),
+    Steady(name="GET, 1 client", count=2_000, clients=1, request=_get),
+    Steady(name="SET, 1 client", count=500, clients=1, request=_set),
+)
 # The workloads whose geometric mean sums up a comparison.
 CORE = (
     "SET, 1 client", "GET, 1 client", "SET", "GET", "SET, pipeline 16", "GET, pipeline 16",
