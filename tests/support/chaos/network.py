@@ -35,6 +35,7 @@ _INSIDE = "CHAOS_WORLD"
 _CUT_PRIORITY = 80
 _SHAPE_PRIORITY = 90
 _SHAPED_TABLE = 101
+_JUMBO_BYTES = 9000
 _TEST_LIMIT_S = 300
 
 
@@ -208,6 +209,13 @@ class PacketLinks(ClusterLinks):
 
     # ----------------------------------------------------------- delay and loss
 
+    def use_jumbo_frames(self) -> None:
+        """Give new connections packets of 9,000 bytes, so that the shaper carries more bytes."""
+        for number in self._numbers:
+            self._ip(f"link set v{number} mtu {_JUMBO_BYTES}")
+            command = f"ip -n n{number} link set cable mtu {_JUMBO_BYTES}"
+            subprocess.run(command.split(), check=True)
+
     def set_baseline(self, *, round_trip_ms: float = 0.0, mbit: float = 0.0) -> None:
         """Set the delay and the bandwidth (0: no limit) that all links have without a fault."""
         self._delay_ms, self._mbit = round_trip_ms / 2, mbit
@@ -282,7 +290,7 @@ class PacketLinks(ClusterLinks):
             device = self._shaper.stdout.readline().strip()
             assert device, f"the shaper does not start: {self._log.read_text()}"
             # The device must not drop a burst while the shaper waits for a processor.
-            self._ip(f"link set {device} txqueuelen 20000 up")
+            self._ip(f"link set {device} txqueuelen 20000 mtu {_JUMBO_BYTES} up")
             for interface in ("all", device):
                 Path(f"/proc/sys/net/ipv4/conf/{interface}/rp_filter").write_text("0")
             self._ip(f"route replace default dev {device} table {_SHAPED_TABLE}")

@@ -1,10 +1,16 @@
-"""Measures pipelines, failover and restarts on the production profile.
+"""Measures pipelines, failover, restarts and large transfers on the production profile.
 
     python -m tests.tools.bench.production [--delay-ms 2] [--compiled DIR] [--against TREE ...]
 
 Prints a table with a column for each source tree. Each part gets a new cluster for each tree; the
 clients are always those of this tree. Our client finds the leader itself, so --via chooses only the
-entry of the other clients; by default, each entry is measured.
+entry of the other clients; by default, each entry is measured. Each cell but the last ends with its
+ratio to the last.
+
+`transfers` runs only if --only names it. It puts a resuming gateway on a machine of its own, 50 ms
+from a single node that neither syncs nor takes snapshots. The client uses its Unix socket. Packets
+are delayed, so TCP's windows and slow start apply, and the kernel's largest send buffer
+(`tcp_wmem`) bounds what one round trip carries. The trees take turns, with a new node each round.
 """
 
 from __future__ import annotations
@@ -28,9 +34,11 @@ from typing import Any, NamedTuple
 from raftkv import Client
 from tests.support.chaos import network, rolling
 from tests.support.chaos.script import ended_by_sigterm
+from tests.support.cluster.gateways import ClusterGateway
 from tests.support.cluster.production import (
     VIAS,
     ProductionCluster,
+    Profile,
     add_profile_options,
     profile_of,
 )
@@ -48,6 +56,7 @@ PIPELINES = {
     "100 `MULTI`": [one for s in SETS[:100] for one in (("MULTI",), s, ("EXEC",))],
 }
 BULK_JOBS = 200
+FAR_ROUND_TRIP_MS = 50
 
 
 class Sample(NamedTuple):
@@ -180,7 +189,48 @@ def restarts(cluster: ProductionCluster, options: argparse.Namespace) -> Iterato
     yield Sample("start from a current snapshot", rolling.snapshot_load_s(cluster.followers()[0]))
 
 
-PARTS = {part.__name__: part for part in (pipelines, failover, restarts)}
+class ClusterWithSpareMachine(ProductionCluster):
+    needs_links = True
+    spare_machines = 1
+
+
+def transfers(cluster: ProductionCluster, options: argparse.Namespace) -> Iterator[Sample]:
+    links, far, size = cluster.links, 2, options.transfer_mib
+    links.use_jumbo_frames()
+    links.shape([("n1", "n2"), ("n2", "n1")], delay_ms=FAR_ROUND_TRIP_MS / 2)
+    value = random.Random(1).randbytes(size << 20)
+    assert cluster.wait_for_leader().call("SET", "large", value) == b"OK"
+    requests = {
+        f"`GET` of {size} MiB": (("GET", "large"), value),
+        f"`MGET` of {2 * size} MiB": (("MGET", "large", "large"), [value, value]),
+        f"`SET` of {size} MiB": (("SET", "large", value), b"OK"),
+    }
+    for name, (request, expected) in requests.items():
+        # A connection that the gateway keeps would have a wide window from the previous request.
+        with ClusterGateway(
+            cluster, inside=links.inside(far), source=cluster.profile.source,
+            path=cluster.directory / f"{request[0]}.sock",
+        ) as gateway:  # fmt: skip
+            gateway.wait_until_ready()
+            with Wire(gateway.app_entry, timeout_s=rolling.PATIENCE_S) as wire:
+                for turn in ("first", "repeated"):
+                    begun_s = time.monotonic()
+                    reply = wire.call(*request)
+                    seconds = time.monotonic() - begun_s
+                    assert reply == expected, f"{name}: {reply!r:.200}"
+                    yield Sample(f"{name}, {turn}", seconds)
+
+
+PARTS = {part.__name__: part for part in (pipelines, failover, restarts, transfers)}
+
+
+def _cluster_for(part: str, directory: Path, profile: Profile) -> ProductionCluster:
+    if part == "transfers":
+        # Replicating and syncing such a value takes several times as long as its transfer.
+        settings = ("durability.sync=never", f"limits.snapshot_log_bytes={1 << 30}")
+        unshaped = Profile(source=profile.source)
+        return ClusterWithSpareMachine(directory, unshaped, size=1, overrides=settings)
+    return ProductionCluster(directory, profile)
 
 
 def _cell(samples: list[Sample]) -> str:
@@ -194,6 +244,18 @@ def _cell(samples: list[Sample]) -> str:
     return f"{text}, {errors:,} errors" if errors else text
 
 
+def _cells(columns: list[list[Sample]]) -> list[str]:
+    def median_s(samples: list[Sample]) -> float:
+        return statistics.median(one.seconds for one in samples) if samples else 0.0
+
+    *others, last = columns
+    cells = [
+        _cell(one) + (f"; {median_s(one) / median_s(last):.2f}" if one and median_s(last) else "")
+        for one in others
+    ]
+    return [*cells, _cell(last)]
+
+
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -201,12 +263,13 @@ def _options() -> argparse.Namespace:
     add_profile_options(parser, delay_ms=2.0)
     add_tree_options(parser)
     add = parser.add_argument
-    add("--only", nargs="+", choices=PARTS, default=list(PARTS))
+    add("--only", nargs="+", choices=PARTS, default=["pipelines", "failover", "restarts"])
     add("--dir", type=Path, help="parent of the temporary directory, on the disk to measure")
-    add("--rounds", type=int, default=3, help="of pipelines and failover (3)")
+    add("--rounds", type=int, default=3, help="of all parts but restarts (3)")
     add("--connections", type=int, default=200, help="in failover and restarts (200)")
     add("--tls-curve", metavar="NAME", help="for the resuming gateway (OpenSSL's choice)")
     add("--store-mb", type=int, default=20, help="data to write before the restarts (20)")
+    add("--transfer-mib", type=int, default=30, help="the size of the value in transfers (30)")
     add("--unions", type=int, default=500, help="slow commands to log before the restarts (500)")
     return parser.parse_args()
 
@@ -214,18 +277,19 @@ def _options() -> argparse.Namespace:
 def main() -> None:
     options = _options()
     profile = profile_of(options)
-    if profile.is_shaped:
+    if profile.is_shaped or "transfers" in options.only:
         network.enter()
     found: dict[str, dict[str, list[Sample]]] = defaultdict(lambda: defaultdict(list))
     with tempfile.TemporaryDirectory(dir=options.dir and options.dir.resolve()) as parent:
         print(report.machine_line(report.machine(Path(parent))))
         sources = chosen_trees(options, Path(parent))
         for part in options.only:
-            for title, source in sources.items():
+            turns = options.rounds if part == "transfers" else 1
+            for title, source in [*sources.items()] * turns:
                 chosen = dataclasses.replace(profile, via=None, source=source)
                 with (
                     tempfile.TemporaryDirectory(dir=parent) as directory,
-                    ProductionCluster(Path(directory), chosen) as cluster,
+                    _cluster_for(part, Path(directory), chosen) as cluster,
                 ):
                     if options.tls_curve:
                         cluster.resume_options = ("--tls-curve", options.tls_curve)
@@ -233,12 +297,13 @@ def main() -> None:
                     for sample in PARTS[part](cluster, options):
                         print(f"{title}: {sample.name}: {_cell([sample])}", file=sys.stderr)
                         found[sample.name][title].append(sample)
-    print(
-        f"`{profile}`; {options.connections} connections; restarts with {options.store_mb} MB and "
-        f"{options.unions} unions.\n"
-    )
+    if options.only != ["transfers"]:
+        print(
+            f"`{profile}`; {options.connections} connections; restarts with {options.store_mb} MB "
+            f"and {options.unions} unions.\n"
+        )
     rows = [
-        [name, *(_cell(columns[title]) for title in sources)] for name, columns in found.items()
+        [name, *_cells([columns[title] for title in sources])] for name, columns in found.items()
     ]
     print(report.table(["milliseconds: median (range)", *sources], rows))
 
