@@ -4,7 +4,8 @@
 
 The stores and nodes that the tests create become connections to one real node, behind
 `raftkv gateway --resume` and `LossyProxy`. The run also fails if nothing was resumed, or if a
-connection became a plain relay or was closed.
+connection became a plain relay or was closed. With `--gateway-tls`, the gateway uses TLS and a
+password towards the node.
 """
 
 from __future__ import annotations
@@ -92,6 +93,7 @@ class RemoteNode:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--drop-share", type=float, default=0.1, help="of the node's answers (0.1)")
     parser.addoption("--drop-seed", type=int, default=1, help="chooses the lost answers (1)")
+    parser.addoption("--gateway-tls", action="store_true", help="and a password, towards the node")
     parser.addoption("--no-resume", action="store_true", help="a plain gateway: tests must fail")
 
 
@@ -112,8 +114,9 @@ def gateway_and_node(
     """The addresses of the gateway and the node."""
     option, directory = pytestconfig.option, tmp_path_factory.mktemp("lossy")
     with lossy_gateway(
-        directory, option.drop_share, option.drop_seed, resume=not option.no_resume
-    ) as (gateway, proxy, node):
+        directory, option.drop_share, option.drop_seed, has_tls=option.gateway_tls,
+        resume=not option.no_resume,
+    ) as (gateway, proxy, node):  # fmt: skip
         yield gateway.address, node
         counts = gateway.statistics()
     pytestconfig.stash[_SUMMARY] = summary = (
