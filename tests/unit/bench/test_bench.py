@@ -6,21 +6,24 @@ Figures are not judged here: the machine is busy with the other tests.
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from raftkv.seams import Network
+from tests.support.chaos import network
 from tests.support.programs import require_tool
 from tests.support.repo import ROOT
-from tests.tools.bench import costs, large_cases, large_commands, turns
+from tests.tools.bench import costs, failovers, large_cases, large_commands, turns
 from tests.tools.bench.costs import heap_bytes_each
 from tests.tools.bench.harness import loads
 from tests.tools.bench.harness.contenders import through_gateways
-from tests.tools.bench.harness.cost_workloads import CORE, MAIN, SHAPES, WORKS
+from tests.tools.bench.harness.cost_workloads import CORE, DEPLOYED, MAIN, SHAPES, WORKS
 from tests.tools.bench.harness.report import Spread
 from tests.tools.bench.harness.trees import COMPILED, PURE, require_build
 from tests.tools.bench.harness.variants import all_variants
@@ -104,6 +107,14 @@ def test_the_costs_benchmark_measures_every_workload(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+def test_the_costs_benchmark_measures_a_deployment(tmp_path: Path) -> None:
+    facts = run_bench("costs", tmp_path, "--quick", "--parts", "deployed")
+    for work in DEPLOYED:
+        for server in (PURE, through_gateways(PURE)):
+            assert facts["deployed"][work.name][server][0]["leader_us"] > 0
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(("part", "rows"), [("failover", 1), ("restart", 4), ("cli", 5)])
 def test_the_costs_benchmark_measures_each_duration(tmp_path: Path, part: str, rows: int) -> None:
     facts = run_bench("costs", tmp_path, "--quick", "--parts", part)
@@ -173,10 +184,34 @@ def test_the_production_benchmark_prints_its_table(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+def test_a_transfer_through_a_far_gateway_takes_several_round_trips() -> None:
+    if problem := network.why_impossible():
+        pytest.skip(problem)
+    options = ["--only", "transfers", "--rounds", "1", "--transfer-mib", "1"]
+    table = loads.run_program([sys.executable, "-m", "tests.tools.bench.production", *options])
+    times_ms = re.findall(r"MiB, first \| ([\d,]+)", table)
+    assert [int(one.replace(",", "")) > 100 for one in times_ms] == [True] * 3
+
+
+@pytest.mark.long
 def test_the_failover_benchmark_prints_its_table() -> None:
-    options = ["--rounds", "1", "--only", "kill", ", 100"]
+    options = ["--rounds", "1", "--clients", "5"]
     table = loads.run_program([sys.executable, "-m", "tests.tools.bench.failovers", *options])
-    assert "| `kill -9`, 100 | " in table
+    for fault, _ in failovers.FAULTS.values():
+        assert f"| {fault}, 5 | " in table
+
+
+@pytest.mark.parametrize(
+    ("reply", "is_exact"), [(b":2", True), (b":1", False), (b":3", False), (b"-ERR", False)]
+)
+def test_a_counter_of_the_failover_benchmark_must_rise_by_one(reply: bytes, is_exact: bool) -> None:
+    counter = failovers.Counter(0, depth=1)
+    counter.connection_made(SimpleNamespace(write=len, abort=str))
+    counter.data_received(b"+OK\r\n+OK\r\n")
+    counter.start()
+    for data in (b":", b"1\r\n", reply + b"\r\n"):
+        counter.data_received(data)
+    assert (not counter.problem) == is_exact
 
 
 @pytest.mark.long
