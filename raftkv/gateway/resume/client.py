@@ -25,6 +25,7 @@ from raftkv.gateway.resume.client_state import (
     ClientState,
     state_after,
 )
+from raftkv.gateway.resume.command_names import logged_name, may_block
 from raftkv.gateway.resume.conversation import Conversation
 from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
 from raftkv.gateway.resume.linker import Linker, addresses_of
@@ -35,8 +36,6 @@ from raftkv.gateway.resume.outage_setup import PendingSetup, pending_in, take_an
 from raftkv.gateway.resume.saved_state import SavedClient
 from raftkv.gateway.resume.session_pool import NO_SESSION
 from raftkv.gateway.statistics import Counters
-from raftkv.kv.catalog.key_specs import name_of
-from raftkv.kv.catalog.table import ROWS
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp.encoder import encode_error
 from raftkv.resp.gateway_frames import encode_frame
@@ -49,8 +48,6 @@ _RETRY_S: Final = 0.02
 _RETRY_S_MAX: Final = 1.0
 # After this time, a request that does not block waits for a leader that is ill.
 _OVERDUE_S: Final = 2.0
-_BLOCKING: Final = frozenset(row.name.encode() for row in ROWS if "blocking" in row.flags)
-_COMMANDS: Final = frozenset(row.name.encode() for row in ROWS)
 
 
 class ClientHost(Protocol):
@@ -270,7 +267,7 @@ class ResumedClient(asyncio.Protocol):
         conversation = self._conversation
         waited_s = now_s - (conversation.sent_s or now_s)
         is_late = _OVERDUE_S <= waited_s < self._host.hold_s
-        return is_late and name_of(conversation.queue.requests[0]) not in _BLOCKING
+        return is_late and not may_block(conversation.queue.requests[0])
 
     def _empty_cache(self) -> None:
         if not self._is_cache_empty:
@@ -335,7 +332,7 @@ class ResumedClient(asyncio.Protocol):
             self.close("" if self._input_has_ended else "by_node")
         elif kind == frames.RELAY:
             conversation.receive(frames.ANSWER, 0, b"")
-            self._note_relayed(name_of(conversation.queue.requests[0]))
+            self._note_relayed(conversation.queue.requests[0])
             self._socket.write(self._notices.failed_over())
             self.write(body)
             self._relay("command", encode_frame(frames.RELAY))
@@ -359,12 +356,11 @@ class ResumedClient(asyncio.Protocol):
             elif kind == frames.OPTIONS and count & frames.NOT_RESUMABLE and body:
                 self._host.note_not_resumable(self._origin, "CLIENT TRACKING with REDIRECT")
 
-    def _note_relayed(self, name: bytes) -> None:
-        self._is_relayed_subscriber = name.endswith(b"SUBSCRIBE") or bool(
+    def _note_relayed(self, request: list[bytes]) -> None:
+        self._is_relayed_subscriber = request[0].upper().endswith(b"SUBSCRIBE") or bool(
             self._conversation.subscriptions
         )
-        command = name.decode().replace("|", " ") if name in _COMMANDS else "a newer command"
-        self._host.note_not_resumable(self._origin, command)
+        self._host.note_not_resumable(self._origin, logged_name(request))
 
     @property
     def _origin(self) -> str:
@@ -532,7 +528,7 @@ class ResumedClient(asyncio.Protocol):
         is_known = self._leader is not None and self._leader.protocol >= frames.COUNTS_PROTOCOL
         if link and is_known and (conversation.subscriptions or conversation.batch):
             link.send(encode_frame(frames.AWAY))
-        if link and conversation.batch and name_of(conversation.queue.requests[0]) in _BLOCKING:
+        if link and conversation.batch and may_block(conversation.queue.requests[0]):
             self._is_unblocking = True
             link.send(encode_frame(frames.END_OF_INPUT))
 

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from raftkv.config.limits import READ_AHEAD_BYTES_MAX
+from raftkv.config.defaults import READ_AHEAD_BYTES_MAX
 from raftkv.errors import ProtocolError
 from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.resume.client import ResumedClient

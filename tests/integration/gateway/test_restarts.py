@@ -317,7 +317,7 @@ def test_sigusr2_is_refused_after_a_typo_in_the_profile(cluster, node, stack, co
 LOADED_LATER = (
     "aiohttp", "cryptography", "prometheus_client", "raftkv.client._sync", "raftkv.config.schema",
     "raftkv.gateway.tls", "raftkv.observe", "raftkv.server", "raftkv.types.cluster",
-    "raftkv.types.status", "raftkv.kv.catalog.opcodes", "rich",
+    "raftkv.types.status", "raftkv.kv", "raftkv.config.limits", "rich",
 )  # fmt: skip
 
 
