@@ -540,13 +540,16 @@ class ResumedClient(asyncio.Protocol):
             self.write(conversation.receive(frames.ANSWER, 1, rest))
         self.link_lost()
 
-    @property
-    def has_left(self) -> bool:
-        """Whether waiting after `leave` would deliver nothing more."""
+    def has_left(self, elapsed_ms: int) -> bool:
+        """Whether waiting after `leave` would deliver nothing more; call it at this interval."""
         if not self.can_be_handed_over:
             return False
-        is_due = self._link and self._conversation.batch and self._host.watch.leader
-        return not (self._socket.is_writable and (is_due or self._socket.unsent_bytes))
+        if not self._socket.is_writable:
+            return True
+        if self._link and self._conversation.batch and self._host.watch.leader:
+            return False
+        # Unsent output is handed over. Messages may never end, so only replies are awaited.
+        return bool(self._conversation.subscriptions) or not self._socket.is_sending(elapsed_ms)
 
     def hand_over(self) -> tuple[socket.socket, SavedClient] | None:
         """Stop serving it, and return its socket and state; None if it cannot continue."""

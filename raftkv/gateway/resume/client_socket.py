@@ -5,9 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+from typing import Final
 
 from raftkv.gateway.resume.unsent_output import UnsentOutput
 from raftkv.transport.output_stall import OutputStall, close_or_reset
+
+# A client that has taken no output for this long does not hold up a restart.
+_SENDING_MS: Final = 30
 
 
 class ClientSocket:
@@ -27,6 +31,7 @@ class ClientSocket:
         self.is_reading = self.is_writable = True
         self.stall: OutputStall | None = None
         self._has_read_ahead = self._is_tls = False
+        self._last_output: OutputStall | None = None
         self._unsent: UnsentOutput | None = None
 
     def attach(self, transport: asyncio.Transport, buffer_bytes: int) -> None:
@@ -76,6 +81,13 @@ class ClientSocket:
             if not self._is_tls and (buffered := transport.get_write_buffer_size()):
                 unsent = self._unsent = self._unsent or UnsentOutput()
                 unsent.add(data, buffered)
+
+    def is_sending(self, elapsed_ms: int) -> bool:
+        """Whether output is left, and the client is taking it; call it at this interval."""
+        if not self.unsent_bytes:
+            return False
+        watched = self._last_output = self._last_output or OutputStall(self.transport)
+        return watched.count_idle(elapsed_ms) <= _SENDING_MS
 
     def forget_sent_output(self) -> None:
         if (unsent := self._unsent) is not None and not self.is_gone:

@@ -35,6 +35,7 @@ _LINKS_OPENING_MAX: Final = 256
 _DRAIN_S: Final = 1.0
 # The latter while clients wait for the next process. Sessions also expire.
 _HURRIED_S: Final = 0.2
+_POLL_MS: Final = 10
 # Nodes are probed twice a second.
 _SILENT_S: Final = 1.0
 # Only so soon after an election does such a short silence mean that a node has failed.
@@ -149,8 +150,9 @@ class Resumer:
             async with asyncio.timeout(_DRAIN_S):
                 # The event loop sends what the links were given only after this iteration.
                 await asyncio.sleep(0.001)
-                while not all(hands_over and client.has_left for client in self.clients):
-                    await asyncio.sleep(0.01)
+                # A list, because each client must be asked each time.
+                while [one for one in self.clients if not (hands_over and one.has_left(_POLL_MS))]:
+                    await asyncio.sleep(_POLL_MS / 1000)
         has_subscribers = any(client.is_resumable_subscriber for client in self.clients)
         kept = [one for client in tuple(self.clients) if hands_over and (one := client.hand_over())]
         carrier = next((saved for _, saved in kept if saved.cluster_id is not None), None)
