@@ -88,12 +88,12 @@ class Stream:
 
     Attributes:
         extra: The values of `get_extra_info`. There is no socket, because the trunk's is shared.
-        protocol: None before `attach`, and after the stream has closed.
+        attached: Its protocol; None before `attach`, and after the stream has closed.
     """
 
     def __init__(self, trunk: Trunk, flow: Flow) -> None:
         self.extra: dict[str, object] = {}
-        self.protocol: StreamProtocol | None = None
+        self.attached: StreamProtocol | None = None
         self.is_due = False
         self._trunk = trunk
         self._multiplexer = trunk.multiplexer
@@ -104,7 +104,7 @@ class Stream:
         flow.owner = self
 
     def attach(self, protocol: StreamProtocol) -> None:
-        self.protocol, self._is_reading = protocol, True
+        self.attached, self._is_reading = protocol, True
         protocol.connection_made(self)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
@@ -127,7 +127,7 @@ class Stream:
 
     def deliver(self) -> None:
         """Pass one read to the protocol, if it is reading."""
-        flow, protocol = self._flow, self.protocol
+        flow, protocol = self._flow, self.attached
         if protocol is None:
             return
         if self._is_reading and flow.inbox:
@@ -141,7 +141,7 @@ class Stream:
 
     def update(self) -> None:
         """Tell the protocol what has changed. Only the trunk calls this."""
-        flow, protocol = self._flow, self.protocol
+        flow, protocol = self._flow, self.attached
         if protocol is None:
             if flow.is_closed:
                 flow.owner = None  # It refers to this stream.
@@ -158,7 +158,7 @@ class Stream:
             if not protocol.eof_received():
                 self.close()
         if flow.is_closed:
-            self.protocol = flow.owner = None
+            self.attached = flow.owner = None
             protocol.connection_lost(None)
 
     # ------------------------------------------------------------ output
@@ -172,7 +172,7 @@ class Stream:
         self._wrote()
 
     def _wrote(self) -> None:
-        flow, protocol = self._flow, self.protocol
+        flow, protocol = self._flow, self.attached
         self._trunk.flush_soon()
         if flow.has_lost_output:
             self._trunk.update_soon(self)

@@ -59,18 +59,18 @@ class _NodeTrunk:
     def look(self, node: WatchedNode) -> None:
         """Ping the node, and move the clients off the trunk if only probes reach the node."""
         trunk, report, now_s = self.trunk, node.report, time.monotonic()
-        self.pinged_s = self.pinged_s or now_s
+        pinged_s = self.pinged_s = self.pinged_s or now_s
         trunk.ping()
         if report is None and not trunk.streams:
             # After a partition, a new connection works sooner than TCP retransmits on this one.
             trunk.abort()
-        elif report is not None and report.asked_s > self.pinged_s + SILENT_S:
+        elif report is not None and report.asked_s > pinged_s + SILENT_S:
             if not self._is_reported:
                 _log.warning("%s answers, but not on the trunk; opening another", self._address)
             self._is_reported = True
             trunk.retire()
             for stream in trunk.streams:
-                cast(NodeLink, stream.protocol).leave_silent_trunk()
+                cast(NodeLink, stream.attached).leave_silent_trunk()
             if not trunk.streams:
                 trunk.abort()
 

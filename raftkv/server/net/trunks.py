@@ -147,10 +147,10 @@ class TrunkEnd:
         return not reason
 
     def _why_refused(self) -> str:
-        service, tls = self.service, self._trunks.tls
+        service, tls, expiry_s = self.service, self._trunks.tls, self._expiry_s
         if not service.accounts.would_admit_again(self.connection.session):
             return "its login is no longer valid"
-        if self._expiry_s is not None and service.context.clock.wall_ms() > 1000 * self._expiry_s:
+        if expiry_s is not None and service.context.clock.wall_ms() > 1000 * expiry_s:
             return "its certificate has expired"
         if self._verified_by is not None and tls is not None and tls() is not self._verified_by:
             return "this node's certificates have changed"
