@@ -32,7 +32,7 @@ def run(name: str, tmp_path: Path, *options: str) -> subprocess.CompletedProcess
     "name", [pytest.param(one, marks=() if one == SHORT else pytest.mark.long) for one in FILES]
 )
 def test_replies_are_still_those_of_redis(name: str, tmp_path: Path) -> None:
-    done = run(name, tmp_path)
+    done = run(name, tmp_path, "--gateway-tls")
     assert done.returncode == 0, done.stdout + done.stderr
 
 

@@ -36,7 +36,8 @@ CHECKS = {
         tests/unit/kv/test_old_logs.py tests/unit/resp/test_scanner.py
         tests/unit/supervision/test_stall_timer.py""",
     "the resuming gateway": f"""{_PYTEST} -m 'not long'
-        tests/unit/gateway tests/integration/gateway/test_resumed_connections.py""",
+        tests/unit/gateway tests/integration/gateway/test_resumed_connections.py
+        tests/integration/gateway/test_trunks.py""",
     "a cluster of both builds": "tests.support.cluster.mixed_builds",
 }
 CHECKS_WITH_SCRIPTS = {

@@ -8,12 +8,14 @@ import redis
 from redis.cache import CacheConfig
 
 from raftkv.deploy.cluster_files import RoleCounts
-from tests.support.cases import long
+from raftkv.gateway import handover
 from tests.support.cluster.gateways import ClusterGateway
 from tests.support.cluster.one_url import PAGE
 from tests.support.cluster.processes import RealCluster
+from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import Wire, encode
 from tests.support.programs import require_release
+from tests.support.repo import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -68,9 +70,12 @@ class Application:
         assert self._worker.read()[1] == b"job"
 
 
-@pytest.mark.parametrize("nodes", ["old", "new", *long(["old to new", "new to old"])])
-def test_both_gateways_serve_their_clients_through_a_failover(tmp_path, nodes):
-    source = require_release("0.4.0", tmp_path / "source")
+@pytest.mark.long_except("0.6.0-old", "0.6.0-new")
+@pytest.mark.parametrize("nodes", OLD_NODES)
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0"])
+def test_both_gateways_serve_their_clients_through_a_failover(tmp_path, release, nodes):
+    source, has_pushes = require_release(release, tmp_path / "source"), release != "0.4.0"
+    is_durable = has_pushes or nodes == "new"
     with (
         RealCluster(tmp_path / "cluster", overrides=STEADY) as cluster,
         contextlib.ExitStack() as stack,
@@ -78,14 +83,14 @@ def test_both_gateways_serve_their_clients_through_a_failover(tmp_path, nodes):
         for node in cluster.nodes:
             if node.id in OLD_NODES[nodes]:
                 node.environment = {"PYTHONPATH": str(source)}
-            else:
+            if has_pushes or node.id not in OLD_NODES[nodes]:
                 node.overrides = ("notifications.durable_pubsub=true",)
         cluster.start()
         leader = cluster["n1"]
         cluster.make_leader(leader)
         for line in re.findall(r"^ACL SETUSER .*", PAGE.read_text(), re.MULTILINE):
             cluster.wait_until(lambda line=line: leader.call(*line.split()) == b"OK", line)
-        if nodes == "new":
+        if is_durable:
             cluster.wait_until(
                 lambda: b"yes" in leader.call("CONFIG", "GET", "durable-pubsub"), "the setting"
             )
@@ -97,11 +102,33 @@ def test_both_gateways_serve_their_clients_through_a_failover(tmp_path, nodes):
         old.check()
         new.check()
         leader.kill()
-        new.check(are_pushes_cut=nodes != "new")
-        old.check(are_pushes_cut=True)
+        new.check(are_pushes_cut=not is_durable)
+        old.check(are_pushes_cut=not has_pushes)
         for application in (old, new):
             application.check()
             application.check_worker()
+
+
+@pytest.mark.skipif(not handover.IS_SUPPORTED, reason="systemd is for Linux")
+def test_a_gateway_of_0_6_0_and_this_one_hand_their_clients_over_to_each_other(tmp_path):
+    old, installed = require_release("0.6.0", tmp_path / "old"), tmp_path / "installed"
+    installed.symlink_to(old)
+    with (
+        ProductionCluster(tmp_path, size=1, durable_pubsub=True) as cluster,
+        contextlib.ExitStack() as stack,
+    ):
+        cluster.start_upgraded()
+        gateway = stack.enter_context(ClusterGateway(cluster, source=installed))
+        application = Application(gateway, stack)
+        application.check()
+        for tree in (ROOT, old):
+            installed.unlink()
+            installed.symlink_to(tree)
+            gateway.restart()
+            application.check()
+            assert gateway.has_logged("taking over [3-9] clients")
+            assert (b"trunk=1" in cluster.nodes[0].call("CLIENT", "LIST")) == (tree == ROOT)
+        application.check_worker()
 
 
 @pytest.mark.long  # the node decides what is a write, as the default tests of `batching` show

@@ -1,25 +1,22 @@
 """The sockets, sessions and limits of the resuming gateway, in front of a real node."""
 
-import asyncio
 import contextlib
 import re
 import shutil
 import socket
 import struct
-import threading
 import time
 
 import pytest
-import uvloop
 
 from raftkv.client.tls import Tls
 from raftkv.gateway import discovery
 from raftkv.gateway.resume import conversation, leader_watch, resumer, session_pool
 from raftkv.gateway.resume.client import ResumedClient
-from raftkv.gateway.server import Gateway
 from raftkv.gateway.tls import ListenerTls
 from raftkv.resp import gateway_frames as frames
 from raftkv.transport import output_stall
+from tests.support.cluster.gateways import serving
 from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.tls import CLIENT, address_of, client_context, encrypt, make_certificates
@@ -27,32 +24,6 @@ from tests.support.cluster.wire import Wire, encode
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
-
-
-@contextlib.contextmanager
-def serving(nodes, listen="127.0.0.1:0", *, resume=True, **options):
-    """Run a gateway in a thread; yield it, and a function that returns its statistics."""
-    loop, errors = uvloop.new_event_loop(), []
-    loop.set_exception_handler(lambda _, context: errors.append(context))
-    thread = threading.Thread(target=loop.run_forever)
-    thread.start()
-
-    def run(work):
-        return asyncio.run_coroutine_threadsafe(work, loop).result(30)
-
-    async def statistics():
-        return gateway.statistics()
-
-    gateway = Gateway(nodes, listen, resume=resume, **options)
-    try:
-        run(gateway.start())
-        yield gateway, lambda: run(statistics())
-    finally:
-        run(gateway.close())
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join()
-        loop.close()
-    assert not errors
 
 
 @pytest.fixture(scope="module")

@@ -1,16 +1,21 @@
-"""A gateway process that a test can freeze, restart, put on another machine, or take from git."""
+"""Gateways for tests: a process to freeze, restart, move or take from git, or one in a thread."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import http.client
 import json
 import re
 import signal
 import sys
+import threading
 from pathlib import Path
 
+import uvloop
+
 from raftkv.deploy.node_process import GatewayProcess
+from raftkv.gateway.server import Gateway
 from tests.support.cluster.processes import WAIT_S, node_environment
 from tests.support.cluster.wire import Access, Endpoint
 from tests.support.free_ports import free_port
@@ -105,3 +110,29 @@ class ClusterGateway(GatewayProcess):
         self.wait_until(lambda: words in self.unready_reason())
         self.wait_until(lambda: json.loads(self.get("/readyz")).get("cause") == cause)
         assert "\nraftkv_gateway_ready 0.0\n" in self.get("/metrics")
+
+
+@contextlib.contextmanager
+def serving(nodes, listen="127.0.0.1:0", *, resume=True, **options):
+    """Run a gateway in a thread; yield it, and a function that returns its statistics."""
+    loop, errors = uvloop.new_event_loop(), []
+    loop.set_exception_handler(lambda _, context: errors.append(context))
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+
+    def run(work):
+        return asyncio.run_coroutine_threadsafe(work, loop).result(30)
+
+    async def statistics():
+        return gateway.statistics()
+
+    gateway = Gateway(nodes, listen, resume=resume, **options)
+    try:
+        run(gateway.start())
+        yield gateway, lambda: run(statistics())
+    finally:
+        run(gateway.close())
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
+    assert not errors
