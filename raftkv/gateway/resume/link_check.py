@@ -1,7 +1,7 @@
 """Tests whether the gateway could serve a new client, by opening a connection to the leader.
 
 Connections that are open outlast a changed password, an expired certificate and a full leader, so
-only a new one can tell.
+only a new one can tell. The exception is the first check of each leader, which uses its trunk.
 """
 
 from __future__ import annotations
@@ -54,18 +54,22 @@ class LinkCheck:
             self.check_soon()
 
     async def _keep_checking(self, leader: Leader) -> None:
+        # While clients resume, a handshake from each gateway would delay them.
+        may_share = True
         while True:
-            self.problem = await self._check(leader)
+            self.problem, may_share = await self._check(leader, may_share=may_share), False
             self._doubt.clear()
             await asyncio.sleep(_PAUSE_S)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_INTERVAL_S - _PAUSE_S):
                     await self._doubt.wait()
 
-    async def _check(self, leader: Leader) -> str:
+    async def _check(self, leader: Leader, *, may_share: bool) -> str:
         address = leader.node.address
         try:
-            link = await self._linker.open(leader, OWN_ADDRESSES, is_resumed=False, may_share=False)
+            link = await self._linker.open(
+                leader, OWN_ADDRESSES, is_resumed=False, may_share=may_share
+            )
         except ssl.SSLError as error:
             return unreachable(address, explained(error))
         except OSError as error:
