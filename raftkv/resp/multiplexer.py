@@ -6,13 +6,16 @@ Invariants:
 * Credit is given for the bytes that the stream's owner has read.
 * END and CLOSE follow all data of their stream, unless `reset` has dropped that data.
 * A stream's number is never used again. Frames for a stream that has closed are dropped.
-* Short output goes first. Long output is cut into chunks, and the streams take turns.
+* Short output goes first. Long output is cut into chunks, most of which go to the stream that began
+  first. With equal turns, all answers of a burst would be incomplete at once, and fill the reader.
 """
 
 from __future__ import annotations
 
+from bisect import insort
 from collections import deque
 from collections.abc import Iterable
+from operator import attrgetter
 from typing import Any, Final
 
 from raftkv.errors import ProtocolError
@@ -25,6 +28,9 @@ WINDOW_BYTES_MAX: Final = 4 * 1024 * 1024
 # `take_output` returns about this much data at most, and so does `read`.
 TURN_BYTES: Final = 256 * 1024
 _SHORT_BYTES: Final = 16 * 1024
+# A stream goes to the end of the line after this much. A gateway keeps no more of one answer.
+_RANK_BYTES: Final = 16 * 1024 * 1024
+_RANK: Final = attrgetter("rank")
 
 
 class Flow:
@@ -36,6 +42,7 @@ class Flow:
         sent_bytes: Output that has waited and was then sent.
         credit: How many more bytes this end may send.
         inbox: Input that the owner has not read.
+        rank: Its place among the streams with long output; 0 until it needs one.
         window: The limit on the input that is unread or on its way.
         has_end: No input follows that in `inbox`.
         is_peer_gone: The peer has closed the stream, or the connection is lost.
@@ -48,6 +55,7 @@ class Flow:
         self.owner: Any = None
         self.outbox: deque[Any] = deque()
         self.unsent_bytes = self.sent_bytes = 0
+        self.rank = self.ranked_at_bytes = 0
         self.credit = FIRST_WINDOW_BYTES
         self.last_frame = 0  # END or CLOSE, once the owner has asked for it
         self.awaits_turn = self.is_starved = self.has_lost_output = self.is_closed = False
@@ -76,7 +84,8 @@ class Multiplexer:
         self._is_congested = False
         # The streams that have output and credit.
         self._short: deque[Flow] = deque()
-        self._long: deque[Flow] = deque()
+        self._long: list[Flow] = []  # by rank
+        self._last_rank = self._position = 0
 
     def open(self) -> Flow:
         self._last_number += 1
@@ -129,6 +138,8 @@ class Multiplexer:
                     raise ProtocolError(f"stream {number} has sent data beyond {limit}")
                 flow.inbox += data[body:end]
                 flow.is_peer_starved = False
+                if not flow.unsent_bytes:
+                    flow.rank = 0  # What it sends next answers this input.
                 changed.append(flow)
             elif flow is not None:
                 self._control_stream(flow, kind, value, changed)
@@ -262,9 +273,15 @@ class Multiplexer:
     def _ask_for_turn(self, flow: Flow) -> None:
         if flow.awaits_turn or not flow.unsent_bytes:
             return
-        if flow.credit:
+        if flow.credit and flow.unsent_bytes <= _SHORT_BYTES:
             flow.awaits_turn = True
-            (self._short if flow.unsent_bytes <= _SHORT_BYTES else self._long).append(flow)
+            self._short.append(flow)
+        elif flow.credit:
+            flow.awaits_turn = True
+            if not flow.rank or flow.sent_bytes - flow.ranked_at_bytes > _RANK_BYTES:
+                self._last_rank += 1
+                flow.rank, flow.ranked_at_bytes = self._last_rank, flow.sent_bytes
+            insort(self._long, flow, key=_RANK)
         elif not flow.is_starved:
             flow.is_starved = True
             self._send(frames.STARVED, flow.number)
@@ -275,6 +292,11 @@ class Multiplexer:
         self._room = 0 if is_congested else TURN_BYTES
 
     @property
+    def is_busy(self) -> bool:
+        """Whether output waits for the connection."""
+        return self._is_congested or bool(self._short or self._long)
+
+    @property
     def has_output(self) -> bool:
         return bool(self._output) or (not self._is_congested and bool(self._short or self._long))
 
@@ -283,10 +305,12 @@ class Multiplexer:
         if not self._is_congested:
             while self._short and self._room > 0:
                 self._take_turn(self._short.popleft(), advanced)
-            # However much short output there is, long output gets one chunk.
-            self._room = max(self._room, 1)
+            if self._long:
+                # However much other output there is, one chunk goes to each stream in rotation.
+                self._position = (self._position + 1) % len(self._long)
+                self._take_turn(self._long.pop(self._position), advanced)
             while self._long and self._room > 0:
-                self._take_turn(self._long.popleft(), advanced)
+                self._take_turn(self._long.pop(0), advanced)
             self._room = TURN_BYTES
         output, self._output = self._output, []
         return b"".join(output)

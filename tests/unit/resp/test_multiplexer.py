@@ -139,7 +139,7 @@ def test_the_window_of_a_stream_with_short_replies_stays():
     assert pair.opened[0].window == FIRST_WINDOW_BYTES
 
 
-def test_short_output_goes_first_and_long_output_takes_turns():
+def test_short_output_goes_first_and_long_output_is_cut_into_chunks():
     pair = Pair(3)
     pair.node.set_congested(is_congested=True)
     for flow, body in zip(pair.accepted, (NOISE, NOISE, b"+OK\r\n"), strict=True):
@@ -147,7 +147,7 @@ def test_short_output_goes_first_and_long_output_takes_turns():
     assert not pair.node.has_output
     pair.node.set_congested(is_congested=False)
     output = pair.node.take_output([])
-    assert [one.number for one in pair.gateway.receive(output)] == [3, 1, 2, 1, 2]
+    assert [one.number for one in pair.gateway.receive(output)] == [3, 2, 1, 1, 1]
     assert len(output) < TURN_BYTES + CHUNK_BYTES
 
 
@@ -238,3 +238,24 @@ def exchange():
 def test_the_frames_of_protocol_8_keep_their_format():
     assert exchange() == ast.literal_eval((GOLDEN / "gateway-trunk-v8.txt").read_text())
     assert (CHUNK_BYTES, FIRST_WINDOW_BYTES) == (65_536, 262_144)
+
+
+def test_a_burst_of_long_replies_is_finished_one_by_one():
+    """A gateway keeps each answer until it is whole, so equal turns would fill its memory."""
+    pair, size, peak = Pair(60), 250_000, 0
+    for flow in pair.accepted:
+        pair.node.write(flow, NOISE[:size])
+    while pair.node.has_output:
+        pair.gateway.receive(pair.node.take_output([]))
+        peak = max(peak, sum(len(one.inbox) % size for one in pair.opened))
+    assert peak < 60 * size / 5
+
+
+def test_a_later_reply_moves_beside_an_earlier_long_one():
+    pair = Pair(2)
+    pair.accepted[0].credit = pair.opened[0].window = WINDOW_BYTES_MAX
+    pair.node.write_parts(pair.accepted[0], [NOISE] * 4)
+    pair.node.write(pair.accepted[1], NOISE[:100_000])
+    for _ in range(4):
+        pair.gateway.receive(pair.node.take_output([]))
+    assert len(pair.opened[1].inbox) == 100_000
