@@ -31,7 +31,7 @@ CLOSING_S: Final = 30.0
 # Short output waits behind whatever the transport and the kernel hold, so they get little.
 _TRANSPORT_BYTES: Final = 64 * 1024
 _KERNEL_BYTES: Final = 128 * 1024
-_WRITES_PER_FLUSH: Final = 4
+_WRITES_PER_FLUSH: Final = 16
 # Data waits in its streams, so only a peer that reads no control frames can cause this much.
 _UNSENT_BYTES_MAX: Final = 4 * 1024 * 1024
 _HIGH_WATER_BYTES: Final = 64 * 1024
@@ -46,6 +46,10 @@ class StreamProtocol(Protocol):
 
     def input_kept(self, size: int) -> None:
         """Note that this many more bytes wait in the stream."""
+        ...
+
+    def input_dropped(self, data: bytes) -> None:
+        """Look at the unread input of a stream that ends because its peer is gone."""
         ...
 
     def eof_received(self) -> bool | None: ...
@@ -152,6 +156,7 @@ class Stream:
             protocol.resume_writing()
         self.deliver()
         if flow.has_lost_output and not (self._is_closing or (self._is_reading and flow.inbox)):
+            protocol.input_dropped(bytes(flow.inbox))
             self.abort()
         if flow.has_end and self._is_reading and not (flow.inbox or self._has_told_end):
             self._has_told_end = True
@@ -183,6 +188,10 @@ class Stream:
     def had_turn(self) -> None:
         if self._is_full or self._flow.is_closed:
             self._trunk.update_soon(self)
+
+    @property
+    def is_trunk_busy(self) -> bool:
+        return self._multiplexer.is_busy
 
     @property
     def is_peer_gone(self) -> bool:

@@ -107,6 +107,11 @@ class NodeLink(asyncio.Protocol):
         if not self.transport.is_closing():
             (self.transport.write_eof if self.transport.can_write_eof() else self.transport.close)()
 
+    def close(self) -> None:
+        """Close after the data so far."""
+        self._owner = None
+        self.transport.close()
+
     def abort(self) -> None:
         self._owner = None
         self.reader.clear()
@@ -148,6 +153,9 @@ class NodeLink(asyncio.Protocol):
     def input_kept(self, size: int) -> None:
         if self._memory is not None:
             self._memory.note_growth(size)
+
+    def input_dropped(self, data: bytes) -> None:
+        """Do nothing: an answer that is lost is replayed, and a relay closes."""
 
     def pause_writing(self) -> None:
         self.is_writable = False

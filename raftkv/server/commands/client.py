@@ -217,7 +217,9 @@ def handle_unblock(context: CommandContext, arguments: list[bytes]) -> object:
 
 def handle_kill(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT KILL address | option value [option value ...]"""
-    clients = context.node.clients.all()
+    # A trunk carries many clients, and one of them may have its address. So only its id kills it.
+    names_id = b"id" in map(bytes.lower, arguments[2::2])
+    clients = [other for other in context.node.clients.all() if names_id or not other.is_trunk]
     if len(arguments) == 3:
         address = arguments[2].decode("utf-8", "surrogateescape")
         for other in clients:
@@ -228,9 +230,6 @@ def handle_kill(context: CommandContext, arguments: list[bytes]) -> object:
     if len(arguments) % 2:
         raise CommandError("ERR syntax error")
     skips_caller = True
-    # A trunk carries many clients, so it is killed only if the request names it.
-    is_named = any(option.lower() in (b"id", b"addr") for option in arguments[2::2])
-    clients = [other for other in clients if is_named or not other.is_trunk]
     for position in range(2, len(arguments), 2):
         option, value = arguments[position].lower(), arguments[position + 1]
         text = value.decode("utf-8", "surrogateescape")

@@ -40,6 +40,7 @@ class StreamConnection(ClientConnection):
         self._stream = stream
         self.carrier = carrier = end.connection
         self.session.is_tls = carrier.session.is_tls
+        self.mailbox.measure_unread = self._unread_output_bytes
         self._port = end.ports.take()
         host = carrier.client_address.rpartition(":")[0].strip("[]")
         stream.extra["peername"] = (host, self._port)
@@ -47,10 +48,19 @@ class StreamConnection(ClientConnection):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._end.ports.give_back(self._port)
+        self.mailbox.measure_unread = None  # It refers to this connection.
         super().connection_lost(error)
 
     def input_kept(self, size: int) -> None:
         self.service.clients.memory.note_input(self, size)
+
+    def input_dropped(self, data: bytes) -> None:
+        if self._link is not None:
+            self._link.note_last_input(bytes(self._intake.waiting) + data)
+
+    def _unread_output_bytes(self) -> int:
+        """Return the output that waits for the client. `write` limits what waits for the trunk."""
+        return 0 if self._stream.is_trunk_busy else self._stream.get_write_buffer_size()
 
     def held_bytes(self) -> int:
         return super().held_bytes() + self._stream.get_read_buffer_size()

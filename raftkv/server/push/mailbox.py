@@ -15,6 +15,7 @@ list in order.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -80,6 +81,8 @@ class Mailbox:
         is_too_slow: The client is being disconnected for not reading its messages.
         changed: The kind and name of each subscription whose change a gateway has yet to learn;
             None without a gateway.
+        measure_unread: Returns how much unread output is the client's own fault, if something else
+            can delay its output.
     """
 
     __slots__ = (
@@ -91,6 +94,7 @@ class Mailbox:
         "changed",
         "channels",
         "is_too_slow",
+        "measure_unread",
         "patterns",
         "shard_channels",
         "watches",
@@ -105,6 +109,7 @@ class Mailbox:
         self.watches: dict[int, KeyWatch] = {}
         self.is_too_slow = False
         self.changed: dict[tuple[str, bytes], None] | None = None
+        self.measure_unread: Callable[[], int] | None = None
         self._watch_number = 0
         # Bytes of messages sent since the client's output was last drained.
         self._message_bytes = self._watch_bytes = 0
@@ -250,11 +255,14 @@ class Mailbox:
         if self._pipeline.ending:
             return
         data = message.encoded(self.protocol)
-        size = self._message_bytes + len(data)
-        if self._message_bytes and size > self._senders.buffer_bytes_max:
+        unread, room = self._message_bytes, self._senders.buffer_bytes_max - len(data)
+        measure = self.measure_unread
+        if unread > room and measure is not None and not self._pipeline.replies.holds_messages:
+            unread = min(unread, measure())
+        if unread and unread > room:
             self._end_too_slow()
             return
-        self._message_bytes = size
+        self._message_bytes = unread + len(data)
         self._send([data])
 
     def push_parts(self, parts: list[bytes]) -> int:

@@ -475,6 +475,12 @@ class GatewayLink:
             self._connection.mailbox.clear()
             self._connection.abort()
 
+    def note_last_input(self, data: bytes) -> None:
+        """Take the AWAY frame from input that will not be parsed, because its client had paused."""
+        frames_before_end = data.removesuffix(encode_frame(frames.END_OF_INPUT))
+        if not self._is_relayed and frames_before_end.endswith(encode_frame(frames.AWAY)):
+            self._away_id = self._connection.number
+
     def given_up(self) -> None:
         """Close a link that the gateway has closed. One that it has announced stays counted."""
         if self._away_id:

@@ -5,6 +5,7 @@ from itertools import pairwise
 
 import pytest
 
+from raftkv.config.schema import Limits
 from raftkv.resp import gateway_frames, trunk_frames
 from raftkv.resp.gateway_frames import encode_batch, encode_frame
 from raftkv.server.net.trunks import StreamConnection
@@ -163,9 +164,10 @@ def test_streams_count_towards_quotas_and_their_trunk_does_not(cluster, trunk):
     assert trunk.connect(is_resumed=True)[1] == [b"OK"]
 
 
-@pytest.mark.parametrize("filters", ["TYPE normal", "USER default", "LADDR 127.0.0.1:7001"])
-def test_client_kill_spares_a_trunk_that_it_does_not_name(cluster, trunk, filters):
-    (flow,) = streams_of(trunk, 1)
+@pytest.mark.parametrize("filters", ["TYPE normal", "USER default", "ADDR 127.0.0.1:50000"])
+def test_client_kill_spares_a_trunk_unless_it_names_its_id(cluster, trunk, filters):
+    # A client on the gateway's machine may have the same port as the trunk.
+    flow, _ = trunk.connect(address=("", "50000"))
     assert operate(cluster, f"CLIENT KILL {filters}") == 1
     assert (trunk.connect()[1], flow.is_peer_gone) == ([b"OK"], True)
 
@@ -377,3 +379,56 @@ def test_a_link_on_a_connection_that_a_quota_has_refused_gets_that_error(cluster
         cluster.send(client, f"RAFT GATEWAY {action}")
         cluster.sim.run(10)
         assert client.transport.written.startswith(b"-ERR max number of clients")
+
+
+def test_a_subscriber_whose_gateway_restarts_stays_counted_although_its_output_waits(
+    cluster, trunk
+):
+    operate(cluster, "CONFIG SET durable-pubsub yes")
+    flow, _ = trunk.connect()
+    request = encode("SUBSCRIBE", "news")
+    trunk.multiplexer.write(flow, encode_batch(gateway_frames.BATCH, 1, 0, 1, 0, request))
+    trunk.run(100)
+    operate(cluster, [b"PUBLISH", b"news", bytes(500_000)])
+    trunk.multiplexer.write(flow, encode_frame(gateway_frames.AWAY))
+    trunk.multiplexer.reset(flow)
+    trunk.run()
+    assert not trunk.service.clients.streams
+    assert operate(cluster, "PUBSUB NUMSUB news") == [b"news", 1]
+
+
+@pytest.mark.parametrize(("is_trunk_busy", "is_closed"), [(True, False), (False, True)])
+def test_a_subscriber_is_too_slow_only_if_it_does_not_wait_for_the_trunk(
+    cluster, trunk, is_trunk_busy, is_closed
+):
+    trunk.service.push.senders.buffer_bytes_max = 200_000
+    trunk.ask(trunk.multiplexer.open(), "SUBSCRIBE news")
+    if is_trunk_busy:
+        trunk.trunk.pause_writing()
+    for _ in range(8):
+        operate(cluster, [b"PUBLISH", b"news", bytes(100_000)])
+        cluster.sim.run(1)
+    assert bool(trunk.events("subscriber_too_slow")) == is_closed
+
+
+def test_a_subscriber_that_waits_for_the_trunk_has_the_limit_of_replies():
+    cluster = ServedCluster(limits=Limits(output_buffer_bytes_max=1 << 20, value_bytes_max=1 << 19))
+    trunk = GatewayTrunk(cluster)
+    trunk.service.push.senders.buffer_bytes_max = 200_000
+    trunk.ask(trunk.multiplexer.open(), "SUBSCRIBE news")
+    trunk.trunk.pause_writing()
+    for _ in range(15):
+        operate(cluster, [b"PUBLISH", b"news", bytes(100_000)])
+        cluster.sim.run(1)
+    assert trunk.events("client_too_slow")
+
+
+def test_messages_that_wait_behind_a_reply_are_limited_also_in_a_busy_trunk(cluster, trunk):
+    trunk.service.push.senders.buffer_bytes_max = 200_000
+    trunk.send(trunk.multiplexer.open(), "HELLO 3", "SUBSCRIBE news", "BLPOP jobs 0")
+    trunk.run(100)
+    (connection,) = trunk.service.clients.streams
+    assert connection.pipeline.replies.queue
+    trunk.trunk.pause_writing()
+    cluster.ask(cluster.client("leader"), *[[b"PUBLISH", b"news", bytes(100_000)]] * 4)
+    assert trunk.events("subscriber_too_slow")
