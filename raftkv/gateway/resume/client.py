@@ -282,8 +282,12 @@ class ResumedClient(asyncio.Protocol):
         is_short = self._socket.is_writable and queue.unparsed_bytes < 2 * _BUFFER_BYTES
         if (queue.requests or queue.unparsed) and is_short:
             self._end_input()
-        else:
-            self._release()
+            return
+        if self.is_relayed and is_short and (link := self._link) is not None:
+            # The link may still hold the client's last requests.
+            self._link = None
+            link.close()
+        self._release()
 
     # ------------------------------------------------------------ requests and answers
 
@@ -472,7 +476,9 @@ class ResumedClient(asyncio.Protocol):
 
     @property
     def needs_this_link(self) -> bool:
-        is_resumable = self._conversation.is_protected and not self.is_relayed
+        is_resumable = self._conversation.is_protected and not (
+            self.is_relayed or self._input_has_ended
+        )
         return not (is_resumable or self._socket.is_gone)
 
     def link_lost(self) -> None:

@@ -23,7 +23,8 @@ from raftkv.transport.trunk import Trunk
 OWN_ADDRESSES: Final = (b"0", b"", b"0")
 _TRUNK: Final = (b"RAFT", b"GATEWAY", b"TRUNK")
 _UNCONFIRMED: Final = b"-CLUSTERDOWN"
-_TEMPORARY: Final = (b"-NOTAPPLIED", _UNCONFIRMED, b"-UNKNOWN", b"-LOADING")
+_ELSEWHERE: Final = b"-NOTAPPLIED"
+_TEMPORARY: Final = (_ELSEWHERE, _UNCONFIRMED, b"-UNKNOWN", b"-LOADING")
 _FULL: Final = b"-ERR max number of clients"
 
 
@@ -89,6 +90,9 @@ class Linker:
             refusal = _refusal_in(replies, expected, is_resumed=is_resumed)
         except ConnectionError:
             link.abort()
+            if trunk is not None and replies and replies[0].startswith(_ELSEWHERE):
+                # Behind a load balancer, the trunk may end at another node than the leader.
+                trunk.retire()
             raise
         if refusal:
             link.abort()

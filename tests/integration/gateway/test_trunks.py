@@ -320,3 +320,42 @@ def test_a_malformed_frame_from_the_node_is_logged_and_its_clients_resume(
     trunk.owner._loop.call_soon_threadsafe(trunk.data_received, b"no frame at all")
     wait_until(lambda: "closing the trunk to" in caplog.text)
     assert wire.call("INCR", "n") == 2
+
+
+@on_linux
+def test_a_half_closed_client_waits_on_a_silent_trunk_for_its_reply(node, threaded, connect):
+    half_closed, resumable = connect(threaded), connect(threaded)
+    transport, detach_filter = newest_trunk(threaded).transport, 27
+    drop_input(transport)
+    half_closed.send(encode("INCR", "half"))
+    half_closed.socket.shutdown(socket.SHUT_WR)
+    assert resumable.call("INCR", "n") == 1
+    transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, detach_filter, 0)
+    assert half_closed.read() == 1
+
+
+def test_a_relay_with_tls_delivers_the_requests_that_its_client_sent_before_it_closed(
+    cluster, node
+):
+    entry = cluster.entry("resume")
+    for number in range(4):
+        with Wire(entry) as wire:
+            assert wire.call("CLIENT", "REPLY", "ON") == b"OK"
+            wire.send(encode("CLIENT", "REPLY", "OFF") + encode("SET", number, bytes(400_000)))
+        wait_until(lambda number=number: node.call("STRLEN", number) == 400_000, limit_s=10)
+
+
+@pytest.mark.pure
+def test_a_trunk_to_a_node_that_does_not_lead_is_replaced(threaded, connect):
+    """Behind a load balancer, the trunk may end at another node than the control connection."""
+    connect(threaded)
+    trunk = newest_trunk(threaded)
+    open_stream = trunk.open
+
+    def open_at_follower(link):
+        open_stream(link)
+        link.data_received(b"-NOTAPPLIED not leader\r\n")
+
+    trunk.open = open_at_follower
+    assert connect(threaded).call("PING") == b"PONG"
+    assert newest_trunk(threaded) is not trunk
