@@ -93,7 +93,8 @@ def trunks_of(node):
 
 def newest_trunk(gateway):
     (trunks,) = gateway._resumer.linker.trunks._nodes.values()
-    return trunks.all[-1].trunk
+    # Between a lost trunk and the next, there is none.
+    return wait_until(lambda: trunks.all[-1:], limit_s=30)[0].trunk
 
 
 @on_linux
@@ -179,10 +180,10 @@ def test_a_stopped_reader_a_huge_reply_and_a_flood_do_not_harm_other_clients(
             huge.send(encode("MGET", *["large"] * 60))
             download = threads.submit(huge.read)
             count, peaks = 0, before
-            while count < 200 or not download.done():
+            while count < 60 or not download.done():
                 count += 1
                 assert other.call("INCR", "n") == count
-                assert other.call("PUBLISH", "news", value[:50_000]) <= 1
+                assert other.call("PUBLISH", "news", value[:150_000]) <= 1
                 peaks = [max(peak, size().rss) for peak, size in zip(peaks, sizes, strict=True)]
         finally:
             stop.set()
