@@ -40,13 +40,18 @@ class LossyProxy:
 
     On a trunk, a lone header is neither a request nor an answer. Otherwise pings would cut an idle
     trunk, and every grant of credit would be another chance to lose a long reply.
+
+    Attributes:
+        dropped: Number of lost answers.
+        dropped_frames: Those among them that a connected client must be resumed for. A new client
+            whose handshake is lost only connects again.
     """
 
     def __init__(
         self, target: str, share: float, seed: int, tls: ssl.SSLContext | None = None
     ) -> None:
         self.share = share
-        self.answers = self.dropped = 0
+        self.answers = self.dropped = self.dropped_frames = 0
         self._target = split_address(target)
         self._tls = tls
         self._dice = random.Random(seed)
@@ -75,10 +80,12 @@ class LossyProxy:
                     if len(data) == header_bytes:
                         gateway.write(data)
                         continue
-                    is_asked |= data.startswith(MARK, header_bytes)
+                    is_frame = data.startswith(MARK, header_bytes)
+                    is_asked |= is_frame
                     self.answers += is_asked
                     if is_asked and self._dice.random() < self.share:
                         self.dropped += 1
+                        self.dropped_frames += is_frame
                         gateway.write(
                             data[: self._dice.choice((0, self._dice.randrange(len(data))))]
                         )

@@ -124,7 +124,7 @@ def gateway_and_node(
         f"{sum(counts.relayed_total.values())} relayed, {sum(counts.closed_total.values())} closed"
     )
     # One resumption may take several attempts.
-    assert counts.resumed_total > proxy.dropped / 2 > 0, summary
+    assert counts.resumed_total > proxy.dropped_frames / 2 > 0, summary
     assert not any([*counts.relayed_total.values(), *counts.closed_total.values()]), counts
 
 
