@@ -389,8 +389,9 @@ class ClientHandle:
         """Check a password, switch the connection to that user, and resolve `run`.
 
         Args:
-            name: None for `AUTH password`, which fails if `default` needs no password.
-            password: As the client sent it.
+            name: None for `AUTH password`, which fails if `default` needs no password and the
+                password names no user.
+            password: As the client sent it; for `default`, it may be `user:password`.
             run: Receives the result or the error.
             reply: Called after a successful login; returns the result.
         """
@@ -398,7 +399,8 @@ class ClientHandle:
         user = DEFAULT if name is None else name
 
         def on_checked(outcome: int | CommandError) -> None:
-            if name is None and services.accounts.users.by_name[DEFAULT].needs_no_password:
+            is_for_default = name is None and not login.is_split
+            if is_for_default and services.accounts.users.by_name[DEFAULT].needs_no_password:
                 run.resolve([CommandError(NO_LEADER if login.is_provisional else NO_PASSWORD_SET)])
                 return
             if isinstance(outcome, int):
@@ -407,12 +409,13 @@ class ClientHandle:
                 if login.is_provisional and self._receives_pushes:
                     run.resolve([CommandError(NO_LEADER)])
                     return
-                unconfirmed = UnconfirmedLogin(password) if login.is_provisional else None
-                services.accounts.log_in(self.session, user, outcome, unconfirmed)
+                own = login.password or b""
+                unconfirmed = UnconfirmedLogin(own) if login.is_provisional else None
+                services.accounts.log_in(self.session, login.name, outcome, unconfirmed)
                 if self.session.gateway:
-                    self.session.password = password
+                    self.session.password = own
                 else:
-                    self.session.password_record = services.logins.record_of(user, password) or b""
+                    self.session.password_record = services.logins.record_of(login.name, own) or b""
                 if refusal := services.quotas.place(connection):
                     run.resolve([CommandError(refusal)])
                     close_after_replies(connection)
@@ -431,9 +434,8 @@ class ClientHandle:
         def is_abandoned() -> bool:
             return connection.number not in services.clients.by_number
 
-        login = LoginAttempt(
-            self.address.rpartition(":")[0], user, password, on_checked, is_abandoned
-        )
+        host = self.address.rpartition(":")[0]
+        login = LoginAttempt(host, user, password, on_checked, is_abandoned, may_split=True)
         services.logins.begin(login)
 
     @property

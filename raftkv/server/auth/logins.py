@@ -11,6 +11,9 @@ moves to a new leader costs one check. Wrong passwords delay only their source a
 increasingly: addresses are served round-robin, no waiting client is rejected unchecked, and the
 worker pauses after each failure.
 
+A password of the form `user:password` has up to two meanings (`auth.user_in_password`), and is one
+attempt. A meaning that a check has ruled out is cached too, until its user's credentials change.
+
 Runs only on the event loop thread, except for the hashing on the worker thread.
 """
 
@@ -34,6 +37,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.event_loop import ThreadWorker
 from raftkv.seams import Clock, Failure, Worker
 from raftkv.server.auth.accounts import Accounts
+from raftkv.server.auth.user_in_password import Credentials, meanings
 from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.ports import Replica
 
@@ -47,8 +51,9 @@ NO_LEADER: Final = "CLUSTERDOWN no leader can confirm this login"
 _ABANDONED: Final = "ERR the client left before its password was checked"
 # Maximum staleness of the users for a login that is not provisional.
 _CUT_OFF_MS: Final = 10_000
-# Limits: cached valid passwords, and addresses with recent failures.
+# Limits: cached valid passwords, cached wrong meanings, and addresses with recent failures.
 _VERIFIED_MAX: Final = 10_000
+_RULED_OUT_MAX: Final = 10_000
 _ADDRESSES_MAX: Final = 10_000
 # This many failures per address within a minute are answered without delay; each further one
 # doubles the delay.
@@ -61,7 +66,8 @@ _REST_S: Final = 0.05
 _ANY_READ: Final = (int(Opcode.ACL_USERS),)
 
 T = TypeVar("T")
-_Credentials = tuple[bytes, bytes]
+# The credentials that one job of the worker tries, in order.
+_Check = tuple[Credentials, ...]
 
 
 def _never() -> bool:
@@ -78,13 +84,16 @@ class LoginAttempt:
 
     Attributes:
         address: The client's address, without the port.
-        name: The user name.
+        name: The user name. After a success, it is the user who has logged in.
         password: The password as the client sent it; None if a certificate named the user.
+            After a success, it is only that user's password.
         answer: Called with the user's number, or with the error.
         is_abandoned: Returns whether the client has left.
         since_ms: Clock time at which the attempt started.
         needs_leader: Fail with `NO_LEADER` instead of waiting for one.
         is_provisional: Set before the answer, if the node's users were too stale to rely on.
+        may_split: The password of `default` may have the form `user:password`.
+        is_split: Set before the answer, if the password was also read in that form.
     """
 
     address: str
@@ -95,6 +104,8 @@ class LoginAttempt:
     since_ms: int = 0
     needs_leader: bool = False
     is_provisional: bool = False
+    may_split: bool = False
+    is_split: bool = False
 
 
 class _ReadBarrier:
@@ -148,8 +159,10 @@ class Logins:
         self._key = secrets.token_bytes(32)
         # Verified credentials: a keyed per-process hash of user and password -> stored hash.
         self._verified: OrderedDict[bytes, bytes] = OrderedDict()
-        # Address -> name and password -> the logins that wait for their check to end.
-        self._waiting: OrderedDict[str, dict[_Credentials, list[LoginAttempt]]] = OrderedDict()
+        # Wrong meanings of split passwords, by `_wrong_digest`; the least recently used is first.
+        self._ruled_out: OrderedDict[bytes, None] = OrderedDict()
+        # Address -> check -> the logins that wait for it to end.
+        self._waiting: OrderedDict[str, dict[_Check, list[LoginAttempt]]] = OrderedDict()
         self._is_checking = False
         # Address -> number of failures and time of the last one.
         self._failures: OrderedDict[str, tuple[int, int]] = OrderedDict()
@@ -236,21 +249,37 @@ class Logins:
                 self._look_up(login)
 
     def _look_up(self, login: LoginAttempt) -> None:
-        """Accept a login that needs no hashing; queue any other for the worker."""
+        """Answer a login that needs no hashing; queue any other for the worker."""
         self._accounts.follow()
-        user = self._accounts.find(login.name)
         if login.password is None:
+            user = self._accounts.find(login.name)
             is_on = user is not None and user.is_on
             self._answer(login, user.number if user and is_on else CommandError(WRONG_PASSWORD))
             return
-        if user is not None and user.is_on:
-            known = self._verified.get(self._digest(user, login.password))
-            if user.needs_no_password or known in user.passwords:
-                self._answer(login, user.number)
+        possible = self._meanings(login)
+        login.is_split = possible != ((login.name, login.password),)
+        unchecked: list[Credentials] = []
+        for name, password in possible:
+            if self.is_valid(name, password):
+                if unchecked:
+                    break  # An earlier meaning would take precedence.
+                login.name, login.password = name, password
+                self._answer(login, self._accounts.users.by_name[name].number)
                 return
+            if not (login.is_split and self._is_ruled_out(name, password)):
+                unchecked.append((name, password))
+        if not unchecked:
+            self._refuse(login)
+            return
         queue = self._waiting.setdefault(login.address, {})
-        queue.setdefault((login.name, login.password), []).append(login)
+        queue.setdefault(tuple(unchecked), []).append(login)
         self._check_next()
+
+    def _meanings(self, login: LoginAttempt) -> tuple[Credentials, ...]:
+        assert login.password is not None
+        if login.may_split:
+            return meanings(login.name, login.password, self._accounts.users.by_name)
+        return ((login.name, login.password),)
 
     def record_of(self, name: bytes, password: bytes) -> bytes | None:
         """Return the stored hash of a password that was verified here and is still valid."""
@@ -269,42 +298,60 @@ class Logins:
         text = b"%d/%b" % (user.number, password)
         return hashlib.blake2b(text, key=self._key, digest_size=32).digest()
 
+    def _wrong_digest(self, name: bytes, user: User | None, password: bytes) -> bytes:
+        """Identify wrong credentials; a change that could make them right changes the result."""
+        records = b"".join(user.passwords) if user is not None and user.is_on else b""
+        text = b"%d/%b/%b/%b" % (len(name), name, records, password)
+        return hashlib.blake2b(text, key=self._key, digest_size=32).digest()
+
+    def _is_ruled_out(self, name: bytes, password: bytes) -> bool:
+        digest = self._wrong_digest(name, self._accounts.find(name), password)
+        if digest not in self._ruled_out:
+            return False
+        self._ruled_out.move_to_end(digest)
+        return True
+
     def _check_next(self) -> None:
         """Check the next queued password, serving client addresses round-robin."""
         if self._is_checking or not self._waiting:
             return
         address, queue = next(iter(self._waiting.items()))
         self._waiting.move_to_end(address)
-        name, password = credentials = next(iter(queue))
+        check = next(iter(queue))
         self._is_checking = True
-        user = self._accounts.find(name)
-        job = partial(_find, user, password)
-        self.worker.submit(job, partial(self._checked, credentials, user))
+        users = [self._accounts.find(name) for name, _ in check]
+        job = partial(_find_first, users, check)
+        self.worker.submit(job, partial(self._checked, check, users))
 
     def _checked(
-        self, credentials: _Credentials, checked: User | None, record: bytes | BaseException | None
+        self, check: _Check, users: list[User | None], result: list[bytes | None] | BaseException
     ) -> None:
-        """Answer every login with these credentials, including those that came during the check."""
+        """Answer every login that waits for this check, including those that came during it."""
         self._accounts.follow()
-        name, password = credentials
-        user = self._accounts.find(name)
-        logins = [one for queue in self._waiting.values() for one in queue.pop(credentials, ())]
-        is_valid = False
-        if user is not None and user.is_on and record in user.passwords:
-            assert isinstance(record, bytes)
-            is_valid = True
-            self._verified[self._digest(user, password)] = record
-            if len(self._verified) > _VERIFIED_MAX:
-                self._verified.popitem(last=False)
-        # The password may have been added meanwhile, or have a new salt, as when the leader logs
-        # the initial one.
-        is_outdated = user is not None and (checked is None or user.passwords != checked.passwords)
+        logins = [one for queue in self._waiting.values() for one in queue.pop(check, ())]
+        records = [] if isinstance(result, BaseException) else result
+        is_split = any(login.is_split for login in logins)
+        is_valid = is_outdated = False
+        for (name, password), checked, record in zip(check, users, records, strict=False):
+            user = self._accounts.find(name)
+            if record is not None and user is not None and user.is_on and record in user.passwords:
+                is_valid = True
+                self._verified[self._digest(user, password)] = record
+                if len(self._verified) > _VERIFIED_MAX:
+                    self._verified.popitem(last=False)
+            elif is_split and (record is None or checked is None or not checked.is_on):
+                self._ruled_out[self._wrong_digest(name, checked, password)] = None
+                if len(self._ruled_out) > _RULED_OUT_MAX:
+                    self._ruled_out.popitem(last=False)
+            # The password may have been added meanwhile, or have a new salt, as when the leader
+            # logs the initial one.
+            if user is not None and (checked is None or user.passwords != checked.passwords):
+                is_outdated = True
         for login in logins:
-            if is_valid or is_outdated:
+            if is_valid or is_outdated or (login.is_split and records):
                 self._look_up(login)
             else:
-                wrong = CommandError(UNKNOWN_PASSWORD if login.is_provisional else WRONG_PASSWORD)
-                self._later(self._pause_s(login.address), partial(self._answer, login, wrong))
+                self._refuse(login)
         # Pause before the next check, to bound the CPU spent on wrong passwords.
         self._later(0.0 if is_valid else _REST_S, self._end_check)
 
@@ -321,19 +368,23 @@ class Logins:
         """
         abandoned: list[LoginAttempt] = []
         for address, queue in [*self._waiting.items()]:
-            for credentials, logins in [*queue.items()]:
-                staying = queue[credentials] = []
+            for check, logins in [*queue.items()]:
+                staying = queue[check] = []
                 for login in logins:
                     (abandoned if login.is_abandoned() else staying).append(login)
                 if not staying:
-                    del queue[credentials]
+                    del queue[check]
             if not queue:
                 del self._waiting[address]
         cached = set(self._verified.values() if abandoned else ())
         for login in abandoned:
-            user = self._accounts.find(login.name)
-            is_denied = user is None or not cached.isdisjoint(user.passwords)
+            users = [self._accounts.find(name) for name, _ in self._meanings(login)]
+            is_denied = any(one is None or not cached.isdisjoint(one.passwords) for one in users)
             self._answer(login, CommandError(WRONG_PASSWORD if is_denied else _ABANDONED))
+
+    def _refuse(self, login: LoginAttempt) -> None:
+        wrong = CommandError(UNKNOWN_PASSWORD if login.is_provisional else WRONG_PASSWORD)
+        self._later(self._pause_s(login.address), partial(self._answer, login, wrong))
 
     def _pause_s(self, address: str) -> float:
         """Count a failure, and return the delay for its reply in seconds."""
@@ -355,6 +406,16 @@ class Logins:
         answer, login.answer = login.answer, _ignore
         answer(outcome)
         self._flush_queue.flush_soon()
+
+
+def _find_first(users: list[User | None], check: _Check) -> list[bytes | None]:
+    """Return what `_find` does for each of the credentials, up to the first that logs in."""
+    records: list[bytes | None] = []
+    for user, (_, password) in zip(users, check, strict=True):
+        records.append(_find(user, password))
+        if records[-1] is not None and user is not None and user.is_on:
+            break
+    return records
 
 
 def _find(user: User | None, password: bytes) -> bytes | None:

@@ -10,6 +10,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import parse_database
 from raftkv.kv.scripts.shebang import REDIS_VERSION as REDIS_VERSION
 from raftkv.server.auth.accounts import UNAUTHENTICATED
+from raftkv.server.auth.user_in_password import may_name_user
 from raftkv.server.client_control import NO_PASSWORD_SET
 from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.cluster.topology import slot_map
@@ -94,8 +95,9 @@ def handle_auth(context: CommandContext, arguments: list[bytes]) -> object:
         raise CommandError("ERR syntax error")
     node = context.node
     name = arguments[1] if len(arguments) == 3 else None
+    is_for_default = name is None and not may_name_user(arguments[1])
     # Only the leader can be sure: another node may not have applied the password yet.
-    if name is None and node.leader_tracker.leads and not node.clients.default_needs_password:
+    if is_for_default and node.leader_tracker.leads and not node.clients.default_needs_password:
         raise CommandError(NO_PASSWORD_SET)
     return _log_in(context, name, arguments[-1], lambda _: "OK")
 

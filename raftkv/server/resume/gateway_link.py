@@ -278,6 +278,8 @@ class GatewayLink:
                     checked,
                     is_abandoned=lambda: self._pipeline.quitting,
                     needs_leader=not connection.session.is_setting_up,
+                    # The password may name a user whom the node of the setup did not know.
+                    may_split=self._state.needs_admission,
                 )
             )
         elif self._pushes is not None:

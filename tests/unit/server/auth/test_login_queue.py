@@ -129,3 +129,82 @@ def test_a_client_that_leaves_during_its_login_takes_no_place_of_its_user():
     hasher.finish()
     client = hasher.begin("app app-pw")
     assert client.replies() == [b"OK"]
+
+
+class TestUserInPassword:
+    @pytest.fixture
+    def hashes(self, hasher, monkeypatch):
+        """The passwords that are hashed, once `default` has one."""
+        assert hasher.admin.ask("AUTH default any") == b"OK"
+        hasher.admin.send("ACL SETUSER default >root")
+        hasher.finish()
+        hasher.node.replica.turn()
+        assert hasher.admin.replies() == [b"OK"]
+        hashes, find = [], logins._find
+        monkeypatch.setattr(logins, "_find", lambda *args: hashes.append(args[1]) or find(*args))
+        return hashes
+
+    @pytest.mark.parametrize(
+        ("text", "reply"),
+        [("app:app-pw", b"OK"), ("app:old", WRONG_PASSWORD), ("nobody:old", WRONG_PASSWORD)],
+    )
+    def test_a_pool_costs_two_hashes_and_later_logins_none(self, hasher, hashes, text, reply):
+        clients = []
+        for _ in range(2):
+            clients += [hasher.begin(text, f"10.0.0.{number}") for number in range(20)]
+            hasher.finish()
+        assert hashes == [text.encode(), text.encode().partition(b":")[2]]
+        assert [client.replies() for client in clients] == [[reply]] * 40
+
+    def test_a_wrong_text_is_one_failure_and_a_right_one_none(self, hasher, hashes, monkeypatch):
+        waits = []
+        monkeypatch.setattr(logins, "_REST_S", 0)
+        hasher.node.service.flush_queue.call_later = lambda seconds, _: waits.append(seconds)
+        for text in ["app:app-pw", "web:web-pw", *["app:old"] * (logins._FREE_FAILURES + 2)]:
+            hasher.begin(text)
+            hasher.finish()
+        assert waits == [logins._PAUSE_S, 2 * logins._PAUSE_S]
+        assert hasher.node.service.statistics.denied_logins == logins._FREE_FAILURES + 2
+
+    def test_the_cache_is_bounded_and_keeps_a_text_in_use(self, hasher, hashes, monkeypatch):
+        monkeypatch.setattr(logins, "_RULED_OUT_MAX", 4)
+        for number in range(20):
+            for text in ("app:app-pw", f"app:{number}"):
+                hasher.begin(text)
+                hasher.finish()
+        assert len(hasher.node.service.client_services.logins._ruled_out) == 4
+        assert hashes.count(b"app:app-pw") == 1
+
+    @pytest.mark.parametrize(
+        ("change", "reply", "user"),
+        [
+            ("default >app:app-pw", b"OK", b"default"),
+            ("app off", WRONG_PASSWORD, "NOAUTH Authentication required."),
+        ],
+    )
+    def test_a_change_during_the_check_decides(self, hasher, hashes, change, reply, user):
+        client = hasher.begin("app:app-pw")
+        check = hasher.jobs.pop()
+        hasher.admin.send(f"ACL SETUSER {change}")
+        hasher.finish()
+        hasher.node.replica.turn()
+        assert hasher.admin.replies() == [b"OK"]
+        hasher.jobs.append(check)
+        hasher.finish()
+        assert (client.replies(), client.ask("ACL WHOAMI")) == ([reply], user)
+
+    def test_a_check_that_breaks_refuses_the_login_and_is_not_cached(self, hasher, hashes):
+        first = hasher.begin("app:app-pw")
+        _, done = hasher.jobs.pop()
+        done(MemoryError())
+        second = hasher.begin("app:app-pw")
+        hasher.finish()
+        assert (first.replies(), second.replies()) == ([WRONG_PASSWORD], [b"OK"])
+
+    def test_guesses_of_clients_that_have_left_are_logged_and_not_hashed(self, hasher, hashes):
+        hasher.begin("app app-pw")
+        hasher.finish()
+        for number in range(100):
+            hasher.begin(f"app:{number}").lose()
+        assert hasher.finish() == 1
+        assert hasher.node.service.statistics.denied_logins == 100

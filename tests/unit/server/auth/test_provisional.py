@@ -252,3 +252,21 @@ class TestAfterRestart:
         change(node, b"default", b"+get")
         reconnect(node)
         assert client.ask("GET a") is None
+
+
+def test_a_password_that_names_its_user_is_confirmed_for_that_user(node):
+    cut_off(node)
+    client = provisional(node, "AUTH ann:pw")
+    assert refusals(client, "GET secret") == [REFUSED]
+    reconnect(node)
+    assert client.ask_all("ACL WHOAMI", "GET secret") == [b"ann", b"value"]
+
+
+@pytest.mark.parametrize(("text", "is_closed"), [("new:pw", True), ("nobody:pw", False)])
+def test_a_password_that_names_a_user_whom_the_node_missed_is_not_confirmed(text, is_closed):
+    node = Node()
+    cut_off(node)
+    client = provisional(node, f"AUTH default {text}")
+    change(node, b"new", b"on", password(b"pw"))
+    reconnect(node)
+    assert client.transport.closed == is_closed

@@ -367,12 +367,34 @@ class TestState:
             ["ACL DELUSER app", "ACL SETUSER app on >secret ~* +@all"],
         ],
     )
-    def test_a_revoked_login_is_not_restored(self, client, direct, change):
+    @pytest.mark.parametrize("login", ["AUTH app secret", "AUTH app:secret"])
+    def test_a_revoked_login_is_not_restored(self, client, direct, change, login):
         direct("ACL SETUSER app on >secret ~* +@all")
-        client.ask("AUTH app secret")
+        assert client.ask(login) == [OK]
         client.lose()
         direct(*change)
         assert (client.ask("GET k"), client.ended) == ([], frames.CLOSE)
+
+    @pytest.mark.parametrize("login", ["AUTH app:se:cret", "HELLO 3 AUTH default app:se:cret"])
+    def test_a_password_that_names_its_user_is_saved_as_that_login(
+        self, cluster, client, direct, login
+    ):
+        direct("ACL SETUSER app on >se:cret ~* +@all")
+        client.ask(login)
+        state = client.conversation.saved_state()
+        assert b"se:cret" in state
+        assert b"app:" not in state
+        client.lose()
+        cluster.kill_leader()
+        assert client.ask("ACL WHOAMI") == [b"app"]
+
+    def test_a_login_of_default_is_restored_after_its_password_came_to_name_a_user(
+        self, client, direct
+    ):
+        assert client.ask("AUTH default app:secret") == [OK]
+        direct("ACL SETUSER app on >secret ~* +@all")
+        client.lose()
+        assert client.ask("ACL WHOAMI") == [b"default"]
 
 
 class TestPermissions:

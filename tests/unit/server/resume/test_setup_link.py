@@ -119,6 +119,20 @@ def test_leader_executes_nothing_for_a_login_only_a_stale_node_allowed(outage, c
     assert outage.denials(outage.cluster.server("leader")) == [(*denial, True)]
 
 
+def test_the_leader_continues_a_setup_whose_password_names_its_user(outage):
+    outage.begin()
+    assert outage.set_up("AUTH app:any", "SELECT 3", "ACL WHOAMI") == [OK, OK]
+    assert outage.client.replies() == [b"app"]
+
+
+def test_a_password_that_names_a_user_whom_the_node_missed_is_not_admitted_as_default(outage):
+    outage.begin()
+    outage.direct("ACL SETUSER new on nopass")
+    assert outage.set_up("AUTH default new:any", "INCR n") == [OK]
+    assert (outage.client.replies(), outage.client.ended) == ([], frames.CLOSE)
+    assert outage.direct("GET n") == [None]
+
+
 def test_a_client_without_a_login_finds_the_default_user_as_the_leader_has_it(outage):
     outage.begin()
     outage.direct("ACL SETUSER default -incr")
