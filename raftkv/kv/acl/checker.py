@@ -6,7 +6,10 @@ table, so a new command is checked without further code.
 
 KEYS and SCAN name no keys in the request, so their results are filtered to the keys that the user
 may read. Other requests that can reveal keys (KV RANGE, a watch on a prefix) must be covered
-entirely by one key pattern. Permissions are the same in all databases.
+entirely by one key pattern.
+
+A selector's permissions are the same in each of its databases. Requests hold stored names, which
+include the database, so the check needs nothing from the connection (see `databases`).
 """
 
 from __future__ import annotations
@@ -15,6 +18,12 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.kv.acl.command_sets import NAMES, covered_by
+from raftkv.kv.acl.databases import (
+    NAMING_A_DATABASE,
+    database_of_channel,
+    database_of_key,
+    database_uses,
+)
 from raftkv.kv.acl.equivalents import with_implied_denials, with_implied_grants
 from raftkv.kv.acl.key_flags import USES_OF_ONE_KEY, KeyUse, key_uses
 from raftkv.kv.acl.requests import (
@@ -31,22 +40,24 @@ from raftkv.kv.acl.selectors import Selector, Use
 from raftkv.kv.acl.users import NO_USERS, User, Users
 from raftkv.kv.algorithms.glob_match import Matcher, compile_pattern
 from raftkv.kv.algorithms.prefixes import prefix_end
-from raftkv.kv.catalog.databases import MARK, client_name
+from raftkv.kv.catalog.databases import DATABASES, MARK, client_name, prefix_of
 from raftkv.kv.catalog.key_specs import name_of
 
 AUTH: Final = "auth"
 COMMAND: Final = "command"
 KEY: Final = "key"
 CHANNEL: Final = "channel"
+DATABASE: Final = "database"
 # Reasons for denials that only the store raises, with its own error texts.
 SESSION: Final = "session"
 LEASE: Final = "lease"
 # If several selectors deny a request, Redis reports the reason that comes last here.
-_ORDER: Final = (COMMAND, KEY, CHANNEL)
+_ORDER: Final = (DATABASE, COMMAND, KEY, CHANNEL)
 _TEXTS: Final = {
     AUTH: "NOAUTH Authentication required.",
     KEY: "NOPERM this user has no permissions to access one of the keys used as arguments",
     CHANNEL: "NOPERM this user has no permissions to access one of the channels used as arguments",
+    DATABASE: "NOPERM No permissions to access database",
 }
 # These commands return key names, which are filtered to those that the user may read.
 FILTERED: Final = frozenset((b"KEYS", b"SCAN"))
@@ -58,8 +69,9 @@ class AclRefusal(NamedTuple):
     """The reason why a request is denied.
 
     Attributes:
-        reason: `command`, `key` or `channel`; `auth` if the client has not logged in.
-        subject: The name of the denied command, key or channel.
+        reason: `command`, `key`, `channel` or `database`; `auth` if the client has not logged in.
+        subject: The name of the denied command, key or channel. For a database, its index if
+            SELECT, SWAPDB or MOVE names it, or else the command.
         option: The SORT option (BY or GET) that could read any key, if that is the cause.
         stage: Where the store denied an index: in a `read`, or in `apply`.
     """
@@ -79,9 +91,10 @@ class AclRefusal(NamedTuple):
         shown = self.subject.decode("utf-8", "surrogateescape")
         return f"NOPERM this user has no permissions to run the '{shown}' command"
 
-    @property
-    def explanation(self) -> bytes:
-        """The reply of ACL DRYRUN."""
+    def explanation(self, user: bytes) -> bytes:
+        """Return the reply of ACL DRYRUN."""
+        if self.reason == DATABASE:
+            return b"User %b has no permissions to access database %b" % (user, self.subject)
         if self.reason == COMMAND:
             return b"This user has no permissions to run the '%b' command" % self.subject
         kind = self.reason.encode()
@@ -140,6 +153,7 @@ class _CompiledSelector:
         "_patterns",
         "_prefixes",
         "commands",
+        "databases",
         "has_all_channels",
         "has_all_keys",
     )
@@ -148,6 +162,7 @@ class _CompiledSelector:
         names, first_args = selector.allowed(rules.expand)
         self.commands = frozenset(name.upper().encode() for name in names) | WITHOUT_LOGIN
         self._first_args = {name.upper().encode(): args for name, args in first_args.items()}
+        self.databases = None if selector.databases is None else frozenset(selector.databases)
         self.has_all_keys = selector.has_all_keys
         self.has_all_channels = selector.has_all_channels
         self._keys: list[tuple[Matcher, int]] = [
@@ -177,16 +192,32 @@ class _CompiledSelector:
             allowed & uses == uses and matches(key) for matches, allowed in self._keys
         )
 
-    def key_prefixes(self, uses: int) -> list[bytes]:
-        """Return the prefixes of the `prefix*` patterns that grant all the access in `uses`."""
-        if self.has_all_keys:
+    def allows_database(self, database: int) -> bool:
+        return self.databases is None or database in self.databases
+
+    def may_read(self, key: bytes) -> bool:
+        """Whether the key with this stored name may be read."""
+        if self.databases is not None and database_of_key(key) not in self.databases:
+            return False
+        return self.allows_key(client_name(key), Use.READ)
+
+    def key_prefixes(self, name: bytes, uses: int) -> list[bytes]:
+        """Return prefixes of stored names with which a command gets all the access in `uses`."""
+        if self.has_all_keys and self.databases is None:
             return [b""]
-        # Requests hold stored names, so a database prefix must never count as a match.
-        return [
-            one
-            for one, allowed in self._prefixes
-            if allowed & uses == uses and not MARK.startswith(one[: len(MARK)])
+        if self.databases is not None and name in NAMING_A_DATABASE:
+            return []
+        literals = [one for one, allowed in self._prefixes if allowed & uses == uses]
+        found = [
+            prefix_of(database) + literal
+            for database in self.databases or ()
+            if 0 < database < DATABASES
+            for literal in ([b""] if self.has_all_keys else literals)
         ]
+        if self.allows_database(0):
+            # The prefix of another database must never count as a match.
+            found += [one for one in literals if not MARK.startswith(one[: len(MARK)])]
+        return found
 
     def allows_prefix(self, prefix: bytes, uses: int) -> bool:
         """Whether one pattern grants all the access in `uses` to every key with this prefix."""
@@ -224,11 +255,26 @@ def _matcher(pattern: bytes) -> Matcher:
 
 def may_write_all(user: User, keys: Iterable[bytes]) -> bool:
     """Whether a user's rules allow writing each of these stored keys; part of the log format."""
-    if any(selector.has_all_keys for selector in user.selectors):
+    if not user.is_bound:
+        return _allow_writing(user.selectors, keys)
+    by_database: dict[int, list[bytes]] = {}
+    for key in keys:
+        by_database.setdefault(database_of_key(key), []).append(key)
+    return all(
+        _allow_writing(
+            [one for one in user.selectors if one.databases is None or database in one.databases],
+            names,
+        )
+        for database, names in by_database.items()
+    )
+
+
+def _allow_writing(selectors: Sequence[Selector], keys: Iterable[bytes]) -> bool:
+    if any(selector.has_all_keys for selector in selectors):
         return True
     matchers = [
         _matcher(pattern)
-        for selector in user.selectors
+        for selector in selectors
         for pattern, uses in selector.keys
         if uses & Use.WRITE
     ]
@@ -240,6 +286,19 @@ def _ends_inside(end: bytes, last: bytes) -> bool:
     return not last or b"" < end <= last
 
 
+def _is_unlimited(selector: Selector) -> bool:
+    """Whether a selector allows its commands with any arguments."""
+    return selector.has_all_keys and selector.has_all_channels and selector.databases is None
+
+
+def _databases_with_keys(user: User) -> frozenset[int] | None:
+    """Return the databases of a bound user's selectors that allow any key; None for all."""
+    lists = [one.databases for one in user.selectors if one.has_all_keys or one.keys]
+    if not user.is_bound or None in lists:
+        return None
+    return frozenset(database for one in lists for database in one or ())
+
+
 class AclChecker:
     """Checks requests against the permissions of one user.
 
@@ -247,9 +306,18 @@ class AclChecker:
         is_free: The user may do everything.
         key_prefixes: Maps each command whose only key is its first argument to allowed key
             prefixes. A request that matches is allowed; any other must go through `refusal`.
+        databases: The databases in which the user may access any key; None for all of them.
     """
 
-    __slots__ = ("_command_rules", "_key_rules", "_plain", "_selectors", "is_free", "key_prefixes")
+    __slots__ = (
+        "_command_rules",
+        "_key_rules",
+        "_plain",
+        "_selectors",
+        "databases",
+        "is_free",
+        "key_prefixes",
+    )
 
     def __init__(
         self,
@@ -260,18 +328,20 @@ class AclChecker:
         self._command_rules = command_rules
         self._key_rules = key_rules
         own = user.selectors[0]
-        self.is_free = own.commands == (b"+@all",) and own.has_all_keys and own.has_all_channels
+        self.is_free = own.commands == (b"+@all",) and _is_unlimited(own)
+        self.databases = _databases_with_keys(user)
         self._selectors = [_CompiledSelector(one, command_rules) for one in user.selectors]
         self.key_prefixes: dict[bytes, tuple[bytes, ...]] = {}
         for name, uses in USES_OF_ONE_KEY.items():
             allowing = [one for one in self._selectors if name in one.commands]
-            found = tuple(literal for one in allowing for literal in one.key_prefixes(uses))
+            found = tuple(literal for one in allowing for literal in one.key_prefixes(name, uses))
             if found:
                 self.key_prefixes[name] = self.key_prefixes[name.lower()] = found
         # Commands that are allowed with any arguments.
-        self._plain = frozenset().union(
-            *(one.commands for one in self._selectors if one.has_all_keys and one.has_all_channels)
-        )
+        self._plain: frozenset[bytes] = frozenset()
+        for selector, compiled in zip(user.selectors, self._selectors, strict=True):
+            if _is_unlimited(selector):
+                self._plain |= compiled.commands
 
     def deny_commands(self, names: frozenset[bytes]) -> None:
         """Deny these commands, as a release that lacks them does."""
@@ -330,20 +400,27 @@ class AclChecker:
         if name not in FILTERED or name in self._plain:
             return None
         compiled = [one for one in self._selectors if name in one.commands]
-        return lambda key: any(one.allows_key(client_name(key), Use.READ) for one in compiled)
+        return lambda key: any(one.may_read(key) for one in compiled)
+
+    def shown_channels(self, channels: list[bytes]) -> list[bytes]:
+        """Filter the result of PUBSUB CHANNELS, where a channel may name another database's key."""
+        databases = self.databases
+        if databases is None:
+            return channels
+        return [one for one in channels if database_of_channel(one) in (None, *databases)]
 
     def index_refusal(
         self, name: bytes, index: bytes, prefixes: Sequence[bytes], *, deletes: bool = False
     ) -> AclRefusal | None:
         """Check a command on a search index; part of the log format.
 
-        One selector must allow the command, and reading under all prefixes. If it `deletes`, that
-        one must also allow writing there, and DEL.
+        One selector must allow the command, database 0, and reading under all prefixes. If it
+        `deletes`, that one must also allow writing there, and DEL.
         """
         uses = int(Use.READ | Use.WRITE if deletes else Use.READ)
         refusal = AclRefusal(COMMAND, name.lower())
         for one in self._selectors:
-            if not one.allows_command(name, (name, index)):
+            if not one.allows_database(0) or not one.allows_command(name, (name, index)):
                 continue
             if denied := [start for start in prefixes if not one.allows_prefix(start, uses)]:
                 refusal = AclRefusal(KEY, denied[0] + b"*")
@@ -355,12 +432,12 @@ class AclChecker:
 
     def may_read(self, key: bytes) -> bool:
         """Whether the user may read a key, whose name includes any database prefix."""
-        return any(one.allows_key(client_name(key), Use.READ) for one in self._selectors)
+        return any(one.may_read(key) for one in self._selectors)
 
     @property
     def may_read_all_keys(self) -> bool:
-        """Whether a single selector allows reading every key."""
-        return any(one.allows_range(b"", b"") for one in self._selectors)
+        """Whether a single selector allows reading every key of every database."""
+        return any(one.databases is None and one.allows_range(b"", b"") for one in self._selectors)
 
 
 class UnauthenticatedChecker(AclChecker):
@@ -380,8 +457,13 @@ def _check_selector(
     compiled: _CompiledSelector, rules: KeyRules, name: bytes, args: Sequence[bytes]
 ) -> _Denial | None:
     """Return why one selector denies a request, or None if it allows it."""
+    if compiled.databases is not None:
+        for database, position in database_uses(name, args):
+            if database not in compiled.databases:
+                subject = args[position] if position else name.lower()
+                return _Denial(_ORDER.index(DATABASE), position, AclRefusal(DATABASE, subject))
     if not compiled.allows_command(name, args):
-        return _Denial(0, 0, AclRefusal(COMMAND, name.lower()))
+        return _Denial(_ORDER.index(COMMAND), 0, AclRefusal(COMMAND, name.lower()))
     if not compiled.has_all_keys:
         for position, uses in rules.uses(name, args):
             if position >= len(args):

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, TypeAlias
 
+from raftkv.kv.acl.databases import InDatabase
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.databases import client_name, prefix_in
@@ -79,12 +80,12 @@ def _named(args: Sequence[bytes], depth: int) -> Iterator[Named]:
 
 def _of_database(args: Sequence[bytes], _depth: int) -> Iterator[Named]:
     """Yield the command to check for `KV DBSIZE | RANDOMKEY | FLUSHDB database`."""
-    yield args[1].upper(), (args[1],)
+    yield args[1].upper(), InDatabase(args[1:2], b"".join(args[2:3]))
 
 
 def _of_script(args: Sequence[bytes], depth: int) -> Iterator[Named]:
     """Yield the script command wrapped in `KV EVAL database EVAL script numkeys ...`."""
-    return _named(args[3:], depth)
+    return _named(InDatabase(args[3:], b"".join(args[2:3])), depth)
 
 
 def _of_once(args: Sequence[bytes], depth: int) -> Iterator[Named]:

@@ -1,7 +1,8 @@
-"""ACL selectors: sets of commands, keys and channels that are allowed together.
+"""ACL selectors: sets of commands, keys, channels and databases that are allowed together.
 
 Each user has a root selector and may have more in parentheses. A request is allowed if one selector
-allows all of it. `with_rule` applies one rule of Redis 7, such as `+@read` or `~cache:*`.
+allows all of it. `with_rule` applies one rule of Redis 7, such as `+@read` or `~cache:*`, or one of
+Valkey 9.1 on databases, such as `db=3,5`.
 
 Command rules are stored as given, in order. Each node expands them itself (`allowed`), so that
 nodes of different releases hold the same state.
@@ -38,6 +39,11 @@ _ALIASES: Final = {
     b"nocommands": _NONE,
 }
 _BLANK: Final = re.compile(rb"[\s\0]")
+_DATABASE_RULE: Final = re.compile(rb"db=.*|alldbs|resetdbs", re.IGNORECASE | re.DOTALL)
+# Valkey's limits: a rule may name a database that the server does not have.
+_DATABASE_ID: Final = re.compile(rb"\s*([+-]?)([0-9]+)")
+_DATABASE_ID_MAX: Final = 2**31 - 1
+_DATABASE_OUT_OF_RANGE: Final = "The provided database ID is out of range"
 
 
 class RuleError(CommandError):
@@ -68,7 +74,7 @@ class KeyPattern(NamedTuple):
 
 
 class Selector(NamedTuple):
-    """Commands, keys and channels that are allowed together.
+    """Commands, keys, channels and databases that are allowed together.
 
     Attributes:
         commands: The command rules, in order; the first is `+@all` or `-@all`.
@@ -76,6 +82,7 @@ class Selector(NamedTuple):
         has_all_keys: Every key is allowed; `keys` is then empty.
         channels: Allowed channel patterns.
         has_all_channels: Every channel is allowed; `channels` is then empty.
+        databases: Allowed databases, in ascending order; None for all of them.
     """
 
     commands: tuple[bytes, ...] = (_NONE,)
@@ -83,12 +90,13 @@ class Selector(NamedTuple):
     has_all_keys: bool = False
     channels: tuple[bytes, ...] = ()
     has_all_channels: bool = False
+    databases: tuple[int, ...] | None = None
 
     def with_rule(self, rule: bytes, *, checks_names: bool) -> Selector:
         """Return the selector with one more rule applied.
 
         Args:
-            rule: A rule on commands, keys or channels.
+            rule: A rule on commands, keys, channels or databases.
             checks_names: Reject commands and categories that neither raftkv nor Redis has. Off for
                 rules from the log, which were already validated, possibly by a newer release.
 
@@ -105,6 +113,8 @@ class Selector(NamedTuple):
             return self._replace(keys=(), has_all_keys=False)
         if lower == b"resetchannels":
             return self._replace(channels=(), has_all_channels=False)
+        if is_database_rule(rule):
+            return self._replace(databases=_databases_in(lower))
         sign = rule[:1]
         if sign in (b"+", b"-"):
             return self._with_command(rule.lower(), checks_names=checks_names)
@@ -196,13 +206,44 @@ class Selector(NamedTuple):
             return b"&*"
         return b" ".join(b"&" + pattern for pattern in self.channels)
 
-    def rules(self) -> bytes:
+    def shown_databases(self) -> bytes:
+        """Return the database rule as text; empty if no database is allowed."""
+        if self.databases is None:
+            return b"alldbs"
+        return b"db=" + b",".join(b"%d" % one for one in self.databases) if self.databases else b""
+
+    def rules(self, *, with_databases: bool) -> bytes:
         """Return the rules that recreate this selector, as text."""
         channels = self.shown_channels()
         if not self.has_all_channels:
             channels = b" ".join((b"resetchannels", *(b"&" + one for one in self.channels)))
         keys = self.shown_keys()
-        return b" ".join((*([keys] if keys else []), channels, *self.commands))
+        databases = [self.shown_databases() or b"resetdbs"] if with_databases else []
+        return b" ".join((*([keys] if keys else []), channels, *databases, *self.commands))
+
+
+def is_database_rule(rule: bytes) -> bool:
+    return _DATABASE_RULE.fullmatch(rule) is not None
+
+
+def _databases_in(rule: bytes) -> tuple[int, ...] | None:
+    """Return the databases that a rule in lower case allows. It replaces any earlier list."""
+    if rule in (b"alldbs", b"resetdbs"):
+        return None if rule == b"alldbs" else ()
+    if rule.endswith(b","):
+        raise RuleError(SYNTAX)
+    return tuple(sorted({_database_id(one) for one in rule.removeprefix(b"db=").split(b",")}))
+
+
+def _database_id(text: bytes) -> int:
+    found = _DATABASE_ID.fullmatch(text)
+    if found is None:
+        raise RuleError(SYNTAX)
+    # Eleven digits are out of range already, and `int` refuses thousands of them.
+    number = int(found[1] + (found[2].lstrip(b"0")[:11] or b"0"))
+    if not 0 <= number <= _DATABASE_ID_MAX:
+        raise RuleError(_DATABASE_OUT_OF_RANGE)
+    return number
 
 
 def _check_name(rule: bytes) -> None:

@@ -18,7 +18,7 @@ import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.acl.passwords import is_record
-from raftkv.kv.acl.selectors import SYNTAX, RuleError, Selector
+from raftkv.kv.acl.selectors import SYNTAX, RuleError, Selector, is_database_rule
 
 DEFAULT: Final = b"default"
 NO_SUCH_PASSWORD: Final = "The password you are trying to remove from the user does not exist"
@@ -88,6 +88,11 @@ class User(NamedTuple):
             raise RuleError(NO_SUCH_PASSWORD)
         return self._replace(passwords=others)
 
+    @property
+    def is_bound(self) -> bool:
+        """Whether any selector is limited to some databases."""
+        return any(one.databases is not None for one in self.selectors)
+
     def flags(self) -> list[bytes]:
         """Return the `flags` field of ACL GETUSER."""
         return [b"on" if self.is_on else b"off", *([b"nopass"] if self.needs_no_password else [])]
@@ -95,9 +100,9 @@ class User(NamedTuple):
     def rules(self) -> bytes:
         """Return the rules that recreate this user, as ACL LIST shows them."""
         passwords = (b"$" + record for record in self.passwords)
-        own, *others = self.selectors
-        rest = (b"(%b)" % one.rules() for one in others)
-        return b" ".join((*self.flags(), *passwords, own.rules(), *rest))
+        is_bound = self.is_bound
+        own, *others = (one.rules(with_databases=is_bound) for one in self.selectors)
+        return b" ".join((*self.flags(), *passwords, own, *(b"(%b)" % one for one in others)))
 
 
 _OPEN: Final = User(
@@ -204,7 +209,21 @@ def joined_selectors(rules: Iterable[bytes]) -> Iterator[bytes]:
         raise CommandError(f"ERR {text}")
 
 
+def has_database_rule(rules: Iterable[bytes]) -> bool:
+    """Whether any of these logged rules is on databases, also inside parentheses."""
+    return any(
+        is_database_rule(inner)
+        for rule in rules
+        for inner in (rule[1:-1].split() if rule.startswith(b"(") else (rule,))
+    )
+
+
+def pack_user(name: bytes, user: User) -> bytes:
+    """Encode a user for a snapshot. A selector with all databases has the layout of version 3."""
+    selectors = [one[:-1] if one.databases is None else one for one in user.selectors]
+    return msgspec.msgpack.encode((name, (*user[:-1], selectors)))
+
+
 NO_USERS: Final = Users({}, size=0)
 
-pack_user: Final = msgspec.msgpack.Encoder().encode
 unpack_user: Final = msgspec.msgpack.Decoder(tuple[bytes, User]).decode

@@ -110,6 +110,8 @@ SETTLED_COUNTS: Final = VERSION_7  # the leader announces that it has restored a
 JSON_DOCUMENTS: Final = VERSION_7
 SEARCH_INDEXES: Final = VERSION_7
 
+BOUND_USERS: Final = VERSION_8  # the ACL rules db=, alldbs and resetdbs
+
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1
 WITHOUT_KV_GET_TYPE: Final = VERSION_1

@@ -42,6 +42,9 @@ ONE_KEY: Final = frozenset(
     if has_one_key(name) and name != b"SORT_RO"
     for spelling in (name, name.lower())
 )
+# ACL DRYRUN user, and then the command, which is checked in the caller's database.
+_DRYRUN: Final = b"ACL|DRYRUN"
+_DRYRUN_ARGS: Final = 3
 _SCAN_OPTIONS: Final = {b"MATCH": 1, b"COUNT": 1, b"TYPE": 1}
 _RANGE_OPTIONS: Final = {b"FROM": 1, b"LIMIT": 1, b"REV": 1}
 # Commands that may create any of their keys, and commands that may create only their second.
@@ -69,13 +72,15 @@ def qualify(args: Args, database: int) -> Args:
     if not database:
         check_unprefixed(args)
         return args
+    if name == _DRYRUN:
+        return args[:_DRYRUN_ARGS] + _wrapped(name, args[_DRYRUN_ARGS:], database)
     if name in _WHOLE_DATABASE and (len(args) == 1 or name == b"FLUSHDB"):
         return [b"KV", name, b"%d" % database, *args[1:]]
     if name in _SCRIPTS and len(args) > 2:
         return [b"KV", _SCRIPTS[name], b"%d" % database, name, *args[1:]]
     prefix = prefix_of(database)
     qualified = list(args)
-    for at in (*key_positions(args), *_pattern_positions(name, args)):
+    for at in (*key_positions(args), *pattern_positions(name, args)):
         qualified[at] = prefix + args[at]
     if name == b"SCAN" and len(args) > 1:
         # The last MATCH wins, so this one acts as the default.
@@ -95,7 +100,7 @@ def check_unprefixed(args: Args) -> None:
     name = name_of(args)
     if name in _SCRIPTS:
         return  # The script's own commands are checked instead.
-    for at in (*key_positions(args), *_pattern_positions(name, args)):
+    for at in (*key_positions(args), *pattern_positions(name, args)):
         arg = args[at]
         if arg.startswith(MARK) and (
             prefix_in(arg) or name in _CREATING or (name in _MOVING and at == 2)
@@ -106,14 +111,14 @@ def check_unprefixed(args: Args) -> None:
 def without_prefixes(args: Args, database: int) -> Args:
     """Return a request with the database prefix removed from its keys and patterns."""
     name, prefix = name_of(args), prefix_of(database)
-    positions = _range_positions(args) if name == b"KV|RANGE" else _pattern_positions(name, args)
+    positions = range_positions(args) if name == b"KV|RANGE" else pattern_positions(name, args)
     shown = list(args)
     for at in (*key_positions(args), *positions):
         shown[at] = b"" if args[at] == prefix_end(prefix) else args[at].removeprefix(prefix)
     return shown
 
 
-def _range_positions(args: Args) -> list[int]:
+def range_positions(args: Args) -> list[int]:
     """Return the positions of the bounds of a KV RANGE."""
     if len(args) <= 3:
         return []
@@ -122,7 +127,7 @@ def _range_positions(args: Args) -> list[int]:
     return [3, *following] if args[2].upper() == b"PREFIX" else [2, 3, *following]
 
 
-def _pattern_positions(name: bytes, args: Args) -> list[int]:
+def pattern_positions(name: bytes, args: Args) -> list[int]:
     """Return the positions of patterns and prefixes that select keys."""
     if name == b"KEYS":
         return [*range(1, len(args))]
@@ -138,7 +143,10 @@ def _pattern_positions(name: bytes, args: Args) -> list[int]:
 
 def _wrapped(outer: bytes, inner: Args, database: int) -> Args:
     """Add the database prefix to a nested command's keys, unless the nesting is invalid."""
-    return qualify(inner, database) if inner and may_wrap(outer, name_of(inner)) else inner
+    name = name_of(inner) if inner else b""
+    # A nested ACL DRYRUN stays as it is, which bounds the depth.
+    is_valid = name not in (b"", _DRYRUN) and (outer == _DRYRUN or may_wrap(outer, name))
+    return qualify(inner, database) if is_valid else inner
 
 
 def _transaction(name: bytes, args: Args, database: int) -> Args:
@@ -163,7 +171,7 @@ def _range(args: Args, database: int) -> Args:
     prefix = prefix_of(database)
     is_prefix = args[2].upper() == b"PREFIX"
     qualified = list(args)
-    for at in _range_positions(args):
+    for at in range_positions(args):
         if database:
             qualified[at] = prefix + args[at]
         elif prefix_in(args[at]):

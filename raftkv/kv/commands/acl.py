@@ -11,11 +11,12 @@ from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import COMMAND, COMMAND_RULES, AclChecker
+from raftkv.kv.acl.checker import COMMAND, COMMAND_RULES, DATABASE, AclChecker
 from raftkv.kv.acl.equivalents import with_implied_denials, with_implied_grants
 from raftkv.kv.acl.legacy_checker import LEGACY_ARITIES, LEGACY_COMMAND_RULES, LegacyAclChecker
 from raftkv.kv.acl.requests import requests_in
 from raftkv.kv.acl.selectors import Selector
+from raftkv.kv.acl.users import has_database_rule
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import Parser
 from raftkv.kv.catalog.key_specs import name_of
@@ -52,6 +53,11 @@ def set_user(keyspace: Keyspace, command: Command) -> object:
     return "OK"
 
 
+def has_newer_rule(command: Command, version: int) -> bool:
+    """Whether an ACL SETUSER has a rule that a member at this cluster version may not know."""
+    return version < cluster_version.BOUND_USERS and has_database_rule(command[2:])
+
+
 def delete_users(keyspace: Keyspace, command: Command) -> object:
     """Execute ACL DELUSER. Operands: one or more user names.
 
@@ -70,21 +76,23 @@ def get_user(keyspace: Keyspace, command: Command) -> object:
         return None
     charge(keyspace, len(user.selectors), len(user.rules()))
     own, *others = user.selectors
+    is_bound = user.is_bound
     return Pairs(
         (
             *(b"flags", Members(user.flags())),
             *(b"passwords", [b"$" + record for record in user.passwords]),
-            *_described(own),
-            *(b"selectors", [Pairs(_described(one)) for one in others]),
+            *_described(own, is_bound=is_bound),
+            *(b"selectors", [Pairs(_described(one, is_bound=is_bound)) for one in others]),
         )
     )
 
 
-def _described(selector: Selector) -> tuple[object, ...]:
+def _described(selector: Selector, *, is_bound: bool) -> tuple[object, ...]:
     return (
         *(b"commands", b" ".join(selector.commands)),
         *(b"keys", selector.shown_keys()),
         *(b"channels", selector.shown_channels()),
+        *((b"databases", selector.shown_databases()) if is_bound else ()),
     )
 
 
@@ -145,11 +153,13 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     if refusal is None:
         return "OK"
     denied = refusal.subject.upper()
-    if refusal.reason == COMMAND and denied.partition(b"|")[0] in unknown:
+    typed = next((one[0] for its, one in requests_in(name_of(args), args) if its == denied), None)
+    if typed is not None and refusal.reason == DATABASE:
+        refusal = refusal._replace(subject=typed)
+    elif typed is not None and refusal.reason == COMMAND and denied.partition(b"|")[0] in unknown:
         # A release that lacks a container takes its subcommand for an argument.
-        inner = next(one for its, one in requests_in(name_of(args), args) if its == denied)
-        refusal = refusal._replace(subject=inner[0].lower())
-    return refusal.explanation
+        refusal = refusal._replace(subject=typed.lower())
+    return refusal.explanation(name)
 
 
 OPERATIONS: Final = {

@@ -5,15 +5,22 @@ only the removal of keys does. Overwriting a whole key detaches it from its leas
 as it clears the TTL. A partial update keeps the binding.
 
 Limits are operands of the command, so that nodes with different settings compute the same result.
+
+A lease belongs to no database. A user that is bound to databases may not renew or extend a lease
+that has a key elsewhere, so its commands name the lease as `lease_in_databases` returns it.
 """
 
 from __future__ import annotations
 
-from typing import Final
+import struct
+from typing import Any, Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import LEASE, AclRefusal, may_write_all
+from raftkv.kv.acl.databases import database_of_key
 from raftkv.kv.algorithms.prng import next_random
+from raftkv.kv.catalog.cluster_version import BOUND_USERS
+from raftkv.kv.catalog.databases import DATABASES, PREFIX_BYTES
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, Opcode, ValueCondition
 from raftkv.kv.commands.operation import ALL_KEYS, NO_KEYS, ONE_KEY, Cost, Keys, Operation
 from raftkv.kv.commands.strings import set_events, set_if, set_with
@@ -25,12 +32,37 @@ from raftkv.types import NullArray, Pairs
 
 NO_LEASE: Final = "NOLEASE no such lease"
 MAY_NOT_REVOKE: Final = "NOPERM this user has no permissions to write one of the keys of the lease"
+OF_OTHER_DATABASES: Final = "NOPERM the lease has a key in a database that this user may not access"
 LEASE_EXISTS: Final = "ERR lease exists already"
 TOO_MANY_LEASES: Final = "ERR there are too many leases (limits.leases_max)"
 TOO_MANY_KEYS: Final = "ERR a lease has too many keys (limits.lease_keys_max)"
 # The accounted size of a lease, and of a key's binding to one; part of the log format.
 _LEASE_BYTES: Final = 500
 _BINDING_BYTES: Final = 150
+# A lease id, and one bit for each allowed database; part of the log format from cluster version 8.
+_LEASE_IN_DATABASES: Final = struct.Struct(">QH")
+
+
+def lease_in_databases(lease_id: int, databases: frozenset[int]) -> bytes:
+    """Return the operand that names a lease, provided that its keys are in these databases."""
+    bits = sum(1 << database for database in databases if database < DATABASES)
+    return _LEASE_IN_DATABASES.pack(lease_id, bits)
+
+
+def _allowed_id(keyspace: Keyspace, operand: Any) -> Any:
+    """Return the lease id in an operand, which is an id or comes from `lease_in_databases`.
+
+    Raises:
+        CommandError: The lease has a key in another database.
+    """
+    if type(operand) is not bytes or keyspace.cluster_version < BOUND_USERS:
+        return operand
+    lease_id, bits = _LEASE_IN_DATABASES.unpack(operand)
+    _require_lease(keyspace, lease_id)
+    starts = {key[:PREFIX_BYTES] for key in keyspace.leases.keys_of(lease_id)}
+    if not all(bits >> database_of_key(start) & 1 for start in starts):
+        raise CommandError(OF_OTHER_DATABASES)
+    return lease_id
 
 
 def grant(keyspace: Keyspace, command: Command) -> object:
@@ -66,7 +98,7 @@ def keep_alive(keyspace: Keyspace, command: Command) -> object:
     Returns:
         The remaining time in ms, which is the granted TTL again.
     """
-    lease_id = command[1]
+    lease_id = _allowed_id(keyspace, command[1])
     lease = _require_lease(keyspace, lease_id)
     deadline_ms = keyspace.lease_time_ms + lease.ttl_ms
     if deadline_ms != lease.deadline_ms:
@@ -137,7 +169,8 @@ def attach(keyspace: Keyspace, command: Command) -> object:
     Returns:
         The number of keys that exist; these are now attached to the lease.
     """
-    _, lease_id, keys_max, *keys = command
+    _, operand, keys_max, *keys = command
+    lease_id = _allowed_id(keyspace, operand)
     _require_lease(keyspace, lease_id)
     existing = [key for key in dict.fromkeys(keys) if keyspace.find_for_write(key) is not None]
     _check_key_limit(keyspace, lease_id, existing, keys_max)
@@ -168,8 +201,8 @@ def set_leased(keyspace: Keyspace, command: Command) -> object:
     Operands: lease id, maximum keys per lease, ValueCondition, value to compare with or nil, then
     the operands of SET_WITH.
     """
-    opcode, lease_id, keys_max, condition, compared, *rest = command
-    key = rest[0]
+    opcode, operand, keys_max, condition, compared, *rest = command
+    key, lease_id = rest[0], _allowed_id(keyspace, operand)
     _require_lease(keyspace, lease_id)
     keyspace.find_for_write(key)
     _check_key_limit(keyspace, lease_id, [key], keys_max)

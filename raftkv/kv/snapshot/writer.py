@@ -424,7 +424,7 @@ def _tombstone_part(row: Row) -> tuple[Row, int, int]:
 def _user_parts(users: Users) -> Iterator[tuple[bytes, int, int]]:
     """Yield each ACL user with its work estimate (in keys) and its size in bytes."""
     for name in sorted(users.by_name):
-        packed = pack_user((name, users.by_name[name]))
+        packed = pack_user(name, users.by_name[name])
         yield packed, 1, len(packed)
 
 

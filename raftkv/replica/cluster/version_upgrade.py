@@ -18,6 +18,7 @@ from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
+from raftkv.kv.commands.acl import has_newer_rule
 from raftkv.kv.commands.settings import has_newer_setting
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.chunked_proposals import bytes_of
@@ -113,7 +114,7 @@ class VersionUpgrade(LeaderProposal):
         beyond = [_first_beyond(command, written) for command in commands]
         if not any(beyond):
             return None
-        return [_refusal(opcode) if opcode else _NOT_EXECUTED for opcode in beyond]
+        return [_refusal(opcode, written) if opcode else _NOT_EXECUTED for opcode in beyond]
 
     # ------------------------------------------------------------------ upgrading
 
@@ -178,6 +179,8 @@ def _first_beyond(command: Command, version: int) -> Opcode | None:
         return None
     if command[0] == Opcode.CONFIGURE and has_newer_setting(command, version):
         return Opcode.CONFIGURE
+    if command[0] == Opcode.ACL_SETUSER and has_newer_rule(command, version):
+        return Opcode.ACL_SETUSER
     commands: Iterable[Command] = (command,)
     if command[0] == Opcode.ONCE:
         command = command[ONCE_HEAD:]
@@ -190,8 +193,10 @@ def _first_beyond(command: Command, version: int) -> Opcode | None:
     return None
 
 
-def _refusal(opcode: Opcode) -> ErrorReply:
+def _refusal(opcode: Opcode, version: int) -> ErrorReply:
     name = "JSON" if "JSON" in opcode.name else opcode.name.replace("_", " ")
+    if opcode == Opcode.ACL_SETUSER and version >= cluster_version.USERS:
+        name = "a rule on databases (db=, alldbs, resetdbs)"
     return ErrorReply(
         f"ERR {name} is not available before all members of the cluster have been upgraded: "
         "see raft_upgrade_waits_for in RAFT STATUS"

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import AUTH, CHANNEL, COMMAND, KEY, LEASE, SESSION, AclRefusal
+from raftkv.kv.acl.checker import AUTH, CHANNEL, COMMAND, DATABASE, KEY, LEASE, SESSION, AclRefusal
 from raftkv.seams import Clock
 from raftkv.server.statistics import ServerStatistics
 
@@ -24,6 +24,7 @@ _COUNTERS: Final = {
     COMMAND: "denied_commands",
     KEY: "denied_keys",
     CHANNEL: "denied_channels",
+    DATABASE: "denied_keys",
     SESSION: "denied_commands",
     LEASE: "denied_keys",
 }
@@ -46,7 +47,7 @@ class AclLogEntry:
     """One entry of ACL LOG.
 
     Attributes:
-        reason: `auth`, `command`, `key`, `channel`, `session` or `lease`.
+        reason: `auth`, `command`, `key`, `channel`, `database`, `session` or `lease`.
         context: `toplevel`, `multi` or `lua`.
         subject: The denied object; for a login, the user name.
         user: The user who was denied.

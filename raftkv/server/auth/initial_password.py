@@ -12,12 +12,14 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Sequence
+from typing import Final
 
 from raftkv.config.schema import Config, SecurityConfig, is_loopback
 from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.kv.acl.users import DEFAULT, Users
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.commands.acl import has_newer_rule
 from raftkv.seams import Failure, Observer
 from raftkv.server.auth.initial_users import read_users_file
 from raftkv.server.ports import Replica
@@ -28,6 +30,11 @@ from raftkv.system.secret_files import (
     password_of,
     password_warnings,
     read_node_file,
+)
+
+_NOT_CREATED: Final = (
+    "security.users_file: the user '{}' was not created, because its rule on databases needs "
+    "raftkv 0.7.0 on every member. Upgrade them, and then create the user with ACL SETUSER"
 )
 
 
@@ -83,6 +90,7 @@ class InitialPassword:
             ConfigError: See `read_password_file` and `read_users_file`.
         """
         self._replica = replica
+        self._observer = observer
         self._rules: tuple[bytes, ...] = ()
         self._users: Users | None = None
         self._before: Users | None = None
@@ -116,14 +124,22 @@ class InitialPassword:
             and store.cluster_version >= cluster_version.USERS
         ):
             self._is_proposing = True
-            commands: list[Command] = [
-                (int(Opcode.ACL_SETUSER), name, *rules)
-                for name, rules in self._others.items()
-                if name not in store.users.by_name
-            ]
+            commands = self._commands_for_others()
             # Last, because no leader proposes anything once `default` is decided.
             commands.append((int(Opcode.ACL_SETUSER), DEFAULT, *self._rules))
             self._replica.writes.propose(tuple(commands), self)
+
+    def _commands_for_others(self) -> list[Command]:
+        """Return the commands that create the other users, except those that a member cannot."""
+        store, commands = self._replica.store, []
+        for name, rules in self._others.items():
+            command = (int(Opcode.ACL_SETUSER), name, *rules)
+            if has_newer_rule(command, store.cluster_version):
+                reason = _NOT_CREATED.format(name.decode("utf-8", "replace"))
+                self._observer.event("secret_file_warning", reason=reason)
+            elif name not in store.users.by_name:
+                commands.append(command)
+        return commands
 
     def resolve(self, _results: Sequence[object]) -> None:
         self._is_proposing = False

@@ -13,7 +13,7 @@ from raftkv.kv.acl.setuser import prepared
 from raftkv.kv.acl.users import DEFAULT, User, joined_selectors, shown_rule, wrong_rule
 from raftkv.system.secret_files import is_comment, read_node_file
 
-_PERMISSIONS: Final = (b"+", b"-", b"~", b"%", b"&", b"(")
+_PERMISSIONS: Final = (b"+", b"-", b"~", b"%", b"&", b"(", b"db=")
 
 
 def read_users_file(path: str) -> dict[bytes, list[bytes]]:

@@ -102,6 +102,8 @@ def _listing(kind: int) -> Handler:
         if len(arguments) > 3:
             raise CommandError(_arity_error(arguments))
         names = _counted(context).names(kind)
+        if (acl_checker := context.client.session.acl_checker) is not None:
+            names = acl_checker.shown_channels(names)
         if len(arguments) == 2:
             return names
         return list(filter(compile_pattern(arguments[2]), names))

@@ -3,7 +3,9 @@
 A session belongs to the user who opened it, and revoking a lease requires write permission on the
 keys attached to it at that moment. KEYS and SCAN in a transaction list only the keys that the user
 may read, and changing an index requires access to its prefixes. From cluster version 4 on, the
-store checks all this; the leader only names the user. The handlers' docstrings give the layouts.
+store checks all this; the leader only names the user. For a user that is bound to databases, it
+also adds those to the commands that renew or extend a lease. The handlers' docstrings give the
+layouts.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from typing import Final
 from raftkv.kv.apply.exactly_once import ONCE_HEAD, session_of_user
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.exec_reads import LISTING_OPCODES
+from raftkv.kv.commands.leases import lease_in_databases
 from raftkv.kv.lua.dry_run import SCRIPTING_OPCODES, as_user, has_script
 from raftkv.server.clients.session import ConnectionSession
 
@@ -24,6 +27,10 @@ _LIST: Final = int(Opcode.SESSION_LIST)
 _WITH_USER_NAME: Final = LISTING_OPCODES | frozenset(
     map(int, (Opcode.LEASE_REVOKE, Opcode.FT_CREATE, Opcode.FT_DROPINDEX))
 )
+_WITH_DATABASES: Final = frozenset(
+    map(int, (Opcode.LEASE_KEEPALIVE, Opcode.LEASE_ATTACH, Opcode.LEASE_SET))
+)
+_RESTRICTED: Final = _WITH_USER_NAME | _WITH_DATABASES
 _FOR_THE_OWNER: Final = frozenset(
     map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.SESSION_KEEPALIVE, Opcode.SESSION_CLOSE))
 )
@@ -54,17 +61,21 @@ def on_behalf_of(session: ConnectionSession, command: Command) -> Command:
         return (opcode, session_of_user(command[1], user))
     if opcode == _LIST:
         return (opcode, user)
+    databases = session.acl_checker.databases
     if opcode == _ONCE:
-        return command[:ONCE_HEAD] + _with_user_name(command[ONCE_HEAD:], session.user)
-    return _with_user_name(command, session.user)
+        return command[:ONCE_HEAD] + _restricted(command[ONCE_HEAD:], session.user, databases)
+    return _restricted(command, session.user, databases)
 
 
-def _with_user_name(command: Command, user: bytes) -> Command:
-    """Add a user's name to a command that takes one, or to each such command in a transaction."""
+def _restricted(command: Command, user: bytes, databases: frozenset[int] | None) -> Command:
+    """Add a user's name or databases to a command that takes them, also inside a transaction."""
     if command[0] in _WITH_USER_NAME:
         return (*command, user)
+    if databases is not None and command[0] in _WITH_DATABASES:
+        return (command[0], lease_in_databases(command[1], databases), *command[2:])
     width = _CONDITION_FIELDS.get(command[0])
-    if width is None or not any(opcode in command for opcode in _WITH_USER_NAME):
+    opcodes = _WITH_USER_NAME if databases is None else _RESTRICTED
+    if width is None or not any(opcode in command for opcode in opcodes):
         return command
     position = 2 + width * command[1]
     fields = list(command[:position])
@@ -73,7 +84,7 @@ def _with_user_name(command: Command, user: bytes) -> Command:
         position += 1
         for _ in range(count):
             end = position + 1 + command[position]
-            inner = _with_user_name(command[position + 1 : end], user)
+            inner = _restricted(command[position + 1 : end], user, databases)
             fields += (len(inner), *inner)
             position = end
     return tuple(fields)

@@ -26,10 +26,12 @@ from functools import partial
 from typing import Final, Protocol
 
 from raftkv.errors import CommandError, format_traceback
+from raftkv.kv.acl.checker import DATABASE
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, ErrorReply
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import NOT_LEADER, Completion, Failure, Observer
+from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.clients.deferred_publishes import DeferredPublishes, may_publish
 from raftkv.server.clients.leader_refusals import refusal_for
 from raftkv.server.clients.multi import LocalCommands, MultiState, TransactionRequest, commands_of
@@ -267,11 +269,18 @@ class RequestPipeline:
         elif spec is not None:
             spec.rejected += 1
         self.reply_error(error)
-        if spec is not None and spec.name == "select" and self.session.selected is not None:
-            # The requests after it may have been translated for that database already.
+        if spec is not None and spec.name == "select" and self._is_in_unknown_database(error):
             self.quit()
             return False
         return True
+
+    def _is_in_unknown_database(self, error: CommandError) -> bool:
+        """Whether the requests after a refused SELECT could reach a database that was not meant.
+
+        They may have been translated for the refused database already, or would stay in database 0.
+        """
+        is_not_its_own = isinstance(error, DeniedError) and error.refusal.reason == DATABASE
+        return is_not_its_own or self.session.selected is not None
 
     def reply_error(self, error: CommandError) -> None:
         """Queue a locally generated error as the next reply."""

@@ -268,6 +268,8 @@ class Tracking:
 
     def _notify(self, client: TrackedClient) -> None:
         due = client.take_due()
+        if due.keys is not None and not due.keys:
+            return  # Its user may read none of the changed keys.
         if not client.modes.redirect:
             client.invalidate(due)
         elif (mark := client.queue_after_replies(due)) is not None:

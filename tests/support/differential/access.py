@@ -117,7 +117,7 @@ class Access:
         if refusal is not None:
             # Redis shows a name up to its first NUL.
             shown = refusal._replace(subject=refusal.subject.split(b"\0", 1)[0])
-            actual = shown.explanation
+            actual = shown.explanation(b"")
         self.seen["allowed" if refusal is None else refusal.reason] += 1
         theirs = expected if isinstance(expected, bytes) else expected.text.encode()
         if theirs != actual:
