@@ -104,6 +104,7 @@ class CommandSpec:
         long_form: The variant used with optional arguments, if that is executed differently.
         once_form: The `KV ONCE` variant that wraps this command, so that it is counted here.
         audited_form: The variant for a transaction that contains an audited command.
+        read_form: The variant for a transaction that a follower serves like a read.
         internal_form: The write that a local command is when a node submits or forwards it.
         calls: Executions, for INFO commandstats.
         failed: Executions that ended with an error, for INFO commandstats.
@@ -139,6 +140,7 @@ class CommandSpec:
         "ordered",
         "parse",
         "parse_run",
+        "read_form",
         "rejected",
         "since",
         "subcommands",
@@ -178,6 +180,7 @@ class CommandSpec:
         self.long_form: CommandSpec | None = None
         self.once_form: CommandSpec | None = None
         self.audited_form: CommandSpec | None = None
+        self.read_form: CommandSpec | None = None
         self.internal_form: CommandSpec | None = None
 
     @property
@@ -190,12 +193,19 @@ class CommandSpec:
             calls += self.once_form.calls
         if self.audited_form is not None:
             calls += self.audited_form.total_calls
+        if self.read_form is not None:
+            calls += self.read_form.calls
         return calls
 
     def make_long_form(self) -> None:
         """Add a variant of the command that runs incrementally when given optional arguments."""
         self.long_form = copy(self)
         self.long_form.kind = int(Kind.SLICED)
+
+    def make_read_form(self) -> None:
+        """Add the variant of a transaction that bypasses the log."""
+        self.read_form = copy(self)
+        self.read_form.kind = int(Kind.READ)
 
     def make_internal_form(self, parser: Parser) -> None:
         """Add the variant of a local command that goes through the log."""
@@ -316,9 +326,13 @@ class CommandTable:
                 spec.parse = parser
                 if "sliced_when_long" in row.traits:
                     spec.make_long_form()
+                if spec.name == "kv|exec":
+                    spec.make_read_form()
             self._add(spec)
         # Every spec and each of its variants, because the total of their calls is sampled often.
-        self._forms = [form for spec in self.all() for form in (spec, spec.long_form) if form]
+        self._forms = [
+            form for spec in self.all() for form in (spec, spec.long_form, spec.read_form) if form
+        ]
         self._once = self.find([b"kv", b"once"])
         self.in_runs = {name: spec for name, spec in self.by_command.items() if not spec.is_audited}
         self.plain = {name: spec for name, spec in self.in_runs.items() if _is_plain(spec)}
@@ -423,7 +437,7 @@ class CommandTable:
             form = copy(spec)
             form.is_audited = True
             form.calls = 0
-            form.once_form = None
+            form.once_form = form.read_form = None
             spec.audited_form = form
             self._forms.append(form)
         return spec.audited_form

@@ -6,6 +6,8 @@ revision; if it changes nothing, it takes none. A `CommandError` from an inner c
 of its results. An unexpected exception rolls back the whole transaction, and from cluster version 4
 so does exceeding the limits in `entry_memory`.
 
+An EXEC that `is_one_read` need not be logged: `read` executes it on the applied state.
+
 Transactions do not nest. The layouts in the handlers' docstrings are part of the log format.
 """
 
@@ -30,6 +32,7 @@ from raftkv.kv.catalog.opcodes import (
     OUT_OF_MEMORY,
     SESSION_OPCODES,
     SLICED_OPCODES,
+    WRITE_OPCODES,
     AnswerKind,
     Command,
     CompareTarget,
@@ -37,6 +40,7 @@ from raftkv.kv.catalog.opcodes import (
     ErrorReply,
     Opcode,
 )
+from raftkv.kv.commands.exec_reads import LISTING_OPCODES
 from raftkv.kv.commands.operation import ALL_KEYS, NO_KEYS, Cost, Handler, Operation
 from raftkv.kv.commands.strings import string_of
 from raftkv.kv.guard import GUARD
@@ -100,15 +104,52 @@ def execute(keyspace: Keyspace, command: Command) -> object:
 
     The commands are encoded as their count, followed by each one's length, opcode and arguments.
     """
-    watched_end = 2 + 2 * command[1]
-    for position in range(2, watched_end, 2):
-        if _has_changed(keyspace, command[position], command[position + 1]):
-            return NullArray()
-    commands, _ = _commands_at(command, watched_end)
+    if _is_aborted(keyspace, command, keyspace.batch.revision_before):
+        return NullArray()
+    commands, _ = _commands_at(command, 2 + 2 * command[1])
     return _run_within_limits(keyspace, commands)
 
 
-def _has_changed(keyspace: Keyspace, key: bytes, token: int) -> bool:
+def is_one_read(command: Command) -> bool:
+    """Whether a command is an EXEC that may bypass the log.
+
+    One without commands and watched keys may not: that is how clients test whether writes commit.
+    """
+    if command[0] != _EXEC:
+        return False
+    position, end = 3 + 2 * command[1], len(command)
+    while position < end:
+        if command[position + 1] not in _READS:
+            return False
+        position += 1 + command[position]
+    return end > 3
+
+
+def read(keyspace: Keyspace, command: Command) -> object:
+    """Execute an EXEC that `is_one_read`, between two log entries."""
+    if _is_aborted(keyspace, command, keyspace.revision):
+        return NullArray()
+    results: list[object] = []
+    position, end = 3 + 2 * command[1], len(command)
+    while position < end:
+        start = position + 1
+        position = start + command[position]
+        try:
+            results.append(GUARD.run(_READS[command[start]], keyspace, command[start:position]))
+        except CommandError as error:
+            results.append(ErrorReply(error.message))
+    return results
+
+
+def _is_aborted(keyspace: Keyspace, command: Command, readable: int) -> bool:
+    """Whether a watched key has changed. WATCH has read no revision after `readable`."""
+    for position in range(2, 2 + 2 * command[1], 2):
+        if _has_changed(keyspace, command[position], command[position + 1], readable):
+            return True
+    return False
+
+
+def _has_changed(keyspace: Keyspace, key: bytes, token: int, readable: int) -> bool:
     """Whether a key may have changed since `watch_tokens` or `revisions` returned `token`."""
     entry = keyspace.find(key)
     if keyspace.cluster_version < cluster_version.TOMBSTONES or token < MISSING_SINCE:
@@ -117,7 +158,7 @@ def _has_changed(keyspace: Keyspace, key: bytes, token: int) -> bool:
     return (
         entry is not None
         # No WATCH has read such a revision, and a dry run may number them differently.
-        or since > keyspace.batch.revision_before
+        or since > readable
         or _modify_revision(keyspace.held(key)) > since
         or keyspace.tombstones.may_have_after(key, since)
     )
@@ -433,3 +474,8 @@ _INSIDE: Final[dict[int, Handler]] = {
     int(opcode): handler for opcode, handler in WRAPPABLE.items() if opcode not in _NEVER_INSIDE
 } | {_SCRIPTED: partial(apply_script_effects, is_inside=True)}
 _RECORDING_INSIDE: Final = recording(_INSIDE)
+# Scripts need a dry run, and the limits on KEYS and SCAN are those of a log entry.
+_NEED_AN_ENTRY: Final = WRITE_OPCODES | LISTING_OPCODES | {Opcode.EVAL_RO}
+_READS: Final[dict[int, Handler]] = {
+    opcode: handler for opcode, handler in _INSIDE.items() if opcode not in _NEED_AN_ENTRY
+}

@@ -41,7 +41,7 @@ TOO_MUCH_LISTED: Final = (
 
 def time(keyspace: Keyspace, _command: Command) -> object:
     """Execute TIME inside a transaction. Operands: none."""
-    seconds, milliseconds = divmod(keyspace.log_time_ms, 1000)
+    seconds, milliseconds = divmod(keyspace.read_time_ms, 1000)
     return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
 
 

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from raftkv.errors import CommandError
+from raftkv.kv.apply.transactions import is_one_read
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, ErrorReply, InfoKind, Opcode
 from raftkv.kv.catalog.result_keys import client_result
 from raftkv.kv.commands.acl import UnpreparedError
@@ -52,7 +53,7 @@ from raftkv.server.pipeline.multi_exec import MultiExec
 from raftkv.server.pipeline.pubsub_waits import PubSubWaits
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
 from raftkv.server.pipeline.router import RequestRoute, route
-from raftkv.server.pipeline.run_builder import blocked_run, run_of
+from raftkv.server.pipeline.run_builder import blocked_run, is_audited, run_of
 from raftkv.server.pipeline.search_commands import for_index
 
 _LOCAL: Final = int(Kind.LOCAL)
@@ -256,6 +257,9 @@ class RequestDispatcher:
             raise
         except CommandError as error:
             raise ArgumentError(error.message) from None
+        # On the leader, `run_builder` decides whether a transaction is logged.
+        if spec.read_form is not None and not self._leader_tracker.leads and is_one_read(command):
+            spec = spec if is_audited(spec, arguments) else spec.read_form
         acl_checker = session.acl_checker
         if spec.kind == _SLICED or spec.is_audited:
             command = for_index(command, session, self._leader_tracker)

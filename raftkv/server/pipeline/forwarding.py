@@ -22,10 +22,12 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
+import contextlib
 from typing import Final
 
 from raftkv.config.limits import OLD_REQUEST_ARGUMENTS_MAX, Limits
-from raftkv.errors import ProtocolError
+from raftkv.errors import CommandError, ProtocolError
+from raftkv.kv.apply.transactions import is_one_read
 from raftkv.kv.catalog import cluster_version
 from raftkv.resp.elements import split_values
 from raftkv.resp.encoder import encode_error
@@ -250,12 +252,21 @@ class Forwarder:
         """Reply UNKNOWN to the forwarded writes and NOTAPPLIED to the reads."""
         replies: list[bytes] = []
         for request in run.requests[run.first : run.end]:
-            if self._context.table.may_write(request):
+            if self._may_write(request):
                 run.asker.mark_unknown()
                 replies.append(encode_error(f"UNKNOWN {reason}"))
             else:
                 replies.append(encode_error(f"NOTAPPLIED {reason}"))
         _relay(run, replies)
+
+    def _may_write(self, request: list[bytes]) -> bool:
+        """Whether a forwarded request may have an effect, and so has a result in the log."""
+        table = self._context.table
+        spec = table.find(request)
+        if spec is not None and spec.read_form is not None:
+            with contextlib.suppress(CommandError):
+                return not is_one_read(spec.parse(request, self._context.config.limits))
+        return table.may_write(request)
 
     # ------------------------------------------------------- receiving
 
@@ -292,7 +303,7 @@ class Forwarder:
             if outcome == ANSWERED:
                 _relay(run, pieces)
             elif outcome == TOO_LARGE:
-                writes = any(map(self._context.table.may_write, run.requests[run.first : run.end]))
+                writes = any(map(self._may_write, run.requests[run.first : run.end]))
                 if not (writes and self.lost.lose(number, sent, _TOO_LARGE_REASON)):
                     self._give_up(run, _TOO_LARGE_REASON)
             elif outcome == REFUSED:

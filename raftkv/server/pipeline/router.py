@@ -145,6 +145,7 @@ def reads_locally(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -
     return (
         spec.kind in _READS
         and (session.stale_reads or (session.readonly and not node.leads))
+        and spec.name != "kv|exec"
         and not pipeline.has_watched
         and not node.is_witness
     )

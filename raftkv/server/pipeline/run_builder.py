@@ -2,8 +2,9 @@
 
 Consecutive reads, or consecutive writes with the reads among them, form one `Run`, which needs one
 replica call and one completion. The only per-command object is the command tuple. A run ends before
-a request that is invalid or that the user may not send; `dispatch` rejects it. The functions
-at the end build the run of a request that is executed alone.
+a request that is invalid or that the user may not send; `dispatch` rejects it. A transaction that
+only reads counts as one read. The functions at the end build the run of a request that is executed
+alone.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftkv.errors import CommandError
+from raftkv.kv.apply.transactions import is_one_read
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import INDEX_OPCODES, Command
 from raftkv.seams import Completion
@@ -65,7 +67,7 @@ class RunBuilder:
         position = first
         numbering = pipeline.numbering
         logged = replies.writes_pending > 0 or (numbering is not None and numbering.logs_reads)
-        needs_user = False
+        needs_user = has_transaction = False
         commands: list[Command] = []
         while position < end:
             arguments = requests[position]
@@ -78,15 +80,23 @@ class RunBuilder:
                     or session.user_number != 0
                     or session.acl_checker is not None
                 )
+                if spec.read_form is not None and not logged:
+                    logged = self._add_transaction(pipeline, spec, arguments, commands)
+                    if len(commands) == position - first:
+                        break
+                    position += 1
+                    has_transaction = True
+                    continue
             kind = spec.kind
             if kind == _WRITE or (kind > _WRITE and self._joins_log(spec, arguments, logged)):
-                if not logged:
-                    if replies.reads_pending or len(commands) > _READS_LOGGED_MAX:
-                        break
-                    if spec.grows and not commands and self._replica.dataset_is_full:
-                        # Certain to be rejected: no earlier write can free memory.
-                        break
-                    logged = True
+                if not logged and (
+                    replies.reads_pending
+                    or len(commands) > _READS_LOGGED_MAX
+                    # Certain to be rejected: no earlier write can free memory.
+                    or (spec.grows and not commands and self._replica.dataset_is_full)
+                ):
+                    break
+                logged = True
             elif kind != _READ or (
                 session.stale_reads and not (commands or replies.queue or logged)
             ):
@@ -117,10 +127,31 @@ class RunBuilder:
             pipeline.propose(pipeline.for_log(commands) if needs_user else commands, slot)
         else:
             replies.expect(run)
-            may_skip_round = session.lease_reads or pipeline.backlog.is_covered
+            # A transaction trusts no clock, whatever the read level.
+            may_lease = session.lease_reads and not has_transaction
+            may_skip_round = may_lease or pipeline.backlog.is_covered
             read = self._cheapest_read(pipeline) if may_skip_round else self._replica.reads.read
             read(commands, slot)
         return run.end
+
+    def _add_transaction(
+        self,
+        pipeline: RequestPipeline,
+        spec: CommandSpec,
+        arguments: list[bytes],
+        reads: list[Command],
+    ) -> bool:
+        """Append KV EXEC to a run of reads, if it may join; return whether that logs the run."""
+        try:
+            command = spec.parse(arguments, self._limits)
+        except CommandError:
+            return False
+        is_logged = not is_one_read(command)
+        if is_logged and (pipeline.replies.reads_pending or len(reads) > _READS_LOGGED_MAX):
+            return False
+        reads.append(command)
+        spec.calls += 1
+        return is_logged
 
     def _cheapest_read(
         self, pipeline: RequestPipeline
