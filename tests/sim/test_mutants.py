@@ -34,6 +34,7 @@ QUICK = {
     "read rounds": 0,
     "lease refused": 0,
     "fresh on arrival": 9,
+    "stale transaction": 0,
     "expiry by the log": 0,
     "session image": 0,
     "session copies": 0,

@@ -66,3 +66,14 @@ def test_a_compare_that_always_holds_is_noticed(monkeypatch: pytest.MonkeyPatch)
 
     monkeypatch.setitem(store._HANDLERS, int(Opcode.TXN), wrong)
     assert broken_in_some_run() == "linearizable"
+
+
+@pytest.mark.long
+def test_a_read_that_ignores_watched_keys_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    read = transactions.read
+
+    def wrong(keyspace: Keyspace, command: Command) -> object:
+        return read(keyspace, (command[0], 0, *command[2 + 2 * command[1] :]))
+
+    monkeypatch.setattr(transactions, "read", wrong)
+    assert broken_in_some_run() == "linearizable"

@@ -33,7 +33,9 @@ from tests.support.cluster.wire import AsyncWire, Endpoint, access_of
 from tests.support.linearizability.history import Operation, Outcome, Value, value_of
 from tests.support.linearizability.retirement import KeyRetirement
 
-PLANTS = ("stale-read", "lost-write", "double-apply")
+# The operation whose results each of these plants replaces with older ones.
+_STALE = {"stale-read": "get", "stale-transaction": "pairget"}
+PLANTS = (*_STALE, "lost-write", "double-apply")
 # With `--plant`, one in this many eligible results is falsified.
 _PLANT_EVERY = 25
 CONNECT_TIMEOUT_S = 0.5
@@ -280,10 +282,10 @@ class Client:
             self._follow(reply)
             return outcome
         result = result_of(kind, reply)
-        if plant == "stale-read":
+        if plant in _STALE:
             result = self._load.stale(key, result)
-        elif kind == "get":
-            self._load.remember(key, result)
+        else:
+            self._load.remember(kind, key, result)
         recorder.add(self.name, kind, key, arguments, called_us, outcome, result)
         return outcome
 
@@ -416,8 +418,8 @@ class Load:
     def plant_for(self, kind: str, dice: random.Random) -> str | None:
         """Return the bug to plant in this operation, if any."""
         wanted = {
-            "stale-read": ("get",), "lost-write": ("append", "incrby", "set"),
-            "double-apply": ("append", "incrby"),
+            "lost-write": ("append", "incrby", "set"), "double-apply": ("append", "incrby"),
+            **{plant: (read,) for plant, read in _STALE.items()},
         }.get(self._plant or "", ())  # fmt: skip
         if kind not in wanted or dice.randrange(_PLANT_EVERY):
             return None
@@ -425,8 +427,8 @@ class Load:
             self.planted += 1
         return self._plant
 
-    def remember(self, key: str, value: Value) -> None:
-        if self._plant == "stale-read":
+    def remember(self, kind: str, key: str, value: Value) -> None:
+        if kind == _STALE.get(self._plant or ""):
             older = self._older.setdefault(key, deque(maxlen=20))
             if not older or older[-1] != value:
                 older.append(value)

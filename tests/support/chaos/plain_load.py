@@ -117,7 +117,13 @@ class Worker:
 
     def count(self) -> None:
         self._counted("counter", self._call("INCR", "counter"))
-        self._read("get", "counter")
+        if self._dice.random() < 0.5:
+            self._read("get", "counter")
+        else:
+            replies = self._send("multi", ("GET", "counter"), ("EXISTS", "counter"))
+            self._record(
+                "transaction", "counter", [("get", "counter"), ("exists", "counter")], replies
+            )
 
     def script(self) -> None:
         words = self._dice.choice([("EVAL", _SCRIPT), ("EVALSHA", _SHA)])

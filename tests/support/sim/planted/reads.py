@@ -11,6 +11,7 @@ from raftkv.engine.messages import Freshness
 from raftkv.engine.read_index import ReadIndex
 from raftkv.engine.rounds import Rounds
 from raftkv.engine.staleness import Staleness
+from raftkv.kv.apply.transactions import is_one_read
 from raftkv.kv.store import KvStore
 from raftkv.replica.read_path import ReadPath, _TokenCompletion
 from raftkv.types import Index, NodeId
@@ -111,6 +112,16 @@ def _take_own_token(levels: Any, slot: Any, *, ask: bool) -> None:
         slot.resolve([levels.token()])
 
 
+def _stale_for_transactions(read: Any) -> Any:
+    def read_or_answer(levels: Any, commands: Any, slot: Any) -> None:
+        if commands and all(map(is_one_read, commands)):
+            slot.resolve([*map(levels.read_stale, commands)])
+        else:
+            read(levels, commands, slot)
+
+    return read_or_answer
+
+
 def _read_by_the_log(store: KvStore, commands: Any, progress: Any = None) -> list[object]:
     return store._read(commands, progress)
 
@@ -142,6 +153,9 @@ patch_bug("token unawaited", "a read with a token waits until the token is appli
           ReadPath, await_token=_resolve_at_once)  # fmt: skip
 patch_bug("token of a new leader", "a leader confirms its state before issuing a token",
           ReadPath, take_token=_take_own_token)  # fmt: skip
+patch_bug("stale transaction", "a transaction that only reads is linearizable",
+          ReadPath, read=_stale_for_transactions(ReadPath.read),
+          read_by_index=_stale_for_transactions(ReadPath.read_by_index))  # fmt: skip
 patch_bug("expiry by the log", "a read waits for the entry that expires its key",
           KvStore, execute_all=_read_by_the_log)  # fmt: skip
 patch_bug("expiry by the clock", "a read hides a key only after an entry has expired it",

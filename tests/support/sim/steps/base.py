@@ -11,6 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
+from raftkv.kv.apply.transactions import is_one_read
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode, is_write
 from raftkv.types import NullArray
 from tests.support.linearizability.history import Value
@@ -34,7 +35,7 @@ class Step(NamedTuple):
 
     @property
     def is_write(self) -> bool:
-        return is_write(self.command)
+        return is_write(self.command) and not is_one_read(self.command)
 
 
 Maker = Callable[[str], Step]
