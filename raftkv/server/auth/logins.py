@@ -292,7 +292,9 @@ class Logins:
         user = self._accounts.find(name)
         if user is None or not user.is_on:
             return False
-        return password is None or user.needs_no_password or bool(self.record_of(name, password))
+        if password is None or user.needs_no_password:
+            return True
+        return self._verified.get(self._digest(user, password)) in user.passwords
 
     def _digest(self, user: User, password: bytes) -> bytes:
         text = b"%d/%b" % (user.number, password)

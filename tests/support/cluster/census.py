@@ -37,6 +37,7 @@ BOUNDED = {
     "LeaderWait._timed": "timing.request_timeout_ms",
     "LogState._term_starts": "one item for each election",
     "Logins._failures": "_ADDRESSES_MAX",
+    "Logins._ruled_out": "_RULED_OUT_MAX",
     "Logins._verified": "_VERIFIED_MAX",
     "RaftLog._entries": "snapshots",
     "RaftLog._sequences": "snapshots",
