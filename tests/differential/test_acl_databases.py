@@ -109,7 +109,8 @@ def test_every_command_needs_the_same_databases(both, rules, selected):
             compared += 1
             if (b"access database" in ours + theirs or b"OK" in (ours, theirs)) and ours != theirs:
                 differing.add((row.name, ours, theirs))
-    assert compared > 500 and not differing, sorted(differing)
+    assert compared > 500
+    assert not differing, sorted(differing)
 
 
 def test_denials_are_answered_and_logged_as_in_valkey(both):
@@ -126,7 +127,8 @@ def test_denials_are_answered_and_logged_as_in_valkey(both):
         ]
         for log in both.ask("ACL LOG 99")
     )
-    assert ours == theirs and len(ours) == 10
+    assert ours == theirs
+    assert len(ours) == 10
 
 
 @pytest.mark.parametrize("line", ["MOVE a 5", "COPY a a DB 5"])
@@ -137,7 +139,8 @@ def test_unlike_in_valkey_a_key_cannot_be_fetched_from_another_database(both, li
 
 def test_unlike_in_valkey_a_refused_select_closes_the_connection(both):
     both.same(f"ACL SETUSER app {APP} db=5", "AUTH app any", "SELECT 3")
-    assert both.ours.transport.closed and plain(both.valkey.call(b"PING")) == b"PONG"
+    assert both.ours.transport.closed
+    assert plain(both.valkey.call(b"PING")) == b"PONG"
 
 
 def test_unlike_in_valkey_changing_functions_needs_all_databases(both):

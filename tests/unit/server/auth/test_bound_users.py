@@ -3,7 +3,6 @@
 import pytest
 
 from raftkv.kv.catalog.databases import prefix_of
-from raftkv.server.auth.initial_users import read_users_file
 from tests.support.server.databases import request
 from tests.support.server.resumed import ResumedClient
 from tests.support.server.simulated import ServedCluster
@@ -47,7 +46,8 @@ class TestConnections:
     @pytest.mark.parametrize("via", ["leader", "follower"])
     def test_a_refused_select_closes_the_connection(self, cluster, via):
         client, replies = as_app(cluster, "SELECT 3", "SET a 1", via=via)
-        assert replies == [DENIED] and client.transport.closed
+        assert replies == [DENIED]
+        assert client.transport.closed
         assert as_admin(cluster, "SELECT 5", "DBSIZE") == [OK, 0]
 
     def test_a_resumed_client_keeps_its_database_and_its_limits(self, cluster):
@@ -71,7 +71,8 @@ class TestConnections:
         _, (size, flushed, denied) = as_app(
             cluster, f"{script} DBSIZE", f"{script} FLUSHDB", f"{script} SELECT 0"
         )
-        assert (size, flushed) == (0, OK) and "No permissions to access database" in denied
+        assert (size, flushed) == (0, OK)
+        assert "No permissions to access database" in denied
         assert as_admin(cluster, "GET a") == [b"1"]
 
     def test_a_backup_needs_all_databases(self, cluster):
@@ -91,7 +92,8 @@ class TestLosingADatabase:
     def test_a_watch_is_closed(self, cluster, watch):
         client, _ = as_app(cluster, f"KV WATCH {watch}")
         as_admin(cluster, "ACL SETUSER app db=6", "SELECT 5", "SET a 1")
-        assert told(cluster, client) == [] and client.transport.closed
+        assert told(cluster, client) == []
+        assert client.transport.closed
 
     @pytest.mark.parametrize("command", ["SET a 1", "GET a"])
     def test_a_queued_transaction_is_refused(self, cluster, command):
@@ -192,9 +194,3 @@ class TestRules:
             ]
             for rule in (b"db=5 ", b"")
         ]
-
-    def test_the_users_file_takes_the_rules(self, tmp_path):
-        path = tmp_path / "users.acl"
-        path.write_text("user app on nopass db=5 (resetdbs)\n")
-        path.chmod(0o600)
-        assert read_users_file(str(path)) == {b"app": [b"on", b"nopass", b"db=5", b"(resetdbs)"]}

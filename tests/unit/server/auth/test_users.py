@@ -427,6 +427,19 @@ class TestFirstPassword:
             one.replica.turn()
         assert admin.ask("ACL LIST") == users
 
+    @pytest.mark.parametrize(("version", "is_created"), [(7, False), (8, True)])
+    def test_a_bound_user_is_created_only_from_version_8(self, file, version, is_created):
+        security = self.with_users(file, "user ann on nopass db=5\nuser bob on nopass\n")
+        node = Node(security=security)
+        node.shared.store._keyspace.cluster_version = version
+        node.wait(50)
+        node.replica.turn()
+        users = node.shared.store.users
+        warnings = [one["reason"] for name, one in node.observer.events if "warning" in name]
+        assert (users.is_decided, b"bob" in users.by_name) == (True, True)
+        assert (b"ann" in users.by_name) == is_created
+        assert any("'ann' was not created" in one for one in warnings) != is_created
+
     @pytest.mark.parametrize(
         "line", ["hunter2", "user", "user ann hunter2", "user default on", "user bob on"]
     )

@@ -1,0 +1,75 @@
+"""The life of a bound user: refused during an upgrade, and kept by snapshots and backups."""
+
+import shutil
+
+import pytest
+import redis
+
+from raftkv import Client
+from tests.support.cli.runner import run_command
+from tests.support.cluster.processes import PATIENT, WAIT_S, RealCluster
+from tests.support.programs import require_release
+
+pytestmark = pytest.mark.slow
+
+BIND = ("ACL", "SETUSER", "app", "on", ">pw", "~*", "+@all", "-@admin", "db=5")
+
+
+def run(*arguments):
+    result = run_command([str(one) for one in arguments], catch_exceptions=False)
+    assert result.exit_code == 0, result.stdout + result.stderr
+
+
+def assert_bound(node):
+    with Client([f"redis://app:pw@{node.client}/5"], deadline_s=WAIT_S) as client:
+        with client.lock("lock", ttl_s=WAIT_S):
+            assert client.get("own") == b"kept"
+    with redis.from_url(f"redis://app:pw@{node.client}") as client:
+        for request in (("GET", "first"), ("FLUSHALL",)):
+            with pytest.raises(redis.exceptions.NoPermissionError, match="access database"):
+                client.execute_command(*request)
+
+
+def test_a_bound_user_comes_back_from_a_snapshot_and_from_a_backup(tmp_path):
+    with RealCluster(tmp_path / "cluster", size=1, overrides=PATIENT) as cluster:
+        (node,) = cluster.nodes
+        cluster.start_upgraded()
+        assert node.call(*BIND) == b"OK"
+        with redis.from_url(f"redis://app:pw@{node.client}/5") as client:
+            client.set("own", "kept")
+        index = node.status()["applied_index"]
+        node.call("RAFT", "SNAPSHOT")
+        cluster.wait_until(lambda: node.status()["snapshot_index"] >= index, "the snapshot")
+        node.kill()
+        cluster.start()
+        assert_bound(node)
+
+        run("backup", "create", tmp_path / "backup", f"--nodes={node.client}")
+        node.kill()
+        shutil.rmtree(node.data_dir)
+        place = f"--set=node.data_dir={node.data_dir}"
+        run("restore", tmp_path / "backup", "--config", node.config, place)
+        cluster.start()
+        assert_bound(node)
+
+
+def test_the_rules_are_refused_until_the_last_member_of_0_6_0_is_upgraded(tmp_path):
+    source = require_release("0.6.0", tmp_path / "source")
+    overrides = (*PATIENT, "writes.on_follower=proxy")
+    with RealCluster(tmp_path / "cluster", overrides=overrides) as cluster:
+        old, new = cluster["n3"], cluster["n1"]
+        old.environment = {"PYTHONPATH": str(source)}
+        cluster.start()
+        for leader, reason in ((new, "before all members"), (old, "Syntax error")):
+            cluster.make_leader(leader)
+            cluster.wait_until(lambda: new.call("ACL", "SETUSER", "unbound") == b"OK", "users")
+            for rule in ("db=5", "alldbs", "resetdbs", "(+get db=5)"):
+                assert reason in str(new.call("ACL", "SETUSER", "app", "on", rule))
+        assert new.call("ACL", "USERS") == [b"default", b"unbound"]
+
+        old.stop()
+        old.environment = {}
+        old.start()
+        cluster.wait_until_upgraded()
+        assert new.call(*BIND) == b"OK"
+        cluster.check_hashes()
