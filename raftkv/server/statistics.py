@@ -37,7 +37,7 @@ MEANINGS: Final = {
     "reads_throttled": "Times that input from a client waited because too much was in flight.",
     "denied_logins": "Logins rejected for a wrong password.",
     "denied_commands": "Requests denied because the user may not run the command.",
-    "denied_keys": "Requests denied because the user may not access a key.",
+    "denied_keys": "Requests denied because the user may not access a key or database.",
     "denied_channels": "Requests denied because the user may not access a channel.",
     "forwards_sent": "Request batches forwarded to the leader.",
     "forwards_received": "Forwarded request batches executed for other nodes.",
