@@ -2,12 +2,12 @@
 
 As in Redis, commands between MULTI and EXEC are looked up on arrival and queued unparsed. EXEC
 combines them with the watched keys and their revisions into one `KV EXEC` request. That is routed
-like any write: it is proposed as one command, waits for a leader, or is redirected or forwarded.
-Other nodes know nothing of the transaction before then.
+like any write, or like a linearizable read if it only reads: it is executed as one command, waits
+for a leader, or is redirected or forwarded. Other nodes know nothing of it before then.
 
 WATCH reads a token for each key linearizably: its modify revision, or the revision at which it was
 missing (`kv.apply.transactions`). Revisions are replicated, so they are valid on every node and
-under every leader; they are compared when EXEC is applied. While keys are watched, the connection's
+under every leader; they are compared when EXEC executes. While keys are watched, the connection's
 reads are linearizable regardless of its read level, because a stale read could be older than the
 WATCH.
 
@@ -30,7 +30,8 @@ from typing import Final, NamedTuple
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.catalog.key_specs import name_of, transaction_parts
+from raftkv.kv.acl.checker import AclChecker
+from raftkv.kv.catalog.key_specs import name_of
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.table import ROWS
 from raftkv.resp.elements import join_array, split_array, split_values
@@ -61,6 +62,9 @@ _ARGUMENT_OVERHEAD_BYTES: Final = 64
 # Number and maximum total size of the fixed arguments of KV EXEC.
 _FIXED_ARGUMENTS: Final = 4
 _FIXED_BYTES: Final = 32
+# The usual argument counts of a command, which are faster to look up than to format.
+_SIZES_END: Final = 256
+_SIZES: Final = [b"%d" % size for size in range(_SIZES_END)]
 
 
 class Queued(NamedTuple):
@@ -68,6 +72,8 @@ class Queued(NamedTuple):
 
     Attributes:
         queue: The arguments of each command.
+        counted: The same as arguments of `KV EXEC`.
+        allowed_by: The checker that has allowed every command, if there is one.
         watched: Each watched key's token.
         has_failed: A command was rejected while queuing.
         is_plain: No command is local to this node, or audited.
@@ -75,6 +81,8 @@ class Queued(NamedTuple):
     """
 
     queue: list[list[bytes]]
+    counted: list[bytes]
+    allowed_by: AclChecker | None
     watched: dict[bytes, int]
     has_failed: bool
     is_plain: bool
@@ -95,6 +103,8 @@ class MultiState:
     """
 
     __slots__ = (
+        "_allowed_by",
+        "_counted",
         "_limits",
         "_memory_budget",
         "_reports",
@@ -113,6 +123,8 @@ class MultiState:
         self._limits = limits
         self._memory_budget = memory_budget
         self.queue: list[list[bytes]] | None = None
+        self._counted: list[bytes] = []
+        self._allowed_by: AclChecker | None = None
         self.watched: dict[bytes, int] = {}
         self.queued_bytes = 0
         self.has_failed = self.has_refused_watch = self.has_lost_watch = False
@@ -131,7 +143,8 @@ class MultiState:
 
     def discard(self) -> None:
         """Clear the queue and the watched keys."""
-        self.queue = None
+        self.queue = self._allowed_by = None
+        self._counted = []
         self.watched = {}
         self.has_failed = self.has_refused_watch = self.has_lost_watch = False
         self.is_plain = True
@@ -142,7 +155,13 @@ class MultiState:
     def take(self) -> Queued:
         """Return the transaction for EXEC, and reset the state."""
         queued = Queued(
-            self.queue or [], self.watched, self.has_failed, self.is_plain, self.has_lost_watch
+            self.queue or [],
+            self._counted,
+            self._allowed_by,
+            self.watched,
+            self.has_failed,
+            self.is_plain,
+            self.has_lost_watch,
         )
         self.discard()
         return queued
@@ -180,15 +199,26 @@ class MultiState:
         """Number of further commands that may be queued."""
         return self._limits.transaction_commands_max - len(self.queue or ())
 
-    def enqueue(self, commands: list[list[bytes]], *, are_plain: bool) -> None:
-        """Queue all of the commands, or none; `are_plain` if they are in `CommandTable.plain`.
+    def enqueue(
+        self, commands: list[list[bytes]], allowed_by: AclChecker | None, *, are_plain: bool
+    ) -> None:
+        """Queue all of the commands, or none.
+
+        Args:
+            commands: The arguments of each.
+            allowed_by: The checker that has allowed them, if any.
+            are_plain: They are all in `CommandTable.plain`.
 
         Raises:
             CommandError: A size limit would be exceeded.
         """
-        assert self.queue is not None
-        self._charge(_counted(commands))
-        self.queue += commands
+        queue, counted = self.queue, _counted(commands)
+        assert queue is not None
+        self._charge(counted)
+        is_same = not queue or allowed_by is self._allowed_by
+        self._allowed_by = allowed_by if is_same else None
+        queue += commands
+        self._counted += counted
         self.is_plain &= are_plain
 
     def watch(self, keys: list[bytes], revisions: list[int]) -> None:
@@ -231,9 +261,17 @@ class MultiState:
 
 
 class TransactionRequest(list[bytes]):
-    """The `KV EXEC` request that EXEC builds from a transaction."""
+    """The `KV EXEC` request that EXEC builds from a transaction.
 
-    __slots__ = ()
+    Attributes:
+        commands: The arguments of each command in it, which is known and has a valid arity.
+        allowed_by: A checker that is known to allow it. A user who changes gets a new checker.
+    """
+
+    __slots__ = ("allowed_by", "commands")
+
+    commands: list[list[bytes]]
+    allowed_by: AclChecker | None
 
 
 class AuditedRequest(TransactionRequest):
@@ -254,35 +292,36 @@ class AnsweredRequest(list[bytes]):
         self.reply = reply
 
 
-def request_of(
-    queue: list[list[bytes]], watched: dict[bytes, int], noted: list[list[bytes]]
-) -> list[bytes]:
+def request_of(queued: Queued, noted: list[list[bytes]]) -> TransactionRequest:
     """Build the `KV EXEC` request for a transaction."""
-    request: list[bytes] = TransactionRequest()
+    request = TransactionRequest()
     if noted:
         request = AuditedRequest()
         request.noted = noted
-    request += (b"KV", b"EXEC", b"%d" % len(watched))
-    for key, revision in watched.items():
-        request += (key, b"%d" % revision)
-    request.append(b"%d" % len(queue))
-    request += _counted(queue)
+    request.commands = queued.queue
+    # Another checker may have allowed the watched keys.
+    request.allowed_by = None if queued.watched else queued.allowed_by
+    request.extend((b"KV", b"EXEC", b"%d" % len(queued.watched)))
+    for key, revision in queued.watched.items():
+        request.extend((key, b"%d" % revision))
+    request.append(b"%d" % len(queued.queue))
+    request.extend(queued.counted)
     return request
+
+
+def is_allowed_by(acl_checker: AclChecker, request: list[bytes]) -> bool:
+    """Whether a request is a transaction that this checker has allowed while it was queued."""
+    return type(request) is TransactionRequest and request.allowed_by is acl_checker
 
 
 def _counted(commands: list[list[bytes]]) -> list[bytes]:
     """Flatten commands into arguments of `KV EXEC`: each one's length, then its arguments."""
     flat: list[bytes] = []
     for args in commands:
-        flat.append(b"%d" % len(args))
+        size = len(args)
+        flat.append(_SIZES[size] if size < _SIZES_END else b"%d" % size)
         flat += args
     return flat
-
-
-def commands_of(request: TransactionRequest) -> list[list[bytes]]:
-    """Return the queue from which a transaction's request was built."""
-    (commands,) = transaction_parts(b"KV|EXEC", request).branches
-    return [request[command] for command in commands]
 
 
 class WatchRun(Run):
@@ -367,15 +406,15 @@ class LocalCommands:
 
     def separate(
         self,
-        queue: list[list[bytes]],
-        watched: dict[bytes, int],
+        queued: Queued,
         noted: list[list[bytes]],
         execute: Executor,
         logs_messages: bool,
     ) -> list[bytes]:
         """Build a `KV EXEC` request without the node-local commands, and save those for later."""
+        queue = queued.queue
         logged = [args for args in queue if not is_local(args, logs_messages)]
-        request = request_of(logged, watched, noted)
+        request = request_of(queued._replace(queue=logged, counted=_counted(logged)), noted)
         self._pending[id(request)] = (
             request,
             [(at, args) for at, args in enumerate(queue) if is_local(args, logs_messages)],

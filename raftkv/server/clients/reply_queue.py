@@ -30,7 +30,7 @@ from raftkv.resp.encoder import (
 )
 from raftkv.seams import NO_LEADER, NOT_LEADER, Failure
 from raftkv.server.clients.leader_refusals import NO_LEADER_REPLY, NOT_LEADER_REPLY
-from raftkv.server.clients.multi import AnsweredRequest, MultiState
+from raftkv.server.clients.multi import QUEUED, AnsweredRequest, MultiState
 from raftkv.server.clients.runs import Run, SlicedRun
 from raftkv.server.command_table import ErrorCounts
 
@@ -157,6 +157,15 @@ class ReplyQueue:
         else:
             self.ready.append(reply)
             self._ready_bytes += len(reply) + (_READY_BYTES_MAX if slow else _READY_REPLY_BYTES)
+
+    def add_queued(self, count: int) -> None:
+        """Reply QUEUED to the next `count` requests."""
+        if self.queue or type(self) is not ReplyQueue:
+            for _ in range(count):
+                self.add(QUEUED)
+        else:
+            self.ready += [QUEUED] * count
+            self._ready_bytes += count * (len(QUEUED) + _READY_REPLY_BYTES)
 
     def add_confirmation(self, reply: bytes) -> None:
         """Like `add`, for a subscription confirmation, which CLIENT REPLY never suppresses."""

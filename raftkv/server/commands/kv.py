@@ -32,6 +32,7 @@ from raftkv.kv.catalog.opcodes import (
 )
 from raftkv.kv.commands.scan import scan_operands
 from raftkv.kv.scripts.eval import SCRIPT_COMMANDS, SCRIPT_KIND_BITS
+from raftkv.server.clients.multi import TransactionRequest
 from raftkv.server.command_table import CommandTable, check_allowed_in_transaction, printable
 from raftkv.server.commands.context import help_handler
 from raftkv.server.commands.kv_lease import HELP as LEASE_HELP
@@ -146,6 +147,10 @@ def _parse_scan(args: list[bytes]) -> Command:
     return (int(Opcode.EXEC_SCAN), min(cursor, INT64_MAX), *options)
 
 
+def _answer_error(error: CommandError) -> Command:
+    return _answer(AnswerKind.ERROR, error.message.encode("utf-8", "replace"))
+
+
 def _answer(kind: AnswerKind, text: bytes) -> Command:
     return (int(Opcode.ANSWER), int(kind), text)
 
@@ -221,7 +226,7 @@ class KvParser:
         if subcommand == b"TXN":
             return self._parse_txn(_ArgumentReader(arguments), limits)
         if subcommand == b"EXEC":
-            return self._parse_exec(_ArgumentReader(arguments), limits)
+            return self._parse_exec(arguments, limits)
         if subcommand == b"LEASE":
             return parse_lease(arguments, limits)
         if subcommand == b"SET":
@@ -244,15 +249,38 @@ class KvParser:
             check_key(key, limits)
         return (int(_KEY_READS[subcommand]), *arguments[2:])
 
-    def _parse_exec(self, args: _ArgumentReader, limits: Limits) -> Command:
+    def _parse_exec(self, arguments: list[bytes], limits: Limits) -> Command:
+        args = _ArgumentReader(arguments)
         count = args.take_count(limits.request_arguments_max, "limits.request_arguments_max")
         command: list[object] = [int(Opcode.EXEC), count]
         for _ in range(count):
             key, revision = args.take(2)
             check_key(key, limits)
             command += (key, _number(revision))
-        self._parse_commands(args, limits, command, errors_as_results=True)
-        return _finish(args, command, limits)
+        if isinstance(arguments, TransactionRequest):
+            self._parse_queued(arguments.commands, limits, command)
+        else:
+            self._parse_commands(args, limits, command, errors_as_results=True)
+            args.end()
+        return _finish(command, limits)
+
+    def _parse_queued(
+        self, queue: list[list[bytes]], limits: Limits, command: list[object]
+    ) -> None:
+        """Like `_parse_commands`, for those that this node has checked while queuing them."""
+        plain = self.table.plain
+        command.append(len(queue))
+        for words in queue:
+            spec = plain.get(words[0])
+            if spec is None:
+                inside = self._parse_inside(words, limits, errors_as_results=True)
+            else:
+                try:
+                    inside = spec.parse(words, limits)
+                except CommandError as error:
+                    inside = _answer_error(error)
+            command.append(len(inside))
+            command += inside
 
     def _parse_txn(self, args: _ArgumentReader, limits: Limits) -> Command:
         count = args.take_count(limits.request_arguments_max, "limits.request_arguments_max")
@@ -261,7 +289,8 @@ class KvParser:
             command += _parse_compare(limits, *args.take(4))
         self._parse_commands(args, limits, command, errors_as_results=False)
         self._parse_commands(args, limits, command, errors_as_results=False)
-        return _finish(args, command, limits)
+        args.end()
+        return _finish(command, limits)
 
     def _parse_commands(
         self,
@@ -299,7 +328,7 @@ class KvParser:
         except CommandError as error:
             if not errors_as_results:
                 raise
-            return _answer(AnswerKind.ERROR, error.message.encode("utf-8", "replace"))
+            return _answer_error(error)
 
 
 def _parse_of_database(arguments: list[bytes], limits: Limits) -> Command:
@@ -396,9 +425,8 @@ def _number(arg: bytes) -> int:
     return number
 
 
-def _finish(args: _ArgumentReader, command: list[object], limits: Limits) -> Command:
-    """Return the transaction, after checking that it is complete and fits into a log entry."""
-    args.end()
+def _finish(command: list[object], limits: Limits) -> Command:
+    """Return the transaction, after checking that it fits into a log entry."""
     # `length_hint` is 0 for the operands that are not byte strings.
     size = _ARGUMENT_OVERHEAD * len(command) + sum(map(length_hint, command))
     most = limits.request_bytes_max + limits.batch_bytes_max

@@ -23,7 +23,7 @@ from raftkv.kv.catalog.request_keys import without_prefixes
 from raftkv.seams import NOT_LEADER, Clock
 from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.flush_queue import Flushable
-from raftkv.server.clients.multi import TransactionRequest, commands_of
+from raftkv.server.clients.multi import TransactionRequest
 from raftkv.server.clients.redaction import inside
 from raftkv.server.clients.runs import Run
 from raftkv.server.diagnostics.latency_monitor import LatencyMonitor
@@ -135,7 +135,7 @@ class SlowlogSampler:
         if self.logs_all:
             for request in run.requests[run.first : run.end]:
                 for arguments in (
-                    commands_of(request) if isinstance(request, TransactionRequest) else [request]
+                    request.commands if isinstance(request, TransactionRequest) else [request]
                 ):
                     self._add(writer, [arguments], run.database, taken_ms)
         elif 0 < self._log_slower_than_us <= taken_ms * 1000 and self._admits(run, taken_ms):

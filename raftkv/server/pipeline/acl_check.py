@@ -21,6 +21,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.seams import NOT_LEADER, Failure
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.auth.provisional import UNCONFIRMED
+from raftkv.server.clients.multi import is_allowed_by
 from raftkv.server.clients.runs import Run
 from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.pipeline.context import PipelineContext
@@ -73,7 +74,9 @@ class AclCheck:
             DeniedError: The request is not allowed.
         """
         acl_checker = session.acl_checker
-        if acl_checker is not None and (refusal := acl_checker.refusal(arguments)) is not None:
+        if acl_checker is None or is_allowed_by(acl_checker, arguments):
+            return
+        if (refusal := acl_checker.refusal(arguments)) is not None:
             raise DeniedError(refusal)
 
     def begins_again(

@@ -37,7 +37,7 @@ _LOCAL: Final = int(Kind.LOCAL)
 _WATCH: Final = int(Kind.WATCH)
 # Limit: commands that are queued together. This bounds the work that is repeated when a group
 # exceeds a size limit and its commands are queued one by one.
-_QUEUED_TOGETHER_MAX: Final = 32
+_QUEUED_TOGETHER_MAX: Final = 128
 _SELECT_INSIDE: Final = "ERR SELECT inside MULTI must name the current database"
 # Executed immediately inside MULTI instead of being queued.
 _NOT_QUEUED: Final = frozenset(("multi", "discard", "watch", "quit", "reset"))
@@ -114,25 +114,32 @@ class MultiExec:
 
         Queues nothing if any of them might be rejected: `_enqueue` decides that.
         """
-        if self._leader_tracker.is_full or self._redirects_to(pipeline) is not None:
+        if (
+            transaction.has_failed
+            or self._leader_tracker.is_full
+            or self._redirects_to(pipeline) is not None
+        ):
             return 0
         specs, replies = self._table.plain, pipeline.replies
         acl_checker = pipeline.session.acl_checker
+        key_prefixes = {} if acl_checker is None else acl_checker.key_prefixes
         end = position + min(_QUEUED_TOGETHER_MAX, transaction.room, replies.room)
         commands = []
         for arguments in requests[position:end]:
             spec = specs.get(arguments[0])
             if spec is None or not spec.low <= len(arguments) <= spec.high:
                 break
-            if acl_checker is not None and acl_checker.refusal(arguments) is not None:
-                break
+            if acl_checker is not None:
+                allowed = key_prefixes.get(arguments[0])
+                is_allowed = allowed and len(arguments) > 1 and arguments[1].startswith(allowed)
+                if not is_allowed and acl_checker.refusal(arguments) is not None:
+                    break
             commands.append(arguments)
         try:
-            transaction.enqueue(commands, are_plain=True)
+            transaction.enqueue(commands, acl_checker, are_plain=True)
         except CommandError:
             return 0
-        for _ in commands:
-            replies.add(QUEUED)
+        replies.add_queued(len(commands))
         return len(commands)
 
     def _enqueue(
@@ -160,7 +167,7 @@ class MultiExec:
             transaction.has_failed = True
             self._reply_moved(pipeline, arguments, leader)
             return
-        transaction.enqueue([arguments], are_plain=False)
+        transaction.enqueue([arguments], pipeline.session.acl_checker, are_plain=False)
         pipeline.replies.add(QUEUED)
 
     def _execute(
@@ -178,12 +185,13 @@ class MultiExec:
                 way = self._pubsub_waits.delay(pipeline, counting[0], requests, position)
         if way is RequestRoute.WAIT:
             return 0
-        queue, watched, has_failed, is_plain, has_lost_watch = transaction.take()
+        queued = transaction.take()
+        queue, _, _, watched, has_failed, is_plain, has_lost_watch = queued
         pipeline.update_run_commands()
         self._table.by_command[b"exec"].calls += 1
         local = [] if has_failed or is_plain else [one for one in queue if is_local(one, is_logged)]
         for args in local:
-            # The other commands are checked again as part of the combined request.
+            # If the user has changed, the others are checked again in the combined request.
             self._acl_check.check(pipeline.session, args)
         bytes_max = self._context.config.limits.output_buffer_bytes_max
         if has_failed:
@@ -211,11 +219,9 @@ class MultiExec:
                 if pipeline.local_commands is None:
                     pipeline.local_commands = LocalCommands(bytes_max)
                 execute = self._executor_for(pipeline)
-                request = pipeline.local_commands.separate(
-                    queue, watched, noted, execute, is_logged
-                )
+                request = pipeline.local_commands.separate(queued, noted, execute, is_logged)
             else:
-                request = request_of(queue, watched, noted)
+                request = request_of(queued, noted)
             if pipeline.numbering is not None:
                 pipeline.numbering.substitute(request, requests[position])
             pipeline.take([request])

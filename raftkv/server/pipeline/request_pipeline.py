@@ -34,7 +34,7 @@ from raftkv.seams import NOT_LEADER, Completion, Failure, Observer
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.clients.deferred_publishes import DeferredPublishes, may_publish
 from raftkv.server.clients.leader_refusals import refusal_for
-from raftkv.server.clients.multi import LocalCommands, MultiState, TransactionRequest, commands_of
+from raftkv.server.clients.multi import LocalCommands, MultiState, TransactionRequest
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.reply_sink import ClosedSink, ReplySink
 from raftkv.server.clients.runs import Run
@@ -431,7 +431,7 @@ class RequestPipeline:
                 and isinstance(result, list)
                 and ErrorReply in map(type, result)
             ):
-                commands = commands_of(arguments)
+                commands = arguments.commands
                 # Replies that this node inserted would shift the positions.
                 if len(commands) == len(result):
                     self.count_errors(commands, result)

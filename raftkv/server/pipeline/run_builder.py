@@ -19,7 +19,7 @@ from raftkv.kv.catalog.opcodes import INDEX_OPCODES, Command
 from raftkv.seams import Completion
 from raftkv.server.blocking.blocked_clients import BlockedClients, BlockedRun
 from raftkv.server.blocking.requests import blocking_pop
-from raftkv.server.clients.multi import AuditedRequest, WatchRun
+from raftkv.server.clients.multi import AuditedRequest, WatchRun, is_allowed_by
 from raftkv.server.clients.runs import Run, SlicedRun
 from raftkv.server.command_table import INVALID_SPEC, CommandSpec, Kind
 from raftkv.server.pipeline.audit import AuditedRun, note_for
@@ -195,7 +195,11 @@ class RunBuilder:
                 logged = logged or self._has_write(requests[first:position])
             if (
                 not (spec.kind in (_READ, _WRITE) or self._joins_log(spec, arguments, logged))
-                or (acl_checker is not None and acl_checker.refusal(arguments) is not None)
+                or (
+                    acl_checker is not None
+                    and not is_allowed_by(acl_checker, arguments)
+                    and acl_checker.refusal(arguments) is not None
+                )
                 or pipeline.overtakes_messages(arguments)
             ):
                 return position

@@ -120,7 +120,7 @@ class ConnectionState:
             transaction.begin()
         for request in queue:
             transaction.check(table.resolve(request))
-            transaction.enqueue([request], are_plain=False)
+            transaction.enqueue([request], None, are_plain=False)
         self._counts = len(transaction.watched), len(transaction.queue or ())
 
     def restore_settings(self, body: bytes) -> Settings:
