@@ -266,12 +266,14 @@ class TransactionRequest(list[bytes]):
     Attributes:
         commands: The arguments of each command in it, which is known and has a valid arity.
         allowed_by: A checker that is known to allow it. A user who changes gets a new checker.
+        is_plain: Every command is in `CommandTable.plain`.
     """
 
-    __slots__ = ("allowed_by", "commands")
+    __slots__ = ("allowed_by", "commands", "is_plain")
 
     commands: list[list[bytes]]
     allowed_by: AclChecker | None
+    is_plain: bool
 
 
 class AuditedRequest(TransactionRequest):
@@ -298,7 +300,7 @@ def request_of(queued: Queued, noted: list[list[bytes]]) -> TransactionRequest:
     if noted:
         request = AuditedRequest()
         request.noted = noted
-    request.commands = queued.queue
+    request.commands, request.is_plain = queued.queue, queued.is_plain
     # Another checker may have allowed the watched keys.
     request.allowed_by = None if queued.watched else queued.allowed_by
     request.extend((b"KV", b"EXEC", b"%d" % len(queued.watched)))

@@ -9,6 +9,7 @@ from raftkv.kv.acl.selectors import RuleError
 from raftkv.kv.acl.users import User, shown_rule
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.kv.catalog.remote_commands import ON_ARGS, is_remote_command
+from raftkv.server.clients.multi import TransactionRequest
 
 HIDDEN: Final = b"(redacted)"
 _WITH_SECRETS: Final = (b"AUTH", b"HELLO", b"ACL|SETUSER", b"CONFIG|SET", MALFORMED)
@@ -35,6 +36,8 @@ def without_secrets(args: list[bytes]) -> list[bytes]:
 
     A password with a space, typed without quotes, spans several arguments.
     """
+    if isinstance(args, TransactionRequest) and args.is_plain:
+        return args
     name = name_of(args)
     if name == b"AUTH":
         return _hidden_from(1, args)

@@ -163,8 +163,8 @@ class ReplyQueue:
         if self.queue or type(self) is not ReplyQueue:
             for _ in range(count):
                 self.add(QUEUED)
-        else:
-            self.ready += [QUEUED] * count
+        elif count:
+            self.ready.append(QUEUED * count)
             self._ready_bytes += count * (len(QUEUED) + _READY_REPLY_BYTES)
 
     def add_confirmation(self, reply: bytes) -> None:

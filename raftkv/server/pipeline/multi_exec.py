@@ -11,7 +11,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply
 from raftkv.kv.state.settings import COMMAND_TIMEOUT, limit_in_force
-from raftkv.resp.encoder import encode
+from raftkv.resp.encoder import OK_BYTES, encode
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.clients.multi import (
     ABORTED,
@@ -230,7 +230,9 @@ class MultiExec:
                 return 0
             replies = pipeline.replies
             # A client that sent EXEC without waiting for OK and QUEUED gets them with its reply.
-            replies.is_ready_deferred = bool(replies.queue) and len(replies.ready) == len(queue) + 1
+            own_bytes = len(OK_BYTES) + len(QUEUED) * len(queue)
+            is_own = sum(map(len, replies.ready)) == own_bytes
+            replies.is_ready_deferred = bool(replies.queue) and is_own
         return 1
 
     def _executor_for(self, pipeline: RequestPipeline) -> Callable[[list[bytes]], object]:
