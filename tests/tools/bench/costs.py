@@ -12,6 +12,8 @@ Ratios are taken within a round, and the tables have the medians of all rounds. 
 that of the servers alone; the leader's share limits a cluster whose nodes have a machine each.
 `deployed` runs four workloads on the production profile: directly with TLS, and through a gateway
 whose clients use no TLS. A connection for each request also goes to a cluster without TLS.
+`transactions` compares 800 reads in `MULTI` with the same pipeline, which take turns on one
+connection to that profile.
 `memory` is the growth of one fresh node's resident set, and `heap` what each further item takes in
 a store of this checkout. `harness.durations` describes the other parts.
 
@@ -29,6 +31,7 @@ import sys
 import tempfile
 import time
 import tracemalloc
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from itertools import pairwise, product
@@ -38,7 +41,7 @@ from typing import Any
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
-from tests.support.cluster.wire import Wire
+from tests.support.cluster.wire import Wire, encode
 from tests.support.kv.driver import apply, store_at
 from tests.tools.bench.harness import durations, plot, report
 from tests.tools.bench.harness.contenders import (
@@ -76,6 +79,8 @@ DEPLOYED_KEYS = 2_000
 FOLLOWERS_APPLY_S = 0.1
 ETCD_TURN_S = 1.5
 IDLE_S = 10.0
+READS = 800
+READ_TURNS = 200
 
 
 @dataclass(frozen=True)
@@ -158,6 +163,30 @@ def measure_rounds(
                     costs[work.name].setdefault(server.name, []).append(cost)
         print(f"round {done + 1} of {rounds}", file=sys.stderr, flush=True)
     return costs
+
+
+def read_costs(address: str, pids: Sequence[int], turns: int) -> dict[str, list[float]]:
+    """Return the microseconds of each turn of `READS` reads, pipelined and in a transaction."""
+    keys = [f"token:{number:012}" for number in range(READS)]
+    reads = b"".join(encode("HGET", key, "spam") for key in keys)
+    ways = {
+        "pipeline": (reads, READS),
+        "MULTI": (encode("MULTI") + reads + encode("EXEC"), READS + 2),
+    }
+    samples: dict[str, list[float]] = defaultdict(list)
+    with Wire(address) as wire:
+        checked(wire.pipeline([("HSET", key, "spam", 1) for key in keys[::2]]))
+        for way, (data, count) in [*ways.items()] * turns:
+            before, started = [processor_s(pid) for pid in pids], time.perf_counter()
+            wire.send(data)
+            checked([wire.read() for _ in range(count)])
+            samples[f"{way}: latency"].append((time.perf_counter() - started) * 1e6)
+            # A process that is still running has not been charged its latest slice.
+            time.sleep(0.002)
+            leader_s, *others_s = _processor_used(pids, before)
+            samples[f"{way}: leader"].append(leader_s * 1e6)
+            samples[f"{way}: all processes"].append((leader_s + sum(others_s)) * 1e6)
+    return samples
 
 
 def idle_shares(servers: Sequence[Contender], seconds: float) -> dict[str, list[float]]:
@@ -284,7 +313,17 @@ def _spread_table(costs: Costs) -> str:
 
 # -------------------------------------------------------------------- the parts
 
-PARTS = ("workloads", "memory", "heap", "deployed", "idle", "failover", "restart", "cli")
+PARTS = (
+    "workloads",
+    "memory",
+    "heap",
+    "deployed",
+    "transactions",
+    "idle",
+    "failover",
+    "restart",
+    "cli",
+)
 # The measurements of a part by row and server, and their tables.
 Result = tuple[dict[str, dict[str, Any]], str]
 
@@ -370,6 +409,26 @@ class Benchmark:
         pairs = [*self._compared(builds), (through_gateways(builds[0]), plain.name)]
         ratios = [_ratio_table(costs, *pair) for pair in pairs]
         return costs, "\n".join([_spread_table(costs), *filter(None, ratios)])
+
+    def transactions(self) -> Result:
+        found, rows = {}, []
+        trees = [Deployed(3, SETTINGS).of_tree(*tree) for tree in self._sources.items()]
+        gateways = [DeployedGateway(tree, 1) for tree in trees]
+        with running([*trees, *gateways], self._directory):
+            for tree, gateway in zip(trees, gateways, strict=True):
+                entries = {
+                    f"{tree.name}, administrator": (tree.address, tree.pids()),
+                    f"{tree.name}, `app`": (tree.cluster.entry("leader"), tree.pids()),
+                    f"{gateway.name}, `app`": (gateway.gateways[0], gateway.pids()),
+                }
+                for name, (address, pids) in entries.items():
+                    found[name] = read_costs(address, pids, self._scaled(READ_TURNS))
+        for (name, samples), what in product(found.items(), ("leader", "all processes", "latency")):
+            pipelined, queued = samples[f"pipeline: {what}"], samples[f"MULTI: {what}"]
+            medians = [number(statistics.median(one), 0) for one in (pipelined, queued)]
+            ratios = [upper / lower for upper, lower in zip(queued, pipelined, strict=True)]
+            rows.append([name, what, *medians, number(statistics.median(ratios))])
+        return found, table([f"{READS} `HGET`", "µs", "pipeline", "`MULTI`", "ratio"], rows)
 
     def _compared(self, builds: list[str]) -> list[tuple[str, str]]:
         """Return the pairs of servers that get a table of ratios, if both ran."""

@@ -108,7 +108,8 @@ def test_the_costs_benchmark_measures_every_workload(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_the_costs_benchmark_measures_a_deployment(tmp_path: Path) -> None:
-    facts = run_bench("costs", tmp_path, "--quick", "--parts", "deployed")
+    facts = run_bench("costs", tmp_path, "--quick", "--parts", "deployed", "transactions")
+    assert [min(row["MULTI: leader"]) > 0 for row in facts["transactions"].values()] == [True] * 3
     for work in DEPLOYED:
         for server in (PURE, through_gateways(PURE)):
             assert facts["deployed"][work.name][server][0]["leader_us"] > 0
