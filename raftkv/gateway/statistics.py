@@ -20,7 +20,7 @@ CLOSE_REASONS: Final = {
     "relay_lost": "it had become a relay, and its node closed it or was lost",
     "unprotected": (
         "its node was lost during a request without a session or a very large answer, or while "
-        "it received redirected invalidations"
+        "it received the invalidations of a client that cannot be resumed"
     ),
     "resends": "a request was resent too often",
     "cluster_changed": "the nodes now belong to another cluster",

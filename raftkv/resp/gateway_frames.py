@@ -18,6 +18,8 @@ FIRST_PROTOCOL: Final = 5
 COUNTS_PROTOCOL: Final = 7
 # The first with RAFT GATEWAY TRUNK.
 TRUNK_PROTOCOL: Final = 8
+# The first with HAS_CACHE_CHANNEL and REDIRECTS.
+REDIRECT_PROTOCOL: Final = 8
 
 # A mark, the kind, a count whose meaning depends on the kind, and the size of the body.
 HEADER: Final = struct.Struct("<cBHQ")
@@ -57,7 +59,10 @@ POSITION: Final = 25  # the subscriber has all messages up to here
 WANTS_NOTICES: Final = 1  # the gateway sends maintenance notices
 HAS_CACHE: Final = 2  # the gateway sends `INVALIDATE_ALL` when invalidations may be lost
 NOT_RESUMABLE: Final = 4  # the gateway closes the client with this link
+HAS_CACHE_CHANNEL: Final = 8  # like HAS_CACHE, for a subscriber in RESP2
+REDIRECTS: Final = 16  # another client's cache depends on it, so it is restored even if idle
 INVALIDATE_ALL: Final = b">2\r\n$10\r\ninvalidate\r\n_\r\n"
+INVALIDATE_ALL_ON_CHANNEL: Final = b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n$-1\r\n"
 
 # From the node in place of an answer, and then from the gateway. Plain RESP follows.
 RELAY: Final = 30

@@ -192,6 +192,8 @@ class ClientServices:
         for client in self.clients.all():
             if client.pipeline.numbering is not None:
                 client.pipeline.numbering.source.hand_back()
+            elif self.push.targets.is_left_behind(client, self.tracking.of(client)):
+                close_after_replies(client)
 
     def tick(self, now_ms: int) -> None:
         """Run the timeouts and limits of logins, blocked clients and quotas."""
@@ -466,11 +468,14 @@ class ClientHandle:
         connection, tracking = self._connection, self._services.tracking
         # Reads that arrive together with a SELECT must be registered by their stored names.
         connection.translate_keys()
-        if (target := self._services.clients.by_number.get(modes.redirect)) is not None:
-            # Resumed elsewhere, it would silently stop receiving them.
-            target.session.is_redirect_target = True
-            target.pipeline.flush_soon()
         return DeferredResult(lambda slot: tracking.begin(connection, modes, prefixes, slot))
+
+    def may_redirect_to(self, client_id: int) -> bool:
+        """Whether such a client exists, or its gateway may be about to resume it."""
+        targets = self._services.push.targets
+        return client_id in self._services.clients.by_number or (
+            targets.is_resumable(self._connection) and targets.expects(client_id)
+        )
 
     def stop_tracking(self) -> None:
         self._services.tracking.end(self._connection)

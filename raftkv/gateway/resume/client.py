@@ -254,6 +254,9 @@ class ResumedClient(asyncio.Protocol):
             return
         if is_leader_silent:
             self._empty_cache()
+        elif self._link is not None:
+            # Other connections may fill its cache, without any output on this one.
+            self._is_cache_empty = False
         if conversation.flags & frames.WANTS_NOTICES and self._socket.is_writable:
             waits = self.is_stalled or (
                 batch is not None and (is_leader_silent or self._is_overdue(now_s))
@@ -612,6 +615,10 @@ class ResumedClient(asyncio.Protocol):
 
     def _release(self) -> None:
         self._state = state_after(self._state, ClientEvent.CLOSE)
+        is_unannounced = not (self.is_relayed or self._input_has_ended)
+        if self._link is not None and is_unannounced and self._conversation.takes_part_in_tracking:
+            # Otherwise the leader would expect this end of a redirect to return.
+            self._link.send(encode_frame(frames.END_OF_INPUT))
         self._drop_link()
         self._pool.waiting.pop(self.advance, None)
         self._host.watch.restore_report.settle(self)

@@ -201,11 +201,17 @@ class Conversation:
         self._subscription_bytes += growth * (len(body) + _SUBSCRIPTION_BYTES)
 
     @property
+    def takes_part_in_tracking(self) -> bool:
+        return bool(self.flags & (frames.HAS_CACHE | frames.HAS_CACHE_CHANNEL | frames.REDIRECTS))
+
+    @property
     def awaits_pushes(self) -> bool:
-        return bool(self.subscriptions or self.flags & frames.HAS_CACHE)
+        return bool(self.subscriptions) or self.takes_part_in_tracking
 
     def invalidation(self) -> bytes:
         """Return the message that empties the client's cache, if it has one."""
+        if self.flags & frames.HAS_CACHE_CHANNEL:
+            return frames.INVALIDATE_ALL_ON_CHANNEL
         return frames.INVALIDATE_ALL if self.flags & frames.HAS_CACHE else b""
 
     def _note_progress(self) -> None:

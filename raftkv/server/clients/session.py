@@ -48,6 +48,8 @@ class ConnectionSession:
         selected: Translates key names; None until a request may need it.
         is_tracking: CLIENT TRACKING is on.
         is_redirect_target: It receives the invalidations of another connection.
+        is_pinned_target: It is such a target, and must not be resumed: on another node, it would
+            silently stop receiving them.
         wants_notices: CLIENT MAINT_NOTIFICATIONS is on.
         is_relayed: The requests were forwarded by another node.
         is_remote: The request is the command of a RAFT ON, which concerns only this node.
@@ -82,6 +84,7 @@ class ConnectionSession:
         "is_logged_in",
         "is_on_observer",
         "is_page",
+        "is_pinned_target",
         "is_redirect_target",
         "is_relayed",
         "is_remote",
@@ -117,7 +120,7 @@ class ConnectionSession:
         self.gateway = ""
         self.gateway_protocol = 0
         self.gateway_id = b""
-        self.is_absent = self.is_setting_up = False
+        self.is_absent = self.is_setting_up = self.is_pinned_target = False
         self.selected: SelectedDatabase | None = None
         self.acl_checker: AclChecker | None = None
         self.reset()

@@ -55,7 +55,7 @@ def _parse(context: CommandContext, args: list[bytes]) -> tuple[Modes, list[byte
             if redirect:
                 raise CommandError("ERR A client can only redirect to a single other client")
             redirect = integer_argument(args[position])
-            if context.node.clients.find(redirect) is None:
+            if not context.client.may_redirect_to(redirect):
                 raise CommandError("ERR The client ID you want redirect to does not exist")
         else:
             raise CommandError(SYNTAX_ERROR)

@@ -10,6 +10,7 @@ from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.clients.usage import ClientUsage
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
+from raftkv.server.push.redirect_targets import has_only_cache_channel
 from raftkv.server.push.tracked_client import TrackedClient
 
 # No value contains a space, and the fields that Redis 7.4 lacks come last.
@@ -76,9 +77,10 @@ def _flags(
 
 def _is_resumable(connection: ListedConnection) -> bool:
     session, pipeline = connection.session, connection.pipeline
-    if pipeline.numbering is None or session.is_redirect_target:
+    if pipeline.numbering is None or session.is_pinned_target:
         return False
-    return not session.is_subscribed or pipeline.context.table.logs_messages
+    needs_replay = session.is_subscribed and not has_only_cache_channel(connection.mailbox)
+    return not needs_replay or pipeline.context.table.logs_messages
 
 
 def describe(

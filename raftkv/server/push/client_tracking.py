@@ -17,7 +17,7 @@ Runs only on the event loop thread.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final
 
 from raftkv.errors import CommandError
@@ -25,13 +25,12 @@ from raftkv.kv.catalog.databases import client_name, prefix_of
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.lua.host import CallListener
 from raftkv.kv.state.history import Change
-from raftkv.resp.encoder import Push, encode
 from raftkv.seams import Completion
 from raftkv.server.clients.request_hooks import HookOrder
 from raftkv.server.command_table import CommandTable
 from raftkv.server.ports import Replica
-from raftkv.server.push.invalidations import Invalidation, QueuedInvalidation
-from raftkv.server.push.monitor import MonitorLine
+from raftkv.server.push.invalidations import QueuedInvalidation
+from raftkv.server.push.redirect_targets import RedirectTargets
 from raftkv.server.push.script_reads import ScriptReads
 from raftkv.server.push.tracked_client import Modes, TrackedClient, TrackedConnection, keys_read
 from raftkv.server.push.watch_index import KeyWatch, WatchIndex
@@ -60,7 +59,7 @@ class Tracking:
         self,
         table: CommandTable,
         replica: Replica,
-        connections: Mapping[int, TrackedConnection],
+        targets: RedirectTargets,
         *,
         behind_ms: int,
         wake: Callable[[], None],
@@ -71,7 +70,7 @@ class Tracking:
         Args:
             table: Identifies the keys in a request.
             replica: Reports how stale this node may be.
-            connections: All connections of this node, by CLIENT ID.
+            targets: Delivers the invalidations of clients with REDIRECT.
             behind_ms: Staleness above which all keys are invalidated.
             wake: Schedules a call of `turn`.
             used: Called when a client turns tracking on or off.
@@ -79,7 +78,7 @@ class Tracking:
         self.bytes_max = BYTES_MAX
         self._table = table
         self._replica = replica
-        self._connections = connections
+        self._targets = targets
         self._behind_ms = behind_ms
         self._wake = wake
         self._used = used
@@ -123,7 +122,9 @@ class Tracking:
             self.clients[connection] = client
             connection.set_hook(HookOrder.TRACKING, client.see)
             self._used()
+        self._targets.remove(client)
         client.modes = modes
+        self._targets.add(client)
         client.is_redirect_broken = False
         if modes.broadcasts:
             for prefix in prefixes or [b""] * (not client.prefixes):
@@ -139,6 +140,7 @@ class Tracking:
         client = self.clients.pop(connection, None)
         if client is None:
             return
+        self._targets.remove(client)
         client.leave()
         self._is_sweep_due = True
         connection.session.is_tracking = False
@@ -233,6 +235,12 @@ class Tracking:
         client.note(key)
         self._due[client] = None
 
+    def invalidate_all(self, client: TrackedClient) -> None:
+        """Invalidate all keys for one client, after the replies that it awaits."""
+        client.note_all()
+        self._due[client] = None
+        self._wake()
+
     def changes_missed(self) -> None:
         """Invalidate all keys for all clients."""
         for client in self.clients.values():
@@ -253,7 +261,7 @@ class Tracking:
             if mark in client.connection.pipeline.replies.queue:
                 self._late.append((mark, client))
             else:
-                self._redirect(client, mark.invalidation)
+                self._targets.deliver(client, mark.invalidation)
         starting, self._starting = self._starting, []
         for client, slot in starting:
             if not client.has_ended:
@@ -275,20 +283,7 @@ class Tracking:
         elif (mark := client.queue_after_replies(due)) is not None:
             self._late.append((mark, client))
         else:
-            self._redirect(client, due)
-
-    def _redirect(self, client: TrackedClient, due: Invalidation) -> None:
-        """Send an invalidation to the REDIRECT connection, if it exists and can receive it."""
-        number = client.modes.redirect
-        target = self._connections.get(number)
-        if target is not None:
-            if target.session.protocol == 3 or target.session.is_subscribed:
-                target.mailbox.push(due)
-        elif not client.is_redirect_broken and not client.has_ended:
-            client.is_redirect_broken = True
-            if client.connection.session.protocol == 3:
-                message = Push([b"tracking-redir-broken", number])
-                client.connection.mailbox.push(MonitorLine(encode(message, 3)))
+            self._targets.deliver(client, due)
 
     def tick(self) -> None:
         """Invalidate the whole cache of clients that may have missed, or may miss, a change."""
@@ -300,9 +295,7 @@ class Tracking:
             if client.has_ended or not client.has_read:
                 del self._unsure[client]
             else:
-                client.note_all()
-                self._due[client] = None
-                self._wake()
+                self.invalidate_all(client)
 
     def _is_behind(self) -> bool:
         replica = self._replica

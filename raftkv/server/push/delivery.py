@@ -21,6 +21,7 @@ from raftkv.server.push.event_delivery import EventDelivery
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.mailbox import PushSources
 from raftkv.server.push.pubsub import Subscriptions
+from raftkv.server.push.redirect_targets import RedirectTargets
 from raftkv.server.push.sentinel_events import SentinelEvents
 from raftkv.server.push.tracked_client import TrackedConnection
 
@@ -41,10 +42,11 @@ class PushDelivery:
         self._watches_paused = False
         self.subscriptions = Subscriptions(context.clock.now_ms)
         self.watches = WatchHub(lambda: replica.history, replica.held, self._wake_watches)
+        self.targets = RedirectTargets(context, clients)
         self.tracking = Tracking(
             context.table,
             replica,
-            clients,
+            self.targets,
             behind_ms=context.config.timing.election_timeout_ms[1],
             wake=context.flush_queue.flush_soon,
             used=self._route_changes,
@@ -99,6 +101,7 @@ class PushDelivery:
         """Count dropped messages, and send the watches' progress."""
         self.events.tick()
         self.count_delay.follow_leader()
+        self.targets.tick()
         self.absent.expire(now_ms, leads=self._context.leader_tracker.leads)
         self._context.statistics.messages_dropped += self.subscriptions.matcher.renew()
         self.watches.tick(now_ms - self._ticked_ms)

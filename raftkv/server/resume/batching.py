@@ -7,7 +7,9 @@ monitors must notice a gap, and a command that acts on others must not be repeat
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Callable
+from itertools import pairwise
 from typing import Final
 
 from raftkv.errors import CommandError
@@ -42,6 +44,7 @@ _REPEATABLE: Final = """
 _WITH_PUSHES: Final = frozenset(("client|id", "client|caching"))
 # Their messages are never logged.
 _NODE_CHANNELS: Final = frozenset((INVALIDATIONS, *SENTINEL_CHANNELS))
+_ID: Final = re.compile(rb"\d{1,18}")
 
 
 class Handling(enum.Enum):
@@ -77,14 +80,26 @@ def handling_of(spec: CommandSpec, request: Request) -> Handling:
     return Handling.JOINS if spec.kind == Kind.READ and "|" not in spec.name else Handling.UNLOGGED
 
 
-def _handling_with_pushes(table: CommandTable, spec: CommandSpec, request: Request) -> Handling:
+def _handling_with_pushes(
+    table: CommandTable,
+    spec: CommandSpec,
+    request: Request,
+    can_follow: Callable[[int], bool] | None,
+) -> Handling:
     """Like `handling_of`, for what only a link that carries push messages can resume."""
     if spec.name in _WITH_PUSHES:
         return Handling.JOINS
     if spec.name in SUBSCRIBING:
-        is_safe = table.logs_messages and _NODE_CHANNELS.isdisjoint(request)
+        channels = set(request[1:])
+        if spec.name == "subscribe" and can_follow is not None:
+            channels.discard(INVALIDATIONS)
+        is_safe = not channels or (table.logs_messages and _NODE_CHANNELS.isdisjoint(channels))
     elif spec.name == "client|tracking":
-        is_safe = b"redirect" not in map(bytes.lower, request)
+        targets = [after for word, after in pairwise(request) if word.lower() == b"redirect"]
+        is_safe = all(
+            can_follow is not None and _ID.fullmatch(one) and can_follow(int(one))
+            for one in targets
+        )
     else:
         is_safe = spec.name in UNSUBSCRIBING
     return Handling.ALONE if is_safe else Handling.RELAYED
@@ -96,8 +111,12 @@ def cut_batch(
     is_denied: Callable[[Request], bool],
     *,
     carries_pushes: bool = False,
+    can_follow: Callable[[int], bool] | None = None,
 ) -> tuple[int, int, bool]:
     """Find the first requests that can be replayed together.
+
+    `can_follow` says whether a client that redirects its invalidations to a CLIENT ID can be
+    resumed. It is None if the link can resume neither end of a redirect.
 
     Returns:
         Their number, which is 0 if the connection must be relayed; the position of their last
@@ -122,7 +141,7 @@ def cut_batch(
         else:
             handling = handling_of(spec, request)
             if handling is Handling.RELAYED and carries_pushes:
-                handling = _handling_with_pushes(table, spec, request)
+                handling = _handling_with_pushes(table, spec, request, can_follow)
         changes_state = changes_state or spec is None or spec.kind in (Kind.LOCAL, Kind.WATCH)
         name = "" if spec is None else spec.name
         if name == "multi":

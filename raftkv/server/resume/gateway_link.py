@@ -191,8 +191,15 @@ class GatewayLink:
         if count == 1 and (spec := self._table.plain.get(requests[0][0])) is not None:
             taken, last_write, changes_state = 1, 0 if spec.kind == _WRITE else -1, False
         else:
+            targets = self._services.push.targets
             taken, last_write, changes_state = cut_batch(
-                self._table, requests, self._is_denied, carries_pushes=self._pushes is not None
+                self._table,
+                requests,
+                self._is_denied,
+                carries_pushes=self._pushes is not None,
+                can_follow=(
+                    targets.can_be_followed if targets.is_supported(self._connection) else None
+                ),
             )
         self._changes_state = changes_state or not self._pipeline.may_batch
         self._is_busy, self._has_reported_block = True, False
@@ -416,11 +423,11 @@ class GatewayLink:
 
     def _send_pushes(self, *, is_last: bool = False) -> None:
         """Send the push messages and the position, while no reply is under way."""
-        pushes, session = self._pushes, self._session
+        pushes = self._pushes
         if pushes is not None and (
             self._replies or self._has_sent_part or is_last or pushes.has_news
         ):
-            parts = pushes.option_changes() if session.is_redirect_target else []
+            parts = pushes.option_changes() if pushes.has_new_role else []
             parts += self._take_messages(pushes)
             self._connection.write(parts + self._frame_of_replies(frames.PUSHES))
 
@@ -438,12 +445,12 @@ class GatewayLink:
             self._changes_state
             or session.is_tracking
             or session.is_subscribed
+            or session.is_redirect_target
             or self._pipeline.ending
         ):
             parts += pushes.option_changes() + self._take_messages(pushes)
-            if numbering.owed is not None and session.is_tracking and session.protocol == 3:
-                # The keys may have changed since the kept results were read.
-                self._append([frames.INVALIDATE_ALL])
+            if numbering.owed is not None and (message := pushes.invalidation_after_replay()):
+                self._append([message])
         answer = self._frame_of_replies(frames.ANSWER, self._taken)
         self._is_busy, self._taken, self._resent = False, 0, ()
         numbering.end()
@@ -497,7 +504,7 @@ class GatewayLink:
         if self._pipeline.numbering is None:
             return b""
         self._pipeline.quit()
-        self.detach()
+        self.detach(is_dismissed=True)
         replies = self._pipeline.replies
         has_ended = self._taken > 0 and not (replies.writes_pending or replies.reads_pending)
         return b"".join(self._frame_of_replies(frames.CLOSE, has_ended))
@@ -514,10 +521,17 @@ class GatewayLink:
             )
         return is_expected
 
-    def detach(self) -> None:
+    def detach(self, *, is_dismissed: bool = False) -> None:
         """Stop numbering requests, because the connection closes or is relayed from now on."""
-        pipeline = self._pipeline
+        pipeline, pushes = self._pipeline, self._pushes
         pipeline.numbering = self._pushes = self._connection.mailbox.changed = None
+        if pushes is not None:
+            if not pipeline.quitting:
+                pushes.note_relayed()
+            elif self._away_id or not (is_dismissed or self._input_has_ended):
+                pushes.note_lost()
+            else:
+                pushes.note_closed()
         if pipeline.quitting:
             pipeline.propose = _propose_nothing
         else:

@@ -114,7 +114,7 @@ class GatewayLiveness:
 
 def _can_be_resumed(link: ManagedConnection) -> bool:
     numbering = link.pipeline.numbering
-    if numbering is None or numbering.lacks_session or link.session.is_redirect_target:
+    if numbering is None or numbering.lacks_session or link.session.is_pinned_target:
         return False
     # An answer that fills the buffers may be too large to repeat.
     return link.writable

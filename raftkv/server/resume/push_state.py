@@ -25,6 +25,12 @@ from raftkv.server.client_control import ClientServices, ManagedConnection
 from raftkv.server.clients.registry import ClientRegistry
 from raftkv.server.push.acl_recheck import first_refusal
 from raftkv.server.push.pubsub import KINDS
+from raftkv.server.push.redirect_targets import (
+    IDS_PER_TERM,
+    RANDOM_ID_BITS,
+    awaits_invalidations,
+    has_only_cache_channel,
+)
 from raftkv.server.push.tracked_client import Modes
 
 # A log index and a number in that entry; the leader's term and the cluster's time.
@@ -32,9 +38,6 @@ _POSITION: Final = struct.Struct("<QIqq")
 _NOWHERE: Final = _POSITION.pack(0, 0, 0, 0)
 _POSITION_INTERVAL_MS: Final = 1000
 _TICKS_PER_INTERVAL: Final = 16
-_IDS_PER_TERM: Final = 1 << 32
-# Other nodes draw ids of this many bits, above those of leaders and exact as floats.
-_RANDOM_ID_BITS: Final = 52
 _NAME_BYTES: Final = 64
 
 
@@ -46,6 +49,8 @@ class Options(msgspec.Struct, array_like=True):
     tracking: Modes | None = None
     prefixes: tuple[bytes, ...] = ()
     caching: bool = False
+    # Only written if true.
+    is_redirect_target: bool = False
 
 
 _OPTIONS: Final = msgspec.msgpack.Decoder(Options)
@@ -59,6 +64,7 @@ class Obstacle(enum.Enum):
     MISSED = "the messages that it has missed are not kept, or durable-pubsub was off"
     OVERLOOKED = "PUBSUB has counted the subscribers without it"
     NO_ROOM = "its subscriptions or its missed messages exceed a limit"
+    UNSUPPORTED = "its gateway runs a release that cannot resume tracking with REDIRECT"
 
 
 class PushState:
@@ -73,11 +79,12 @@ class PushState:
         self._services = services
         self._context = context = services.context
         self._push = services.push
+        self._targets = services.push.targets
         self._term = context.replica.term
         # No other leader issues this id, so the client can keep it.
-        client_id = self._term * _IDS_PER_TERM + connection.number % _IDS_PER_TERM
+        client_id = self._term * IDS_PER_TERM + connection.number % IDS_PER_TERM
         if connection.session.is_setting_up:
-            client_id = 1 << _RANDOM_ID_BITS | secrets.randbits(_RANDOM_ID_BITS)
+            client_id = 1 << RANDOM_ID_BITS | secrets.randbits(RANDOM_ID_BITS)
         services.clients.renumber(connection, client_id)
         self._changed: dict[tuple[str, bytes], None] = {}
         connection.mailbox.changed = self._changed
@@ -85,16 +92,23 @@ class PushState:
         self._flags = self._position_due_ms = self.held_bytes = 0
         self._names: list[list[bytes]] = [[] for _ in KINDS]
         self._position = _NOWHERE
+        # Whether the gateway knows that the client is a target, and that it is pinned.
+        self._known_role = (False, False)
 
     # ------------------------------------------------------------ saving
 
     @property
     def has_news(self) -> bool:
         """Whether the gateway is due a frame, although there is no message."""
+        is_subscribed = self._connection.session.is_subscribed
+        is_position_due = is_subscribed and self._context.clock.now_ms() >= self._position_due_ms
+        return is_position_due or self.has_new_role
+
+    @property
+    def has_new_role(self) -> bool:
+        """Whether another client's REDIRECT has changed this one's options."""
         session = self._connection.session
-        if session.is_redirect_target and not self._flags & frames.NOT_RESUMABLE:
-            return True
-        return session.is_subscribed and self._context.clock.now_ms() >= self._position_due_ms
+        return session.is_redirect_target and self._known_role != (True, session.is_pinned_target)
 
     def option_changes(self) -> list[bytes]:
         """Return an OPTIONS frame, unless the gateway has it."""
@@ -103,14 +117,31 @@ class PushState:
         if (tracked := self._services.tracking.of(connection)) is not None:
             options.tracking, options.caching = tracked.modes, tracked.caching
             options.prefixes = tuple(tracked.prefixes)
-        flags = frames.NOT_RESUMABLE * session.is_redirect_target
-        if session.protocol == 3:
-            flags |= frames.WANTS_NOTICES * session.wants_notices
-            flags |= frames.HAS_CACHE * session.is_tracking
+        self._known_role = (session.is_redirect_target, session.is_pinned_target)
+        options.is_redirect_target = session.is_redirect_target and not session.is_pinned_target
+        flags = self._flags_for(options.tracking)
         if (options, flags) == (self._options, self._flags):
             return []
         self._options, self._flags = options, flags
-        return [encode_frame(frames.OPTIONS, flags, msgspec.msgpack.encode(options))]
+        fields = msgspec.structs.astuple(options)
+        body = msgspec.msgpack.encode(fields if options.is_redirect_target else fields[:-1])
+        return [encode_frame(frames.OPTIONS, flags, body)]
+
+    def _flags_for(self, tracking: Modes | None) -> int:
+        connection, session = self._connection, self._connection.session
+        flags = frames.NOT_RESUMABLE * session.is_pinned_target
+        if session.protocol == 3:
+            flags |= frames.WANTS_NOTICES * session.wants_notices
+        if tracking is not None and tracking.redirect:
+            flags |= frames.REDIRECTS
+        elif tracking is not None and session.protocol == 3:
+            flags |= frames.HAS_CACHE
+        if awaits_invalidations(connection) and self._targets.is_supported(connection):
+            if session.protocol == 3:
+                flags |= frames.HAS_CACHE
+            elif session.is_subscribed:
+                flags |= frames.HAS_CACHE_CHANNEL
+        return flags
 
     def subscription_changes(self) -> list[bytes]:
         """Return the changed subscriptions and the position; all messages so far must go along."""
@@ -134,6 +165,23 @@ class PushState:
         position = _POSITION.pack(index, number, self._term, replica.store.present_ms)
         return [*changes, encode_frame(frames.POSITION, 0, position)]
 
+    # ------------------------------------------------------------ leaving
+
+    def note_lost(self) -> None:
+        """The link has ended, and the gateway will probably restore the client on another."""
+        self._targets.note_lost(self._connection.number)
+        # Until then, nobody tracks the keys that it has read.
+        self._targets.empty_cache(_target_in(self._options))
+
+    def note_closed(self) -> None:
+        self._targets.note_closed(self._connection.number)
+
+    def note_relayed(self) -> None:
+        """The client stays on this node from now on, and so must its target."""
+        self.note_closed()
+        if (tracked := self._services.tracking.of(self._connection)) is not None:
+            self._targets.mark_target_of(tracked)
+
     # ------------------------------------------------------------ restoring
 
     def receive(self, kind: int, body: bytes) -> None:
@@ -144,7 +192,7 @@ class PushState:
         """
         if kind == frames.OPTIONS:
             self._options = _OPTIONS.decode(body)
-            if not _IDS_PER_TERM <= self._options.client_id < 1 << 63:
+            if not IDS_PER_TERM <= self._options.client_id < 1 << 63:
                 raise ProtocolError("a gateway's client has an invalid id")
         elif kind == frames.POSITION and len(body) == _POSITION.size:
             self._position = body
@@ -164,8 +212,9 @@ class PushState:
     def restore(self) -> Obstacle | None:
         """Restore a client that has its login again, and queue the messages that it has missed."""
         connection, tracking = self._connection, self._services.tracking
-        if self._options is not None:
-            self._restore_options(self._options)
+        options = self._options
+        if options is not None:
+            self._restore_options(options)
         names, self._names, self.held_bytes = self._names, [[] for _ in KINDS], 0
         was_counted = self._push.absent.release(connection.number)
         if any(names):
@@ -179,7 +228,35 @@ class PushState:
         self._changed.clear()
         if first_refusal(connection, monitors=False, tracked=tracking.of(connection)) is not None:
             return Obstacle.DENIED
-        return self._replay(names, was_counted=was_counted) if any(names) else None
+        is_an_end = _target_in(options) != 0 or awaits_invalidations(connection)
+        if is_an_end and not self._targets.is_supported(connection):
+            return Obstacle.UNSUPPORTED
+        if has_only_cache_channel(connection.mailbox):
+            self._push.count_delay.note_restored(names)
+        elif any(names) and (obstacle := self._replay(names, was_counted=was_counted)):
+            return obstacle
+        self._rejoin_redirects()
+        return None
+
+    def _rejoin_redirects(self) -> None:
+        """Empty the caches that depend on this client, now that it misses no more changes."""
+        connection, tracking = self._connection, self._services.tracking
+        # A gateway that knows its client as a target empties that cache itself.
+        is_known = connection.session.is_redirect_target
+        if self._targets.note_returned(connection.number) and not is_known:
+            self._targets.empty_cache(connection.number)
+        if (tracked := tracking.of(connection)) is not None and tracked.modes.redirect:
+            tracking.invalidate_all(tracked)
+
+    def invalidation_after_replay(self) -> bytes:
+        """Invalidate all keys, since kept results may be outdated; return the client's message."""
+        connection, tracking = self._connection, self._services.tracking
+        if (tracked := tracking.of(connection)) is None:
+            return b""
+        if tracked.modes.redirect:
+            tracking.invalidate_all(tracked)
+            return b""
+        return frames.INVALIDATE_ALL if connection.session.protocol == 3 else b""
 
     def _restore_options(self, options: Options) -> None:
         connection, services = self._connection, self._services
@@ -188,8 +265,9 @@ class PushState:
             # The node has not noticed the loss of that link.
             previous.pipeline.numbering.source.hand_back()
         connection.session.wants_notices = options.wants_notices
+        connection.session.is_redirect_target = options.is_redirect_target
         if options.tracking is not None:
-            # The gateway has invalidated the whole cache.
+            # The keys that it has read are not restored, so its whole cache is invalidated.
             connection.translate_keys()
             services.tracking.begin(connection, options.tracking, [*options.prefixes], _Ignored())
             tracked = services.tracking.clients[connection]
@@ -214,6 +292,11 @@ class PushState:
         delay.note_restored(names)
         pipeline.flush_soon()
         return Obstacle.NO_ROOM if pipeline.ending else None
+
+
+def _target_in(options: Options | None) -> int:
+    """Return the CLIENT ID that invalidations are redirected to, or 0."""
+    return 0 if options is None or options.tracking is None else options.tracking.redirect
 
 
 class _Ignored:

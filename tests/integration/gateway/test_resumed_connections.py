@@ -196,6 +196,25 @@ def test_a_cache_is_emptied_when_its_link_is_lost_and_when_tracking_goes_on(node
     assert wire.read() == [b"invalidate", [b"k"]]
 
 
+def test_an_idle_reader_is_resumed_with_its_target_and_one_that_is_reset_is_not(node, served):
+    target, statistics = served
+    request = ("CLIENT", "TRACKING", "ON", "REDIRECT", target.call("CLIENT", "ID"), "BCAST")
+    target.call("SUBSCRIBE", "__redis__:invalidate")
+    with Wire(target.address) as reader, Wire(target.address) as reset:
+        assert [reader.call(*request), reset.call(*request)] == [b"OK", b"OK"]
+        reset.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        reset.close()
+        wait_until(lambda: node.call("CLIENT", "LIST").count(b" flags=tB ") == 1)
+        node.call("SET", "a", "v")
+        assert target.read() == [b"message", b"__redis__:invalidate", [b"a"]]
+        node.kill()
+        assert target.read() == [b"message", b"__redis__:invalidate", None]
+        node.start()
+        wait_until(lambda: statistics().resumed_total == 2)
+        node.call("SET", "b", "v")
+        assert {*iter(lambda: str(target.read()[2]), "[b'b']")} == {"None"}
+
+
 def test_a_client_with_notices_can_finish_a_large_request_during_an_outage(node, served):
     wire, _ = served
     wire.call("HELLO", 3)

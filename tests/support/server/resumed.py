@@ -68,7 +68,9 @@ class ResumedClient:
             if kind in (frames.CLOSE, frames.RELAY):
                 self._output += self.conversation.last_replies(body, has_ended=count > 0)
                 self.ended = kind
-            elif kind != frames.RESTORED:
+            elif kind == frames.RESTORED:
+                self._output += self.conversation.invalidation()
+            else:
                 self._output += self.conversation.receive(kind, count, body)
             if self.ended or kind in (frames.ANSWER, frames.RESTORED):
                 self._awaits_node = False
@@ -90,12 +92,16 @@ class ResumedClient:
         assert self.link.transport.written
         self.lose()
 
+    def take_output(self):
+        """Return what the gateway has written to the client since the last call."""
+        output, self._output = self._output, bytearray()
+        return take_replies(hiredis.Reader(replyError=str), output)
+
     def replies(self):
         while self.conversation.queue.fill() and not self.ended:
             self.start()
             self.cluster.sim.run_until(self.receive)
-        output, self._output = self._output, bytearray()
-        return take_replies(hiredis.Reader(replyError=str), output)
+        return self.take_output()
 
     def listen(self, duration_ms=100):
         """Resume if need be, and return what has arrived after a while."""
@@ -104,8 +110,7 @@ class ResumedClient:
         self.start()
         self.cluster.sim.run(duration_ms)
         self.receive()
-        output, self._output = self._output, bytearray()
-        return take_replies(hiredis.Reader(replyError=str), output)
+        return self.take_output()
 
     def ask(self, *requests):
         self.start(*requests)

@@ -54,10 +54,10 @@ def test_a_batch_ends_before_what_cannot_be_replayed_with_it(lines, taken):
 
 def test_every_setting_of_a_connection_is_accounted_for():
     restored = "user user_number password is_logged_in database name"
-    restored += " is_subscribed is_tracking wants_notices"
+    restored += " is_subscribed is_tracking wants_notices is_redirect_target"
     derived = "_config acl_checker selected unconfirmed gateway is_standalone is_tls is_on_observer"
     derived += " gateway_id gateway_protocol is_absent is_setting_up"
-    never_set = "is_page is_relayed is_remote is_redirect_target password_record"
+    never_set = "is_page is_relayed is_remote is_pinned_target password_record"
     assert set(ConnectionSession.__slots__) == {
         *COPIED,
         *f"{restored} {derived} {never_set}".split(),

@@ -563,15 +563,7 @@ class TestCaches:
         client = subscribed(cluster, "HELLO 3", "CLIENT TRACKING ON", "SET k old")
         client.lose_answer("GET k", "INCR n")
         direct(cluster, "SET k new")
-        assert client.replies() == [FLUSH, b"old", 1, FLUSH]
-
-    def test_neither_end_of_a_redirect_is_resumed(self, cluster):
-        target, reader = subscribed(cluster, "HELLO 3"), ResumedClient(cluster)
-        request = f"CLIENT TRACKING ON REDIRECT {target.ask('CLIENT ID')[0]}"
-        reader.ask(request)
-        assert (reader.ended, direct(cluster, request)) == (frames.RELAY, [OK])
-        target.listen()
-        assert target.conversation.link_lost(0) == "unprotected"
+        assert client.replies() == [FLUSH, FLUSH, b"old", 1, FLUSH]
 
 
 def test_a_client_keeps_its_id(cluster):

@@ -1,0 +1,206 @@
+"""The connections that receive the invalidations of others, by CLIENT TRACKING ON REDIRECT.
+
+Behind resuming gateways, a *target* and its *readers* return to the leader one by one, in any
+order. Whenever one of them returns, the target is told to empty the whole cache.
+
+Invariants:
+* An invalidation is dropped only while its target is away.
+* Neither end moves to another node while the other stays here without knowing it.
+
+Runs only on the event loop thread.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Mapping
+from typing import Final
+
+from raftkv.kv.catalog import cluster_version
+from raftkv.resp.encoder import Push, encode
+from raftkv.resp.gateway_frames import REDIRECT_PROTOCOL
+from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.push.invalidations import CHANNEL, Invalidation
+from raftkv.server.push.mailbox import Mailbox
+from raftkv.server.push.monitor import MonitorLine
+from raftkv.server.push.tracked_client import TrackedClient, TrackedConnection
+
+# A leader gives a gateway's client an id that is this times its term, plus a number. Smaller ids
+# are those of direct clients, and name another client on each node.
+IDS_PER_TERM: Final = 1 << 32
+# Other nodes draw ids of this many bits, above those of leaders and exact as floats.
+RANDOM_ID_BITS: Final = 52
+# How long the leader expects a client after its link was lost, or after the election.
+RETURN_MS_MAX: Final = 30_000
+# Limit: lost links that are remembered.
+_LOST_MAX: Final = 65_536
+
+
+def has_only_cache_channel(mailbox: Mailbox) -> bool:
+    """Whether a client subscribes to nothing but invalidations, which need no replay."""
+    has_others = len(mailbox.channels) > 1 or bool(mailbox.patterns or mailbox.shard_channels)
+    return CHANNEL in mailbox.channels and not has_others
+
+
+def awaits_invalidations(connection: TrackedConnection) -> bool:
+    """Whether a connection is a target, or has subscribed in order to become one."""
+    return connection.session.is_redirect_target or CHANNEL in connection.mailbox.channels
+
+
+class RedirectTargets:
+    """Delivers the redirected invalidations of one node, and knows which targets may return."""
+
+    def __init__(
+        self, context: PipelineContext, connections: Mapping[int, TrackedConnection]
+    ) -> None:
+        self._context = context
+        self._connections = connections
+        self._readers: dict[int, dict[TrackedClient, None]] = {}  # by the id of their target
+        self._unheard: dict[TrackedClient, None] = {}  # readers whose invalidation was dropped
+        self._lost: OrderedDict[int, int] = OrderedDict()  # ids, and until when they are expected
+        # The term that this node leads, until when it expects the clients of earlier leaders, and
+        # those of them that have returned and closed.
+        self._term = self._expects_until_ms = 0
+        self._closed: set[int] = set()
+
+    # ------------------------------------------------------------ readers
+
+    def add(self, reader: TrackedClient) -> None:
+        """Note the target that a client's modes name, if any."""
+        if number := reader.modes.redirect:
+            self._readers.setdefault(number, {})[reader] = None
+            self.mark_target_of(reader)
+
+    def remove(self, reader: TrackedClient) -> None:
+        """Undo `add`, before the client's modes change or its tracking ends."""
+        self._unheard.pop(reader, None)
+        readers = self._readers.get(reader.modes.redirect)
+        if readers is not None:
+            readers.pop(reader, None)
+            if not readers:
+                del self._readers[reader.modes.redirect]
+
+    def mark_target_of(self, reader: TrackedClient) -> None:
+        """Let the target's gateway know that it is one, and whether it may still be resumed."""
+        target = self._connections.get(reader.modes.redirect)
+        if target is not None:
+            target.session.is_redirect_target = True
+            if not (self.is_resumable(reader.connection) and self.is_resumable(target)):
+                target.session.is_pinned_target = True
+            target.pipeline.flush_soon()
+
+    def deliver(self, reader: TrackedClient, due: Invalidation) -> None:
+        """Send an invalidation to a reader's target, or report that the target has closed."""
+        if self._push(reader.modes.redirect, due):
+            return
+        if self.expects(reader.modes.redirect):
+            self._unheard[reader] = None
+        else:
+            _report_broken(reader)
+
+    def empty_cache(self, number: int) -> None:
+        """Tell a target to drop all keys. One that is away is told when it returns."""
+        everything = Invalidation()
+        everything.keys = None
+        self._push(number, everything)
+
+    def _push(self, number: int, due: Invalidation) -> bool:
+        """Send an invalidation if the target can receive it; return whether the target exists."""
+        target = self._connections.get(number)
+        if target is not None and (target.session.protocol == 3 or target.session.is_subscribed):
+            target.mailbox.push(due)
+        return target is not None
+
+    # ------------------------------------------------------------ gateways
+
+    def is_supported(self, connection: TrackedConnection) -> bool:
+        """Whether the client's gateway, and every possible leader, can resume redirects."""
+        return (
+            connection.session.gateway_protocol >= REDIRECT_PROTOCOL
+            and self._context.replica.store.cluster_version >= cluster_version.RESUMED_REDIRECTS
+        )
+
+    def is_resumable(self, connection: TrackedConnection) -> bool:
+        """Whether the connection can follow the leader as either end of a redirect."""
+        pipeline = connection.pipeline
+        # A link that has ended stays listed until its socket has closed.
+        is_link = pipeline.numbering is not None or pipeline.quitting
+        return is_link and self.is_supported(connection)
+
+    def can_be_followed(self, number: int) -> bool:
+        """Whether a reader of this target may move on to the next leader."""
+        target = self._connections.get(number)
+        return number >= IDS_PER_TERM and (target is None or self.is_resumable(target))
+
+    def is_left_behind(self, connection: TrackedConnection, tracked: TrackedClient | None) -> bool:
+        """Whether a relayed client must close when this node steps down, as its other end moves."""
+        has_linked_target = tracked is not None and tracked.modes.redirect >= IDS_PER_TERM
+        is_an_end = has_linked_target or awaits_invalidations(connection)
+        return is_an_end and self.is_supported(connection)
+
+    # ------------------------------------------------------------ absent targets
+
+    def expects(self, number: int) -> bool:
+        """Whether a gateway may yet restore the client with this id on this node."""
+        if not self._follow_leadership():
+            return False
+        until_ms = self._lost.get(number, 0)
+        if self._is_inherited(number) and number not in self._closed:
+            until_ms = max(until_ms, self._expects_until_ms)
+        return self._context.clock.now_ms() < until_ms
+
+    def _is_inherited(self, number: int) -> bool:
+        """Whether an earlier leader, or a node that answered a setup, may have issued this id."""
+        return IDS_PER_TERM <= number < self._term * IDS_PER_TERM or number >> RANDOM_ID_BITS == 1
+
+    def _follow_leadership(self) -> bool:
+        """Begin to expect clients if this node has been elected; return whether it leads."""
+        context = self._context
+        if not context.leader_tracker.leads:
+            return False
+        if context.replica.term != self._term:
+            self._term = context.replica.term
+            self._expects_until_ms = context.clock.now_ms() + RETURN_MS_MAX
+        return True
+
+    def note_lost(self, number: int) -> None:
+        """Expect a client whose link has ended, although the client has not."""
+        self._lost.pop(number, None)
+        self._lost[number] = self._context.clock.now_ms() + RETURN_MS_MAX
+        if len(self._lost) > _LOST_MAX:
+            self._lost.popitem(last=False)
+
+    def note_closed(self, number: int) -> None:
+        """Stop expecting a client that will not be resumed."""
+        self._lost.pop(number, None)
+        if self._is_inherited(number) and self._context.clock.now_ms() < self._expects_until_ms:
+            self._closed.add(number)
+
+    def note_returned(self, number: int) -> bool:
+        """Connect a restored client with the readers that await it; return whether it has any."""
+        readers = self._readers.get(number, {})
+        for reader in readers:
+            reader.is_redirect_broken = False
+            self._unheard.pop(reader, None)
+            self.mark_target_of(reader)
+        return bool(readers)
+
+    def tick(self) -> None:
+        """Give up the targets that are overdue."""
+        self._follow_leadership()
+        now_ms = self._context.clock.now_ms()
+        while self._lost and next(iter(self._lost.values())) <= now_ms:
+            self._lost.popitem(last=False)
+        if now_ms >= self._expects_until_ms:
+            self._closed.clear()
+        for reader in [one for one in self._unheard if not self.expects(one.modes.redirect)]:
+            del self._unheard[reader]
+            _report_broken(reader)
+
+
+def _report_broken(reader: TrackedClient) -> None:
+    if not reader.is_redirect_broken:
+        reader.is_redirect_broken = True
+        if reader.connection.session.protocol == 3:
+            message = Push([b"tracking-redir-broken", reader.modes.redirect])
+            reader.connection.mailbox.push(MonitorLine(encode(message, 3)))
