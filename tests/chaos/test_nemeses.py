@@ -168,6 +168,12 @@ def test_subscribers_are_closed_without_durable_pubsub(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+def test_redirected_tracking_keeps_caches_fresh_through_faults_and_restarts(tmp_path: Path) -> None:
+    code, last = run("redirected_caches", tmp_path, "--seed", "5900003", limit_s=3 * LIMIT_S)
+    assert code == 0, last
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("manager", [[], ["--systemd"]], ids=["SIGUSR2", "systemd"])
 def test_clients_notice_no_restart_of_the_gateway(tmp_path: Path, manager: list[str]) -> None:
     require_tool("sidekiq")
