@@ -134,8 +134,10 @@ def read(keyspace: Keyspace, command: Command) -> object:
     while position < end:
         start = position + 1
         position = start + command[position]
+        if command[start] not in _READS:
+            raise TypeError("this transaction must go through the log")
         try:
-            results.append(GUARD.run(_READS[command[start]], keyspace, command[start:position]))
+            results.append(GUARD.run(_INSIDE[command[start]], keyspace, command[start:position]))
         except CommandError as error:
             results.append(ErrorReply(error.message))
     return results
@@ -476,6 +478,4 @@ _INSIDE: Final[dict[int, Handler]] = {
 _RECORDING_INSIDE: Final = recording(_INSIDE)
 # Scripts need a dry run, and the limits on KEYS and SCAN are those of a log entry.
 _NEED_AN_ENTRY: Final = WRITE_OPCODES | LISTING_OPCODES | {Opcode.EVAL_RO}
-_READS: Final[dict[int, Handler]] = {
-    opcode: handler for opcode, handler in _INSIDE.items() if opcode not in _NEED_AN_ENTRY
-}
+_READS: Final = frozenset(_INSIDE.keys() - _NEED_AN_ENTRY)

@@ -6,9 +6,10 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
 from raftkv.kv.guard import GUARD
 from raftkv.kv.state import collection
-from raftkv.kv.store import ReadProgress
+from raftkv.kv.store import KvStore, ReadProgress
 from tests.support.chaos import load
 from tests.support.server.harness import FrontEnds, Node, pipeline
 from tests.support.server.resumed import ResumedClient
@@ -190,6 +191,12 @@ def test_a_gateway_repeats_it_if_its_answer_is_lost(cluster):
     client.ask("MULTI", "GET k")
     client.lose_answer("HGET kh f", "EXEC")
     assert client.replies() == [b"QUEUED", [b"1", b"v"]]
+
+
+def test_the_store_executes_no_write_outside_the_log():
+    store = KvStore()
+    assert store.execute((Opcode.EXEC, 0, 1, 3, Opcode.SET, b"k", b"1")) == INTERNAL_ERROR
+    assert store.find(b"k") is None
 
 
 def test_it_is_served_at_maxmemory():
