@@ -615,10 +615,10 @@ class ResumedClient(asyncio.Protocol):
 
     def _release(self) -> None:
         self._state = state_after(self._state, ClientEvent.CLOSE)
-        is_unannounced = not (self.is_relayed or self._input_has_ended)
-        if self._link is not None and is_unannounced and self._conversation.takes_part_in_tracking:
+        link, is_unannounced = self._link, not (self.is_relayed or self._input_has_ended)
+        if link is not None and is_unannounced and self._conversation.takes_part_in_tracking:
             # Otherwise the leader would expect this end of a redirect to return.
-            self._link.send(encode_frame(frames.END_OF_INPUT))
+            link.send(encode_frame(frames.END_OF_INPUT))
         self._drop_link()
         self._pool.waiting.pop(self.advance, None)
         self._host.watch.restore_report.settle(self)
