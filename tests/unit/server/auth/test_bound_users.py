@@ -179,7 +179,7 @@ class TestRules:
     def test_a_dry_run_is_in_the_callers_database(self, cluster):
         lines = ["ACL DRYRUN app GET a", "ACL DRYRUN app DBSIZE", "ACL DRYRUN app KEYS *"]
         assert as_admin(cluster, "SELECT 5", *lines) == [OK] * 4
-        denied = b"User app has no permissions to access database get"
+        denied = b"User app has no permissions to access database GET"
         assert as_admin(cluster, "SELECT 3", lines[0]) == [OK, denied]
 
     def test_nested_dry_runs_do_not_exhaust_the_stack(self, cluster):
