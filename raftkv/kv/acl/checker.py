@@ -407,7 +407,8 @@ class AclChecker:
         databases = self.databases
         if databases is None:
             return channels
-        return [one for one in channels if database_of_channel(one) in (None, *databases)]
+        shown = {None, *databases}
+        return [one for one in channels if database_of_channel(one) in shown]
 
     def index_refusal(
         self, name: bytes, index: bytes, prefixes: Sequence[bytes], *, deletes: bool = False
