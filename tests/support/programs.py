@@ -31,6 +31,7 @@ MISSING_SERVERS = {
         ("VALKEY_OF_TESTS", "valkey-server 9.1"),
         ("SEAWEEDFS_OF_TESTS", "weed 4.18"),
         ("HELM_OF_TESTS", "helm 4.2"),
+        ("GITEA_OF_TESTS", "gitea 1.25"),
         ("KUBERNETES_OF_TESTS", "directory in which to build Kubernetes"),
     )
 }
@@ -62,6 +63,10 @@ def require_seaweedfs() -> str:
 
 def require_helm() -> str:
     return _require_server("HELM_OF_TESTS")
+
+
+def require_gitea() -> str:
+    return _require_server("GITEA_OF_TESTS")
 
 
 def _require_server(variable: str) -> str:
