@@ -204,8 +204,9 @@ class CommandSpec:
 
     def make_read_form(self) -> None:
         """Add the variant of a transaction that bypasses the log."""
-        self.read_form = copy(self)
-        self.read_form.kind = int(Kind.READ)
+        form = copy(self)
+        form.kind = int(Kind.READ)
+        self.read_form = form
 
     def make_internal_form(self, parser: Parser) -> None:
         """Add the variant of a local command that goes through the log."""

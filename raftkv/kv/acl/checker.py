@@ -197,7 +197,8 @@ class _CompiledSelector:
 
     def may_read(self, key: bytes) -> bool:
         """Whether the key with this stored name may be read."""
-        if self.databases is not None and database_of_key(key) not in self.databases:
+        databases = self.databases
+        if databases is not None and database_of_key(key) not in databases:
             return False
         return self.allows_key(client_name(key), Use.READ)
 
@@ -458,9 +459,10 @@ def _check_selector(
     compiled: _CompiledSelector, rules: KeyRules, name: bytes, args: Sequence[bytes]
 ) -> _Denial | None:
     """Return why one selector denies a request, or None if it allows it."""
-    if compiled.databases is not None:
+    databases = compiled.databases
+    if databases is not None:
         for database, position in database_uses(name, args):
-            if database not in compiled.databases:
+            if database not in databases:
                 subject = args[position] if position else name.lower()
                 return _Denial(_ORDER.index(DATABASE), position, AclRefusal(DATABASE, subject))
     if not compiled.allows_command(name, args):

@@ -258,8 +258,9 @@ class RequestDispatcher:
         except CommandError as error:
             raise ArgumentError(error.message) from None
         # On the leader, `run_builder` decides whether a transaction is logged.
-        if spec.read_form is not None and not self._leader_tracker.leads and is_one_read(command):
-            spec = spec if is_audited(spec, arguments) else spec.read_form
+        read_form = spec.read_form
+        if read_form is not None and not self._leader_tracker.leads and is_one_read(command):
+            spec = spec if is_audited(spec, arguments) else read_form
         acl_checker = session.acl_checker
         if spec.kind == _SLICED or spec.is_audited:
             command = for_index(command, session, self._leader_tracker)
