@@ -29,6 +29,7 @@ from raftkv.client.protocol import (
     LONE_WORD,
     credentials_in,
     parse_addresses,
+    parse_database,
     parse_parameters,
     uses_tls_urls,
 )
@@ -36,7 +37,15 @@ from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
 from raftkv.errors import ConfigError, IndefiniteError, RaftKvError
 from raftkv.types.cluster_ids import parse_cluster_id
 
-__all__ = ["NODES_DEFAULT", "Access", "Target", "ValueCommand", "offline_if", "target_options"]
+__all__ = [
+    "NODES_DEFAULT",
+    "Access",
+    "Target",
+    "ValueCommand",
+    "data_options",
+    "offline_if",
+    "target_options",
+]
 
 NODES_DEFAULT = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
 _HOST_DEFAULT, _PORT_DEFAULT = "127.0.0.1", 7001
@@ -95,12 +104,17 @@ class ValueCommand(click.Command):
         return False
 
 
-def _read_nodes(context: click.Context, parameter: click.Parameter, value: str) -> tuple[str, ...]:
+def _read_nodes(
+    context: click.Context, parameter: click.Parameter, value: str, *, allows_database: bool
+) -> tuple[str, ...]:
     try:
         uses_tls_urls(value)
         credentials_in(value)
         context.meta[_URLS] = value
-        return parse_addresses(value)
+        addresses = parse_addresses(value, allows_database=allows_database)
+        if allows_database:
+            parse_database(value)
+        return addresses
     except ValueError as error:
         raise click.BadParameter(str(error), context, parameter) from None
 
@@ -248,6 +262,11 @@ def offline_if(*parameters: str, profile_in: str = "") -> Callable[[Function], F
     return functools.partial(target_options, offline=parameters, profile_in=profile_in)
 
 
+def data_options(function: Function) -> Function:
+    """Like `target_options`, for a command that works in one database, which a URL may select."""
+    return target_options(function, allows_database=True)
+
+
 def _profile_beside(paths: object) -> str | None:
     """Return the profile in the first of these paths that is a directory with one."""
     given = paths if isinstance(paths, tuple) else (paths,)
@@ -256,7 +275,11 @@ def _profile_beside(paths: object) -> str | None:
 
 
 def target_options(
-    function: Function, offline: tuple[str, ...] = (), profile_in: str = ""
+    function: Function,
+    offline: tuple[str, ...] = (),
+    profile_in: str = "",
+    *,
+    allows_database: bool = False,
 ) -> Function:
     """Add the shared options to a command, which receives them as `target`.
 
@@ -264,7 +287,8 @@ def target_options(
     """
 
     @click.option(
-        "--nodes", "-n", envvar="RAFTKV_NODES", default=NODES_DEFAULT, callback=_read_nodes,
+        "--nodes", "-n", envvar="RAFTKV_NODES", default=NODES_DEFAULT,
+        callback=functools.partial(_read_nodes, allows_database=allows_database),
         metavar="HOST:PORT,...", show_default="the profile's, or local ports 7001 to 7003",
         help="One or more nodes of the cluster (RAFTKV_NODES).",
     )  # fmt: skip
@@ -339,6 +363,7 @@ def target_options(
             terminal.echo_warning(warning)
         target = Target(
             addresses=addresses,
+            database=parse_database(urls) if allows_database else 0,
             json=_with_global_option("json", json_output),
             deadline_s=_with_global_option("deadline", deadline),
             access=Access(

@@ -39,6 +39,7 @@ class Target:
     """The cluster that a command talks to, and its output format.
 
     Attributes:
+        database: The database that clients select.
         source: Where the addresses come from, for messages; empty for the default.
         unused_profile: Why a profile that exists does not apply, for messages.
         is_from_default_profile: The user named neither nodes nor a profile, and `source` was found.
@@ -51,6 +52,7 @@ class Target:
     json: bool
     deadline_s: float
     access: Access = Access()
+    database: int = 0
     source: str = ""
     unused_profile: str = ""
     is_from_default_profile: bool = False
@@ -69,9 +71,10 @@ class Target:
         """
         from raftkv import Client  # imported lazily: the gateway needs none
 
+        urls = tuple(f"redis://{address}/{self.database}" for address in self.addresses)
         try:
             return Client(
-                self.addresses,
+                urls if self.database else self.addresses,
                 deadline_s=self.deadline_s,
                 reach_s_max=REACH_S_MAX,
                 keep_state=keep_state,
@@ -153,8 +156,7 @@ def open_clients(
 
     @cache
     def client_of(database: int) -> Client[bytes]:
-        urls = tuple(f"redis://{address}/{database}" for address in target.addresses)
-        chosen = replace(target, addresses=urls) if database else target
+        chosen = replace(target, database=database)
         return stack.enter_context(chosen.open(exactly_once=exactly_once))
 
     client_of(0)

@@ -13,7 +13,7 @@ from typing import cast
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.options import Target, target_options
+from raftkv.cli.options import Target, data_options
 from raftkv.cli.shell.evaluator import Shell
 from raftkv.cli.shell.script_lines import read_lines
 
@@ -22,7 +22,7 @@ from raftkv.cli.shell.script_lines import read_lines
 @click.option("--eval", "-e", "lines", multiple=True, metavar="COMMAND",
               help="Run COMMAND and exit; may be repeated.")  # fmt: skip
 @click.option("--typed", is_flag=True, help="Show reply types, as in interactive mode.")
-@target_options
+@data_options
 def cli(lines: tuple[str, ...], typed: bool, target: Target) -> None:
     """Enter commands as in redis-cli, with completion, hints and history.
 

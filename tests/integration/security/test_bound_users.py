@@ -18,12 +18,15 @@ BIND = ("ACL", "SETUSER", "app", "on", ">pw", "~*", "+@all", "-@admin", "db=5")
 def run(*arguments):
     result = run_command([str(one) for one in arguments], catch_exceptions=False)
     assert result.exit_code == 0, result.stdout + result.stderr
+    return result.stdout
 
 
 def assert_bound(node):
     with Client([f"redis://app:pw@{node.client}/5"], deadline_s=WAIT_S) as client:
         with client.lock("lock", ttl_s=WAIT_S):
             assert client.get("own") == b"kept"
+    nodes = f"--nodes=redis://app:pw@{node.client}/5"
+    assert run("get", "own", nodes) == run(nodes, "cli", "--eval", "GET own") == "kept\n"
     with redis.from_url(f"redis://app:pw@{node.client}") as client:
         for request in (("GET", "first"), ("FLUSHALL",)):
             with pytest.raises(redis.exceptions.NoPermissionError, match="access database"):

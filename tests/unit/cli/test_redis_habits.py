@@ -68,7 +68,8 @@ def test_any_redis_command_is_a_subcommand(run: Run) -> None:
         ("get k --port 1 --nodes 127.0.0.1:2", "either --nodes, or --host and --port"),
         ("get k --host 127.0.0.1:1", "use --nodes for HOST:PORT"),
         ("get k -n redis://secret@127.0.0.1:1", "a lone word before @"),
-        ("get k -n valkey://:secret@127.0.0.1:1?db=3", "must not select database 3"),
+        ("flushall --yes -n valkey://:secret@127.0.0.1:1?db=3", "must not select database 3"),
+        ("get k -n valkey://:secret@127.0.0.1:1/16", "database must be from 0 to 15"),
     ],
 )
 def test_a_mistake_gets_advice(run: Run, words: str, advice: str) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from raftkv.cli.options import Target, ValueCommand, target_options
+from raftkv.cli.options import Target, ValueCommand, data_options, target_options
 
 
 def _conditions(function: Any) -> Any:
@@ -26,7 +26,7 @@ def _conditions(function: Any) -> Any:
 @click.argument("key")
 @click.argument("seconds", type=int)
 @_conditions
-@target_options
+@data_options
 def expire(key: str, seconds: int, target: Target, **conditions: bool) -> None:
     """Set the TTL of KEY in SECONDS; prints 1, or 0 if nothing was changed."""
     with target.open() as client:
@@ -37,7 +37,7 @@ def expire(key: str, seconds: int, target: Target, **conditions: bool) -> None:
 @click.argument("key")
 @click.argument("milliseconds", type=int)
 @_conditions
-@target_options
+@data_options
 def pexpire(key: str, milliseconds: int, target: Target, **conditions: bool) -> None:
     """Set the TTL of KEY in MILLISECONDS; prints 1, or 0 if nothing was changed."""
     with target.open() as client:
@@ -46,7 +46,7 @@ def pexpire(key: str, milliseconds: int, target: Target, **conditions: bool) -> 
 
 @click.command(cls=ValueCommand)
 @click.argument("key")
-@target_options
+@data_options
 def ttl(key: str, target: Target) -> None:
     """Print the seconds until KEY expires; -1 if it never does, -2 if it is missing."""
     with target.open() as client:
@@ -55,7 +55,7 @@ def ttl(key: str, target: Target) -> None:
 
 @click.command(cls=ValueCommand)
 @click.argument("key")
-@target_options
+@data_options
 def pttl(key: str, target: Target) -> None:
     """Print the milliseconds until KEY expires; -1 if it never does, -2 if it is missing."""
     with target.open() as client:
@@ -64,7 +64,7 @@ def pttl(key: str, target: Target) -> None:
 
 @click.command(cls=ValueCommand)
 @click.argument("key")
-@target_options
+@data_options
 def persist(key: str, target: Target) -> None:
     """Remove the expiry of KEY; prints 1, or 0 if nothing was changed."""
     with target.open() as client:
@@ -73,7 +73,7 @@ def persist(key: str, target: Target) -> None:
 
 @click.command("type", cls=ValueCommand)
 @click.argument("key")
-@target_options
+@data_options
 def type_(key: str, target: Target) -> None:
     """Print the type of KEY, or `none` if it is missing."""
     with target.open() as client:
@@ -89,7 +89,7 @@ def type_(key: str, target: Target) -> None:
 @click.option("--type", "kind", metavar="KIND",
               help="List only keys of this type, such as hash or ReJSON-RL (JSON).")  # fmt: skip
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Stop after this many keys.")
-@target_options
+@data_options
 def scan(
     match: str | None, count: int, kind: str | None, limit: int | None, target: Target
 ) -> None:
@@ -106,7 +106,7 @@ def scan(
 
 @click.command(cls=ValueCommand)
 @click.argument("pattern", default="*")
-@target_options
+@data_options
 def keys(pattern: str, target: Target) -> None:
     """Print all keys that match PATTERN, one per line; with --json, a list."""
     with target.open() as client:
@@ -121,7 +121,7 @@ def keys(pattern: str, target: Target) -> None:
 @click.option("--limit", type=click.IntRange(1), help="Print at most this many keys.")
 @click.option("--values", is_flag=True, help="Also print values; with --json, revisions too.")
 @click.option("--count", is_flag=True, help="Print only the number of keys.")
-@target_options
+@data_options
 def range_(
     start: str, end: str, prefix: str | None, rev: int | None, limit: int | None,
     values: bool, count: bool, target: Target,
@@ -148,7 +148,7 @@ def range_(
 @click.argument("source")
 @click.argument("destination")
 @click.option("--nx", is_flag=True, help="Rename only if DESTINATION does not exist.")
-@target_options
+@data_options
 def rename(source: str, destination: str, nx: bool, target: Target) -> None:
     """Rename the key SOURCE to DESTINATION."""
     with target.open() as client:
@@ -163,7 +163,7 @@ def rename(source: str, destination: str, nx: bool, target: Target) -> None:
 @click.argument("source")
 @click.argument("destination")
 @click.option("--replace", is_flag=True, help="Replace DESTINATION if it exists.")
-@target_options
+@data_options
 def copy(source: str, destination: str, replace: bool, target: Target) -> None:
     """Copy SOURCE to DESTINATION; prints 1, or 0 if nothing was copied."""
     with target.open() as client:
@@ -171,7 +171,7 @@ def copy(source: str, destination: str, replace: bool, target: Target) -> None:
 
 
 @click.command(cls=ValueCommand)
-@target_options
+@data_options
 def dbsize(target: Target) -> None:
     """Print the number of keys."""
     with target.open() as client:
@@ -180,6 +180,7 @@ def dbsize(target: Target) -> None:
 
 @click.command(cls=ValueCommand)
 @click.option("--yes", is_flag=True, help="Skip the confirmation; required in scripts.")
+# A database in the URL is refused, because it would suggest that the others are spared.
 @target_options
 def flushall(yes: bool, target: Target) -> None:
     """Delete all keys, after confirmation."""

@@ -19,7 +19,7 @@ import click
 from raftkv import Lock
 from raftkv.cli import terminal
 from raftkv.cli.commands.data.lock_guard import GRACE_S, LockGuard
-from raftkv.cli.options import Target, ValueCommand, target_options
+from raftkv.cli.options import Target, ValueCommand, data_options
 from raftkv.errors import LeaseLostError, LockTimeoutError, OutcomeUnknownError, RaftKvError
 
 # The shell's exit codes for a command that is missing or not executable.
@@ -48,7 +48,7 @@ def lease() -> None:
 @click.option(
     "--id", "lease_id", type=int, metavar="ID", help="Use this lease id instead of a random one."
 )
-@target_options
+@data_options
 def grant(ttl_ms: int, lease_id: int | None, target: Target) -> None:
     """Grant a lease for TTL_MS milliseconds and print its id."""
     with target.open() as client:
@@ -57,7 +57,7 @@ def grant(ttl_ms: int, lease_id: int | None, target: Target) -> None:
 
 @lease.command()
 @click.argument("lease_id", type=int, metavar="ID")
-@target_options
+@data_options
 def keepalive(lease_id: int, target: Target) -> None:
     """Renew lease ID once and print its time to live in milliseconds."""
     with target.open() as client:
@@ -66,7 +66,7 @@ def keepalive(lease_id: int, target: Target) -> None:
 
 @lease.command()
 @click.argument("lease_id", type=int, metavar="ID")
-@target_options
+@data_options
 def revoke(lease_id: int, target: Target) -> None:
     """Revoke lease ID, delete its keys and print their number."""
     with target.open() as client:
@@ -76,7 +76,7 @@ def revoke(lease_id: int, target: Target) -> None:
 @lease.command()
 @click.argument("lease_id", type=int, metavar="ID")
 @click.option("--keys", is_flag=True, help="Also print the attached keys.")
-@target_options
+@data_options
 def ttl(lease_id: int, keys: bool, target: Target) -> None:
     """Print the granted and remaining TTL of lease ID."""
     with target.open() as client:
@@ -84,7 +84,7 @@ def ttl(lease_id: int, keys: bool, target: Target) -> None:
 
 
 @lease.command("list")
-@target_options
+@data_options
 def list_(target: Target) -> None:
     """Print the ids of all leases."""
     found: list[int] = []
@@ -105,7 +105,7 @@ def list_(target: Target) -> None:
     "--wait", "wait_s", type=click.FloatRange(min=0), metavar="SECONDS",
     help="Maximum time to wait for the lock; 0 tries once.",
 )  # fmt: skip
-@target_options
+@data_options
 def lock(
     name: str, words: tuple[str, ...], ttl_s: float, wait_s: float | None, target: Target
 ) -> None:

@@ -13,7 +13,7 @@ from typing import Any
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.options import Target, ValueCommand, target_options
+from raftkv.cli.options import Target, ValueCommand, data_options
 from raftkv.client.protocol import encode_text
 from raftkv.errors import RaftKvError
 
@@ -22,7 +22,7 @@ from raftkv.errors import RaftKvError
 @click.argument("key")
 @click.option("--rev", type=int, metavar="REVISION", help="Read the value at this revision.")
 @click.option("--raw", is_flag=True, help="Print only the value's bytes; fail if KEY is missing.")
-@target_options
+@data_options
 def get(key: str, rev: int | None, raw: bool, target: Target) -> None:
     """Print the value of KEY.
 
@@ -55,7 +55,7 @@ def get(key: str, rev: int | None, raw: bool, target: Target) -> None:
 @click.option("--xx", is_flag=True, help="Set KEY only if it exists.")
 @click.option("--keepttl", is_flag=True, help="Keep the current expiry.")
 @click.option("--get", "wants_old", is_flag=True, help="Print the previous value.")
-@target_options
+@data_options
 def set_(key: str, value: str | None, wants_old: bool, target: Target, **options: Any) -> None:
     """Set KEY to VALUE, or to the contents of standard input.
 
@@ -89,7 +89,7 @@ def _read_input() -> bytes:
 
 @click.command("del", cls=ValueCommand)
 @click.argument("keys", nargs=-1, required=True)
-@target_options
+@data_options
 def del_(keys: tuple[str, ...], target: Target) -> None:
     """Delete KEYS and print how many existed."""
     with target.open() as client:
@@ -98,7 +98,7 @@ def del_(keys: tuple[str, ...], target: Target) -> None:
 
 @click.command(cls=ValueCommand)
 @click.argument("keys", nargs=-1, required=True)
-@target_options
+@data_options
 def exists(keys: tuple[str, ...], target: Target) -> None:
     """Print how many of KEYS exist."""
     with target.open() as client:
@@ -107,7 +107,7 @@ def exists(keys: tuple[str, ...], target: Target) -> None:
 
 @click.command(cls=ValueCommand)
 @click.argument("keys", nargs=-1, required=True)
-@target_options
+@data_options
 def mget(keys: tuple[str, ...], target: Target) -> None:
     """Print the values of KEYS, one per line; with --json, an object."""
     with target.open() as client:
@@ -117,7 +117,7 @@ def mget(keys: tuple[str, ...], target: Target) -> None:
 
 @click.command(cls=ValueCommand)
 @click.argument("pairs", nargs=-1, required=True, metavar="KEY VALUE [KEY VALUE]...")
-@target_options
+@data_options
 def mset(pairs: tuple[str, ...], target: Target) -> None:
     """Set several keys atomically."""
     if len(pairs) % 2:
@@ -129,7 +129,7 @@ def mset(pairs: tuple[str, ...], target: Target) -> None:
 
 @click.command(cls=ValueCommand)
 @click.argument("key")
-@target_options
+@data_options
 def getdel(key: str, target: Target) -> None:
     """Print the value of KEY and delete it."""
     with target.open() as client:
@@ -139,7 +139,7 @@ def getdel(key: str, target: Target) -> None:
 @click.command(cls=ValueCommand)
 @click.argument("key")
 @click.argument("value")
-@target_options
+@data_options
 def append(key: str, value: str, target: Target) -> None:
     """Append VALUE to KEY and print the new size in bytes."""
     with target.open() as client:
@@ -148,7 +148,7 @@ def append(key: str, value: str, target: Target) -> None:
 
 @click.command(cls=ValueCommand)
 @click.argument("key")
-@target_options
+@data_options
 def strlen(key: str, target: Target) -> None:
     """Print the size of the value of KEY in bytes."""
     with target.open() as client:
@@ -159,7 +159,7 @@ def strlen(key: str, target: Target) -> None:
 @click.argument("key")
 @click.argument("first", type=int)
 @click.argument("last", type=int)
-@target_options
+@data_options
 def getrange(key: str, first: int, last: int, target: Target) -> None:
     """Print the bytes of KEY from FIRST to LAST, inclusive; -1 is the last."""
     with target.open() as client:
@@ -170,7 +170,7 @@ def getrange(key: str, first: int, last: int, target: Target) -> None:
 @click.argument("key")
 @click.argument("position", type=int)
 @click.argument("value")
-@target_options
+@data_options
 def setrange(key: str, position: int, value: str, target: Target) -> None:
     """Overwrite KEY starting at POSITION and print the new size in bytes."""
     with target.open() as client:
@@ -179,7 +179,7 @@ def setrange(key: str, position: int, value: str, target: Target) -> None:
 
 @click.command(cls=ValueCommand)
 @click.argument("key")
-@target_options
+@data_options
 def incr(key: str, target: Target) -> None:
     """Add one to KEY and print the result."""
     with target.open() as client:
@@ -188,7 +188,7 @@ def incr(key: str, target: Target) -> None:
 
 @click.command(cls=ValueCommand)
 @click.argument("key")
-@target_options
+@data_options
 def decr(key: str, target: Target) -> None:
     """Subtract one from KEY and print the result."""
     with target.open() as client:
@@ -198,7 +198,7 @@ def decr(key: str, target: Target) -> None:
 @click.command(cls=ValueCommand)
 @click.argument("key")
 @click.argument("amount", type=int)
-@target_options
+@data_options
 def incrby(key: str, amount: int, target: Target) -> None:
     """Add AMOUNT to KEY and print the result."""
     with target.open() as client:
@@ -208,7 +208,7 @@ def incrby(key: str, amount: int, target: Target) -> None:
 @click.command(cls=ValueCommand)
 @click.argument("key")
 @click.argument("amount", type=int)
-@target_options
+@data_options
 def decrby(key: str, amount: int, target: Target) -> None:
     """Subtract AMOUNT from KEY and print the result."""
     with target.open() as client:
@@ -218,7 +218,7 @@ def decrby(key: str, amount: int, target: Target) -> None:
 @click.command(cls=ValueCommand)
 @click.argument("key")
 @click.argument("amount")
-@target_options
+@data_options
 def incrbyfloat(key: str, amount: str, target: Target) -> None:
     """Add the decimal number AMOUNT to KEY and print the result."""
     with target.open() as client:
@@ -238,7 +238,7 @@ class _AnyCommand(ValueCommand):
 
 @click.command("exec", cls=_AnyCommand, context_settings={"ignore_unknown_options": True})
 @click.argument("words", nargs=-1, required=True, metavar="COMMAND [ARGUMENT]...")
-@target_options
+@data_options
 def exec_(words: tuple[str, ...], target: Target) -> None:
     """Send any command: `raftkv exec -- SET key value EX 60`."""
     from raftkv.cli.replies import render  # imported lazily: only `exec` needs it

@@ -13,7 +13,7 @@ import click
 
 from raftkv import Client
 from raftkv.cli import terminal
-from raftkv.cli.options import Target, target_options
+from raftkv.cli.options import Target, data_options
 from raftkv.client.watching import Change, WatchEvent
 from raftkv.encoding.text import printable
 from raftkv.errors import CommandError, CompactedError
@@ -30,7 +30,7 @@ _COLOURS = {"put": "green", "delete": "red", "expire": "yellow", "flush": "red"}
               help="Start at this revision, unless it has been compacted.")  # fmt: skip
 @click.option("--prev", is_flag=True, help="Also show the previous value.")
 @click.option("--count", type=click.IntRange(min=1), metavar="N", help="Exit after N changes.")
-@target_options
+@data_options
 def watch(
     key: str,
     prefix: bool,
