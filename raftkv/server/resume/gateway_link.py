@@ -39,6 +39,7 @@ from raftkv.seams import SHUTTING_DOWN, Completion, Failure
 from raftkv.server.auth.accounts import UNAUTHENTICATED
 from raftkv.server.auth.logins import NO_LEADER, LoginAttempt
 from raftkv.server.client_control import ClientServices, ManagedConnection
+from raftkv.server.clients.select_db import SelectedDatabase
 from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.command_table import Kind
 from raftkv.server.pipeline.numbering import Numbering
@@ -253,8 +254,12 @@ class GatewayLink:
 
     def _is_denied(self, request: Request) -> bool:
         """Whether a request is certain to be refused. During a pause, the rules may yet change."""
-        checker = self._session.acl_checker
-        return not (checker is None or self._services.pauses or checker.refusal(request) is None)
+        checker, selected = self._session.acl_checker, self._session.selected
+        if checker is None or self._services.pauses:
+            return False
+        # The checker needs the stored names, and the connection adds their prefix only later.
+        (stored,) = SelectedDatabase(selected.database if selected else 0).rename([request])
+        return checker.refusal(stored) is not None
 
     # ------------------------------------------------------------ resuming
 

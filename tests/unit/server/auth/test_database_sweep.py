@@ -106,6 +106,7 @@ class Sweep:
                 replies = self.send(words)
                 shown = repr(replies).encode()
                 assert not any(secret in shown for secret in SECRETS.values()), (words, replies)
+                assert b"internal error" not in shown, (words, replies)
                 if is_foreign and not (row.group == "scripting" or "not_key" in row.key_flags):
                     assert is_refused(replies), (words, replies)
                 self.executed += not is_refused(replies)

@@ -451,6 +451,17 @@ class TestPermissions:
         replies = client.ask("AUTH app any", "MONITOR", "INCR n", "SUBSCRIBE news")
         assert (replies[1][:6], replies[2:], client.ended) == ("NOPERM", [1], frames.RELAY)
 
+    @pytest.mark.parametrize("request_", ["KV WATCH KEY k", "KV ONCE 2 1 1 INCR n"])
+    def test_a_bound_user_is_relayed_for_a_command_in_its_database(self, cluster, client, request_):
+        cluster.set_user("app", "~* &* +@all -@admin db=5")
+        assert client.ask("AUTH app any", "SELECT 5", request_) == [OK, OK]
+        assert client.ended == frames.RELAY
+
+    def test_a_bound_user_stays_resumable_if_its_database_is_denied(self, cluster, client):
+        cluster.set_user("app", "+@all -@admin db=5 (~* +@all -@admin db=0)")
+        replies = client.ask("AUTH app any", "SELECT 5", "KV WATCH KEY k")
+        assert (replies[2][:6], client.ended) == ("NOPERM", None)
+
 
 class TestLimits:
     def test_a_reserved_key_name_is_refused(self, client, direct):
