@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
+from functools import partial
 from typing import Any, Final, Protocol
 
 from raftkv.errors import CommandError
@@ -18,6 +19,7 @@ from raftkv.kv.acl.checker import AUTH, AclRefusal
 from raftkv.kv.acl.users import DEFAULT
 from raftkv.kv.state.sessions import SESSIONS_MAX
 from raftkv.resp.encoder import encode_error
+from raftkv.seams import Completion
 from raftkv.server.auth.confirmation import LoginConfirmation
 from raftkv.server.auth.logins import (
     NO_LEADER,
@@ -43,6 +45,7 @@ from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.push.acl_recheck import first_refusal
 from raftkv.server.push.delivery import PushDelivery
 from raftkv.server.push.monitor import Monitors
+from raftkv.server.push.redirect_targets import NO_TARGET
 from raftkv.server.push.tracked_client import Modes, TrackedClient
 from raftkv.types import MemberRole
 
@@ -468,7 +471,18 @@ class ClientHandle:
         connection, tracking = self._connection, self._services.tracking
         # Reads that arrive together with a SELECT must be registered by their stored names.
         connection.translate_keys()
-        return DeferredResult(lambda slot: tracking.begin(connection, modes, prefixes, slot))
+        targets = self._services.push.targets
+
+        def begin(slot: Completion, has_target: bool) -> None:
+            if has_target:
+                tracking.begin(connection, modes, prefixes, slot)
+            else:
+                slot.resolve([CommandError(NO_TARGET)])
+
+        target = modes.redirect or connection.number
+        return DeferredResult(
+            lambda slot: targets.await_target(connection, target, partial(begin, slot))
+        )
 
     def may_redirect_to(self, client_id: int) -> bool:
         """Whether such a client exists, or its gateway may be about to resume it."""

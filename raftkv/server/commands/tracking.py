@@ -8,6 +8,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, integer_argument
 from raftkv.server.commands.context import CommandContext
 from raftkv.server.push.client_tracking import check_prefixes
+from raftkv.server.push.redirect_targets import NO_TARGET
 from raftkv.server.push.tracked_client import Modes, TrackedClient
 from raftkv.types import Members
 
@@ -56,7 +57,7 @@ def _parse(context: CommandContext, args: list[bytes]) -> tuple[Modes, list[byte
                 raise CommandError("ERR A client can only redirect to a single other client")
             redirect = integer_argument(args[position])
             if not context.client.may_redirect_to(redirect):
-                raise CommandError("ERR The client ID you want redirect to does not exist")
+                raise CommandError(NO_TARGET)
         else:
             raise CommandError(SYNTAX_ERROR)
         position += 1

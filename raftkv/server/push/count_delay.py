@@ -71,6 +71,11 @@ class CountDelay:
             return False
         return self._unreported == set() and not any(self.missing.values())
 
+    @property
+    def have_gateways_reported(self) -> bool:
+        """Whether every gateway has restored its subscribers on this leader, or closed them."""
+        return self.follow_leader() and self._unreported == set()
+
     def is_over(self) -> bool:
         context = self._context
         if not self.follow_leader():

@@ -42,7 +42,8 @@ class PushDelivery:
         self._watches_paused = False
         self.subscriptions = Subscriptions(context.clock.now_ms)
         self.watches = WatchHub(lambda: replica.history, replica.held, self._wake_watches)
-        self.targets = RedirectTargets(context, clients)
+        self.count_delay = CountDelay(context)
+        self.targets = RedirectTargets(context, clients, self.count_delay)
         self.tracking = Tracking(
             context.table,
             replica,
@@ -54,7 +55,6 @@ class PushDelivery:
         self.watches.on_gap = self.tracking.changes_missed
         self.events = EventDelivery(context, self.subscriptions)
         self._queue, self._table = self.events.queue, context.table
-        self.count_delay = CountDelay(context)
         self.absent = AbsentSubscribers()
         self._expects_setting = context.config.notifications.durable_pubsub
         self.follow_setting()

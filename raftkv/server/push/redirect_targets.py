@@ -5,6 +5,7 @@ order. Whenever one of them returns, the target is told to empty the whole cache
 
 Invariants:
 * An invalidation is dropped only while its target is away.
+* CLIENT TRACKING ON succeeds only while its target is connected here.
 * Neither end moves to another node while the other stays here without knowing it.
 
 Runs only on the event loop thread.
@@ -13,18 +14,20 @@ Runs only on the event loop thread.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from raftkv.kv.catalog import cluster_version
 from raftkv.resp.encoder import Push, encode
 from raftkv.resp.gateway_frames import REDIRECT_PROTOCOL
 from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.push.count_delay import DELAY_MS_MIN, CountDelay
 from raftkv.server.push.invalidations import CHANNEL, Invalidation
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.push.monitor import MonitorLine
 from raftkv.server.push.tracked_client import TrackedClient, TrackedConnection
 
+NO_TARGET: Final = "ERR The client ID you want redirect to does not exist"
 # A leader gives a gateway's client an id that is this times its term, plus a number. Smaller ids
 # are those of direct clients, and name another client on each node.
 IDS_PER_TERM: Final = 1 << 32
@@ -51,16 +54,22 @@ class RedirectTargets:
     """Delivers the redirected invalidations of one node, and knows which targets may return."""
 
     def __init__(
-        self, context: PipelineContext, connections: Mapping[int, TrackedConnection]
+        self,
+        context: PipelineContext,
+        connections: Mapping[int, TrackedConnection],
+        count_delay: CountDelay,
     ) -> None:
         self._context = context
         self._connections = connections
+        self._count_delay = count_delay
+        # New readers whose target is away: its id, and what to call with whether it has returned.
+        self._waiting: dict[TrackedConnection, tuple[int, Callable[[bool], None]]] = {}
         self._readers: dict[int, dict[TrackedClient, None]] = {}  # by the id of their target
         self._unheard: dict[TrackedClient, None] = {}  # readers whose invalidation was dropped
         self._lost: OrderedDict[int, int] = OrderedDict()  # ids, and until when they are expected
-        # The term that this node leads, until when it expects the clients of earlier leaders, and
-        # those of them that have returned and closed.
-        self._term = self._expects_until_ms = 0
+        # The term that this node leads and since when, until when it expects the clients of earlier
+        # leaders, and those of them that have returned and closed.
+        self._term = self._elected_ms = self._expects_until_ms = 0
         self._closed: set[int] = set()
 
     # ------------------------------------------------------------ readers
@@ -146,8 +155,21 @@ class RedirectTargets:
             return False
         until_ms = self._lost.get(number, 0)
         if self._is_inherited(number) and number not in self._closed:
-            until_ms = max(until_ms, self._expects_until_ms)
+            # A gateway's report leaves out the clients that were not yet known to be targets.
+            is_reported = self._count_delay.have_gateways_reported and not number >> RANDOM_ID_BITS
+            soon_ms = min(self._elected_ms + DELAY_MS_MIN, self._expects_until_ms)
+            until_ms = max(until_ms, soon_ms if is_reported else self._expects_until_ms)
         return self._context.clock.now_ms() < until_ms
+
+    def await_target(
+        self, reader: TrackedConnection, number: int, then: Callable[[bool], None]
+    ) -> None:
+        """Call `then` with True once the target is connected, or with False once it is given up."""
+        exists = number in self._connections
+        if exists or not self.expects(number):
+            then(exists)
+        else:
+            self._waiting[reader] = number, then
 
     def _is_inherited(self, number: int) -> bool:
         """Whether an earlier leader, or a node that answered a setup, may have issued this id."""
@@ -160,7 +182,8 @@ class RedirectTargets:
             return False
         if context.replica.term != self._term:
             self._term = context.replica.term
-            self._expects_until_ms = context.clock.now_ms() + RETURN_MS_MAX
+            self._elected_ms = context.clock.now_ms()
+            self._expects_until_ms = self._elected_ms + RETURN_MS_MAX
         return True
 
     def note_lost(self, number: int) -> None:
@@ -186,8 +209,17 @@ class RedirectTargets:
         return bool(readers)
 
     def tick(self) -> None:
-        """Give up the targets that are overdue."""
-        self._follow_leadership()
+        """Answer the new readers whose targets are back, and give up those that are overdue."""
+        leads = self._follow_leadership()
+        waiting, self._waiting = self._waiting, {}
+        for connection, (number, then) in waiting.items():
+            # After a loss of leadership, the gateway repeats the request on the next leader.
+            if connection.pipeline.quitting or connection.number not in self._connections:
+                continue
+            if leads:
+                self.await_target(connection, number, then)
+            else:
+                self._waiting[connection] = number, then
         now_ms = self._context.clock.now_ms()
         while self._lost and next(iter(self._lost.values())) <= now_ms:
             self._lost.popitem(last=False)
@@ -196,6 +228,9 @@ class RedirectTargets:
         for reader in [one for one in self._unheard if not self.expects(one.modes.redirect)]:
             del self._unheard[reader]
             _report_broken(reader)
+            if reader.connection.session.protocol == 2:
+                # It cannot be told. When it connects again, it is refused.
+                reader.connection.mailbox.end_after_gap("the REDIRECT client has not returned")
 
 
 def _report_broken(reader: TrackedClient) -> None:

@@ -110,14 +110,14 @@ class TestFailover:
         assert ([one[-1] for one in target.take_output()], reader.take_output()) == ([ALL], [])
         assert [one.conversation.awaits_pushes for one in (target, reader)] == [True, True]
 
-    def test_a_new_reader_is_accepted_before_its_target_has_returned(self, cluster, resp):
+    def test_a_new_reader_waits_until_its_target_has_returned(self, cluster, resp):
         target = Target(cluster, resp)
         fail_over(cluster, target)
-        target.take_output()
-        reader = reader_of(target)
-        reader.ask("GET a", "GET b")
-        direct(cluster, "SET a 1")
-        assert set(target.invalidated()) == {ALL}
+        reader = ResumedClient(cluster)
+        reader.start(target.request, "GET b")
+        assert reader.listen(3000) == []
+        target.listen()
+        assert reader.replies() == [OK, None]
         direct(cluster, "SET b 1")
         assert target.invalidated() == [[b"b"]]
 
@@ -265,16 +265,39 @@ class TestAbsentTargets:
         else:
             target.lose()
         reader.ask("GET k", "SET k 1")
-        assert reader.listen(1500) == []
-        assert ResumedClient(cluster).ask(target.request) == [OK]
+        new = ResumedClient(cluster)
+        new.start(target.request)
+        assert (reader.listen(1500), new.listen(0)) == ([], [])
         assert reader.listen(1000) == [[b"tracking-redir-broken", target.id]]
         assert b"broken_redirect" in reader.ask("CLIENT TRACKINGINFO")[0][b"flags"]
-        late = ResumedClient(cluster)
-        assert (late.ask(target.request), late.ended) == ([NO_TARGET], None)
+        assert (new.replies(), new.ended) == ([NO_TARGET], None)
+        assert new.ask(target.request) == [NO_TARGET]
 
         target.take_output()
         assert target.invalidated() == [ALL]
         assert b"broken_redirect" not in reader.ask("CLIENT TRACKINGINFO")[0][b"flags"]
+
+    def test_a_target_is_given_up_soon_once_all_gateways_have_reported(self, cluster):
+        target = Target(cluster)
+        reader = reader_of(target, pool=target.pool)
+        fail_over(cluster, target, reader)
+        assert direct(cluster, "RAFT GATEWAY RESTORED {}".format(*target.pool.ids())) == [OK]
+        new = ResumedClient(cluster)
+        new.start(target.request)
+        assert (reader.listen(), reader.ended) == ([], None)
+        assert new.listen(2500) == [NO_TARGET]
+        reader.listen()
+        assert reader.ended == frames.CLOSE, "in RESP2, it can learn this in no other way"
+
+    def test_a_waiting_reader_waits_again_on_the_next_leader(self, cluster):
+        target = Target(cluster)
+        target.lose()
+        reader = ResumedClient(cluster)
+        reader.start(target.request)
+        transfer(cluster)
+        assert reader.listen() == []
+        target.listen()
+        assert reader.replies() == [OK]
 
     @pytest.mark.parametrize("end", ["QUIT", "end of input", "CLIENT KILL"])
     def test_a_target_that_has_closed_is_not_awaited(self, cluster, end):
