@@ -23,7 +23,7 @@ from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.store import KvStore
 from raftkv.migrate.indexes import UNNAMED, about, read_indexes, schemas_of
 from raftkv.migrate.jsonl import staging_key
-from raftkv.migrate.redis_records import Clients, LeftOut
+from raftkv.migrate.redis_records import Clients, LeftOut, denies_database
 from raftkv.migrate.staging import sender
 from raftkv.migrate.whole_values import WholeKey, at_leader, read_keys
 
@@ -206,14 +206,16 @@ class Scan(NamedTuple):
             before the next page. A key may appear on two pages.
         """
         database, position = divmod(cursor, _DATABASE)
-        others, leased = _other_databases(self.clients(0)), LeasedKeys()
+        databases, leased = _databases_to_scan(self.clients(0)), LeasedKeys()
+        if databases and database < databases[0]:
+            database, position = databases[0], 0
         while True:
             position, names = self.clients(database).scan(
                 position, match=wanted.match, count=count, kind=wanted.kind
             )
             keys = self._read(database, names, leased, report)
             if position == 0:
-                database = next((one for one in others if one > database), 0)
+                database = next((one for one in databases if one > database), 0)
             cursor = database * _DATABASE + position
             yield cursor, keys
             if cursor == 0:
@@ -248,13 +250,20 @@ class Scan(NamedTuple):
             )
 
 
-def _other_databases(client: Client[bytes]) -> list[int]:
-    """Return the databases besides 0 that may have keys."""
-    try:
-        return [one for one in range(1, DATABASES) if client.execute("KV", "DBSIZE", one)]
-    except CommandError as error:
-        # Either the user may not count keys, or the server has only one database.
-        return [*range(1, DATABASES)] if error.code == "NOPERM" else []
+def _databases_to_scan(client: Client[bytes]) -> list[int]:
+    """Return database 0 and those that may have keys, unless the user is bound to others."""
+    databases = []
+    for database in range(DATABASES):
+        try:
+            may_have_keys = bool(client.execute("KV", "DBSIZE", database))
+        except CommandError as error:
+            if denies_database(error):
+                continue
+            # Either the user may not count keys, or the server has only one database.
+            may_have_keys = error.code == "NOPERM"
+        if may_have_keys or not database:
+            databases.append(database)
+    return databases
 
 
 class LeasedKeys:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, Protocol
 from raftkv import Client
 from raftkv.encoding.text import count_of, printable
 from raftkv.errors import CommandError, ProtocolError
-from raftkv.kv.catalog.databases import DATABASES
+from raftkv.kv.catalog.databases import DATABASE_DENIED, DATABASES
 from raftkv.kv.commands.json.value import Document
 from raftkv.kv.json.canonical import canonical
 from raftkv.kv.json.limits import DEPTH_MAX, TOO_DEEP, TOO_LARGE
@@ -36,6 +36,11 @@ _BEYOND_LIMITS = {
 }
 # Bytes of a key name that are shown as an example.
 EXAMPLE_BYTES_MAX = 100
+
+
+def denies_database(reply: object) -> bool:
+    """Whether a reply says that the user is bound to other databases."""
+    return isinstance(reply, CommandError) and str(reply) == DATABASE_DENIED
 
 
 class Record(NamedTuple):

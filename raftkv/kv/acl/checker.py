@@ -40,7 +40,7 @@ from raftkv.kv.acl.selectors import Selector, Use
 from raftkv.kv.acl.users import NO_USERS, User, Users
 from raftkv.kv.algorithms.glob_match import Matcher, compile_pattern
 from raftkv.kv.algorithms.prefixes import prefix_end
-from raftkv.kv.catalog.databases import DATABASES, MARK, client_name, prefix_of
+from raftkv.kv.catalog.databases import DATABASE_DENIED, DATABASES, MARK, client_name, prefix_of
 from raftkv.kv.catalog.key_specs import name_of
 
 AUTH: Final = "auth"
@@ -57,7 +57,7 @@ _TEXTS: Final = {
     AUTH: "NOAUTH Authentication required.",
     KEY: "NOPERM this user has no permissions to access one of the keys used as arguments",
     CHANNEL: "NOPERM this user has no permissions to access one of the channels used as arguments",
-    DATABASE: "NOPERM No permissions to access database",
+    DATABASE: DATABASE_DENIED,
 }
 # These commands return key names, which are filtered to those that the user may read.
 FILTERED: Final = frozenset((b"KEYS", b"SCAN"))

@@ -20,6 +20,7 @@ MARK: Final = b"\xfe\x00db\x00\xfe\x9d\x8e"
 _FIRST_NUMBER: Final = 0x80
 PREFIX_BYTES: Final = len(MARK) + 1
 OUT_OF_RANGE: Final = "ERR DB index is out of range"
+DATABASE_DENIED: Final = "NOPERM No permissions to access database"
 RESERVED_NAME: Final = (
     "ERR in database 0, key names must not begin with the bytes fe 00 64 62 00 fe 9d 8e, which "
     "are reserved for other databases; use SELECT"

@@ -39,6 +39,7 @@ from raftkv.migrate.redis_records import (
     Clients,
     ImportSource,
     Record,
+    denies_database,
     wanted_databases,
 )
 from raftkv.migrate.staging import sender
@@ -158,8 +159,11 @@ class SourceComparison:
 
     def _find_extra_keys(self, database: int) -> None:
         # Asking from database 0 needs no permission for SELECT.
-        if replies_to(self._clients(0), [("KV", "DBSIZE", database)]) == [0]:
+        (size,) = replies_to(self._clients(0), [("KV", "DBSIZE", database)])
+        if size == 0:
             return
+        if denies_database(size):
+            raise size
         client, slots = self._clients(database), self.scope.slots
         cursor = 0
         while True:

@@ -1,5 +1,6 @@
 """The life of a bound user: refused during an upgrade, and kept by snapshots and backups."""
 
+import re
 import shutil
 
 import pytest
@@ -54,6 +55,29 @@ def test_a_bound_user_comes_back_from_a_snapshot_and_from_a_backup(tmp_path):
         run("restore", tmp_path / "backup", "--config", node.config, place)
         cluster.start()
         assert_bound(node)
+
+
+@pytest.mark.parametrize("own", [0, 5])
+def test_a_bound_user_exports_and_imports_only_its_database(tmp_path, own):
+    with RealCluster(tmp_path / "cluster", size=1, overrides=PATIENT) as cluster:
+        (node,) = cluster.nodes
+        cluster.start_upgraded()
+        assert node.call(*BIND, f"db={own}") == b"OK"
+        for database in (0, 3, 5):
+            with redis.from_url(f"redis://{node.client}/{database}") as client:
+                client.set(f"key{database}", "kept")
+        nodes, file = f"--nodes=redis://app:pw@{node.client}", tmp_path / "keys.jsonl"
+
+        run("export", file, nodes)
+        assert re.findall(r"key\d", file.read_text()) == [f"key{own}"]
+
+        with redis.from_url(f"redis://app:pw@{node.client}/{own}") as client:
+            client.flushdb()
+            run("import", file, nodes)
+            assert client.get(f"key{own}") == b"kept"
+        compared = run_command(["import", "--compare", str(file), nodes])
+        assert compared.exit_code == 1
+        assert "only the cluster has in database 3: NOPERM" in compared.stderr
 
 
 def test_the_rules_are_refused_until_the_last_member_of_0_6_0_is_upgraded(tmp_path):
