@@ -20,8 +20,11 @@ from raftkv.search.words import encoded, folded, lowered, phrase_words, stop_wor
 _METERS: Final = {"m": 1.0, "km": 1000.0, "mi": 1609.34, "ft": 0.3048}
 # These tune an approximate search, so an exact one has no use for them.
 _TUNING: Final = ("EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE")
+# The type of a field that the schema lacks. A condition on it matches nothing.
+_UNKNOWN: Final = "unknown"
 _AFFIX_BYTES_MIN: Final = 2
 _FUZZY_DISTANCE_MAX: Final = 3
+_RANGE_TOKENS_MAX: Final = 8
 # Limits.
 FUZZY_LENGTH_MAX: Final = 100
 DISTANCES_MAX: Final = 16
@@ -39,8 +42,11 @@ class Conditions:
         self._distance_names: set[bytes] = set()
 
     def field(self, token: str, kind: str = "") -> Field:
+        """Return a field of the schema. Only dialect 1 allows an unknown name."""
         name = encoded(unescaped(token.removeprefix("@")))
         if name not in self._fields:
+            if self._options.dialect == 1:
+                return Field(name, name, _UNKNOWN)
             raise CommandError(f"ERR Unknown field `{shown(name)}`")
         field = self._fields[name]
         if kind and field.type != kind:
@@ -119,7 +125,7 @@ class Conditions:
 
     def tags(self, name: str) -> Steps[Node]:
         tokens, field = self._tokens, self.field(name, "TAG")
-        tags, affixes = [], []
+        tags, affixes, is_closed = [], [], False
         while True:
             if tokens.kind in (AFFIX, lexer.PATTERN):
                 affixes.append(self._affix((field,)))
@@ -128,16 +134,29 @@ class Conditions:
             else:
                 tags.append(folded(field, " ".join((yield from self._word_list()))))
             yield tokens.take_cost()
-            if tokens.expect("|", "}") == "}":
-                exact = _exact((field,), tags)
-                return nodes.Or([exact, *affixes]) if affixes else exact
+            if not is_closed and tokens.expect("|", "}") == "|":
+                continue
+            # In dialect 1, `@tag:{a}|b` means `@tag:{a|b}`.
+            is_closed = self._options.dialect == 1 and tokens.kind == "|"
+            if not is_closed or tokens.kind_after() not in (*TERMS, AFFIX):
+                break
+            tokens.advance()
+        if field.type == _UNKNOWN:
+            return nodes.Or([])
+        exact = _exact((field,), tags)
+        return nodes.Or([exact, *affixes]) if affixes else exact
 
     # ------------------------------------------------------------ numbers and places
 
     def range(self, name: str) -> Node:
         tokens, kind = self._tokens, self.field(name).type
         node: Node
-        if kind == "VECTOR":
+        if kind == _UNKNOWN:
+            node = nodes.Or([])
+            for _ in range(_RANGE_TOKENS_MAX):
+                if tokens.kind != "]":
+                    tokens.expect("(", "-", *TERMS)
+        elif kind == "VECTOR":
             self._keyword("VECTOR_RANGE")
             if (radius := tokens.number()) < 0:
                 raise tokens.error("the radius is negative")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from copy import copy
 from typing import Final
 
 from raftkv.errors import CommandError
@@ -94,6 +95,12 @@ class Tokens:
         self._start, self._end, self.text = found.start(), found.end(), found[0]
         self.kind = self.text if found.lastgroup == "operator" else found.lastgroup
         return text
+
+    def kind_after(self) -> str:
+        """Return the kind of the token after the next."""
+        ahead = copy(self)
+        ahead.advance()
+        return ahead.kind
 
     def take_cost(self) -> int:
         cost, self._cost = self._cost, 0

@@ -1,11 +1,9 @@
-"""Parses how a query combines conditions, with the precedence of Redis' dialect 2.
-
-Dialect 1 binds `|`, `-` and `~` differently, so it is refused where that would matter.
-"""
+"""Parses how a query combines conditions, with the precedence of each of Redis' dialects."""
 
 from __future__ import annotations
 
 import re
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Final
 
@@ -28,12 +26,14 @@ _MISSING: Final = re.compile(r"ismissing\s*+\(", re.IGNORECASE)
 _ENDS: Final = (")", "=>", lexer.END)
 # In dialect 2, a sign or a field extends over these: `-a b*` means `-(a b*)`.
 _CLINGING: Final = (lexer.NUMBER, lexer.AFFIX, lexer.PARAMETER, "%")
-_AMBIGUOUS: Final = "DIALECT 1 needs brackets where |, - or ~ meets other terms; or use DIALECT 2"
+# In dialect 1, each sign extends over all that follows, up to one of these.
+_ENDS_OF_SIGNS: Final = {"-": (*_ENDS, "~", "-", '"'), "~": (*_ENDS, "~")}
 
 
 def parse_query(query: bytes, schema: Schema, options: Options) -> Steps[Node]:
     """Return the root of a query, or raise `CommandError`."""
-    return (yield from _Parser(Tokens(query, options), schema, options).query())
+    parser = _Dialect1 if options.dialect == 1 else _Dialect2
+    return (yield from parser(Tokens(query, options), schema, options).query())
 
 
 def _joined(kind: type[nodes.And | nodes.Or], parts: Sequence[Node | None]) -> Node | None:
@@ -41,16 +41,14 @@ def _joined(kind: type[nodes.And | nodes.Or], parts: Sequence[Node | None]) -> N
     return kind(kept) if len(kept) > 1 else kept[0] if kept else None
 
 
-class _Parser:
+class _Parser(ABC):
     """A recursive descent parser. A *scope* holds the fields in which words are searched."""
 
     def __init__(self, tokens: Tokens, schema: Schema, options: Options) -> None:
         self._tokens = tokens
         self._conditions = Conditions(tokens, schema, options)
         self._all_text = tuple(field for field in schema.fields if field.type == "TEXT")
-        self._is_dialect_1 = options.dialect == 1
         self._depth = self._operands = 0
-        self._is_in_field = False
 
     def query(self) -> Steps[Node]:
         tokens = self._tokens
@@ -62,97 +60,149 @@ class _Parser:
             for _ in range(brackets):
                 tokens.expect(")")
         elif tokens.kind != lexer.END:
-            node = yield from self._union(self._all_text)
+            node = yield from self._expression(self._all_text)
         if tokens.take("=>"):
             node = yield from self._conditions.nearest(node or nodes.And([]))
         tokens.expect(lexer.END)
         return node or nodes.Or([])
 
-    def _union(self, scope: Scope) -> Steps[Node | None]:
+    @abstractmethod
+    def _expression(self, scope: Scope) -> Steps[Node | None]:
+        """Consume all up to a closing bracket, or to the end of the filter."""
+
+    @abstractmethod
+    def _after_sign(self, sign: str, scope: Scope) -> Steps[Node | None]:
+        """Consume what `-` or `~` applies to."""
+
+    @abstractmethod
+    def _after_field(self, scope: Scope) -> Steps[Node | None]:
+        """Consume what the name of a text field applies to."""
+
+    @abstractmethod
+    def _condition(self, scope: Scope) -> Steps[Node | None]:
+        """Consume an operand that begins with neither a bracket nor a sign."""
+
+    def _operand(self, scope: Scope) -> Steps[Node | None]:
         tokens = self._tokens
-        alternatives: list[list[Node | None]] = [[]]
-        while True:
-            node, own_scope = yield from self._operand(scope)
-            alternatives[-1].append(node)
-            if tokens.kind in _ENDS:
-                break
-            if tokens.take("|"):
-                alternatives.append([])
-                # In dialect 1, a field extends over the alternatives that follow.
-                scope = own_scope if self._is_dialect_1 else scope
-        if self._is_dialect_1 and 1 < len(alternatives) < sum(map(len, alternatives)):
-            raise tokens.error(_AMBIGUOUS)
-        return _joined(nodes.Or, [_joined(nodes.And, parts) for parts in alternatives])
-
-    def _operand(self, scope: Scope) -> Steps[tuple[Node | None, Scope]]:
-        """Return a condition, and the scope that it names or inherits."""
-        tokens, conditions = self._tokens, self._conditions
-        self._descend()
-        yield tokens.take_cost() + len(scope)
-        node: Node | None
-        if tokens.take("("):
-            node = yield from self._union(scope)
-            tokens.expect(")")
-        elif tokens.kind in ("-", "~"):
-            node = yield from self._signed(scope)
-        elif self._is_in_field:
-            node = yield from conditions.text(scope)
-        elif tokens.kind == lexer.FIELD:
-            node, scope = yield from self._field(scope)
-        elif tokens.kind == lexer.COMPARISON:
-            node = conditions.comparison()
-        elif tokens.is_before(_MISSING):
-            node = conditions.missing()
-        else:
-            node = yield from conditions.text(scope)
-        if tokens.kind == "=>" and tokens.is_before(_ATTRIBUTES):
-            tokens.advance()
-            node = yield from conditions.attributes(node)
-        self._depth -= 1
-        return node, scope
-
-    def _descend(self) -> None:
         self._depth += 1
-        self._operands += 1
         if self._depth > DEPTH_MAX:
             raise CommandError(f"ERR a query can be nested at most {DEPTH_MAX} levels deep")
+        yield self._count_operand(scope)
+        node: Node | None
+        if tokens.take("("):
+            node = yield from self._expression(scope)
+            tokens.expect(")")
+        elif tokens.kind in ("-", "~"):
+            sign = tokens.advance()
+            node = yield from self._after_sign(sign, scope)
+            node = node and (nodes.Not(node) if sign == "-" else nodes.Optional(node))
+        else:
+            node = yield from self._condition(scope)
+        if tokens.kind == "=>" and tokens.is_before(_ATTRIBUTES):
+            tokens.advance()
+            node = yield from self._conditions.attributes(node)
+        self._depth -= 1
+        return node
+
+    def _count_operand(self, scope: Scope) -> int:
+        """Count one more operand, and return the cost of parsing so far."""
+        self._operands += 1
         if self._operands > OPERANDS_MAX:
             raise CommandError(f"ERR a query can have at most {OPERANDS_MAX} conditions")
+        return self._tokens.take_cost() + len(scope)
 
-    def _signed(self, scope: Scope) -> Steps[Node | None]:
-        tokens = self._tokens
-        sign = tokens.advance()
-        node = yield from self._extent(scope)
-        if self._is_dialect_1 and tokens.kind not in (*_ENDS, sign, "~"):
-            raise tokens.error(_AMBIGUOUS)
-        return node and (nodes.Not(node) if sign == "-" else nodes.Optional(node))
-
-    def _extent(self, scope: Scope) -> Steps[Node | None]:
-        """Consume what a sign or a text field applies to."""
-        parts = [(yield from self._operand(scope))[0]]
-        while not self._is_dialect_1 and self._tokens.kind in _CLINGING:
-            parts.append((yield from self._operand(scope))[0])
-        return _joined(nodes.And, parts)
-
-    def _field(self, outer: Scope) -> Steps[tuple[Node | None, Scope]]:
+    def _field(self, outer: Scope) -> Steps[Node | None]:
         tokens, conditions = self._tokens, self._conditions
         names = [tokens.advance()]
         while tokens.expect(":", "|") == "|":
             names.append(tokens.expect(lexer.WORD, lexer.NUMBER))
             yield tokens.take_cost()
         if len(names) == 1 and tokens.take("{"):
-            return (yield from conditions.tags(names[0])), outer
+            return (yield from conditions.tags(names[0]))
         if len(names) == 1 and tokens.take("["):
-            return conditions.range(names[0]), outer
+            return conditions.range(names[0])
         named = {conditions.field(name, "TEXT").name for name in dict.fromkeys(names)}
-        scope = tuple(field for field in outer if field.name in named)
-        if self._is_dialect_1 and tokens.kind in lexer.TERMS and not conditions.at_stop_word:
-            # A field extends over a series of plain words.
-            parts: list[Node | None] = []
-            while tokens.kind in lexer.TERMS and (len(parts) > 1 or not conditions.at_stop_word):
-                parts.append((yield from self._operand(scope))[0])
-            return _joined(nodes.And, parts), scope
-        self._is_in_field = not self._is_dialect_1
+        return (yield from self._after_field(tuple(one for one in outer if one.name in named)))
+
+
+class _Dialect1(_Parser):
+    """A series of plain words binds most tightly, then `|`, a field, "and", and the signs."""
+
+    def _expression(self, scope: Scope) -> Steps[Node | None]:
+        return self._intersection(scope, _ENDS)
+
+    def _after_sign(self, sign: str, scope: Scope) -> Steps[Node | None]:
+        return self._intersection(scope, _ENDS_OF_SIGNS[sign])
+
+    def _after_field(self, scope: Scope) -> Steps[Node | None]:
+        return self._union(scope)
+
+    def _intersection(self, scope: Scope, ends: tuple[str, ...]) -> Steps[Node | None]:
+        parts = [(yield from self._union(scope))]
+        while self._tokens.kind not in ends:
+            parts.append((yield from self._union(scope)))
+        return _joined(nodes.And, parts)
+
+    def _union(self, scope: Scope) -> Steps[Node | None]:
+        parts = [(yield from self._operand(scope))]
+        while self._tokens.take("|"):
+            parts.append((yield from self._operand(scope)))
+        return _joined(nodes.Or, parts)
+
+    def _condition(self, scope: Scope) -> Steps[Node | None]:
+        tokens, conditions = self._tokens, self._conditions
+        if tokens.kind == lexer.FIELD:
+            return (yield from self._field(scope))
+        if tokens.is_before(_MISSING):
+            return conditions.missing()
+        is_series = tokens.kind in lexer.TERMS and not conditions.at_stop_word
+        parts = [(yield from conditions.text(scope))]
+        # A stop word ends a series only in its first two places.
+        while is_series and tokens.kind in lexer.TERMS:
+            if len(parts) == 1 and conditions.at_stop_word:
+                break
+            yield self._count_operand(scope)
+            parts.append((yield from conditions.text(scope)))
+        return _joined(nodes.And, parts)
+
+
+class _Dialect2(_Parser):
+    """Signs and fields bind most tightly, then "and", and then `|`."""
+
+    _is_in_field = False
+
+    def _expression(self, scope: Scope) -> Steps[Node | None]:
+        tokens = self._tokens
+        alternatives: list[list[Node | None]] = [[]]
+        while True:
+            alternatives[-1].append((yield from self._operand(scope)))
+            if tokens.kind in _ENDS:
+                return _joined(nodes.Or, [_joined(nodes.And, parts) for parts in alternatives])
+            if tokens.take("|"):
+                alternatives.append([])
+
+    def _after_sign(self, _sign: str, scope: Scope) -> Steps[Node | None]:
+        return self._extent(scope)
+
+    def _after_field(self, scope: Scope) -> Steps[Node | None]:
+        self._is_in_field = True
         node = yield from self._extent(scope)
         self._is_in_field = False
-        return node, scope
+        return node
+
+    def _extent(self, scope: Scope) -> Steps[Node | None]:
+        parts = [(yield from self._operand(scope))]
+        while self._tokens.kind in _CLINGING:
+            parts.append((yield from self._operand(scope)))
+        return _joined(nodes.And, parts)
+
+    def _condition(self, scope: Scope) -> Steps[Node | None]:
+        tokens, conditions = self._tokens, self._conditions
+        if not self._is_in_field:
+            if tokens.kind == lexer.FIELD:
+                return (yield from self._field(scope))
+            if tokens.kind == lexer.COMPARISON:
+                return conditions.comparison()
+            if tokens.is_before(_MISSING):
+                return conditions.missing()
+        return (yield from conditions.text(scope))

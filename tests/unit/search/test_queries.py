@@ -116,6 +116,22 @@ DIALECT_1 = """
 fox -red → d
 -red -part → d
 (part | red) fox → ab
+part|red fox → abc
+fox part|@g:{pet} → b
+@g:{pet} part|red → b
+@g:{wild} jumps|@g:{pet} → a
+-red fox → cd
+-red @g:{pet} → acd
+-red "part" → c
+fox -red|part → d
+~red part → abcd
+@t:part|-red fox → cd
+@g:{wild}|pet|part → ab
+@g:{wild}|(part) → ac
+@nope:fox →
+(@nope:{a}) | part → c
+@nope:[(1 -inf] | @nope:[1 2 3 km] →
+-@nope:{a} → abcd
 """
 
 
@@ -142,8 +158,7 @@ $w → → No such parameter `w`
 *=>[KNN 1 @v $v] → PARAMS 2 v abc → blob size (3)
 *=>[KNN 1 @v $v AS n] → PARAMS 2 v abcdefgh → `n` already exists
 *=>[KNN 1 @v $v RATIO 1] → PARAMS 2 v abcdefgh → RATIO
-part | fox red → DIALECT 1 → needs brackets
--red fox → DIALECT 1 → needs brackets
+@nope:[1 2 → DIALECT 1 → Syntax error
 $w → DIALECT 1 PARAMS 2 w a → DIALECT 2
 * → DIALECT 3 → DIALECT 3
 * → HIGHLIGHT → HIGHLIGHT
@@ -177,6 +192,11 @@ def test_oversized_query_is_refused(shop, part, count, error):
 
 def test_deepest_query_is_executed(shop):
     assert shop.keys("-" * 126 + "@t:part") == shop.keys("(zz|" * 127 + "part" + ")" * 127) == "c"
+
+
+def test_deepest_query_of_dialect_1_is_executed(shop):
+    assert shop.keys("@t:" * 127 + "part", "DIALECT 1") == "c"
+    assert shop.keys("(zz|" * 127 + "part" + ")" * 127, "DIALECT 1") == "c"
 
 
 def test_verbatim_turns_stems_off(shop):
