@@ -15,6 +15,7 @@ from raftkv.search.contents.index import Index
 from raftkv.search.contents.ordering import by_number
 from raftkv.search.contents.rows import RowColumn
 from raftkv.search.contents.terms import TermColumn, TextColumn
+from raftkv.search.contents.wildcards import fitting
 from raftkv.search.query import nodes
 from raftkv.search.query.nodes import Node
 from raftkv.search.steps import Steps, chunks
@@ -173,7 +174,7 @@ def _expanded(node: nodes.Terms, column: TermColumn) -> Steps[list[str]]:
     if isinstance(node, nodes.Affix) and not node.is_open_before:
         return (yield from _similar(node, column.starting_with(node.text)))
     found = yield from _similar(node, column.terms)
-    has_trie = isinstance(node, nodes.Affix) and "WITHSUFFIXTRIE" in column.field.flags
+    has_trie = not isinstance(node, nodes.Fuzzy) and "WITHSUFFIXTRIE" in column.field.flags
     if isinstance(column, TextColumn) and not has_trie:
         # Redis keeps stems among its terms, each after a plus sign: `*run` finds "running".
         for stem in (yield from _similar(node, map("+".__add__, column.stems))):
@@ -190,6 +191,8 @@ def _similar(node: nodes.Terms, candidates: Iterable[str]) -> Steps[list[str]]:
             for terms in chunks(candidates):
                 found += [term for term in terms if test(term, text)]
                 yield len(terms) // 2 + sum(map(len, terms)) // 256
+        case nodes.Wildcard(_, pattern):
+            found = yield from fitting(pattern, candidates)
         case nodes.Fuzzy(_, text, distance):
             for terms in chunks(candidates, 8192 // (len(text) + 4)):
                 found += distances.near_words(text, terms, distance)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from typing import Final
 
 from raftkv.errors import CommandError
@@ -15,9 +16,10 @@ from raftkv.search.query.lexer import AFFIX, PARAMETER, QUOTED, TERMS, WORD, Tok
 from raftkv.search.query.nodes import Node, Scope
 from raftkv.search.query.options import Options
 from raftkv.search.steps import Steps
-from raftkv.search.words import encoded, folded, lowered, phrase_words, stop_words_of, unescaped
+from raftkv.search.words import decoded, encoded, folded, lowered, phrase_words, stop_words_of, unescaped
 
 _METERS: Final = {"m": 1.0, "km": 1000.0, "mi": 1609.34, "ft": 0.3048}
+_NO_CIRCLE: Final = "expected longitude, latitude, radius, and m, km, mi or ft"
 # These tune an approximate search, so an exact one has no use for them.
 _TUNING: Final = ("EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE")
 # The type of a field that the schema lacks. A condition on it matches nothing.
@@ -27,6 +29,7 @@ _FUZZY_DISTANCE_MAX: Final = 3
 _RANGE_TOKENS_MAX: Final = 8
 # Limits.
 FUZZY_LENGTH_MAX: Final = 100
+PATTERN_LENGTH_MAX: Final = 256
 DISTANCES_MAX: Final = 16
 _WEIGHT_MAX: Final = 1e15
 
@@ -104,7 +107,7 @@ class Conditions:
 
     def _affix(self, scope: Scope) -> Node:
         if self._tokens.kind == lexer.PATTERN:
-            raise unsupported("wildcard patterns such as w'a?c'")
+            return self._pattern(scope)
         token = self._tokens.advance()
         head = token.removesuffix("*")
         is_open_after = head != token and (len(head) - len(head.rstrip("\\"))) % 2 == 0
@@ -112,6 +115,14 @@ class Conditions:
         if not scope or len(encoded(text)) < _AFFIX_BYTES_MIN:
             return nodes.Or([])
         return nodes.Affix(scope, folded(scope[0], text), token[0] == "*", is_open_after)
+
+    def _pattern(self, scope: Scope) -> Node:
+        text = self._tokens.advance()[2:-1]
+        if text.startswith("$") and len(text) > 1:
+            text = decoded(self._tokens.parameter(text))
+        if len(text) > PATTERN_LENGTH_MAX:
+            raise CommandError(f"ERR a pattern can have at most {PATTERN_LENGTH_MAX} characters")
+        return nodes.Wildcard(scope, folded(scope[0], text)) if scope else nodes.Or([])
 
     def _fuzzy(self, scope: Scope) -> Node:
         tokens, distance = self._tokens, 0
@@ -163,10 +174,9 @@ class Conditions:
             node = nodes.Within(*self._vector(name), None, radius)
         elif kind == "GEO":
             center, radius = Point(tokens.number(), tokens.number()), tokens.number()
-            unit = _METERS.get(tokens.term().lower())
-            if unit is None or radius <= 0 or not is_on_map(center):
-                raise tokens.error("expected longitude, latitude, radius, and m, km, mi or ft")
-            node = nodes.Circle(self.field(name), center, radius * unit)
+            if (circle := _circle(self.field(name), center, radius, tokens.term())) is None:
+                raise tokens.error(_NO_CIRCLE)
+            node = circle
         else:
             field, is_open = self.field(name, "NUMERIC"), tokens.kind == "("
             low = self._bound(math.inf)
@@ -255,6 +265,40 @@ class Conditions:
             node.name = name
         elif option not in _TUNING:
             raise unsupported(f"the option {shown(encoded(option))} of a vector query")
+
+
+def filter_of(words: Sequence[bytes], schema: Schema) -> Node:
+    """Return the condition of the option FILTER, or of GEOFILTER with its five arguments."""
+    name, *bounds = words
+    option, kind = ("FILTER", "NUMERIC") if len(bounds) == 2 else ("GEOFILTER", "GEO")
+    field = next((one for one in schema.fields if one.name == name and one.type == kind), None)
+    if field is None:
+        raise CommandError(f"ERR {option} needs a {kind} field, which `{shown(name)}` is not")
+    if kind == "NUMERIC":
+        return nodes.Between(field, _limit(bounds[0], math.inf), _limit(bounds[1], -math.inf))
+    longitude, latitude, radius = (_number(option, text) for text in bounds[:3])
+    if (circle := _circle(field, Point(longitude, latitude), radius, shown(bounds[3]))) is None:
+        raise CommandError(f"ERR Bad arguments for {option}: {_NO_CIRCLE}")
+    return circle
+
+
+def _number(option: str, text: bytes) -> float:
+    if (number := number_in(text)) is None:
+        raise CommandError(f"ERR Bad arguments for {option}: `{shown(text)}` is not a number")
+    return number
+
+
+def _limit(text: bytes, inwards: float) -> float:
+    number = _number("FILTER", text.removeprefix(b"("))
+    return _beyond(number, inwards) if text.startswith(b"(") else number
+
+
+def _circle(field: Field, center: Point, radius: float, unit: str) -> Node | None:
+    """Return the condition on a place, or None if an argument is invalid."""
+    meters = _METERS.get(unit.lower())
+    if meters is None or radius <= 0 or not is_on_map(center):
+        return None
+    return nodes.Circle(field, center, radius * meters)
 
 
 def _beyond(number: float, direction: float) -> float:

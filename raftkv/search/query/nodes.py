@@ -79,6 +79,12 @@ class Affix(Terms):
     is_open_after: bool
 
 
+class Wildcard(Terms):
+    """`w'te?t*'`. Unlike other texts, the pattern keeps its backslashes."""
+
+    pattern: str
+
+
 class Fuzzy(Terms):
     """`%text%`."""
 

@@ -20,11 +20,13 @@ class Options(Struct):
 
     Attributes:
         returned: The fields or paths to return, by their name in the reply; None for all.
+        filters: The arguments of each FILTER and GEOFILTER.
         timeout_ms: None for the default; 0 for the longest time allowed.
     """
 
     flags: set[str] = set()
     returned: dict[bytes, bytes] | None = None
+    filters: list[tuple[bytes, ...]] = []
     sort_by: bytes | None = None
     is_descending: bool = False
     offset: int = 0
@@ -54,6 +56,9 @@ def parse_options(arguments: Sequence[bytes]) -> Options:
                     raise CommandError("ERR Multiple SORTBY steps are not allowed")
                 options.sort_by = reader.value(option).removeprefix(b"@")
                 options.is_descending = reader.take("ASC", "DESC") == "DESC"
+            case "FILTER" | "GEOFILTER":
+                count = 3 if option == "FILTER" else 5
+                options.filters.append(tuple(reader.value(option) for _ in range(count)))
             case "LIMIT":
                 options.offset = reader.integer(option)
                 options.count = reader.integer(option, 0, RESULTS_MAX)

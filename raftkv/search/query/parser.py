@@ -10,7 +10,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.state.indexes import Schema
 from raftkv.search.query import lexer, nodes
-from raftkv.search.query.conditions import Conditions
+from raftkv.search.query.conditions import Conditions, filter_of
 from raftkv.search.query.lexer import Tokens
 from raftkv.search.query.nodes import Node, Scope
 from raftkv.search.query.options import Options
@@ -33,7 +33,16 @@ _ENDS_OF_SIGNS: Final = {"-": (*_ENDS, "~", "-", '"'), "~": (*_ENDS, "~")}
 def parse_query(query: bytes, schema: Schema, options: Options) -> Steps[Node]:
     """Return the root of a query, or raise `CommandError`."""
     parser = _Dialect1 if options.dialect == 1 else _Dialect2
-    return (yield from parser(Tokens(query, options), schema, options).query())
+    root = yield from parser(Tokens(query, options), schema, options).query()
+    filters = []
+    for words in options.filters:
+        filters.append(filter_of(words, schema))
+        yield 10 + len(schema.fields) // 8
+    if filters and isinstance(root, nodes.Nearest):
+        root.among = nodes.And([root.among, *filters])
+    elif filters:
+        root = nodes.And([root, *filters])
+    return root
 
 
 def _joined(kind: type[nodes.And | nodes.Or], parts: Sequence[Node | None]) -> Node | None:

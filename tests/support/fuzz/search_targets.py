@@ -14,6 +14,7 @@ g TAG SEPARATOR ; INDEXMISSING v VECTOR HNSW 8 TYPE FLOAT32 DIM 2 DISTANCE_METRI
 QUERIES = rb"""*
 (running|-"red fox") ~@t|u:(%fix% ru* *ing)=>{$weight: 2}
 @g:{a\ b | c d | "e" | $w | *ab*} | ismissing(@g) @t:''
+w'r?n*' | @g:{w'*a?'} | w'$w'
 @n:[(1 +inf] | @n>=$n @p:[1 2 300 km]
 @v:[VECTOR_RANGE 0.5 $v]=>{$YIELD_DISTANCE_AS: d; $EPSILON: 1}
 (-@n:[1])=>[KNN $n @v $v EF_RUNTIME 5 AS d]"""

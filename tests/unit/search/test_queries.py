@@ -1,5 +1,6 @@
 """What queries match, and which are refused."""
 
+import fnmatch
 import re
 
 import pytest
@@ -8,6 +9,7 @@ from hypothesis import strategies as st
 
 from raftkv.errors import CommandError
 from raftkv.search import words
+from raftkv.search.contents import wildcards
 from raftkv.search.contents.distances import near_words
 from tests.support.kv.searched_store import SearchedStore, floats
 
@@ -51,6 +53,14 @@ f* →
 *ing → ab
 *ump → ab
 *alk* → b
+w'F?x' → abd
+w'f?' →
+w'j*p*g' → a
+w'?ump' →
+w'*ump' → ab
+@u:w'$w' →
+@t:w'$w' → ab
+@g:{w'd?rk*' | w'p\?t'} → a
 %fix% → abd
 %fiz% →
 %%fiz%% → abd
@@ -140,6 +150,19 @@ def test_query_of_dialect_1_matches(shop, query, keys):
     assert sorted(shop.keys(query, "DIALECT 1").split()) == [*keys]
 
 
+@pytest.mark.parametrize(
+    ("query", "options", "keys"),
+    [
+        ("fox", "FILTER n (1 +inf", "b"),
+        ("*", "FILTER n -inf 2.5 FILTER n 0 (2.5", "a"),
+        ("*", "GEOFILTER p 2.35 48.86 550 MI", "b c"),
+        ("*=>[KNN 1 @v $v]", "FILTER n -inf 0", "c"),
+    ],
+)
+def test_filter_options_narrow_the_query(shop, query, options, keys):
+    assert shop.keys(query, f"{options} PARAMS 2 v", floats(0, 0)) == keys
+
+
 ERRORS = r"""
 (fox → → Syntax error at offset 4 near the end
 @t:* → → Syntax error
@@ -152,7 +175,9 @@ ERRORS = r"""
 ismissing(@n) → → INDEXMISSING
 @n:[nan 1] → → expected a number
 @p:[200 0 1 km] → → longitude
-w'f?x' → → wildcard patterns
+* → FILTER t 1 2 → needs a NUMERIC field
+* → FILTER n 1 x → `x` is not a number
+* → GEOFILTER p 1 2 3 yd → km, mi or ft
 (red fox)=>{$slop: 1} → → $slop
 $w → → No such parameter `w`
 *=>[KNN 1 @v $v] → PARAMS 2 v abc → blob size (3)
@@ -182,6 +207,7 @@ def test_error_names_the_cause(shop, query, options, error):
         ("-", 5000, "nested at most 128"),
         ("x", 40_000, "at most 32768 characters"),
         ("x ", 300_000, "at most 524288 bytes"),
+        ("w'" + "?" * 300 + "'", 1, "at most 256 characters"),
         ("$w ", 10, "with its parameters"),
     ],
 )
@@ -220,6 +246,26 @@ def test_words_and_tags_do_not_depend_on_the_window(shop, text, window):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(words, "_WINDOW", window)
         assert split() == whole
+
+
+@given(st.text("ab?*", max_size=7), st.lists(st.text("ab", max_size=9)), st.integers(1, 3))
+def test_wildcard_pattern_matches_as_in_a_shell(pattern, terms, window):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(wildcards, "_WINDOW", window)
+        assert finished(wildcards.fitting(pattern, terms)) == fnmatch.filter(terms, pattern)
+
+
+def test_wildcard_pattern_takes_short_steps_in_a_long_term():
+    costs = [*wildcards.fitting("*" + "a?" * 100 + "b*", ["a" * 100_000])]
+    assert (len(costs) > 90, max(costs) < 5000) == (True, True)
+
+
+def finished(steps):
+    while True:
+        try:
+            next(steps)
+        except StopIteration as stop:
+            return stop.value
 
 
 def is_near(one, other, limit):
