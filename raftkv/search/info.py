@@ -11,6 +11,26 @@ from raftkv.types import IndexStatus, Pairs
 
 _FLAGS: Final = "CASESENSITIVE SORTABLE UNF NOSTEM NOINDEX WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING"
 _HNSW_DEFAULTS: Final = {"M": b"16", "EF_CONSTRUCTION": b"200"}
+# The order of RediSearch 2.10. A statistic that raftkv does not keep is zero.
+_ORDER: Final = (
+    *"""
+    index_name index_options index_definition attributes num_docs max_doc_id num_terms num_records
+    inverted_sz_mb vector_index_sz_mb total_inverted_index_blocks offset_vectors_sz_mb
+    doc_table_size_mb sortable_values_size_mb key_table_size_mb tag_overhead_sz_mb
+    text_overhead_sz_mb total_index_memory_sz_mb geoshapes_sz_mb records_per_doc_avg
+    bytes_per_record_avg offsets_per_term_avg offset_bits_per_record_avg hash_indexing_failures
+    total_indexing_time indexing percent_indexed number_of_uses cleaning gc_stats cursor_stats
+    dialect_stats
+    """.split(),
+    "Index Errors",
+    "field statistics",
+)
+_GC_STATISTICS: Final = """
+bytes_collected total_ms_run total_cycles average_cycle_time_ms last_run_time_ms
+gc_numeric_trees_missed gc_blocks_denied
+"""
+_CURSOR_STATISTICS: Final = "global_idle global_total index_capacity index_total"
+_DIALECT_STATISTICS: Final = "dialect_1 dialect_2 dialect_3 dialect_4"
 
 
 def info_reply(
@@ -27,7 +47,7 @@ def info_reply(
         "last indexing error": status.error or reason,
         "last indexing error key": key,
     }
-    info = {
+    known = {
         "index_name": status.name,
         "index_options": [],
         "index_definition": _pairs(definition),
@@ -39,8 +59,15 @@ def info_reply(
         "indexing": int(not status.is_built),
         "percent_indexed": status.progress,
         "number_of_uses": status.searches,
+        "gc_stats": _zeros(_GC_STATISTICS),
+        "cursor_stats": _zeros(_CURSOR_STATISTICS),
+        "dialect_stats": _zeros(_DIALECT_STATISTICS),
         "Index Errors": _pairs(errors),
+        "field statistics": [
+            _pairs({"identifier": field.path, "attribute": field.name}) for field in schema.fields
+        ],
     }
+    info = {name: 0.0 if name.endswith(("_mb", "_avg", "_time")) else 0 for name in _ORDER} | known
     if schema.stop_words is not None:
         info["stopwords_list"] = [*schema.stop_words]
     return _pairs(info)
@@ -64,6 +91,10 @@ def _attribute(field: Field, protocol: int) -> list[object]:
             info[name if name == "M" else name.lower()] = int(value) if value.isdigit() else value
     flags = [flag for flag in _FLAGS.split() if flag in field.flags]
     return _pairs(info | {"flags": flags}) if protocol == 3 else [*_pairs(info), *flags]
+
+
+def _zeros(names: str) -> Pairs:
+    return _pairs(dict.fromkeys(names.split(), 0))
 
 
 def _pairs(values: Mapping[str, object]) -> Pairs:

@@ -29,6 +29,19 @@ def test_langgraph_confuses_only_the_namespaces_that_the_guide_lists(query, keys
     assert sorted(store.keys(f"{query} @key:{{k}}", "DIALECT 2").split()) == keys.split()
 
 
+def test_info_has_its_fields_where_node_redis_4_reads_them():
+    info = SearchedStore("SCHEMA t TEXT").search(None)
+    places = {name: at for at, name in enumerate(info) if at % 2 == 0}
+    assert [places[name] for name in ("num_docs", "num_terms", "percent_indexed")] == [8, 12, 52]
+    assert (len(info), None in info) == (68, False)
+
+
+def test_langgraph_js_finds_a_namespace_that_contains_a_bar():
+    store = SearchedStore("ON JSON SCHEMA $.prefix AS prefix TEXT $.key AS key TAG")
+    store.write("JSON.SET k $", json.dumps({"prefix": "users.idp|17", "key": "name"}))
+    assert store.keys("(@prefix:(users idp|17)) (@key:{name})", "DIALECT 1") == "k"
+
+
 def test_a_query_for_an_empty_string_gets_the_error_that_redis_py_expects():
     with pytest.raises(CommandError, match="Use `INDEXEMPTY` in field creation"):
         SearchedStore("SCHEMA title TEXT").keys("@title:''", "DIALECT 2")
