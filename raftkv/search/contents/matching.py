@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable
 from functools import partial
 from typing import Final, NamedTuple
@@ -10,19 +9,17 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from raftkv.search.contents import distances
-from raftkv.search.contents.arrays import Mask, Numbers, picked
+from raftkv.search.contents.arrays import Mask, Numbers
 from raftkv.search.contents.index import Index
 from raftkv.search.contents.ordering import by_number
 from raftkv.search.contents.rows import RowColumn
+from raftkv.search.contents.scoring import final_scores, term_scores
 from raftkv.search.contents.terms import TermColumn, TextColumn
 from raftkv.search.contents.wildcards import fitting
 from raftkv.search.query import nodes
 from raftkv.search.query.nodes import Node
 from raftkv.search.steps import Steps, chunks
 
-# The usual parameters of BM25.
-_K1: Final = 1.2
-_B: Final = 0.75
 # These cost less after others have narrowed the search.
 _SCANS: Final = (nodes.Between, nodes.Circle, nodes.Within, nodes.Phrase)
 
@@ -41,11 +38,17 @@ class Matcher:
         distances: Those that the query names, for each slot; NaN where there is none.
     """
 
-    def __init__(self, index: Index, *, needs_scores: bool) -> None:
+    def __init__(self, index: Index, scorer: str) -> None:
+        """Without a `scorer`, no scores are computed."""
         self.distances: dict[bytes, Numbers] = {}
         self._index = index
-        self._needs_scores = needs_scores
+        self._scorer = scorer
         self._size = len(index.keys)
+
+    def results(self, root: Node) -> Steps[Matches]:
+        """Return the documents that a whole query matches."""
+        mask, sums = yield from self.match(root, self._index.documents())
+        return Matches(mask, final_scores(self._index, self._scorer, mask, sums))
 
     def match(self, node: Node, within: Mask) -> Steps[Matches]:
         """Return the matches among `within`. Masks and scores are never changed in place."""
@@ -61,7 +64,8 @@ class Matcher:
                 mask, scores = np.zeros_like(within), None
                 for part in parts:
                     found = yield from self.match(part, within)
-                    mask, scores = mask | found.mask, _added(scores, found)
+                    combine = np.maximum if self._scorer == "DISMAX" else np.add
+                    mask, scores = mask | found.mask, _added(scores, found, combine)
                 return Matches(mask, scores)
             case nodes.Not(part):
                 return Matches(within & ~(yield from self.match(part, within)).mask)
@@ -117,7 +121,7 @@ class Matcher:
         mask, frequencies = np.zeros_like(within), None
         for field in node.fields:
             column = self._index.column(field, TermColumn)
-            counts = np.zeros(self._size) if self._needs_scores and field.type == "TEXT" else None
+            counts = np.zeros(self._size) if self._scorer and field.type == "TEXT" else None
             for slots, own in column.postings((yield from _expanded(node, column))):
                 mask[slots] = True
                 if counts is not None:
@@ -130,22 +134,11 @@ class Matcher:
         if frequencies is None:
             return Matches(mask & within)
         holders, mask = int(np.count_nonzero(mask)), mask & within
-        return Matches(mask, (yield from self._bm25(frequencies, holders, np.flatnonzero(mask))))
-
-    def _bm25(self, frequencies: Numbers, holders: int, slots: Numbers) -> Steps[Numbers]:
-        """Turn the frequencies of a term, which `holders` documents have, into scores."""
-        index = self._index
-        lengths, total = np.zeros(len(slots)), 0
-        for field in index.schema.fields:
-            if field.type == "TEXT":
-                column = index.column(field, TextColumn)
-                lengths += picked(column.lengths, slots)
-                total += column.total_length
-                yield 20 + len(slots) // 32
-        rarity = math.log(1 + (len(index) - holders + 0.5) / (holders + 0.5))
-        own, damping = frequencies[slots], _K1 * (1 - _B + _B * lengths * len(index) / (total or 1))
-        frequencies[slots] = index.schema.score * rarity * own * (_K1 + 1) / (own + damping)
-        return frequencies
+        slots = np.flatnonzero(mask)
+        frequencies[slots] = yield from term_scores(
+            self._index, self._scorer, frequencies[slots], holders, slots
+        )
+        return Matches(mask, frequencies)
 
     def _phrase(self, node: nodes.Phrase, within: Mask) -> Steps[Matches]:
         words = nodes.And([nodes.Exact(node.fields, [word]) for word in dict.fromkeys(node.words)])
@@ -156,11 +149,11 @@ class Matcher:
         return Matches(mask, found.scores)
 
 
-def _added(scores: Numbers | None, found: Matches) -> Numbers | None:
+def _added(scores: Numbers | None, found: Matches, combine: np.ufunc = np.add) -> Numbers | None:
     if found.scores is None:
         return scores
     own: Numbers = found.scores * found.mask
-    return own if scores is None else scores + own
+    return own if scores is None else combine(scores, own)
 
 
 def _expanded(node: nodes.Terms, column: TermColumn) -> Steps[list[str]]:

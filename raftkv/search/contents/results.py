@@ -35,8 +35,8 @@ def search(
     root = yield from parse_query(query, index.schema, options)
     has_scores = "WITHSCORES" in options.flags
     needs_scores = options.count > 0 and (has_scores or options.sort_by is None)
-    matcher = Matcher(index, needs_scores=needs_scores)
-    mask, scores = yield from matcher.match(root, index.documents())
+    matcher = Matcher(index, options.scorer if needs_scores else "")
+    mask, scores = yield from matcher.results(root)
     slots = np.flatnonzero(mask)
     page = yield from _page(index, slots, scores, matcher.distances, options)
     reader = _ContentReader(index, options, matcher.distances) if options.has_content else None

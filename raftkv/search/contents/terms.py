@@ -191,6 +191,7 @@ class TextColumn(TermColumn):
     Attributes:
         lengths: The number of words in each document.
         total_length: Their sum.
+        peaks: How often the most frequent word occurs in each document.
         stems: The terms that differ from their stem, by that stem.
     """
 
@@ -199,6 +200,7 @@ class TextColumn(TermColumn):
         self._stop_words = stop_words
         self.lengths = array("q")
         self.total_length = 0
+        self.peaks = array("q")
         self.stems: dict[str, tuple[str, ...]] = {}
         # Each document's words for phrases and removal. A zero byte precedes each value of the
         # field, and follows each word.
@@ -211,6 +213,7 @@ class TextColumn(TermColumn):
         super().add_slot()
         self._texts.append("")
         self.lengths.append(0)
+        self.peaks.append(0)
 
     def put(self, slot: int, values: list[str]) -> Steps[None]:
         if "SORTABLE" in self.field.flags:
@@ -228,15 +231,25 @@ class TextColumn(TermColumn):
             return
         for words in _split(old):
             yield from self._remove(slot, dict.fromkeys(words))
+        peak, is_short = 0, len(new) <= _WINDOW
         for words in _split(new):
             counts = Counter(filter(None, words))
             yield from self._add(slot, counts.items())
+            totals = counts.values() if is_short else (self._frequency(slot, one) for one in counts)
+            peak = max(peak, max(totals, default=0))
             yield 5 + len(words) // 4
         if has_empty and new:
             yield from self._add(slot, [("", 1)])
         self.byte_count += sys.getsizeof(new) * bool(new) - sys.getsizeof(old) * bool(old)
         self.total_length += length - self.lengths[slot]
-        self._texts[slot], self.lengths[slot] = new, length
+        self._texts[slot], self.lengths[slot], self.peaks[slot] = new, length, peak
+
+    def _frequency(self, slot: int, term: str) -> int:
+        """Return how often a document has one of its terms."""
+        postings = self._postings[term]
+        if not isinstance(postings, int):
+            postings = postings[bisect_left(postings, slot << _FREQUENCY_BITS)]
+        return postings & _FREQUENCY_MAX
 
     def _note_term(self, term: str, sign: int) -> int:
         cost = super()._note_term(term, sign)

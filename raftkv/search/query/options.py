@@ -14,6 +14,10 @@ from raftkv.kv.catalog.option_reader import OptionReader, shown, unsupported
 RESULTS_MAX: Final = 1_000_000
 ARGUMENTS_MAX: Final = 8192
 
+SCORERS: Final = (
+    "BM25", "BM25STD", "BM25STD.NORM", "BM25STD.TANH", "TFIDF", "TFIDF.DOCNORM", "DISMAX", "DOCSCORE",
+)  # fmt: skip
+
 
 class Options(Struct):
     """The options of one search.
@@ -33,6 +37,7 @@ class Options(Struct):
     count: int = 10
     parameters: dict[bytes, bytes] = {}
     dialect: int = 1
+    scorer: str = "BM25"
     timeout_ms: int | None = None
 
     @property
@@ -69,7 +74,7 @@ def parse_options(arguments: Sequence[bytes]) -> Options:
             case "TIMEOUT":
                 options.timeout_ms = reader.integer(option)
             case "SCORER":
-                reader.choice(option, "BM25", "BM25STD")
+                options.scorer = reader.choice(option, *SCORERS)
             case "LANGUAGE":
                 reader.choice(option, "ENGLISH")
             case _:

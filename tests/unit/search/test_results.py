@@ -101,6 +101,27 @@ def test_rank_follows_frequency_length_rarity_and_weights():
     assert store.keys("fox ~z") == "long head twice short"
 
 
+@pytest.mark.parametrize("padding", [0, 3000], ids=["short", "long"])
+def test_each_scorer_follows_its_formula(padding):
+    store = SearchedStore("SCORE 0.5 SCHEMA t TEXT")
+    filler = " ".join(f"w{number}" for number in range(padding))
+    store.write("HSET k t", f"fox owl x x {filler} fox x x")
+    store.write("HSET weaker t", f"owl {filler} x y z y z y z")
+    store.write("HSET other t none")
+
+    def score(scorer):
+        _, key, text, *_ = store.search("fox | owl", f"WITHSCORES NOCONTENT SCORER {scorer}")
+        assert key == "k"
+        return float(text)
+
+    # One of three documents has "fox", and two have "owl".
+    weighted = 0.5 * (2 * math.floor(math.log2(1 + 3)) + math.floor(math.log2(1 + 3 / 2)))
+    assert score("TFIDF") == pytest.approx(weighted / 4)
+    assert score("TFIDF.DOCNORM") == pytest.approx(weighted / (7 + padding))
+    assert score("BM25STD.TANH") == pytest.approx(math.tanh(score("BM25STD") / 4))
+    assert (score("BM25STD.NORM"), score("DISMAX"), score("DOCSCORE")) == (1, 2, 0.5)
+
+
 @pytest.mark.parametrize("kind", ["NUMERIC", "NUMERIC NOINDEX", "TAG", "TEXT", "TEXT SORTABLE"])
 def test_pages_are_ordered_by_value_then_age_then_key(kind):
     store, draw, made = SearchedStore(f"SCHEMA f {kind}"), random.Random(1), []
