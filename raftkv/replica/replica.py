@@ -142,7 +142,7 @@ class Replica:
             context, cluster.version_upgrade, random, group_commit_clients_min, stopwatches.write
         )
         checker = GuardedWorker(checker, context.fail)
-        self.search = SearchManager(context, self.writes.propose, checker)
+        self.search = SearchManager(context, self.writes.propose, checker, random.getrandbits)
         self.reads = ReadPath(
             context,
             self.writes.clock,

@@ -24,7 +24,8 @@ from raftkv.seams import Completion, Failure, Worker
 from raftkv.search.deletion import deletions
 from raftkv.search.engine import SLICE_COST, SearchEngine
 from raftkv.search.indexer import Indexer, Shared
-from raftkv.search.query.options import parse_options
+from raftkv.search.query.aggregate_options import parse_aggregate_options, parse_cursor_options
+from raftkv.search.query.options import Options, parse_options
 from raftkv.search.requests import Request
 from raftkv.types import IndexStatus
 
@@ -32,12 +33,17 @@ _RETRY_MS: Final = 200
 # Another client's request takes about ten turns on all nodes, and waits for this work in each.
 _WORK_MS_MAX: Final = 5
 _SLICES_PER_MS: Final = 3
+_OPTION_PARSERS: Final[dict[int, Callable[[Sequence[bytes]], Options]]] = {
+    Opcode.FT_AGGREGATE: parse_aggregate_options,
+    Opcode.FT_CURSOR: parse_cursor_options,
+}
 
 
 def _load() -> None:
     # Searches do not use BLAS, which would start a thread and reserve memory for each core.
     os.environ["OPENBLAS_NUM_THREADS"] = "1"
     importlib.import_module("raftkv.search.contents.results")
+    importlib.import_module("raftkv.search.contents.aggregate")
 
 
 def _finish(completion: Completion, result: object) -> None:
@@ -74,6 +80,7 @@ class SearchManager:
         context: ReplicaContext,
         propose: Callable[[Sequence[Command], Completion], None],
         loader: Worker,
+        random_bits: Callable[[int], int],
     ) -> None:
         timing = context.config.timing
         self.is_active = False
@@ -81,7 +88,9 @@ class SearchManager:
         self._context = context
         self._propose = propose
         self._loader = loader
-        self._shared = Shared(timing.request_timeout_ms, timing.command_timeout_ms, self._report)
+        self._shared = Shared(
+            timing.request_timeout_ms, timing.command_timeout_ms, self._report, random_bits
+        )
         self.engine = SearchEngine(self._shared)
         self.memory = IndexMemory(context, self.engine, self._shared.replies)
         self._is_loading = self._is_loaded = False
@@ -137,18 +146,18 @@ class SearchManager:
     def read(
         self, command: Command, completion: Completion, withdraw: Callable[[KvStore], bool]
     ) -> None:
-        """Execute FT.SEARCH or FT.INFO, whose read barrier has passed."""
+        """Execute a read of an index, whose read barrier has passed."""
         if self._context.core.is_witness:
             deliver(completion, [NO_DATA])
             return
         try:
-            options = parse_options(command[3:-1])
+            options = _OPTION_PARSERS.get(command[0], parse_options)(command[3:-1])
         except CommandError as error:
             deliver(completion, [ErrorReply(error.message)])
             return
         request = Request(
             name=command[1],
-            query=command[2] if command[0] == Opcode.FT_SEARCH else None,
+            query=None if command[0] == Opcode.FT_INFO else command[2],
             options=options,
             reader=command[-1],
             finish=partial(_finish, completion),

@@ -15,7 +15,7 @@ from raftkv.kv.state.indexes import Definitions, is_indexable
 from raftkv.kv.store import KvStore
 from raftkv.search.indexer import Indexer, Shared
 from raftkv.search.requests import Request
-from raftkv.search.steps import Steps, release
+from raftkv.search.steps import release
 
 SLICE_COST: Final = 500
 _EXPIRY_INTERVAL_MS: Final = 20
@@ -40,7 +40,8 @@ class SearchEngine:
         # The indexers that have work, in the order of their turns.
         self._busy: dict[Indexer, None] = {}
         self._unrouted: deque[Request] = deque()
-        self._garbage: deque[Steps[None]] = deque()
+        self._garbage = shared.garbage
+        self._cursors = shared.aggregator.cursors
 
     @property
     def has_work(self) -> bool:
@@ -67,6 +68,7 @@ class SearchEngine:
             self._distribute(store, keys)
         while self._unrouted:
             self._route(store, self._unrouted.popleft())
+        self._cursors.expire(self._shared.now_ms)
         if self._busy and self._shared.now_ms >= self._expiry_ms:
             self._expiry_ms = self._shared.now_ms + _EXPIRY_INTERVAL_MS
             for indexer in self._busy:
@@ -101,6 +103,7 @@ class SearchEngine:
         self._busy.pop(indexer, None)
         self._unrouted += indexer.close()
         self._garbage.append(release(indexer.tables()))
+        self._cursors.drop(lambda _id, cursor: cursor.owner.index_name == name)
 
     def reset(self, name: bytes, error: str = "") -> None:
         """Free an index, and build it again; or with an `error`, refuse its searches."""

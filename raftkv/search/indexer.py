@@ -20,7 +20,9 @@ from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.indexes import Schema
 from raftkv.kv.store import KvStore
+from raftkv.search.aggregator import Aggregator
 from raftkv.search.info import info_reply
+from raftkv.search.query.aggregate_options import AggregateOptions, CursorOptions
 from raftkv.search.reply import ReplyMemory, SearchReply
 from raftkv.search.requests import Request
 from raftkv.search.steps import Steps, chunks
@@ -48,10 +50,15 @@ class Shared:
         run_ms: How long a search may then hold it, without TIMEOUT.
         run_ms_max: The same with it.
         report: Logs an unexpected error of an index.
+        garbage: Work that only frees memory.
     """
 
     def __init__(
-        self, request_ms: int, command_ms: int, report: Callable[[bytes, Exception], None]
+        self,
+        request_ms: int,
+        command_ms: int,
+        report: Callable[[bytes, Exception], None],
+        random_bits: Callable[[int], int],
     ) -> None:
         self.now_ms = 0
         # Like the request timeout, both are below the time after which clients give up.
@@ -59,6 +66,13 @@ class Shared:
         self.run_ms_max = command_ms
         self.report = report
         self.replies = ReplyMemory()
+        self.garbage: deque[Steps[None]] = deque()
+        self.aggregator = Aggregator(
+            self.replies,
+            lambda limit: random_bits(64) % limit,
+            lambda: self.now_ms,
+            self.garbage.append,
+        )
 
 
 class _Job(NamedTuple):
@@ -248,9 +262,14 @@ class Indexer:
         if request.query is None:
             return self._info(request, self.status())
         request.authorize(self._store, self.schema)
-        self._searches += 1
+        options, aggregator = request.options, self._shared.aggregator
         with closing(reply):
-            yield from search(index, request.query, request.options, reply, self._store.find)
+            if isinstance(options, CursorOptions):
+                return (yield from aggregator.use_cursor(request, options, reply))
+            self._searches += 1
+            if isinstance(options, AggregateOptions):
+                return (yield from aggregator.aggregate(index, request, options, reply))
+            yield from search(index, request.query, options, reply, self._store.find)
         return reply.parts
 
     def _info(self, request: Request, status: IndexStatus) -> object:

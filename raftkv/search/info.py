@@ -12,19 +12,15 @@ from raftkv.types import IndexStatus, Pairs
 _FLAGS: Final = "CASESENSITIVE SORTABLE UNF NOSTEM NOINDEX WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING"
 _HNSW_DEFAULTS: Final = {"M": b"16", "EF_CONSTRUCTION": b"200"}
 # The order of RediSearch 2.10. A statistic that raftkv does not keep is zero.
-_ORDER: Final = (
-    *"""
-    index_name index_options index_definition attributes num_docs max_doc_id num_terms num_records
-    inverted_sz_mb vector_index_sz_mb total_inverted_index_blocks offset_vectors_sz_mb
-    doc_table_size_mb sortable_values_size_mb key_table_size_mb tag_overhead_sz_mb
-    text_overhead_sz_mb total_index_memory_sz_mb geoshapes_sz_mb records_per_doc_avg
-    bytes_per_record_avg offsets_per_term_avg offset_bits_per_record_avg hash_indexing_failures
-    total_indexing_time indexing percent_indexed number_of_uses cleaning gc_stats cursor_stats
-    dialect_stats
-    """.split(),
-    "Index Errors",
-    "field statistics",
-)
+_FIELDS: Final = """
+index_name index_options index_definition attributes num_docs max_doc_id num_terms num_records
+inverted_sz_mb vector_index_sz_mb total_inverted_index_blocks offset_vectors_sz_mb
+doc_table_size_mb sortable_values_size_mb key_table_size_mb tag_overhead_sz_mb
+text_overhead_sz_mb total_index_memory_sz_mb geoshapes_sz_mb records_per_doc_avg
+bytes_per_record_avg offsets_per_term_avg offset_bits_per_record_avg hash_indexing_failures
+total_indexing_time indexing percent_indexed number_of_uses cleaning gc_stats cursor_stats
+dialect_stats
+"""
 _GC_STATISTICS: Final = """
 bytes_collected total_ms_run total_cycles average_cycle_time_ms last_run_time_ms
 gc_numeric_trees_missed gc_blocks_denied
@@ -47,7 +43,7 @@ def info_reply(
         "last indexing error": status.error or reason,
         "last indexing error key": key,
     }
-    known = {
+    known: dict[str, object] = {
         "index_name": status.name,
         "index_options": [],
         "index_definition": _pairs(definition),
@@ -67,7 +63,10 @@ def info_reply(
             _pairs({"identifier": field.path, "attribute": field.name}) for field in schema.fields
         ],
     }
-    info = {name: 0.0 if name.endswith(("_mb", "_avg", "_time")) else 0 for name in _ORDER} | known
+    zeros = {
+        name: 0.0 if name.endswith(("_mb", "_avg", "_time")) else 0 for name in _FIELDS.split()
+    }
+    info: dict[str, object] = zeros | known
     if schema.stop_words is not None:
         info["stopwords_list"] = [*schema.stop_words]
     return _pairs(info)

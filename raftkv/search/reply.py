@@ -1,4 +1,4 @@
-"""Encodes the reply of FT.SEARCH in steps. As nested lists, a long one would stall the node."""
+"""Encodes the replies of searches in steps. As nested lists, a long one would stall the node."""
 
 from __future__ import annotations
 
@@ -26,43 +26,73 @@ class ReplyMemory:
         self.limit = REPLY_BYTES_MAX
 
 
+class Allowance:
+    """The part of that memory which one reply, pipeline or cursor holds, until it is closed."""
+
+    def __init__(self, memory: ReplyMemory, free_bytes: int = _SHORT_BYTES) -> None:
+        self._memory, self._free_bytes, self._size = memory, free_bytes, 0
+
+    def check(self, size: int) -> None:
+        """Raise `CommandError` unless the part may grow by `size`."""
+        memory = self._memory
+        if self._size + size > self._free_bytes and memory.used + size > memory.limit:
+            raise CommandError(
+                f"ERR the results of the running searches exceed {memory.limit} bytes; "
+                "ask for less with LIMIT or RETURN, or with a narrower LOAD or GROUPBY"
+            )
+
+    def take(self, size: int) -> None:
+        if size > 0:
+            self.check(size)
+        self.give(-size)
+
+    def give(self, size: int) -> None:
+        self._size -= size
+        self._memory.used -= size
+
+    def close(self) -> None:
+        self.give(self._size)
+
+
 class SearchReply:
-    """One reply, in RESP2 or RESP3. The caller must close it."""
+    """One reply, in RESP2 or RESP3. The caller must close it.
+
+    Attributes:
+        has_begun: The request needs nothing more from its index.
+    """
 
     def __init__(self, protocol: int, memory: ReplyMemory) -> None:
         self.parts = EncodedReply()
         self._is_resp3 = protocol == 3
-        self._memory = memory
+        self.has_begun = False
+        self.memory = Allowance(memory)
         self._buffer = bytearray()
-        self._size = self._total = self._width = 0
-
-    @property
-    def has_begun(self) -> bool:
-        return self._width > 0
+        self._total = self._width = 0
 
     def begin(self, total: int, count: int, width: int) -> None:
         """Begin `count` of `total` results, each with `width` of key, score and content."""
-        self._total, self._width = total, width
+        self._total, self._width, self.has_begun = total, width, True
+        self._buffer += self._head(total, count, width)
+
+    def _head(self, total: int, count: int, width: int) -> bytes:
         if self._is_resp3:
-            self._buffer += b"%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n"
-            self._buffer += b"+results\r\n*%d\r\n" % count
-        else:
-            self._buffer += b"*%d\r\n:%d\r\n" % (1 + count * width, total)
+            return b"%%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n*%d\r\n" % count
+        return b"*%d\r\n:%d\r\n" % (1 + count * width, total)
 
     def add(self, key: bytes, score: float | None, content: Content | None) -> Steps[None]:
         buffer, is_resp3 = self._buffer, self._is_resp3
         if is_resp3:
             buffer += b"%%%d\r\n+id\r\n" % (self._width + 1)
-        cost = 6 + self._add_string(key)
+        cost = 6 + self.add_string(key)
         if score is not None and is_resp3:
             buffer += b"+score\r\n,%b\r\n" % decimal(score)
         elif score is not None:
-            self._add_string(decimal(score))
+            self.add_string(decimal(score))
         if content is not None:
             header = b"+extra_attributes\r\n%%%d\r\n" if is_resp3 else b"*%d\r\n"
             buffer += header % (len(content) if is_resp3 else 2 * len(content))
             for name, value in content.items():
-                cost += self._add_string(name) + self._add_string(value)
+                cost += self.add_string(name) + self.add_string(value)
                 if cost > 500:
                     yield cost
                     cost = 0
@@ -76,19 +106,38 @@ class SearchReply:
         self._flush()
 
     def close(self) -> None:
-        self._memory.used -= self._size
-        self._size = 0
+        self.memory.close()
 
-    def check_room(self, size: int) -> None:
-        """Raise `CommandError` unless the reply may grow by `size`."""
-        memory = self._memory
-        if self._size + size > _SHORT_BYTES and memory.used + size > memory.limit:
-            raise CommandError(
-                f"ERR the results of the running searches exceed {memory.limit} bytes; "
-                "ask for less with LIMIT or RETURN"
-            )
+    # ------------------------------------------------------------ the rows of FT.AGGREGATE
 
-    def _add_string(self, text: bytes | None) -> int:
+    def begin_row(self, count: int) -> None:
+        """Begin a row with so many properties. Each is a name, followed by a string or a list."""
+        header = b"%%2\r\n+extra_attributes\r\n%%%d\r\n" if self._is_resp3 else b"*%d\r\n"
+        self._buffer += header % (count if self._is_resp3 else 2 * count)
+
+    def begin_list(self, count: int) -> None:
+        self._buffer += b"*%d\r\n" % count
+
+    def end_row(self) -> None:
+        if self._is_resp3:
+            self._buffer += b"+values\r\n*0\r\n"
+        if len(self._buffer) >= _PART_BYTES:
+            self._flush()
+
+    def end_rows(self, total: int, count: int) -> None:
+        """Put the head before the `count` rows, whose number was not known in advance."""
+        self._total = total
+        self.end()
+        self.parts.insert(0, self._head(total, count, 1))
+
+    def add_cursor(self, cursor_id: int) -> None:
+        """Pair the finished reply with the id of its cursor."""
+        self.parts[0] = b"*2\r\n" + self.parts[0]
+        self.parts.append(b":%d\r\n" % cursor_id)
+
+    # ------------------------------------------------------------ strings
+
+    def add_string(self, text: bytes | None) -> int:
         """Append a bulk string, and return the cost."""
         if text is None:
             self._buffer += b"_\r\n" if self._is_resp3 else b"$-1\r\n"
@@ -110,7 +159,5 @@ class SearchReply:
             self._buffer.clear()
 
     def _add_part(self, part: bytes) -> None:
-        self.check_room(len(part))
-        self._size += len(part)
-        self._memory.used += len(part)
+        self.memory.take(len(part))
         self.parts.append(part)

@@ -18,7 +18,7 @@ _ACL_CHANGED: Final = "NOTAPPLIED the ACL changed while the read waited"
 
 
 class Reader(NamedTuple):
-    """Who sent a request. The server appends this to the commands FT.SEARCH and FT.INFO.
+    """Who sent a request. The server appends this to each command that reads an index.
 
     Attributes:
         checker: None if the user may do everything.
@@ -31,8 +31,16 @@ class Reader(NamedTuple):
     user: User | None
 
 
+class Owner(NamedTuple):
+    """The index and the user to which a cursor belongs. A new user never has an old number."""
+
+    index_name: bytes
+    user_name: bytes
+    user_number: int
+
+
 class Request(Struct, eq=False):
-    """FT.SEARCH, or without a query FT.INFO.
+    """The command that its options belong to, or without a query FT.INFO.
 
     Attributes:
         finish: Receives the result, once.
@@ -51,14 +59,20 @@ class Request(Struct, eq=False):
     since_ms: int
     withdraw: Callable[[KvStore], bool] | None = None
 
+    @property
+    def owner(self) -> Owner:
+        user = self.reader.user
+        return Owner(self.name, self.reader.user_name, 0 if user is None else user.number)
+
     def authorize(self, store: KvStore, schema: Schema) -> None:
         """Raise `CommandError` unless the user may now read every key that the index covers."""
         _, checker, name, user = self.reader
         if store.users.by_name.get(name) != user:
             raise CommandError(_ACL_CHANGED)
-        command = b"FT.INFO" if self.query is None else b"FT.SEARCH"
+        command = b"FT.INFO" if self.query is None else self.options.command
+        first = self.options.first_argument or self.name
         if checker is not None and (
-            refusal := checker.index_refusal(command, self.name, schema.prefixes)
+            refusal := checker.index_refusal(command, first, schema.prefixes)
         ):
             store.note_denied(name, refusal)
             raise CommandError(refusal.message)

@@ -31,6 +31,7 @@ TICK_S: Final = 0.01
 _NEVER_SENDING: Final = (
     "raftkv.kv.",
     "raftkv.resp.",
+    "raftkv.search.aggregation.",
     "raftkv.search.contents.",
     "raftkv.search.documents",
     "raftkv.search.words",

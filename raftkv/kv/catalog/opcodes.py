@@ -108,7 +108,9 @@ ONCE_OPCODES: Final = (
 INDEX_OPCODES: Final = frozenset((Opcode.FT_CREATE, Opcode.FT_DROPINDEX, Opcode.FT_DELETE))
 
 # Reads of the contents of an index, which the store does not hold.
-SEARCH_OPCODES: Final = frozenset((Opcode.FT_SEARCH, Opcode.FT_INFO))
+SEARCH_OPCODES: Final = frozenset(
+    (Opcode.FT_SEARCH, Opcode.FT_INFO, Opcode.FT_AGGREGATE, Opcode.FT_CURSOR)
+)
 
 # Reads that examine many keys or changes, and so run incrementally over a consistent view.
 SLICED_OPCODES: Final = frozenset(

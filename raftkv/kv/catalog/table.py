@@ -367,6 +367,8 @@ class Opcode(enum.IntEnum):
     FT_LIST = 443
     FT_SEARCH = 444
     FT_INFO = 445
+    FT_AGGREGATE = 446
+    FT_CURSOR = 447
 
 
 _COMMANDS: Final = """\
@@ -1147,6 +1149,14 @@ FT.SEARCH index query [option ...]
     Return the documents that match a query
     v7 search 8.0.0 O(N); readonly noscript; own sliced
     > i * LIMIT 0 1
+FT.AGGREGATE index query [option ...]
+    Group, transform and sort the documents that match a query
+    v8 search 8.0.0 O(N); readonly noscript; own sliced
+    > i * GROUPBY 1 @f REDUCE COUNT 0
+FT.CURSOR (READ | DEL) index cursor [COUNT count]
+    Read the next rows of an aggregation, or discard them
+    v8 search 8.0.0 O(N); readonly noscript; own sliced
+    > READ i 1
 FT.INFO index
     Return the definition and the size of a search index
     v7 search 8.0.0 O(1); readonly noscript; own sliced

@@ -23,7 +23,10 @@ from raftkv.types import Members
 INDEX_EXISTS: Final = "Index already exists"
 UNKNOWN_INDEX: Final = "Unknown index name"
 _NAME_BYTES_MAX: Final = 1024
-_ON_AN_INDEX: Final = (b"FT.SEARCH", b"FT.INFO", b"FT.DROPINDEX")
+# The position of the index's name in the commands that use an existing index.
+_INDEX_AT: Final = {
+    b"FT.SEARCH": 1, b"FT.AGGREGATE": 1, b"FT.CURSOR": 2, b"FT.INFO": 1, b"FT.DROPINDEX": 1,
+}  # fmt: skip
 
 
 def parse_create(arguments: list[bytes], _limits: Limits) -> Command:
@@ -97,8 +100,8 @@ def dry_run_refusal(
             schema = parse_schema(args[2:])
         except CommandError:
             return None
-    elif name in _ON_AN_INDEX and len(args) > 1 and args[1] in keyspace.system.indexes:
-        schema = keyspace.system.indexes[args[1]].schema
+    elif 0 < (at := _INDEX_AT.get(name, 0)) < len(args) and args[at] in keyspace.system.indexes:
+        schema = keyspace.system.indexes[args[at]].schema
     else:
         return None
     deletes = name == b"FT.DROPINDEX" and any(args[2:])
@@ -145,6 +148,17 @@ def parse_search(arguments: list[bytes], _limits: Limits) -> Command:
     return (int(Opcode.FT_SEARCH), *arguments[1:])
 
 
+def parse_aggregate(arguments: list[bytes], _limits: Limits) -> Command:
+    """FT.AGGREGATE index query [option ...]"""
+    return (int(Opcode.FT_AGGREGATE), *arguments[1:])
+
+
+def parse_cursor(arguments: list[bytes], _limits: Limits) -> Command:
+    """FT.CURSOR READ|DEL index cursor [COUNT count]"""
+    # It takes the form of a search with an empty query.
+    return (int(Opcode.FT_CURSOR), arguments[2], b"", arguments[1], *arguments[3:])
+
+
 def parse_info(arguments: list[bytes], _limits: Limits) -> Command:
     """FT.INFO index"""
     return (int(Opcode.FT_INFO), arguments[1])
@@ -161,6 +175,8 @@ PARSERS: Final = {
     b"FT.DROPINDEX": parse_drop,
     b"FT._LIST": parse_list,
     b"FT.SEARCH": parse_search,
+    b"FT.AGGREGATE": parse_aggregate,
+    b"FT.CURSOR": parse_cursor,
     b"FT.INFO": parse_info,
 }
 OPERATIONS: Final = {
@@ -169,5 +185,7 @@ OPERATIONS: Final = {
     Opcode.FT_DELETE: Operation(delete_documents, Keys(4, -1), Cost.SMALL),
     Opcode.FT_LIST: Operation(list_names, NO_KEYS),
     Opcode.FT_SEARCH: Operation(refuse, NO_KEYS),
+    Opcode.FT_AGGREGATE: Operation(refuse, NO_KEYS),
+    Opcode.FT_CURSOR: Operation(refuse, NO_KEYS),
     Opcode.FT_INFO: Operation(refuse, NO_KEYS),
 }

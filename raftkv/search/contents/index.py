@@ -88,6 +88,9 @@ class Index:
         assert fields is not None
         return fields
 
+    def entry(self, slot: int) -> Entry | None:
+        return self._entries[slot]
+
     def has(self, key: bytes, entry: Entry) -> bool:
         """Whether exactly this entry is indexed."""
         slot = self._slots.get(key)

@@ -47,15 +47,25 @@ def by_number(
     return found
 
 
+def by_age(index: Index, slots: Numbers) -> Steps[list[int]]:
+    """Order all these slots as ties."""
+    created = picked(index.created, slots)
+    order = np.argsort(created, kind="stable")
+    yield 20 + len(slots) // 16
+    if np.diff(created[order]).all():
+        return list(slots[order].tolist())
+    return (yield from by_number(index, slots, np.zeros(len(slots)), range(len(slots))))
+
+
 def _narrowed(
     index: Index, slots: Numbers, values: Numbers, page: range, descending: bool
 ) -> Steps[tuple[Numbers, Numbers, range]]:
     """Leave out what certainly comes before or after a page, without sorting."""
-    for by_age in (False, True):
+    for is_by_age in (False, True):
         if len(slots) <= _FEW_ITEMS:
             break
         yield 40 + len(slots) // 32
-        ranks = picked(index.created, slots) if by_age else values
+        ranks = picked(index.created, slots) if is_by_age else values
         ranks = -ranks if descending else ranks
         low, high = ranks.min(), ranks.max()
         if low != high:

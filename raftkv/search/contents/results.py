@@ -105,7 +105,7 @@ class _ContentReader:
             for value in (yield from fields.returned(path)):
                 content[name] = value
                 size += len(value or b"")
-                reply.check_room(size)
+                reply.memory.check(size)
         if self._is_whole:
             for count, (name, value) in enumerate(fields.content(), 1):
                 content.setdefault(name, value)

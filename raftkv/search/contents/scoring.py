@@ -24,8 +24,7 @@ def term_scores(
 ) -> Steps[Numbers]:
     """Return the scores in `slots` of one term, which `holders` documents have.
 
-    Args:
-        frequencies: How often the term occurs in each of these slots, times its field's weight.
+    `frequencies` says how often it occurs in each of these slots, times its field's weight.
     """
     if scorer == "DISMAX":
         return frequencies

@@ -16,7 +16,15 @@ from raftkv.search.query.lexer import AFFIX, PARAMETER, QUOTED, TERMS, WORD, Tok
 from raftkv.search.query.nodes import Node, Scope
 from raftkv.search.query.options import Options
 from raftkv.search.steps import Steps
-from raftkv.search.words import decoded, encoded, folded, lowered, phrase_words, stop_words_of, unescaped
+from raftkv.search.words import (
+    decoded,
+    encoded,
+    folded,
+    lowered,
+    phrase_words,
+    stop_words_of,
+    unescaped,
+)
 
 _METERS: Final = {"m": 1.0, "km": 1000.0, "mi": 1609.34, "ft": 0.3048}
 _NO_CIRCLE: Final = "expected longitude, latitude, radius, and m, km, mi or ft"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.catalog.cluster_version import SEARCH_INDEXES
+from raftkv.kv.catalog.cluster_version import INTRODUCED_IN
 from raftkv.kv.catalog.opcodes import INDEX_OPCODES, SEARCH_OPCODES, Command, Opcode
 from raftkv.search.requests import Reader
 from raftkv.server.clients.session import ConnectionSession
@@ -32,7 +32,7 @@ def for_index(command: Command, session: ConnectionSession, node: LeaderTracker)
     if opcode not in SEARCH_OPCODES:
         return command
     # A follower may only be behind.
-    if node.leads and store.cluster_version < SEARCH_INDEXES:
+    if node.leads and store.cluster_version < INTRODUCED_IN[opcode]:
         raise CommandError(_NOT_UPGRADED)
     user = store.users.by_name.get(session.user)
     return (*command, Reader(session.protocol, session.acl_checker, session.user, user))

@@ -1,4 +1,4 @@
-"""Fuzz targets for the parsers of queries and of index definitions."""
+"""Fuzz targets for the parsers of queries, of expressions and of index definitions."""
 
 import contextlib
 import functools
@@ -18,6 +18,14 @@ w'r?n*' | @g:{w'*a?'} | w'$w'
 @n:[(1 +inf] | @n>=$n @p:[1 2 300 km]
 @v:[VECTOR_RANGE 0.5 $v]=>{$YIELD_DISTANCE_AS: d; $EPSILON: 1}
 (-@n:[1])=>[KNN $n @v $v EF_RUNTIME 5 AS d]"""
+
+_STEPS = "AS x GROUPBY 1 @x REDUCE COUNT 0 AS c SORTBY 2 @x DESC PARAMS 2 n 2"
+EXPRESSIONS = rb"""-@n * (2 + 1e3) % 7 ^ .5 / 0
+!exists(@g) || @t == 'red' && @n >= $n
+format("%s %% %s", upper(@t), substr(@t, -2, 1))
+case(contains(@t, "o"), split(@t, " ", "r"), null)
+timefmt(month(@n), "%F %j") < parsetime("2020", "%Y")
+geodistance("1,2", @n, log(@n)) + strlen(to_str(ceil(inf)))"""
 
 
 @functools.cache
@@ -39,6 +47,14 @@ def run_query(data):
             assert scores == sorted(scores, reverse=True)
 
 
+def run_expression(data):
+    store = _store()
+    with contextlib.suppress(CommandError):
+        steps = _STEPS.split()
+        assert all(row["c"].isdigit() for row in store.rows("@n:[1 2]", "APPLY", data, *steps))
+    assert store.shared.replies.used == 0
+
+
 def run_definition(data):
     try:
         schema = parse_schema(data.split())
@@ -49,6 +65,7 @@ def run_definition(data):
 
 TARGETS = {
     "search_query": Target(run_query, QUERIES.splitlines),
+    "search_expression": Target(run_expression, EXPRESSIONS.splitlines),
     "search_definition": Target(
         run_definition,
         lambda: [DEFINITION.encode(), b"ON JSON STOPWORDS 1 a SCHEMA $.a[*] AS a TAG SORTABLE"],

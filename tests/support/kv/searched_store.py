@@ -1,16 +1,19 @@
 """A store with a search engine, whose turns and clocks the test controls."""
 
+import random
 import shlex
 import struct
 
 import hiredis
 
+import raftkv.search.contents.aggregate
 import raftkv.search.contents.results  # noqa: F401 (the first test would be timed with the import)
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.resp.encoder import encode
 from raftkv.search.engine import SearchEngine
 from raftkv.search.indexer import Shared
+from raftkv.search.query.aggregate_options import parse_aggregate_options, parse_cursor_options
 from raftkv.search.query.options import parse_options
 from raftkv.search.requests import Reader, Request
 from raftkv.types import EncodedReply
@@ -34,7 +37,8 @@ class SearchedStore:
     """Has the index `i`. Arguments are one text, quoted as in a shell, and further words."""
 
     def __init__(self, definition):
-        self.store, self.shared = store_at(), Shared(4000, 90_000, _raise)
+        self.store = store_at()
+        self.shared = Shared(4000, 90_000, _raise, random.Random(0).getrandbits)
         self.engine = SearchEngine(self.shared)
         self.write(f"FT.CREATE i {definition}")
 
@@ -55,7 +59,7 @@ class SearchedStore:
         while self.engine.has_work:
             self.turn()
 
-    def submit(self, query, line="", *words, protocol=2):
+    def submit(self, query, line="", *words, protocol=2, parse=parse_options):
         """Return a list that will receive the decoded reply. The query None is FT.INFO."""
         replies = []
 
@@ -68,13 +72,14 @@ class SearchedStore:
             replies.append(reader.gets())
             assert not reader.has_data()
 
-        options = parse_options([*map(_bytes, ("DIALECT", 2, *shlex.split(line), *words))])
+        dialect = () if parse is parse_cursor_options else ("DIALECT", 2)
+        options = parse([*map(_bytes, (*dialect, *shlex.split(line), *words))])
         query, sender = None if query is None else _bytes(query), Reader(protocol, None, b"", None)
         self.engine.submit(Request(b"i", query, options, sender, finish, bool, self.shared.now_ms))
         return replies
 
-    def search(self, *arguments, protocol=2):
-        replies = self.submit(*arguments, protocol=protocol)
+    def search(self, *arguments, **options):
+        replies = self.submit(*arguments, **options)
         self.settle()
         (reply,) = replies
         if isinstance(reply, CommandError):
@@ -84,6 +89,17 @@ class SearchedStore:
     def keys(self, query, line="", *words):
         """Return the keys of a result in its order, separated by spaces."""
         return " ".join(self.search(query, f"NOCONTENT LIMIT 0 1000 {line}", *words)[1:])
+
+    def aggregate(self, *arguments, protocol=2):
+        return self.search(*arguments, protocol=protocol, parse=parse_aggregate_options)
+
+    def rows(self, *arguments):
+        """Return the rows of an aggregation as dictionaries."""
+        rows = self.aggregate(*arguments)[1:]
+        return [dict(zip(row[::2], row[1::2], strict=True)) for row in rows]
+
+    def cursor(self, line, protocol=2):
+        return self.search("", line, protocol=protocol, parse=parse_cursor_options)
 
     def info(self):
         return self.search(None, protocol=3)

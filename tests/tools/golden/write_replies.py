@@ -281,7 +281,7 @@ def added_in_0_6_0():
 
 def search(store, words):
     """Return the reply to FT.SEARCH, which the store alone cannot give."""
-    engine, results = SearchEngine(Shared(4000, 90_000, print)), []
+    engine, results = SearchEngine(Shared(4000, 90_000, print, int)), []
     options, reader = parse_options(words[3:]), Reader(store.protocol, None, b"", None)
     engine.follow(store.store)
     engine.submit(Request(words[1], words[2], options, reader, results.append, bool, 0))

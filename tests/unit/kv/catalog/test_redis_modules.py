@@ -43,7 +43,7 @@ def test_acl_check_cmd_does_not_know_the_command_of_a_module():
     assert "Invalid command" in Node().client().ask("EVAL redis.acl_check_cmd('BF.ADD','k') 0")
 
 
-@pytest.mark.parametrize("name", ["JSON.RESP", "JSON.NUMPOWBY", "FT.AGGREGATE"])
+@pytest.mark.parametrize("name", ["JSON.RESP", "JSON.NUMPOWBY", "FT.ALTER"])
 def test_an_omitted_command_is_named(name):
     assert Node().client().ask(f"{name.lower()} k").endswith(f"(raftkv does not support {name})")
 

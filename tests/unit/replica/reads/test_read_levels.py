@@ -75,7 +75,7 @@ def read_path() -> ReadPath:
         time_keeper=SimpleNamespace(present_ms=int),
     )
     batch_clock = SimpleNamespace(read=lambda now_ms, store: LeaderTime(now_ms, now_ms))
-    search = SearchManager(context, print, None)
+    search = SearchManager(context, print, None, int)
     return ReadPath(context, batch_clock, IncrementalWork(), search, GROUP_COMMIT_CLIENTS_MIN, None)
 
 

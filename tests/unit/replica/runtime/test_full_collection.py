@@ -39,7 +39,7 @@ class Process:
     def __init__(self) -> None:
         self.store = store_at(NEWEST)
         self.size = 0
-        self.search = SearchEngine(Shared(1000, 1000, print))
+        self.search = SearchEngine(Shared(1000, 1000, print, int))
         self.scanned: list[int] = []
         gc.unfreeze()
         gc.collect()

@@ -12,6 +12,7 @@ from tests.support.server.simulated import ServedCluster
 
 CREATE = "FT.CREATE i PREFIX 2 a: b: SCHEMA t TAG"
 SEARCH, INFO, DROP = "FT.SEARCH i @t:{secret}", "FT.INFO i", "FT.DROPINDEX i DD"
+AGGREGATE, READ = "FT.AGGREGATE i * LOAD 1 @t", "FT.CURSOR READ i 1"
 FOUND = [1, b"b:1", [b"t", b"secret"]]
 CALL = "EVAL return(redis.pcall(unpack(ARGV))) 0"
 DENIED = "NOPERM this user has no permissions to access one of the keys used as arguments"
@@ -58,7 +59,16 @@ def test_a_user_who_may_not_read_one_prefix_gets_nothing(cluster, admin, via):
         server.service.context.denials.clear()
     admin("FT.CREATE all SCHEMA t TAG")
     ask = connect(cluster, via, "+@all ~a:* %W~b:* (+@all ~b:*)")
-    requests = [SEARCH, INFO, DROP, CREATE, "FT.SEARCH i @none:(", "FT.SEARCH all *"]
+    requests = [
+        SEARCH,
+        INFO,
+        DROP,
+        CREATE,
+        "FT.SEARCH i @none:(",
+        "FT.SEARCH all *",
+        AGGREGATE,
+        READ,
+    ]
     assert ask(*requests) == [DENIED] * len(requests)
     assert all(b"to access" in one for one in admin(*(f"ACL DRYRUN u {r}" for r in requests)))
     assert admin(SEARCH) == [FOUND]
@@ -66,6 +76,40 @@ def test_a_user_who_may_not_read_one_prefix_gets_nothing(cluster, admin, via):
     entries = [one for log in logs for one in log.entries]
     assert {(one.reason, one.context) for one in entries} == {("key", "toplevel")}
     assert sum(one.count for one in entries) == len(requests)
+
+
+@pytest.mark.parametrize("via", ROUTES)
+def test_a_cursor_belongs_to_its_user_and_its_index(cluster, admin, via):
+    admin("HSET a:1 t own", "FT.CREATE j PREFIX 1 a: SCHEMA t TAG")
+    cluster.sim.run_until(cluster.sim.converged)
+    owner, other = connect(cluster, via), connect(cluster, via, "+@all ~*")
+    ((_, number),) = owner(f"{AGGREGATE} WITHCURSOR COUNT 1")
+    read, not_found = f"FT.CURSOR READ i {number}", f"Cursor not found, id: {number}"
+    assert other(read, f"FT.CURSOR DEL i {number}") == [not_found, "Cursor does not exist"]
+    assert owner(f"FT.CURSOR READ j {number}", read) == [not_found, [[1, [b"t", b"own"]], 0]]
+
+
+def test_a_cursor_is_refused_once_its_user_loses_a_prefix(cluster, admin):
+    admin("HSET a:1 t own")
+    ask = connect(cluster, "leader", "+ft.aggregate +ft.cursor|read ~*")
+    ((_, number),) = ask(f"{AGGREGATE} WITHCURSOR COUNT 1")
+    cluster.set_user("u", "resetkeys ~a:*")
+    assert ask(f"FT.CURSOR READ i {number}") == [DENIED]
+    cluster.set_user("u", "~b:*")
+    assert ask(f"FT.CURSOR READ i {number}")[0][1] == 0
+
+
+@pytest.mark.parametrize("fault", ["lost answer", "failover"])
+def test_a_resent_read_of_a_cursor_fails_instead_of_skipping_rows(fault):
+    cluster = ServedCluster()
+    client = ResumedClient(cluster)
+    *_, (_, number) = client.ask(
+        CREATE, *(f"HSET a:{n} t {n}" for n in range(3)), f"{AGGREGATE} WITHCURSOR COUNT 1"
+    )
+    client.lose_answer(f"FT.CURSOR READ i {number}")
+    if fault == "failover":
+        cluster.kill_leader()
+    assert client.replies() == [f"Cursor not found, id: {number}"]
 
 
 def test_a_numbered_drop_is_checked_too(cluster, admin):
@@ -91,7 +135,7 @@ def test_a_search_that_waits_fails_if_the_user_loses_the_prefix(cluster, admin, 
 def test_the_slow_log_and_monitors_hide_queries_from_a_restricted_user(cluster, admin):
     ask, monitor = connect(cluster, "leader", "+@all ~a:*"), cluster.client("leader", "u")
     cluster.ask(monitor, "MONITOR")
-    admin("CONFIG SET slowlog-log-slower-than 0", SEARCH, "GET a:1")
+    admin("CONFIG SET slowlog-log-slower-than 0", SEARCH, f"{AGGREGATE} secret", "GET a:1")
     cluster.sim.run(100)
     assert "secret" in str(admin("SLOWLOG GET"))
     for seen in map(str, (monitor.replies(), ask("SLOWLOG GET"))):
@@ -102,15 +146,15 @@ def test_the_slow_log_and_monitors_hide_queries_from_a_restricted_user(cluster, 
 @pytest.mark.parametrize("via", ROUTES)
 def test_other_databases_have_no_indexes(cluster, admin, via):
     ask = connect(cluster, via)
-    _, created, *others = ask("SELECT 1", CREATE, SEARCH, INFO, DROP)
+    _, created, *others = ask("SELECT 1", CREATE, SEARCH, INFO, DROP, AGGREGATE, READ)
     assert created == "Cannot create index on db != 0"
-    assert others == ["ERR search indexes exist only in database 0"] * 3
+    assert others == ["ERR search indexes exist only in database 0"] * 5
     assert ask("FLUSHDB", "SELECT 0", SEARCH)[-1] == FOUND
     assert admin("SELECT 1", f"KV ONCE 1 1 1 {DROP}")[1] == others[0]
 
 
 def test_transactions_and_scripts_may_only_list_indexes(admin):
-    for one in (CREATE, SEARCH, INFO, DROP):
+    for one in (CREATE, SEARCH, INFO, DROP, AGGREGATE, READ):
         counted = f"{len(one.split())} {one}"
         _, queued, aborted = admin("MULTI", one, "EXEC")
         assert aborted.startswith("EXECABORT")
@@ -170,6 +214,7 @@ def test_search_needs_the_upgrade():
             [CREATE],
             [SEARCH],
             [INFO],
+            [AGGREGATE],
             [DROP],
             ["MULTI", "DEL k", "FT._LIST", "EXEC"],
         ):

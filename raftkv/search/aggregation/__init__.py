@@ -1,0 +1,1 @@
+"""The steps of FT.AGGREGATE, which work on rows and know nothing of indexes."""
