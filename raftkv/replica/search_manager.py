@@ -25,6 +25,7 @@ from raftkv.search.deletion import deletions
 from raftkv.search.engine import SLICE_COST, SearchEngine
 from raftkv.search.indexer import Indexer, Shared
 from raftkv.search.query.aggregate_options import parse_aggregate_options, parse_cursor_options
+from raftkv.search.query.hybrid_options import parse_hybrid_options
 from raftkv.search.query.options import Options, parse_options
 from raftkv.search.requests import Request
 from raftkv.types import IndexStatus
@@ -36,6 +37,7 @@ _SLICES_PER_MS: Final = 3
 _OPTION_PARSERS: Final[dict[int, Callable[[Sequence[bytes]], Options]]] = {
     Opcode.FT_AGGREGATE: parse_aggregate_options,
     Opcode.FT_CURSOR: parse_cursor_options,
+    Opcode.FT_HYBRID: parse_hybrid_options,
 }
 
 
@@ -43,7 +45,7 @@ def _load() -> None:
     # Searches do not use BLAS, which would start a thread and reserve memory for each core.
     os.environ["OPENBLAS_NUM_THREADS"] = "1"
     importlib.import_module("raftkv.search.contents.results")
-    importlib.import_module("raftkv.search.contents.aggregate")
+    importlib.import_module("raftkv.search.contents.hybrid")
 
 
 def _finish(completion: Completion, result: object) -> None:

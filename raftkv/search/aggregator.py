@@ -1,4 +1,4 @@
-"""Answers FT.AGGREGATE and FT.CURSOR, with all rows or with one page of them."""
+"""Answers FT.AGGREGATE, FT.HYBRID and FT.CURSOR, with all rows or with one page of them."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from raftkv.search.aggregation.pipeline import Pipeline
 from raftkv.search.aggregation.values import Stream
 from raftkv.search.cursors import Cursor, Cursors, write_row
 from raftkv.search.query.aggregate_options import AggregateOptions, CursorOptions
+from raftkv.search.query.hybrid_options import HybridOptions
 from raftkv.search.query.options import RESULTS_MAX
 from raftkv.search.reply import Allowance, ReplyMemory, SearchReply
 from raftkv.search.requests import Request
@@ -45,15 +46,24 @@ class Aggregator:
             reply.has_begun = True
             if options.page_rows:
                 return (yield from self._open_cursor(rows, request, options, reply))
-            count = 0
-            for row in rows:
-                if isinstance(row, int):
-                    yield row
-                elif (count := count + 1) > RESULTS_MAX:
-                    raise CommandError(f"ERR a reply can have at most {RESULTS_MAX} rows")
-                else:
-                    yield from write_row(reply, row)
+            count = yield from _write_all(reply, rows)
             reply.end_rows(count or pipeline.skipped, count)
+        return reply.parts
+
+    def combine(
+        self, index: Index, request: Request, options: HybridOptions, reply: SearchReply
+    ) -> Steps[object]:
+        from raftkv.search.contents.hybrid import combined
+
+        with closing(Allowance(self._memory)) as memory:
+            pipeline = Pipeline(index.schema, options, memory, self._draw)
+            total, rows = yield from combined(
+                index, request.query or b"", options, pipeline, memory
+            )
+            reply.has_begun, reply.wraps_rows = True, False
+            count = yield from _write_all(reply, rows)
+            # The clock counts whole milliseconds, so the duration is rounded up.
+            reply.end_hybrid(total, count, self._now_ms() - request.since_ms + 1)
         return reply.parts
 
     def _open_cursor(
@@ -94,3 +104,16 @@ class Aggregator:
                 self.cursors.free(cursor)
         reply.add_cursor(cursor_id)
         return reply.parts
+
+
+def _write_all(reply: SearchReply, rows: Stream) -> Steps[int]:
+    """Add the rows to a reply, and return their number."""
+    count = 0
+    for row in rows:
+        if isinstance(row, int):
+            yield row
+        elif (count := count + 1) > RESULTS_MAX:
+            raise CommandError(f"ERR a reply can have at most {RESULTS_MAX} rows")
+        else:
+            yield from write_row(reply, row)
+    return count

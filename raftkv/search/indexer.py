@@ -23,6 +23,7 @@ from raftkv.kv.store import KvStore
 from raftkv.search.aggregator import Aggregator
 from raftkv.search.info import info_reply
 from raftkv.search.query.aggregate_options import AggregateOptions, CursorOptions
+from raftkv.search.query.hybrid_options import HybridOptions
 from raftkv.search.reply import ReplyMemory, SearchReply
 from raftkv.search.requests import Request
 from raftkv.search.steps import Steps, chunks
@@ -267,6 +268,8 @@ class Indexer:
             if isinstance(options, CursorOptions):
                 return (yield from aggregator.use_cursor(request, options, reply))
             self._searches += 1
+            if isinstance(options, HybridOptions):
+                return (yield from aggregator.combine(index, request, options, reply))
             if isinstance(options, AggregateOptions):
                 return (yield from aggregator.aggregate(index, request, options, reply))
             yield from search(index, request.query, options, reply, self._store.find)

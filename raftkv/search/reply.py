@@ -59,12 +59,13 @@ class SearchReply:
 
     Attributes:
         has_begun: The request needs nothing more from its index.
+        wraps_rows: Each row is inside another map, as for FT.AGGREGATE in RESP3.
     """
 
     def __init__(self, protocol: int, memory: ReplyMemory) -> None:
         self.parts = EncodedReply()
         self._is_resp3 = protocol == 3
-        self.has_begun = False
+        self.has_begun, self.wraps_rows = False, protocol == 3
         self.memory = Allowance(memory)
         self._buffer = bytearray()
         self._total = self._width = 0
@@ -108,18 +109,22 @@ class SearchReply:
     def close(self) -> None:
         self.memory.close()
 
-    # ------------------------------------------------------------ the rows of FT.AGGREGATE
+    # ------------------------------------------------------------ rows
 
     def begin_row(self, count: int) -> None:
         """Begin a row with so many properties. Each is a name, followed by a string or a list."""
-        header = b"%%2\r\n+extra_attributes\r\n%%%d\r\n" if self._is_resp3 else b"*%d\r\n"
-        self._buffer += header % (count if self._is_resp3 else 2 * count)
+        if self.wraps_rows:
+            self._buffer += b"%2\r\n+extra_attributes\r\n"
+        self._buffer += self._map_head(count)
+
+    def _map_head(self, count: int) -> bytes:
+        return b"%%%d\r\n" % count if self._is_resp3 else b"*%d\r\n" % (2 * count)
 
     def begin_list(self, count: int) -> None:
         self._buffer += b"*%d\r\n" % count
 
     def end_row(self) -> None:
-        if self._is_resp3:
+        if self.wraps_rows:
             self._buffer += b"+values\r\n*0\r\n"
         if len(self._buffer) >= _PART_BYTES:
             self._flush()
@@ -129,6 +134,17 @@ class SearchReply:
         self._total = total
         self.end()
         self.parts.insert(0, self._head(total, count, 1))
+
+    def end_hybrid(self, total: int, count: int, duration_ms: int) -> None:
+        """Like `end_rows`, in the form of FT.HYBRID."""
+        self._buffer += b"+warnings\r\n*0\r\n+execution_time\r\n"
+        if self._is_resp3:
+            self._buffer += b",%d\r\n" % duration_ms
+        else:
+            self.add_string(b"%d" % duration_ms)
+        self._flush()
+        head = b"+total_results\r\n:%d\r\n+results\r\n*%d\r\n" % (total, count)
+        self.parts.insert(0, self._map_head(4) + head)
 
     def add_cursor(self, cursor_id: int) -> None:
         """Pair the finished reply with the id of its cursor."""

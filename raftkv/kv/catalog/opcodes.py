@@ -109,7 +109,7 @@ INDEX_OPCODES: Final = frozenset((Opcode.FT_CREATE, Opcode.FT_DROPINDEX, Opcode.
 
 # Reads of the contents of an index, which the store does not hold.
 SEARCH_OPCODES: Final = frozenset(
-    (Opcode.FT_SEARCH, Opcode.FT_INFO, Opcode.FT_AGGREGATE, Opcode.FT_CURSOR)
+    (Opcode.FT_SEARCH, Opcode.FT_INFO, Opcode.FT_AGGREGATE, Opcode.FT_CURSOR, Opcode.FT_HYBRID)
 )
 
 # Reads that examine many keys or changes, and so run incrementally over a consistent view.

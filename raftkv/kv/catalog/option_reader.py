@@ -37,6 +37,12 @@ class OptionReader:
     def __bool__(self) -> bool:
         return self._position < len(self._arguments)
 
+    @property
+    def is_at_count(self) -> bool:
+        """Whether the next argument is a short series of digits."""
+        word = self._arguments[self._position] if self else b""
+        return len(word) <= _SHOWN_BYTES_MAX and word.isdigit()
+
     def value(self, option: str) -> bytes:
         if not self:
             raise CommandError(f"ERR Bad arguments for {option}: an argument is missing")

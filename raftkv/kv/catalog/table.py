@@ -369,6 +369,7 @@ class Opcode(enum.IntEnum):
     FT_INFO = 445
     FT_AGGREGATE = 446
     FT_CURSOR = 447
+    FT_HYBRID = 448
 
 
 _COMMANDS: Final = """\
@@ -1157,6 +1158,10 @@ FT.CURSOR (READ | DEL) index cursor [COUNT count]
     Read the next rows of an aggregation, or discard them
     v8 search 8.0.0 O(N); readonly noscript; own sliced
     > READ i 1
+FT.HYBRID index SEARCH query option [option ...]
+    Combine the results of a text search and of a vector search
+    v8 search 8.4.0 O(N); readonly noscript; own sliced
+    > i SEARCH * VSIM @f $v
 FT.INFO index
     Return the definition and the size of a search index
     v7 search 8.0.0 O(1); readonly noscript; own sliced

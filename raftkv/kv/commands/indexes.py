@@ -25,7 +25,8 @@ UNKNOWN_INDEX: Final = "Unknown index name"
 _NAME_BYTES_MAX: Final = 1024
 # The position of the index's name in the commands that use an existing index.
 _INDEX_AT: Final = {
-    b"FT.SEARCH": 1, b"FT.AGGREGATE": 1, b"FT.CURSOR": 2, b"FT.INFO": 1, b"FT.DROPINDEX": 1,
+    b"FT.SEARCH": 1, b"FT.AGGREGATE": 1, b"FT.CURSOR": 2, b"FT.HYBRID": 1,
+    b"FT.INFO": 1, b"FT.DROPINDEX": 1,
 }  # fmt: skip
 
 
@@ -159,6 +160,11 @@ def parse_cursor(arguments: list[bytes], _limits: Limits) -> Command:
     return (int(Opcode.FT_CURSOR), arguments[2], b"", arguments[1], *arguments[3:])
 
 
+def parse_hybrid(arguments: list[bytes], _limits: Limits) -> Command:
+    """FT.HYBRID index SEARCH query option [option ...]"""
+    return (int(Opcode.FT_HYBRID), arguments[1], arguments[3], arguments[2], *arguments[4:])
+
+
 def parse_info(arguments: list[bytes], _limits: Limits) -> Command:
     """FT.INFO index"""
     return (int(Opcode.FT_INFO), arguments[1])
@@ -177,6 +183,7 @@ PARSERS: Final = {
     b"FT.SEARCH": parse_search,
     b"FT.AGGREGATE": parse_aggregate,
     b"FT.CURSOR": parse_cursor,
+    b"FT.HYBRID": parse_hybrid,
     b"FT.INFO": parse_info,
 }
 OPERATIONS: Final = {
@@ -187,5 +194,6 @@ OPERATIONS: Final = {
     Opcode.FT_SEARCH: Operation(refuse, NO_KEYS),
     Opcode.FT_AGGREGATE: Operation(refuse, NO_KEYS),
     Opcode.FT_CURSOR: Operation(refuse, NO_KEYS),
+    Opcode.FT_HYBRID: Operation(refuse, NO_KEYS),
     Opcode.FT_INFO: Operation(refuse, NO_KEYS),
 }

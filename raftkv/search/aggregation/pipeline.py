@@ -18,6 +18,7 @@ from raftkv.search.reply import Allowance
 from raftkv.search.steps import Steps
 
 KEY: Final = b"__key"
+SCORE: Final = b"__score"
 # Limit: the operands in all expressions of a request.
 _OPERANDS_MAX: Final = 32768
 
@@ -46,8 +47,16 @@ class Pipeline:
         self._stages: list[Callable[[Stream], Stream]] = []
         self._operands = 0
 
-    def prepare(self, provided: Collection[bytes]) -> Steps[None]:
-        """Parse the steps, given the properties that the query provides. Raises `CommandError`."""
+    def prepare(
+        self, provided: Collection[bytes], available: Collection[bytes] = ()
+    ) -> Steps[None]:
+        """Parse the steps, or raise `CommandError`.
+
+        Args:
+            provided: The properties that the query puts into each row.
+            available: Those that it puts there only if a step reads them.
+        """
+        self._loadable.update(available)
         self._known = {*provided, *self._options.loaded}
         for step in self._options.steps:
             if isinstance(step, Apply):

@@ -11,7 +11,7 @@ import numpy as np
 from raftkv.kv.catalog.option_reader import number_in
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.indexes import Schema
-from raftkv.search.aggregation.pipeline import KEY, Pipeline
+from raftkv.search.aggregation.pipeline import KEY, SCORE, Pipeline
 from raftkv.search.aggregation.values import Row, Scalar, Stream
 from raftkv.search.contents.arrays import Numbers
 from raftkv.search.contents.index import Index
@@ -25,7 +25,6 @@ from raftkv.search.reply import Allowance
 from raftkv.search.steps import CHUNK_ITEMS, Steps, chunks
 from raftkv.search.words import decoded, encoded
 
-SCORE: Final = b"__score"
 # An estimate of the memory for each match, until its row is read.
 _MATCH_BYTES: Final = 64
 
@@ -47,7 +46,7 @@ def aggregated(
         order = yield from by_number(index, slots, numbers[root.name][slots], range(len(slots)))
     else:
         order = yield from by_age(index, slots)
-    loader = Loader(index.schema, options, pipeline.implied, numbers, memory)
+    loader = Loader(index.schema, options, pipeline.implied, numbers, memory, {})
     return pipeline.run((yield from loader.rows_of(index, order)))
 
 
@@ -74,8 +73,11 @@ class Loader:
         implied: Sequence[bytes],
         numbers: Mapping[bytes, Numbers],
         memory: Allowance,
+        unshown: Mapping[bytes, Numbers],
     ) -> None:
-        self._schema, self._numbers, self._memory = schema, numbers, memory
+        """Each row gets the `numbers` of its slot, and those of `unshown` that it loads."""
+        self._schema, self._shown, self._memory = schema, numbers, memory
+        self._numbers = {**unshown, **numbers}
         self._loads_all = options.loads_all
         self._sources: dict[bytes, _Source] = {}
         fields, loaded = {field.name: field for field in schema.fields}, options.loaded
@@ -85,7 +87,7 @@ class Loader:
                 is_sorted = "SORTABLE" in field.flags and "UNF" not in field.flags
                 is_folded = is_sorted and name not in loaded and not options.loads_all
                 self._sources[name] = _Source(field.path, field.type == "NUMERIC", is_folded)
-            elif source in (KEY, *numbers) or source[:1] == b"$" or schema.key_type == "HASH":
+            elif source in (KEY, *self._numbers) or source[:1] == b"$" or schema.key_type == "HASH":
                 self._sources[name] = _Source(source)
 
     def rows_of(self, index: Index, slots: Sequence[int]) -> Steps[Stream]:
@@ -108,7 +110,7 @@ class Loader:
 
     def _row(self, slot: int, key: bytes, fields: Fields) -> Steps[Row]:
         row: Row = {}
-        for name, numbers in self._numbers.items():
+        for name, numbers in self._shown.items():
             if not math.isnan(number := float(numbers[slot])):
                 row[name] = number
         yield 4 + len(self._numbers) + len(self._sources) // 4
@@ -116,8 +118,9 @@ class Loader:
         for name, source in self._sources.items():
             if (path := source.path) == KEY:
                 row[name] = key
-            elif path in self._numbers and path in row:
-                row[name] = row[path]
+            elif path in self._numbers:
+                if not math.isnan(number := float(self._numbers[path][slot])):
+                    row[name] = number
             else:
                 for text in (yield from fields.returned(path)):
                     row[name] = source.value_of(text)

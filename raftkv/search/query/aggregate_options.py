@@ -92,7 +92,7 @@ def parse_aggregate_options(arguments: Sequence[bytes]) -> AggregateOptions:
                 options.page_rows = _CURSOR_ROWS
                 _read_cursor_options(reader, options)
             case "LOAD":
-                _read_load(reader, options)
+                read_load(reader, options)
             case _:
                 if not (read_step(option, reader, options.steps) or options.read(option, reader)):
                     raise unsupported(f"the option {option} of FT.AGGREGATE")
@@ -121,7 +121,7 @@ def _read_cursor_options(reader: OptionReader, options: AggregateOptions) -> Non
             options.idle_ms = min(int(reader.number(option)) or IDLE_MS_MAX, IDLE_MS_MAX)
 
 
-def _read_load(reader: OptionReader, options: AggregateOptions) -> None:
+def read_load(reader: OptionReader, options: AggregateOptions) -> None:
     if any(isinstance(step, Group) for step in options.steps):
         raise CommandError("ERR LOAD cannot be applied after GROUPBY")
     if reader.take("*"):
@@ -142,9 +142,9 @@ def read_step(option: str, reader: OptionReader, steps: list[Apply | Group | Arr
         case "GROUPBY":
             steps.append(_group(reader))
         case "SORTBY":
-            _read_order(reader, _arrangement(steps))
+            _read_order(reader, last_arrangement(steps))
         case "LIMIT":
-            step = _arrangement(steps)
+            step = last_arrangement(steps)
             step.offset = reader.integer(option, 0, 2**62)
             step.count = reader.integer(option, 0, 2**62)
         case _:
@@ -168,7 +168,8 @@ def _group(reader: OptionReader) -> Group:
     return group
 
 
-def _arrangement(steps: list[Apply | Group | Arrange]) -> Arrange:
+def last_arrangement(steps: list[Apply | Group | Arrange]) -> Arrange:
+    """Return the step that sorts and limits after the last grouping; add one if need be."""
     for step in reversed(steps):
         if isinstance(step, Arrange):
             return step

@@ -219,12 +219,7 @@ class Conditions:
     def _vector(self, name: str) -> tuple[Field, bytes]:
         field = self.field(name, "VECTOR")
         blob = self._tokens.parameter(self._tokens.expect(PARAMETER))
-        assert field.vector is not None
-        if len(blob) != field.vector.byte_count:
-            raise CommandError(
-                f"ERR query vector blob size ({len(blob)}) does not match index's expected size "
-                f"({field.vector.byte_count})"
-            )
+        check_vector(field, blob)
         return field, blob
 
     def nearest(self, among: Node) -> Steps[Node]:
@@ -273,6 +268,16 @@ class Conditions:
             node.name = name
         elif option not in _TUNING:
             raise unsupported(f"the option {shown(encoded(option))} of a vector query")
+
+
+def check_vector(field: Field, blob: bytes) -> None:
+    """Raise `CommandError` unless a query's vector has the size of the field's."""
+    assert field.vector is not None
+    if len(blob) != field.vector.byte_count:
+        raise CommandError(
+            f"ERR query vector blob size ({len(blob)}) does not match index's expected size "
+            f"({field.vector.byte_count})"
+        )
 
 
 def filter_of(words: Sequence[bytes], schema: Schema) -> Node:

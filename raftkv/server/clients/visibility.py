@@ -14,7 +14,8 @@ from raftkv.kv.acl.requests import requests_in
 from raftkv.kv.catalog.key_specs import key_positions, name_of
 
 _OF_ANY_KEY: Final = frozenset(
-    b"EVAL EVALSHA FCALL EVAL_RO EVALSHA_RO FCALL_RO FT.SEARCH FT.AGGREGATE FT.CREATE".split()
+    b"EVAL EVALSHA FCALL EVAL_RO EVALSHA_RO FCALL_RO".split()
+    + b"FT.SEARCH FT.AGGREGATE FT.HYBRID FT.CREATE".split()
 )
 
 

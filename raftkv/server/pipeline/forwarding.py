@@ -60,7 +60,7 @@ from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FORWARD, PEER_FORWARD_REPLIES, PEER_FORWARDS
 
 _RECOVERABLE: Final = (Run, JoinedRun, IndexRun)
-_SEARCHES: Final = (b"FT.SEARCH", b"FT.AGGREGATE", b"FT.CURSOR")
+_SEARCHES: Final = (b"FT.SEARCH", b"FT.AGGREGATE", b"FT.CURSOR", b"FT.HYBRID")
 _TOO_LARGE_REASON: Final = "reply too large to be proxied"
 _TOO_MANY_ARGUMENTS: Final = Failure(
     f"more than {OLD_REQUEST_ARGUMENTS_MAX} arguments cannot be proxied until all members have "

@@ -6,7 +6,7 @@ import struct
 
 import hiredis
 
-import raftkv.search.contents.aggregate
+import raftkv.search.contents.hybrid
 import raftkv.search.contents.results  # noqa: F401 (the first test would be timed with the import)
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import ErrorReply
@@ -72,7 +72,7 @@ class SearchedStore:
             replies.append(reader.gets())
             assert not reader.has_data()
 
-        dialect = () if parse is parse_cursor_options else ("DIALECT", 2)
+        dialect = ("DIALECT", 2) if parse in (parse_options, parse_aggregate_options) else ()
         options = parse([*map(_bytes, (*dialect, *shlex.split(line), *words))])
         query, sender = None if query is None else _bytes(query), Reader(protocol, None, b"", None)
         self.engine.submit(Request(b"i", query, options, sender, finish, bool, self.shared.now_ms))

@@ -13,6 +13,7 @@ from tests.support.server.simulated import ServedCluster
 CREATE = "FT.CREATE i PREFIX 2 a: b: SCHEMA t TAG"
 SEARCH, INFO, DROP = "FT.SEARCH i @t:{secret}", "FT.INFO i", "FT.DROPINDEX i DD"
 AGGREGATE, READ = "FT.AGGREGATE i * LOAD 1 @t", "FT.CURSOR READ i 1"
+ROWS = (AGGREGATE, READ, "FT.HYBRID i SEARCH * VSIM @v $v")
 FOUND = [1, b"b:1", [b"t", b"secret"]]
 CALL = "EVAL return(redis.pcall(unpack(ARGV))) 0"
 DENIED = "NOPERM this user has no permissions to access one of the keys used as arguments"
@@ -59,16 +60,7 @@ def test_a_user_who_may_not_read_one_prefix_gets_nothing(cluster, admin, via):
         server.service.context.denials.clear()
     admin("FT.CREATE all SCHEMA t TAG")
     ask = connect(cluster, via, "+@all ~a:* %W~b:* (+@all ~b:*)")
-    requests = [
-        SEARCH,
-        INFO,
-        DROP,
-        CREATE,
-        "FT.SEARCH i @none:(",
-        "FT.SEARCH all *",
-        AGGREGATE,
-        READ,
-    ]
+    requests = [SEARCH, INFO, DROP, CREATE, "FT.SEARCH i @none:(", "FT.SEARCH all *", *ROWS]
     assert ask(*requests) == [DENIED] * len(requests)
     assert all(b"to access" in one for one in admin(*(f"ACL DRYRUN u {r}" for r in requests)))
     assert admin(SEARCH) == [FOUND]
@@ -146,15 +138,15 @@ def test_the_slow_log_and_monitors_hide_queries_from_a_restricted_user(cluster, 
 @pytest.mark.parametrize("via", ROUTES)
 def test_other_databases_have_no_indexes(cluster, admin, via):
     ask = connect(cluster, via)
-    _, created, *others = ask("SELECT 1", CREATE, SEARCH, INFO, DROP, AGGREGATE, READ)
+    _, created, *others = ask("SELECT 1", CREATE, SEARCH, INFO, DROP, *ROWS)
     assert created == "Cannot create index on db != 0"
-    assert others == ["ERR search indexes exist only in database 0"] * 5
+    assert others == ["ERR search indexes exist only in database 0"] * 6
     assert ask("FLUSHDB", "SELECT 0", SEARCH)[-1] == FOUND
     assert admin("SELECT 1", f"KV ONCE 1 1 1 {DROP}")[1] == others[0]
 
 
 def test_transactions_and_scripts_may_only_list_indexes(admin):
-    for one in (CREATE, SEARCH, INFO, DROP, AGGREGATE, READ):
+    for one in (CREATE, SEARCH, INFO, DROP, *ROWS):
         counted = f"{len(one.split())} {one}"
         _, queued, aborted = admin("MULTI", one, "EXEC")
         assert aborted.startswith("EXECABORT")
