@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from functools import partial
 from typing import Final, NamedTuple
@@ -20,6 +21,8 @@ from raftkv.search.query import nodes
 from raftkv.search.query.nodes import Node
 from raftkv.search.steps import Steps, chunks
 
+# Fewer vectors are measured at once, without an estimate.
+_ESTIMATED_MIN: Final = 512
 # These cost less after others have narrowed the search.
 _SCANS: Final = (nodes.Between, nodes.Circle, nodes.Within, nodes.Phrase)
 
@@ -108,11 +111,16 @@ class Matcher:
         return Matches(mask, among.scores)
 
     def _distances(self, node: nodes.Similar, within: Mask) -> Steps[Numbers]:
+        """Return the distances of the documents that can be among the results; otherwise NaN."""
         vector = node.field.vector
         assert vector is not None
         target = distances.vector_row(vector, node.vector)
+        column = self._index.column(node.field, RowColumn)
+        estimate, margin = distances.estimator(vector.metric, target, column.square_max)
+        if margin < math.inf and np.count_nonzero(within) > _ESTIMATED_MIN:
+            within = _candidates(node, (yield from column.lowest(estimate, within)), margin)
         measure = partial(distances.vector_distances, vector.metric, target)
-        found = yield from self._index.column(node.field, RowColumn).lowest(measure, within)
+        found = yield from column.lowest(measure, within)
         if node.name is not None:
             self.distances[node.name] = found
         return found
@@ -147,6 +155,16 @@ class Matcher:
             column = self._index.column(field, TextColumn)
             mask[(yield from column.with_phrase(node.words, np.flatnonzero(found.mask)))] = True
         return Matches(mask, found.scores)
+
+
+def _candidates(node: nodes.Similar, estimates: Numbers, margin: float) -> Mask:
+    """Return the slots that may match, if no estimate is wrong by more than `margin`."""
+    if isinstance(node, nodes.Within):
+        return estimates <= node.radius + margin
+    assert isinstance(node, nodes.Nearest)
+    known = estimates[~np.isnan(estimates)]
+    last = np.partition(known, node.count)[node.count] if node.count < len(known) else math.inf
+    return estimates <= last + 2 * margin
 
 
 def _added(scores: Numbers | None, found: Matches, combine: np.ufunc = np.add) -> Numbers | None:

@@ -11,7 +11,7 @@ import numpy as np
 
 from raftkv.kv.state.indexes import Field
 from raftkv.search.contents.arrays import Mask, Numbers, picked
-from raftkv.search.contents.distances import row_type, vector_row
+from raftkv.search.contents.distances import row_type, stored_row
 from raftkv.search.steps import Steps
 
 # A block and one temporary copy fit the processor's cache.
@@ -25,13 +25,17 @@ class RowColumn:
 
     Attributes:
         byte_count: Estimated memory.
+        square_max: The highest squared length of any vector that the column has held.
     """
 
     def __init__(self, field: Field) -> None:
         self.field = field
         self.byte_count = 0
+        self.square_max = 0.0
         vector = field.vector
-        self._width = vector.dimensions if vector else 2 if field.type == "GEO" else 1
+        self._width = 2 if field.type == "GEO" else 1
+        if vector is not None:
+            self._width = vector.dimensions + (vector.metric == "L2")
         self._type = np.dtype(row_type(vector) if vector else np.float64)
         self._block_rows = min(_BLOCK_ROWS_MAX, _BLOCK_BYTES // (self._width * self._type.itemsize))
         self._blocks: list[Numbers] = []
@@ -60,7 +64,11 @@ class RowColumn:
             self._free_row, next_rows[row], first_rows[slot] = next_rows[row], first_rows[slot], row
             self._slots[row] = slot
             block, position = divmod(row, self._block_rows)
-            self._blocks[block][position] = vector_row(vector, value) if vector else value
+            if vector is None:
+                self._blocks[block][position] = value
+            else:
+                self._blocks[block][position], square = stored_row(vector, value)
+                self.square_max = max(self.square_max, square)
             yield 25 + self._width // 16 if vector else 4
 
     def _add_row(self) -> int:

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.errors import CommandError
 from raftkv.search import documents
-from raftkv.search.contents import rows
+from raftkv.search.contents import matching, rows
 from tests.support.kv.commands import command, multi
 from tests.support.kv.driver import apply
 from tests.support.kv.searched_store import SearchedStore, floats
@@ -179,6 +179,29 @@ def test_nearest_vectors_are_exact_after_a_filter(monkeypatch):
         query = f"@n:[0 {highest}]=>[KNN 9 @v $v AS d]"
         found = store.keys(query, "SORTBY d PARAMS 2 v", floats(0, 0))
         assert [*map(int, found.split())] == nearest[:9]
+
+
+@pytest.mark.parametrize("metric", ["L2", "IP", "COSINE"])
+@pytest.mark.parametrize("outlier", [1, 1e3, 1e30, math.nan])
+def test_estimates_of_distances_change_no_result(monkeypatch, metric, outlier):
+    store = SearchedStore(f"SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 40 DISTANCE_METRIC {metric}")
+    draw = random.Random(3)
+    center = [draw.uniform(50, 100) for _ in range(40)]
+    # Their distances differ by less than the rounding errors.
+    vectors = [floats(*(one + draw.gauss(0, 1e-4) for one in center)) for _ in range(150)]
+    vectors += [floats(*(draw.gauss(0, 9) for _ in center)) for _ in range(50)]
+    vectors += [floats(*[-outlier] * 40), *vectors[:9]]
+    apply(store.store, [command("HSET", key, "v", one) for key, one in enumerate(vectors)])
+
+    def results(query):
+        return store.search(query, "SORTBY d RETURN 1 d LIMIT 0 999 PARAMS 2 v", vectors[0])
+
+    nearest = "*=>[KNN 12 @v $v AS d]"
+    radius = max(0.0, float(results(nearest)[-1][1]))
+    queries = (nearest, f"@v:[VECTOR_RANGE {radius} $v]=>{{$YIELD_DISTANCE_AS: d}}")
+    exact = [*map(results, queries)]
+    monkeypatch.setattr(matching, "_ESTIMATED_MIN", 0)
+    assert [*map(results, queries)] == exact
 
 
 def test_oversized_reply_fails_and_frees_its_memory():
