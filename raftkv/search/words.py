@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from itertools import filterfalse
 from typing import Final
 
 from raftkv.kv.state.indexes import Field, Schema
@@ -16,7 +17,10 @@ a an and are as at be but by for if in into is it no not of on or such that the 
 there these they this to was will with
 """
 # A line break is no separator: like other control characters, it is removed from its word.
-_SEPARATORS: Final = re.escape(" \t!\"#$%&'()*+,-./:;<=>?@[]^`{|}~")
+_SEPARATING: Final = b" \t!\"#$%&'()*+,-./:;<=>?@[]^`{|}~"
+_SEPARATORS: Final = re.escape(_SEPARATING.decode())
+_LOWERED_AND_SPACED: Final = bytes.maketrans(_SEPARATING, b" " * len(_SEPARATING)).lower()
+_CONTROLS: Final = bytes((*range(1, 9), *range(10, 32), 127))
 _WORD: Final = re.compile(rf"(?:[^{_SEPARATORS}\\]++|\\.?)++", re.DOTALL)
 _REMOVED: Final = re.compile(r"\\(\\)|[\x01-\x1f\x7f\\]")
 ESCAPABLE: Final = r"[\t-\r -/:-@\[-`{-~]"
@@ -57,6 +61,10 @@ def words_in(text: str, stop_words: frozenset[str]) -> Iterator[list[str]]:
     """Yield the words of a document's text up to its first zero byte, some at a time."""
     unfinished: list[str] = []
     text, start = text.partition("\0")[0], 0
+    if len(text) <= _WINDOW and text.isascii() and "\\" not in text:
+        spaced = text.encode().translate(_LOWERED_AND_SPACED, _CONTROLS).decode()
+        yield [*filterfalse(stop_words.__contains__, spaced.split())]
+        return
     while start < len(text):
         window = text[start : start + _WINDOW]
         if (len(window) - len(window.rstrip("\\"))) % 2:

@@ -6,17 +6,16 @@ import sys
 from array import array
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from functools import lru_cache
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import takewhile
 from typing import Final
 
 import numpy as np
-from snowballstemmer.english_stemmer import EnglishStemmer
 from sortedcontainers import SortedList
 
 from raftkv.kv.state.indexes import Field
 from raftkv.search.contents.arrays import Numbers
+from raftkv.search.contents.stems import cost_of_stem, may_have_stem, stem_of
 from raftkv.search.steps import CHUNK_ITEMS, Steps, chunks
 from raftkv.search.words import encoded, tags_in, words_in
 
@@ -28,24 +27,10 @@ _TERM_BYTES: Final = 130
 _ARRAY_BYTES: Final = 80
 _POSTING_BYTES: Final = 10
 _STEM_BYTES: Final = 150
-# Redis does not stem the shorter words of documents. The stemmer is too slow for longer ones.
+# Redis does not stem the shorter words of documents.
 _STEMMED_BYTES_MIN: Final = 4
-_STEMMED_LENGTH_MAX: Final = 256
-# Every English suffix ends with one of these.
-_STEM_ENDINGS: Final = tuple("cdegilmnrsty'")
 _STEP_COST: Final = 300
 _WINDOW: Final = 4096
-
-# Not `snowballstemmer.stemmer`, which prefers PyStemmer if any version of that is installed.
-_stem: Final = lru_cache(maxsize=4096)(EnglishStemmer().stemWord)
-
-
-def _may_have_stem(word: str) -> bool:
-    return word.endswith(_STEM_ENDINGS) and len(word) <= _STEMMED_LENGTH_MAX
-
-
-def stem_of(word: str) -> str:
-    return str(_stem(word)) if _may_have_stem(word) else word
 
 
 class TermColumn:
@@ -126,6 +111,20 @@ class TermColumn:
                 cost = 0
         yield cost
 
+    def _append(self, slot: int, counts: Mapping[str, int]) -> list[tuple[str, int]]:
+        """Add the common terms of a slot above all that have postings; return the others.
+
+        A build takes this path for nearly every word, so it does as little as it can.
+        """
+        base, table, others = slot << _FREQUENCY_BITS, self._postings, []
+        for term, count in counts.items():
+            try:
+                table[term].append(base + count)  # type: ignore[union-attr]
+            except (KeyError, AttributeError):
+                others.append((term, count))
+        self.byte_count += _POSTING_BYTES * (len(counts) - len(others))
+        return others
+
     def _remove(self, slot: int, terms: Iterable[str]) -> Steps[None]:
         """Remove terms from a document, if it still has them."""
         base, cost = slot << _FREQUENCY_BITS, 2
@@ -205,6 +204,8 @@ class TextColumn(TermColumn):
         # Each document's words for phrases and removal. A zero byte precedes each value of the
         # field, and follows each word.
         self._texts: list[str] = []
+        # No slot from this one on has ever had a word.
+        self._slots_used = 0
 
     def tables(self) -> list[object]:
         return [self._texts, self.stems, *super().tables()]
@@ -233,11 +234,13 @@ class TextColumn(TermColumn):
             yield from self._remove(slot, dict.fromkeys(words))
         peak, is_short = 0, len(new) <= _WINDOW
         for words in _split(new):
-            counts = Counter(filter(None, words))
-            yield from self._add(slot, counts.items())
+            counts = Counter(words)
+            counts.pop("", None)
+            is_last, self._slots_used = slot >= self._slots_used, max(self._slots_used, slot + 1)
+            yield from self._add(slot, self._append(slot, counts) if is_last else counts.items())
             totals = counts.values() if is_short else (self._frequency(slot, one) for one in counts)
             peak = max(peak, max(totals, default=0))
-            yield 5 + len(words) // 4
+            yield 5 + len(words) // 2
         if has_empty and new:
             yield from self._add(slot, [("", 1)])
         self.byte_count += sys.getsizeof(new) * bool(new) - sys.getsizeof(old) * bool(old)
@@ -253,14 +256,14 @@ class TextColumn(TermColumn):
 
     def _note_term(self, term: str, sign: int) -> int:
         cost = super()._note_term(term, sign)
-        if "NOSTEM" in self.field.flags or not _may_have_stem(term):
+        if "NOSTEM" in self.field.flags or not may_have_stem(term):
             return cost
         if len(encoded(term)) >= _STEMMED_BYTES_MIN and (stem := stem_of(term)) != term:
             others = tuple(one for one in self.stems.pop(stem, ()) if one != term)
             if others or sign > 0:
                 self.stems[stem] = (*others, term) if sign > 0 else others
             self.byte_count += sign * _STEM_BYTES
-        return cost + 50 + 5 * len(term)
+        return cost + cost_of_stem(term)
 
     def forms_of(self, word: str) -> list[str]:
         """Return the terms that a word of a query stands for."""
