@@ -67,7 +67,8 @@ class AsyncRefresher:
         self._client = client
         self._pools = pools
         self._is_stopped = False
-        self._may_watch = True
+        # Whether a watch is connected, and whether it already was when the last refresh began.
+        self._is_watching = self._was_watching = False
         self._opened = 0
         self._runs = PerProcess(_Run)
         # The process that has loaded the copy and will watch it at once.
@@ -131,7 +132,7 @@ class AsyncRefresher:
         if not self._is_stopped and can_start_workers() and run.start_permit.pop("start", False):
             if run.process is not self._first_process:
                 # No watch has told this process whether the nodes have restarted.
-                self.copy.needs_reload = True
+                self.copy.needs_reload, self._is_watching = True, False
             run.workers = [
                 BackgroundJob(partial(self._refresh, run), "raftkv mirror"),
                 BackgroundJob(self._watch, "raftkv mirror watch"),
@@ -162,7 +163,9 @@ class AsyncRefresher:
                     continue
                 with suppress(RaftKvError):
                     client = self._client.within_at_most(copy.timeout_s())
+                    was_watching = self._is_watching
                     await drive(client, copy.refresh(self._has_reconnected))
+                    self._was_watching = was_watching
                 run.wake_waiting()
         finally:
             if run.process.is_current():
@@ -171,7 +174,7 @@ class AsyncRefresher:
     def _has_reconnected(self) -> bool:
         """Whether the nodes may have restarted since the last call, with no watch to notice it."""
         before, self._opened = self._opened, self._pools.get().opened
-        return self._opened != before and not self._may_watch
+        return self._opened != before and not self._was_watching
 
     async def _watch(self) -> None:
         while not self._is_stopped:
@@ -179,7 +182,6 @@ class AsyncRefresher:
                 await self._follow(await self._client.watch(self.copy.name))
             except RaftKvError as error:
                 if isinstance(error, CommandError) and error.code == "NOPERM":
-                    self._may_watch = False
                     return  # Polling alone keeps the bound.
                 await sleep(POLL_S_MAX)
 
@@ -187,11 +189,13 @@ class AsyncRefresher:
         """Report changes until the watch loses its connection."""
         with suppress(RaftKvError):
             async with watch:
+                self._is_watching = True
                 self._note_change()  # One may have come before the watch began.
                 while not self._is_stopped and not watch._was_disconnected:
                     if await watch.next_change(timeout_s=POLL_S_MAX):
                         self._note_change()
         # The nodes may come back with other data, in which the same revisions mean something else.
+        self._is_watching = False
         self.copy.needs_reload = True
 
     def _note_change(self) -> None:

@@ -66,7 +66,8 @@ class Refresher:
         self._client = client
         self._pools = pools
         self._is_stopped = False
-        self._may_watch = True
+        # Whether a watch is connected, and whether it already was when the last refresh began.
+        self._is_watching = self._was_watching = False
         self._opened = 0
         self._runs = PerProcess(_Run)
         # The process that has loaded the copy and will watch it at once.
@@ -130,7 +131,7 @@ class Refresher:
         if not self._is_stopped and can_start_workers() and run.start_permit.pop("start", False):
             if run.process is not self._first_process:
                 # No watch has told this process whether the nodes have restarted.
-                self.copy.needs_reload = True
+                self.copy.needs_reload, self._is_watching = True, False
             run.workers = [
                 BackgroundJob(partial(self._refresh, run), "raftkv mirror"),
                 BackgroundJob(self._watch, "raftkv mirror watch"),
@@ -161,7 +162,9 @@ class Refresher:
                     continue
                 with suppress(RaftKvError):
                     client = self._client.within_at_most(copy.timeout_s())
+                    was_watching = self._is_watching
                     drive(client, copy.refresh(self._has_reconnected))
+                    self._was_watching = was_watching
                 run.wake_waiting()
         finally:
             if run.process.is_current():
@@ -170,7 +173,7 @@ class Refresher:
     def _has_reconnected(self) -> bool:
         """Whether the nodes may have restarted since the last call, with no watch to notice it."""
         before, self._opened = self._opened, self._pools.get().opened
-        return self._opened != before and not self._may_watch
+        return self._opened != before and not self._was_watching
 
     def _watch(self) -> None:
         while not self._is_stopped:
@@ -178,7 +181,6 @@ class Refresher:
                 self._follow(self._client.watch(self.copy.name))
             except RaftKvError as error:
                 if isinstance(error, CommandError) and error.code == "NOPERM":
-                    self._may_watch = False
                     return  # Polling alone keeps the bound.
                 sleep(POLL_S_MAX)
 
@@ -186,11 +188,13 @@ class Refresher:
         """Report changes until the watch loses its connection."""
         with suppress(RaftKvError):
             with watch:
+                self._is_watching = True
                 self._note_change()  # One may have come before the watch began.
                 while not self._is_stopped and not watch._was_disconnected:
                     if watch.next_change(timeout_s=POLL_S_MAX):
                         self._note_change()
         # The nodes may come back with other data, in which the same revisions mean something else.
+        self._is_watching = False
         self.copy.needs_reload = True
 
     def _note_change(self) -> None:

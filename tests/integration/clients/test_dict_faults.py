@@ -95,7 +95,14 @@ def test_a_mirror_raises_or_moves_when_its_node_is_cut_off(stale_by_default, rol
         wait_for(pinned, {"a": 1})
 
 
-def test_a_mirror_follows_a_wiped_cluster_and_a_restored_one(tmp_path):
+@pytest.mark.parametrize("is_watch_late", [False, True], ids=["watched", "watch is late"])
+def test_a_mirror_follows_a_wiped_cluster_and_a_restored_one(tmp_path, monkeypatch, is_watch_late):
+    def fail_to_watch(*_arguments):
+        raise CommandError("LOADING")
+
+    if is_watch_late:
+        monkeypatch.setattr(Client, "watch", fail_to_watch)
+
     def raftkv(*arguments):
         done = run_raftkv(*arguments, directory=tmp_path)
         assert done.returncode == 0, done.stderr
@@ -114,6 +121,7 @@ def test_a_mirror_follows_a_wiped_cluster_and_a_restored_one(tmp_path):
         node.kill()
         shutil.rmtree(node.data_dir)
         raftkv("restore", "saved", "--config", str(node.config))
+        monkeypatch.undo()
         cluster.start()
         wait_for(mirror, {"a": 1})
 
