@@ -16,6 +16,7 @@ STEPS_MAX: Final = 64
 _SORT_KEYS_MAX: Final = 8
 IDLE_MS_MAX: Final = 300_000
 
+_ROWS_MAX: Final = 2**61
 _SORTED_ROWS: Final = 10
 _CURSOR_ROWS: Final = 1000
 
@@ -145,8 +146,8 @@ def read_step(option: str, reader: OptionReader, steps: list[Apply | Group | Arr
             _read_order(reader, last_arrangement(steps))
         case "LIMIT":
             step = last_arrangement(steps)
-            step.offset = reader.integer(option, 0, 2**62)
-            step.count = reader.integer(option, 0, 2**62)
+            step.offset = reader.integer(option, 0, _ROWS_MAX)
+            step.count = reader.integer(option, 0, _ROWS_MAX)
         case _:
             return False
     if len(steps) > STEPS_MAX:
@@ -190,4 +191,4 @@ def _read_order(reader: OptionReader, step: Arrange) -> None:
     if len(step.order) > _SORT_KEYS_MAX:
         raise CommandError(f"ERR SORTBY takes at most {_SORT_KEYS_MAX} properties")
     if reader.take("MAX"):
-        step.count = reader.integer("MAX", 0, 2**62) or _SORTED_ROWS
+        step.count = reader.integer("MAX", 0, _ROWS_MAX) or _SORTED_ROWS

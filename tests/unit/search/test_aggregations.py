@@ -116,6 +116,7 @@ def test_sortby_and_limit_form_one_step_between_groupings(shop):
     assert column(shop.rows("*", "LIMIT 1 2 SORTBY 2 @n DESC"), "n") == ["4", "1"]
     assert shop.rows("*", "LIMIT 0 3 GROUPBY 0 REDUCE COUNT 0 AS c LIMIT 0 1") == [{"c": "3"}]
     assert shop.aggregate("*", "GROUPBY 1 @g LIMIT 0 0") == [3]
+    assert shop.aggregate("*", f"SORTBY 1 @n LIMIT {2**61} {2**61}") == [0]
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,10 @@ TABLE = standard_commands()
 EXCEPTIONS = {
     **dict.fromkeys(("FLUSHALL", "FLUSHDB", "SWAPDB", "KV|FLUSHDB"), "audited one by one"),
     **dict.fromkeys(("FT.CREATE", "FT.DROPINDEX"), "audited one by one"),
-    **dict.fromkeys(("FT.SEARCH", "FT.INFO"), "they wait for their index, and are never logged"),
+    **dict.fromkeys(
+        ("FT.SEARCH", "FT.AGGREGATE", "FT.CURSOR", "FT.HYBRID", "FT.INFO"),
+        "they wait for their index, and are never logged",
+    ),
     "WATCH": "its result decides what a later EXEC sends",
 }
 # Exceptions only if writes are between them.
