@@ -104,7 +104,7 @@ class SearchReaders:
         cluster, user = self._cluster, b"reader%d" % len(self._reads)
         floor = cluster.floors.now if linearizable else None
         self._reads[user] = _Read(node, name, query, floor, node.replica.term, cluster.world.now_ms)
-        words = ("FT.INFO", name) if query is None else ("FT.SEARCH", name, *query.arguments())
+        words = ("FT.INFO", name) if query is None else query.request(name)
         request = (*command(*words), Reader(2, None, user, None))
         slot = SimSlot(partial(self._answered, self._reads[user]), asked=node)
         node.replica.reads.read_sliced(request, slot, linearizable=linearizable)
@@ -148,8 +148,8 @@ class SearchReaders:
         parser = hiredis.Reader()
         parser.feed(data := b"".join(reply))
         self._cluster.world.note(data)
-        shown, found = read.query.shown(parser.gets()), read.query.scan(documents)
-        details = subject, read.query.arguments(), "returns", shown, "instead of", found
+        shown, found = read.query.shown(parser.gets()), read.query.expected(documents)
+        details = subject, read.query.request(read.name), "returns", shown, "instead of", found
         self._require(shown == found, EQUALS_SCAN, *details)
         self._count(read, index, has_results=bool(found[1]), has_invalid=valid < len(documents))
 
@@ -174,6 +174,8 @@ class SearchReaders:
                 names.add(f"with_expired_{what}")
         if has_results:
             names |= {f"finds_{read.query.kind}", f"finds_{index.key_type.lower()}"}
+        if has_results and read.query.is_grouped:
+            names.add("finds_groups")
         if has_invalid:
             names.add("with_invalid_documents")
         now = self.record.at(read.node.replica.store.applied_index)

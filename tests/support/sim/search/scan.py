@@ -124,7 +124,7 @@ def _condition(dice: random.Random, depth: int) -> tuple[str, Callable[[Values],
 
 @dataclass
 class Query:
-    """One FT.SEARCH.
+    """One FT.SEARCH, or the FT.AGGREGATE that groups all its results by their number.
 
     Attributes:
         kind: `unsorted`, `sorted` by the number, or by distance `nearest` or `within`.
@@ -148,6 +148,29 @@ class Query:
         page = (dice.randrange(3), dice.randint(1, 3)) if is_paged else (0, 100)
         target = dice.randrange(4), dice.randrange(4)
         return cls(*condition, kind, target, dice.randint(1, 5), dice.random() < 0.5, *page)
+
+    @property
+    def is_grouped(self) -> bool:
+        return self.count == 100 and self.target[0] == 0
+
+    def request(self, index: bytes) -> list[Any]:
+        text, *options = self.arguments()
+        if not self.is_grouped:
+            return ["FT.SEARCH", index, text, *options]
+        steps = "GROUPBY 1 @n REDUCE COUNT 0 AS c REDUCE TOLIST 1 @__key AS keys SORTBY 2 @n DESC"
+        return ["FT.AGGREGATE", index, text, *steps.split(), "DIALECT", 2, *options[8:]]
+
+    def expected(self, documents: list[Document]) -> tuple[int, list[Any]]:
+        """Return the reply in the form of `shown`."""
+        total, rows = self.scan(documents)
+        if not self.is_grouped:
+            return total, rows
+        numbers = {one.key: one.values.get("n") for one in documents}
+        groups = []
+        for n in (*range(9, -1, -1), None):
+            if keys := sorted(key for key, _ in rows if numbers[key] == n):
+                groups.append([None if n is None else b"%d" % n, b"%d" % len(keys), keys])
+        return len(groups), groups
 
     def arguments(self) -> list[Any]:
         text, options = self.text, ["LIMIT", self.offset, self.count, "DIALECT", 2]
@@ -189,6 +212,8 @@ class Query:
 
     def shown(self, reply: list[Any]) -> tuple[int, list[Any]]:
         """Convert a RESP2 reply to the form of `scan`, which knows no scores."""
+        if self.is_grouped:
+            return reply[0], [[row[1], row[3], sorted(row[5])] for row in reply[1:]]
         rows = [*zip(reply[1::2], map(as_dict, reply[2::2]), strict=True)]
         return reply[0], sorted(rows, key=lambda row: row[0]) if self.kind == "unsorted" else rows
 

@@ -28,7 +28,7 @@ _GOALS = """
     after_flush after_expiry after_field_expiry after_lease_expiry after_eviction after_dry_run
     after_stopped_write after_snapshot after_restart after_rename after_swap after_trimming after_dd
     dd_keeps_changed dd_keeps_invalid finds_hash finds_json finds_unsorted finds_sorted
-    finds_nearest finds_within overtaken_by_writes with_invalid_documents
+    finds_groups finds_nearest finds_within overtaken_by_writes with_invalid_documents
 """
 # What a sweep must have met.
 SEARCH_GOALS = tuple(f"search_{name}" for name in _GOALS.split())
