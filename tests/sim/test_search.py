@@ -34,8 +34,8 @@ DEFECTS = {
 }
 
 
-def situations_of_many_seeds() -> Counter[str]:
-    seeds = range(FIRST_SEARCH_SEED, FIRST_SEARCH_SEED + 10)
+def situations_of_many_seeds(count=10) -> Counter[str]:
+    seeds = range(FIRST_SEARCH_SEED, FIRST_SEARCH_SEED + count)
     return sum((changing_documents(Run(seed)).noted for seed in seeds), Counter())
 
 
@@ -57,4 +57,5 @@ def test_a_defect_of_indexes_is_found(name, monkeypatch):
     *patch, invariant = DEFECTS[name]
     monkeypatch.setattr(*patch)
     with pytest.raises(Violation, match=invariant):
-        situations_of_many_seeds()
+        # The rarest defect shows in a quarter of the seeds, and each change moves those seeds.
+        situations_of_many_seeds(30)
