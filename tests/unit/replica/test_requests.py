@@ -22,6 +22,9 @@ SLICED = {
     Opcode.KV_GET_AT: (b"k", 0),
     Opcode.KV_RANGE: (b"", b"", 10, None, 0),
     Opcode.FT_SEARCH: (b"idx", b"*", READER),
+    Opcode.FT_AGGREGATE: (b"idx", b"*", READER),
+    Opcode.FT_CURSOR: (b"idx", b"", b"READ", b"1", READER),
+    Opcode.FT_HYBRID: (b"idx", b"*", b"SEARCH", b"VSIM", b"@v", b"$v", READER),
     Opcode.FT_INFO: (b"idx", READER),
 }
 
