@@ -37,7 +37,7 @@ _TOKEN: Final = re.compile(
 )
 _ESCAPE: Final = re.compile(rb"\\([\t-\r -/:-@\[-`{-~])")
 # A call counts as a value of this size, because some take long even with short arguments.
-_CALL_BYTES: Final = 2048
+_CALL_BYTES: Final = 8192
 _BYTES_PER_COST: Final = 256
 
 _Evaluate: TypeAlias = Callable[[Row], Value]

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import geohash
 from raftkv.kv.catalog.option_reader import number_in, shown, unsupported
+from raftkv.search.aggregation.time_parser import parse_time
 from raftkv.search.aggregation.values import (
     Value,
     check_length,
@@ -171,14 +172,7 @@ def _timefmt(value: Value, form: Value = b"%FT%TZ") -> Value:
 
 def _parsetime(value: Value, form: Value) -> Value:
     text, directives = text_of(value), _time_format(form)
-    if len(text) > _TIME_BYTES_MAX:
-        return None
-    try:
-        # A directive may occur only once, so the parser has few alternatives to try.
-        moment = datetime.strptime(text.decode(), directives)  # noqa: DTZ007
-    except (ValueError, re.error):
-        return None
-    return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
+    return None if len(text) > _TIME_BYTES_MAX else parse_time(decoded(text), directives)
 
 
 _MATHEMATICAL: Final = (math.log, math.log2, math.exp, math.sqrt, math.ceil, math.floor, abs)

@@ -75,6 +75,9 @@ year(1709210096) + monthofyear(1709210096) / 10 → 2024.1
 format('%s %s', dayofweek(1709210096), dayofmonth(1709210096)) → 4 29
 dayofyear(1709210096) → 59
 parsetime('2024-02-29 12:34:56', '%F %T') → 1709210096
+parsetime('Thu, 29  feb 24 12:34:56 AM -1200', '%a, %d %b %y %I:%M:%S %p %z') → 1709210096
+parsetime('2024060Z 5%', '%Y%j%z %H%%') → 1709182800
+parsetime('March 1 1970 1pm +01:00', '%B %d %Y %I%p %z') → 5140800
 """
 
 
@@ -83,9 +86,26 @@ def test_expression_has_its_value(store, expression, value):
     assert value_of(store, expression) == value
 
 
-@pytest.mark.parametrize("expression", ["upper(1)", "year(1e99)", "parsetime('x', '%Y%Y')"])
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "upper(1)",
+        "year(1e99)",
+        "parsetime('x', '%Y')",
+        "parsetime('1x', '%d')",
+        "parsetime('2023-02-29', '%F')",
+    ],
+)
 def test_expression_without_a_value_is_null(store, expression):
     assert value_of(store, expression) is None
+
+
+def test_parsetime_compiles_no_regular_expression_from_its_format(store, monkeypatch):
+    value_of(store, "1")
+    with monkeypatch.context() as patch:
+        patch.setattr(re, "_compile", None)
+        value = value_of(store, "parsetime('1971 new', '%Y new')")
+    assert value == "31536000"
 
 
 def test_split_returns_a_list(store):
