@@ -64,11 +64,11 @@ class Cursor:
 def write_row(reply: SearchReply, row: Row) -> Steps[None]:
     reply.begin_row(len(row))
     for name, value in row.items():
-        reply.add_string(name)
+        yield reply.add_string(name)
         if isinstance(value, tuple):
             reply.begin_list(len(value))
         for one in value if isinstance(value, tuple) else (value,):
-            yield 2 + reply.add_string(None if one is None else text_of(one))
+            yield reply.add_string(None if one is None else text_of(one))
     reply.end_row()
     yield 3
 

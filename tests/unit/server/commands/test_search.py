@@ -214,6 +214,17 @@ def test_search_needs_the_upgrade():
         assert ask("FT._LIST", "MODULE LIST") == [[], []]
 
 
+def test_aggregations_wait_for_an_upgrade_that_searches_do_not_need():
+    cluster = ServedCluster()
+    for server in cluster.servers.values():
+        for name in cluster.servers:
+            server.replica.cluster.version_upgrade.lost(name)
+        server.replica.store._keyspace.cluster_version = SEARCH_INDEXES
+    created, found, *refused = connect(cluster, "leader")(CREATE, SEARCH, *ROWS)
+    assert (created, found) == (b"OK", [0])
+    assert ["have been upgraded" in reply for reply in refused] == [True] * len(ROWS)
+
+
 @pytest.mark.usefixtures("admin")
 def test_a_forwarded_search_may_outlast_the_request_timeout(cluster, monkeypatch):
     def work_once(manager):
