@@ -105,7 +105,12 @@ ONCE_OPCODES: Final = (
 )
 
 # Commands that change the definitions of indexes.
-INDEX_OPCODES: Final = frozenset((Opcode.FT_CREATE, Opcode.FT_DROPINDEX, Opcode.FT_DELETE))
+INDEX_OPCODES: Final = frozenset(
+    (
+        *(Opcode.FT_CREATE, Opcode.FT_DROPINDEX, Opcode.FT_DELETE),
+        *(Opcode.FT_ALIASADD, Opcode.FT_ALIASUPDATE, Opcode.FT_ALIASDEL),
+    )
+)
 
 # Reads of the contents of an index, which the store does not hold.
 SEARCH_OPCODES: Final = frozenset(

@@ -370,6 +370,9 @@ class Opcode(enum.IntEnum):
     FT_AGGREGATE = 446
     FT_CURSOR = 447
     FT_HYBRID = 448
+    FT_ALIASADD = 449
+    FT_ALIASUPDATE = 450
+    FT_ALIASDEL = 451
 
 
 _COMMANDS: Final = """\
@@ -1146,6 +1149,18 @@ FT.CREATE index [option ...] SCHEMA field type [argument ...]
 FT.DROPINDEX index [DD]
     Drop a search index, and optionally delete its documents
     v7 search 8.0.0 O(N); write noscript; log FT_DROPINDEX; own outside audited
+FT.ALIASADD alias index
+    Give a search index another name
+    v8 search 8.0.0 O(N); write denyoom noscript; log FT_ALIASADD; own outside audited
+    > alias i
+FT.ALIASUPDATE alias index
+    Add an alias, or move it to another search index
+    v8 search 8.0.0 O(N); write denyoom noscript; log FT_ALIASUPDATE; own outside audited
+    > alias i
+FT.ALIASDEL alias
+    Remove an alias of a search index
+    v8 search 8.0.0 O(N); write noscript; log FT_ALIASDEL; own outside audited
+    > alias
 FT.SEARCH index query [option ...]
     Return the documents that match a query
     v7 search 8.0.0 O(N); readonly noscript; own sliced

@@ -1,8 +1,9 @@
-"""The commands that create, list and drop search indexes. `raftkv.search` executes the others."""
+"""The commands that define search indexes and aliases. `raftkv.search` executes the others."""
 
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
+from contextlib import suppress
 from typing import Final
 
 from raftkv.config.schema import Limits
@@ -15,26 +16,39 @@ from raftkv.kv.commands.caches import awaits_expiry
 from raftkv.kv.commands.index_schema import parse_schema
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Keys, Operation
 from raftkv.kv.state.entries import MODIFY_REVISION
-from raftkv.kv.state.indexes import INDEXES_MAX, Definition, Schema, unpack_schema
+from raftkv.kv.state.indexes import (
+    ALIASES_MAX,
+    INDEXES_MAX,
+    Definition,
+    Schema,
+    index_named,
+    unpack_schema,
+)
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members
 
 # Clients compare these texts, which have no error code in Redis either.
 INDEX_EXISTS: Final = "Index already exists"
 UNKNOWN_INDEX: Final = "Unknown index name"
+UNKNOWN_ALIAS: Final = "Alias does not exist"
 _NAME_BYTES_MAX: Final = 1024
-# The position of the index's name in the commands that use an existing index.
-_INDEX_AT: Final = {
-    b"FT.SEARCH": 1, b"FT.AGGREGATE": 1, b"FT.CURSOR": 2, b"FT.HYBRID": 1,
-    b"FT.INFO": 1, b"FT.DROPINDEX": 1,
+# The positions at which a command names existing indexes.
+_INDEXES_AT: Final = {
+    b"FT.SEARCH": (1,), b"FT.AGGREGATE": (1,), b"FT.CURSOR": (2,), b"FT.HYBRID": (1,),
+    b"FT.INFO": (1,), b"FT.DROPINDEX": (1,),
+    b"FT.ALIASADD": (2,), b"FT.ALIASUPDATE": (2, 1), b"FT.ALIASDEL": (1,),
 }  # fmt: skip
 
 
 def parse_create(arguments: list[bytes], _limits: Limits) -> Command:
     """FT.CREATE index [option ...] SCHEMA field [field ...]"""
-    if len(arguments[1]) > _NAME_BYTES_MAX:
+    return (int(Opcode.FT_CREATE), _new_name(arguments[1]), parse_schema(arguments[2:]).packed())
+
+
+def _new_name(name: bytes) -> bytes:
+    if len(name) > _NAME_BYTES_MAX:
         raise CommandError(f"ERR the name of an index can have at most {_NAME_BYTES_MAX} bytes")
-    return (int(Opcode.FT_CREATE), arguments[1], parse_schema(arguments[2:]).packed())
+    return name
 
 
 def create(keyspace: Keyspace, command: Command) -> object:
@@ -44,7 +58,7 @@ def create(keyspace: Keyspace, command: Command) -> object:
         raise TypeError("a logged index has a name of an invalid type")
     indexes, schema = keyspace.system.indexes, unpack_schema(packed)
     _authorize(keyspace, command, b"FT.CREATE", schema, deletes=False)
-    if name in indexes:
+    if index_named(indexes, name) is not None:
         raise CommandError(INDEX_EXISTS)
     if len(indexes) >= INDEXES_MAX:
         raise CommandError(f"ERR a cluster can have at most {INDEXES_MAX} indexes")
@@ -64,11 +78,10 @@ def parse_drop(arguments: list[bytes], _limits: Limits) -> Command:
 def drop(keyspace: Keyspace, command: Command) -> object:
     """Drop an index, or have the leader delete its documents and drop it then.
 
-    Operands: name, 1 to delete the documents, then optionally a user name.
+    Operands: name or alias, 1 to delete the documents, then optionally a user name.
     """
-    _, name, with_documents = command[:3]
-    indexes = dict(keyspace.system.indexes)
-    if name not in indexes:
+    indexes, with_documents = dict(keyspace.system.indexes), command[2]
+    if (name := index_named(indexes, command[1])) is None:
         raise CommandError(UNKNOWN_INDEX)
     _authorize(
         keyspace, command, b"FT.DROPINDEX", indexes[name].schema, deletes=bool(with_documents)
@@ -79,6 +92,70 @@ def drop(keyspace: Keyspace, command: Command) -> object:
         del indexes[name]
     keyspace.system.indexes = indexes
     return OK
+
+
+def parse_add_alias(arguments: list[bytes], _limits: Limits) -> Command:
+    """FT.ALIASADD alias index"""
+    return (int(Opcode.FT_ALIASADD), _new_name(arguments[1]), arguments[2])
+
+
+def parse_update_alias(arguments: list[bytes], _limits: Limits) -> Command:
+    """FT.ALIASUPDATE alias index"""
+    return (int(Opcode.FT_ALIASUPDATE), _new_name(arguments[1]), arguments[2])
+
+
+def set_alias(keyspace: Keyspace, command: Command) -> object:
+    """Give an index an alias; FT_ALIASUPDATE may take it from another index.
+
+    Operands: alias, name of the index, then optionally a user name.
+    """
+    opcode, alias, name = command[:3]
+    if type(alias) is not bytes:
+        raise TypeError("a logged alias has an invalid type")
+    indexes, may_move = dict(keyspace.system.indexes), opcode == Opcode.FT_ALIASUPDATE
+    request = b"FT.ALIASUPDATE" if may_move else b"FT.ALIASADD"
+    if name not in indexes:
+        raise CommandError(f"{UNKNOWN_INDEX} (or name is an alias itself)")
+    _authorize(keyspace, command, request, indexes[name].schema, deletes=False)
+    if alias in indexes:
+        raise CommandError("Alias conflicts with an existing index name")
+    if (previous := index_named(indexes, alias)) is None:
+        if sum(len(one.aliases) for one in indexes.values()) >= ALIASES_MAX:
+            raise CommandError(f"ERR a cluster can have at most {ALIASES_MAX} aliases")
+    elif may_move:
+        indexes[previous] = _without_alias(keyspace, command, request, previous)
+    else:
+        raise CommandError("Alias already exists")
+    indexes[name] = indexes[name]._replace(aliases=tuple(sorted((*indexes[name].aliases, alias))))
+    keyspace.system.indexes = indexes
+    return OK
+
+
+def parse_delete_alias(arguments: list[bytes], _limits: Limits) -> Command:
+    """FT.ALIASDEL alias"""
+    return (int(Opcode.FT_ALIASDEL), arguments[1], b"")
+
+
+def delete_alias(keyspace: Keyspace, command: Command) -> object:
+    """Remove an alias. Operands: alias, an empty name, then optionally a user name."""
+    indexes = keyspace.system.indexes
+    name = index_named(indexes, command[1])
+    if name is None or name == command[1]:
+        raise CommandError(UNKNOWN_ALIAS)
+    definition = _without_alias(keyspace, command, b"FT.ALIASDEL", name)
+    keyspace.system.indexes = {**indexes, name: definition}
+    return OK
+
+
+def _without_alias(keyspace: Keyspace, command: Command, request: bytes, name: bytes) -> Definition:
+    """Return the definition of an index without the command's alias, if that may be removed."""
+    definition = keyspace.system.indexes[name]
+    _authorize(keyspace, command, request, definition.schema, deletes=False)
+    if definition.dropped_at is not None:
+        # A client that has dropped the index by this alias watches the alias for the end.
+        raise CommandError(f"ERR FT.DROPINDEX DD is still deleting the index {shown(name)}")
+    aliases = tuple([one for one in definition.aliases if one != command[1]])
+    return definition._replace(aliases=aliases)
 
 
 def _authorize(
@@ -96,17 +173,17 @@ def dry_run_refusal(
     keyspace: Keyspace, checker: AclChecker, name: bytes, args: Sequence[bytes]
 ) -> AclRefusal | None:
     """Check the prefixes of any request's index, for ACL DRYRUN; part of the log format."""
+    indexes = keyspace.system.indexes
+    named = [index_named(indexes, args[at]) for at in _INDEXES_AT.get(name, ()) if at < len(args)]
+    schemas = [indexes[one].schema for one in named if one is not None]
     if name == b"FT.CREATE":
-        try:
-            schema = parse_schema(args[2:])
-        except CommandError:
-            return None
-    elif 0 < (at := _INDEX_AT.get(name, 0)) < len(args) and args[at] in keyspace.system.indexes:
-        schema = keyspace.system.indexes[args[at]].schema
-    else:
-        return None
-    deletes = name == b"FT.DROPINDEX" and any(args[2:])
-    return checker.index_refusal(name, args[1], schema.prefixes, deletes=deletes)
+        with suppress(CommandError):
+            schemas = [parse_schema(args[2:])]
+    for schema in schemas:
+        deletes = name == b"FT.DROPINDEX" and any(args[2:])
+        if refusal := checker.index_refusal(name, args[1], schema.prefixes, deletes=deletes):
+            return refusal
+    return None
 
 
 def delete_documents(keyspace: Keyspace, command: Command) -> object:
@@ -173,12 +250,15 @@ def parse_info(arguments: list[bytes], _limits: Limits) -> Command:
 def refuse(_keyspace: Keyspace, _command: Command) -> Generator[None, None, object]:
     """Keep the contents of indexes out of the log. Operands: the arguments of the request."""
     yield
-    raise CommandError("ERR an index cannot be read in a transaction or a script")
+    raise CommandError("ERR an index cannot be read in a log entry")
 
 
 PARSERS: Final = {
     b"FT.CREATE": parse_create,
     b"FT.DROPINDEX": parse_drop,
+    b"FT.ALIASADD": parse_add_alias,
+    b"FT.ALIASUPDATE": parse_update_alias,
+    b"FT.ALIASDEL": parse_delete_alias,
     b"FT._LIST": parse_list,
     b"FT.SEARCH": parse_search,
     b"FT.AGGREGATE": parse_aggregate,
@@ -190,6 +270,9 @@ OPERATIONS: Final = {
     Opcode.FT_CREATE: Operation(create, NO_KEYS, Cost.SMALL),
     Opcode.FT_DROPINDEX: Operation(drop, NO_KEYS, Cost.SMALL),
     Opcode.FT_DELETE: Operation(delete_documents, Keys(4, -1), Cost.SMALL),
+    Opcode.FT_ALIASADD: Operation(set_alias, NO_KEYS, Cost.SMALL),
+    Opcode.FT_ALIASUPDATE: Operation(set_alias, NO_KEYS, Cost.SMALL),
+    Opcode.FT_ALIASDEL: Operation(delete_alias, NO_KEYS, Cost.SMALL),
     Opcode.FT_LIST: Operation(list_names, NO_KEYS),
     Opcode.FT_SEARCH: Operation(refuse, NO_KEYS),
     Opcode.FT_AGGREGATE: Operation(refuse, NO_KEYS),

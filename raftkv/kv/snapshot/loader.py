@@ -79,12 +79,21 @@ _USERS: Final = msgspec.msgpack.Decoder(tuple[int, bool, list[bytes]])
 _BACKUP_TIMES: Final = msgspec.msgpack.Decoder(tuple[int, int])
 _SETTINGS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes, bytes | None, bytes | None]])
 _OLD_SETTINGS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes, bytes | None]])
-_INDEX: Final = msgspec.msgpack.Decoder(tuple[bytes, Schema, int | None])
 _TOMBSTONES: Final = msgspec.msgpack.Decoder(
     list[tuple[int, int | None, int, list[int], list[int]]]
 )
 _PART: Final = msgspec.msgpack.Decoder(tuple[int, tuple[int | bytes | None, ...]])
 _END: Final = msgspec.msgpack.Decoder(tuple[int])
+
+
+class _Index(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    name: bytes
+    schema: Schema
+    dropped_at: int | None
+    aliases: tuple[bytes, ...] = ()
+
+
+_INDEX: Final = msgspec.msgpack.Decoder(_Index)
 
 
 class LaterVersionError(ProtocolError):
@@ -238,9 +247,9 @@ class SnapshotLoader:
         elif kind == PIECE_CACHES and meta.level >= cluster_version.CACHES:
             self._keyspace.set_caches(decode_caches(body))
         elif kind == PIECE_INDEX and meta.level >= cluster_version.SEARCH_INDEXES:
-            name, schema, dropped_at = _INDEX.decode(body)
-            system = self._keyspace.system
-            system.indexes = {**system.indexes, name: Definition(schema, dropped_at)}
+            index, system = _INDEX.decode(body), self._keyspace.system
+            definition = Definition(index.schema, index.dropped_at, index.aliases)
+            system.indexes = {**system.indexes, index.name: definition}
         elif kind == PIECE_TOMBSTONES and meta.level >= cluster_version.TOMBSTONES:
             for row in _TOMBSTONES.decode(body):
                 self._keyspace.tombstones.load(row)

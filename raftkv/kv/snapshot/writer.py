@@ -279,7 +279,9 @@ class StateSnapshot:
         if self._view.caches.had_rules:
             yield from self._piece(PIECE_CACHES, piece_of_caches(self._view.caches))
         for name, definition in sorted(self._view.indexes.items()):
-            yield from self._piece(PIECE_INDEX, (name, *definition))
+            # Versions without aliases expect three elements.
+            fields = definition if definition.aliases else definition[:-1]
+            yield from self._piece(PIECE_INDEX, (name, *fields))
         for shards in _grouped(map(_tombstone_part, self._tombstones)):
             yield from self._piece(PIECE_TOMBSTONES, shards)
         for ends_ms, parts, _ in self._view.command_chunks.values():

@@ -14,6 +14,7 @@ from raftkv.kv.catalog.databases import MARK, STAGING_PREFIX, STAGING_SUFFIX
 
 # Limits; part of the log format.
 INDEXES_MAX: Final = 1024
+ALIASES_MAX: Final = 1024
 DIMENSIONS_MAX: Final = 32768
 
 ELEMENT_BYTES: Final = {
@@ -81,15 +82,24 @@ class Definition(NamedTuple):
         schema: The same object for as long as the index exists.
         dropped_at: The revision at which FT.DROPINDEX DD was applied. The leader deletes the
             documents that have not changed since, and then the index.
+        aliases: Its other names, sorted. No name belongs to two indexes.
     """
 
     schema: Schema
     dropped_at: int | None = None
+    aliases: tuple[bytes, ...] = ()
 
 
 Definitions: TypeAlias = Mapping[bytes, Definition]
 
 unpack_schema: Final = msgspec.msgpack.Decoder(Schema).decode
+
+
+def index_named(definitions: Definitions, name: bytes) -> bytes | None:
+    """Return the own name of the index that has this name or alias, if there is one."""
+    if name in definitions:
+        return name
+    return next((own for own, one in definitions.items() if name in one.aliases), None)
 
 
 def is_indexable(key: bytes) -> bool:

@@ -15,6 +15,7 @@ from typing import Final
 from msgspec import Struct
 
 from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.state.indexes import index_named
 from raftkv.resp.encoder import OK_BYTES, encode_error
 from raftkv.seams import Clock, Failure
 from raftkv.server.clients.runs import Run
@@ -73,8 +74,9 @@ class DropWait:
     def _reply(self, drop: _Drop) -> bytes:
         node, now_ms = self._node, self._clock.now_ms()
         if drop.is_applied or node.leads:
-            definition = node.replica.store.indexes.get(drop.name)
-            if definition is None or definition.dropped_at is None:
+            indexes = node.replica.store.indexes
+            name = index_named(indexes, drop.name)
+            if name is None or indexes[name].dropped_at is None:
                 return OK_BYTES
         elif not drop.is_asking and node.can_read_by_index:
             drop.is_asking = True

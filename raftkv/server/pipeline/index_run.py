@@ -1,4 +1,4 @@
-"""The pending form of FT.CREATE and FT.DROPINDEX, on the leader or on a node that forwards it."""
+"""The pending form of a change of an index, on the leader or on a node that forwards it."""
 
 from __future__ import annotations
 

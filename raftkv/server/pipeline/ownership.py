@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.kv.apply.exactly_once import ONCE_HEAD, session_of_user
-from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.catalog.opcodes import INDEX_OPCODES, Command, Opcode
 from raftkv.kv.commands.exec_reads import LISTING_OPCODES
 from raftkv.kv.commands.leases import lease_in_databases
 from raftkv.kv.lua.dry_run import SCRIPTING_OPCODES, as_user, has_script
@@ -25,7 +25,7 @@ _OPEN: Final = int(Opcode.SESSION_OPEN)
 _INFO: Final = int(Opcode.SESSION_INFO)
 _LIST: Final = int(Opcode.SESSION_LIST)
 _WITH_USER_NAME: Final = LISTING_OPCODES | frozenset(
-    map(int, (Opcode.LEASE_REVOKE, Opcode.FT_CREATE, Opcode.FT_DROPINDEX))
+    map(int, (Opcode.LEASE_REVOKE, *INDEX_OPCODES - {Opcode.FT_DELETE}))
 )
 _WITH_DATABASES: Final = frozenset(
     map(int, (Opcode.LEASE_KEEPALIVE, Opcode.LEASE_ATTACH, Opcode.LEASE_SET))

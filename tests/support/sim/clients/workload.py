@@ -65,6 +65,7 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.CACHE_ADD, Opcode.CACHE_REMOVE, Opcode.CACHE_SEED, Opcode.CACHE_FULL, Opcode.EVICT),
     # `search` covers these.
     *(Opcode.FT_CREATE, Opcode.FT_DROPINDEX, Opcode.FT_DELETE),
+    *(Opcode.FT_ALIASADD, Opcode.FT_ALIASUPDATE, Opcode.FT_ALIASDEL),
     *(Opcode.FT_LIST, Opcode.FT_INFO, Opcode.FT_SEARCH, Opcode.FT_AGGREGATE),
     *(Opcode.FT_CURSOR, Opcode.FT_HYBRID),  # Only unit tests cover these; they are never logged.
     Opcode.PUBLISH,  # `disasters.messages` covers it.

@@ -47,7 +47,7 @@ class SearchClients:
         if not replica.is_leader or dice.random() < 0.2:
             return
         kinds = {self._replace: 30, self._edit: 15, self._move: 12, self._expire: 12}
-        kinds |= {self._transact: 8, self._trim: 5, self._drop: 4, self._flush: 2}
+        kinds |= {self._transact: 8, self._trim: 5, self._drop: 4, self._flush: 2, self._alias: 4}
         kinds[self._create] = 60 * (len(NAMES) - len(replica.store.indexes))
         commands = dice.choices(list(kinds), kinds.values())[0](replica.store)
         if dice.random() < 0.15:
@@ -74,6 +74,16 @@ class SearchClients:
     def _drop(self, store: KvStore) -> list[Command]:
         options = ["DD"] * (self._dice.random() < 0.7)
         return [parsed(0, "FT.DROPINDEX", self._dice.choice(NAMES), *options), *self._edit(store)]
+
+    def _alias(self, _store: KvStore) -> list[Command]:
+        """No search uses these aliases, but all nodes must agree on them, also by snapshots."""
+        alias, name = self._dice.choice(["one", "two"]), self._dice.choice(NAMES)
+        choices = [
+            ("FT.ALIASADD", alias, name),
+            ("FT.ALIASUPDATE", alias, name),
+            ("FT.ALIASDEL", alias),
+        ]
+        return [parsed(0, *self._dice.choice(choices))]
 
     def _flush(self, _store: KvStore) -> list[Command]:
         return [parsed(*self._dice.choice([(0, "FLUSHALL"), (0, "FLUSHDB"), (1, "FLUSHDB")]))]

@@ -3,11 +3,12 @@
 import pytest
 
 from raftkv.errors import CommandError
+from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.cluster_version import SEARCH_INDEXES
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.index_schema import arguments_of, parse_schema
 from raftkv.kv.commands.indexes import INDEX_EXISTS, UNKNOWN_INDEX
-from raftkv.kv.state.indexes import INDEXES_MAX
+from raftkv.kv.state.indexes import ALIASES_MAX, INDEXES_MAX
 from raftkv.kv.state.sessions import RESULT_BYTES_MAX
 from tests.support.kv.driver import (
     check_invariants,
@@ -17,6 +18,7 @@ from tests.support.kv.driver import (
     snapshot_bytes,
     words,
 )
+from tests.support.repo import GOLDEN
 from tests.tools.golden.write_command_logs import Log, script, search_indexes, transaction
 
 CREATE, DROP = "FT.CREATE i PREFIX 2 a: b: SCHEMA t TAG", "FT.DROPINDEX i DD"
@@ -34,6 +36,50 @@ def log():
 def test_a_name_is_taken_until_its_index_is_dropped(log):
     results = log.send(CREATE, "HSET a:1 t x", "FT.DROPINDEX i ''", DROP, "DBSIZE", CREATE)
     assert results == [ErrorReply(INDEX_EXISTS), 1, "OK", ErrorReply(UNKNOWN_INDEX), 1, "OK"]
+
+
+@pytest.mark.parametrize(
+    ("request_", "error"),
+    [
+        ("FT.ALIASADD a j", "Alias already exists"),
+        ("FT.ALIASUPDATE j i", "Alias conflicts with an existing index name"),
+        ("FT.ALIASADD b a", "Unknown index name (or name is an alias itself)"),
+        ("FT.ALIASUPDATE a none", "Unknown index name (or name is an alias itself)"),
+        ("FT.ALIASDEL i", "Alias does not exist"),
+        ("FT.CREATE a SCHEMA t TAG", INDEX_EXISTS),
+    ],
+)
+def test_a_name_stands_for_one_index(log, request_, error):
+    log.send("FT.CREATE j SCHEMA t TAG", "FT.ALIASADD a i")
+    before = log.store.indexes
+    assert (log.send(request_), log.store.indexes) == ([ErrorReply(error)], before)
+
+
+def test_an_alias_stays_with_an_index_whose_documents_are_being_deleted(log):
+    log.send("FT.CREATE j SCHEMA t TAG", "FT.ALIASADD a i", "FT.DROPINDEX a DD")
+    assert all(
+        "still deleting" in one.message for one in log.send("FT.ALIASUPDATE a j", "FT.ALIASDEL a")
+    )
+    log.store.cancel_drops()
+    assert log.store.indexes[b"i"][1:] == (None, (b"a",))
+
+
+def test_the_number_of_aliases_is_limited(log):
+    *_, refused = log.send(*(f"FT.ALIASADD {n} i" for n in range(ALIASES_MAX + 1)))
+    assert ("at most" in refused.message, log.send("FT.ALIASUPDATE 0 i")) == (True, ["OK"])
+
+
+def test_aliases_are_logged_and_saved_as_in_the_golden_files():
+    log = Log()
+    log.send("ACL SETUSER u +@all ~a:* ~b:*", CREATE, "FT.CREATE j SCHEMA t TAG")
+    requests = ("FT.ALIASADD b i", "FT.ALIASUPDATE a i", "FT.ALIASUPDATE c j", "FT.ALIASDEL c")
+    commands = [*map(log.parse, requests), (*log.parse("FT.ALIASDEL a"), b"nobody")]
+    assert encode_batch(0, 0, 0, commands) == (GOLDEN / "kv/batch-2-aliases.bin").read_bytes()
+    *results, denied = log.append(commands)
+    assert (results, denied.message[:6]) == (["OK"] * 4, "NOPERM")
+    image = (GOLDEN / "kv/image-5-aliases.bin").read_bytes()
+    assert snapshot_bytes(log.store) == image
+    assert [one.aliases for one in load_snapshot(image).indexes.values()] == [(b"a", b"b"), ()]
 
 
 def test_the_number_of_indexes_is_limited(log):

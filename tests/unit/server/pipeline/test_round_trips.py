@@ -29,6 +29,7 @@ TABLE = standard_commands()
 EXCEPTIONS = {
     **dict.fromkeys(("FLUSHALL", "FLUSHDB", "SWAPDB", "KV|FLUSHDB"), "audited one by one"),
     **dict.fromkeys(("FT.CREATE", "FT.DROPINDEX"), "audited one by one"),
+    **dict.fromkeys(("FT.ALIASADD", "FT.ALIASUPDATE", "FT.ALIASDEL"), "audited one by one"),
     **dict.fromkeys(
         ("FT.SEARCH", "FT.AGGREGATE", "FT.CURSOR", "FT.HYBRID", "FT.INFO"),
         "they wait for their index, and are never logged",
