@@ -123,7 +123,7 @@ class Gateway:
         if resume:
             self._resumer = Resumer(
                 self._discovery,
-                Linker(login, tls),
+                Linker(login, tls, hold_s),
                 self._counters,
                 listen_tls=listen_tls,
                 hold_s=hold_s,

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 from msgspec import Struct
 
@@ -29,6 +29,10 @@ from raftkv.seams import READ_TIMEOUT, Completion, Failure
 USERS_CHANGED: Final = ErrorReply("NOTAPPLIED the ACL changed while the read waited")
 _CLIENT_GONE: Final = Failure("the client has disconnected", definite=True)
 _GET: Final = int(Opcode.GET)
+# See `SearchManager.read`.
+Search: TypeAlias = Callable[
+    [Command, Completion, Callable[[KvStore], bool], Callable[[Command, KvStore], object]], None
+]
 
 
 class _Unfinished(Struct):
@@ -50,7 +54,7 @@ class ReadTurns:
     def __init__(
         self,
         incremental: IncrementalWork,
-        search: Callable[[Command, Completion, Callable[[KvStore], bool]], None],
+        search: Search,
         wake: Callable[[], None],
     ) -> None:
         self.waiting: dict[int, deque[_Unfinished]] = {}
@@ -161,8 +165,9 @@ class ReadTurns:
             if command[0] not in LISTING_OPCODES:
                 deliver(read.completion, [check.refusal])
                 return True
-        if command[0] in SEARCH_OPCODES:
-            self._search(command, read.completion, partial(self._withdraw_search, read, check))
+        if command[0] in SEARCH_OPCODES or command[0] == Opcode.EXEC:
+            withdraw = partial(self._withdraw_search, read, check)
+            self._search(command, read.completion, withdraw, partial(self._beside, read, check))
         else:
             self._incremental.add(store.sliced(command), read.completion)
         self._wake()
@@ -174,6 +179,13 @@ class ReadTurns:
             return False
         self.serve(store, read, check)
         return True
+
+    def _beside(
+        self, read: Read, check: ExpiryCheck | None, command: Command, store: KvStore
+    ) -> object:
+        """Execute the other reads of a transaction that searches; no key is overdue."""
+        progress = ReadProgress([], None if check is None else check.time)
+        return self._execute(store, Read([command], read.completion, sliced=False), progress)[0]
 
     def _execute(self, store: KvStore, read: Read, progress: ReadProgress) -> list[object]:
         # A separate method, so that the simulator can observe it in the compiled build.

@@ -9,9 +9,12 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from raftkv.encoding.text import prefix_label
 from raftkv.errors import CommandError
-from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
+from raftkv.kv.apply.transactions import commands_inside, with_commands
+from raftkv.kv.catalog.opcodes import SEARCH_OPCODES, AnswerKind, Command, ErrorReply, Opcode
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.indexes import Definition, Definitions
 from raftkv.kv.store import KvStore
@@ -28,6 +31,7 @@ from raftkv.search.query.aggregate_options import parse_aggregate_options, parse
 from raftkv.search.query.hybrid_options import parse_hybrid_options
 from raftkv.search.query.options import Options, parse_options
 from raftkv.search.requests import Request
+from raftkv.search.transaction import Transaction
 from raftkv.types import IndexStatus
 
 _RETRY_MS: Final = 200
@@ -46,6 +50,16 @@ def _load() -> None:
     os.environ["OPENBLAS_NUM_THREADS"] = "1"
     importlib.import_module("raftkv.search.contents.results")
     importlib.import_module("raftkv.search.contents.hybrid")
+
+
+def _parsed(whole: Request, command: Command) -> Request | ErrorReply:
+    """Return the request for a read of an index, with the sender and the callbacks of `whole`."""
+    try:
+        options = _OPTION_PARSERS.get(command[0], parse_options)(command[3:])
+    except CommandError as error:
+        return ErrorReply(error.message)
+    query = None if command[0] == Opcode.FT_INFO else command[2]
+    return replace(whole, name=command[1], query=query, options=options)
 
 
 def _finish(completion: Completion, result: object) -> None:
@@ -146,29 +160,52 @@ class SearchManager:
         return [table for table in tables if type(table) in (list, dict)]
 
     def read(
-        self, command: Command, completion: Completion, withdraw: Callable[[KvStore], bool]
+        self,
+        command: Command,
+        completion: Completion,
+        withdraw: Callable[[KvStore], bool],
+        execute: Callable[[Command, KvStore], object],
     ) -> None:
-        """Execute a read of an index, whose read barrier has passed."""
+        """Execute a read of an index, or an EXEC with some, whose read barrier has passed.
+
+        `execute` returns the result of the transaction's other reads.
+        """
         if self._context.core.is_witness:
             deliver(completion, [NO_DATA])
             return
-        try:
-            options = _OPTION_PARSERS.get(command[0], parse_options)(command[3:-1])
-        except CommandError as error:
-            deliver(completion, [ErrorReply(error.message)])
-            return
-        request = Request(
-            name=command[1],
-            query=None if command[0] == Opcode.FT_INFO else command[2],
-            options=options,
+        whole = Request(
+            name=b"",
+            query=None,
+            options=Options(),
             reader=command[-1],
             finish=partial(_finish, completion),
             is_abandoned=partial(getattr, asker_of(completion), "is_closed", False),
             since_ms=self._context.clock.now_ms() - self._stalled_ms,
             withdraw=withdraw,
         )
-        self.engine.submit(request)
         self.is_active = True
+        if command[0] == Opcode.EXEC:
+            self.engine.submit_transaction(self._transaction(whole, command[:-1], execute))
+        elif isinstance(request := _parsed(whole, command[:-1]), Request):
+            self.engine.submit(request)
+        else:
+            whole.finish(request)
+
+    def _transaction(
+        self, whole: Request, command: Command, execute: Callable[[Command, KvStore], object]
+    ) -> Transaction:
+        searches: dict[int, Request] = {}
+        others = commands_inside(command)
+        for position, one in enumerate(others):
+            if one[0] in SEARCH_OPCODES:
+                error = b""
+                if isinstance(request := _parsed(whole, one), Request):
+                    request.withdraw, searches[position] = None, request
+                else:
+                    error = request.message.encode("utf-8", "replace")
+                others[position] = (int(Opcode.ANSWER), int(AnswerKind.ERROR), error)
+        read = partial(execute, with_commands(command, others))
+        return Transaction(whole, searches, read, self._shared.replies)
 
     def postpone(self, stalled_ms: int) -> None:
         """Extend all deadlines by the time that this node was blocked."""

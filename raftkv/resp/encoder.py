@@ -16,7 +16,16 @@ from collections.abc import Callable, Iterator, Sequence
 from operator import length_hint
 from typing import Any, Final
 
-from raftkv.types import ByProtocol, Decimals, Members, NullArray, PairList, Pairs, Table
+from raftkv.types import (
+    ByProtocol,
+    Decimals,
+    EncodedReply,
+    Members,
+    NullArray,
+    PairList,
+    Pairs,
+    Table,
+)
 
 # Bulk strings of at least this size are not copied. The threshold is low enough that an MGET which
 # repeats one key as often as allowed cannot cause gigabytes of copies.
@@ -253,6 +262,9 @@ def encode_bulky(value: list[object], protocol: int) -> Iterator[list[bytes]]:
 
 def _walk(value: list[Any], protocol: int, parts: list[bytes]) -> Iterator[None]:
     """Encode a list into `parts`, yielding after each bounded amount of work."""
+    if isinstance(value, EncodedReply):
+        parts += value
+        return
     if isinstance(value, ByProtocol):
         header, is_paired, value = b"", False, [value[protocol - 2]]
     else:
@@ -345,6 +357,8 @@ def _encode_list_into(value: Sequence[object], resp3: bool, parts: list[bytes]) 
     """Encode a list subclass that has its own RESP3 representation."""
     if isinstance(value, NullArray):
         parts.append(NULL_3 if resp3 else b"*-1\r\n")
+    elif isinstance(value, EncodedReply):
+        parts += value
     elif isinstance(value, ByProtocol):
         encode_into(value[1 if resp3 else 0], 3 if resp3 else 2, parts)
     elif resp3 and isinstance(value, Decimals):

@@ -20,6 +20,8 @@ COUNTS_PROTOCOL: Final = 7
 TRUNK_PROTOCOL: Final = 8
 # The first with HAS_CACHE_CHANNEL and REDIRECTS.
 REDIRECT_PROTOCOL: Final = 8
+# The first in which CONNECT names the gateway's deadline, until which searches wait there.
+DEADLINE_PROTOCOL: Final = 8
 
 # A mark, the kind, a count whose meaning depends on the kind, and the size of the body.
 HEADER: Final = struct.Struct("<cBHQ")

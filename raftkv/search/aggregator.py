@@ -71,7 +71,7 @@ class Aggregator:
     ) -> Steps[object]:
         # Even a short cursor counts, because there may be many.
         memory = Allowance(self._memory, free_bytes=0)
-        cursor = Cursor(request.owner, memory, options.page_rows, options.idle_ms)
+        cursor = Cursor(request, memory, options.page_rows, options.idle_ms)
         return self._page(cursor, cursor.page_rows, reply, rows)
 
     def use_cursor(

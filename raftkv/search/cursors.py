@@ -13,7 +13,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.search.aggregation.values import Row, row_size, text_of
 from raftkv.search.reply import Allowance, SearchReply
-from raftkv.search.requests import Owner
+from raftkv.search.requests import Owner, Request
 from raftkv.search.steps import Steps
 
 # Limit: the open cursors of a node.
@@ -28,11 +28,13 @@ class Cursor:
 
     Attributes:
         owner: What a later request must match.
+        opened_as: The name or alias by which the aggregation has asked for the index.
         first_id: Its id after the first page, by which it can still be deleted.
     """
 
-    def __init__(self, owner: Owner, memory: Allowance, page_rows: int, idle_ms: int) -> None:
-        self.owner, self.page_rows, self.idle_ms = owner, page_rows, idle_ms
+    def __init__(self, request: Request, memory: Allowance, page_rows: int, idle_ms: int) -> None:
+        self.owner, self.opened_as = request.owner, request.name
+        self.page_rows, self.idle_ms = page_rows, idle_ms
         self.first_id = self.expires_ms = 0
         self._memory = memory
         self._rows: deque[tuple[int, Row]] = deque()
@@ -93,6 +95,16 @@ class Cursors:
         cursor.first_id, cursor.expires_ms = cursor.first_id or cursor_id, now_ms + cursor.idle_ms
         self._by_id[cursor_id] = cursor
         return cursor_id
+
+    def index_of(self, cursor_id: int, request: Request) -> bytes | None:
+        """Return the index of a cursor that the same user has opened under the same name.
+
+        So a cursor stays with its index when an alias moves.
+        """
+        cursor = self._by_id.get(cursor_id)
+        if cursor and cursor.opened_as == request.name and cursor.owner[1:] == request.owner[1:]:
+            return cursor.owner.index_name
+        return None
 
     def take(self, cursor_id: int, owner: Owner) -> Cursor:
         """Remove a cursor for a read. That of another owner does not seem to exist."""

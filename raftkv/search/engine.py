@@ -14,8 +14,10 @@ from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.indexes import Definitions, is_indexable
 from raftkv.kv.store import KvStore
 from raftkv.search.indexer import Indexer, Shared
+from raftkv.search.query.aggregate_options import CursorOptions
 from raftkv.search.requests import Request
 from raftkv.search.steps import release
+from raftkv.search.transaction import Transaction
 
 SLICE_COST: Final = 500
 _EXPIRY_INTERVAL_MS: Final = 20
@@ -33,6 +35,8 @@ class SearchEngine:
         self._shared = shared
         self._store: KvStore | None = None
         self._definitions: Definitions = {}
+        # The own names of the indexes, by their names and aliases.
+        self._names: dict[bytes, bytes] = {}
         self._changes: ChangedKeys | None = None
         self._gap_count = self._expiry_ms = 0
         # The indexers by the length of a prefix, and then by that prefix.
@@ -40,12 +44,14 @@ class SearchEngine:
         # The indexers that have work, in the order of their turns.
         self._busy: dict[Indexer, None] = {}
         self._unrouted: deque[Request] = deque()
+        # These have not chosen their state yet.
+        self._transactions: deque[Transaction] = deque()
         self._garbage = shared.garbage
         self._cursors = shared.aggregator.cursors
 
     @property
     def has_work(self) -> bool:
-        return bool(self._busy or self._unrouted or self._garbage)
+        return bool(self._busy or self._unrouted or self._transactions or self._garbage)
 
     def lagging_prefixes(self) -> tuple[bytes, ...]:
         """Return the prefixes whose writes should wait, or searches would run out of time."""
@@ -56,6 +62,10 @@ class SearchEngine:
     def submit(self, request: Request) -> None:
         """Answer a request from the store's current state, or a later one."""
         self._unrouted.append(request)
+
+    def submit_transaction(self, transaction: Transaction) -> None:
+        """Answer all commands of a transaction from one state, the current or a later one."""
+        self._transactions.append(transaction)
 
     def follow(self, store: KvStore) -> None:
         """Hand the store's changes and the new requests to the indexers."""
@@ -68,6 +78,8 @@ class SearchEngine:
             self._distribute(store, keys)
         while self._unrouted:
             self._route(store, self._unrouted.popleft())
+        for _ in range(len(self._transactions)):
+            self._begin(store, self._transactions.popleft())
         self._cursors.expire(self._shared.now_ms)
         if self._busy and self._shared.now_ms >= self._expiry_ms:
             self._expiry_ms = self._shared.now_ms + _EXPIRY_INTERVAL_MS
@@ -76,9 +88,16 @@ class SearchEngine:
 
     def _define(self, store: KvStore, definitions: Definitions) -> None:
         self._definitions = definitions
+        self._names = {
+            name: own for own, one in definitions.items() for name in (own, *one.aliases)
+        }
         for name, indexer in [*self.indexers.items()]:
             if name not in definitions or definitions[name].schema is not indexer.schema:
                 self._discard(name)
+            else:
+                # Their aliases may have moved.
+                self._unrouted += indexer.waiting
+                indexer.waiting.clear()
         for name, definition in definitions.items():
             if name not in self.indexers:
                 indexer = self.indexers[name] = Indexer(
@@ -99,11 +118,20 @@ class SearchEngine:
             self._changes = None
 
     def _discard(self, name: bytes) -> None:
+        for request in self._remove(name):
+            if request.is_pinned:
+                request.postpone(f"the index {shown(name)} was replaced", self._shared.now_ms)
+            else:
+                self._unrouted.append(request)
+
+    def _remove(self, name: bytes) -> list[Request]:
+        """Free an index and its cursors, and return its unfinished requests."""
         indexer = self.indexers.pop(name)
         self._busy.pop(indexer, None)
-        self._unrouted += indexer.close()
+        requests = indexer.close()
         self._garbage.append(release(indexer.tables()))
         self._cursors.drop(lambda _id, cursor: cursor.owner.index_name == name)
+        return requests
 
     def reset(self, name: bytes, error: str = "") -> None:
         """Free an index, and build it again; or with an `error`, refuse its searches."""
@@ -130,19 +158,45 @@ class SearchEngine:
                         self._busy[indexer] = None
 
     def _route(self, store: KvStore, request: Request) -> None:
-        indexer = self.indexers.get(request.name)
+        if (indexer := self._indexer_for(store, request)) is not None:
+            indexer.waiting.append(request)
+            self._busy[indexer] = None
+
+    def _indexer_for(self, store: KvStore, request: Request) -> Indexer | None:
+        """Return the index that serves a request, or answer the request if none may."""
+        name = self._names.get(request.name)
+        if isinstance(request.options, CursorOptions):
+            name = self._cursors.index_of(request.options.cursor_id, request) or name
         try:
-            if indexer is None:
+            if name is None:
                 missing = f"ERR {shown(request.name)}: no such index"
                 raise CommandError(UNKNOWN_INDEX if request.query is None else missing)
+            indexer, request.index_name = self.indexers[name], name
             request.authorize(store, indexer.schema)
         except CommandError as error:
             request.finish(ErrorReply(error.message))
-            return
-        indexer.waiting.append(request)
+            return None
         if indexer.error:
-            indexer.expire()
-        else:
+            indexer.give_up(request)
+            return None
+        return indexer
+
+    def _begin(self, store: KvStore, transaction: Transaction) -> None:
+        """Give a transaction the store's current state, unless an index must first be built."""
+        for name, request in transaction.first_requests.items():
+            indexer = self.indexers[self._names[name]] if name in self._names else None
+            if indexer is not None and not (indexer.is_built or indexer.error):
+                if indexer.is_overdue(request):
+                    indexer.give_up(request)
+                else:
+                    self._transactions.append(transaction)
+                return
+        rounds: defaultdict[Indexer, list[Request]] = defaultdict(list)
+        for request in transaction.begin(store):
+            if (indexer := self._indexer_for(store, request)) is not None:
+                rounds[indexer].append(request)
+        for indexer, requests in rounds.items():
+            indexer.pin(requests)
             self._busy[indexer] = None
 
     def work(self) -> None:
@@ -169,7 +223,10 @@ class SearchEngine:
 
     def close(self) -> list[Request]:
         """Stop all work, and return the unfinished requests."""
+        requests = [*self._unrouted, *(one for each in self._transactions for one in each.requests)]
+        self._unrouted, self._transactions = deque(), deque()
+        for name in [*self.indexers]:
+            requests += self._remove(name)
         if self._store is not None:
             self._define(self._store, {})
-        requests, self._unrouted = [*self._unrouted], deque()
         return requests

@@ -3,14 +3,19 @@
 After the build, it works in *rounds*. A round takes the changed entries and the waiting requests at
 one instant, indexes those entries, and then executes those requests. So a search sees exactly one
 revision, which is not older than its arrival, however fast writes go on.
+
+A transaction begins a round in each of its indexes at the same instant. An index that is still busy
+keeps that round for later.
 """
 
 from __future__ import annotations
 
+from bisect import insort
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import replace
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import CommandError
@@ -40,6 +45,9 @@ _BACKLOG_COST: Final = 100_000
 _COST_WEIGHT: Final = 1 / 16
 # FT.INFO reports the progress of a build that lasts longer.
 _INFO_WAIT_MS: Final = 1000
+# A search waits at its gateway for a build that lasts longer.
+_BUILD_WAIT_MS: Final = 100
+_FIRST_SENT: Final = attrgetter("first_sent_ms")
 
 
 class Shared:
@@ -82,6 +90,21 @@ class _Job(NamedTuple):
     steps: Steps[object]
 
 
+class _Round(NamedTuple):
+    """What an index takes from the store at one instant.
+
+    Attributes:
+        entries: Those of the changed keys, until they are indexed.
+        requests: They see this instant; the one that has waited longest is first.
+        lost_keys: The keys of ended leases; None if the store holds nothing that has expired.
+    """
+
+    entries: dict[bytes, Entry | None]
+    requests: deque[Request]
+    now_ms: int = 0
+    lost_keys: frozenset[bytes] | None = None
+
+
 class Indexer:
     """Owns the contents of one index on one store.
 
@@ -99,8 +122,8 @@ class Indexer:
         self.is_built = False
         self.error = ""
         self._store, self._shared = store, shared
-        self._round: dict[bytes, Entry | None] = {}
-        self._admitted: deque[Request] = deque()
+        self._round = _Round({}, deque())
+        self._later_rounds: deque[_Round] = deque()
         self._running: deque[_Job] = deque()
         # These only write their replies, so rounds go on beside them.
         self._replying: deque[_Job] = deque()
@@ -111,7 +134,7 @@ class Indexer:
     @property
     def backlog(self) -> int:
         """The number of changed keys that are not indexed yet."""
-        return len(self.changed) + len(self._round)
+        return len(self.changed) + sum(len(one.entries) for one in self._rounds())
 
     @property
     def is_behind(self) -> bool:
@@ -134,14 +157,23 @@ class Indexer:
         )
 
     def tables(self) -> list[object]:
-        return [self.changed, self._round, *(() if self.index is None else self.index.tables())]
+        entries = [one.entries for one in self._rounds()]
+        return [self.changed, *entries, *(() if self.index is None else self.index.tables())]
+
+    def _rounds(self) -> list[_Round]:
+        return [self._round, *self._later_rounds]
+
+    def pin(self, requests: Sequence[Request]) -> None:
+        """Have requests see the store's current state. The index must be built."""
+        self._later_rounds.append(self._take_round(requests))
 
     def close(self) -> list[Request]:
         """Stop all work, and return the unfinished requests."""
         for job in (jobs := self._running + self._replying):
             job.steps.close()
         self._steps = None
-        return [*(job.request for job in jobs), *self._admitted, *self.waiting]
+        admitted = [request for one in self._rounds() for request in one.requests]
+        return [*(job.request for job in jobs), *admitted, *self.waiting]
 
     def advance(self, budget: int) -> tuple[int, bool]:
         """Work for about `budget`; return the cost, and whether work remains.
@@ -162,7 +194,8 @@ class Indexer:
 
     def _work(self) -> Steps[None]:
         index = (yield from self._build()) if self.index is None else self.index
-        while self.changed or self.waiting or not self.is_built:
+        while self.changed or self.waiting or self._later_rounds or not self.is_built:
+            self._round = self._later_rounds.popleft() if self._later_rounds else self._take_round()
             yield from self._catch_up(index)
             self.is_built = True
             yield from self._serve(index)
@@ -182,40 +215,44 @@ class Indexer:
             self._scanned_buckets = number + 1
         return index
 
+    def _take_round(self, pinned: Sequence[Request] = ()) -> _Round:
+        store, requests = self._store, deque(pinned)
+        self._admit(requests)
+        lost_keys = store.lost_keys() if requests and store.holds_expired else None
+        entries, self.changed = self.changed, {}
+        return _Round(entries, requests, store.log_time_ms, lost_keys)
+
     def _catch_up(self, index: Index) -> Steps[None]:
-        store = self._store
-        # Everything is taken from the store before the first step.
-        self._round, self.changed, index.now_ms = self.changed, {}, store.log_time_ms
-        self._admit()
-        has_expired = bool(self._admitted) and store.holds_expired
-        lost_keys = store.lost_keys() if has_expired else ()
-        while self._round:
+        entries, _, index.now_ms, lost_keys = self._round
+        while entries:
             self._key_cost *= 1 - _COST_WEIGHT
-            for cost in index.put(*self._round.popitem()):
+            for cost in index.put(*entries.popitem()):
                 self._key_cost += cost * _COST_WEIGHT
                 yield cost
-        if has_expired:
+        if lost_keys is not None:
             yield from index.expire()
-        for keys in chunks(lost_keys):
+        for keys in chunks(lost_keys or ()):
             for key in filter(self.schema.covers, keys):
                 yield from index.put(key, None)
             yield len(keys) // 4
 
     # ------------------------------------------------------------ requests
 
-    def _admit(self) -> None:
+    def _admit(self, requests: deque[Request]) -> None:
         """Assign the waiting requests to the store's current state."""
         while self.waiting:
             request = self.waiting.popleft()
             if request.withdraw is None or not request.withdraw(self._store):
-                self._admitted.append(request)
+                insort(requests, request, key=_FIRST_SENT)
 
     def _serve(self, index: Index) -> Steps[None]:
-        while self._admitted or self._running:
-            if self.waiting and not self.changed and not self._store.holds_expired:
-                self._admit()
-            if self._admitted and len(self._running) < _RUNNING_MAX:
-                request = self._admitted.popleft()
+        admitted = self._round.requests
+        while admitted or self._running:
+            is_current = not (self.changed or self._later_rounds)
+            if self.waiting and is_current and not self._store.holds_expired:
+                self._admit(admitted)
+            if admitted and len(self._running) < _RUNNING_MAX:
+                request = admitted.popleft()
                 request.since_ms = self._shared.now_ms
                 reply = SearchReply(request.reader.protocol, self._shared.replies)
                 self._running.appendleft(_Job(request, reply, self._execute(index, request, reply)))
@@ -281,28 +318,45 @@ class Indexer:
         except CommandError as error:
             return ErrorReply(error.message)
         failures = {} if self.index is None else self.index.failures
-        return info_reply(self.schema, status, failures, request.reader.protocol)
+        aliases = self._store.indexes[self.name].aliases
+        return info_reply(self.schema, aliases, status, failures, request.reader.protocol)
 
     def expire(self) -> None:
         """Answer the requests that can wait no longer."""
-        shared = self._shared
-        info_ms = shared.wait_ms if self.is_built else min(shared.wait_ms, _INFO_WAIT_MS)
-        for queue in (self._admitted, self.waiting):
+        for queue in (*(one.requests for one in self._rounds()), self.waiting):
             for _ in range(len(queue)):
                 request = queue.popleft()
-                limit_ms = info_ms if request.query is None else shared.wait_ms
-                if self.error or shared.now_ms - request.since_ms >= limit_ms:
-                    request.finish(self._unready_reply(request))
+                if self.is_overdue(request):
+                    self.give_up(request)
                 else:
                     queue.append(request)
 
-    def _unready_reply(self, request: Request) -> object:
+    def is_overdue(self, request: Request) -> bool:
+        """Whether a request can wait no longer on this node."""
+        shared, limit_ms = self._shared, self._shared.wait_ms
+        patience_ms = request.patience_ms(shared.now_ms)
+        if request.has_turn:
+            limit_ms = shared.run_ms_max
+        elif request.reader.waited_ms and patience_ms <= 0:
+            limit_ms = min(limit_ms, _BUILD_WAIT_MS)
+        elif not self.is_built and request.query is None and not request.is_pinned:
+            limit_ms = min(limit_ms, _INFO_WAIT_MS)
+        elif not self.is_built and patience_ms > limit_ms:
+            limit_ms = min(limit_ms, _BUILD_WAIT_MS)
+        is_late = shared.now_ms - request.since_ms >= limit_ms
+        return is_late or bool(self.error) or request.is_abandoned()
+
+    def give_up(self, request: Request) -> None:
+        """Answer a request that this index has not served."""
         status, subject = self.status(), f"the index {shown(self.name)}"
-        if request.query is None:
-            return self._info(request, replace(status, is_built=False))
-        if self.error:
-            return ErrorReply(f"ERR {subject} is not available: {self.error}")
-        if not self.is_built:
-            return ErrorReply(f"NOTAPPLIED {subject} is being built ({status.progress:.0%})")
-        reason = "other searches" if self._running else f"{self.backlog} changed keys"
-        return ErrorReply(f"NOTAPPLIED {subject} is busy with {reason}")
+        if request.query is None and not request.is_pinned:
+            request.finish(self._info(request, replace(status, is_built=False)))
+        elif self.error:
+            request.finish(ErrorReply(f"ERR {subject} is not available: {self.error}"))
+        elif not self.is_built:
+            request.postpone(
+                f"{subject} is being built ({status.progress:.0%})", self._shared.now_ms
+            )
+        else:
+            reason = "other searches" if self._running else f"{self.backlog} changed keys"
+            request.postpone(f"{subject} is busy with {reason}", self._shared.now_ms)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from raftkv.kv.commands.index_schema import decimal
@@ -30,7 +30,11 @@ _DIALECT_STATISTICS: Final = "dialect_1 dialect_2 dialect_3 dialect_4"
 
 
 def info_reply(
-    schema: Schema, status: IndexStatus, failures: dict[bytes, str], protocol: int
+    schema: Schema,
+    aliases: Sequence[bytes],
+    status: IndexStatus,
+    failures: dict[bytes, str],
+    protocol: int,
 ) -> Pairs:
     key, reason = next(reversed(failures.items()), (b"N/A", "N/A"))
     definition = {
@@ -69,6 +73,8 @@ def info_reply(
     info: dict[str, object] = zeros | known
     if schema.stop_words is not None:
         info["stopwords_list"] = [*schema.stop_words]
+    if aliases:
+        info["aliases"] = [*aliases]
     return _pairs(info)
 
 

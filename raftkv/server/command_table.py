@@ -20,7 +20,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.acl.audited_commands import nested_audited_commands
 from raftkv.kv.catalog.acl_categories import categories_of
 from raftkv.kv.catalog.arguments import Parser, RunParser
-from raftkv.kv.catalog.key_specs import ONCE_ARGS, block_position
+from raftkv.kv.catalog.key_specs import ONCE_ARGS, block_position, transaction_parts
 from raftkv.kv.catalog.redis_modules import with_module_hint
 from raftkv.kv.catalog.syntax import shape_of
 from raftkv.kv.catalog.table import ROWS, Row
@@ -105,6 +105,7 @@ class CommandSpec:
         once_form: The `KV ONCE` variant that wraps this command, so that it is counted here.
         audited_form: The variant for a transaction that contains an audited command.
         read_form: The variant for a transaction that a follower serves like a read.
+        search_form: The variant for a transaction that reads an index. No other parses a search.
         internal_form: The write that a local command is when a node submits or forwards it.
         calls: Executions, for INFO commandstats.
         failed: Executions that ended with an error, for INFO commandstats.
@@ -142,6 +143,7 @@ class CommandSpec:
         "parse_run",
         "read_form",
         "rejected",
+        "search_form",
         "since",
         "subcommands",
         "summary",
@@ -181,6 +183,7 @@ class CommandSpec:
         self.once_form: CommandSpec | None = None
         self.audited_form: CommandSpec | None = None
         self.read_form: CommandSpec | None = None
+        self.search_form: CommandSpec | None = None
         self.internal_form: CommandSpec | None = None
 
     @property
@@ -195,6 +198,8 @@ class CommandSpec:
             calls += self.audited_form.total_calls
         if self.read_form is not None:
             calls += self.read_form.calls
+        if self.search_form is not None:
+            calls += self.search_form.calls
         return calls
 
     def make_long_form(self) -> None:
@@ -217,6 +222,11 @@ class CommandSpec:
     def may_block(self, arguments: list[bytes]) -> bool:
         """Whether a request may wait for data; a stream read does so only with BLOCK."""
         return self.kind == _BLOCKING and (self.group != "stream" or block_position(arguments) > 0)
+
+    @property
+    def is_search(self) -> bool:
+        """Whether it reads an index, and may do so in a transaction that only reads."""
+        return self.group == "search" and self.kind == Kind.SLICED and self.name != "ft.cursor"
 
     def refuse_arity(self) -> CommandError:
         """Return Redis' error for a wrong number of arguments."""
@@ -351,6 +361,14 @@ class CommandTable:
             self.by_command[container.encode()] = spec
             self.by_command[container.upper().encode()] = spec
 
+    def add_search_form(self, parser: Parser) -> None:
+        """Let KV EXEC read indexes, with this parser."""
+        spec = self.by_command[b"kv"].subcommands[b"exec"]
+        form = copy(spec)
+        form.kind, form.parse, form.read_form = int(Kind.SLICED), parser, None
+        spec.search_form = form
+        self._forms.append(form)
+
     def log_messages(self, parser: Parser | None) -> None:
         """Make PUBLISH and SPUBLISH writes with this parser, or else local commands again.
 
@@ -409,7 +427,19 @@ class CommandTable:
             return spec.long_form
         if spec is self._once:
             return self._once_form(spec, arguments)
+        if spec.search_form is not None and self._has_search(arguments):
+            return spec.search_form
         return self._audited_form(spec, arguments) if spec.name in _TRANSACTIONS else spec
+
+    def _has_search(self, arguments: list[bytes]) -> bool:
+        """Whether a KV EXEC reads an index. One that EXEC has built records that."""
+        if type(arguments) is not list:
+            return hasattr(arguments, "searching")
+        if not any(word[2:3] == b"." for word in arguments):
+            return False
+        (commands,) = transaction_parts(b"KV|EXEC", arguments).branches
+        specs = [self.find(arguments[one]) for one in commands]
+        return any(spec is not None and spec.is_search for spec in specs)
 
     def _once_form(self, once: CommandSpec, arguments: list[bytes]) -> CommandSpec:
         """Return a copy of the `KV ONCE` spec that counts its calls under the wrapped command."""

@@ -48,6 +48,9 @@ _RETRY_S: Final = 0.02
 _RETRY_S_MAX: Final = 1.0
 # After this time, a request that does not block waits for a leader that is ill.
 _OVERDUE_S: Final = 2.0
+# A search that waits for its index is sent again after this share of its wait, up to a limit.
+_PAUSE_SHARE: Final = 0.1
+_PAUSE_S_MAX: Final = 0.5
 
 
 class ClientHost(Protocol):
@@ -104,6 +107,7 @@ class ResumedClient(asyncio.Protocol):
         self.failure = ""
         self._link: NodeLink | None = None
         self._linking: asyncio.Task[None] | None = None
+        self._pause: asyncio.TimerHandle | None = None  # until a search is sent again
         self._leader: Leader | None = None  # that of the latest link
         self._notices = Notices()
         self._is_relayed_subscriber = self._is_cache_empty = False
@@ -128,7 +132,8 @@ class ResumedClient(asyncio.Protocol):
             or not (queue.requests or queue.unparsed)
         ):
             return False
-        return batch is None or batch.is_in_doubt or self._host.watch.leader is None
+        is_unsent = self._pause is None if batch is None else batch.is_in_doubt
+        return is_unsent or self._host.watch.leader is None
 
     @property
     def subscribed_node(self) -> WatchedNode | None:
@@ -258,9 +263,8 @@ class ResumedClient(asyncio.Protocol):
             # Other connections may fill its cache, without any output on this one.
             self._is_cache_empty = False
         if conversation.flags & frames.WANTS_NOTICES and self._socket.is_writable:
-            waits = self.is_stalled or (
-                batch is not None and (is_leader_silent or self._is_overdue(now_s))
-            )
+            is_asked = batch is not None or self._pause is not None
+            waits = self.is_stalled or (is_asked and (is_leader_silent or self._is_overdue(now_s)))
             self._socket.write(
                 self._notices.failing_over(now_s) if waits else self._notices.failed_over()
             )
@@ -354,14 +358,28 @@ class ResumedClient(asyncio.Protocol):
         else:
             for part in conversation.release_before(kind, body):
                 self.write(part)
+            batch = conversation.batch
             self.write(conversation.receive(kind, count, body))
             if kind == frames.ANSWER:
                 self._awaits_node = False
                 if count:
                     self.stalled_since_s = None
+                elif batch is not None and not batch.is_in_doubt:
+                    self._wait_for_index()
                 self.advance()
             elif kind == frames.OPTIONS and count & frames.NOT_RESUMABLE and body:
                 self._host.note_not_resumable(self._origin, "CLIENT TRACKING with REDIRECT")
+
+    def _wait_for_index(self) -> None:
+        """Pause before resending a search. The leader ends its wait at the gateway's deadline."""
+        waited_s = time.monotonic() - (self._conversation.sent_s or 0.0)
+        pause_s = min(waited_s * _PAUSE_SHARE, _PAUSE_S_MAX)
+        self._pause = asyncio.get_running_loop().call_later(pause_s, self._end_pause)
+        self._awaits_node, self.stalled_since_s = True, None
+
+    def _end_pause(self) -> None:
+        self._pause, self._awaits_node = None, False
+        self.advance()
 
     def _note_relayed(self, request: list[bytes]) -> None:
         self._is_relayed_subscriber = request[0].upper().endswith(b"SUBSCRIBE") or bool(
@@ -510,7 +528,9 @@ class ResumedClient(asyncio.Protocol):
             self._link.abort()
         if self._linking is not None:
             self._linking.cancel()
-        self._link = self._linking = None
+        if self._pause is not None:
+            self._pause.cancel()
+        self._link = self._linking = self._pause = None
         self._is_unblocking = False
 
     # ------------------------------------------------------------ restarts

@@ -16,13 +16,14 @@ from raftkv.gateway.resume.leader_watch import Leader
 from raftkv.gateway.resume.node_link import NodeLink
 from raftkv.gateway.resume.trunks import Endpoint, Trunks
 from raftkv.gateway.routing import ProbeAnswer
-from raftkv.resp.gateway_frames import FIRST_PROTOCOL, PROTOCOL, TRUNK_PROTOCOL
+from raftkv.resp.gateway_frames import DEADLINE_PROTOCOL, FIRST_PROTOCOL, PROTOCOL, TRUNK_PROTOCOL
 from raftkv.transport.trunk import Trunk
 
 # For a client without an IP address; see `addresses_of`.
 OWN_ADDRESSES: Final = (b"0", b"", b"0")
 _TRUNK: Final = (b"RAFT", b"GATEWAY", b"TRUNK")
 _UNCONFIRMED: Final = b"-CLUSTERDOWN"
+_DEADLINE_MS_MAX: Final = 1 << 40
 _ELSEWHERE: Final = b"-NOTAPPLIED"
 _TEMPORARY: Final = (_ELSEWHERE, _UNCONFIRMED, b"-UNKNOWN", b"-LOADING")
 _FULL: Final = b"-ERR max number of clients"
@@ -36,8 +37,10 @@ class Linker:
         trunks: The connections that links share, at the nodes that accept them.
     """
 
-    def __init__(self, login: Login | None, tls: Tls | None) -> None:
+    def __init__(self, login: Login | None, tls: Tls | None, deadline_s: float = 0.0) -> None:
+        """`deadline_s` is how long a search may wait at the gateway for its index."""
         self.login = login
+        self._deadline_ms = int(min(deadline_s * 1000, _DEADLINE_MS_MAX))
         self._tls = tls
         self.on_outcome: Callable[[bool], None] = lambda _is_served: None
         self.trunks = Trunks(self._open_trunk, lambda: (self.login, tls and tls.context()))
@@ -84,7 +87,7 @@ class Linker:
             if may_share and leader.protocol >= TRUNK_PROTOCOL:
                 # If the leader refuses a trunk, a socket tells the client why, or serves it.
                 trunk = await self.trunks.to_leader(address, endpoint)
-            request = _connect_request(leader, addresses, is_resumed=is_resumed)
+            request = _connect_request(leader, addresses, self._deadline_ms, is_resumed=is_resumed)
             link, replies, expected = await self._ask(trunk, address, endpoint, request)
         try:
             refusal = _refusal_in(replies, expected, is_resumed=is_resumed)
@@ -151,11 +154,13 @@ class Linker:
 
 
 def _connect_request(
-    leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool
+    leader: Leader, addresses: tuple[bytes, ...], deadline_ms: int, *, is_resumed: bool
 ) -> tuple[bytes, ...]:
     operands = [leader.cluster_id.encode(), *addresses, b"%d" % is_resumed]
     if leader.protocol > FIRST_PROTOCOL:
         operands += (b"%d" % PROTOCOL, b"%d" % leader.gateway_id)
+    if leader.protocol >= DEADLINE_PROTOCOL:
+        operands.append(b"%d" % deadline_ms)
     return (b"RAFT", b"GATEWAY", b"CONNECT", *operands)
 
 

@@ -233,6 +233,14 @@ def commands_inside(command: Command) -> list[Command]:
     return chosen + _commands_at(command, end)[0]
 
 
+def with_commands(command: Command, commands: list[Command]) -> Command:
+    """Return an EXEC with the same watched keys and other commands."""
+    fields = [*command[: 2 + 2 * command[1]], len(commands)]
+    for one in commands:
+        fields += (len(one), *one)
+    return tuple(fields)
+
+
 def compared_keys(command: Command) -> Command:
     """Return the keys in the conditions of KV TXN, or those that EXEC watches."""
     if command[0] == _EXEC:

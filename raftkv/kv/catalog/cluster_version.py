@@ -112,6 +112,7 @@ SEARCH_INDEXES: Final = VERSION_7
 
 BOUND_USERS: Final = VERSION_8  # the ACL rules db=, alldbs and resetdbs
 RESUMED_REDIRECTS: Final = VERSION_8  # every leader restores both ends of redirected tracking
+SEARCHES_IN_TRANSACTIONS: Final = VERSION_8  # every leader restores and executes them
 
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1

@@ -78,6 +78,7 @@ class Queued(NamedTuple):
         has_failed: A command was rejected while queuing.
         is_plain: No command is local to this node, or audited.
         has_lost_watch: Keys that the client relies on are not watched.
+        has_search: A command reads an index.
     """
 
     queue: list[list[bytes]]
@@ -87,6 +88,7 @@ class Queued(NamedTuple):
     has_failed: bool
     is_plain: bool
     has_lost_watch: bool
+    has_search: bool
 
 
 class MultiState:
@@ -100,6 +102,7 @@ class MultiState:
         is_plain: Every queued command is in `CommandTable.plain`.
         has_refused_watch: A WATCH is among the requests being refused for lack of a leader.
         has_lost_watch: Another request was pipelined behind that WATCH, so EXEC will abort.
+        has_search: A command that reads an index has been checked for the queue.
     """
 
     __slots__ = (
@@ -113,6 +116,7 @@ class MultiState:
         "has_failed",
         "has_lost_watch",
         "has_refused_watch",
+        "has_search",
         "is_plain",
         "queue",
         "queued_bytes",
@@ -128,7 +132,7 @@ class MultiState:
         self.watched: dict[bytes, int] = {}
         self.queued_bytes = 0
         self.has_failed = self.has_refused_watch = self.has_lost_watch = False
-        self.is_plain = True
+        self.is_plain, self.has_search = True, False
         self._request_arguments = self._request_bytes = self._reports = 0
 
     def begin(self) -> None:
@@ -147,7 +151,7 @@ class MultiState:
         self._counted = []
         self.watched = {}
         self.has_failed = self.has_refused_watch = self.has_lost_watch = False
-        self.is_plain = True
+        self.is_plain, self.has_search = True, False
         self._request_arguments = self._request_bytes = self._reports = 0
         self._memory_budget.used_bytes -= self.queued_bytes
         self.queued_bytes = 0
@@ -162,9 +166,25 @@ class MultiState:
             self.has_failed,
             self.is_plain,
             self.has_lost_watch,
+            self.has_search,
         )
         self.discard()
         return queued
+
+    def put_back(self, queued: Queued) -> None:
+        """Undo `take`, because EXEC will be sent again.
+
+        Raises:
+            CommandError: The shared memory budget has no room any more.
+        """
+        try:
+            self.watch([*queued.watched], [*queued.watched.values()])
+            self.begin()
+            self.enqueue(queued.queue, queued.allowed_by, are_plain=queued.is_plain)
+        except CommandError:
+            self.discard()
+            raise
+        self.has_search = queued.has_search
 
     def requests_of(self, replies: list[bytes]) -> list[list[bytes]]:
         """Return the requests that rebuild this open transaction, if `replies` end with theirs."""
@@ -188,6 +208,8 @@ class MultiState:
                     f"ERR a transaction may hold at most {REPORTS_MAX} INFO, CONFIG GET and "
                     "PUBSUB commands"
                 )
+        elif spec.is_search:
+            self.has_search = True
         elif spec.name not in _PUBLISHING:
             check_allowed_in_transaction(spec)
         if self.room <= 0:
@@ -284,6 +306,14 @@ class AuditedRequest(TransactionRequest):
     noted: list[list[bytes]]
 
 
+class SearchingRequest(TransactionRequest):
+    """A transaction request that reads an index; `searching` is all that the client has queued."""
+
+    __slots__ = ("searching",)
+
+    searching: Queued
+
+
 class AnsweredRequest(list[bytes]):
     """Keeps an immediate reply in its place while the requests around it are rerouted."""
 
@@ -297,7 +327,10 @@ class AnsweredRequest(list[bytes]):
 def request_of(queued: Queued, noted: list[list[bytes]]) -> TransactionRequest:
     """Build the `KV EXEC` request for a transaction."""
     request = TransactionRequest()
-    if noted:
+    if queued.has_search:
+        request = SearchingRequest()
+        request.searching = queued
+    elif noted:
         request = AuditedRequest()
         request.noted = noted
     request.commands, request.is_plain = queued.queue, queued.is_plain
@@ -417,6 +450,8 @@ class LocalCommands:
         queue = queued.queue
         logged = [args for args in queue if not is_local(args, logs_messages)]
         request = request_of(queued._replace(queue=logged, counted=_counted(logged)), noted)
+        if isinstance(request, SearchingRequest):
+            request.searching = queued
         self._pending[id(request)] = (
             request,
             [(at, args) for at, args in enumerate(queue) if is_local(args, logs_messages)],

@@ -17,7 +17,6 @@ from raftkv.kv.catalog.databases import client_name
 from raftkv.resp.encoder import SLICE_ELEMENTS, encode_slices
 from raftkv.seams import READ_TIMEOUT, TIMEOUT, Clock, Completion, Failure
 from raftkv.server.clients.session import ConnectionSession
-from raftkv.types import EncodedReply
 
 
 class RunOwner(Protocol):
@@ -200,9 +199,7 @@ class SlicedRun(Run):
     def resolve(self, results: Sequence[object]) -> None:
         """Complete the request; a long list is encoded incrementally as it is written."""
         (result,) = results
-        if isinstance(result, EncodedReply):
-            self.relay(result)
-        elif type(result) is list and len(result) > SLICE_ELEMENTS:
+        if type(result) is list and len(result) > SLICE_ELEMENTS:
             # Only KEYS has such a result.
             shown = client_name if self.database else None
             self.slices = encode_slices(result, self.protocol, shown)

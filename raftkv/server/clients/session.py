@@ -66,6 +66,7 @@ class ConnectionSession:
         is_standalone: The client sees a single Redis master, so the default routing is `proxy`.
         gateway: Address of the resuming gateway that the client comes through, or empty.
         gateway_protocol: The protocol version of that gateway; 0 without one.
+        gateway_deadline_ms: How long a search may wait at that gateway; 0 if it has not said so.
         gateway_id: Names that gateway in its heartbeats; empty if it sends none.
         is_setting_up: That gateway sends only the client's setup, which any node may answer.
         is_absent: That gateway is silent, so blocking commands pass the client over.
@@ -78,6 +79,7 @@ class ConnectionSession:
         "database",
         "floor_index",
         "gateway",
+        "gateway_deadline_ms",
         "gateway_id",
         "gateway_protocol",
         "is_absent",
@@ -118,7 +120,7 @@ class ConnectionSession:
         self.is_tracking = self.is_on_observer = self.is_remote = self.is_redirect_target = False
         self.is_standalone = config.clients.redis_mode == "standalone"
         self.gateway = ""
-        self.gateway_protocol = 0
+        self.gateway_protocol = self.gateway_deadline_ms = 0
         self.gateway_id = b""
         self.is_absent = self.is_setting_up = self.is_pinned_target = False
         self.selected: SelectedDatabase | None = None

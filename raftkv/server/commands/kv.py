@@ -20,9 +20,11 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import INT64_MAX, parse_integer
 from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.apply.registry import PARSERS
+from raftkv.kv.apply.transactions import ABORTED_PREFIX, commands_inside, is_one_read, with_commands
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, check_key
 from raftkv.kv.catalog.databases import parse_database
 from raftkv.kv.catalog.opcodes import (
+    SEARCH_OPCODES,
     AnswerKind,
     Command,
     CompareTarget,
@@ -329,6 +331,29 @@ class KvParser:
             if not errors_as_results:
                 raise
             return _answer_error(error)
+
+
+class SearchingParser(KvParser):
+    """The parser of a KV EXEC that reads an index. Its command must not be logged."""
+
+    def __init__(self, table: CommandTable) -> None:
+        self.table = table
+
+    def __call__(self, arguments: list[bytes], limits: Limits) -> Command:
+        command = self._parse_exec(arguments, limits)
+        others = [one for one in commands_inside(command) if one[0] not in SEARCH_OPCODES]
+        if others and not is_one_read(with_commands(command, others)):
+            raise CommandError(
+                f"{ABORTED_PREFIX}writes, scripts, KEYS and SCAN are not allowed beside a search"
+            )
+        return command
+
+    def _parse_inside(
+        self, args: list[bytes], limits: Limits, *, errors_as_results: bool
+    ) -> Command:
+        if (spec := self.table.resolve(args)).is_search:
+            return spec.parse(args, limits)
+        return super()._parse_inside(args, limits, errors_as_results=errors_as_results)
 
 
 def _parse_of_database(arguments: list[bytes], limits: Limits) -> Command:

@@ -90,6 +90,7 @@ def _connect(context: CommandContext, operands: list[bytes]) -> str:
     resumed, *announced = operands[4:]
     is_resumed, session = _number(resumed) > 0, context.client.session
     session.gateway_protocol = _number(announced[0]) if announced else FIRST_PROTOCOL
+    session.gateway_deadline_ms = _number(announced[2]) if announced[2:] else 0
     _watch(context, announced[1] if announced[1:] else b"")
     context.client.serve_gateway(gateway, address, is_resumed=is_resumed)
     return "OK"

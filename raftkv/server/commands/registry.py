@@ -120,5 +120,6 @@ def standard_commands() -> CommandTable:
     kv_parser = kv.KvParser()
     table = CommandTable({**PARSERS, b"KV": kv_parser}, HANDLERS, RUN_PARSERS)
     kv_parser.table = table
+    table.add_search_form(kv.SearchingParser(table))
     table.by_command[b"raft"].subcommands[b"backup"].make_internal_form(parse_backup_done)
     return table

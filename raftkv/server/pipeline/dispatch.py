@@ -263,7 +263,7 @@ class RequestDispatcher:
             spec = spec if is_audited(spec, arguments) else read_form
         acl_checker = session.acl_checker
         if spec.kind == _SLICED or spec.is_audited:
-            command = for_index(command, session, self._leader_tracker)
+            command = for_index(command, spec, pipeline)
         if acl_checker is None:
             return spec, command
         if (shown := acl_checker.shown_keys(spec.name.upper().encode())) is not None:

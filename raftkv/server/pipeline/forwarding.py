@@ -35,7 +35,7 @@ from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, Failure, Network
 from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.leader_refusals import LINK_LOST, refusal_among
 from raftkv.server.clients.multi import WatchRun
-from raftkv.server.clients.runs import Run, SlicedRun
+from raftkv.server.clients.runs import Run
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.drop_wait import WAIT_MS_MAX
 from raftkv.server.pipeline.forward_frames import (
@@ -56,11 +56,11 @@ from raftkv.server.pipeline.forward_frames import (
 from raftkv.server.pipeline.forward_groups import MALFORMED, JoinedRun, forward_bytes
 from raftkv.server.pipeline.forward_recovery import LostForwards, Sent
 from raftkv.server.pipeline.index_run import IndexRun
+from raftkv.server.pipeline.search_commands import SearchRun
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FORWARD, PEER_FORWARD_REPLIES, PEER_FORWARDS
 
 _RECOVERABLE: Final = (Run, JoinedRun, IndexRun)
-_SEARCHES: Final = (b"FT.SEARCH", b"FT.AGGREGATE", b"FT.CURSOR", b"FT.HYBRID")
 _TOO_LARGE_REASON: Final = "reply too large to be proxied"
 _TOO_MANY_ARGUMENTS: Final = Failure(
     f"more than {OLD_REQUEST_ARGUMENTS_MAX} arguments cannot be proxied until all members have "
@@ -214,12 +214,7 @@ class Forwarder:
     def _is_searching(self, sent: Sent) -> bool:
         """Whether the present leader has this search; it enforces the search's own timeout."""
         run, leader = sent.run, self._context.leader_tracker.leader
-        return (
-            isinstance(run, SlicedRun)
-            and run.requests[run.first][0].upper() in _SEARCHES
-            and leader is not None
-            and sent.term == self._replica.term
-        )
+        return isinstance(run, SearchRun) and leader is not None and sent.term == self._replica.term
 
     def _waits_on_leader(self, sent: Sent) -> bool:
         """Whether the leader delays its reply to this FT.DROPINDEX; see `drop_wait`."""
@@ -253,7 +248,7 @@ class Forwarder:
         """Reply UNKNOWN to the forwarded writes and NOTAPPLIED to the reads."""
         replies: list[bytes] = []
         for request in run.requests[run.first : run.end]:
-            if self._may_write(request):
+            if not isinstance(run, SearchRun) and self._may_write(request):
                 run.asker.mark_unknown()
                 replies.append(encode_error(f"UNKNOWN {reason}"))
             else:

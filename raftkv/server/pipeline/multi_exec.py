@@ -186,7 +186,7 @@ class MultiExec:
         if way is RequestRoute.WAIT:
             return 0
         queued = transaction.take()
-        queue, _, _, watched, has_failed, is_plain, has_lost_watch = queued
+        queue, _, _, watched, has_failed, is_plain, has_lost_watch, _ = queued
         pipeline.update_run_commands()
         self._table.by_command[b"exec"].calls += 1
         local = [] if has_failed or is_plain else [one for one in queue if is_local(one, is_logged)]

@@ -37,12 +37,22 @@ class BatchSource(Protocol):
         """Close without an answer, so that the gateway resumes the client on the leader."""
         ...
 
+    @property
+    def may_end_early(self) -> bool:
+        """Whether `end_before` may be called."""
+        ...
+
+    def end_before(self, position: int) -> None:
+        """Answer only the requests before this position, so that the gateway resends the others."""
+        ...
+
 
 class Numbering:
     """The numbers of one connection's current batch.
 
     Attributes:
         logs_reads: The batch has a write, so its reads cannot be repeated later.
+        waited_ms: The time since the gateway first sent the batch's first request.
         admitted: Number of its requests that have reached the pipeline.
         owed: In a replay, the positions whose kept results have not been requested yet.
         last_ids: The stream ids that `$` stands for, by key.
@@ -65,7 +75,7 @@ class Numbering:
     def begin(self, session_id: int, first: int, waited_ms: int, last_write: int) -> None:
         """Start a batch. Without a session, nothing is numbered."""
         self._session_id, self._first = session_id, first
-        self._waited_ms, self._last_write = waited_ms, last_write
+        self.waited_ms, self._last_write = waited_ms, last_write
         self.logs_reads = last_write >= 0 and session_id != 0
         self.admitted = 0
         self.owed: set[int] | None = None
@@ -137,6 +147,11 @@ class Numbering:
                 self.owed.clear()
         self._propose(commands, completion)
 
+    def end_before(self, request: Request) -> None:
+        """Have the gateway send a request again with those after it; none may have taken effect."""
+        self.admitted = self._position_of(request, 0)
+        self.source.end_before(self.admitted)
+
     def may_report(self, failure: Failure) -> bool:
         """Whether the client may learn of a failure."""
         return self.owed is None and failure.definite and failure.reason in _REFUSALS
@@ -149,7 +164,7 @@ class Numbering:
     def number_attempts(self, run: BlockedRun, request: Request) -> None:
         """Give all attempts of a blocking command its number, and the rest of its timeout."""
         if run.deadline_ms:
-            run.deadline_ms -= min(self._waited_ms, run.pop.timeout_ms - 1)
+            run.deadline_ms -= min(self.waited_ms, run.pop.timeout_ms - 1)
         if self._session_id and run.pop.command[0] in WRITE_OPCODES:
             position = self._position_of(request, 0)
             field = session_field(self._session_id, is_attempt=True)

@@ -27,6 +27,7 @@ from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.index_run import IndexRun, without_once
 from raftkv.server.pipeline.ownership import restrict_scripts
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
+from raftkv.server.pipeline.search_commands import SearchRun, reads_index
 
 _READ: Final = int(Kind.READ)
 _WRITE: Final = int(Kind.WRITE)
@@ -238,6 +239,8 @@ def run_of(pipeline: RequestPipeline, single: Single) -> Run:
         return AuditedRun(pipeline, requests, position, note)
     if spec.kind == _WATCH and pipeline.transaction is not None:
         return WatchRun(pipeline, requests, position, pipeline.transaction)
+    if reads_index(spec):
+        return SearchRun(pipeline, requests, position)
     return (SlicedRun if spec.kind == _SLICED else Run)(pipeline, requests, position, position + 1)
 
 

@@ -1,16 +1,20 @@
-"""Completes the parsing of the commands that name a search index."""
+"""Completes the parsing of the commands that name a search index, and awaits their results."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.catalog.cluster_version import INTRODUCED_IN
-from raftkv.kv.catalog.opcodes import INDEX_OPCODES, SEARCH_OPCODES, Command, Opcode
-from raftkv.search.requests import Reader
-from raftkv.server.clients.session import ConnectionSession
-from raftkv.server.cluster.leader_tracker import LeaderTracker
+from raftkv.kv.catalog.cluster_version import INTRODUCED_IN, SEARCHES_IN_TRANSACTIONS
+from raftkv.kv.catalog.opcodes import INDEX_OPCODES, Command, Opcode
+from raftkv.search.requests import Postponed, Reader
+from raftkv.server.clients.multi import SearchingRequest
+from raftkv.server.clients.runs import Run, SlicedRun
+from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.server.pipeline.index_run import without_once
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.types import EncodedReply
 
 _NOT_UPGRADED: Final = (
     "ERR search is not available before all members of the cluster have been upgraded: "
@@ -18,21 +22,70 @@ _NOT_UPGRADED: Final = (
 )
 
 
-def for_index(command: Command, session: ConnectionSession, node: LeaderTracker) -> Command:
+def for_index(command: Command, spec: CommandSpec, pipeline: RequestPipeline) -> Command:
     """Add the `Reader` to a read of an index; return any other command unchanged.
 
     Raises:
         CommandError: There can be no index in the client's database, or at this cluster version.
     """
+    session, node = pipeline.session, pipeline.context.leader_tracker
     opcode, store = without_once(command)[0], node.replica.store
+    is_search = reads_index(spec)
     if session.database and opcode == Opcode.FT_CREATE:
         raise CommandError("Cannot create index on db != 0")
-    if session.database and (opcode in SEARCH_OPCODES or opcode in INDEX_OPCODES):
+    if session.database and (is_search or opcode in INDEX_OPCODES):
         raise CommandError("ERR search indexes exist only in database 0")
-    if opcode not in SEARCH_OPCODES:
+    if not is_search:
         return command
+    version = SEARCHES_IN_TRANSACTIONS if opcode == Opcode.EXEC else INTRODUCED_IN[opcode]
     # A follower may only be behind.
-    if node.leads and store.cluster_version < INTRODUCED_IN[opcode]:
+    if node.leads and store.cluster_version < version:
         raise CommandError(_NOT_UPGRADED)
     user = store.users.by_name.get(session.user)
-    return (*command, Reader(session.protocol, session.acl_checker, session.user, user))
+    reader = Reader(session.protocol, session.acl_checker, session.user, user)
+    if (numbering := pipeline.numbering) is not None and session.gateway_deadline_ms:
+        reader = reader._replace(
+            waited_ms=numbering.waited_ms, deadline_ms=session.gateway_deadline_ms
+        )
+    return (*command, reader)
+
+
+def reads_index(spec: CommandSpec) -> bool:
+    """Whether a command reads an index, or is a transaction that does."""
+    return spec.kind == Kind.SLICED and (spec.group == "search" or spec.name == "kv|exec")
+
+
+class SearchRun(SlicedRun):
+    """A pending read of an index, which goes back to its gateway if the index is not ready."""
+
+    def __init__(self, pipeline: RequestPipeline, requests: list[list[bytes]], first: int) -> None:
+        super().__init__(pipeline, requests, first, first + 1)
+        self._pipeline = pipeline
+
+    def resolve(self, results: Sequence[object]) -> None:
+        (result,) = results
+        if isinstance(result, EncodedReply):
+            self.relay(result)
+        elif not isinstance(result, Postponed):
+            Run.resolve(self, results)
+        elif result.may_be_resent and self._hand_back():
+            self.relay([])
+        else:
+            Run.resolve(self, [result.error])
+
+    def _hand_back(self) -> bool:
+        """End the gateway's batch before this request, if possible. No later one has started."""
+        pipeline, request = self._pipeline, self.requests[self.first]
+        numbering, transaction = pipeline.numbering, pipeline.transaction
+        if numbering is None or transaction is None or not numbering.source.may_end_early:
+            return False
+        if isinstance(request, SearchingRequest):
+            try:
+                transaction.put_back(request.searching)
+            except CommandError:
+                return False
+            pipeline.local_commands = None
+            pipeline.update_run_commands()
+        pipeline.backlog.requests = []
+        numbering.end_before(request)
+        return True

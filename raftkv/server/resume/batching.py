@@ -110,11 +110,13 @@ def cut_batch(
     requests: list[Request],
     is_denied: Callable[[Request], bool],
     *,
+    has_search: bool = False,
     carries_pushes: bool = False,
     can_follow: Callable[[int], bool] | None = None,
 ) -> tuple[int, int, bool]:
     """Find the first requests that can be replayed together.
 
+    `has_search` says that the client's open transaction reads an index, so its EXEC runs alone.
     `can_follow` says whether a client that redirects its invalidations to a CLIENT ID can be
     resumed. It is None if the link can resume neither end of a redirect.
 
@@ -139,7 +141,8 @@ def cut_batch(
             # It is only refused, but a SELECT that is refused closes the connection.
             handling = Handling.ALONE
         else:
-            handling = handling_of(spec, request)
+            is_alone = has_search and spec.name == "exec"
+            handling = Handling.ALONE if is_alone else handling_of(spec, request)
             if handling is Handling.RELAYED and carries_pushes:
                 handling = _handling_with_pushes(table, spec, request, can_follow)
         changes_state = changes_state or spec is None or spec.kind in (Kind.LOCAL, Kind.WATCH)

@@ -6,6 +6,7 @@ quotas and buffer limits as the input of any client.
 Invariants:
 * A resent batch is fenced, and then replayed up to its last executed request. It is answered only
   if every executed request got its kept result.
+* A batch ends before a search whose index is not ready, which then waits at the gateway.
 * Only the leader answers. A connection that just closes is resumed; CLOSE ends the client's too.
 * Push messages are part of the answer while a batch runs, and have their own frames otherwise.
 
@@ -107,6 +108,7 @@ class GatewayLink:
         self._is_relayed = self._input_has_ended = self._has_sent_part = False
         self._is_busy = False  # the gateway awaits an answer
         self._taken = 0  # requests that are being executed
+        self._is_cut_short = False  # the batch has ended before some that were taken
         self._away_id = 0  # the client's id, once the gateway has announced its return
         self._resent: tuple[Request, ...] = ()  # requests that wait for their fence
         self._changes_state = self.is_resuming = self._has_reported_block = False
@@ -197,6 +199,7 @@ class GatewayLink:
                 self._table,
                 requests,
                 self._is_denied,
+                has_search=self._connection.transaction.has_search,
                 carries_pushes=self._pushes is not None,
                 can_follow=(
                     targets.can_be_followed if targets.is_supported(self._connection) else None
@@ -401,7 +404,7 @@ class GatewayLink:
         self.frames_replies = True
         if numbering is None or pipeline.quitting:
             return
-        if not self._taken:
+        if not (self._taken or self._is_cut_short):
             self._send_pushes()
             if self._resent and numbering.owed:
                 self._taken = len(self._resent)
@@ -414,6 +417,16 @@ class GatewayLink:
                 self._refuse("a request that was executed is now refused")
             else:
                 self._answer(numbering)
+
+    @property
+    def may_end_early(self) -> bool:
+        numbering = self._pipeline.numbering
+        # A hook may still hold requests, and would pass them on later.
+        is_whole = numbering is not None and numbering.admitted == self._taken
+        return is_whole and not (self._input_has_ended or self._pipeline.quitting)
+
+    def end_before(self, position: int) -> None:
+        self._taken, self._is_cut_short = position, True
 
     def _blocked(self, numbering: Numbering) -> None:
         if numbering.owed is not None:
@@ -457,7 +470,8 @@ class GatewayLink:
             if numbering.owed is not None and (message := pushes.invalidation_after_replay()):
                 self._append([message])
         answer = self._frame_of_replies(frames.ANSWER, self._taken)
-        self._is_busy, self._taken, self._resent = False, 0, ()
+        self._is_busy = self._is_cut_short = False
+        self._taken, self._resent = 0, ()
         numbering.end()
         self._connection.write(parts + answer if parts else answer)
 

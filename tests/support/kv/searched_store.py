@@ -15,7 +15,7 @@ from raftkv.search.engine import SearchEngine
 from raftkv.search.indexer import Shared
 from raftkv.search.query.aggregate_options import parse_aggregate_options, parse_cursor_options
 from raftkv.search.query.options import parse_options
-from raftkv.search.requests import Reader, Request
+from raftkv.search.requests import Postponed, Reader, Request
 from raftkv.types import EncodedReply
 from tests.support.kv.commands import command
 from tests.support.kv.driver import apply, store_at
@@ -59,12 +59,13 @@ class SearchedStore:
         while self.engine.has_work:
             self.turn()
 
-    def submit(self, query, line="", *words, protocol=2, parse=parse_options):
+    def submit(self, query, line="", *words, protocol=2, parse=parse_options, waited_ms=0):
         """Return a list that will receive the decoded reply. The query None is FT.INFO."""
         replies = []
 
         def finish(result):
             reader = hiredis.Reader(encoding="utf-8", errors="replace", replyError=CommandError)
+            result = result.error if isinstance(result, Postponed) else result
             is_encoded = isinstance(result, EncodedReply)
             if isinstance(result, ErrorReply):
                 result = CommandError(result.message)
@@ -74,7 +75,8 @@ class SearchedStore:
 
         dialect = ("DIALECT", 2) if parse in (parse_options, parse_aggregate_options) else ()
         options = parse([*map(_bytes, (*dialect, *shlex.split(line), *words))])
-        query, sender = None if query is None else _bytes(query), Reader(protocol, None, b"", None)
+        query = None if query is None else _bytes(query)
+        sender = Reader(protocol, None, b"", None, waited_ms)
         self.engine.submit(Request(b"i", query, options, sender, finish, bool, self.shared.now_ms))
         return replies
 

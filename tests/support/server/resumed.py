@@ -17,9 +17,17 @@ class ResumedClient:
     """
 
     def __init__(
-        self, cluster, gateway_user="", pool=None, protocol=frames.PROTOCOL, gateway_id=""
+        self,
+        cluster,
+        gateway_user="",
+        pool=None,
+        protocol=frames.PROTOCOL,
+        gateway_id="",
+        deadline_ms=0,
     ):
         self._announced = f" {protocol} {gateway_id}" if protocol > frames.FIRST_PROTOCOL else ""
+        if deadline_ms:
+            self._announced = f" {protocol} {gateway_id or 1} {deadline_ms}"
         self.cluster, self._gateway_user = cluster, gateway_user
         if pool is None:
             pool = SessionPool(lambda: None)

@@ -45,6 +45,15 @@ def test_search_sees_one_revision_while_writes_outpace_the_index(store):
     assert (replies[0][0], 10 <= seen < number) == (3, True)
 
 
+@pytest.mark.usefixtures("_single_steps")
+def test_a_search_that_has_waited_at_its_gateway_is_served_first(store):
+    queued = [store.submit(SLOW_QUERY) for _ in range(20)]
+    resent = store.submit("*", waited_ms=4000)
+    while not resent:
+        store.turn()
+    assert not any(queued)
+
+
 def test_expired_keys_fields_and_leases_are_hidden_before_their_removal(store):
     apply(store.store, [grant(), (Opcode.LEASE_ATTACH, 7, 10, b"c")])
     store.write("HSET d g old n invalid")

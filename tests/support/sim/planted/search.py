@@ -15,7 +15,6 @@ _DISTRIBUTE = SearchEngine._distribute
 def _serve_first(indexer: Indexer, index):
     """Answer the waiting searches, and only then index the changes."""
     if indexer.is_built:
-        indexer._admit()
         yield from indexer._serve(index)
     yield from _CATCH_UP(indexer, index)
 

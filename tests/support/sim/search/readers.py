@@ -1,7 +1,8 @@
 """Sends FT.SEARCH, FT.INFO and FT._LIST, and compares each reply with a scan of the record.
 
-A reply must show the state in which `Indexer._admit` took its request. Leaders are asked
-linearizably. Other nodes are asked without a read barrier, to check the indexes that they keep.
+A reply must show the state in which `Indexer._admit` took its request, or in which its
+transaction began. Leaders are asked linearizably. Other nodes are asked without a read barrier, to
+check the indexes that they keep.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ import hiredis
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.reads.expiry import CANNOT_EXPIRE
 from raftkv.seams import Failure
-from raftkv.search.requests import Reader, Request
+from raftkv.search.requests import Postponed, Reader, Request
 from raftkv.types import Term
-from tests.support.kv.commands import command
+from tests.support.kv.commands import command, multi
 from tests.support.sim.clients.expiry import GRACE_MS, LeaderClocks
 from tests.support.sim.clients.read_levels import read_at_some_level
 from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
@@ -30,7 +31,7 @@ from tests.support.sim.search.scan import Document, Index, Query, as_dict
 
 NAMES = (b"first", b"second", b"third")
 EQUALS_SCAN = "searches_equal_a_scan"
-_LATE = ("NOTAPPLIED the index", "ERR Timeout limit", CANNOT_EXPIRE.message)
+_LATE = ("NOTAPPLIED the index", "ERR Timeout limit", CANNOT_EXPIRE.message, STOPPED.message)
 _MISSING = ("no such index", "Unknown index name")
 
 
@@ -50,6 +51,7 @@ class _Read:
     term: Term
     sent_ms: float
     admitted_at: int = 0
+    is_in_transaction: bool = False
 
 
 class SearchReaders:
@@ -65,8 +67,8 @@ class SearchReaders:
         self.record = Record(cluster)
         self._require = self.record.require
         self._clocks = LeaderClocks(cluster)
-        # Each has a user name of its own.
-        self._reads: dict[bytes, _Read] = {}
+        # Each read or transaction has a user name of its own.
+        self._reads: dict[bytes, list[_Read]] = {}
         self._checked_at: dict[bytes, int] = {}
         self._turned_at: dict[str, int] = {}
         self.events: defaultdict[str, set[str]] = defaultdict(set)
@@ -78,8 +80,8 @@ class SearchReaders:
 
     def admitted(self, requests: Iterable[Request]) -> None:
         for request in requests:
-            read = self._reads[request.reader.user_name]
-            read.admitted_at = read.node.replica.store.applied_index
+            for read in self._reads[request.reader.user_name]:
+                read.admitted_at = read.node.replica.store.applied_index
 
     def _turned(self, node: SimNode) -> None:
         """Search in the short time for which a store holds what has expired."""
@@ -94,6 +96,8 @@ class SearchReaders:
         if dice.random() < 0.05:
             slot = SimSlot(partial(self._listed, node, self._cluster.floors.now), asked=node)
             read_at_some_level(node, [command("FT._LIST")], slot)
+        elif dice.random() < 0.15:
+            self._read_together(node, [dice.choice(NAMES) for _ in range(3)])
         else:
             query = Query.drawn(dice) if dice.random() < 0.9 else None
             self.read(node, dice.choice(NAMES), query, linearizable=node.replica.is_leader)
@@ -103,11 +107,30 @@ class SearchReaders:
     ) -> None:
         cluster, user = self._cluster, b"reader%d" % len(self._reads)
         floor = cluster.floors.now if linearizable else None
-        self._reads[user] = _Read(node, name, query, floor, node.replica.term, cluster.world.now_ms)
+        read = _Read(node, name, query, floor, node.replica.term, cluster.world.now_ms)
+        self._reads[user] = [read]
         words = ("FT.INFO", name) if query is None else query.request(name)
         request = (*command(*words), Reader(2, None, user, None))
-        slot = SimSlot(partial(self._answered, self._reads[user]), asked=node)
+        slot = SimSlot(partial(self._answered, read), asked=node)
         node.replica.reads.read_sliced(request, slot, linearizable=linearizable)
+
+    def _read_together(self, node: SimNode, names: list[bytes]) -> None:
+        cluster, user, replica = self._cluster, b"reader%d" % len(self._reads), node.replica
+        sent = cluster.floors.now if replica.is_leader else None, replica.term, cluster.world.now_ms
+        reads = self._reads[user] = [
+            _Read(node, name, Query.drawn(self._dice), *sent, is_in_transaction=True)
+            for name in names
+        ]
+
+        def answered(results: Any, failure: Failure | None) -> None:
+            for position, read in enumerate(reads):
+                is_list = failure is None and isinstance(results[0], list)
+                self._answered(read, [results[0][position]] if is_list else results, failure)
+
+        searches = multi(*(command(*read.query.request(read.name)) for read in reads))
+        request = (*searches, Reader(2, None, user, None))
+        slot = SimSlot(answered, asked=node)
+        replica.reads.read_sliced(request, slot, linearizable=replica.is_leader)
 
     # ------------------------------------------------------------------ replies
 
@@ -124,13 +147,15 @@ class SearchReaders:
 
     def _answered(self, read: _Read, results: Any, failure: Failure | None) -> None:
         node, reply = read.node, results and results[0]
+        reply = reply.error if isinstance(reply, Postponed) else reply
         error = reply.message if isinstance(reply, ErrorReply) else ""
         is_unready = reply and not error and not read.query and as_dict(reply)["indexing"]
         if failure is not None or error.startswith(_LATE) or is_unready:
             self._cluster.note("search_refused")
             return
         self._require(not error or error.endswith(_MISSING), "searches_do_not_fail", read, error)
-        at = node.replica.store.applied_index if error else read.admitted_at
+        at = node.replica.store.applied_index
+        at = at if error and not read.is_in_transaction else read.admitted_at
         self._check_floor(node, at, read.floor)
         state, subject = self.record.at(at), f"{node.name} at entry {at}: {read.name}"
         index = state.indexes.get(read.name)
@@ -176,6 +201,8 @@ class SearchReaders:
             names |= {f"finds_{read.query.kind}", f"finds_{index.key_type.lower()}"}
         if has_results and read.query.is_grouped:
             names.add("finds_groups")
+        if has_results and read.is_in_transaction:
+            names.add("in_transaction")
         if has_invalid:
             names.add("with_invalid_documents")
         now = self.record.at(read.node.replica.store.applied_index)

@@ -11,6 +11,7 @@ from raftkv.kv import store
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica import search_manager
 from raftkv.search import deletion, engine, indexer
+from raftkv.search.transaction import Transaction
 from tests.support.sim.cluster import SimCluster
 from tests.support.sim.disasters.life import Mixture, Run, converge, start
 from tests.support.sim.disasters.stories import suffer
@@ -28,7 +29,8 @@ _GOALS = """
     after_flush after_expiry after_field_expiry after_lease_expiry after_eviction after_dry_run
     after_stopped_write after_snapshot after_restart after_rename after_swap after_trimming after_dd
     dd_keeps_changed dd_keeps_invalid finds_hash finds_json finds_unsorted finds_sorted
-    finds_groups finds_nearest finds_within overtaken_by_writes with_invalid_documents
+    finds_groups finds_nearest finds_within overtaken_by_writes in_transaction
+    with_invalid_documents
 """
 # What a sweep must have met.
 SEARCH_GOALS = tuple(f"search_{name}" for name in _GOALS.split())
@@ -58,13 +60,21 @@ def changing_documents(run: Run, faults_ms: float = FAULTS_MS) -> SimCluster:
     dice, mix = random.Random(f"indexes of seed {run.seed}"), draw(run.seed)
     mix = replace(mix, limits=replace(mix.limits, maxmemory=0))
     cluster = run.cluster(dice.choice(_MIXTURES).roles, mix)
-    readers, admit = SearchReaders(cluster), indexer.Indexer._admit
+    readers, admit, begin = SearchReaders(cluster), indexer.Indexer._admit, Transaction.begin
 
-    def watched_admit(self: indexer.Indexer) -> None:
+    def watched_admit(self, requests):
         readers.admitted(self.waiting)
-        admit(self)
+        admit(self, requests)
 
-    with _scaled_down(dice), patched(indexer.Indexer, _admit=watched_admit):
+    def watched_begin(self, state):
+        readers.admitted(self.requests)
+        return begin(self, state)
+
+    with (
+        _scaled_down(dice),
+        patched(indexer.Indexer, _admit=watched_admit),
+        patched(Transaction, begin=watched_begin),
+    ):
         start(cluster)
         ask(cluster, [(int(Opcode.CACHE_ADD), db, CACHED, _CACHE_BYTES) for db in (0, 1)])
         with RandomGuard(run.seed).installed():

@@ -145,14 +145,20 @@ def test_other_databases_have_no_indexes(cluster, admin, via):
     assert admin("SELECT 1", f"KV ONCE 1 1 1 {DROP}")[1] == others[0]
 
 
-def test_transactions_and_scripts_may_only_list_indexes(admin):
-    for one in (CREATE, SEARCH, INFO, DROP, *ROWS):
+def test_logged_transactions_and_scripts_may_only_list_indexes(admin):
+    for one in (CREATE, SEARCH, INFO, DROP, *ROWS, "FT.ALIASADD a i"):
         counted = f"{len(one.split())} {one}"
-        _, queued, aborted = admin("MULTI", one, "EXEC")
-        assert aborted.startswith("EXECABORT")
-        wrapped = (f"KV TXN 0 1 {counted} 0", f"KV EXEC 0 1 {counted}", f"{CALL} {one}")
-        for reply in (queued, *admin(*wrapped, f"KV EVAL 1 {CALL} {one}")):
+        for replies in (
+            admin("MULTI", one, "DEL b:1", "EXEC"),
+            admin("MULTI", "DEL b:1", one, "EXEC"),
+        ):
+            assert replies[-1].startswith("EXECABORT")
+            assert "not allowed" in str(replies)
+        wrapped = (f"KV TXN 0 1 {counted} 0", f"KV EXEC 0 2 {counted} 2 DEL b:1", f"{CALL} {one}")
+        for reply in admin(*wrapped, f"KV EVAL 1 {CALL} {one}"):
             assert "not allowed" in str(reply)
+        assert isinstance(admin(f"KV ONCE 1 1 1 KV EXEC 0 1 {counted}")[0], str)
+    assert admin(SEARCH) == [FOUND]
     assert admin("MULTI", "FT._LIST", "EXEC", f"{CALL} FT._LIST")[2:] == [[[b"i"]], [b"i"]]
 
 
@@ -220,9 +226,10 @@ def test_aggregations_wait_for_an_upgrade_that_searches_do_not_need():
         for name in cluster.servers:
             server.replica.cluster.version_upgrade.lost(name)
         server.replica.store._keyspace.cluster_version = SEARCH_INDEXES
-    created, found, *refused = connect(cluster, "leader")(CREATE, SEARCH, *ROWS)
+    newer = (*ROWS, "FT.ALIASADD a i", f"KV EXEC 0 1 3 {SEARCH}")
+    created, found, *refused = connect(cluster, "leader")(CREATE, SEARCH, *newer)
     assert (created, found) == (b"OK", [0])
-    assert ["have been upgraded" in reply for reply in refused] == [True] * len(ROWS)
+    assert ["have been upgraded" in reply for reply in refused] == [True] * len(newer)
 
 
 @pytest.mark.usefixtures("admin")
@@ -239,3 +246,172 @@ def test_a_forwarded_search_may_outlast_the_request_timeout(cluster, monkeypatch
     assert client.replies() == []
     monkeypatch.undo()
     assert cluster.replies(client) == [FOUND]
+
+
+# ---------------------------------------------------------------------- aliases
+
+
+@pytest.mark.parametrize("via", ROUTES[:2] + ROUTES[3:])
+def test_an_alias_stands_for_its_index_until_it_moves(cluster, admin, via):
+    ask, search = connect(cluster, via), "FT.SEARCH books * NOCONTENT"
+    admin("FT.CREATE j PREFIX 1 c: SCHEMA t TAG", "HSET c:1 t new")
+    assert ask("FT.ALIASADD books i", search) == [b"OK", [1, b"b:1"]]
+    assert ask("FT.ALIASUPDATE books j", search) == [b"OK", [1, b"c:1"]]
+    (info,) = ask("FT.INFO books")
+    assert (info[:2], info[-2:]) == ([b"index_name", b"j"], [b"aliases", [b"books"]])
+    assert ask("FT._LIST", "FT.DROPINDEX books DD", "EXISTS c:1") == [[b"i", b"j"], b"OK", 0]
+    assert ask(search, "FT.ALIASDEL books") == ["ERR books: no such index", "Alias does not exist"]
+
+
+def test_an_alias_gives_a_user_no_access_to_its_index(cluster, admin):
+    admin("FT.ALIASADD books i", "FT.CREATE own PREFIX 1 a: SCHEMA t TAG")
+    ask = connect(cluster, "gateway", "+@all ~a:*")
+    requests = [one.replace(" i", " books", 1) for one in (SEARCH, INFO, DROP, *ROWS)]
+    requests += ["FT.ALIASADD mine i", "FT.ALIASUPDATE books own", "FT.ALIASDEL books"]
+    assert ask(*requests) == [DENIED] * len(requests)
+    assert all(b"to access" in one for one in admin(*(f"ACL DRYRUN u {r}" for r in requests)))
+    assert ask("MULTI", requests[0], "EXEC")[-1] == [DENIED]
+    assert ask("FT.CREATE books PREFIX 1 a: SCHEMA t TAG") == ["Index already exists"]
+    assert admin(requests[0]) == [FOUND]
+
+
+def test_a_cursor_stays_with_its_index_and_its_permissions_when_the_alias_moves(cluster, admin):
+    admin(
+        "HSET a:1 t own",
+        "HSET a:2 t x",
+        "FT.ALIASADD books i",
+        "FT.CREATE j PREFIX 1 a: SCHEMA t TAG",
+    )
+    ask = connect(cluster, "leader", "+@all ~*")
+    ((_, number),) = ask("FT.AGGREGATE books * LOAD 1 @t WITHCURSOR COUNT 1")
+    admin("FT.ALIASUPDATE books j")
+    ((page, number),) = ask(f"FT.CURSOR READ books {number}")
+    assert page == [1, [b"t", b"own"]]
+    cluster.set_user("u", "resetkeys ~a:*")
+    assert ask(f"FT.CURSOR READ books {number}") == [DENIED]
+
+
+def test_a_waiting_search_follows_its_alias(cluster, admin, monkeypatch):
+    admin("FT.CREATE j PREFIX 1 c: SCHEMA t TAG", "FT.ALIASADD books j")
+    client = cluster.client("leader")
+    with monkeypatch.context() as patch:
+        patch.setattr(SearchManager, "_work", lambda _: None)
+        cluster.send(client, "FT.SEARCH books *")
+        cluster.sim.run(20)
+        admin("FT.ALIASUPDATE books i")
+    assert cluster.replies(client) == [FOUND]
+
+
+# ---------------------------------------------------------------------- transactions
+
+
+@pytest.mark.parametrize("via", ROUTES)
+def test_a_transaction_that_only_reads_may_search_without_the_log(cluster, admin, via):
+    ask, store = connect(cluster, via), cluster.server("leader").replica.store
+    requests = (SEARCH, "HGET b:1 t", AGGREGATE, "FT.SEARCH none *", f"{SEARCH} LIMIT", "PING")
+    logged = store.applied_index
+    found, value, rows, missing, malformed, pong = ask("MULTI", *requests, "EXEC")[-1]
+    assert (found, value, rows, pong) == (FOUND, b"secret", [1, [b"t", b"secret"]], b"PONG")
+    assert (missing, malformed[:3]) == ("ERR none: no such index", "ERR")
+    assert store.applied_index == logged
+    assert ask("MULTI", INFO, "CONFIG GET none", "EXEC", "SET k v")[-2][0][:2] == [
+        b"index_name",
+        b"i",
+    ]
+    assert "database 0" in ask("SELECT 1", "MULTI", SEARCH, "EXEC")[-1]
+
+
+@pytest.mark.parametrize("via", ["follower", "gateway"])
+def test_a_changed_key_aborts_a_transaction_that_searches(cluster, admin, via):
+    ask = connect(cluster, via)
+    assert ask("WATCH k", "MULTI", SEARCH, "EXEC", "WATCH k")[-2] == [FOUND]
+    admin("SET k v")
+    assert ask("MULTI", SEARCH, "EXEC")[-1] is None
+
+
+def test_a_transaction_sees_one_revision_of_all_its_indexes_and_keys(cluster, admin, monkeypatch):
+    admin("FT.CREATE j PREFIX 1 b: SCHEMA t TAG", "FT.SEARCH j *")
+    client = cluster.client("leader")
+    with monkeypatch.context() as patch:
+        patch.setattr(SearchManager, "_work", lambda _: None)
+        admin("HSET b:1 t before")
+        cluster.send(client, "MULTI", "FT.SEARCH i *", "HGET b:1 t", "FT.SEARCH j *", "EXEC")
+        cluster.sim.run(50)
+        admin("HSET b:1 t after", "HSET b:2 t after")
+    found = [1, b"b:1", [b"t", b"before"]]
+    assert cluster.replies(client)[-1] == [found, b"before", found]
+    assert admin("FT.SEARCH j @t:{after} LIMIT 0 0") == [[2]]
+
+
+def test_a_read_beside_a_search_is_tracked(cluster, admin):
+    client = cluster.client("leader")
+    cluster.ask(client, "HELLO 3", "CLIENT TRACKING ON", "MULTI", SEARCH, "GET k", "EXEC")
+    admin("SET k v")
+    cluster.sim.run(100)
+    assert client.replies() == [[b"invalidate", [b"k"]]]
+    client.lose()
+
+
+# ---------------------------------------------------------------------- waiting at the gateway
+
+
+def ask_while_stalled(cluster, client, duration_ms, *requests):
+    """Return the replies that arrive while no node does any work on indexes."""
+    world = cluster.sim.world
+    ends_ms = world.now_ms + duration_ms
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(SearchManager, "_is_prepared", lambda _: False)
+        client.start(*requests)
+        while client.conversation.queue.requests and world.now_ms < ends_ms:
+            cluster.sim.run_until(client.receive)
+            cluster.sim.run(500)
+            if world.now_ms < ends_ms:
+                client.start()
+    return client.take_output()
+
+
+@pytest.mark.parametrize("cause", [f"FT.DROPINDEX i;{CREATE}", "HSET b:1 t secret"])
+def test_a_search_waits_at_the_gateway_between_the_requests_around_it(cluster, admin, cause):
+    client, add = ResumedClient(cluster, deadline_ms=30_000), "INCR n"
+    requests = (*cause.split(";"), add, "GET n", SEARCH, "GET n", "MULTI", add, "EXEC")
+    assert ask_while_stalled(cluster, client, 4500, *requests)[-2:] == [1, b"1"]
+    assert not cluster.server("leader").replica.search.engine.indexers[b"i"].waiting
+    assert client.replies() == [FOUND, b"1", b"OK", b"QUEUED", [2]]
+
+
+@pytest.mark.parametrize("has_failover", [False, True])
+def test_a_transaction_waits_at_the_gateway_with_its_watched_keys(has_failover):
+    cluster = ServedCluster()
+    client, other = ResumedClient(cluster, deadline_ms=30_000), connect(cluster, "leader")
+    for change, expected in (("GET k", [FOUND, []]), ("SET k v", None)):
+        requests = (
+            "HSET b:1 t secret",
+            CREATE,
+            "WATCH k",
+            "MULTI",
+            SEARCH,
+            "CONFIG GET none",
+            "EXEC",
+        )
+        assert ask_while_stalled(cluster, client, 4500, *requests)[-1] == b"QUEUED"
+        other(change)
+        if has_failover and expected is None:
+            cluster.kill_leader()
+            client.lose()
+        assert client.replies() == [expected]
+        assert client.ask("FT.DROPINDEX i") == [b"OK"]
+
+
+@pytest.mark.parametrize(
+    ("deadline_ms", "option", "waits_ms"),
+    [(6000, "", 6000), (30_000, "TIMEOUT 5000", 5000), (0, "", 3500)],
+)
+@pytest.mark.usefixtures("admin")
+def test_the_deadline_or_a_timeout_ends_the_wait_and_not_the_connection(
+    cluster, deadline_ms, option, waits_ms
+):
+    client, begun_ms = ResumedClient(cluster, deadline_ms=deadline_ms), cluster.sim.world.now_ms
+    requests = ("FT.CREATE j SCHEMA t TAG", f"FT.SEARCH j * {option}", "PING")
+    _, error, pong = ask_while_stalled(cluster, client, 20_000, *requests)
+    assert (error, pong) == ("NOTAPPLIED the index j is being built (0%)", b"PONG")
+    assert waits_ms <= cluster.sim.world.now_ms - begun_ms < waits_ms + 2500
