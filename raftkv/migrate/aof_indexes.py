@@ -11,9 +11,9 @@ from raftkv.migrate.indexes import (
     OTHER_DATABASE,
     SYNONYMS,
     UNNAMED,
+    Alias,
     Indexes,
     about,
-    alias_of,
     schema_or_reason,
 )
 from raftkv.migrate.redis_records import Command, LeftOut
@@ -31,7 +31,7 @@ def change_indexes(indexes: Indexes, command: Command, database: int, left_out: 
     if found is None or len(command) < 2:
         return False
     verb, name, options = found[1], command[1], [*map(bytes.upper, command[2:])]
-    target = next((one for one in indexes if indexes.get(name) == alias_of(one)), name)
+    target = named.index if isinstance(named := indexes.get(name), Alias) else name
     if verb == b"CREATE":
         indexes.setdefault(name, OTHER_DATABASE if database else schema_or_reason(command[2:]))
     elif verb == b"RESTORE":
@@ -40,9 +40,9 @@ def change_indexes(indexes: Indexes, command: Command, database: int, left_out: 
         if target != name:
             del indexes[name]
         if options:
-            indexes.setdefault(name, alias_of(command[2]))
+            indexes.setdefault(name, Alias(command[2]))
     elif verb.startswith(b"DROP"):
-        for one in [one for one in indexes if one == target or indexes[one] == alias_of(target)]:
+        for one in [one for one in indexes if one == target or indexes[one] == Alias(target)]:
             del indexes[one]
         # Current releases log each deletion, and then a drop that keeps the documents.
         if b"DD" in options or (verb == b"DROP" and b"KEEPDOCS" not in b"".join(options)):

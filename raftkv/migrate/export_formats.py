@@ -12,7 +12,6 @@ from raftkv.backup.records import FileKind, RecordReader, RecordWriter
 from raftkv.client.protocol import encode_request
 from raftkv.kv.algorithms.crc64 import crc64
 from raftkv.kv.commands.hash_value import ExpiringHash
-from raftkv.kv.commands.index_schema import arguments_of
 from raftkv.kv.commands.json.value import Document
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.writer import (
@@ -23,9 +22,8 @@ from raftkv.kv.rdb.writer import (
     write_value,
 )
 from raftkv.kv.state.entries import Value
-from raftkv.kv.state.indexes import Schema
 from raftkv.migrate.exporter import ExportReport
-from raftkv.migrate.indexes import create_command
+from raftkv.migrate.indexes import Named, create_command, exported_arguments
 from raftkv.migrate.jsonl import Part, line_of, parts_of_value, replay_commands
 from raftkv.migrate.rdb_indexes import INDEX_FIELD
 from raftkv.migrate.rdb_server import RdbServer, top_level_globals
@@ -88,7 +86,7 @@ class TextWriter:
             self._put(part)
         self._report.keys += 1
 
-    def finish(self, libraries: dict[bytes, bytes], indexes: dict[bytes, Schema]) -> None:
+    def finish(self, libraries: dict[bytes, bytes], indexes: dict[bytes, Named]) -> None:
         self._report.indexes = len(indexes)
         self._report.libraries = len(libraries)
         for name, code in sorted(libraries.items()):
@@ -97,8 +95,8 @@ class TextWriter:
             self._report.warn("search indexes need a server with the search module")
             # A resumed export does not know which database the file has selected.
             self._write(encode_request((b"SELECT", b"0")))
-        for name, schema in indexes.items():
-            self._put(Part(name, "index", arguments_of(schema)))
+        for name, named in indexes.items():
+            self._put(Part(name, "index", exported_arguments(named)))
 
     def _put(self, part: Part) -> None:
         if self._is_json:
@@ -216,7 +214,7 @@ class RdbWriter:
             else:
                 yield name, code
 
-    def finish(self, libraries: dict[bytes, bytes], indexes: dict[bytes, Schema]) -> None:
+    def finish(self, libraries: dict[bytes, bytes], indexes: dict[bytes, Named]) -> None:
         self._report.indexes = len(indexes)
         libraries = dict(self._loadable(libraries))
         self._report.libraries = len(libraries)
@@ -224,12 +222,12 @@ class RdbWriter:
         self._report.rdb_version = version
         self._report.rdb_readers = self._only_reader or _RDB_READERS[version]
         head = [(b"VALKEY%03d" if version == _OF_VALKEY else b"REDIS%04d") % version]
-        for name, schema in indexes.items():
+        for name, named in indexes.items():
             self._report.warn(
                 "only raftkv reads the search indexes in this file; "
                 "--format resp also creates them on Redis"
             )
-            command = encode_request(create_command(name, schema))
+            command = encode_request(create_command(name, named))
             head.append(_AUXILIARY + write_string(INDEX_FIELD) + write_string(command))
         head += (_FUNCTION + write_string(code) for _, code in sorted(libraries.items()))
         self._blocks.write(b"")

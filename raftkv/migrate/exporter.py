@@ -18,10 +18,10 @@ from raftkv.kv.catalog.databases import DATABASES, client_name, database_of, pre
 from raftkv.kv.snapshot.key_reader import KeyReader
 from raftkv.kv.state.edits import type_name
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline
-from raftkv.kv.state.indexes import Definitions, Schema
+from raftkv.kv.state.indexes import Definitions
 from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.store import KvStore
-from raftkv.migrate.indexes import UNNAMED, about, read_indexes, schemas_of
+from raftkv.migrate.indexes import UNNAMED, Named, about, named_in, read_indexes
 from raftkv.migrate.jsonl import staging_key
 from raftkv.migrate.redis_records import Clients, LeftOut, denies_database
 from raftkv.migrate.staging import sender
@@ -121,8 +121,8 @@ class State(NamedTuple):
         """Return the source code of the function libraries, by name."""
         return {name: one.text for name, one in self.scripts.libraries.items()}
 
-    def indexes(self, _report: ExportReport) -> dict[bytes, Schema]:
-        return schemas_of(self.definitions)
+    def indexes(self, _report: ExportReport) -> dict[bytes, Named]:
+        return named_in(self.definitions)
 
     def keys(self, wanted: Filter, report: ExportReport) -> Iterator[WholeKey]:
         """Yield the keys that had not expired at this moment."""
@@ -177,7 +177,7 @@ class Scan(NamedTuple):
             return {}
         return {one[b"library_name"]: one[b"library_code"] for one in listed}
 
-    def indexes(self, report: ExportReport) -> dict[bytes, Schema]:
+    def indexes(self, report: ExportReport) -> dict[bytes, Named]:
         """Return the search indexes that the user may read, and report the others."""
         try:
             found = read_indexes(sender(self.clients(0)))
@@ -188,7 +188,7 @@ class Scan(NamedTuple):
                 report.warn(about(name, f"not exported: {one}"))
             elif isinstance(one, str):
                 report.left_out.refused.append(about(name, one))
-        return {name: one for name, one in found.items() if isinstance(one, Schema)}
+        return {name: one for name, one in found.items() if not isinstance(one, str)}
 
     def pages(
         self, wanted: Filter, report: ExportReport, *, cursor: int, count: int

@@ -35,9 +35,8 @@ from raftkv.kv.catalog.databases import (
     prefix_in,
 )
 from raftkv.kv.catalog.key_specs import key_positions
-from raftkv.kv.state.indexes import Schema
 from raftkv.migrate.deadlines import ExpiryWatch
-from raftkv.migrate.indexes import OTHER_DATABASE, schema_or_reason
+from raftkv.migrate.indexes import OTHER_DATABASE, Named, arguments_in, named_or_reason
 from raftkv.migrate.jsonl import (
     LINE_BYTES_MAX,
     LINE_TYPES,
@@ -410,16 +409,16 @@ def checked_parts(lines: Iterable[InputLine]) -> Iterator[tuple[Part, InputLine]
         yield part, line
 
 
-def index_in(part: Part) -> Schema | str:
-    """Return the schema in a part of the type `index`, or why it cannot be created."""
-    return OTHER_DATABASE if part.database else schema_or_reason(part.items)
+def index_in(part: Part) -> Named | str:
+    """Return the schema or alias in a part of the type `index`, or why it cannot be created."""
+    return OTHER_DATABASE if part.database else named_or_reason(part.items)
 
 
 def _index_created_by(request: _FileRequest) -> Part | None:
     command = request.commands[0] if request.commands and not request.is_transaction else ()
-    if len(command) < 2 or command[0].upper() != b"FT.CREATE":
+    if (arguments := arguments_in(command)) is None:
         return None
-    return Part(command[1], "index", [*command[2:]], database=request.database)
+    return Part(command[1], "index", arguments, database=request.database)
 
 
 def _located_key(key: bytes, database: int) -> tuple[bytes, int]:

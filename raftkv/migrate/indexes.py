@@ -1,4 +1,4 @@
-"""Reads the definitions of search indexes from a server, compares them, and creates them.
+"""Reads the search indexes and aliases of a server, compares them, and creates them.
 
 Every source is translated into arguments of FT.CREATE, so that its parser alone decides what is
 supported.
@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, TypeAlias
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from raftkv.encoding.text import printable
@@ -17,14 +18,26 @@ from raftkv.kv.commands.index_schema import arguments_of, parse_schema
 from raftkv.kv.commands.indexes import INDEX_EXISTS, UNKNOWN_INDEX
 from raftkv.kv.state.indexes import Definitions, Schema
 
-# By name: the schema, or why the index cannot be copied.
-Indexes: TypeAlias = dict[bytes, Schema | str]
+
+class Alias(Struct, frozen=True):
+    """Another name of an index."""
+
+    index: bytes
+
+
+# What a name stands for.
+Named: TypeAlias = Schema | Alias
+# By name: what it stands for, or why that cannot be copied. An alias follows its index.
+Indexes: TypeAlias = dict[bytes, Named | str]
 # Sends one command, and returns its reply or error.
 Send: TypeAlias = Callable[[tuple[bytes, ...]], Any]
 
 # Stands for indexes whose names are unknown.
 UNNAMED: Final = b"*"
 CONFLICT: Final = "the cluster has a different index of this name; FT.DROPINDEX removes it"
+ALIAS_CONFLICT: Final = "in the cluster, this name stands for a different index"
+# In an export, the arguments of an alias are this word and the name of its index.
+ALIAS_OF: Final = b"ALIASOF"
 OTHER_DATABASE: Final = "only database 0 can have indexes"
 SYNONYMS: Final = "raftkv does not support synonyms"
 # The options of FT.CREATE that FT.INFO calls otherwise.
@@ -34,9 +47,23 @@ _OPTIONS: Final = {
 }  # fmt: skip
 
 
-def schemas_of(definitions: Definitions) -> dict[bytes, Schema]:
-    """Return the schemas of a store. An unfinished FT.DROPINDEX DD is not copied."""
-    return {name: one.schema for name, one in sorted(definitions.items())}
+def named_in(definitions: Definitions) -> dict[bytes, Named]:
+    """Return the indexes and aliases of a store. An unfinished FT.DROPINDEX DD is not copied."""
+    named: dict[bytes, Named] = {}
+    for name, one in sorted(definitions.items()):
+        named[name] = one.schema
+        named.update(dict.fromkeys(one.aliases, Alias(name)))
+    return named
+
+
+def exported_arguments(named: Named) -> list[bytes]:
+    return [ALIAS_OF, named.index] if isinstance(named, Alias) else arguments_of(named)
+
+
+def named_or_reason(arguments: Sequence[bytes]) -> Named | str:
+    """Parse what `exported_arguments` returns."""
+    is_alias = len(arguments) == 2 and arguments[0] == ALIAS_OF
+    return Alias(arguments[1]) if is_alias else schema_or_reason(arguments)
 
 
 def schema_or_reason(arguments: Sequence[bytes]) -> Schema | str:
@@ -44,10 +71,6 @@ def schema_or_reason(arguments: Sequence[bytes]) -> Schema | str:
         return parse_schema(arguments)
     except CommandError as error:
         return str(error).removeprefix("ERR ")
-
-
-def alias_of(name: bytes) -> str:
-    return f"it is an alias of {printable(name)}, and raftkv does not support aliases"
 
 
 def about(name: bytes, reason: object) -> str:
@@ -59,12 +82,23 @@ def with_count(arguments: Sequence[bytes]) -> list[bytes]:
     return [b"%d" % len(arguments), *arguments]
 
 
-def create_command(name: bytes, schema: Schema) -> tuple[bytes, ...]:
-    return (b"FT.CREATE", name, *arguments_of(schema))
+def create_command(name: bytes, named: Named) -> tuple[bytes, ...]:
+    if isinstance(named, Alias):
+        return (b"FT.ALIASADD", name, named.index)
+    return (b"FT.CREATE", name, *arguments_of(named))
 
 
-def are_equivalent(first: Schema, second: Schema) -> bool:
+def arguments_in(command: Sequence[bytes]) -> list[bytes] | None:
+    """Return the exported arguments of what a command creates; None if it creates no name."""
+    if len(command) == 3 and command[0].upper() == b"FT.ALIASADD":
+        return [ALIAS_OF, command[2]]
+    return [*command[2:]] if len(command) > 1 and command[0].upper() == b"FT.CREATE" else None
+
+
+def are_equivalent(first: Named, second: Named) -> bool:
     """Compare schemas, except in what changes no result and what Redis does not keep or show."""
+    if isinstance(first, Alias) or isinstance(second, Alias):
+        return first == second
     return _essence(first) == _essence(second)
 
 
@@ -76,16 +110,20 @@ def _essence(schema: Schema) -> tuple[object, ...]:
     return schema.key_type, set(schema.prefixes), schema.score, words, fields
 
 
-def create_index(send: Send, name: bytes, schema: Schema) -> str:
-    """Create an index unless an equivalent one exists. Return why that failed, or ''."""
-    reply = send(create_command(name, schema))
+def create_index(send: Send, name: bytes, named: Named) -> str:
+    """Create an index or alias unless an equivalent one exists. Return why that failed, or ''."""
+    reply = send(create_command(name, named))
     if not isinstance(reply, RaftKvError):
         return ""
     if _lacks_search(reply):
-        return "indexes need raftkv 0.6.0 on every member of the cluster"
+        needs = (
+            "aliases need raftkv 0.7.0" if isinstance(named, Alias) else "indexes need raftkv 0.6.0"
+        )
+        return f"{needs} on every member of the cluster"
     present = read_index(send, name)
-    if isinstance(present, Schema):
-        return "" if are_equivalent(present, schema) else CONFLICT
+    if not isinstance(present, str):
+        has_alias = isinstance(present, Alias) or isinstance(named, Alias)
+        return "" if are_equivalent(present, named) else ALIAS_CONFLICT if has_alias else CONFLICT
     return f"{reply}, and cannot be read: {present}" if str(reply) == INDEX_EXISTS else str(reply)
 
 
@@ -96,25 +134,37 @@ def read_indexes(send: Send) -> Indexes:
         if _lacks_search(names):
             return {}
         raise names
-    found = {name: read_index(send, name) for name in sorted(map(_word, names))}
+    found: Indexes = {}
+    for name in sorted(map(_word, names)):
+        found[name], aliases = _read(send, name)
+        found.update(dict.fromkeys(aliases, Alias(name)))
     return {name: one for name, one in found.items() if one != UNKNOWN_INDEX}
 
 
-def read_index(send: Send, name: bytes) -> Schema | str:
+def read_index(send: Send, name: bytes) -> Named | str:
+    return _read(send, name)[0]
+
+
+def _read(send: Send, name: bytes) -> tuple[Named | str, list[bytes]]:
+    """Return what a name stands for, and the aliases of an index. Only raftkv shows those."""
     reply = send((b"FT.INFO", name))
     if isinstance(reply, RaftKvError):
-        return str(reply)
+        return str(reply), []
     try:
-        return schema_or_reason([*_arguments_in(_mapping(reply))])
+        info = _mapping(reply)
+        aliases = _words(info.get(b"aliases", []))
+        if name in aliases:
+            return Alias(_word(info[b"index_name"])), []
+        return schema_or_reason([*_schema_arguments(info)]), aliases
     except (LookupError, TypeError, ValueError):
-        return "FT.INFO does not show its whole definition in a known form; try an RDB file"
+        return "FT.INFO does not show its whole definition in a known form; try an RDB file", []
 
 
 def _lacks_search(error: RaftKvError) -> bool:
     return "unknown command" in str(error).lower() or "have been upgraded" in str(error)
 
 
-def _arguments_in(info: dict[bytes, Any]) -> Iterator[bytes]:
+def _schema_arguments(info: dict[bytes, Any]) -> Iterator[bytes]:
     # Redis omits a score of 0. INDEXALL and MAXTEXTFIELDS only choose its data structures.
     for name, value in ({b"default_score": 0} | _mapping(info[b"index_definition"])).items():
         if name == b"prefixes":

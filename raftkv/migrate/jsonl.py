@@ -12,7 +12,8 @@ A key is one `Part`, or several if it is a large collection. Each JSON line hold
 * In a multi-part key, all parts but the first have `part`, numbered from 1, and all but the last
   have `"more": true`.
 * The type `library` is not a key: it has the name and the source code of a function library.
-* Nor is `index`: it has the name of a search index, and the further arguments of FT.CREATE.
+* Nor is `index`: it has the name of a search index, and the further arguments of FT.CREATE. For
+  an alias, it has `ALIASOF` and the name of the index instead.
 
 This module also splits values into parts, and builds the commands that recreate a key.
 """
@@ -34,6 +35,7 @@ from raftkv.kv.rdb.reader import EXPIRING_HASHES, kind_of, open_value, read_item
 from raftkv.kv.rdb.streams import read_stream
 from raftkv.kv.state.entries import Value, is_string
 from raftkv.migrate.data_types import TYPES, Base64, bytes_of, grouped
+from raftkv.migrate.indexes import ALIAS_OF
 from raftkv.migrate.redis_records import Command, Record
 from raftkv.migrate.streams import commands_of_stored
 
@@ -227,7 +229,8 @@ def replay_commands(part: Part) -> list[Command]:
     if part.kind == "library":
         return [library_command(part.items[0], replace=True)]
     if part.kind == "index":
-        return [(b"FT.CREATE", part.key, *part.items)]
+        is_alias = part.items[:1] == [ALIAS_OF]
+        return [(b"FT.ALIASADD" if is_alias else b"FT.CREATE", part.key, *part.items[is_alias:])]
     commands: list[Command] = [] if part.number else [(b"DEL", part.key)]
     commands += fill_commands(part.key, part)
     if not part.more and part.expires_at_ms:

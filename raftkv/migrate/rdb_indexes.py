@@ -18,15 +18,17 @@ from raftkv.kv.rdb.skip import skip_module_data
 from raftkv.migrate.indexes import (
     SYNONYMS,
     UNNAMED,
+    Alias,
     Indexes,
-    alias_of,
+    arguments_in,
+    named_or_reason,
     schema_or_reason,
     with_count,
 )
 from raftkv.migrate.jsonl import read_command
 
 _T = TypeVar("_T")
-# An auxiliary field with one FT.CREATE in RESP. Redis ignores unknown fields, unlike module data.
+# An auxiliary field with one FT.CREATE or FT.ALIASADD in RESP. Redis ignores unknown fields.
 INDEX_FIELD: Final = b"raftkv-index"
 
 # The encodings that are read, named after what each one added.
@@ -56,10 +58,10 @@ _METRICS: Final = (b"L2", b"IP", b"COSINE")
 def index_in_field(value: bytes) -> Indexes:
     """Return the index in the value of an `INDEX_FIELD`."""
     try:
-        (_, name, *arguments), _ = read_command(BytesIO(value)) or ((), 0)
+        (verb, name, *rest), _ = read_command(BytesIO(value)) or ((), 0)
     except (RaftKvError, ValueError):
         raise ProtocolError("malformed index definition") from None
-    return {name: schema_or_reason(arguments)}
+    return {name: named_or_reason(arguments_in((verb, name, *rest)) or ())}
 
 
 def indexes_in_module_data(reader: RdbReader) -> Indexes:
@@ -142,7 +144,7 @@ class _Decoder:
         options += [option for bit, option in _CLEARED_BY.items() if not flags & bit]
         found[name] = SYNONYMS if synonyms else schema_or_reason([*options, b"SCHEMA", *fields])
         for alias in self._texts():
-            found.setdefault(alias, alias_of(name))
+            found.setdefault(alias, Alias(name))
 
     def _field(self) -> Iterator[bytes]:
         name = self._text()

@@ -23,8 +23,7 @@ from raftkv import Client
 from raftkv.client.sessions import FENCED
 from raftkv.errors import CommandError, IndefiniteError, NotAppliedError, RaftKvError, RequestError
 from raftkv.kv.commands.generic import NO_SUCH_KEY
-from raftkv.kv.state.indexes import Schema
-from raftkv.migrate.indexes import CONFLICT, Send, about, create_index
+from raftkv.migrate.indexes import ALIAS_CONFLICT, CONFLICT, Named, Send, about, create_index
 from raftkv.migrate.jsonl import Part, fill_commands, library_command, set_command, staging_key
 from raftkv.migrate.redis_records import Command, LeftOut
 from raftkv.migrate.streams import flat_commands
@@ -335,12 +334,14 @@ def sender(client: Client[bytes]) -> Send:
 
 
 def import_index(
-    client: Client[bytes], name: bytes, schema: Schema | str, left_out: LeftOut, *, keeps: bool
+    client: Client[bytes], name: bytes, named: Named | str, left_out: LeftOut, *, keeps: bool
 ) -> bool:
-    """Create an index, or report why not. With `keeps`, a conflict is no failure."""
-    reason = schema if isinstance(schema, str) else create_index(sender(client), name, schema)
+    """Create an index or alias, or report why not. With `keeps`, a conflict is no failure."""
+    reason = named if isinstance(named, str) else create_index(sender(client), name, named)
     if reason:
-        lines = left_out.notes if keeps and reason == CONFLICT else left_out.refused
+        lines = (
+            left_out.notes if keeps and reason in (CONFLICT, ALIAS_CONFLICT) else left_out.refused
+        )
         lines.append(about(name, reason))
     return not reason
 

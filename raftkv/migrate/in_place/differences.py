@@ -15,12 +15,11 @@ from raftkv.kv.commands.hash_value import Hash
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.state.caches import Caches
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline, value_bytes
-from raftkv.kv.state.indexes import Definition
 from raftkv.migrate.backup_keys import TargetKey
 from raftkv.migrate.compare.values import EQUAL, Timing, compare, decoded
 from raftkv.migrate.in_place.markers import ProgressBits, is_marker, read_marker
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
-from raftkv.migrate.indexes import schemas_of
+from raftkv.migrate.indexes import Alias, named_in
 from raftkv.migrate.redis_records import Record
 
 
@@ -93,7 +92,7 @@ class PastKeys:
         self._now_ms = 0
         self.expired: list[bytes] = []
         self.is_partly_restored = False
-        self.schemas = schemas_of(state.store.indexes)
+        self.indexes = named_in(state.store.indexes)
         # Also expired and leased keys, so that every run numbers them alike.
         names = (key for key, _, _ in state.store.entries())
         self.progress = ProgressBits(filter(self._covers, names), state.revision)
@@ -141,12 +140,21 @@ class PastKeys:
                 found.changed[key] = value_bytes(past[VALUE]) - value_bytes(entry[VALUE])
         for key in unseen:
             (found.gone if self.progress.was_restored(key) else found.missing).append(key)
-        for name in () if self._database else sorted({*self.schemas, *cluster.indexes}):
-            if name not in self.schemas:
-                found.indexes[name] = "drop"
-            elif cluster.indexes.get(name) != Definition(self.schemas[name]):
-                found.indexes[name] = "replace" if name in cluster.indexes else "create"
+        if not self._database:
+            found.indexes = self._changed_indexes(cluster)
         return found
+
+    def _changed_indexes(self, cluster: ClusterSnapshot) -> dict[bytes, str]:
+        present = named_in(cluster.indexes)
+        dropped = {name for name, one in cluster.indexes.items() if one.dropped_at is not None}
+        names = sorted({*self.indexes, *present})
+        changed = dropped | {name for name in names if self.indexes.get(name) != present.get(name)}
+        return {
+            name: "drop" if past is None else "replace" if name in present else "create"
+            for name, past in zip(names, map(self.indexes.get, names), strict=True)
+            # An index that is replaced loses its aliases.
+            if name in changed or (isinstance(past, Alias) and past.index in changed)
+        }
 
     def changed_libraries(self, cluster: ClusterSnapshot) -> list[bytes]:
         """Return the names of the function libraries that are not as they were."""

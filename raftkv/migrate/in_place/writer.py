@@ -13,7 +13,7 @@ from operator import attrgetter
 
 from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.catalog.databases import UNFINISHED_RESTORE, prefix_in, prefix_of
-from raftkv.kv.commands.indexes import UNKNOWN_INDEX
+from raftkv.kv.commands.indexes import UNKNOWN_ALIAS, UNKNOWN_INDEX
 from raftkv.migrate.compare.values import quoted
 from raftkv.migrate.in_place.differences import Differences, PastKeys, located
 from raftkv.migrate.in_place.guarded_importer import (
@@ -23,7 +23,17 @@ from raftkv.migrate.in_place.guarded_importer import (
     lease_probe,
 )
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot
-from raftkv.migrate.indexes import Indexes, about, are_equivalent, create_index, read_index
+from raftkv.migrate.indexes import (
+    Alias,
+    Indexes,
+    Named,
+    Send,
+    about,
+    are_equivalent,
+    create_index,
+    named_in,
+    read_index,
+)
 from raftkv.migrate.redis_records import BATCH_KEYS, Clients, Command, LeftOut, Record, batches_of
 from raftkv.migrate.staging import execute, repeated, sender, transaction
 
@@ -87,23 +97,18 @@ class PlanWriter:
         importer.run()
         self.refused = importer.refused
         self.left |= importer.left
-        for name in self._plan.indexes:
-            if reason := self._restore_index(name):
-                self.left_out.refused.append(about(name, reason))
+        if self._plan.indexes:
+            self._restore_indexes(sender(self._clients(0)))
 
-    def _restore_index(self, name: bytes) -> str:
-        """Drop an index if the backup holds it, and create the past one; return why that failed."""
-        send = sender(self._clients(0))
-        saved, past = self._backup.indexes.get(name), self._past.schemas.get(name)
-        if saved is not None and (present := read_index(send, name)) != UNKNOWN_INDEX:
-            if isinstance(present, str):
-                return present
-            if not are_equivalent(present, saved.schema):
-                return "it has changed since the backup"
-            reply = send((b"FT.DROPINDEX", name))
-            if isinstance(reply, RaftKvError) and str(reply) != UNKNOWN_INDEX:
-                return str(reply)
-        return create_index(send, name, past) if past else ""
+    def _restore_indexes(self, send: Send) -> None:
+        """Remove the differing indexes and aliases that the backup holds; create the past ones."""
+        saved, past = named_in(self._backup.indexes), self._past.indexes
+        reasons = dict.fromkeys(self._plan.indexes, "")
+        for name in filter(reasons.__contains__, reversed(saved)):
+            reasons[name] = _remove_index(send, name, saved[name])
+        for name in filter(reasons.__contains__, past):
+            reasons[name] = reasons[name] or create_index(send, name, past[name])
+        self.left_out.refused += [about(name, one) for name, one in reasons.items() if one]
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         # Neighbours have their bits in the same progress key.
@@ -158,3 +163,15 @@ def _by_database(stored_keys: Iterable[bytes]) -> Iterator[tuple[int, list[bytes
 def _check_deleted(database: int, name: bytes, reply: object) -> None:
     if isinstance(reply, RaftKvError):
         raise RaftKvError(f"cannot delete {quoted(name):.200} in database {database}: {reply}")
+
+
+def _remove_index(send: Send, name: bytes, saved: Named) -> str:
+    """Remove an index or alias unless it has changed since the backup; return why that failed."""
+    present = read_index(send, name)
+    if isinstance(present, str):
+        return "" if present == UNKNOWN_INDEX else present
+    if not are_equivalent(present, saved):
+        return "it has changed since the backup"
+    reply = send((b"FT.ALIASDEL" if isinstance(saved, Alias) else b"FT.DROPINDEX", name))
+    is_failure = isinstance(reply, RaftKvError) and str(reply) not in (UNKNOWN_INDEX, UNKNOWN_ALIAS)
+    return str(reply) if is_failure else ""

@@ -70,7 +70,22 @@ def test_an_export_brings_an_index_back_but_replaces_none(node, file):
     assert 'value     index "i"' in node.run(f"import --compare {file}", 1)
 
 
+@pytest.mark.parametrize("file", ["f.jsonl", "f.resp", "f.rdb"])
+def test_an_export_brings_an_alias_back_but_moves_none(node, file):
+    node.send("FT.ALIASADD books i")
+    node.run(f"export {file}")
+    node.send("FLUSHALL")
+    for _ in range(2):
+        node.run(f"import {file}")
+    assert node.send("FT.SEARCH books @t:ada NOCONTENT") == [1, b"a:1"]
+    node.run(f"import --compare {file}")
+    node.send("FT.CREATE j SCHEMA t TAG; FT.ALIASUPDATE books j")
+    assert "books: in the cluster, this name stands for a" in node.run(f"import {file}", 1)
+    assert 'value     index "books"' in node.run(f"import --compare {file}", 1)
+
+
 def test_a_snapshot_a_scan_and_a_backup_export_the_same(node):
+    node.send("FT.ALIASADD books i")
     node.run("backup create past")
     node.run("export store")
     node.run("export scan --consistency key")
@@ -90,6 +105,7 @@ def test_selections_and_restricted_users_name_what_they_omit_and_succeed(node):
 
 
 def test_a_live_import_copies_indexes_with_database_0(node, other):
+    node.send("FT.ALIASADD books i")
     command = f"import redis://{node.address}"
     assert "index i: only database 0" in other.run(f"{command} --db 0 --into 1")
     other.run(f"{command} --db 3 --into 0")
@@ -97,7 +113,7 @@ def test_a_live_import_copies_indexes_with_database_0(node, other):
     other.send("FLUSHALL")
     other.run(f"{command} --db 0")
     other.run(f"{command} --db 0 --compare")
-    assert other.send(SEARCH) == [1, b"a:1"]
+    assert other.send(SEARCH.replace(" i ", " books ")) == [1, b"a:1"]
     other.send(REDEFINE)
     assert "a different index" in other.run(f"{command} --keep-existing")
 
@@ -109,14 +125,25 @@ def test_an_unsupported_index_fails_an_import_that_copies_the_rest(node):
     assert node.send("GET odd") == b"v"
 
 
-@pytest.mark.parametrize("change", ["FLUSHALL", f"{REDEFINE}; FT.CREATE new SCHEMA t TAG"])
-def test_a_restore_in_place_and_its_undo_bring_their_indexes_back(node, change):
+@pytest.mark.parametrize(
+    "change",
+    [
+        "FLUSHALL",
+        f"{REDEFINE}; FT.CREATE new SCHEMA t TAG; FT.ALIASADD books i",
+        "FT.CREATE new SCHEMA t TAG; FT.ALIASUPDATE books new; FT.ALIASADD other i",
+        "FT.DROPINDEX i; FT.CREATE books SCHEMA t TAG; FT.ALIASADD i books",
+    ],
+)
+def test_a_restore_in_place_and_its_undo_bring_their_indexes_and_aliases_back(node, change):
+    node.send("FT.ALIASADD books i")
+    node.run("export before")
     node.run("backup create past")
     node.send(change)
     node.run("export changed")
     assert "index" not in node.run("restore past --in-place --db 3 --dry-run")
     assert "Search index to" in node.run("restore past --in-place --yes")
     assert (node.send("FT._LIST"), node.send(SEARCH)) == ([b"i"], [1, b"a:1"])
+    node.run("import --compare before")
     (undo,) = Path().glob("raftkv-undo-*")
     node.run(f"restore {undo} --in-place --yes --json")
     node.run("import --compare changed")

@@ -12,6 +12,7 @@ from raftkv.kv.rdb.listpack import listpack, pack_items
 from raftkv.kv.store import KvStore
 from raftkv.migrate.export_formats import RdbWriter, TextWriter
 from raftkv.migrate.exporter import ExportReport, Filter, State
+from raftkv.migrate.indexes import Alias
 from raftkv.migrate.rdb_file import RdbFile
 from raftkv.migrate.rdb_server import RdbServer
 from raftkv.migrate.whole_values import WholeKey
@@ -69,9 +70,11 @@ def test_the_files_of_documents_stay_as_they_are(name, suffix):
 
 
 @pytest.mark.parametrize(("name", "suffix"), [("jsonl", "jsonl"), ("any", "rdb")])
-def test_the_files_of_indexes_stay_as_they_are(name, suffix):
-    data, report = written([], name, indexes={b"i": parse_schema(SCHEMA.encode().split())})
-    assert data == (GOLDEN / "export" / f"indexes.{suffix}").read_bytes()
+@pytest.mark.parametrize(("stem", "aliases"), [("indexes", {}), ("aliases", {b"a": Alias(b"i")})])
+def test_the_files_of_indexes_stay_as_they_are(name, suffix, stem, aliases):
+    indexes = {b"i": parse_schema(SCHEMA.encode().split()), **aliases}
+    data, report = written([], name, indexes=indexes)
+    assert data == (GOLDEN / "export" / f"{stem}.{suffix}").read_bytes()
     assert any("only raftkv" in one for one in report.warnings) == (suffix == "rdb")
 
 

@@ -7,7 +7,7 @@ import pytest
 from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.commands.index_schema import parse_schema
 from raftkv.migrate.aof_files import AppendOnlyLog
-from raftkv.migrate.indexes import are_equivalent, create_index, read_index, read_indexes
+from raftkv.migrate.indexes import Alias, are_equivalent, create_index, read_index, read_indexes
 from tests.support.cli.rdb import SCHEMA, file_of, log_of, search_data, text
 
 NUMBER = ("n", 0, 2, 0, -1)
@@ -79,9 +79,9 @@ def test_an_unsupported_index_is_named_and_the_next_is_read(reason, parts):
     assert (reason in found[b"odd"], found[b"i"]) == (True, PLAIN)
 
 
-def test_an_alias_is_reported_beside_its_index():
+def test_an_alias_is_read_with_its_index():
     found = indexes_in(25, 1, *saved("i", end=(0, 1, "other")))
-    assert ("alias of i" in found[b"other"], found[b"i"]) == (True, PLAIN)
+    assert found == {b"i": PLAIN, b"other": Alias(b"i")}
 
 
 def test_unreadable_module_data_is_reported_unless_it_has_no_index():
@@ -106,6 +106,10 @@ def test_a_malformed_auxiliary_field_is_damage(value):
         ("_FT._ALTERIFNX i SCHEMA ADD t TAG", {b"i": schema("SCHEMA n NUMERIC t TAG")}),
         ("FT._ALIASADDIFNX a i; FT._ALIASDELIFX a", {b"i": PLAIN}),
         ("FT.ALIASUPDATE a i; FT._DROPINDEXIFX a _FORCEKEEPDOCS", {}),
+        (
+            "FT.CREATE j SCHEMA n NUMERIC; FT.ALIASADD a i; FT.ALIASUPDATE a j",
+            {b"i": PLAIN, b"j": PLAIN, b"a": Alias(b"j")},
+        ),
         ("FT._DROPIFX i KEEPDOCS", {}),
         ("FT.SYNUPDATE i g car auto", {b"i": "raftkv does not support synonyms"}),
         ("FLUSHDB", {}),
