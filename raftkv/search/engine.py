@@ -20,7 +20,9 @@ from raftkv.search.steps import release
 from raftkv.search.transaction import Transaction
 
 SLICE_COST: Final = 500
+# Waiting requests are examined at this interval, and less often if there are many.
 _EXPIRY_INTERVAL_MS: Final = 20
+_EXPIRIES_PER_MS: Final = 20
 
 
 class SearchEngine:
@@ -82,9 +84,8 @@ class SearchEngine:
             self._begin(store, self._transactions.popleft())
         self._cursors.expire(self._shared.now_ms)
         if self._busy and self._shared.now_ms >= self._expiry_ms:
-            self._expiry_ms = self._shared.now_ms + _EXPIRY_INTERVAL_MS
-            for indexer in self._busy:
-                indexer.expire()
+            count = sum([indexer.expire() for indexer in self._busy])
+            self._expiry_ms = self._shared.now_ms + _EXPIRY_INTERVAL_MS + count // _EXPIRIES_PER_MS
 
     def _define(self, store: KvStore, definitions: Definitions) -> None:
         self._definitions = definitions

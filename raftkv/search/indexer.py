@@ -321,15 +321,17 @@ class Indexer:
         aliases = self._store.indexes[self.name].aliases
         return info_reply(self.schema, aliases, status, failures, request.reader.protocol)
 
-    def expire(self) -> None:
-        """Answer the requests that can wait no longer."""
-        for queue in (*(one.requests for one in self._rounds()), self.waiting):
+    def expire(self) -> int:
+        """Answer the requests that can wait no longer, and return the number of the others."""
+        queues = [*(one.requests for one in self._rounds()), self.waiting]
+        for queue in queues:
             for _ in range(len(queue)):
                 request = queue.popleft()
                 if self.is_overdue(request):
                     self.give_up(request)
                 else:
                     queue.append(request)
+        return sum(map(len, queues))
 
     def is_overdue(self, request: Request) -> bool:
         """Whether a request can wait no longer on this node."""
