@@ -51,6 +51,9 @@ def _scan(text: bytes, level: int) -> Iterator[tuple[bytes, bytes, list[int]]]:
     """Yield each window, its brackets and commas, and the level before each of them."""
     open_quote = b""
     for window in _windows(text):
+        if open_quote and open_quote not in window:
+            yield window, b"", [level]
+            continue
         # Most strings hold no token. Removing two adjacent quotes changes no other token's role.
         tokens = (open_quote + window.translate(None, _NO_TOKENS)).replace(b'""', b"")
         parts = tokens.split(b'"')
@@ -76,6 +79,9 @@ def marks_of(text: bytes, level: int = 0) -> bytes:
     """
     marks = []
     for window, tokens, levels in _scan(text, level):
+        if b"," not in tokens:
+            marks.append(bytes(len(window)))
+            continue
         found: Iterator[int] = compress(levels, tokens.translate(_ANY_COMMA))
         if b";" in tokens:
             found = map(mul, found, tokens.translate(_SEPARATOR, b"[]{}"))
