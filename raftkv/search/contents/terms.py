@@ -22,6 +22,8 @@ from raftkv.search.words import encoded, tags_in, words_in
 # A posting is one integer: the slot, followed by these bits for the term's frequency.
 _FREQUENCY_BITS: Final = 24
 _FREQUENCY_MAX: Final = (1 << _FREQUENCY_BITS) - 1
+# Appending is faster for an unsigned type.
+_POSTINGS_TYPE: Final = "Q"
 # Estimates of memory: a term beside its text, its array, an element of that, and a stem.
 _TERM_BYTES: Final = 130
 _ARRAY_BYTES: Final = 80
@@ -66,7 +68,7 @@ class TermColumn:
 
     def postings(self, terms: Iterable[str]) -> Iterator[tuple[Numbers, Numbers]]:
         """Yield the slots that have these terms, and the frequencies. A slot may recur."""
-        found = array("q")
+        found = array(_POSTINGS_TYPE)
         for count, term in enumerate(terms, 1):
             postings = self._postings.get(term)
             if isinstance(postings, int):
@@ -75,7 +77,7 @@ class TermColumn:
                 found += postings
             if len(found) >= _WINDOW or count % CHUNK_ITEMS == 0:
                 yield _unpacked(found)
-                found = array("q")
+                found = array(_POSTINGS_TYPE)
         if found:
             yield _unpacked(found)
 
@@ -95,7 +97,7 @@ class TermColumn:
                 if postings >> _FREQUENCY_BITS == slot:
                     self._postings[term] = min(postings + count, base + _FREQUENCY_MAX)
                 else:
-                    self._postings[term] = array("q", sorted((postings, base + count)))
+                    self._postings[term] = array(_POSTINGS_TYPE, sorted((postings, base + count)))
                     self.byte_count += _ARRAY_BYTES + _POSTING_BYTES
             elif postings[-1] < base:
                 postings.append(base + count)
@@ -220,6 +222,7 @@ class TextColumn(TermColumn):
         if "SORTABLE" in self.field.flags:
             self._keep(slot, tuple(values[:1]))
         parts: list[str] = []
+        words: list[str] = []
         length, has_empty = 0, "INDEXEMPTY" in self.field.flags and "" in values
         for value in () if "NOINDEX" in self.field.flags else values:
             parts.append("\0")
@@ -230,17 +233,18 @@ class TextColumn(TermColumn):
         old, new = self._texts[slot], "".join(parts)
         if old == new and "INDEXEMPTY" not in self.field.flags:
             return
-        for words in _split(old):
-            yield from self._remove(slot, dict.fromkeys(words))
+        for some in _split(old):
+            yield from self._remove(slot, dict.fromkeys(some))
         peak, is_short = 0, len(new) <= _WINDOW
-        for words in _split(new):
-            counts = Counter(words)
+        # Most texts have come in one part, and need not be split again.
+        for some in [words] if 0 < length == len(words) else _split(new):
+            counts = Counter(some)
             counts.pop("", None)
             is_last, self._slots_used = slot >= self._slots_used, max(self._slots_used, slot + 1)
             yield from self._add(slot, self._append(slot, counts) if is_last else counts.items())
             totals = counts.values() if is_short else (self._frequency(slot, one) for one in counts)
             peak = max(peak, max(totals, default=0))
-            yield 5 + len(words) // 2
+            yield 5 + len(some) // 2
         if has_empty and new:
             yield from self._add(slot, [("", 1)])
         self.byte_count += sys.getsizeof(new) * bool(new) - sys.getsizeof(old) * bool(old)
