@@ -26,39 +26,45 @@ def row_type(vector: Vector) -> type[np.floating[Any]]:
     return np.float64 if vector.element_type == "FLOAT64" else np.float32
 
 
-def vector_row(vector: Vector, value: bytes | list[float]) -> Numbers:
-    """Convert a vector of the right size to the form in which it is compared."""
+def vector_rows(vector: Vector, values: list[Any]) -> Numbers:
+    """Convert vectors of the right size, all bytes or all numbers, to the compared form."""
+    joined = b"".join(values) if isinstance(values[0], bytes) else values
     with np.errstate(all="ignore"):
         if vector.element_type == "BFLOAT16":
-            row = _bfloats(value)
-        elif isinstance(value, bytes):
-            row = np.frombuffer(value, _TYPES[vector.element_type])
+            rows = _bfloats(joined)
+        elif isinstance(joined, bytes):
+            rows = np.frombuffer(joined, _TYPES[vector.element_type])
         else:
-            row = np.array(value, _TYPES[vector.element_type])
+            rows = np.array(joined, _TYPES[vector.element_type])
+        rows = rows.reshape(len(values), -1)
         if vector.metric == "COSINE":
-            row = row.astype(np.float64)
-            row /= math.sqrt(np.add.reduce(row * row)) or 1
-        return row.astype(row_type(vector))
+            rows = rows.astype(np.float64)
+            lengths = np.sqrt(np.add.reduce(rows * rows, axis=1, keepdims=True))
+            rows /= np.where(lengths, lengths, 1)
+        return rows.astype(row_type(vector))
 
 
-def stored_row(vector: Vector, value: bytes | list[float]) -> tuple[Numbers, float]:
-    """Return a vector as a column holds it, and its squared length; infinity if it is extreme.
+def stored_rows(vector: Vector, values: list[Any]) -> tuple[Numbers, float]:
+    """Return vectors as a column holds them, and the highest squared length.
 
-    For L2, the row ends with that squared length, which its estimate needs.
+    For L2, each row ends with its squared length, which its estimate needs.
     """
-    row = vector_row(vector, value)
-    square = _squared_length(row)
+    rows = vector_rows(vector, values)
+    squares = _squared_lengths(rows)
     if vector.metric == "L2":
-        row = np.concatenate((row, (square,)), dtype=row.dtype)
-    return row, square
+        rows = np.column_stack((rows, squares))
+    return rows, float(squares.max())
 
 
-def _squared_length(row: Numbers) -> float:
-    square = float(np.vdot(row, row))
-    return square if square < _SQUARE_MAX else math.inf
+def _squared_lengths(rows: Numbers) -> Numbers:
+    """Return the squared length of each row, or infinity if it is extreme."""
+    with np.errstate(all="ignore"):
+        squares = np.einsum("ij,ij->i", rows, rows)
+    squares[~(squares < _SQUARE_MAX)] = np.inf
+    return np.asarray(squares)
 
 
-def _bfloats(value: bytes | list[float]) -> Numbers:
+def _bfloats(value: bytes | list[Any]) -> Numbers:
     """Read or round to the upper halves of 32-bit numbers."""
     bits: Numbers
     if isinstance(value, bytes):
@@ -86,7 +92,7 @@ def estimator(
     The rows must have at most the squared length `square_max`. With an infinite margin, the
     function must not be used.
     """
-    square = _squared_length(target)
+    square = float(_squared_lengths(target[None])[0])
     # Each of the two sums has a rounding error for each dimension, relative to this.
     scale = (math.sqrt(square) + math.sqrt(square_max)) ** 2 + (metric != "L2")
     margin = 2 * (len(target) + 8) * float(np.finfo(target.dtype).eps) * scale + _UNDERFLOW

@@ -114,9 +114,10 @@ class Matcher:
         """Return the distances of the documents that can be among the results; otherwise NaN."""
         vector = node.field.vector
         assert vector is not None
-        target = distances.vector_row(vector, node.vector)
+        target = distances.vector_rows(vector, [node.vector])[0]
         column = self._index.column(node.field, RowColumn)
-        estimate, margin = distances.estimator(vector.metric, target, column.square_max)
+        square_max = yield from column.square_max()
+        estimate, margin = distances.estimator(vector.metric, target, square_max)
         if margin < math.inf and np.count_nonzero(within) > _ESTIMATED_MIN:
             within = _candidates(node, (yield from column.lowest(estimate, within)), margin)
         measure = partial(distances.vector_distances, vector.metric, target)
@@ -162,9 +163,10 @@ def _candidates(node: nodes.Similar, estimates: Numbers, margin: float) -> Mask:
     if isinstance(node, nodes.Within):
         return estimates <= node.radius + margin
     assert isinstance(node, nodes.Nearest)
-    known = estimates[~np.isnan(estimates)]
-    last = np.partition(known, node.count)[node.count] if node.count < len(known) else math.inf
-    return estimates <= last + 2 * margin
+    # NaN sorts last.
+    rank = min(node.count, len(estimates) - 1)
+    last = float(np.partition(estimates, rank)[rank])
+    return estimates <= (math.inf if math.isnan(last) else last + 2 * margin)
 
 
 def _added(scores: Numbers | None, found: Matches, combine: np.ufunc = np.add) -> Numbers | None:

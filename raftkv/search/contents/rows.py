@@ -5,19 +5,29 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Iterator
 from itertools import pairwise
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import numpy as np
 
 from raftkv.kv.state.indexes import Field
 from raftkv.search.contents.arrays import Mask, Numbers, picked
-from raftkv.search.contents.distances import row_type, stored_row
+from raftkv.search.contents.distances import row_type, stored_rows
 from raftkv.search.steps import Steps
 
-# A block and one temporary copy fit the processor's cache.
-_BLOCK_BYTES: Final = 512 * 1024
+# A block is scanned in one step. Small ones are slower, as each scan empties the processor's cache.
+_BLOCK_BYTES: Final = 2 * 1024 * 1024
 _BLOCK_ROWS_MAX: Final = 16384
+# Vectors are converted together once they have this many numbers, since calls into numpy are slow.
+_PENDING_NUMBERS_MAX: Final = 24 * 1024
+_PENDING_ROWS_MAX: Final = 128
+# Up to this many rows are copied together, and measured in one call.
+_FEW_ROWS: Final = 64
 _NONE: Final = -1
+_ALL: Final = slice(None)
+
+_Measure: TypeAlias = Callable[[Numbers], Numbers]
+# Some rows, and the positions of the wanted ones among them.
+_Part: TypeAlias = tuple[Numbers, Numbers | slice]
 
 
 class RowColumn:
@@ -25,13 +35,12 @@ class RowColumn:
 
     Attributes:
         byte_count: Estimated memory.
-        square_max: The highest squared length of any vector that the column has held.
     """
 
     def __init__(self, field: Field) -> None:
         self.field = field
         self.byte_count = 0
-        self.square_max = 0.0
+        self._square_max = 0.0
         vector = field.vector
         self._width = 2 if field.type == "GEO" else 1
         if vector is not None:
@@ -44,6 +53,9 @@ class RowColumn:
         self._slots = array("q")
         self._free_row = _NONE
         self._had_several = False
+        # The vectors that are not in their rows yet.
+        self._pending: dict[int, bytes | array[float]] = {}
+        self._pending_max = min(_PENDING_ROWS_MAX, _PENDING_NUMBERS_MAX // self._width)
 
     def tables(self) -> list[object]:
         return [self._blocks]
@@ -63,13 +75,30 @@ class RowColumn:
                 row = self._add_row()
             self._free_row, next_rows[row], first_rows[slot] = next_rows[row], first_rows[slot], row
             self._slots[row] = slot
-            block, position = divmod(row, self._block_rows)
             if vector is None:
-                self._blocks[block][position] = value
+                self._store(row, value)
             else:
-                self._blocks[block][position], square = stored_row(vector, value)
-                self.square_max = max(self.square_max, square)
-            yield 25 + self._width // 16 if vector else 4
+                self._pending[row] = value if isinstance(value, bytes) else array("d", value)
+            yield 4 if len(self._pending) <= self._pending_max else self._store_pending()
+
+    def _store(self, row: int, value: object) -> None:
+        self._blocks[row // self._block_rows][row % self._block_rows] = value
+
+    def _store_pending(self) -> int:
+        """Put the pending vectors in their rows, and return the cost."""
+        pending, vector = self._pending, self.field.vector
+        if vector is None or not pending:
+            return 0
+        converted, square = stored_rows(vector, [*pending.values()])
+        for row, value in zip(pending, converted, strict=True):
+            self._store(row, value)
+        self._square_max, self._pending = max(self._square_max, square), {}
+        return 100 + len(pending) + converted.size // 48
+
+    def square_max(self) -> Steps[float]:
+        """Return the highest squared length of any vector that the column has held."""
+        yield self._store_pending()
+        return self._square_max
 
     def _add_row(self) -> int:
         row = len(self._slots)
@@ -85,27 +114,25 @@ class RowColumn:
         self.byte_count += 16
         return row
 
-    def lowest(self, measure: Callable[[Numbers], Numbers], within: Mask) -> Steps[Numbers]:
+    def lowest(self, measure: _Measure, within: Mask) -> Steps[Numbers]:
         """Return the lowest measure of each slot's rows; NaN without rows, or outside `within`."""
+        yield 20 + self._store_pending()
+        count, size = len(self._slots), self._block_rows
+        if not self._had_several and np.count_nonzero(within) > 0.9 * count:
+            # Measuring all rows is faster than selecting nearly all.
+            parts = ((one[: count - at * size], _ALL) for at, one in enumerate(self._blocks))
+            measures = yield from self._measured(measure, parts, count)
+            found: Numbers = measures[picked(self._first_rows, _ALL)]
+            found[~within] = np.nan
+            return found
         if self._had_several:
             # The last element stands for the slot of free rows.
-            rows = np.flatnonzero(np.append(within, False)[picked(self._slots, slice(None))])
+            rows = np.flatnonzero(np.append(within, False)[picked(self._slots, _ALL)])
         else:
             rows = np.sort(picked(self._first_rows, within), kind="stable")
             rows = rows[rows.searchsorted(0) :]
-        measures = np.empty(len(rows))
-        yield 30 + len(rows) // 32
-        for block, part, positions in self._parts(rows):
-            with np.errstate(all="ignore"):
-                if len(positions) == len(block):
-                    measures[part] = measure(block)
-                elif 2 * len(positions) > len(block):
-                    measures[part] = measure(block[: positions[-1] + 1])[positions]
-                else:
-                    measures[part] = measure(block[positions])
-            yield 15 + len(positions) * (self._width + 64) // 1024
-        # A vector that is not a number is the farthest.
-        measures[np.isnan(measures)] = np.inf
+        yield 10 + len(rows) // 32
+        measures = (yield from self._measured(measure, self._parts(rows), len(rows)))[:-1]
         found = np.full(len(within), np.nan)
         if self._had_several:
             np.fmin.at(found, picked(self._slots, rows), measures)
@@ -113,13 +140,35 @@ class RowColumn:
             found[picked(self._slots, rows)] = measures
         return found
 
-    def _parts(self, rows: Numbers) -> Iterator[tuple[Numbers, slice, Numbers]]:
-        """Yield each block that has some of these sorted rows, which ones, and where."""
-        bounds = rows.searchsorted(np.arange(len(self._blocks) + 1) * self._block_rows).tolist()
+    def _measured(self, measure: _Measure, parts: Iterator[_Part], count: int) -> Steps[Numbers]:
+        """Return the measures of the `count` rows in some parts, followed by NaN for no row."""
+        measures, end = np.empty(count + 1), 0
+        for part, positions in parts:
+            with np.errstate(all="ignore"):
+                own = measure(part)[positions]
+            first, end = end, end + len(own)
+            measures[first:end] = own
+            yield 30 + len(part) * (self._width + 96) // 2048
+        # A vector that is not a number is the farthest.
+        measures[np.isnan(measures)] = np.inf
+        measures[-1] = np.nan
+        yield count // 128
+        return measures
+
+    def _parts(self, rows: Numbers) -> Iterator[_Part]:
+        """Yield the parts that hold these sorted rows."""
+        size = self._block_rows
+        if 0 < len(rows) <= min(size, _FEW_ROWS):
+            yield np.array([self._blocks[row // size][row % size] for row in rows.tolist()]), _ALL
+            return
+        bounds = rows.searchsorted(np.arange(len(self._blocks) + 1) * size).tolist()
         for number, (first, end) in enumerate(pairwise(bounds)):
-            if first < end:
-                positions = rows[first:end] - number * self._block_rows
-                yield self._blocks[number], slice(first, end), positions
+            block = self._blocks[number]
+            if 2 * (end - first) > len(block):
+                positions = rows[first:end] - number * size
+                yield block[: positions[-1] + 1], positions
+            elif first < end:
+                yield block[rows[first:end] - number * size], _ALL
 
     def first_numbers(self, slots: Numbers) -> Numbers:
         """Return the first number of each of these slots, or NaN."""
