@@ -29,8 +29,9 @@ VISITS_MAX: Final = 100_000
 VALUE_BYTES_MAX: Final = 96 * 1024 * 1024
 _VISIT_BYTES: Final = 4096
 _VALUE_BYTES: Final = 64
-# Longer text is not decoded in one call.
+# Longer text is not decoded in one call, except for the members of its root if it has few commas.
 _DECODED_BYTES_MAX: Final = 4 * 1024 * 1024
+_DECODED_COMMAS_MAX: Final = 500_000
 _STEP_COST: Final = 500
 _NUMBER_BYTES_MAX: Final = 32
 _POINT_BYTES_MAX: Final = 128
@@ -121,13 +122,23 @@ class JsonFields:
     def _matches(self, path: bytes) -> Steps[list[bytes]]:
         """Return the text of each match."""
         steps, names = _path_of(path)
-        if names is None or (names and len(self._text) > _DECODED_BYTES_MAX):
-            self._outline = self._outline or _LimitedOutline(self._text)
+        if names is None or not self._may_decode(names):
+            if self._outline is None:
+                self._outline = _LimitedOutline(self._text)
+                yield len(self._text) // 64
             return (yield from _selected(self._outline, steps))
         found = [self._text]
         for name in names:
             found = yield from self._children(found, name)
         return found
+
+    def _may_decode(self, names: tuple[str | None, ...]) -> bool:
+        """Whether `_children` can follow a path without a long call."""
+        if not names or len(self._text) <= _DECODED_BYTES_MAX:
+            return True
+        if len(names) > 1 or None in names or self._outline is not None:
+            return False
+        return self._root_members is not None or self._text.count(b",") <= _DECODED_COMMAS_MAX
 
     def _children(self, texts: list[bytes], name: str | None) -> Steps[list[bytes]]:
         """Take one step of a simple path, much faster than `_selected`."""
@@ -191,7 +202,7 @@ def _selected(outline: _LimitedOutline, steps: list[Any]) -> Steps[list[bytes]]:
     except CommandError:
         yield VISITS_MAX
         raise
-    yield 50 + size // 40 + 4 * outline.visits
+    yield 50 + 4 * outline.visits
     if sum(node.end - node.start for node in nodes) > size + _DECODED_BYTES_MAX:
         raise CommandError("ERR a path of an index matches the same values too often")
     return [outline.text_of(node) for node in nodes]
