@@ -40,7 +40,7 @@ class Options(Struct):
     count: int = 10
     parameters: dict[bytes, bytes] = {}
     dialect: int = 1
-    scorer: str = "BM25"
+    scorer: str = "BM25STD"
     timeout_ms: int | None = None
 
     @property

@@ -21,6 +21,7 @@ VECTOR = "VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
 def _any_length(request, monkeypatch):
     if request.param == "long":
         monkeypatch.setattr(documents, "_DECODED_BYTES_MAX", 0)
+        monkeypatch.setattr(documents, "_DECODED_COMMAS_MAX", -1)
 
 
 @pytest.mark.usefixtures("_any_length")
@@ -120,6 +121,23 @@ def test_each_scorer_follows_its_formula(padding):
     assert score("TFIDF.DOCNORM") == pytest.approx(weighted / (7 + padding))
     assert score("BM25STD.TANH") == pytest.approx(math.tanh(score("BM25STD") / 4))
     assert (score("BM25STD.NORM"), score("DISMAX"), score("DOCSCORE")) == (1, 2, 0.5)
+
+
+def test_bm25_ignores_the_length_of_a_document_unlike_the_default():
+    store = SearchedStore("SCORE 0.5 SCHEMA t TEXT")
+    store.write("HSET long t", "fox x y z x y z")
+    store.write("HSET short t fox")
+    store.write("HSET other t owl")
+
+    def scores(options):
+        reply = store.search("fox", f"WITHSCORES NOCONTENT {options}")
+        return dict(zip(reply[1::2], map(float, reply[2::2]), strict=True))
+
+    # The rarity is 1, and the average length is 3.
+    expected = pytest.approx(0.5 / (1 + 1.2 * (0.5 + 0.5 * 3)))
+    assert scores("SCORER BM25") == {"long": expected, "short": expected}
+    assert scores("") == scores("SCORER BM25STD")
+    assert list(scores("")) == ["short", "long"]
 
 
 @pytest.mark.parametrize("kind", ["NUMERIC", "NUMERIC NOINDEX", "TAG", "TEXT", "TEXT SORTABLE"])
