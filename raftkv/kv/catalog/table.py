@@ -1151,11 +1151,11 @@ FT.DROPINDEX index [DD]
     v7 search 8.0.0 O(N); write noscript; log FT_DROPINDEX; own outside audited
 FT.ALIASADD alias index
     Give a search index another name
-    v8 search 8.0.0 O(N); write denyoom noscript; log FT_ALIASADD; own outside audited
+    v8 search 8.0.0 O(N); write noscript; log FT_ALIASADD; own outside audited
     > alias i
 FT.ALIASUPDATE alias index
     Add an alias, or move it to another search index
-    v8 search 8.0.0 O(N); write denyoom noscript; log FT_ALIASUPDATE; own outside audited
+    v8 search 8.0.0 O(N); write noscript; log FT_ALIASUPDATE; own outside audited
     > alias i
 FT.ALIASDEL alias
     Remove an alias of a search index

@@ -139,7 +139,7 @@ class TestQueueing:
         client.replies()
         for spec in standard_commands().all():
             is_ours = spec.name.startswith(("kv|", "acl|", "raft|"))
-            changes_index = spec.name in ("ft.create", "ft.dropindex")
+            changes_index = spec.name.startswith(("ft.create", "ft.dropindex", "ft.alias"))
             if spec.kind in (Kind.READ, Kind.WRITE) and not (is_ours or changes_index):
                 words = spec.name.upper().split("|")
                 client.send(encode(*words, *["1"] * (spec.low - len(words))))
