@@ -17,8 +17,6 @@ from raftkv.search.steps import Steps
 _K1: Final = 1.2
 _B: Final = 0.75
 _TANH_FACTOR: Final = 4
-# What Redis names BM25 is an older formula: it knows only the average length of the documents.
-_OLD_B: Final = 0.5
 
 
 def term_scores(
@@ -38,11 +36,8 @@ def term_scores(
             peaks = np.maximum(peaks, picked(column.peaks, slots) * column.field.weight)
         yield 20 + len(slots) // 32
     scores: Numbers
-    rarity = math.floor(math.log2(1 + len(index) / (holders or 1)))
-    if scorer == "BM25":
-        constant = _K1 * (1 - _OLD_B + _OLD_B * total / (len(index) or 1))
-        scores = index.schema.score * rarity * frequencies / (frequencies + constant)
-    elif scorer.startswith("TFIDF"):
+    if scorer.startswith("TFIDF"):
+        rarity = math.floor(math.log2(1 + len(index) / (holders or 1)))
         divisors = peaks if scorer == "TFIDF" else np.maximum(lengths, 1)
         scores = index.schema.score * rarity * frequencies / divisors
     else:

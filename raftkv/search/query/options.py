@@ -40,7 +40,7 @@ class Options(Struct):
     count: int = 10
     parameters: dict[bytes, bytes] = {}
     dialect: int = 1
-    scorer: str = "BM25STD"
+    scorer: str = "BM25"
     timeout_ms: int | None = None
 
     @property

@@ -123,23 +123,6 @@ def test_each_scorer_follows_its_formula(padding):
     assert (score("BM25STD.NORM"), score("DISMAX"), score("DOCSCORE")) == (1, 2, 0.5)
 
 
-def test_bm25_ignores_the_length_of_a_document_unlike_the_default():
-    store = SearchedStore("SCORE 0.5 SCHEMA t TEXT")
-    store.write("HSET long t", "fox x y z x y z")
-    store.write("HSET short t fox")
-    store.write("HSET other t owl")
-
-    def scores(options):
-        reply = store.search("fox", f"WITHSCORES NOCONTENT {options}")
-        return dict(zip(reply[1::2], map(float, reply[2::2]), strict=True))
-
-    # The rarity is 1, and the average length is 3.
-    expected = pytest.approx(0.5 / (1 + 1.2 * (0.5 + 0.5 * 3)))
-    assert scores("SCORER BM25") == {"long": expected, "short": expected}
-    assert scores("") == scores("SCORER BM25STD")
-    assert list(scores("")) == ["short", "long"]
-
-
 @pytest.mark.parametrize("kind", ["NUMERIC", "NUMERIC NOINDEX", "TAG", "TEXT", "TEXT SORTABLE"])
 def test_pages_are_ordered_by_value_then_age_then_key(kind):
     store, draw, made = SearchedStore(f"SCHEMA f {kind}"), random.Random(1), []
