@@ -42,6 +42,8 @@ _PROXY = "writes.on_follower=proxy"
 _SMALL_LOG = (
     "limits.wal_segment_bytes=1310720",
     "limits.snapshot_log_bytes=2097152",
+    # Otherwise each large write would cause a snapshot of the whole store.
+    "limits.snapshot_log_percent=100",
     "limits.snapshot_keep_log_bytes=262144",
 )
 _DURABLE_PUBSUB = "notifications.durable_pubsub=true"
