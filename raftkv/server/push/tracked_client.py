@@ -104,7 +104,7 @@ class TrackedClient:
         self._table = table
         self._register = register
         self._scripts = scripts
-        self._in_multi = False
+        self._in_multi = self._was_caching = False
         self._due = Invalidation()
 
     # -------------------------------------------------------------------- reads
@@ -141,7 +141,11 @@ class TrackedClient:
                 if name_of(inner) in _SCRIPTS:
                     self._expect_script(inner)
         if not self._in_multi:
-            self.caching = False
+            self._was_caching, self.caching = self.caching, False
+
+    def undo_exec(self) -> None:
+        """Return to the state before the last request, an EXEC that will be sent again."""
+        self._in_multi, self.caching = True, self._was_caching
 
     def _expect_script(self, args: Request) -> None:
         limits = self.connection.pipeline.context.config.limits

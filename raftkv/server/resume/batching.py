@@ -111,12 +111,14 @@ def cut_batch(
     is_denied: Callable[[Request], bool],
     *,
     has_search: bool = False,
+    is_tracking: bool = False,
     carries_pushes: bool = False,
     can_follow: Callable[[int], bool] | None = None,
 ) -> tuple[int, int, bool]:
     """Find the first requests that can be replayed together.
 
     `has_search` says that the client's open transaction reads an index, so its EXEC runs alone.
+    With `is_tracking`, so does each search: tracking would see the requests behind it twice.
     `can_follow` says whether a client that redirects its invalidations to a CLIENT ID can be
     resumed. It is None if the link can resume neither end of a redirect.
 
@@ -141,7 +143,7 @@ def cut_batch(
             # It is only refused, but a SELECT that is refused closes the connection.
             handling = Handling.ALONE
         else:
-            is_alone = has_search and spec.name == "exec"
+            is_alone = has_search if spec.name == "exec" else is_tracking and spec.is_search
             handling = Handling.ALONE if is_alone else handling_of(spec, request)
             if handling is Handling.RELAYED and carries_pushes:
                 handling = _handling_with_pushes(table, spec, request, can_follow)

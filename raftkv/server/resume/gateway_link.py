@@ -200,6 +200,7 @@ class GatewayLink:
                 requests,
                 self._is_denied,
                 has_search=self._connection.transaction.has_search,
+                is_tracking=self._session.is_tracking,
                 carries_pushes=self._pushes is not None,
                 can_follow=(
                     targets.can_be_followed if targets.is_supported(self._connection) else None
@@ -427,6 +428,9 @@ class GatewayLink:
 
     def end_before(self, position: int) -> None:
         self._taken, self._is_cut_short = position, True
+        tracked = self._services.tracking.of(self._connection)
+        if tracked is not None and self._connection.transaction.queue is not None:
+            tracked.undo_exec()
 
     def _blocked(self, numbering: Numbering) -> None:
         if numbering.owed is not None:
