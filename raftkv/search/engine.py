@@ -160,7 +160,10 @@ class SearchEngine:
 
     def _route(self, store: KvStore, request: Request) -> None:
         if (indexer := self._indexer_for(store, request)) is not None:
-            indexer.waiting.append(request)
+            if isinstance(request.options, CursorOptions):
+                indexer.read_cursor(request, request.options)
+            else:
+                indexer.waiting.append(request)
             self._busy[indexer] = None
 
     def _indexer_for(self, store: KvStore, request: Request) -> Indexer | None:

@@ -25,6 +25,7 @@ from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.indexes import Schema
 from raftkv.kv.store import KvStore
+from raftkv.resp.encoder import encode
 from raftkv.search.aggregator import Aggregator
 from raftkv.search.info import info_reply
 from raftkv.search.query.aggregate_options import AggregateOptions, CursorOptions
@@ -32,14 +33,17 @@ from raftkv.search.query.hybrid_options import HybridOptions
 from raftkv.search.reply import ReplyMemory, SearchReply
 from raftkv.search.requests import Request
 from raftkv.search.steps import Steps, chunks
-from raftkv.types import IndexStatus
+from raftkv.types import EncodedReply, IndexStatus
 
 if TYPE_CHECKING:
     from raftkv.search.contents.index import Index
 
-# Limit: the searches of one index that take turns. Each holds several arrays.
+# Limits: the searches that hold one index by turns, and those together with the ones that only
+# write their replies. Each of the former holds several arrays, and each of the latter documents.
 _RUNNING_MAX: Final = 8
+_JOBS_MAX: Final = 16
 _TURN_COST: Final = 500
+_INFO_COST_PER_FIELD: Final = 10
 # The cost of a backlog that slows writers, and the weight of one key in the average cost.
 _BACKLOG_COST: Final = 100_000
 _COST_WEIGHT: Final = 1 / 16
@@ -128,7 +132,7 @@ class Indexer:
         # These only write their replies, so rounds go on beside them.
         self._replying: deque[_Job] = deque()
         self._steps: Steps[None] | None = None
-        self._scanned_buckets = self._searches = 0
+        self._scanned_buckets = self._searches = self._metered_ms = 0
         self._key_cost = 0.0
 
     @property
@@ -166,6 +170,11 @@ class Indexer:
     def pin(self, requests: Sequence[Request]) -> None:
         """Have requests see the store's current state. The index must be built."""
         self._later_rounds.append(self._take_round(requests))
+
+    def read_cursor(self, request: Request, options: CursorOptions) -> None:
+        """Begin to answer FT.CURSOR, which needs nothing from the index."""
+        reply = SearchReply(request.reader.protocol, self._shared.replies)
+        self._replying.appendleft(_Job(request, reply, self._use_cursor(request, options, reply)))
 
     def close(self) -> list[Request]:
         """Stop all work, and return the unfinished requests."""
@@ -251,12 +260,21 @@ class Indexer:
             is_current = not (self.changed or self._later_rounds)
             if self.waiting and is_current and not self._store.holds_expired:
                 self._admit(admitted)
-            if admitted and len(self._running) < _RUNNING_MAX:
+            self._meter()
+            room = min(_RUNNING_MAX, _JOBS_MAX - len(self._replying))
+            if admitted and len(self._running) < room:
                 request = admitted.popleft()
-                request.since_ms = self._shared.now_ms
+                request.since_ms, request.meter.has_begun = self._shared.now_ms, True
                 reply = SearchReply(request.reader.protocol, self._shared.replies)
                 self._running.appendleft(_Job(request, reply, self._execute(index, request, reply)))
-            yield self._take_turn(self._running)
+            if jobs := self._running or self._replying:
+                yield self._take_turn(jobs)
+
+    def _meter(self) -> None:
+        """Divide the time since the last call among the searches that hold the index."""
+        elapsed_ms, self._metered_ms = self._shared.now_ms - self._metered_ms, self._shared.now_ms
+        for job in self._running if elapsed_ms else ():
+            job.request.meter.used_ms += elapsed_ms / len(self._running)
 
     def _take_turn(self, jobs: deque[_Job]) -> int:
         """Advance the next job, and return the cost."""
@@ -275,8 +293,7 @@ class Indexer:
             self._shared.report(self.name, error)
             result = INTERNAL_ERROR
         else:
-            may_leave = reply.has_begun and len(self._replying) < _RUNNING_MAX
-            (self._replying if may_leave else jobs).append(job)
+            (self._replying if reply.has_begun else jobs).append(job)
             return cost
         steps.close()
         request.finish(result)
@@ -284,13 +301,17 @@ class Indexer:
 
     def _check_time(self, request: Request, *, holds_index: bool) -> None:
         shared, asked_ms = self._shared, request.options.timeout_ms
-        limit_ms = (
-            shared.run_ms if asked_ms is None and holds_index else asked_ms or shared.run_ms_max
-        )
-        limit_ms = min(limit_ms, shared.run_ms_max)
-        if shared.now_ms - request.since_ms > limit_ms or request.is_abandoned():
+        used_ms: float = shared.now_ms - request.since_ms
+        limit_ms, subject = min(asked_ms or shared.run_ms_max, shared.run_ms_max), "search"
+        if asked_ms is None and holds_index:
+            limit_ms = min(limit_ms, shared.run_ms)
+            # A gateway's client can wait for the others. One of a node would give up.
+            if request.reader.deadline_ms or request.is_pinned:
+                used_ms = request.meter.used_ms
+                subject = "transaction" if request.is_pinned else subject
+        if used_ms > limit_ms or request.is_abandoned():
             raise CommandError(
-                f"ERR Timeout limit was reached: the search took over {limit_ms} ms; "
+                f"ERR Timeout limit was reached: the {subject} took over {limit_ms} ms; "
                 "narrow it, or raise TIMEOUT"
             )
 
@@ -298,12 +319,15 @@ class Indexer:
         from raftkv.search.contents.results import search
 
         if request.query is None:
-            return self._info(request, self.status())
+            yield _INFO_COST_PER_FIELD * len(self.schema.fields)
+            info = self._info(request, self.status())
+            # A transaction collects many replies, and counts the size of encoded ones.
+            return (
+                EncodedReply([encode(info, request.reader.protocol)]) if request.is_pinned else info
+            )
         request.authorize(self._store, self.schema)
         options, aggregator = request.options, self._shared.aggregator
         with closing(reply):
-            if isinstance(options, CursorOptions):
-                return (yield from aggregator.use_cursor(request, options, reply))
             self._searches += 1
             if isinstance(options, HybridOptions):
                 return (yield from aggregator.combine(index, request, options, reply))
@@ -311,6 +335,13 @@ class Indexer:
                 return (yield from aggregator.aggregate(index, request, options, reply))
             yield from search(index, request.query, options, reply, self._store.find)
         return reply.parts
+
+    def _use_cursor(
+        self, request: Request, options: CursorOptions, reply: SearchReply
+    ) -> Steps[object]:
+        request.authorize(self._store, self.schema)
+        with closing(reply):
+            return (yield from self._shared.aggregator.use_cursor(request, options, reply))
 
     def _info(self, request: Request, status: IndexStatus) -> object:
         try:
@@ -337,12 +368,13 @@ class Indexer:
         """Whether a request can wait no longer on this node."""
         shared, limit_ms = self._shared, self._shared.wait_ms
         patience_ms = request.patience_ms(shared.now_ms)
-        if request.has_turn:
+        if request.meter.has_begun:
+            # Its transaction is running, and would be given up again at each attempt.
             limit_ms = shared.run_ms_max
-        elif request.reader.waited_ms and patience_ms <= 0:
-            limit_ms = min(limit_ms, _BUILD_WAIT_MS)
         elif not self.is_built and request.query is None and not request.is_pinned:
             limit_ms = min(limit_ms, _INFO_WAIT_MS)
+        elif patience_ms <= 0:
+            limit_ms = max(limit_ms - request.reader.waited_ms, min(limit_ms, _BUILD_WAIT_MS))
         elif not self.is_built and patience_ms > limit_ms:
             limit_ms = min(limit_ms, _BUILD_WAIT_MS)
         is_late = shared.now_ms - request.since_ms >= limit_ms
@@ -360,5 +392,6 @@ class Indexer:
                 f"{subject} is being built ({status.progress:.0%})", self._shared.now_ms
             )
         else:
-            reason = "other searches" if self._running else f"{self.backlog} changed keys"
+            is_searching = self._running or len(self._replying) >= _JOBS_MAX
+            reason = "other searches" if is_searching else f"{self.backlog} changed keys"
             request.postpone(f"{subject} is busy with {reason}", self._shared.now_ms)

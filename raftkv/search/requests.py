@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AclChecker
@@ -61,6 +61,13 @@ class Owner(NamedTuple):
     user_number: int
 
 
+class Meter(Struct):
+    """The time for which a search has held its index; of time that it shares, only its part."""
+
+    has_begun: bool = False
+    used_ms: float = 0.0
+
+
 class Request(Struct, eq=False):
     """The command that its options belong to, or without a query FT.INFO.
 
@@ -73,7 +80,7 @@ class Request(Struct, eq=False):
             back, to submit it later.
         index_name: The own name of the index that serves it, once that is known.
         is_pinned: It belongs to a transaction, which has chosen the state that it must see.
-        has_turn: A search of its transaction has ended, so it is no longer given up as unready.
+        meter: The searches of a transaction share one.
     """
 
     name: bytes
@@ -86,7 +93,7 @@ class Request(Struct, eq=False):
     withdraw: Callable[[KvStore], bool] | None = None
     index_name: bytes = b""
     is_pinned: bool = False
-    has_turn: bool = False
+    meter: Meter = field(default_factory=Meter)
 
     @property
     def first_sent_ms(self) -> int:

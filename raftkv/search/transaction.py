@@ -77,10 +77,6 @@ class Transaction:
             self._memory.take(sum(map(len, result)) if isinstance(result, EncodedReply) else 0)
         except CommandError as error:
             result = ErrorReply(error.message)
-        if self._missing == len(self.requests):
-            # Otherwise a long transaction would be given up at each attempt.
-            for request in self.requests:
-                request.has_turn = True
         self._results[position] = result
         self._missing -= 1
         if not self._missing:

@@ -47,6 +47,8 @@ _ARGUMENT_OVERHEAD: Final = 9
 _SIZES: Final = {b"%d" % size: size for size in range(1, 256)}
 # Argument count of KV GET without REV.
 _GET_ARGS: Final = 3
+# Limit: the reads of indexes in one transaction, whose options are all parsed in one step.
+SEARCHES_MAX: Final = 4096
 # Default page size of KV RANGE.
 _RANGE_LIMIT: Final = 1000
 
@@ -341,7 +343,10 @@ class SearchingParser(KvParser):
 
     def __call__(self, arguments: list[bytes], limits: Limits) -> Command:
         command = self._parse_exec(arguments, limits)
-        others = [one for one in commands_inside(command) if one[0] not in SEARCH_OPCODES]
+        inside = commands_inside(command)
+        others = [one for one in inside if one[0] not in SEARCH_OPCODES]
+        if len(inside) - len(others) > SEARCHES_MAX:
+            raise CommandError(f"{ABORTED_PREFIX}it may hold at most {SEARCHES_MAX} searches")
         if others and not is_one_read(with_commands(command, others)):
             raise CommandError(
                 f"{ABORTED_PREFIX}writes, scripts, KEYS and SCAN are not allowed beside a search"

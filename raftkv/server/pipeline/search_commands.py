@@ -43,7 +43,8 @@ def for_index(command: Command, spec: CommandSpec, pipeline: RequestPipeline) ->
         raise CommandError(_NOT_UPGRADED)
     user = store.users.by_name.get(session.user)
     reader = Reader(session.protocol, session.acl_checker, session.user, user)
-    if (numbering := pipeline.numbering) is not None and session.gateway_deadline_ms:
+    numbering = pipeline.numbering
+    if numbering is not None and session.gateway_deadline_ms and numbering.source.may_end_early:
         reader = reader._replace(
             waited_ms=numbering.waited_ms, deadline_ms=session.gateway_deadline_ms
         )

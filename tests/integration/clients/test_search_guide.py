@@ -18,7 +18,9 @@ PAGE = ROOT / "docs" / "howto" / "search.md"
 @pytest.mark.slow
 def test_the_programs_print_what_their_comments_say():
     require_application("langgraph", PYTHON_OF_SEARCH_APPS)
-    program = "".join(code_block(f"# {name}.py", PAGE) for name in ("agent", "books", "namespaces", "schema"))
+    program = "".join(
+        code_block(f"# {name}.py", PAGE) for name in ("agent", "books", "namespaces", "schema")
+    )
     with LocalCluster(nodes=1) as node:
         urls = dict.fromkeys(("REDIS_URL", "REDIS_OM_URL"), node.resuming_url)
         printed = subprocess.check_output(

@@ -59,8 +59,11 @@ class SearchedStore:
         while self.engine.has_work:
             self.turn()
 
-    def submit(self, query, line="", *words, protocol=2, parse=parse_options, waited_ms=0):
-        """Return a list that will receive the decoded reply. The query None is FT.INFO."""
+    def submit(self, query, line="", *words, protocol=2, parse=parse_options, gateway=()):
+        """Return a list that will receive the decoded reply. The query None is FT.INFO.
+
+        `gateway` has the time that the request has waited there, and the deadline.
+        """
         replies = []
 
         def finish(result):
@@ -76,7 +79,7 @@ class SearchedStore:
         dialect = ("DIALECT", 2) if parse in (parse_options, parse_aggregate_options) else ()
         options = parse([*map(_bytes, (*dialect, *shlex.split(line), *words))])
         query = None if query is None else _bytes(query)
-        sender = Reader(protocol, None, b"", None, waited_ms)
+        sender = Reader(protocol, None, b"", None, *gateway)
         self.engine.submit(Request(b"i", query, options, sender, finish, bool, self.shared.now_ms))
         return replies
 

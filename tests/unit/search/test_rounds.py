@@ -9,6 +9,7 @@ from raftkv.kv.catalog.databases import STAGING_PREFIX, STAGING_SUFFIX, prefix_o
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.search import engine, indexer
 from raftkv.search.contents.terms import TagColumn
+from raftkv.search.query.aggregate_options import parse_aggregate_options, parse_cursor_options
 from tests.support.kv.commands import TTL_MS, command, grant, multi, parsed
 from tests.support.kv.driver import apply, reload
 from tests.support.kv.searched_store import SearchedStore
@@ -48,10 +49,66 @@ def test_search_sees_one_revision_while_writes_outpace_the_index(store):
 @pytest.mark.usefixtures("_single_steps")
 def test_a_search_that_has_waited_at_its_gateway_is_served_first(store):
     queued = [store.submit(SLOW_QUERY) for _ in range(20)]
-    resent = store.submit("*", waited_ms=4000)
+    resent = store.submit("*", gateway=(4000, 30_000))
     while not resent:
         store.turn()
     assert not any(queued)
+
+
+def run_until_answered(store, requests, ms_per_turn):
+    """Return the number of turns."""
+    turns = 0
+    while not all(requests):
+        store.turn()
+        store.shared.now_ms += ms_per_turn
+        turns += 1
+    return turns
+
+
+@pytest.mark.usefixtures("_single_steps")
+def test_a_gateways_search_is_not_charged_for_the_time_of_others(store):
+    ms_per_turn = 1000 / run_until_answered(store, [store.submit(SLOW_QUERY)], 0)
+    searches = [store.submit(SLOW_QUERY, "LIMIT 0 0", gateway=(0, 30_000)) for _ in range(8)]
+    run_until_answered(store, searches, ms_per_turn)
+    assert searches == [[[3]]] * 8
+    too_long = store.submit(SLOW_QUERY, gateway=(0, 30_000))
+    run_until_answered(store, [too_long], 4 * ms_per_turn)
+    assert "Timeout limit" in too_long[0].message
+
+
+@pytest.mark.usefixtures("_single_steps")
+def test_many_aggregations_neither_hold_the_index_nor_run_out_of_its_time(store):
+    for number in range(300):
+        store.write(f"HSET k{number} g old n {number}")
+    store.settle()
+    grouping = "GROUPBY 1 @g REDUCE AVG 1 @n"
+    aggregations = [store.submit("*", grouping, parse=parse_aggregate_options) for _ in range(12)]
+    for _ in range(1000):
+        store.turn()
+    store.shared.now_ms += 3200
+    store.write("HSET a g new")
+    run_until_answered(store, [search := store.submit("@g:{new}", "NOCONTENT")], 0)
+    assert (search, any(aggregations)) == ([[1, "a"]], False)
+    store.settle()
+    assert {one[0][0] for one in aggregations} == {1}
+
+
+@pytest.mark.usefixtures("_single_steps")
+def test_a_cursor_is_read_without_waiting_for_the_index(store):
+    _, number = store.aggregate("*", "LOAD 1 @n WITHCURSOR COUNT 1")
+    queued = [store.submit(SLOW_QUERY) for _ in range(20)]
+    run_until_answered(
+        store, [page := store.submit("", f"READ {number}", parse=parse_cursor_options)], 0
+    )
+    assert (page[0][0], any(queued)) == ([1, ["n", "1"]], False)
+
+
+def test_a_short_timeout_does_not_shorten_the_wait_after_a_failover(store):
+    store.write("HSET a n 2")
+    search = store.submit("*", "TIMEOUT 100", gateway=(500, 30_000))
+    for store.shared.now_ms, is_over in ((0, False), (2900, False), (3100, True)):
+        store.engine.follow(store.store)
+        assert bool(search) is is_over
 
 
 def test_expired_keys_fields_and_leases_are_hidden_before_their_removal(store):

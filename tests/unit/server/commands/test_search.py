@@ -7,6 +7,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.cluster_version import SEARCH_INDEXES
 from raftkv.replica.search_manager import SearchManager
+from raftkv.server.commands import kv
 from tests.support.server.resumed import ResumedClient
 from tests.support.server.simulated import ServedCluster
 
@@ -343,6 +344,32 @@ def test_a_transaction_sees_one_revision_of_all_its_indexes_and_keys(cluster, ad
     assert admin("FT.SEARCH j @t:{after} LIMIT 0 0") == [[2]]
 
 
+def test_the_replies_of_a_transaction_count_towards_the_limit_and_so_do_its_searches(
+    cluster, admin, monkeypatch
+):
+    shared = cluster.server("leader").replica.search._shared
+    admin(f"FT.CREATE wide SCHEMA {' '.join(f'f{n} TAG' for n in range(1000))}")
+    monkeypatch.setattr(
+        type(shared.replies), "limit", property(lambda _: 0, lambda *_: None), raising=False
+    )
+    first, *_, last = admin("MULTI", *["FT.INFO wide"] * 12, "EXEC")[-1]
+    assert (first[1], "exceed" in last, shared.replies.used) == (b"wide", True, 0)
+    monkeypatch.setattr(kv, "SEARCHES_MAX", 2)
+    assert "at most 2 searches" in admin("MULTI", SEARCH, SEARCH, SEARCH, "EXEC")[-1]
+
+
+def test_the_searches_of_a_transaction_share_the_time_of_one(cluster, admin, monkeypatch):
+    def work_slowly(manager):
+        manager.engine.work()
+        manager.postpone(-50)
+
+    slow = f"{SEARCH}{'|@t:{x}' * 50}"
+    monkeypatch.setattr(SearchManager, "_work", work_slowly)
+    assert admin(slow) == [FOUND]
+    first, *_, last = admin("MULTI", slow + " LIMIT 0 1", *[slow] * 40, "EXEC")[-1]
+    assert (first, last[:17]) == (FOUND, "ERR Timeout limit")
+
+
 def test_a_read_beside_a_search_is_tracked(cluster, admin):
     client = cluster.client("leader")
     cluster.ask(client, "HELLO 3", "CLIENT TRACKING ON", "MULTI", SEARCH, "GET k", "EXEC")
@@ -400,6 +427,25 @@ def test_a_transaction_waits_at_the_gateway_with_its_watched_keys(has_failover):
             client.lose()
         assert client.replies() == [expected]
         assert client.ask("FT.DROPINDEX i") == [b"OK"]
+
+
+@pytest.mark.parametrize(
+    ("mode", "requests"),
+    [
+        ("OPTIN", ("CLIENT CACHING YES", "MULTI", "GET k", SEARCH, "EXEC")),
+        ("OPTOUT", (SEARCH, "GET k", "CLIENT CACHING NO")),
+    ],
+)
+def test_a_read_stays_tracked_if_the_leader_fails_while_a_search_waits(mode, requests):
+    cluster = ServedCluster()
+    client = ResumedClient(cluster, deadline_ms=30_000)
+    client.ask("HELLO 3", f"CLIENT TRACKING ON {mode}")
+    ask_while_stalled(cluster, client, 1500, CREATE, *requests)
+    cluster.kill_leader()
+    client.lose()
+    client.replies()
+    connect(cluster, "leader")("SET k v")
+    assert client.listen() == [[b"invalidate", [b"k"]]]
 
 
 @pytest.mark.parametrize(
