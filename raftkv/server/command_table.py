@@ -427,8 +427,9 @@ class CommandTable:
             return spec.long_form
         if spec is self._once:
             return self._once_form(spec, arguments)
-        if spec.search_form is not None and self._has_search(arguments):
-            return spec.search_form
+        search_form = spec.search_form
+        if search_form is not None and self._has_search(arguments):
+            return search_form
         return self._audited_form(spec, arguments) if spec.name in _TRANSACTIONS else spec
 
     def _has_search(self, arguments: list[bytes]) -> bool:
