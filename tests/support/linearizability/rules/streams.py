@@ -16,12 +16,16 @@ _MANY = 8
 
 
 class _Stream(NamedTuple):
-    """Last id, (id, value) entries, and the group's last delivered id and pending entries."""
+    """Last id, (id, value) entries, and the group's last delivered id and pending entries.
+
+    `deleted` is the highest id that a command has deleted by name; trimming does not count.
+    """
 
     last: int = 0
     entries: tuple[tuple[int, str], ...] = ()
     delivered: int | None = None
     pending: tuple[tuple[int, str], ...] = ()
+    deleted: int = 0
 
 
 def _stream(cell: Cell | None) -> _Stream | None:
@@ -64,7 +68,8 @@ def _create_group(cell: Cell | None, _: Sequence[Any], __: Window) -> Effect:
 
 def _remove(stream: _Stream, id_: int) -> tuple[_Stream, Value]:
     kept = tuple(entry for entry in stream.entries if entry[0] != id_)
-    return stream._replace(entries=kept), len(stream.entries) - len(kept)
+    count = len(stream.entries) - len(kept)
+    return stream._replace(entries=kept, deleted=max(stream.deleted, id_ * count)), count
 
 
 def _trim(stream: _Stream, most: int) -> tuple[_Stream, Value]:
@@ -73,7 +78,7 @@ def _trim(stream: _Stream, most: int) -> tuple[_Stream, Value]:
 
 
 def _set_last(stream: _Stream, id_: int) -> tuple[_Stream, Value]:
-    if stream.entries and id_ < stream.entries[-1][0]:
+    if id_ < stream.deleted or (stream.entries and id_ < stream.entries[-1][0]):
         return stream, "ERR"
     return stream._replace(last=id_), "OK"
 
@@ -136,11 +141,11 @@ def _finish(stream: _Stream, policy: str, id_: int) -> tuple[_Stream, Value]:
 
 
 def _trim_with(stream: _Stream, policy: str, most: int) -> tuple[_Stream, Value]:
-    before = stream.entries
+    before, deleted = stream.entries, stream.deleted
     for id_, _ in before:
         if len(stream.entries) > most:
             stream = _remove_with(stream, policy, id_)[0]
-    return stream, len(before) - len(stream.entries)
+    return stream._replace(deleted=deleted), len(before) - len(stream.entries)
 
 
 def _add_with(cell: Cell | None, arguments: Sequence[Any], window: Window) -> Effect:
