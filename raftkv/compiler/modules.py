@@ -61,7 +61,7 @@ COMPILED: Final = _names("""
     server.net: connection intake tls_connection trunks websocket_connection
     server.pipeline: acl_check audit backlog dispatch forward_frames forward_groups forward_recovery
     server.pipeline: forwarding multi_exec numbering relay request_pipeline router run_builder
-    server.pipeline: follower_routes index_run
+    server.pipeline: follower_routes index_run search_commands
     server.push: delivery
     server.resume: batching connection_state gateway_link push_state setup_link
     storage: wal wal_format wal_reader wal_segments wal_state
