@@ -11,7 +11,8 @@ Invariants:
   `IndefiniteError`.
 * Pipeline order is preserved: a command is resent only together with all later commands, and never
   after one whose outcome is unknown.
-* Every conversation ends by its deadline, with the last known error.
+* Every conversation ends by its deadline, with the last known error. The refusal of a resent write
+  does not replace the `IndefiniteError` of an earlier attempt.
 
 Source: design of redirects in Redis Cluster; the distinction of definite and indefinite errors
 follows Maelstrom's protocol.
@@ -308,11 +309,15 @@ def converse(
     Returns:
         The reply or `RequestError` of each request. The error of a read is always definite.
     """
+    unknown: dict[int, IndefiniteError] = {}
     results = yield from _converse(
-        route, requests, end_s=end_s, reach_s_max=reach_s_max, clock=clock, rand=rand
+        route, requests, unknown, end_s=end_s, reach_s_max=reach_s_max, clock=clock, rand=rand
     )
     if not any(isinstance(result, RequestError) for result in results):
         return results
+    for position, error in unknown.items():
+        if is_retryable(results[position]):
+            results[position] = error
     troubles = "" if route.pinned else route.troubles(clock())
     return [
         _explained(result, troubles, reads=request.reads)
@@ -335,12 +340,14 @@ def _explained(result: object, troubles: str, *, reads: bool) -> object:
 def _converse(
     route: Route,
     requests: Sequence[Request | NumberedRequest],
+    unknown: dict[int, IndefiniteError],
     *,
     end_s: float,
     reach_s_max: float,
     clock: Callable[[], float],
     rand: Callable[[], float],
 ) -> Conversation:
+    """Run `converse`, and record in `unknown` the resent writes that may have been executed."""
     results: list[object] = [
         ConnectFailedError("the deadline passed before anything was sent") for _ in requests
     ]
@@ -391,6 +398,7 @@ def _converse(
             note_liveness(route, address, exchanged, len(rest), clock())
         tried = True
         first = _record(results, first, rest, exchanged)
+        unknown.update(_unknown_writes(requests, results, first))
         moved = None if route.pinned else _redirect(results, first, exchanged.fate)
         if moved is not None:
             route.follow(moved, reported_by=address)
@@ -413,6 +421,21 @@ def _converse(
         yield Pause(min(back_off_s(pauses, rand()), max(0.0, end_s - clock())))
         pauses += 1
         free_tries = FREE_TRIES_AFTER_PAUSE
+
+
+def _unknown_writes(
+    requests: Sequence[Request | NumberedRequest], results: Sequence[object], first: int
+) -> dict[int, IndefiniteError]:
+    """Return the indefinite errors of the idempotent writes from `first` on, by their positions.
+
+    A `NumberedRequest` remembers its own uncertainty.
+    """
+    unknown = {}
+    for position in range(first, len(requests)):
+        request, result = requests[position], results[position]
+        if isinstance(result, IndefiniteError) and isinstance(request, Request) and request.repeats:
+            unknown[position] = result
+    return unknown
 
 
 def note_liveness(

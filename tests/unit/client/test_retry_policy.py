@@ -512,3 +512,10 @@ def test_longer_connect_timeouts_respect_the_time_to_reach_a_node() -> None:
 def test_a_refused_connection_does_not_extend_the_connect_timeout() -> None:
     talk = Talk(SET, route=Route([A])).reply(fate=ExchangeStatus.UNREACHABLE)
     assert talk.wait().exchange.connect_s_max == 1
+
+
+@pytest.mark.parametrize("refusal", [MOVED_B, NoLeaderError("election")])
+def test_a_refused_repetition_does_not_hide_that_a_write_may_have_been_executed(refusal) -> None:
+    talk = Talk((b"KV", b"LEASE", b"KEEPALIVE", b"1")).reply(OutcomeUnknownError("timeout")).wait()
+    talk.now_s = 110.0
+    assert kinds(talk.reply(refusal).wait().results) == [OutcomeUnknownError]
