@@ -117,7 +117,7 @@ def test_a_search_that_waits_fails_if_the_user_loses_the_prefix(cluster, admin, 
     cluster.set_user("u", "reset on nopass +@all ~*")
     client = cluster.client(via.replace("stale", "follower"), "u")
     with monkeypatch.context() as patch:
-        patch.setattr(client.node.replica.search, "_is_prepared", lambda: False)
+        patch.setattr(SearchManager, "_is_prepared", lambda _: False)
         cluster.send(client, "READONLY", SEARCH)
         cluster.sim.run(20)
         cluster.set_user("u", "resetkeys ~a:*")
