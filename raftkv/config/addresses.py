@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from typing import Final
 
+# The host of a listener for every address of the machine, in each IP version that it has.
+ANY_HOST: Final = "*"
 # A trailing dot marks a fully qualified name, to which no search domain is appended.
 _HOST_NAME = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]{0,251}[A-Za-z0-9_])?\.?")
 
 
 def split_address(text: str) -> tuple[str, int]:
-    """Split `host:port` or `[IPv6]:port` into a bare host and a port.
+    """Split `host:port`, `[IPv6]:port` or `*:port` into a bare host and a port.
 
     Raises:
         ValueError: The address is malformed. The message is worded to be appended to the address.
@@ -28,9 +31,22 @@ def split_address(text: str) -> tuple[str, int]:
             raise ValueError(f"has {host!r} in brackets, which is not an IPv6 address") from None
     elif ":" in host:
         raise ValueError("has an IPv6 address without brackets")
-    elif not _HOST_NAME.fullmatch(host):
+    elif host != ANY_HOST and not _HOST_NAME.fullmatch(host):
         raise ValueError(f"has an invalid host name {host!r}")
     return host, int(port_text)
+
+
+def bound_host(host: str) -> str | None:
+    """Return the host of a listener as `getaddrinfo` takes it."""
+    return None if host == ANY_HOST else host
+
+
+def local_address(text: str) -> str:
+    """Return the address at which this machine reaches its own listener."""
+    if not is_wildcard(text):
+        return text
+    host, port = split_address(text)
+    return f"[::1]:{port}" if ":" in host else f"127.0.0.1:{port}"
 
 
 def is_loopback(text: str) -> bool:
@@ -50,7 +66,7 @@ def is_wildcard(text: str) -> bool:
     try:
         return ipaddress.ip_address(host).is_unspecified
     except ValueError:
-        return False
+        return host == ANY_HOST
 
 
 def can_be_dialed(text: str) -> bool:
@@ -62,6 +78,6 @@ def can_be_dialed(text: str) -> bool:
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
-        return True
+        return host != ANY_HOST
     address = getattr(address, "ipv4_mapped", None) or address
     return not (address.is_unspecified or address.is_multicast or address.packed == b"\xff" * 4)

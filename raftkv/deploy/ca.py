@@ -23,6 +23,7 @@ from typing import NamedTuple
 
 from cryptography import x509
 
+from raftkv.config.addresses import ANY_HOST
 from raftkv.config.schema import is_node_id, split_address
 from raftkv.deploy.git_ignore import ignore
 from raftkv.deploy.signing import KeyPair, create_authority, load_authority
@@ -182,6 +183,8 @@ def _check(
 def _check_host(host: str) -> None:
     """Raise `ValueError` for a host that TLS clients would match with no certificate."""
     split_address(f"[{host.strip('[]')}]:1" if ":" in host else f"{host}:1")
+    if host == ANY_HOST:
+        raise ValueError(f"has an invalid host name {host!r}")
     host.encode("idna")  # Refuses empty and long labels.
     if re.fullmatch(r"(\d+\.){3}\d+\.?", host):
         ipaddress.IPv4Address(host)

@@ -13,6 +13,7 @@ import os
 import socket
 from collections.abc import Iterable, Sequence
 
+from raftkv.config.addresses import bound_host
 from raftkv.config.schema import split_address
 from raftkv.deploy.cluster_files import LOCAL_HOST
 from raftkv.errors import RaftKvError
@@ -30,7 +31,7 @@ def is_free(address: str) -> bool:
         # Bind as a node does: connections of an earlier run may still be in TIME_WAIT.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            probe.bind((host, port))
+            probe.bind((bound_host(host) or "", port))
             probe.listen(1)
         except OSError:
             return False

@@ -20,7 +20,7 @@ from typing import Final, Self
 
 from raftkv.client.protocol import Login, encode_text, parse_addresses, split_address
 from raftkv.client.tls import Tls
-from raftkv.config.addresses import is_loopback
+from raftkv.config.addresses import bound_host, is_loopback
 from raftkv.config.defaults import READ_AHEAD_BYTES_MAX
 from raftkv.gateway.activation import address_of
 from raftkv.gateway.discovery import Discovery
@@ -236,7 +236,10 @@ class Gateway:
                 self.address = _with_port(self.address, listener.addresses[0][1])
         else:
             assert self._host_port is not None
-            self._server = await loop.create_server(accept, *self._host_port, backlog=_BACKLOG)
+            host, port = self._host_port
+            self._server = await loop.create_server(
+                accept, bound_host(host), port, backlog=_BACKLOG
+            )
             port = self._server.sockets[0].getsockname()[1]
             self.address = _with_port(self.address, port)
         self._discovery.start()

@@ -16,6 +16,7 @@ import secrets
 import ssl
 from collections.abc import Callable
 
+from raftkv.config.addresses import bound_host
 from raftkv.config.schema import Config
 from raftkv.seams import Clock, Observer
 from raftkv.server.command_table import CommandTable
@@ -158,7 +159,7 @@ class ClientListener:
         if service.config.listen.client:
             host, _, port = service.config.listen.client.rpartition(":")
             self._server = await loop.create_server(
-                lambda: ClientConnection(service), host.strip("[]") or None, int(port),
+                lambda: ClientConnection(service), bound_host(host.strip("[]")), int(port),
                 backlog=_BACKLOG,
             )  # fmt: skip
             service.info.port = self.addresses[0][1]

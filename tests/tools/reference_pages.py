@@ -77,7 +77,8 @@ within a section is an error, except those that Kubernetes creates for a Service
 * TLS needs `tls.cert_file` and `tls.key_file`; `tls.peers` and `tls.client_certificates` also need
   `tls.ca_file`.
 
-Write IPv6 addresses as `[::1]:7001`. Relative paths start at the working directory.
+Write IPv6 addresses as `[::1]:7001`. The `listen` address `*:7001` binds all addresses of the
+machine, in IPv4 and IPv6. Relative paths start at the working directory.
 
 ## Change a setting at run time
 

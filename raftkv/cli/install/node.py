@@ -27,6 +27,7 @@ from raftkv.cli.install import machine
 from raftkv.cli.install.machine import Step
 from raftkv.cli.install.probes import readiness, target_of
 from raftkv.cli.waiting import wait_while
+from raftkv.config.addresses import local_address
 from raftkv.config.loader import load_config
 from raftkv.config.schema import split_address
 from raftkv.deploy.cluster_files import HOST_CONFIG, HOST_DIRECTORY, PROFILE_NAME
@@ -173,7 +174,8 @@ class NodeInstaller:
 
         def obstacle() -> str:
             machine.check_active("raftkv")
-            found, self._role = readiness(config.listen.admin, tls=config.tls.admin != "off")
+            admin = local_address(config.listen.admin)
+            found, self._role = readiness(admin, tls=config.tls.admin != "off")
             absent[:] = self._absent_peers(found)
             return "" if absent else found
 

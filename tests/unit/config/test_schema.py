@@ -87,6 +87,7 @@ def test_any_text_is_split_or_refused_with_a_reason(text: str) -> None:
         ("10.0.0.1:1", False, False),
         ("example.net:1", False, False),
         ("localhost.example.net:1", False, False),
+        ("*:1", False, True),
     ],
 )
 def test_loopback_and_wildcard_addresses_are_recognized(text: str, loopback: bool, wildcard: bool):

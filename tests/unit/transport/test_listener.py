@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import socket
 import ssl
 from collections.abc import AsyncIterator
@@ -70,6 +71,21 @@ async def test_the_listener_accepts_ipv6_connections() -> None:
     await listener.start()
     reader, writer = await asyncio.open_connection("::1", port)
     assert await RawPeer(reader, writer).reader.read() == b"hello"
+    listener.stop()
+
+
+async def test_any_host_is_bound_on_a_kernel_without_ipv6(monkeypatch) -> None:
+    class WithoutIpv6(socket.socket):
+        def __init__(self, family=-1, *arguments, **options):
+            if family == socket.AF_INET6:
+                raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")
+            super().__init__(family, *arguments, **options)
+
+    monkeypatch.setattr(socket, "socket", WithoutIpv6)
+    port = free_port()
+    listener, _, _ = make_listener(f"*:{port}")
+    await listener.bind()
+    assert listener.addresses == [("0.0.0.0", port)]
     listener.stop()
 
 

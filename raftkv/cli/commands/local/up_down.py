@@ -52,6 +52,7 @@ from raftkv.cli.commands.nodes.node import (
 from raftkv.cli.diagnosis import findings
 from raftkv.client.protocol import split_address
 from raftkv.client.status import NodeStatus
+from raftkv.config.addresses import local_address
 from raftkv.deploy.cluster_files import BASE_PORT, GATEWAY_PORT_STEP
 from raftkv.encoding.text import count_of
 from raftkv.errors import ConfigError
@@ -450,7 +451,7 @@ def _public_status(node: LocalMember) -> NodeStatus | None:
     """Ask the admin port, which tells the role and the leader without a login, but no term."""
     try:
         with contextlib.closing(
-            HTTPConnection(*split_address(node.addresses[-1]), 1.0)
+            HTTPConnection(*split_address(local_address(node.addresses[-1])), 1.0)
         ) as admin_port:
             admin_port.request("GET", "/readyz")
             document = json.load(admin_port.getresponse())

@@ -16,7 +16,7 @@ import click
 
 from raftkv.cli import terminal
 from raftkv.cli.commands.nodes.node import OVERRIDES, load_file, refuse
-from raftkv.config.schema import is_wildcard, split_address
+from raftkv.config.addresses import local_address
 from raftkv.errors import CommandError, ConfigError, ConnectionLostError, RaftKvError
 from raftkv.system.secret_files import password_of, password_warnings, read_option_file
 
@@ -128,10 +128,7 @@ def _send_reset(config: Config, known: Sequence[bytes], user: bytes, password: b
 def _local_endpoint(config: Config) -> tuple[str, Tls | None]:
     """Return the address and TLS settings for connecting to the local node."""
     if plain := config.listen.client:
-        host, port = split_address(plain)
-        if is_wildcard(plain):
-            host = "::1" if ":" in host else "127.0.0.1"
-        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}", None
+        return local_address(plain), None
     from raftkv.client.tls import Tls
     from raftkv.transport.tls_certificates import client_address
 
