@@ -1,5 +1,8 @@
 # Guide: docs/howto/containers.md. Details: docs/reference/kubernetes.md.
 
+# The objects are named RELEASE-nameOverride, as a second subchart needs. It cannot change later.
+nameOverride: ""
+
 image:
   # Where you pushed it.
   repository: raftkv
@@ -14,6 +17,7 @@ nodes: 3
 # With `preferred`, nodes may share a machine, and so fail together.
 antiAffinity: required
 storage:
+  # To enlarge it later, follow the guide.
   size: 10Gi
   # By default, the default class.
   className: ""
@@ -23,7 +27,7 @@ maxmemory: 512mb
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 2Gi}
-# Other settings of the nodes, such as {limits: {clients_max: 20000}}.
+# Other settings of the nodes, such as {limits: {clients_max: 20000}, caches: [{db: 1, size: 100mb}]}.
 config: {}
 
 # Your Secret with peer.secret, password, app-password, gateway-password and backup-password.
@@ -62,6 +66,10 @@ restore:
   # A time, or a revision; by default the newest state.
   at: ""
 
+sidecar:
+  # Each sidecar in a pod needs its own. Its metrics are on the port that is 900 higher.
+  port: 6379
+
 # A Deployment, for applications that cannot have the sidecar.
 gateway:
   enabled: false
@@ -72,7 +80,8 @@ gateway:
 
 networkPolicy:
   enabled: true
-  # Who may connect, besides the pods of this namespace with the label RELEASE-client=true.
+  # Who may connect, besides the pods of this namespace with the label NAME-client=true.
+  # NAME is that of the StatefulSet: raftkv for the release raftkv, jobs-raftkv for the release jobs.
   clients: []
   # Who may reach the metrics and the live page, with metrics.serviceMonitor or without.
   monitoring:
@@ -87,10 +96,19 @@ metrics:
   # The labels by which Prometheus selects both.
   labels: {}
 
+# For all objects and pods.
+commonLabels: {}
 # For all pods.
+podLabels: {}
 podAnnotations: {}
 # Fields of their spec: nodeSelector, tolerations, priorityClassName, serviceAccountName.
 podSpec: {}
+# For the nodes, in addition to antiAffinity. The other pods get only its nodeAffinity.
+affinity: {}
+# For the nodes, which by default spread over zones where they can. A constraint without a
+# labelSelector counts the nodes of this cluster.
+topologySpreadConstraints: []
+# Any user but root. It cannot change later. On OpenShift, set this value to null.
 podSecurityContext:
   runAsUser: 10001
   runAsGroup: 10001

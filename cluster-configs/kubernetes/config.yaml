@@ -1,4 +1,3 @@
-# Written from the Helm chart by `python -m tests.tools.manifests`.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -33,17 +33,17 @@ spec:
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  app.kubernetes.io/name: raftkv
+          - labelSelector:
+              matchLabels:
+                app.kubernetes.io/name: raftkv
+            topologyKey: kubernetes.io/hostname
       topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: raftkv
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/name: raftkv
+        maxSkew: 1
+        topologyKey: topology.kubernetes.io/zone
+        whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: raftkv
           image: raftkv

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tests.support.deploy.chart import CHART, helm
 
-NAMES = ("config.yaml", "disruption-budget.yaml", "services.yaml", "statefulset.yaml")
+NAMES = ("disruption-budget.yaml", "services.yaml", "statefulset.yaml")
 HEAD = "# Written from the Helm chart by `python -m tests.tools.manifests`.\n"
 OMITTED = "# omitted"
 # Released manifests must apply to their running clusters: selectors and claim templates cannot
@@ -22,7 +22,7 @@ PLAIN = {
     "metadata": "name: raftkv{{ with last . }}-{{ . }}{{ end }}",
     "image": "image: raftkv",
     "addresses": "$(RAFTKV_NODE_ID).$(DOMAIN):7001",
-    **dict.fromkeys(("prepare", "furtherVolumes", "fixedValues"), OMITTED),
+    **dict.fromkeys(("prepare", "furtherVolumes", "fixedValues", "owner"), OMITTED),
     **dict.fromkeys(("nodeSettings", "furtherMounts"), f"\n{OMITTED}"),
 }
 

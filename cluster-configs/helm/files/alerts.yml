@@ -5,7 +5,7 @@ groups:
     rules:
       - alert: RaftkvNoLeader
         expr: |
-          count by (raftkv_cluster) (up{job="raftkv"})
+          count by (raftkv_cluster) (up{job="raftkv"} or raftkv:nodes:expected)
           unless on (raftkv_cluster) raftkv_has_leader == 1
         for: 30s
         labels: {severity: critical}
@@ -32,6 +32,31 @@ groups:
           summary: >-
             Node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} does not answer.
           runbook: docs/howto/monitor.md#raftkvnodedown
+
+      # Service discovery drops a node that has no address, so `up` cannot report it. The Helm
+      # chart records raftkv:nodes:expected for each cluster.
+      - alert: RaftkvNodeMissing
+        expr: |
+          max by (raftkv_cluster) (raftkv:nodes:expected)
+          - (
+            count by (raftkv_cluster) (up{job="raftkv"})
+            or 0 * max by (raftkv_cluster) (raftkv:nodes:expected)
+          ) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Prometheus cannot find {{ $value }} of the nodes of {{ $labels.raftkv_cluster }}.
+          runbook: docs/howto/monitor.md#raftkvnodemissing
+
+      - alert: RaftkvNothingScraped
+        expr: absent(up{job="raftkv"}) unless on () raftkv:nodes:expected
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Prometheus has no target in the job raftkv, so no other alert of raftkv can fire.
+          runbook: docs/howto/monitor.md#raftkvnothingscraped
 
       - alert: RaftkvPeerUnreachable
         expr: count by (raftkv_cluster, peer) (raftkv_peer_connected == 0)

@@ -2,7 +2,25 @@
 
 {{/* It is part of the members' addresses, which the log stores. */}}
 {{- define "raftkv.name" -}}
+{{- if .Values.nameOverride -}}
+{{ .Release.Name }}-{{ .Values.nameOverride }}
+{{- else -}}
 {{ .Release.Name }}{{ if not (contains "raftkv" .Release.Name) }}-raftkv{{ end }}
+{{- end }}
+{{- end }}
+
+{{- define "raftkv.isSubchart" -}}
+{{ if contains "/charts/" .Template.BasePath }}true{{ end }}
+{{- end }}
+
+{{/* Whether Helm can read the cluster. A cluster answers with a list, even if that is empty. */}}
+{{- define "raftkv.isLive" -}}
+{{ if lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" }}true{{ end }}
+{{- end }}
+
+{{/* With --reuse-values, Helm leaves out the defaults that the earlier chart did not have. */}}
+{{- define "raftkv.sidecarPort" -}}
+{{ dig "port" 6379 (.Values.sidecar | default dict) }}
 {{- end }}
 
 {{- define "raftkv.secret" -}}
@@ -25,10 +43,18 @@
 
 {{/* Takes a component, or "" for all. Without a version, which would restart pods for nothing. */}}
 {{- define "raftkv.labels" -}}
-app.kubernetes.io/name: raftkv
+app.kubernetes.io/name: {{ (first .).Values.nameOverride | default "raftkv" | quote }}
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
 {{- with last . }}
 app.kubernetes.io/component: {{ . }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a component. The labels of an object; selectors have only `raftkv.labels`. */}}
+{{- define "raftkv.objectLabels" -}}
+{{ include "raftkv.labels" . }}
+{{- with (first .).Values.commonLabels }}
+{{ toYaml . }}
 {{- end }}
 {{- end }}
 
@@ -37,7 +63,22 @@ app.kubernetes.io/component: {{ . }}
 name: {{ include "raftkv.name" (first .) }}{{ with last . }}-{{ . }}{{ end }}
 namespace: {{ (first .).Release.Namespace | quote }}
 labels:
-  {{- include "raftkv.labels" (list (first .) (last . | default "node")) | nindent 2 }}
+  {{- include "raftkv.objectLabels" (list (first .) (last . | default "node")) | nindent 2 }}
+{{- end }}
+
+{{/* The metadata of an object for Prometheus. Takes the suffix of the name. */}}
+{{- define "raftkv.monitoringMetadata" -}}
+{{- $metadata := include "raftkv.metadata" . | fromYaml }}
+{{- range $key, $value := (first .).Values.metrics.labels }}
+{{- $_ := set $metadata.labels $key $value }}
+{{- end }}
+{{- toYaml $metadata }}
+{{- end }}
+
+{{/* Takes a quantity of storage, such as 1.5Gi. */}}
+{{- define "raftkv.bytes" -}}
+{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 "m" 1e-3 }}
+{{- mulf (regexFind "^[0-9.]+" .) (get $units (regexFind "[A-Za-z]*$" .)) | ceil | int64 }}
 {{- end }}
 
 {{/* The node count of the release's volumes; empty if there are none, or no cluster is at hand. */}}

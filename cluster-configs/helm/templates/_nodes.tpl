@@ -24,9 +24,14 @@
 {{- include "raftkv.nodeSettings" . }}
 {{- end }}
 
+{{/* Only what the config file cannot hold; see _settings.tpl. */}}
 {{- define "raftkv.nodeSettings" }}
-- {name: CONFIG_CHECKSUM, value: {{ include (print .Template.BasePath "/config.yaml") . | sha256sum | quote }}}
-{{- $settings := dict "security_users_file" "/run/raftkv/users.acl" }}
+- {name: CONFIG_CHECKSUM, value: {{ include "raftkv.configFile" . | sha256sum | quote }}}
+{{- $usersFile := include "raftkv.givenSetting" (list . "security" "users_file") }}
+{{- $settings := dict
+      "security_users_file" ($usersFile | default "/run/raftkv/users.acl")
+      (ternary "listen_client_tls" "listen_client" .Values.tls.enabled) "*:7001"
+      "listen_peer" "*:7101" "listen_admin" "*:7201" }}
 {{- if .Values.tls.enabled }}
 {{- $own := "/etc/raftkv/tls/$(RAFTKV_NODE_ID)" }}
 {{- $settings = merge $settings (dict
@@ -34,21 +39,42 @@
       "tls_cert_file" (print $own "/tls.crt") "tls_key_file" (print $own "/tls.key")
       "tls_peers" "required" "tls_admin" "required") }}
 {{- end }}
-{{- if .Values.s3.url }}
-{{- $_ := set $settings "backup_age_seconds_max" "26h" }}
-{{- if .Values.s3.archive }}
-{{- $_ := set $settings "backup_archive_lag_seconds_max" "5min" }}
-{{- end }}
-{{- end }}
-{{- range $section, $table := .Values.config }}
+{{- /* Kubernetes expands a reference such as $(RAFTKV_NODE_ID) only in a variable. */}}
+{{- range $section, $table := omit (.Values.config | default dict) "caches" }}
 {{- range $key, $value := $table }}
-{{- $text := kindIs "string" $value | ternary $value (toJson $value | trimAll "[]") }}
-{{- $_ := set $settings (printf "%s_%s" $section $key) $text }}
+{{- if contains "$(" (toString $value) }}
+{{- $_ := set $settings (printf "%s_%s" $section $key) $value }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- range $key, $text := $settings }}
 - {name: RAFTKV_{{ upper $key }}, value: {{ quote $text }}}
 {{- end }}
+{{- end }}
+
+{{/* The chart's rule that keeps the nodes apart, and the value `affinity`. */}}
+{{- define "raftkv.nodeAffinity" -}}
+{{- $affinity := deepCopy (.Values.affinity | default dict) }}
+{{- $anti := $affinity.podAntiAffinity | default dict }}
+{{- $nodes := dict "matchLabels" (include "raftkv.labels" (list . "node") | fromYaml) }}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $nodes }}
+{{- if eq .Values.antiAffinity "preferred" }}
+{{- $term = dict "weight" 100 "podAffinityTerm" $term }}
+{{- end }}
+{{- $key := print .Values.antiAffinity "DuringSchedulingIgnoredDuringExecution" }}
+{{- $_ := prepend (get $anti $key | default list) $term | set $anti $key }}
+{{- dict "affinity" (set $affinity "podAntiAffinity" $anti) | toYaml }}
+{{- end }}
+
+{{/* A constraint without a selector counts the nodes of this cluster. */}}
+{{- define "raftkv.nodeSpread" -}}
+{{- $nodes := dict "matchLabels" (include "raftkv.labels" (list . "node") | fromYaml) }}
+{{- $constraints := list }}
+{{- $zones := dict "topologyKey" "topology.kubernetes.io/zone" "maxSkew" 1 "whenUnsatisfiable" "ScheduleAnyway" }}
+{{- range .Values.topologySpreadConstraints | default (list $zones) }}
+{{- $constraints = append $constraints (set (deepCopy .) "labelSelector" (.labelSelector | default $nodes)) }}
+{{- end }}
+{{- dict "topologySpreadConstraints" $constraints | toYaml }}
 {{- end }}
 
 {{- define "raftkv.nodeMounts" -}}
@@ -65,22 +91,31 @@
 {{- end }}
 {{- end }}
 
-{{- define "raftkv.furtherVolumes" -}}
-- {name: users, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
-{{- if .Values.tls.enabled }}
+{{/* Takes whether the Secrets are optional. */}}
+{{- define "raftkv.tlsVolume" -}}
+{{- $root := first . -}}
 # A StatefulSet cannot give each pod another Secret.
 - name: tls
   projected:
     defaultMode: 288
     sources:
-      {{- range $number := until (int .Values.nodes) }}
+      {{- range $number := until (int $root.Values.nodes) }}
       - secret:
-          name: {{ include "raftkv.tlsSecret" (list $ $number) }}
+          name: {{ include "raftkv.tlsSecret" (list $root $number) }}
+          {{- if last $ }}
+          optional: true
+          {{- end }}
           items:
             {{- range list "tls.crt" "tls.key" "ca.crt" }}
-            - {key: {{ . }}, path: {{ include "raftkv.name" $ }}-{{ $number }}/{{ . }}}
+            - {key: {{ . }}, path: {{ include "raftkv.name" $root }}-{{ $number }}/{{ . }}}
             {{- end }}
       {{- end }}
+{{- end }}
+
+{{- define "raftkv.furtherVolumes" -}}
+- {name: users, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+{{- if .Values.tls.enabled }}
+{{ include "raftkv.tlsVolume" (list . false) }}
 {{- end }}
 {{- if .Values.s3.url }}
 {{ include "raftkv.s3Volumes" . }}
@@ -112,4 +147,9 @@ initContainers:
 {{- define "raftkv.fixedValues" -}}
 # Kubernetes refuses a change of these values, also from tools that only render.
 annotations: {raftkv/nodes: {{ quote .Values.nodes }}, raftkv/tls: {{ quote .Values.tls.enabled }}}
+{{- end }}
+
+{{- define "raftkv.owner" -}}
+# The chart's name or alias, by which a later upgrade recognizes this cluster.
+annotations: {raftkv/chart: {{ quote .Chart.Name }}}
 {{- end }}

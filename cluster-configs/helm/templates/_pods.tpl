@@ -20,6 +20,9 @@ terminationMessagePolicy: FallbackToLogsOnError
 metadata:
   labels:
     {{- include "raftkv.labels" . | nindent 4 }}
+    {{- with mergeOverwrite dict ($values.commonLabels | default dict) ($values.podLabels | default dict) }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
   {{- with $values.podAnnotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
@@ -37,6 +40,11 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   {{- with $values.podSpec }}
   {{- toYaml . | nindent 2 }}
+  {{- end }}
+  {{- if ne (last .) "node" }}
+  {{- with pick ($values.affinity | default dict) "nodeAffinity" }}
+  affinity: {{ toJson . }}
+  {{- end }}
   {{- end }}
   {{- with $values.image.pullSecrets }}
   imagePullSecrets:
@@ -120,6 +128,15 @@ AWS_CA_BUNDLE: /etc/raftkv/s3/ca.crt
 - {name: cache, emptyDir: {}}
 {{- end }}
 
+{{/* The limits are those of a node, because a backup at times loads the data. */}}
+{{- define "raftkv.toolResources" -}}
+resources:
+  requests: {cpu: 10m, memory: 128Mi}
+  {{- with .Values.resources.limits }}
+  limits: {{ toJson . }}
+  {{- end }}
+{{- end }}
+
 {{/*
 A pod that runs one command. Takes a dict: root, component, command, users (the first logs in),
 and isJob or hasClaim.
@@ -142,12 +159,7 @@ and isJob or hasClaim.
       envFrom:
         - configMapRef: {name: {{ include "raftkv.name" .root }}-s3}
       {{- end }}
-      # At times it loads the data.
-      resources:
-        requests: {cpu: 10m, memory: 128Mi}
-        {{- with $values.resources.limits }}
-        limits: {{ toJson . }}
-        {{- end }}
+      {{- include "raftkv.toolResources" .root | nindent 6 }}
       {{- if .hasClaim }}
       workingDir: /var/lib/raftkv
       {{- end }}
@@ -167,35 +179,43 @@ and isJob or hasClaim.
     {{- end }}
 {{- end }}
 
-{{/* What the sidecar and the gateway's Deployment share. The caller continues the mounts. */}}
+{{/*
+What the sidecar and the gateway's Deployment share. Takes the port of the metrics and the name of
+the volume with the login. The caller continues the mounts.
+*/}}
 {{- define "raftkv.gateway" -}}
 env:
-  {{- include "raftkv.login" (list . "gateway") | nindent 2 }}
+  {{- include "raftkv.login" (list (first .) "gateway") | nindent 2 }}
 startupProbe:
-  httpGet: {path: /readyz, port: 7279}
+  httpGet: {path: /readyz, port: {{ index . 1 }}}
   periodSeconds: 1
   failureThreshold: 300
 livenessProbe:
-  httpGet: {path: /livez, port: 7279}
+  httpGet: {path: /livez, port: {{ index . 1 }}}
   timeoutSeconds: 5
   failureThreshold: 6
-resources: {{ toJson .Values.gateway.resources }}
+resources: {{ toJson (first .).Values.gateway.resources }}
 volumeMounts:
-  - {name: raftkv-login, mountPath: /etc/raftkv/secrets, readOnly: true}
+  - {name: {{ last . }}, mountPath: /etc/raftkv/secrets, readOnly: true}
 {{- end }}
 
 {{/* Without a readiness probe: an election would take every application pod out of service. */}}
 {{- define "raftkv.sidecar" -}}
+{{- $port := include "raftkv.sidecarPort" . | int }}
+{{- $metrics := add $port 900 }}
+{{- /* A patch replaces the container and the volume that have the same names. */}}
+{{- $suffix := eq $port 6379 | ternary "" (printf "-%d" $port) }}
+{{- $volume := print "raftkv-login" $suffix -}}
 spec:
   template:
     metadata:
       labels: { {{- include "raftkv.name" . }}-client: "true"}
     spec:
       initContainers:
-        - name: raftkv-gateway
+        - name: raftkv-gateway{{ $suffix }}
           {{- include "raftkv.image" . | nindent 10 }}
           restartPolicy: Always
-          args: [gateway, --resume, --listen, "127.0.0.1:6379", --metrics, "0.0.0.0:7279"]
+          args: [gateway, --resume, --listen, "127.0.0.1:{{ $port }}", --metrics, "*:{{ $metrics }}"]
           securityContext:
             runAsNonRoot: true
             {{- with dig "runAsUser" "" (.Values.podSecurityContext | default dict) }}
@@ -205,9 +225,9 @@ spec:
             capabilities: {drop: [ALL]}
             readOnlyRootFilesystem: true
             seccompProfile: {type: RuntimeDefault}
-          {{- include "raftkv.gateway" . | nindent 10 }}
+          {{- include "raftkv.gateway" (list . $metrics $volume) | nindent 10 }}
       volumes:
-        {{- include "raftkv.loginVolume" (list . "gateway") | nindent 8 }}
+        {{- include "raftkv.loginVolume" (list . "gateway") | replace "- name: raftkv-login" (print "- name: " $volume) | nindent 8 }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
         {{- range . }}

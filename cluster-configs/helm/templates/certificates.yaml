@@ -10,7 +10,7 @@ metadata:
   name: {{ $name }}-{{ . }}
   namespace: {{ quote $.Release.Namespace }}
   labels:
-    {{- include "raftkv.labels" (list $ "") | nindent 4 }}
+    {{- include "raftkv.objectLabels" (list $ "") | nindent 4 }}
 spec:
   secretName: {{ include "raftkv.tlsSecret" (list $ .) }}
   issuerRef: {{ toJson $.Values.tls.issuerRef }}

@@ -3,38 +3,5 @@ kind: ConfigMap
 metadata:
   {{- include "raftkv.metadata" (list . "") | nindent 2 }}
 data:
-  # node.id and the members are variables of the StatefulSet.
   node.toml: |
-    [node]
-    # Not the root of the volume, which belongs to root and may hold lost+found.
-    data_dir = "/var/lib/raftkv/data"
-
-    [listen]
-    client{{ if .Values.tls.enabled }}_tls{{ end }} = "0.0.0.0:7001"
-    peer = "0.0.0.0:7101"
-    admin = "0.0.0.0:7201"
-
-    [writes]
-    # The Service sends a client to any node.
-    on_follower = "proxy"
-
-    [notifications]
-    # Subscribers behind a resuming gateway miss no message. Messages are written to the log.
-    durable_pubsub = true
-
-    [timing]
-    # Pods share their processors, so they pause for longer than a process on its own machine.
-    heartbeat_ms = 100
-    election_timeout_ms = [1000, 2000]
-    leader_wait_ms = 3000
-
-    [limits]
-    # Refuse writes well before the container reaches its memory limit.
-    maxmemory = {{ quote .Values.maxmemory }}
-
-    [security]
-    peer_secret_file = "/etc/raftkv/secrets/peer.secret"
-    password_file = "/etc/raftkv/secrets/password"
-
-    [log]
-    format = "json"
+    {{- include "raftkv.configFile" . | nindent 4 }}

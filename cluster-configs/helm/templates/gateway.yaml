@@ -24,8 +24,8 @@ spec:
           args:
             - gateway
             - --resume
-            - --listen=0.0.0.0:6379
-            - --metrics=0.0.0.0:7279
+            - --listen=*:6379
+            - --metrics=*:7279
             {{- if .Values.tls.enabled }}
             - --listen-cert=/etc/raftkv/tls/tls.crt
             - --listen-key=/etc/raftkv/tls/tls.key
@@ -41,7 +41,7 @@ spec:
           lifecycle:
             preStop:
               exec: {command: [sleep, "3"]}
-          {{- include "raftkv.gateway" . | nindent 10 }}
+          {{- include "raftkv.gateway" (list . 7279 "raftkv-login") | nindent 10 }}
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /etc/raftkv/tls, readOnly: true}
             {{- end }}

@@ -4,10 +4,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  {{- include "raftkv.metadata" (list . "") | nindent 2 }}
-    {{- with .Values.metrics.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "raftkv.monitoringMetadata" (list . "") | nindent 2 }}
 spec:
   selector:
     matchLabels:
@@ -41,10 +38,23 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  {{- include "raftkv.metadata" (list . "") | nindent 2 }}
-    {{- with .Values.metrics.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "raftkv.monitoringMetadata" (list . "") | nindent 2 }}
 spec:
   {{- .Files.Get "files/alerts.yml" | nindent 2 }}
+{{- end }}
+{{- $hasRules := or .Values.metrics.rules (.Capabilities.APIVersions.Has "monitoring.coreos.com/v1/PrometheusRule") }}
+{{- if and .Values.metrics.serviceMonitor $hasRules }}
+---
+# A pod without an address is no target, so the alerts must be told how many nodes to expect.
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  {{- include "raftkv.monitoringMetadata" (list . "size") | nindent 2 }}
+spec:
+  groups:
+    - name: {{ $name }}-size
+      rules:
+        - record: raftkv:nodes:expected
+          expr: vector({{ .Values.nodes }})
+          labels: {raftkv_cluster: {{ quote $cluster }}}
 {{- end }}

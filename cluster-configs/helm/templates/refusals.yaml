@@ -4,6 +4,26 @@
 {{- fail (printf "The name %s must begin with a letter, and have no dot and at most 44 characters." $name) }}
 {{- end }}
 
+{{- /* The subcharts of a release share the dictionary .Release. */}}
+{{- $owners := .Release.RaftkvOwners | default dict }}
+{{- $owner := get $owners $name | default .Template.BasePath }}
+{{- if ne $owner .Template.BasePath }}
+{{- fail (printf "Two subcharts would make one cluster, %s. Give the new one a nameOverride. See docs/reference/kubernetes.md#as-a-subchart" $name) }}
+{{- end }}
+{{- $_ := set .Release "RaftkvOwners" (set $owners $name $owner) }}
+
+{{- /* Helm would delete the running nodes, and start new ones with empty volumes. */}}
+{{- if not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- $isOfRelease := eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $.Release.Name }}
+{{- $isCluster := contains "raftkv/nodes" (toJson .spec.volumeClaimTemplates) }}
+{{- $chart := dig "annotations" "raftkv/chart" $.Chart.Name .metadata }}
+{{- if and $isOfRelease $isCluster (eq $chart $.Chart.Name) }}
+{{- fail (printf "The cluster %s cannot be renamed to %s. See docs/reference/kubernetes.md#as-a-subchart" .metadata.name $name) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- $founded := include "raftkv.foundedNodes" . }}
 {{- if and $founded (ne $founded (toString .Values.nodes)) }}
 {{- fail (printf "This cluster was founded with nodes=%s, which cannot change. See docs/howto/containers.md#update" $founded) }}
@@ -13,10 +33,32 @@
 {{- if ne (contains "client_tls" (dig "data" "node.toml" "" .)) $.Values.tls.enabled }}
 {{- fail "tls.enabled cannot change in a rolling update. If you meant to change it, see docs/reference/kubernetes.md#stop-all-nodes" }}
 {{- end }}
+{{- $keyFile := include "raftkv.givenSetting" (list $ "security" "data_key_file") }}
+{{- $hasKeyInFile := contains "\ndata_key_file = \"/" (dig "data" "node.toml" "" .) }}
+{{- $variables := dig "spec" "template" "" (lookup "apps/v1" "StatefulSet" $.Release.Namespace $name) | toJson }}
+{{- if and (or $hasKeyInFile (contains `_DATA_KEY_FILE","value":"/` $variables)) (not $keyFile) }}
+{{- fail "config.security.data_key_file cannot be removed, because the nodes could not read their data. To turn encryption off, see docs/security.md#data-on-the-disk" }}
+{{- end }}
+{{- end }}
+{{- range list $name (print $name "-admin") }}
+{{- range dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" $.Release.Namespace .) }}
+{{- if ne (include "raftkv.bytes" .spec.resources.requests.storage) (include "raftkv.bytes" $.Values.storage.size) }}
+{{- fail (printf "Helm alone cannot change storage.size from %s. See docs/howto/containers.md#grow-the-volumes" .spec.resources.requests.storage) }}
+{{- end }}
+{{- if ne (.spec.storageClassName | default "") ($.Values.storage.className | default "") }}
+{{- fail "storage.className cannot change in a rolling update. See docs/reference/kubernetes.md#stop-all-nodes" }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- if ne (hasKey (first .spec.template.spec.containers) "command") $.Values.maintenance }}
 {{- fail "maintenance cannot change in a rolling update. See docs/reference/kubernetes.md#stop-all-nodes" }}
+{{- end }}
+{{- /* The first pod is replaced last, so it still has the user that owns the data. */}}
+{{- $user := dig "runAsUser" 0 ($.Values.podSecurityContext | default dict) | int64 }}
+{{- $dataUser := dig "spec" "securityContext" "runAsUser" 0 (lookup "v1" "Pod" $.Release.Namespace (print $name "-0")) | int64 }}
+{{- if and (dig "status" "readyReplicas" 0 .) $user $dataUser (ne $user $dataUser) }}
+{{- fail (printf "podSecurityContext.runAsUser cannot change, because the data belongs to the user %d. See docs/reference/kubernetes.md#other-platforms" $dataUser) }}
 {{- end }}
 {{- $url := dig "data" "S3_URL" "" (lookup "v1" "ConfigMap" $.Release.Namespace (print $name "-s3")) }}
 {{- if and $.Values.restore.from (dig "status" "readyReplicas" 0 .) (ne $url (trimSuffix "/" $.Values.s3.url)) }}

@@ -3,8 +3,7 @@
 {{- $keys := list "peer.secret" "password" "app-password" "gateway-password" "backup-password" }}
 {{- $found := lookup "v1" "Secret" .Release.Namespace $secret }}
 {{- $data := $found.data | default dict }}
-{{- /* A cluster answers with a list, even if that is empty. */}}
-{{- $isLive := lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" }}
+{{- $isLive := include "raftkv.isLive" . }}
 
 {{- if $found }}
 {{- range $keys }}
@@ -13,7 +12,8 @@
 {{- end }}
 {{- end }}
 {{- else if .Values.existingSecret }}
-{{- if $isLive }}
+{{- /* A parent chart may create it in this same operation. */}}
+{{- if and $isLive (not (include "raftkv.isSubchart" .)) }}
 {{- fail (printf "existingSecret: the namespace %s has no Secret %s." .Release.Namespace $secret) }}
 {{- end }}
 {{- else if include "raftkv.foundedNodes" . }}
@@ -31,6 +31,7 @@ metadata:
 {{- if $isLive }}
     # A hook is no part of the release, so no upgrade, rollback or uninstall touches it.
     helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-weight: "-2"
 {{- else }}
 # The next rendering has other passwords, which Kubernetes then refuses. Use existingSecret.
 immutable: true
@@ -59,7 +60,7 @@ data:
 {{- fail (printf "app-password in the Secret %s must be UTF-8." $secret) }}
 {{- end }}
 {{- $login := urlquery $password | replace "+" "%20" | printf "app:%s" }}
-{{- $urls := dict "url" (printf "redis://%s@127.0.0.1:6379" $login) }}
+{{- $urls := dict "url" (printf "redis://%s@127.0.0.1:%d" $login (include "raftkv.sidecarPort" $ | int)) }}
 {{- if $.Values.gateway.enabled }}
 {{- $scheme := ternary "rediss" "redis" $.Values.tls.enabled }}
 {{- $_ := printf "%s://%s@%s-gateway.%s.svc:6379" $scheme $login $name $.Release.Namespace | set $urls "gateway-url" }}

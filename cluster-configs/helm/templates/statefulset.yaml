@@ -3,6 +3,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "raftkv.metadata" (list . "") | nindent 2 }}
+  {{- include "raftkv.owner" . | nindent 2 }}
 spec:
   serviceName: {{ include "raftkv.name" . }}-peers
   # Must agree with RAFTKV_MEMBERS. Scaling does not change the members.
@@ -17,30 +18,8 @@ spec:
   template:
     {{- include "raftkv.pod" (list . "node") | nindent 4 }}
       terminationGracePeriodSeconds: {{ ternary 1 30 .Values.maintenance }}
-      affinity:
-        podAntiAffinity:
-          {{- if eq .Values.antiAffinity "required" }}
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  {{- include "raftkv.labels" (list . "node") | nindent 18 }}
-          {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels:
-                    {{- include "raftkv.labels" (list . "node") | nindent 20 }}
-          {{- end }}
-      topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              {{- include "raftkv.labels" (list . "node") | nindent 14 }}
+      {{- include "raftkv.nodeAffinity" . | nindent 6 }}
+      {{- include "raftkv.nodeSpread" . | nindent 6 }}
       {{- if not .Values.maintenance }}
       {{- include "raftkv.prepare" . | nindent 6 }}
       {{- end }}

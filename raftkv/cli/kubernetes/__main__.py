@@ -11,13 +11,14 @@ from functools import partial
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.commands.nodes.node import load_file
+from raftkv.cli.commands.nodes.node import load_file, refuse
 from raftkv.cli.kubernetes import jobs
+from raftkv.cli.kubernetes.preflight import check_values
 from raftkv.cli.kubernetes.release import ARCHIVE, Release
 from raftkv.cli.kubernetes.volume import prepare_volume
 from raftkv.cli.waiting import wait_while
 from raftkv.deploy.machine_directories import BACKUP_USER, USER_RULES, users_file
-from raftkv.errors import RaftKvError
+from raftkv.errors import ConfigError, RaftKvError
 from raftkv.system.file_writing import replace_file
 
 _KEEP = click.option("--keep", type=click.IntRange(1), required=True)
@@ -28,6 +29,22 @@ _KEEP = click.option("--keep", type=click.IntRange(1), required=True)
 def command(context: click.Context) -> None:
     """The programs of the Helm chart's pods."""
     context.obj = Release.of(os.environ)
+
+
+@command.command()
+@click.option("--certificates-may-follow", is_flag=True)
+@click.option("--check-password", "checks_password", is_flag=True)
+def preflight(certificates_may_follow: bool, checks_password: bool) -> None:
+    """Check the new values before Helm applies them."""
+    try:
+        check_values(
+            os.environ,
+            certificates_may_follow=certificates_may_follow,
+            checks_password=checks_password,
+        )
+    except ConfigError as error:
+        refuse(error)
+    click.echo("The nodes accept these values.")
 
 
 @command.command()

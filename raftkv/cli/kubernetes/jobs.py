@@ -33,12 +33,13 @@ from raftkv.cli.waiting import wait_while
 from raftkv.client.protocol import split_address
 from raftkv.deploy.cluster_files import GATEWAY_USER
 from raftkv.deploy.machine_directories import BACKUP_USER
-from raftkv.errors import RaftKvError
+from raftkv.errors import CommandError, RaftKvError
 
 POLL_S: Final = 2.0
 # A new cluster creates its users after its first election.
 LOGIN_S_MAX: Final = 60.0
 _ADMIN_PORT_OFFSET: Final = 200
+_APP_USER: Final = "app"
 
 T = TypeVar("T")
 
@@ -70,15 +71,22 @@ def take_backup(release: Release, keep: int) -> None:
             prefix.delete(RESTORE_START)
 
 
+def why_no_node_is_ready(release: Release) -> str:
+    """Return the reason of the last node, or an empty string if any node is ready."""
+    why = ""
+    for host, port in map(split_address, release.addresses):
+        why, _ = readiness(f"{host}:{port + _ADMIN_PORT_OFFSET}", tls=bool(release.cacert))
+        if not why:
+            break
+    return why
+
+
 def await_cluster(release: Release, user: str) -> str:
     """Wait until a node is ready, log in, and return the cluster id."""
 
     def find_ready_node() -> None:
-        for host, port in map(split_address, release.addresses):
-            why, _ = readiness(f"{host}:{port + _ADMIN_PORT_OFFSET}", tls=bool(release.cacert))
-            if not why:
-                return
-        raise RaftKvError(f"no node is ready; see `kubectl logs POD --all-containers`. {why}")
+        if why := why_no_node_is_ready(release):
+            raise RaftKvError(f"no node is ready; see `kubectl logs POD --all-containers`. {why}")
 
     _retried(find_ready_node, math.inf)
     try:
@@ -90,13 +98,10 @@ def await_cluster(release: Release, user: str) -> str:
 def check_release(release: Release, *, keep: int, archives: bool) -> None:
     """Return once the cluster, its users and its backups are as the values say."""
     cluster_id = await_cluster(release, GATEWAY_USER)
-    for user in ("default", "app"):
-        try:
-            with release.target(user).open() as client:
-                client.ping()
-        except RaftKvError as error:
-            # The operator may have replaced these users.
-            terminal.echo_warning(_refused(user, error))
+    if error := _login_error(release, "default"):
+        # The operator may have replaced this user.
+        terminal.echo_warning(_refused("default", error))
+    check_app_password(release)
     if release.s3_url:
         _check_backups(release, cluster_id, keep=keep, archives=archives)
     with release.target(GATEWAY_USER).open() as client:
@@ -107,6 +112,41 @@ def check_release(release: Release, *, keep: int, archives: bool) -> None:
             "docs/reference/kubernetes.md#recover-from-one-volume"
         )
     click.echo(f"Cluster {cluster_id} is ready.")
+
+
+def check_app_password(release: Release) -> None:
+    """Raise if the user `app` exists, is on, and refuses its password in the Secret.
+
+    Any other failure is a warning, because the operator may have replaced this user.
+    """
+    error = _login_error(release, _APP_USER)
+    if error is None:
+        return
+    if isinstance(error, CommandError) and error.code == "WRONGPASS" and _is_app_on(release):
+        raise RaftKvError(
+            "the cluster refuses app-password of the Secret, so the URLs would not work. Add the "
+            "password with `ACL SETUSER app >PASSWORD`, or put the old one back into the Secret. "
+            "Then upgrade again: docs/reference/kubernetes.md#secrets"
+        )
+    terminal.echo_warning(_refused(_APP_USER, error))
+
+
+def _login_error(release: Release, user: str) -> RaftKvError | None:
+    try:
+        with release.target(user).open() as client:
+            client.ping()
+    except RaftKvError as error:
+        return error
+    return None
+
+
+def _is_app_on(release: Release) -> bool:
+    """Ask the users that may list others. If neither can log in, the answer is no."""
+    for user in (BACKUP_USER, "default"):
+        with contextlib.suppress(RaftKvError), release.target(user).open() as client:
+            lines = client.execute("ACL", "LIST")
+            return any(line.split()[1:3] == [_APP_USER.encode(), b"on"] for line in lines)
+    return False
 
 
 def _check_backups(release: Release, cluster_id: str, *, keep: int, archives: bool) -> None:

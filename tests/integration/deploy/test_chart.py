@@ -3,20 +3,45 @@
 import base64
 import functools
 import re
+import tomllib
 
 import pytest
 
 import raftkv
 from raftkv.cli.commands.gateway import gateway
 from raftkv.cli.kubernetes.__main__ import command
-from raftkv.config.loader import load_config
-from tests.support.deploy.chart import CHART, NAMESPACE, RefusedError, helm
+from raftkv.config.loader import SETTINGS, load_config, parse_config
+from raftkv.config.schema import NumberPair
+from raftkv.config.value_types import Switch
+from tests.support.deploy.chart import (
+    CHART,
+    NAMESPACE,
+    RefusedError,
+    container_of,
+    helm,
+    load,
+    parent_chart,
+    render,
+    variables_of,
+)
 from tests.support.repo import ROOT
 from tests.tools.manifests import generated
 
 pytestmark = pytest.mark.slow
 
 S3 = {"url": "s3://backups/raftkv"}
+ON_SSD = {"matchExpressions": [{"key": "disk", "operator": "In", "values": ["ssd"]}]}
+AWAY_FROM_WEB = {
+    "weight": 10,
+    "podAffinityTerm": {"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": "web"}}},
+}
+AFFINITY = {
+    "nodeAffinity": {
+        "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [ON_SSD]}
+    },
+    "podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [AWAY_FROM_WEB]},
+}
+SPREAD = {"topologyKey": "rack", "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"}
 COMBINATIONS = {
     "defaults": {},
     "tls and s3": {"tls": {"enabled": True}, "s3": S3},
@@ -38,6 +63,7 @@ COMBINATIONS = {
         "config": {
             "limits": {"clients_max": 1000000},
             "timing": {"election_timeout_ms": [500, 900]},
+            "caches": [{"db": 1, "prefix": 'page:$(HOME)"\u00e9<', "size": "100mb"}],
         },
         "tls": {"enabled": True, "issuerRef": {"name": "ca", "kind": "ClusterIssuer"}},
         "s3": S3 | {"endpoint": "https://s3.example.net", "region": "auto", "privateCA": True},
@@ -46,16 +72,15 @@ COMBINATIONS = {
         "networkPolicy": {"clients": [{"namespaceSelector": {"matchLabels": {"team": "web"}}}]},
         "metrics": {"serviceMonitor": True, "rules": True, "labels": {"release": "prometheus"}},
         "podAnnotations": {"team": "web"},
+        "commonLabels": {"owner": "shop", "release": "other"},
+        "podLabels": {"tier": "data"},
+        "affinity": AFFINITY,
+        "topologySpreadConstraints": [SPREAD],
         "podSpec": {"nodeSelector": {"disk": "ssd"}, "tolerations": [{"operator": "Exists"}]},
     },
 }
 CUSTOM_KINDS = {"Certificate", "PrometheusRule", "ServiceMonitor"}
 each_combination = pytest.mark.parametrize("name", COMBINATIONS)
-
-
-def load(text):
-    yaml = pytest.importorskip("yaml")
-    return list(filter(None, yaml.safe_load_all(text)))
 
 
 @functools.cache
@@ -137,12 +162,9 @@ def test_every_mount_has_its_volume_and_every_command_parses(name):
 
 
 def config_of(name, directory):
-    objects, variables = rendered(name), {"RAFTKV_NODE_ID": "raftkv-0", "NAMESPACE": NAMESPACE}
-    for one in containers_of(pods_of(objects)["raftkv"])[-1]["env"]:
-        if "value" in one:
-            variables[one["name"]] = re.sub(
-                r"\$\((\w+)\)", lambda it: variables[it[1]], one["value"]
-            )
+    """Return the config of the first node, for a combination or for values."""
+    objects = rendered(name) if isinstance(name, str) else render(name)
+    variables = variables_of(container_of(objects["StatefulSet", "raftkv"]), "raftkv-0")
     (directory / "node.toml").write_text(objects["ConfigMap", "raftkv"]["data"]["node.toml"])
     return load_config(directory / "node.toml", environment=variables).config
 
@@ -161,6 +183,115 @@ def test_large_numbers_and_pairs_arrive_unchanged(tmp_path):
     assert (config.limits.clients_max, config.timing.election_timeout_ms) == (1000000, (500, 900))
     variables = rendered("everything")["ConfigMap", "raftkv-s3"]["data"]
     assert variables["RESTORE_AT"] == "1798923000123456"
+
+
+def test_settings_change_the_file_and_add_no_variable(tmp_path):
+    """Helm 3 would never remove a variable that a failed upgrade has added."""
+
+    def names(name):
+        return {one["name"] for one in container_of(rendered(name)["StatefulSet", "raftkv"])["env"]}
+
+    assert names("everything") == names("given secrets")
+    (rule,) = config_of("everything", tmp_path).caches
+    assert (rule.db, rule.prefix.decode()) == (1, 'page:$(HOME)"\u00e9<')
+
+
+def test_a_setting_may_refer_to_the_name_of_the_pod(tmp_path):
+    values = {"config": {"security": {"data_key_file": "/keys/$(RAFTKV_NODE_ID)"}}}
+    assert config_of(values, tmp_path).security.data_key_file == "/keys/raftkv-0"
+
+
+def test_switches_and_pairs_may_be_texts_as_in_variables(tmp_path):
+    texts = {Switch: ("No", False), NumberPair: ("1500, 2s", (1500, 2000))}
+    cases = {key: texts[type(one.kind)] for key, one in SETTINGS.items() if type(one.kind) in texts}
+    values = {}
+    for key, (text, _) in cases.items():
+        section, name = key.split(".")
+        values.setdefault(section, {})[name] = text
+    config = config_of({"config": values}, tmp_path)
+    for key, (_, expected) in cases.items():
+        assert functools.reduce(getattr, key.split("."), config) == expected
+
+
+def test_the_plain_manifests_have_the_settings_of_the_chart():
+    (plain,) = load((CHART.parent / "kubernetes/config.yaml").read_text())
+    ours = rendered("defaults")["ConfigMap", "raftkv"]
+    assert tomllib.loads(plain["data"]["node.toml"]) == tomllib.loads(ours["data"]["node.toml"])
+
+
+def test_the_preflight_gets_the_config_of_the_nodes_before_the_urls_are_written(tmp_path):
+    objects = rendered("everything")
+    jobs = [objects["Job", f"raftkv-{one}"] for one in ("preflight", "rollback")]
+    for job in jobs:
+        variables = variables_of(container_of(job), "raftkv-0")
+        found = parse_config(variables["CONFIG_FILE_TEXT"], source="", environment=variables)
+        assert found.config == config_of("everything", tmp_path)
+        assert int(job["metadata"]["annotations"]["helm.sh/hook-weight"]) < 0
+    hooks = [job["metadata"]["annotations"]["helm.sh/hook"] for job in jobs]
+    assert hooks == ["pre-install,pre-upgrade", "pre-rollback"]
+    assert ["--check-password" in container_of(job)["command"] for job in jobs] == [True, False]
+
+
+def test_labels_reach_objects_and_pods_but_nothing_that_cannot_change():
+    objects = rendered("everything")
+    for (kind, name), one in objects.items():
+        if name != "worker":
+            assert one["metadata"]["labels"]["owner"] == "shop", (kind, name)
+            spec = one.get("spec", {})
+            assert "owner" not in repr((spec.get("selector"), spec.get("volumeClaimTemplates")))
+    assert objects["ServiceMonitor", "raftkv"]["metadata"]["labels"]["release"] == "prometheus"
+    pods = pods_of(objects)
+    assert selected({"owner": "shop", "tier": "data"}, pods) == pods.keys() - {"worker"}
+
+
+def test_placement_adds_to_the_rule_that_keeps_the_nodes_apart():
+    pods = {name: pod["spec"] for name, pod in pods_of(rendered("everything")).items()}
+    del pods["worker"]
+    nodes = pods.pop("raftkv")
+    ((own, added),) = nodes["affinity"]["podAntiAffinity"].values()
+    assert added == AWAY_FROM_WEB
+    selector = own["podAffinityTerm"]["labelSelector"]
+    assert nodes["topologySpreadConstraints"] == [SPREAD | {"labelSelector": selector}]
+    assert nodes["affinity"]["nodeAffinity"] == AFFINITY["nodeAffinity"]
+    for pod in pods.values():
+        assert pod["affinity"] == {"nodeAffinity": AFFINITY["nodeAffinity"]}
+
+
+def test_two_subcharts_need_a_name_override_and_then_share_nothing(tmp_path):
+    parent = parent_chart(tmp_path, "cache", "jobs")
+    with pytest.raises(RefusedError, match="Two subcharts would make one cluster, raftkv"):
+        render({}, chart=parent)
+    objects = render({"jobs": {"nameOverride": "jobs"}}, chart=parent)
+    pods = pods_of(objects)
+    for name in ("raftkv", "raftkv-jobs"):
+        assert selected(objects["Service", name]["spec"]["selector"], pods) == {name}
+        policy = objects["NetworkPolicy", name]["spec"]["podSelector"]["matchLabels"]
+        assert {"jobs" in one for one in selected(policy, pods)} == {"jobs" in name}
+
+
+def test_an_alias_changes_no_name_and_no_selector(tmp_path):
+    aliased = render({}, chart=parent_chart(tmp_path, "cache"))
+    assert aliased.keys() == rendered("defaults").keys() - {("Deployment", "worker")}
+    assert aliased["StatefulSet", "raftkv"]["spec"]["selector"]["matchLabels"] == {
+        "app.kubernetes.io/name": "raftkv",
+        "app.kubernetes.io/instance": "raftkv",
+        "app.kubernetes.io/component": "node",
+    }
+
+
+def test_a_sidecar_on_another_port_does_not_replace_the_first():
+    objects = render({"sidecar": {"port": 6380}}, release="jobs")
+    (patch,) = load(objects["ConfigMap", "jobs-raftkv-sidecar"]["data"]["patch"])
+    first, second = (
+        pods_of(rendered("defaults"))["worker"]["spec"],
+        patch["spec"]["template"]["spec"],
+    )
+    (sidecar,), (volume,) = second["initContainers"], second["volumes"]
+    assert sidecar["name"] != first["initContainers"][0]["name"]
+    assert sidecar["volumeMounts"][0]["name"] == volume["name"] != first["volumes"][0]["name"]
+    assert not re.search("6379|7279", repr(sidecar))
+    url = base64.b64decode(objects["Secret", "jobs-raftkv-url"]["data"]["REDIS_URL"])
+    assert url.endswith(b"@127.0.0.1:6380")
 
 
 def test_each_certificate_names_its_member_and_the_gateways_names_none(tmp_path):
@@ -219,6 +350,8 @@ def test_with_a_given_secret_every_rendering_is_the_same():
 @pytest.mark.parametrize(("values", "reason"), [
     ({"nodes": 4}, "nodes"),
     ({"replicas": 5}, "replicas"),
+    ({"podLabels": {"app.kubernetes.io/name": "x"}}, "app.kubernetes.io/name"),
+    ({"affinity": {"nodeAfinity": {}}}, "nodeAfinity"),
     ({"s3": {"url": "backups/raftkv"}}, "url"),
     ({"tls": {"issuerRef": {"name": "ca"}}}, "need tls.enabled"),
     ({"restore": {"from": "s3://backups/old"}}, "needs a new s3.url"),

@@ -9,12 +9,12 @@ import pytest
 
 from raftkv.backup.s3.bucket import OutageError, Prefix
 from raftkv.backup.source import open_backups
-from raftkv.cli.kubernetes import jobs
+from raftkv.cli.kubernetes import jobs, preflight
 from raftkv.cli.kubernetes.release import RESTORE_START, Release, is_nightly_backup
 from raftkv.cli.kubernetes.volume import prepare_volume
 from raftkv.config.loader import load_config
 from raftkv.deploy.machine_directories import user_passwords
-from raftkv.errors import RaftKvError
+from raftkv.errors import ConfigError, RaftKvError
 from raftkv.storage.encryption_keys import NO_KEYS
 from raftkv.storage.replacement import RESTORE_MARKER
 from raftkv.system.file_writing import replace_file
@@ -101,6 +101,30 @@ def test_a_restored_cluster_has_the_passwords_of_the_secret_and_gets_a_backup(po
     assert RESTORE_START not in names
     with pytest.raises(RaftKvError, match=r"records no restore of \S+ at 2"):
         jobs.check_release(pods.release._replace(restore_at="2"), keep=1, archives=False)
+
+
+def test_only_a_refusal_by_an_enabled_app_fails_the_check(pods, capsys):
+    pods.restore_and_start()
+    release = pods.release._replace(s3_url="")
+    (release.secrets / "app-password").write_text("changed only in the Secret\n")
+    with pytest.raises(RaftKvError, match="ACL SETUSER app"):
+        jobs.check_release(release, keep=1, archives=False)
+    with release.target("default").open() as client:
+        for change in ("SETUSER app off", "DELUSER app"):
+            client.execute("ACL", *change.split())
+            jobs.check_release(release, keep=1, archives=False)
+            assert "`app` cannot log in" in capsys.readouterr().err
+        client.execute("ACL", "SETUSER", "app", "on", ">another")
+        client.execute("ACL", "SETUSER", "default", "off")
+    with pytest.raises(RaftKvError, match="ACL SETUSER app"):
+        jobs.check_app_password(release)
+
+
+def test_the_pin_of_another_cluster_is_refused(pods):
+    pods.restore_and_start()
+    preflight._check_pin(pods.release, jobs.await_cluster(pods.release, "gateway"))
+    with pytest.raises(ConfigError, match="but the running cluster is"):
+        preflight._check_pin(pods.release, "0" * 32)
 
 
 def test_a_prefix_that_changed_after_the_restore_does_not_repeat_it(pods):

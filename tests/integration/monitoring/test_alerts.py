@@ -325,7 +325,9 @@ def test_panels_have_data_and_each_alert_fires_on_its_fault_only(site) -> None:
     check_exhaustion(site)
     check_outages(site)
     check_second_cluster(site)
-    assert {f"Raftkv{alert}" for alert, *_ in site.expected} == set(alert_names())
+    # A fixed list of targets never shrinks; see tests/integration/deploy/test_chart_alerts.py.
+    of_discovery = {"RaftkvNodeMissing", "RaftkvNothingScraped"}
+    assert {f"Raftkv{alert}" for alert, *_ in site.expected} == set(alert_names()) - of_discovery
     fired = {
         (one["alertname"].removeprefix("Raftkv"), one["raftkv_cluster"], one.get("instance"))
         for one, _ in site.prometheus.query('count_over_time(ALERTS{alertstate="firing"}[1h])')

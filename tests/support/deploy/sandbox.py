@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.support import waiting
+from tests.support.chaos import network
 from tests.support.cluster.fork_server import die_with_parent
 from tests.support.repo import PACKAGE
 
@@ -41,8 +42,11 @@ class Names:
             file.write("".join(lines).ljust(_HOSTS_BYTES, "\n"))
 
     def use_here(self):
-        """Resolve these names in this process too; only for use after `network.enter`."""
-        assert os.readlink("/proc/self/ns/mnt") != os.readlink(f"/proc/{os.getppid()}/ns/mnt")
+        """Resolve these names in this process too; only in the namespaces of `network`."""
+        assert network.is_inside()
+        # Under `network.private`, the parent is outside this process namespace.
+        if parent := os.getppid():
+            assert os.readlink("/proc/self/ns/mnt") != os.readlink(f"/proc/{parent}/ns/mnt")
         for target, source in self.files.items():
             subprocess.run(["mount", "--bind", source, target], check=True)
 

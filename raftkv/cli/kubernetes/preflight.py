@@ -1,0 +1,96 @@
+"""Checks the values of an install, an upgrade or a rollback, before Helm changes any pod.
+
+A cluster that does not answer never fails these checks, because the new values may be its repair.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+from collections.abc import Iterator, Mapping
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+from raftkv.cli import terminal
+from raftkv.cli.commands.cluster.member_machine import cluster_id_of
+from raftkv.cli.commands.nodes.secret_checks import check_secret_files
+from raftkv.cli.kubernetes import jobs
+from raftkv.cli.kubernetes.release import Release
+from raftkv.config.loader import parse_config
+from raftkv.config.schema import Config
+from raftkv.deploy.cluster_files import GATEWAY_USER
+from raftkv.errors import ConfigError, RaftKvError
+
+DATA_VOLUME: Final = PurePosixPath("/var/lib/raftkv")
+USERS_VOLUME: Final = PurePosixPath("/run/raftkv")
+
+
+def check_values(
+    variables: Mapping[str, str], *, certificates_may_follow: bool, checks_password: bool
+) -> None:
+    """Raise unless every node would start, and the URLs would have a password that works.
+
+    Args:
+        variables: Those of a node's pod, and the new config file in `CONFIG_FILE_TEXT`.
+        certificates_may_follow: Missing certificates may be created later in the same operation.
+        checks_password: Whether to try the password of `app`.
+
+    Raises:
+        ConfigError: A node would refuse its settings, or the files that they name.
+        RaftKvError: The cluster refuses the password of `app`.
+    """
+    pods = [address.partition(".")[0] for address in Release.of(variables).addresses]
+    release = Release.of(_variables_of(pods[0], variables))
+    # A parent chart, or a tool that only renders, creates the Secret after the hooks.
+    has_secret = any(not one.name.startswith(".") for one in release.secrets.iterdir())
+    may_follow = [] if has_secret else [str(release.secrets)]
+    if certificates_may_follow and release.cacert:
+        may_follow.append(str(Path(release.cacert).parent.parent))
+
+    problems: list[str] = []
+    warnings: list[str] = []
+    for pod in pods:
+        text, own = variables["CONFIG_FILE_TEXT"], _variables_of(pod, variables)
+        loaded = parse_config(text, source="config", environment=own)
+        files = check_secret_files(_without_users_file(loaded.config))
+        missing = [one for one in files.unavailable if not any(map(one.__contains__, may_follow))]
+        problems += [*_misplaced_paths(loaded.config), *files.problems, *missing]
+        warnings += [*loaded.warnings, *files.warnings]
+    for warning in dict.fromkeys(warnings):
+        terminal.echo_warning(warning)
+    if problems:
+        raise ConfigError(list(dict.fromkeys(problems)))
+
+    if has_secret and not jobs.why_no_node_is_ready(release):
+        _check_pin(release, loaded.config.node.cluster_id)
+        if checks_password:
+            jobs.check_app_password(release)
+
+
+def _variables_of(pod: str, variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables as a node's pod would get them. Some contain the pod's name."""
+    own_name = variables["RAFTKV_NODE_ID"]
+    return {name: value.replace(own_name, pod) for name, value in variables.items()}
+
+
+def _without_users_file(config: Config) -> Config:
+    """Leave out the file that the pod's container `prepare` writes."""
+    return dataclasses.replace(config, security=dataclasses.replace(config.security, users_file=""))
+
+
+def _misplaced_paths(config: Config) -> Iterator[str]:
+    """Yield a problem for each path that a node writes to, if it is not on a volume."""
+    data_dir, users_file = config.node.data_dir, config.security.users_file
+    if ".." in data_dir or DATA_VOLUME not in PurePosixPath(data_dir).parents:
+        yield f"node.data_dir: {data_dir} must be a directory below the volume {DATA_VOLUME}"
+    if PurePosixPath(users_file).parent not in (USERS_VOLUME, DATA_VOLUME):
+        yield f"security.users_file: the chart writes this file, so it must be in {USERS_VOLUME}"
+
+
+def _check_pin(release: Release, pin: str) -> None:
+    running = ""
+    if pin:
+        with contextlib.suppress(RaftKvError), release.target(GATEWAY_USER).open() as cluster:
+            running = cluster_id_of(cluster)
+    if running not in ("", pin):
+        raise ConfigError([f"node.cluster_id: is {pin}, but the running cluster is {running}"])

@@ -1,0 +1,96 @@
+"""The chart's check of new values, with its rendered command and variables, and no cluster."""
+
+import os
+import shutil
+from datetime import UTC, datetime
+
+import pytest
+from click.testing import CliRunner
+
+from raftkv.cli.kubernetes import jobs
+from raftkv.cli.kubernetes.__main__ import command
+from raftkv.deploy.ca import write_certificates
+from tests.support.deploy.chart import NAMESPACE, container_of, render, variables_of, write_secret
+
+pytestmark = pytest.mark.slow
+
+TLS = {"tls": {"enabled": True}}
+
+
+@pytest.fixture
+def preflight(tmp_path, monkeypatch):
+    """Return a function that runs the Job. The test's directory stands for /etc/raftkv."""
+    monkeypatch.setattr(jobs, "why_no_node_is_ready", lambda _: "there is no cluster")
+    write_secret(tmp_path / "secrets")
+
+    def run(values, *, without=""):
+        container = container_of(render(values)["Job", "raftkv-preflight"])
+        variables = variables_of(container, "raftkv-preflight-x7k2p")
+        variables = {
+            key: one.replace("/etc/raftkv", str(tmp_path)) for key, one in variables.items()
+        }
+        words = [word for word in container["command"][3:] if word != without]
+        return CliRunner().invoke(command, words, env=variables, catch_exceptions=False)
+
+    return run
+
+
+@pytest.mark.parametrize(("values", "problem"), [
+    ({"config": {"limits": {"client_max": 5}}}, "did you mean limits.clients_max?"),
+    ({"config": {"limit": {"clients_max": 5}}}, "limit: unknown section; did you mean limits?"),
+    ({"config": {"limits": {"clients max": 5}}}, "limits.clients max: unknown setting"),
+    ({"config": {"limits": {"clients_max": "many"}}}, "limits.clients_max: 'many'"),
+    ({"config": {"timing": {"heartbeat_ms": 1500}}}, "three times timing.heartbeat_ms"),
+    ({"config": {"caches": [{"db": 1}]}}, "caches[0].size: is missing"),
+    ({"config": {"security": {"data_key_file": "/etc/raftkv/secrets/data.keys"}}}, "data.keys"),
+    ({"config": {"node": {"data_dir": "/data"}}}, "below the volume"),
+    ({"config": {"security": {"users_file": "/etc/raftkv/secrets/users"}}}, "chart writes"),
+])  # fmt: skip
+def test_a_setting_that_a_node_would_refuse_fails(preflight, values, problem):
+    result = preflight(values)
+    assert result.exit_code == 2
+    assert result.output.count(problem) == 1
+
+
+def test_valid_settings_pass(preflight):
+    config = {
+        "limits": {"clients_max": 5000, "maxmemory": None},
+        "caches": [{"db": 1, "keep": True}],
+    }
+    assert preflight({"config": config}).output == "The nodes accept these values.\n"
+
+
+def test_a_secret_that_does_not_exist_yet_passes_and_a_wrong_one_fails(preflight, tmp_path):
+    secrets = tmp_path / "secrets"
+    (secrets / "peer.secret").unlink()
+    assert "peer.secret" in preflight({}).output
+    shutil.rmtree(secrets)
+    # The kubelet's own entry in an empty volume.
+    (secrets / "..data").mkdir(parents=True)
+    assert preflight({}).exit_code == 0
+
+
+def test_the_certificate_of_every_node_is_checked(preflight, tmp_path):
+    assert preflight(TLS).exit_code == 0
+    assert "raftkv-2/tls." in preflight(TLS, without="--certificates-may-follow").output
+
+    pods = [f"raftkv-{number}" for number in range(3)]
+    made = tmp_path / "made"
+    write_certificates(
+        made,
+        [f"{pod}.raftkv-peers.{NAMESPACE}.svc" for pod in pods],
+        cluster="shop",
+        days=30,
+        now=datetime.now(UTC),
+    )
+    for pod in pods:
+        (tmp_path / "tls" / pod).mkdir(parents=True)
+        for name, source in {
+            "tls.crt": "node1.pem",
+            "tls.key": "node2-key.pem",
+            "ca.crt": "ca.pem",
+        }.items():
+            os.link(made / source, tmp_path / "tls" / pod / name)
+    result = preflight(TLS)
+    assert result.exit_code == 2
+    assert all(f"{pod}/tls." in result.output for pod in pods)
