@@ -3,9 +3,9 @@
     with real_kubernetes() as machine:
         machine.run("kubectl get nodes")
 
-The shell has helm, kubectl, raftkv, redis-cli, openssl, curl and jq, and starts in a copy of the
-working tree. Its `AWS_` variables lead to an S3 server with the bucket `backups`, which pods reach
-too. `images.sh` lists the images.
+The shell has helm, helm3, kubectl, raftkv, redis-cli, openssl, curl and jq, and starts in a copy of
+the working tree. Its `AWS_` variables lead to an S3 server with the bucket `backups`, which pods
+reach too. `images.sh` lists the images.
 
 These differ from a production cluster:
 

@@ -29,6 +29,7 @@ metadata:
   name: standard
   annotations: {storageclass.kubernetes.io/is-default-class: "true"}
 provisioner: example.net/directories
+allowVolumeExpansion: true
 volumeBindingMode: WaitForFirstConsumer
 END
 
