@@ -108,8 +108,10 @@ affinity: {}
 # For the nodes, which by default spread over zones where they can. A constraint without a
 # labelSelector counts the nodes of this cluster.
 topologySpreadConstraints: []
-# Any user but root. It cannot change later. On OpenShift, set this value to null.
+# Any user but root. It cannot change later.
 podSecurityContext:
+  # With false, the platform assigns the ids, as OpenShift does.
+  enabled: true
   runAsUser: 10001
   runAsGroup: 10001
   fsGroup: 10001

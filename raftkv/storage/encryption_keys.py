@@ -136,6 +136,10 @@ class KeyRing:
         """Id of the key used for new files, or `plain`."""
         return PLAIN if self._newest is None else self._newest.id.hex()
 
+    @property
+    def ids(self) -> frozenset[str]:
+        return frozenset(one.hex() for one in self._keys)
+
     def new_cipher(self) -> FileCipher | None:
         """Return the cipher for a new file, or None if new files are unencrypted."""
         if self._newest is None:

@@ -14,6 +14,12 @@ securityContext:
 terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 
+{{/* The user and the groups of all pods; none if the platform assigns them. */}}
+{{- define "raftkv.podIds" -}}
+{{- $context := .Values.podSecurityContext | default dict }}
+{{- dig "enabled" true $context | ternary (omit $context "enabled") dict | toYaml }}
+{{- end }}
+
 {{/* Takes a component. The caller continues the spec. */}}
 {{- define "raftkv.pod" -}}
 {{- $values := (first .).Values -}}
@@ -32,7 +38,7 @@ spec:
   enableServiceLinks: false
   securityContext:
     runAsNonRoot: true
-    {{- with $values.podSecurityContext }}
+    {{- with include "raftkv.podIds" (first .) | fromYaml }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
     # Otherwise every start makes the data files accessible to the group.
@@ -218,7 +224,7 @@ spec:
           args: [gateway, --resume, --listen, "127.0.0.1:{{ $port }}", --metrics, "*:{{ $metrics }}"]
           securityContext:
             runAsNonRoot: true
-            {{- with dig "runAsUser" "" (.Values.podSecurityContext | default dict) }}
+            {{- with dig "runAsUser" "" (include "raftkv.podIds" . | fromYaml) }}
             runAsUser: {{ int64 . }}
             {{- end }}
             allowPrivilegeEscalation: false

@@ -46,20 +46,24 @@ spec:
       containers:
         - name: preflight
           {{- include "raftkv.container" $ | nindent 10 }}
-          command: {{ eq $component "preflight" | ternary (append $run "--check-password") $run | toJson }}
+          command: {{ eq $component "rollback" | ternary (append $run "--rollback") $run | toJson }}
           env:
             {{- include "raftkv.nodeVariables" $ | nindent 12 }}
             # The ConfigMap still has the old file. Kubernetes turns `$$` into `$`.
             - name: CONFIG_FILE_TEXT
               value: {{ include "raftkv.configFile" $ | replace "$" "$$" | toJson }}
+            - {name: CONFIG_FILE_IN_USE, value: /etc/raftkv/config/node.toml}
           {{- include "raftkv.toolResources" $ | nindent 10 }}
           volumeMounts:
+            - {name: config, mountPath: /etc/raftkv/config, readOnly: true}
             - {name: secrets, mountPath: /etc/raftkv/secrets, readOnly: true}
             {{- if $.Values.tls.enabled }}
             - {name: tls, mountPath: /etc/raftkv/tls, readOnly: true}
             {{- end }}
       # Optional, so that the pod starts and names what is missing.
       volumes:
+        - name: config
+          configMap: {name: {{ include "raftkv.name" $ }}, optional: true}
         - name: secrets
           secret: {secretName: {{ include "raftkv.secret" $ }}, defaultMode: 288, optional: true}
         {{- if $.Values.tls.enabled }}

@@ -6,17 +6,21 @@
 
 {{- /* The subcharts of a release share the dictionary .Release. */}}
 {{- $owners := .Release.RaftkvOwners | default dict }}
-{{- $owner := get $owners $name | default .Template.BasePath }}
-{{- if ne $owner .Template.BasePath }}
-{{- fail (printf "Two subcharts would make one cluster, %s. Give the new one a nameOverride. See docs/reference/kubernetes.md#as-a-subchart" $name) }}
+{{- range list $name (include "raftkv.labels" (list . "")) }}
+{{- if ne (get $owners . | default $.Template.BasePath) $.Template.BasePath }}
+{{- fail (printf "Two subcharts would make one cluster, %s. Give the new one a nameOverride of its own, other than raftkv. See docs/reference/kubernetes.md#as-a-subchart" $name) }}
 {{- end }}
-{{- $_ := set .Release "RaftkvOwners" (set $owners $name $owner) }}
+{{- $_ := set $.Release "RaftkvOwners" (set $owners . $.Template.BasePath) }}
+{{- end }}
 
-{{- /* Helm would delete the running nodes, and start new ones with empty volumes. */}}
-{{- if not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
-{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- /*
+After a change of name, Helm would start new nodes with empty volumes. The ConfigMap marks the
+cluster, because the StatefulSet is absent while the volumes grow.
+*/}}
+{{- if not (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
+{{- range (lookup "v1" "ConfigMap" .Release.Namespace "").items }}
 {{- $isOfRelease := eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $.Release.Name }}
-{{- $isCluster := contains "raftkv/nodes" (toJson .spec.volumeClaimTemplates) }}
+{{- $isCluster := contains "peer_secret_file" (dig "data" "node.toml" "" .) }}
 {{- $chart := dig "annotations" "raftkv/chart" $.Chart.Name .metadata }}
 {{- if and $isOfRelease $isCluster (eq $chart $.Chart.Name) }}
 {{- fail (printf "The cluster %s cannot be renamed to %s. See docs/reference/kubernetes.md#as-a-subchart" .metadata.name $name) }}
@@ -34,9 +38,9 @@
 {{- fail "tls.enabled cannot change in a rolling update. If you meant to change it, see docs/reference/kubernetes.md#stop-all-nodes" }}
 {{- end }}
 {{- $keyFile := include "raftkv.givenSetting" (list $ "security" "data_key_file") }}
-{{- $hasKeyInFile := contains "\ndata_key_file = \"/" (dig "data" "node.toml" "" .) }}
+{{- /* The chart of 0.6.0 has this setting in a variable, which the preflight cannot see. */}}
 {{- $variables := dig "spec" "template" "" (lookup "apps/v1" "StatefulSet" $.Release.Namespace $name) | toJson }}
-{{- if and (or $hasKeyInFile (contains `_DATA_KEY_FILE","value":"/` $variables)) (not $keyFile) }}
+{{- if and (contains `_DATA_KEY_FILE","value":"/` $variables) (not $keyFile) }}
 {{- fail "config.security.data_key_file cannot be removed, because the nodes could not read their data. To turn encryption off, see docs/security.md#data-on-the-disk" }}
 {{- end }}
 {{- end }}
@@ -46,7 +50,7 @@
 {{- fail (printf "Helm alone cannot change storage.size from %s. See docs/howto/containers.md#grow-the-volumes" .spec.resources.requests.storage) }}
 {{- end }}
 {{- if ne (.spec.storageClassName | default "") ($.Values.storage.className | default "") }}
-{{- fail "storage.className cannot change in a rolling update. See docs/reference/kubernetes.md#stop-all-nodes" }}
+{{- fail "storage.className cannot change in a rolling update. If the claims are still Pending, uninstall, delete them, and install again. Otherwise see docs/reference/kubernetes.md#stop-all-nodes" }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -55,9 +59,10 @@
 {{- fail "maintenance cannot change in a rolling update. See docs/reference/kubernetes.md#stop-all-nodes" }}
 {{- end }}
 {{- /* The first pod is replaced last, so it still has the user that owns the data. */}}
-{{- $user := dig "runAsUser" 0 ($.Values.podSecurityContext | default dict) | int64 }}
+{{- $user := dig "runAsUser" 0 (include "raftkv.podIds" $ | fromYaml) | int64 }}
+{{- $isChosen := or $user (dig "securityContext" "runAsUser" 0 .spec.template.spec) }}
 {{- $dataUser := dig "spec" "securityContext" "runAsUser" 0 (lookup "v1" "Pod" $.Release.Namespace (print $name "-0")) | int64 }}
-{{- if and (dig "status" "readyReplicas" 0 .) $user $dataUser (ne $user $dataUser) }}
+{{- if and (dig "status" "readyReplicas" 0 .) $isChosen $dataUser (ne $user $dataUser) }}
 {{- fail (printf "podSecurityContext.runAsUser cannot change, because the data belongs to the user %d. See docs/reference/kubernetes.md#other-platforms" $dataUser) }}
 {{- end }}
 {{- $url := dig "data" "S3_URL" "" (lookup "v1" "ConfigMap" $.Release.Namespace (print $name "-s3")) }}

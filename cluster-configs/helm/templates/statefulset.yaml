@@ -3,7 +3,6 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "raftkv.metadata" (list . "") | nindent 2 }}
-  {{- include "raftkv.owner" . | nindent 2 }}
 spec:
   serviceName: {{ include "raftkv.name" . }}-peers
   # Must agree with RAFTKV_MEMBERS. Scaling does not change the members.

@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 from functools import partial
+from pathlib import Path
 
 import click
 
@@ -15,13 +16,19 @@ from raftkv.cli.commands.nodes.node import load_file, refuse
 from raftkv.cli.kubernetes import jobs
 from raftkv.cli.kubernetes.preflight import check_values
 from raftkv.cli.kubernetes.release import ARCHIVE, Release
-from raftkv.cli.kubernetes.volume import prepare_volume
+from raftkv.cli.kubernetes.volume import DATA_VOLUME, other_data, prepare_volume
 from raftkv.cli.waiting import wait_while
 from raftkv.deploy.machine_directories import BACKUP_USER, USER_RULES, users_file
 from raftkv.errors import ConfigError, RaftKvError
 from raftkv.system.file_writing import replace_file
 
 _KEEP = click.option("--keep", type=click.IntRange(1), required=True)
+
+# Helm does not mark a rollback as failed if its hook fails.
+_AFTER_REFUSED_ROLLBACK = (
+    "The nodes would not start with this revision, so nothing was changed. Helm now refuses "
+    "upgrades, until you roll back to the revision that `helm history` shows as deployed."
+)
 
 
 @click.group()
@@ -33,16 +40,18 @@ def command(context: click.Context) -> None:
 
 @command.command()
 @click.option("--certificates-may-follow", is_flag=True)
-@click.option("--check-password", "checks_password", is_flag=True)
-def preflight(certificates_may_follow: bool, checks_password: bool) -> None:
+@click.option("--rollback", "is_rollback", is_flag=True)
+def preflight(certificates_may_follow: bool, is_rollback: bool) -> None:
     """Check the new values before Helm applies them."""
     try:
         check_values(
             os.environ,
             certificates_may_follow=certificates_may_follow,
-            checks_password=checks_password,
+            checks_password=not is_rollback,
         )
     except ConfigError as error:
+        if is_rollback:
+            click.echo(_AFTER_REFUSED_ROLLBACK, err=True)
         refuse(error)
     click.echo("The nodes accept these values.")
 
@@ -55,6 +64,8 @@ def prepare(release: Release, path: str) -> None:
     config = load_file(path, ()).config
     users = users_file({user: release.password(user) for user in USER_RULES})
     replace_file(config.security.users_file, users)
+    obstacle = partial(other_data, release, config, Path(DATA_VOLUME))
+    wait_while(obstacle, math.inf, poll_s=jobs.POLL_S)
     if release.s3_url:
         wait_while(partial(prepare_volume, release, config), math.inf, poll_s=jobs.POLL_S)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import tomllib
 from collections.abc import Iterator, Mapping
 from pathlib import Path, PurePosixPath
 from typing import Final
@@ -16,12 +17,14 @@ from raftkv.cli.commands.cluster.member_machine import cluster_id_of
 from raftkv.cli.commands.nodes.secret_checks import check_secret_files
 from raftkv.cli.kubernetes import jobs
 from raftkv.cli.kubernetes.release import Release
+from raftkv.cli.kubernetes.volume import DATA_VOLUME
+from raftkv.client.protocol import decode_text
 from raftkv.config.loader import parse_config
 from raftkv.config.schema import Config
 from raftkv.deploy.cluster_files import GATEWAY_USER
 from raftkv.errors import ConfigError, RaftKvError
+from raftkv.storage.encryption_keys import load_data_keys
 
-DATA_VOLUME: Final = PurePosixPath("/var/lib/raftkv")
 USERS_VOLUME: Final = PurePosixPath("/run/raftkv")
 
 
@@ -31,7 +34,8 @@ def check_values(
     """Raise unless every node would start, and the URLs would have a password that works.
 
     Args:
-        variables: Those of a node's pod, and the new config file in `CONFIG_FILE_TEXT`.
+        variables: Those of a node's pod. `CONFIG_FILE_TEXT` has the new config file, and
+            `CONFIG_FILE_IN_USE` the path of the current one, which an install lacks.
         certificates_may_follow: Missing certificates may be created later in the same operation.
         checks_password: Whether to try the password of `app`.
 
@@ -44,6 +48,8 @@ def check_values(
     # A parent chart, or a tool that only renders, creates the Secret after the hooks.
     has_secret = any(not one.name.startswith(".") for one in release.secrets.iterdir())
     may_follow = [] if has_secret else [str(release.secrets)]
+    # This pod has no data volume.
+    may_follow.append(f"{DATA_VOLUME}/")
     if certificates_may_follow and release.cacert:
         may_follow.append(str(Path(release.cacert).parent.parent))
 
@@ -56,6 +62,8 @@ def check_values(
         missing = [one for one in files.unavailable if not any(map(one.__contains__, may_follow))]
         problems += [*_misplaced_paths(loaded.config), *files.problems, *missing]
         warnings += [*loaded.warnings, *files.warnings]
+    if not problems:
+        problems += _lost_keys(Path(variables["CONFIG_FILE_IN_USE"]), loaded.config)
     for warning in dict.fromkeys(warnings):
         terminal.echo_warning(warning)
     if problems:
@@ -63,6 +71,7 @@ def check_values(
 
     if has_secret and not jobs.why_no_node_is_ready(release):
         _check_pin(release, loaded.config.node.cluster_id)
+        _check_data_dir(release, loaded.config.node.data_dir)
         if checks_password:
             jobs.check_app_password(release)
 
@@ -81,10 +90,33 @@ def _without_users_file(config: Config) -> Config:
 def _misplaced_paths(config: Config) -> Iterator[str]:
     """Yield a problem for each path that a node writes to, if it is not on a volume."""
     data_dir, users_file = config.node.data_dir, config.security.users_file
-    if ".." in data_dir or DATA_VOLUME not in PurePosixPath(data_dir).parents:
-        yield f"node.data_dir: {data_dir} must be a directory below the volume {DATA_VOLUME}"
+    if ".." in data_dir or not PurePosixPath(data_dir).is_relative_to(DATA_VOLUME):
+        yield f"node.data_dir: {data_dir} must be on the volume {DATA_VOLUME}"
     if PurePosixPath(users_file).parent not in (USERS_VOLUME, DATA_VOLUME):
         yield f"security.users_file: the chart writes this file, so it must be in {USERS_VOLUME}"
+
+
+def _lost_keys(config_in_use: Path, config: Config) -> Iterator[str]:
+    """Yield a problem if the nodes have a data key that the new settings would take away."""
+    try:
+        old = tomllib.loads(config_in_use.read_text())["security"]["data_key_file"]
+    except (OSError, KeyError, tomllib.TOMLDecodeError):
+        return
+    new = config.security.data_key_file
+    if old and not new:
+        yield f"security.data_key_file: is missing, but the data is encrypted with {old}"
+    # Files that this pod cannot read cannot be compared.
+    with contextlib.suppress(ConfigError):
+        if new and (lost := load_data_keys(old).ids - load_data_keys(new).ids):
+            yield f"security.data_key_file: {new} lacks the key {min(lost)}, which {old} has"
+
+
+def _check_data_dir(release: Release, data_dir: str) -> None:
+    running = data_dir
+    with contextlib.suppress(RaftKvError), release.target("default").open() as cluster:
+        running = decode_text(cluster.execute("CONFIG", "GET", "dir")[b"dir"])
+    if PurePosixPath(running) != PurePosixPath(data_dir):
+        raise ConfigError([f"node.data_dir: is {data_dir}, but the nodes' data is in {running}"])
 
 
 def _check_pin(release: Release, pin: str) -> None:

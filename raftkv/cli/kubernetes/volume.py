@@ -11,7 +11,7 @@ import contextlib
 import itertools
 import random
 import time
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Final
 
 import click
@@ -50,12 +50,31 @@ from raftkv.errors import RaftKvError
 from raftkv.seams import DataKeys
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import load_data_keys
+from raftkv.storage.identity import IDENTITY_NAME
 from raftkv.storage.replacement import RESTORE_MARKER
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.system.file_writing import sync_directory
 
+DATA_VOLUME: Final = PurePosixPath("/var/lib/raftkv")
 _SURVEY_S_MAX: Final = 5.0
 _BLOCK_BYTES: Final = 256 * 1024
+
+
+def other_data(release: Release, config: Config, volume: Path) -> str:
+    """Return why the node must wait, if it would hide the data in another directory of its volume.
+
+    It may start once the cluster has a leader, which refills it.
+    """
+    directory = Path(config.node.data_dir)
+    if (directory / IDENTITY_NAME).exists():
+        return ""
+    found = min((one.parent for one in volume.rglob(IDENTITY_NAME) if one.is_file()), default=None)
+    if found is None or survey(release.target("default"), longest_s=_SURVEY_S_MAX).leader:
+        return ""
+    return (
+        f"{directory} has no node's data, but {found} has, and there is no leader. Set "
+        "config.node.data_dir to that directory. For a new cluster, delete the volumes"
+    )
 
 
 def prepare_volume(release: Release, config: Config) -> str:

@@ -229,7 +229,7 @@ def test_the_preflight_gets_the_config_of_the_nodes_before_the_urls_are_written(
         assert int(job["metadata"]["annotations"]["helm.sh/hook-weight"]) < 0
     hooks = [job["metadata"]["annotations"]["helm.sh/hook"] for job in jobs]
     assert hooks == ["pre-install,pre-upgrade", "pre-rollback"]
-    assert ["--check-password" in container_of(job)["command"] for job in jobs] == [True, False]
+    assert ["--rollback" in container_of(job)["command"] for job in jobs] == [False, True]
 
 
 def test_labels_reach_objects_and_pods_but_nothing_that_cannot_change():
@@ -259,14 +259,23 @@ def test_placement_adds_to_the_rule_that_keeps_the_nodes_apart():
 
 def test_two_subcharts_need_a_name_override_and_then_share_nothing(tmp_path):
     parent = parent_chart(tmp_path, "cache", "jobs")
-    with pytest.raises(RefusedError, match="Two subcharts would make one cluster, raftkv"):
-        render({}, chart=parent)
+    for values in ({}, {"jobs": {"nameOverride": "raftkv"}}):
+        with pytest.raises(RefusedError, match="Two subcharts would make one cluster, raftkv"):
+            render(values, chart=parent)
     objects = render({"jobs": {"nameOverride": "jobs"}}, chart=parent)
     pods = pods_of(objects)
     for name in ("raftkv", "raftkv-jobs"):
         assert selected(objects["Service", name]["spec"]["selector"], pods) == {name}
         policy = objects["NetworkPolicy", name]["spec"]["podSelector"]["matchLabels"]
         assert {"jobs" in one for one in selected(policy, pods)} == {"jobs" in name}
+
+
+def test_a_parent_chart_can_leave_the_ids_to_the_platform(tmp_path):
+    parent = parent_chart(tmp_path, "cache")
+    (parent / "values.yaml").write_text("cache: {podSecurityContext: {enabled: false}}")
+    text = str(render({}, chart=parent))
+    assert "runAsNonRoot" in text
+    assert not any(word in text for word in ("runAsUser", "runAsGroup", "'fsGroup'"))
 
 
 def test_an_alias_changes_no_name_and_no_selector(tmp_path):

@@ -107,7 +107,10 @@ def test_a_release_of_0_6_0_upgrades_and_survives_a_typo(operator, helm, alias):
     assert "did you mean limits.clients_max" in operator.refused(
         command(CHART, {"client_max": 3000})
     )
-    operator.refused(f"{helm} rollback raftkv 3 --wait")
+    assert "shows as deployed" in operator.refused(f"{helm} rollback raftkv 3 --wait")
+    history = json.loads(operator.run(f"{helm} history raftkv -o json"))
+    assert [one["revision"] for one in history if one["status"] == "deployed"] == [2]
+    operator.run(f"{helm} rollback raftkv 2 --wait")
     assert operator.node_ids() == nodes
     operator.restart_nodes_with(command(CHART, {"clients_max": 3000}))
     operator.run("kubectl delete pod raftkv-0")
@@ -136,10 +139,33 @@ def test_a_wrong_image_and_a_password_that_only_the_secret_has_can_be_corrected(
     for change, reason in [
         ("nameOverride=other", "cannot be renamed"),
         ("podSecurityContext.runAsUser=1001", "belongs to the user 10001"),
+        ("podSecurityContext.enabled=false", "belongs to the user 10001"),
+        ("config.node.data_dir=/var/lib/raftkv/other", "data is in /var/lib/raftkv/data"),
         ("storage.className=fast", "#stop-all-nodes"),
         (f"config.node.cluster_id={'a' * 32}", "but the running cluster is"),
     ]:
         assert reason in operator.refused(f"{command} --set {change}")
+
+
+def test_no_rollback_loses_the_data_key_and_no_install_hides_the_data(operator):
+    values = VALUES | {"config": {"node": {"data_dir": "/var/lib/raftkv/db"}}}
+    command = upgrade("helm", CHART, values)
+    operator.run(command)
+    operator.raftkv("set greeting hello")
+    key = " --set config.security.data_key_file=/etc/raftkv/secrets/data.keys"
+    operator.run(f"""
+        raftkv data-key add data.keys
+        kubectl patch secret raftkv -p "$(jq -Rs '{{stringData: {{"data.keys": .}}}}' data.keys)"
+        {command}{key}
+    """)
+    assert "the data is encrypted" in operator.refused("helm rollback raftkv 1")
+
+    operator.run("helm uninstall raftkv --cascade foreground --wait")
+    operator.refused(upgrade("helm", CHART, VALUES, timeout="30s") + key)
+    log = "kubectl logs raftkv-0 -c prepare || true"
+    operator.wait_until(lambda: "/var/lib/raftkv/db has" in operator.run(log), "the reason")
+    operator.run(f"helm uninstall raftkv --cascade foreground --wait; {command}{key}")
+    assert operator.raftkv("get greeting") == "hello"
 
 
 def test_another_user_runs_every_pod_and_the_volumes_grow_without_a_restart(operator):
@@ -165,7 +191,10 @@ def test_another_user_runs_every_pod_and_the_volumes_grow_without_a_restart(oper
     operator.run("echo 'storage: {size: 20Gi}' >> raftkv.yaml")
     enlarge, replace = blocks("Grow the volumes")
     assert "#grow-the-volumes" in operator.refused(replace.splitlines()[-1])
-    operator.run(enlarge + replace)
+    *orphan, again = replace.splitlines()
+    operator.run(enlarge + "\n".join(orphan))
+    assert "cannot be renamed" in operator.refused(f"{again} --set nameOverride=other")
+    operator.run(again)
     sizes = "kubectl get statefulset,pvc -o jsonpath='{..resources.requests.storage}'"
     assert operator.run(sizes).split() == ["20Gi"] * 6
     operator.run(f"{replace.splitlines()[-1]} --set storage.size=20480Mi")

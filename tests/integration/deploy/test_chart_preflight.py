@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from raftkv.cli.kubernetes import jobs
 from raftkv.cli.kubernetes.__main__ import command
 from raftkv.deploy.ca import write_certificates
+from raftkv.storage.encryption_keys import add_data_key
 from tests.support.deploy.chart import NAMESPACE, container_of, render, variables_of, write_secret
 
 pytestmark = pytest.mark.slow
@@ -43,7 +44,7 @@ def preflight(tmp_path, monkeypatch):
     ({"config": {"timing": {"heartbeat_ms": 1500}}}, "three times timing.heartbeat_ms"),
     ({"config": {"caches": [{"db": 1}]}}, "caches[0].size: is missing"),
     ({"config": {"security": {"data_key_file": "/etc/raftkv/secrets/data.keys"}}}, "data.keys"),
-    ({"config": {"node": {"data_dir": "/data"}}}, "below the volume"),
+    ({"config": {"node": {"data_dir": "/data"}}}, "must be on the volume"),
     ({"config": {"security": {"users_file": "/etc/raftkv/secrets/users"}}}, "chart writes"),
 ])  # fmt: skip
 def test_a_setting_that_a_node_would_refuse_fails(preflight, values, problem):
@@ -58,6 +59,30 @@ def test_valid_settings_pass(preflight):
         "caches": [{"db": 1, "keep": True}],
     }
     assert preflight({"config": config}).output == "The nodes accept these values.\n"
+
+
+@pytest.mark.parametrize("config", [
+    {"node": {"data_dir": "/var/lib/raftkv"}},
+    {"security": {"data_key_file": "/var/lib/raftkv/data.keys"}},
+])  # fmt: skip
+def test_any_path_on_the_data_volume_passes(preflight, config):
+    assert preflight({"config": config}).exit_code == 0
+
+
+def test_settings_that_lose_a_data_key_fail(preflight, tmp_path):
+    def with_keys(name):
+        return {"config": {"security": {"data_key_file": f"/etc/raftkv/secrets/{name}"}}}
+
+    old, other, longer = (tmp_path / "secrets" / name for name in ("old", "other", "longer"))
+    key = add_data_key(str(old))
+    shutil.copy(old, longer)
+    add_data_key(str(longer))
+    add_data_key(str(other))
+    (tmp_path / "config").mkdir()
+    (tmp_path / "config" / "node.toml").write_text(f'[security]\ndata_key_file = "{old}"\n')
+    assert "is missing, but the data is encrypted" in preflight({}).output
+    assert f"lacks the key {key}" in preflight(with_keys("other")).output
+    assert [preflight(with_keys(name)).exit_code for name in ("old", "longer")] == [0, 0]
 
 
 def test_a_secret_that_does_not_exist_yet_passes_and_a_wrong_one_fails(preflight, tmp_path):

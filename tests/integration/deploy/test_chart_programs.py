@@ -1,6 +1,7 @@
 """The programs of the chart's pods, with real nodes and a real object store."""
 
 import contextlib
+import dataclasses
 import shutil
 import uuid
 from pathlib import Path
@@ -11,7 +12,7 @@ from raftkv.backup.s3.bucket import OutageError, Prefix
 from raftkv.backup.source import open_backups
 from raftkv.cli.kubernetes import jobs, preflight
 from raftkv.cli.kubernetes.release import RESTORE_START, Release, is_nightly_backup
-from raftkv.cli.kubernetes.volume import prepare_volume
+from raftkv.cli.kubernetes.volume import other_data, prepare_volume
 from raftkv.config.loader import load_config
 from raftkv.deploy.machine_directories import user_passwords
 from raftkv.errors import ConfigError, RaftKvError
@@ -125,6 +126,21 @@ def test_the_pin_of_another_cluster_is_refused(pods):
     preflight._check_pin(pods.release, jobs.await_cluster(pods.release, "gateway"))
     with pytest.raises(ConfigError, match="but the running cluster is"):
         preflight._check_pin(pods.release, "0" * 32)
+
+
+def test_another_data_directory_is_refused_and_founds_no_cluster_beside_the_data(pods):
+    pods.restore_and_start()
+    with pytest.raises(ConfigError, match="but the nodes' data is in"):
+        preflight._check_data_dir(pods.release, "/var/lib/raftkv/other")
+
+    config, volume = pods.configs[0], pods.volumes[0]
+    node = dataclasses.replace(config.node, data_dir=str(volume / "other"))
+    moved = dataclasses.replace(config, node=node)
+    assert not other_data(pods.release, moved, volume)
+    for node in pods.cluster.nodes:
+        node.kill()
+    assert f"but {volume} has" in other_data(pods.release, moved, volume)
+    assert not other_data(pods.release, config, volume)
 
 
 def test_a_prefix_that_changed_after_the_restore_does_not_repeat_it(pods):
