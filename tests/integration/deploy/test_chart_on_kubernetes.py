@@ -160,11 +160,12 @@ def test_no_rollback_loses_the_data_key_and_no_install_hides_the_data(operator):
     """)
     assert "the data is encrypted" in operator.refused("helm rollback raftkv 1")
 
-    operator.run("helm uninstall raftkv --cascade foreground --wait")
+    operator.uninstall()
     operator.refused(upgrade("helm", CHART, VALUES, timeout="30s") + key)
     log = "kubectl logs raftkv-0 -c prepare || true"
     operator.wait_until(lambda: "/var/lib/raftkv/db has" in operator.run(log), "the reason")
-    operator.run(f"helm uninstall raftkv --cascade foreground --wait; {command}{key}")
+    operator.uninstall()
+    operator.run(command + key)
     assert operator.raftkv("get greeting") == "hello"
 
 

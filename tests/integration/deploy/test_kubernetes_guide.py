@@ -55,8 +55,7 @@ def test_changes_that_cannot_roll_out_are_refused(operator):
 
 def test_a_reinstall_keeps_data_and_secrets(operator):
     install, secrets = blocks("Kubernetes")[0].strip(), operator.secrets()
-    uninstall = blocks("Stop all nodes")[0].splitlines()[0]
-    operator.run(uninstall)
+    operator.uninstall()
     assert "founded with nodes=3" in operator.refused(f"{install} --set nodes=5")
     operator.run(install)
     assert operator.secrets() == secrets
@@ -164,7 +163,8 @@ def test_one_volume_recovers_the_cluster(operator):
 
 
 def test_pods_that_have_lost_all_volumes_refuse_to_start(operator):
-    operator.run(blocks("Stop all nodes")[0].splitlines()[0] + f"\nkubectl delete pvc {NODES}")
+    operator.uninstall()
+    operator.run(f"kubectl delete pvc {NODES}")
     operator.refused(blocks("Restore everything")[0].replace("1h", "20s"))
     log = "kubectl logs raftkv-0 -c prepare"
     operator.wait_until(lambda: "belongs to a cluster" in operator.run(log, check=False), "refusal")

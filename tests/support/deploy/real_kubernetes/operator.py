@@ -91,6 +91,9 @@ class Operator:
             kubectl config set-context --current --namespace shop
         """)
 
+    def uninstall(self):
+        self.run(blocks("Stop all nodes")[0].partition("helm install")[0])
+
     def save_values(self, values):
         values = values.replace("https://s3.example.net", self.run("echo $AWS_ENDPOINT_URL"))
         self.run("cat > raftkv.yaml", stdin=values)
