@@ -1,4 +1,4 @@
-# Keeps the distributions as artifacts of the run, and publishes nothing.
+# Builds the distributions. For a tag, it attaches them to the release. Nothing goes to an index.
 name: Wheels
 on:
   push:
@@ -46,3 +46,36 @@ jobs:
           name: pure-and-source
           path: dist
           if-no-files-found: error
+  chart:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v4
+      # The runner has Helm.
+      - run: helm package cluster-configs/helm --destination dist
+      - uses: actions/upload-artifact@v4
+        with:
+          name: chart
+          path: dist
+          if-no-files-found: error
+  release:
+    if: github.ref_type == 'tag'
+    needs: [compiled, pure, chart]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
+      TAG: ${{ github.ref_name }}
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          path: dist
+          merge-multiple: true
+      - name: The package and the chart have the tag's version
+        run: ls "dist/raftkv-${TAG#v}.tar.gz" "dist/raftkv-${TAG#v}.tgz"
+      # A new release stays a draft, until a maintainer has written its notes.
+      - run: gh release view "$TAG" || gh release create "$TAG" --verify-tag --draft --notes ""
+      - run: gh release upload "$TAG" dist/* --clobber
