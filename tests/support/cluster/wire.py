@@ -79,6 +79,8 @@ def url_of(address: str) -> str:
     if (access := access_of(address)) is None:
         return f"redis://{address}"
     login = f"{access.user}:{quote(access.password, safe='')}"
+    if access.context is None:
+        return f"redis://{login}@{address}"
     return f"rediss://{login}@{address}?ssl_ca_certs={quote(str(access.cacert))}"
 
 

@@ -10,8 +10,9 @@ each. Variants use the compiled tree, if there is one. Servers that are not in t
 
 Ratios are taken within a round, and the tables have the medians of all rounds. Processor time is
 that of the servers alone; the leader's share limits a cluster whose nodes have a machine each.
-`deployed` runs four workloads on the production profile: directly with TLS, and through a gateway
-whose clients use no TLS. A connection for each request also goes to a cluster without TLS.
+`deployed` runs single clients, the `main` workloads and the jobs on the production profile, beside
+Redis. The gateway uses TLS towards the nodes, and its clients use none. Workloads whose clients
+speak TLS also go directly to the leader. Of the variants, this part knows only `lease`.
 `transactions` compares 800 reads in `MULTI` with the same pipeline, which take turns on one
 connection to that profile.
 `memory` is the growth of one fresh node's resident set, and `heap` what each further item takes in
@@ -71,11 +72,10 @@ from tests.tools.bench.harness.loads import KEYS, TIMEOUT_S
 from tests.tools.bench.harness.report import Spread, number, table
 from tests.tools.bench.harness.trees import COMPILED, PURE, add_tree_options, chosen_trees
 from tests.tools.bench.harness.usage import processor_s, resident_bytes
-from tests.tools.bench.harness.variants import SETTINGS, Acl, all_variants
+from tests.tools.bench.harness.variants import LEASE, LEASE_SETTINGS, SETTINGS, all_variants
 
 RESTART_KEYS = (100_000, 1_000_000)
 KILLS = 20
-DEPLOYED_KEYS = 2_000
 FOLLOWERS_APPLY_S = 0.1
 ETCD_TURN_S = 1.5
 IDLE_S = 10.0
@@ -349,6 +349,16 @@ def _selected(items: Sequence[Any], only: str) -> list[Any]:
     ]
 
 
+def _runnable(works: Sequence[Work], only: str) -> list[Work]:
+    found = []
+    for work in _selected(works, only):
+        if reason := work.missing():
+            print(f"{work.name} is left out: {reason}", file=sys.stderr)
+        else:
+            found.append(work)
+    return found
+
+
 class Benchmark:
     """Has a method for each of `PARTS`, which starts its own servers."""
 
@@ -365,13 +375,7 @@ class Benchmark:
 
     def workloads(self) -> Result:
         options = self._options
-        works = []
-        for work in _selected(WORKS, options.only):
-            if reason := work.missing():
-                print(f"{work.name} is left out: {reason}", file=sys.stderr)
-            else:
-                works.append(work)
-        if not works:
+        if not (works := _runnable(WORKS, options.only)):
             return {}, ""
         builds = [name for name in (COMPILED, PURE) if name in self._sources]
         variants = [
@@ -396,17 +400,18 @@ class Benchmark:
 
     def deployed(self) -> Result:
         options, wanted = self._options, []
-        for name, source in self._sources.items():
-            tree = Deployed(3, SETTINGS).of_tree(name, source)
-            wanted += [tree, DeployedGateway(tree, 1)]
         builds = [name for name in (COMPILED, PURE) if name in self._sources]
-        plain = Acl("").of_tree(f"{builds[0]}, without TLS", self._sources[builds[0]])
-        with running([*wanted, plain], self._directory) as servers:
+        trees = [Deployed(3, SETTINGS).of_tree(*tree) for tree in self._sources.items()]
+        if LEASE in options.variants:
+            trees.append(Deployed(3, LEASE_SETTINGS).of_tree(LEASE, self._sources[builds[0]]))
+        for tree in trees:
+            wanted += [tree, DeployedGateway(tree, 1)]
+        with running([*wanted, Redis()], self._directory) as servers:
             for server in servers:
-                server.fill(DEPLOYED_KEYS)
-            works = _selected(DEPLOYED, options.only)
+                server.fill(min(KEYS, self._scaled(KEYS)))
+            works = _runnable(DEPLOYED, options.only)
             costs = measure_rounds(servers, works, options.rounds, options.scale)
-        pairs = [*self._compared(builds), (through_gateways(builds[0]), plain.name)]
+        pairs = [*self._compared(builds), (through_gateways(LEASE), through_gateways(builds[0]))]
         ratios = [_ratio_table(costs, *pair) for pair in pairs]
         return costs, "\n".join([_spread_table(costs), *filter(None, ratios)])
 

@@ -108,11 +108,14 @@ def test_the_costs_benchmark_measures_every_workload(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_the_costs_benchmark_measures_a_deployment(tmp_path: Path) -> None:
-    facts = run_bench("costs", tmp_path, "--quick", "--parts", "deployed", "transactions")
+    options = ("--quick", "--parts", "deployed", "transactions", "--variants", "lease")
+    facts = run_bench("costs", tmp_path, *options)
     assert [min(row["MULTI: leader"]) > 0 for row in facts["transactions"].values()] == [True] * 3
-    for work in DEPLOYED:
-        for server in (PURE, through_gateways(PURE)):
-            assert facts["deployed"][work.name][server][0]["leader_us"] > 0
+    for work in (work for work in DEPLOYED if not work.missing()):
+        by_server = facts["deployed"][work.name]
+        direct = {PURE, "lease"} if work.speaks_tls else set()
+        assert set(by_server) == {"Redis", *map(through_gateways, (PURE, "lease")), *direct}
+        assert all(turn["leader_us"] > 0 for (turn,) in by_server.values())
 
 
 @pytest.mark.long

@@ -1,6 +1,6 @@
 // Runs BullMQ jobs, CLIENTS at a time; the protocol is that of python_jobs.py.
 //
-//     node bullmq_jobs.js CLIENTS HOST:PORT COUNT
+//     node bullmq_jobs.js CLIENTS URL COUNT
 
 const { randomUUID } = require('node:crypto');
 const { EventEmitter, once } = require('node:events');
@@ -8,9 +8,8 @@ const { Queue, Worker } = require('bullmq');
 
 const JOB_TIMEOUT_MS = 60000;
 const clients = Number(process.argv[2]);
-const [host, port] = process.argv[3].split(':');
 const count = Number(process.argv[4]);
-const connection = { host, port: Number(port), maxRetriesPerRequest: null };
+const connection = { url: process.argv[3], maxRetriesPerRequest: null };
 const name = randomUUID();
 const queue = new Queue(name, { connection });
 const add = async (job) => job.data.left + job.data.right;

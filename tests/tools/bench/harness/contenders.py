@@ -27,7 +27,7 @@ from tests.support.cluster.production import ProductionCluster, Profile
 from tests.support.cluster.wire import Wire, call
 from tests.support.free_ports import free_port
 from tests.support.repo import ROOT
-from tests.tools.bench.harness.cost_workloads import MAIN, VALUE, Work, checked
+from tests.tools.bench.harness.cost_workloads import MAIN, VALUE, Shape, Work, checked
 from tests.tools.bench.harness.loads import VALUE_BYTES, bench_command, run_program
 from tests.tools.bench.harness.usage import wait_until_connected
 
@@ -205,8 +205,13 @@ class Deployed(RaftKv):
         self.cleanup.enter_context(self.cluster).start()
 
     def fill(self, keys: int) -> None:
+        shape = Shape("string", keys, lambda key: [("SET", key, VALUE)])
         with Wire(self.cluster.entry("leader")) as wire:
-            checked(wire.pipeline([("SET", f"key:{one:012}", VALUE) for one in range(keys)]))
+            for requests in shape.batches(keys):
+                checked(wire.pipeline(requests))
+
+    def adapt(self, work: Work) -> Work | None:
+        return work if work.speaks_tls else None
 
     def address_for(self, work: Work) -> str:
         return self.cluster.entry("leader")

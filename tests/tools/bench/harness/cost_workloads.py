@@ -20,9 +20,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import cycle, islice
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
-from tests.support.cluster.wire import Wire, encode
+from tests.support.cluster.wire import Wire, access_of, encode, url_of
 from tests.support.programs import has_node_package, node_path
 from tests.support.repo import ROOT
 from tests.tools.bench.harness.loads import KEYS, TIMEOUT_S, VALUE_BYTES, run_program
@@ -76,7 +76,10 @@ class Work(abc.ABC):
         via_follower: Send to a follower, if the server has one.
         etcd: The operation of the load program for etcd that does the same, if any.
         key_suffix: Keeps the growing keys apart, if one cluster is measured in several ways.
+        speaks_tls: Whether its clients use TLS at an address that asks for it.
     """
+
+    speaks_tls: ClassVar[bool] = True
 
     name: str
     count: int
@@ -116,6 +119,8 @@ class Command(Work):
         options: Further options of redis-benchmark.
     """
 
+    speaks_tls = False
+
     words: tuple[str | int | None, ...]
     pipeline: int = 1
     options: tuple[str, ...] = ()
@@ -123,7 +128,7 @@ class Command(Work):
 
     @contextlib.contextmanager
     def prepared(self, address: str, count: int) -> Iterator[Callable[[], Timing]]:
-        with Wire(address.partition(",")[0]) as wire:
+        with Wire(_each_of(address)[0]) as wire:
             (reply,) = checked([wire.call(*self.setup)])
         words = [reply.decode() if word is None else str(word) for word in self.words]
         words = [word.replace(OWN, self.key_suffix) for word in words]
@@ -131,9 +136,16 @@ class Command(Work):
         yield lambda: _redis_benchmark(address, count, self.clients, arguments)
 
 
+def _each_of(addresses: str) -> list[str]:
+    """Split addresses at their commas; a single one keeps its login."""
+    return addresses.split(",") if "," in addresses else [addresses]
+
+
 def _redis_benchmark(addresses: str, count: int, clients: int, arguments: list[str]) -> Timing:
     """Run one program for each address, all at once; return the latencies of the slowest."""
-    shares = addresses.count(",") + 1
+    shares = len(_each_of(addresses))
+    if access := access_of(addresses):
+        arguments = ["--user", access.user, "-a", access.password, *arguments]
 
     def run(address: str) -> tuple[float, float, float]:
         host, _, port = address.rpartition(":")
@@ -145,12 +157,14 @@ def _redis_benchmark(addresses: str, count: int, clients: int, arguments: list[s
         return float(rate) * shares, float(p50), float(p99)
 
     with ThreadPoolExecutor(shares) as pool:
-        return Timing(*min(pool.map(run, addresses.split(","))))
+        return Timing(*min(pool.map(run, _each_of(addresses))))
 
 
 @dataclass(frozen=True, kw_only=True)
 class Queue(Work):
     """An item that is pushed and popped. Most clients are workers, so that their pops block."""
+
+    speaks_tls = False
 
     producers: int = 10
 
@@ -191,7 +205,7 @@ class Exchange(Work):
             return Timing.of(latencies, time.perf_counter() - started)
 
         with contextlib.ExitStack() as stack:
-            addresses = islice(cycle(address.split(",")), self.clients)
+            addresses = islice(cycle(_each_of(address)), self.clients)
             wires = [stack.enter_context(Wire(one, self.tls)) for one in addresses]
             checked([wires[0].call(*self.setup)])
             yield run
@@ -240,6 +254,28 @@ class Steady(Work):
 
 
 @dataclass(frozen=True, kw_only=True)
+class Dialogue(Work):
+    """One client, which awaits each reply. All requests for a number count as one operation."""
+
+    requests: Callable[[int], list[Request]]
+    clients: int = 1
+
+    @contextlib.contextmanager
+    def prepared(self, address: str, count: int) -> Iterator[Callable[[], Timing]]:
+        def run(count: int = count) -> Timing:
+            latencies = []
+            for requests in map(self.requests, range(count)):
+                started = time.perf_counter()
+                checked([wire.call(*request) for request in requests])
+                latencies.append(time.perf_counter() - started)
+            return Timing.of(latencies, sum(latencies))
+
+        with Wire(address) as wire:
+            run(1)  # A gateway may open a session for a client's first write.
+            yield run
+
+
+@dataclass(frozen=True, kw_only=True)
 class Connect(Work):
     """A new connection for one request, after the login if the address has one."""
 
@@ -264,6 +300,8 @@ class Connect(Work):
 @dataclass(frozen=True, kw_only=True)
 class Job(Work):
     """A job of a real queue library, from enqueueing to its result; `clients` run at once."""
+
+    speaks_tls = False
 
     library: str
     clients: int = 1
@@ -291,8 +329,8 @@ class Job(Work):
             return Timing.of(latencies, sum(latencies) / self.clients)
 
         with subprocess.Popen(
-            [*program, address, str(count)], cwd=ROOT, env=os.environ | node_path(), text=True,
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+            [*program, url_of(address), str(count)], cwd=ROOT, env=os.environ | node_path(),
+            text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
         ) as process:  # fmt: skip
             try:
                 assert process.stdout is not None
@@ -324,6 +362,10 @@ def _set(number: int) -> Request:
 
 def _get(number: int) -> Request:
     return ("GET", f"key:{number:012}")
+
+
+def _web_request(number: int) -> list[Request]:
+    return [*map(_get, range(number, number + 5)), _set(number)]
 
 
 def _set_or_script(number: int) -> list[Request]:
@@ -391,14 +433,6 @@ WORKS: tuple[Work, ...] = (
     Job(name="BullMQ job", count=150, library="bullmq"),
     Job(name="BullMQ job, 50 at once", count=1_000, library="bullmq", clients=50),
 )  # fmt: skip
-# The workloads of the part `deployed`.
-EACH_REQUEST = Connect(name="connect, AUTH, GET, close", count=200, request=_get(0))
-DEPLOYED: tuple[Work, ...] = (
-    EACH_REQUEST,
-    Steady(name="SET", count=15_000, request=_set),
-    Steady(name="GET, 1 client", count=2_000, clients=1, request=_get),
-    Steady(name="SET, 1 client", count=500, clients=1, request=_set),
-)
 # The workloads whose geometric mean sums up a comparison.
 CORE = (
     "SET, 1 client", "GET, 1 client", "SET", "GET", "SET, pipeline 16", "GET, pipeline 16",
@@ -408,6 +442,15 @@ CORE = (
 MAIN = ("SET", "GET", "Lua rate limiter", "MULTI of 3", "queue with BRPOP")
 JOBS = tuple(work.name for work in WORKS if isinstance(work, Job))
 GROUPS = {"core": CORE, "main": MAIN, "jobs": JOBS}
+# The workloads of the part `deployed`.
+DEPLOYED: tuple[Work, ...] = (
+    Connect(name="connect, AUTH, GET, close", count=200, request=_get(0)),
+    Steady(name="SET, clients in Python", count=15_000, request=_set),
+    Steady(name="GET, 1 client", count=2_000, clients=1, request=_get),
+    Steady(name="SET, 1 client", count=500, clients=1, request=_set),
+    Dialogue(name="web request", count=300, requests=_web_request),
+    *(work for work in WORKS if work.name in (*MAIN, *JOBS)),
+)
 
 
 @dataclass(frozen=True)

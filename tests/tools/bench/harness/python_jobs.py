@@ -1,6 +1,6 @@
 """Runs RQ jobs or Celery tasks one at a time, with producer and worker in one process.
 
-    python -m tests.tools.bench.harness.python_jobs rq|celery HOST:PORT COUNT
+    python -m tests.tools.bench.harness.python_jobs rq|celery URL COUNT
 
 Runs one job to warm up, prints `ready` and waits for a line. Then it runs COUNT jobs, prints their
 latencies in seconds as a JSON list, and exits without a shutdown, whose commands would be counted.
@@ -80,5 +80,5 @@ def run_celery(url: str, count: int) -> None:
 
 
 if __name__ == "__main__":
-    library, address, jobs = sys.argv[1:]
-    {"rq": run_rq, "celery": run_celery}[library](f"redis://{address}", int(jobs))
+    library, url, jobs = sys.argv[1:]
+    {"rq": run_rq, "celery": run_celery}[library](url, int(jobs))

@@ -6,13 +6,11 @@ from dataclasses import replace
 from pathlib import Path
 
 from raftkv.storage.encryption_keys import add_data_key
-from tests.support.cluster.gateways import PlainAccess
 from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.tls import address_of, client_context, encrypt, make_certificates
-from tests.support.cluster.wire import Endpoint, call
+from tests.support.cluster.wire import call
 from tests.tools.bench.harness.contenders import RaftKv
 from tests.tools.bench.harness.cost_workloads import (
-    EACH_REQUEST,
     Command,
     Connect,
     Exchange,
@@ -22,6 +20,8 @@ from tests.tools.bench.harness.cost_workloads import (
 
 # A busy machine must not cause elections; the heartbeat keeps its default.
 SETTINGS = (*PATIENT, "writes.on_follower=proxy")
+LEASE = "lease"
+LEASE_SETTINGS = (*SETTINGS, "reads.level=lease")
 
 
 class Variant(RaftKv):
@@ -65,15 +65,8 @@ class Acl(Variant):
         checked([node.call("AUTH", "app", self.PASSWORD) for node in self.cluster.nodes])
 
     def adapt(self, work: Work) -> Work | None:
-        if work is EACH_REQUEST:
-            return work
         login = ("--user", "app", "-a", self.PASSWORD)
         return replace(work, options=login) if isinstance(work, Command) else None
-
-    def address_for(self, work: Work) -> str:
-        if work is EACH_REQUEST:
-            return Endpoint(self.address, PlainAccess(Path(), "app", self.PASSWORD))
-        return super().address_for(work)
 
 
 class Encryption(Variant):
@@ -120,6 +113,6 @@ def all_variants() -> list[Variant]:
         Gateway("gateway"),
         Scripts("scripts"),
         Variant("durable-pubsub", "notifications.durable_pubsub=true"),
-        Variant("lease", "reads.level=lease"),
+        Variant(LEASE, *LEASE_SETTINGS),
         Variant("five-nodes", nodes=5),
     ]
