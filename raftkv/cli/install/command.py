@@ -21,6 +21,12 @@ from raftkv.deploy.installation import InstallationKind, Planner, kind_of
 from raftkv.deploy.machine_directories import APP_ENVIRONMENT_NAME
 from raftkv.deploy.unit_files import BACKUPS_DEFAULT, is_object_store
 from raftkv.errors import ConfigError, RaftKvError
+from raftkv.types.build import IS_COMPILED
+
+_PURE_BUILD_NOTE = (
+    "This is the slower, pure build. For the compiled one, install the wheel of "
+    "`RAFTKV_COMPILE=1 pip wheel . --no-cache-dir --no-deps`; see docs/howto/deploy.md."
+)
 
 
 class _InstallPlan(NamedTuple):
@@ -71,6 +77,8 @@ def install(
             RaftKvError(f"these files differ from what would be installed:{listed}"),
             "Nothing was changed. --force replaces them, and keeps a copy of each.",
         )
+    if not IS_COMPILED:
+        click.echo(_PURE_BUILD_NOTE)
     _run(machine.then_enable(plan.steps), dry_run=dry_run)
     click.secho("Nothing was changed." if dry_run else plan.outcome(), bold=True)
 

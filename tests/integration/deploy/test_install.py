@@ -68,6 +68,7 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
         host.type("rm /var/disk/kv/foreign")
         empty = host.type(STATE)
         planned = host.type("raftkv install new/n1 --dry-run").splitlines()
+        assert planned[0].startswith("This is the slower, pure build.")
         assert host.type(STATE) == empty
         assert "the whole cluster" in refused(host, "raftkv install new")
         assert host.type("umask 077; raftkv install new/n1").splitlines()[:-1] == planned[:-1]

@@ -1,11 +1,13 @@
 """The guides, typed as written and in order: from empty machines to the loss of them all."""
 
 import json
+import re
+import shutil
 
 import pytest
 
-from tests.support.deploy.deployment import Operator, voters
-from tests.support.deploy.hosts import Hosts
+from tests.support.deploy.deployment import CHANGE_BUILD, Operator, voters
+from tests.support.deploy.hosts import Hosts, shared_files
 from tests.support.guides import blocks, printed
 from tests.support.object_store import object_store
 
@@ -69,6 +71,31 @@ def secrets_on(hosts, host):
     return {
         one for one in names if hosts.admin.type(f"cat new-cluster/{one}").strip().encode() in held
     }
+
+
+def build_in_use(host, unit):
+    """Tell from its memory which build a service runs."""
+    maps = host.type(f"cat /proc/$(systemctl show --property MainPID --value {unit})/maps")
+    return "compiled" if re.search(r"site-packages/raftkv/\S+\.so$", maps, re.M) else "pure"
+
+
+@pytest.mark.long
+def test_the_guide_ends_with_compiled_nodes_and_a_compiled_gateway():
+    with Hosts(nodes=3, others=["web"], is_compiled=True) as hosts:
+        operator, (web,) = Operator(hosts), hosts.others
+        operator.deploy()
+        operator.add_gateway(web)
+        application = Application(hosts, web)
+        assert [build_in_use(node, "raftkv") for node in hosts.nodes] == ["compiled"] * 3
+        assert build_in_use(web, "raftkv-gateway") == "compiled"
+        assert "pure" not in web.type("raftkv install gateway --dry-run")
+
+        node = hosts.nodes[0]
+        node.type("rm raftkv-*.whl")
+        shutil.copy(*shared_files(is_compiled=False).glob("*.whl"), node.file("/root"))
+        node.type(f"systemctl stop raftkv\n{CHANGE_BUILD}systemctl start raftkv")
+        assert build_in_use(node, "raftkv") == "pure"
+        application.wait_for_writes()
 
 
 def test_the_guides_work_in_order_and_stay_short(tmp_path):

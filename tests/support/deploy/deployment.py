@@ -6,8 +6,7 @@ import shutil
 from tests.support.guides import blocks, command_count, released_blocks
 from tests.support.repo import ROOT
 
-# The step `compiled` of `.ci/run` covers the last block.
-_, INIT, START, PIN, SEND_GATEWAY, INSTALL_GATEWAY, _ = blocks("", page="deploy.md")
+_, _, INIT, START, PIN, SEND_GATEWAY, INSTALL_GATEWAY, CHANGE_BUILD = blocks("", page="deploy.md")
 
 
 class Operator:

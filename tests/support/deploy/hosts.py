@@ -30,11 +30,12 @@ from tests.support.chaos.network import is_inside, node_address, why_impossible
 from tests.support.cluster.fork_server import die_with_parent
 from tests.support.guides import blocks
 from tests.support.programs import report_absence, require_tool
-from tests.support.repo import ROOT
+from tests.support.repo import ROOT, tracked_files
 from tests.support.waiting import wait_until
 
 WAIT_S = 120
 ADMIN = "admin"
+COMPILE, INSTALL = blocks("1. Install", page="deploy.md")
 _LOG_TAIL_LINES = 15
 # The services cannot see a Python in a home directory.
 _PYTHON = Path(
@@ -68,7 +69,7 @@ scp() {{
 
 
 @functools.cache
-def _cache():
+def shared_files(*, is_compiled):
     """Return the directory that all machines share: the wheel, its dependencies and bytecode."""
     cache = Path(tempfile.mkdtemp(prefix="raftkv-hosts-"))
     atexit.register(shutil.rmtree, cache)
@@ -77,9 +78,24 @@ def _cache():
     for path in Path(site.getsitepackages()[0]).iterdir():
         if "raftkv" not in path.name:
             (cache / "packages" / path.name).symlink_to(f"/opt/site/{path.name}")
-    build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", cache]
-    subprocess.run(build, cwd=ROOT, env=os.environ | {"RAFTKV_COMPILE": "0"}, check=True)
+    (_compile_wheel if is_compiled else _build_pure_wheel)(cache)
     return cache
+
+
+def _build_pure_wheel(place):
+    build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", place]
+    subprocess.run(build, cwd=ROOT, env=os.environ | {"RAFTKV_COMPILE": "0"}, check=True)
+
+
+def _compile_wheel(place):
+    """Type the guide's first block on the test's own machine, which has a package index."""
+    environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    environment.pop("PYTHONPATH", None)
+    with tempfile.TemporaryDirectory() as copy:
+        names = [path.relative_to(ROOT) for path in tracked_files()]
+        subprocess.run(["cp", "--parents", *names, copy], cwd=ROOT, check=True)
+        script = f"{COMPILE}cp raftkv-*.whl {place}"
+        subprocess.run(["bash", "-euc", script], cwd=copy, env=environment, check=True)
 
 
 def own_cgroup():
@@ -110,7 +126,7 @@ class Host:
         shared = [
             *(sys.base_prefix, "/opt/python", "ro"),
             *(site.getsitepackages()[0], "/opt/site", "ro"),
-            *(_cache(), "/opt/cache", "rw"),
+            *(self._hosts.shared, "/opt/cache", "rw"),
         ]
         self._cgroup = own_cgroup() / f"raftkv-{os.urandom(8).hex()}"
         self._cgroup.mkdir()
@@ -201,10 +217,10 @@ class Host:
 
     def install_package(self):
         """Do step 1 of the deployment guide."""
-        if (_cache() / "installed.tar").exists():
+        if (self._hosts.shared / "installed.tar").exists():
             self.type("tar -xf /opt/cache/installed.tar -C /")
             return
-        self.type(blocks("1. Install", page="deploy.md")[0])
+        self.type(INSTALL)
         # Fills the bytecode cache, which the services cannot write.
         self.type("/opt/raftkv/bin/python -c 'import raftkv.node.node, raftkv.admin.server, boto3'")
         self.type("raftkv gateway --help; raftkv backup follow --help")
@@ -215,10 +231,10 @@ class Hosts:
     """The administrator's machine, r1, r2, ... and `others`, each with the package installed.
 
     Use it in a `with` block. With `shares_network`, a single machine uses the caller's private
-    network (`network.enter`).
+    network (`network.enter`). With `is_compiled`, the wheel is compiled, which takes minutes.
     """
 
-    def __init__(self, nodes, others=(), *, shares_network=False):
+    def __init__(self, nodes, others=(), *, shares_network=False, is_compiled=False):
         assert not shares_network or (is_inside() and not nodes and not others)
         self.shares_network = shares_network
         if os.geteuid() != 0 or own_cgroup() is None:
@@ -227,6 +243,7 @@ class Hosts:
             require_tool(program)
         if why := why_impossible():
             report_absence(f"a network namespace ({why})")
+        self.shared = shared_files(is_compiled=is_compiled)
         self.admin = Host(self, ADMIN)
         self.nodes = [Host(self, f"r{number}") for number in range(1, nodes + 1)]
         self.others = [Host(self, name) for name in others]
