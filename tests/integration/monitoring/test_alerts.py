@@ -319,6 +319,8 @@ def check_second_cluster(site):
 
 def test_panels_have_data_and_each_alert_fires_on_its_fault_only(site) -> None:
     check_health(site)
+    # Prometheus' first discovery takes longer than the shortened wait of RaftkvNothingScraped.
+    healthy_at = time.monotonic()
     check_panels(site)
     check_backups(site)
     check_faults_of_single_nodes(site)
@@ -328,8 +330,10 @@ def test_panels_have_data_and_each_alert_fires_on_its_fault_only(site) -> None:
     # A fixed list of targets never shrinks; see tests/integration/deploy/test_chart_alerts.py.
     of_discovery = {"RaftkvNodeMissing", "RaftkvNothingScraped"}
     assert {f"Raftkv{alert}" for alert, *_ in site.expected} == set(alert_names()) - of_discovery
+    since_health = f"{int(time.monotonic() - healthy_at) + 3}s"
+    firing = f'count_over_time(ALERTS{{alertstate="firing"}}[{since_health}])'
     fired = {
         (one["alertname"].removeprefix("Raftkv"), one["raftkv_cluster"], one.get("instance"))
-        for one, _ in site.prometheus.query('count_over_time(ALERTS{alertstate="firing"}[1h])')
+        for one, _ in site.prometheus.query(firing)
     }
     assert {one for one in fired - site.expected if one[0] not in CAUSED_BY_STALLS} == set()
