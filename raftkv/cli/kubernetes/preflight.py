@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -55,9 +55,11 @@ def check_values(
 
     problems: list[str] = []
     warnings: list[str] = []
+    data_dirs: list[str] = []
     for pod in pods:
         text, own = variables["CONFIG_FILE_TEXT"], _variables_of(pod, variables)
         loaded = parse_config(text, source="config", environment=own)
+        data_dirs.append(loaded.config.node.data_dir)
         files = check_secret_files(_without_users_file(loaded.config))
         missing = [one for one in files.unavailable if not any(map(one.__contains__, may_follow))]
         problems += [*_misplaced_paths(loaded.config), *files.problems, *missing]
@@ -71,7 +73,7 @@ def check_values(
 
     if has_secret and not jobs.why_no_node_is_ready(release):
         _check_pin(release, loaded.config.node.cluster_id)
-        _check_data_dir(release, loaded.config.node.data_dir)
+        _check_data_dir(release, data_dirs)
         if checks_password:
             jobs.check_app_password(release)
 
@@ -111,12 +113,13 @@ def _lost_keys(config_in_use: Path, config: Config) -> Iterator[str]:
             yield f"security.data_key_file: {new} lacks the key {min(lost)}, which {old} has"
 
 
-def _check_data_dir(release: Release, data_dir: str) -> None:
-    running = data_dir
+def _check_data_dir(release: Release, data_dirs: Sequence[str]) -> None:
+    """Raise unless the leader's directory is among the new ones, which may differ by pod."""
+    running = data_dirs[0]
     with contextlib.suppress(RaftKvError), release.target("default").open() as cluster:
         running = decode_text(cluster.execute("CONFIG", "GET", "dir")[b"dir"])
-    if PurePosixPath(running) != PurePosixPath(data_dir):
-        raise ConfigError([f"node.data_dir: is {data_dir}, but the nodes' data is in {running}"])
+    if PurePosixPath(running) not in map(PurePosixPath, data_dirs):
+        raise ConfigError([f"node.data_dir: cannot change, because the data is in {running}"])
 
 
 def _check_pin(release: Release, pin: str) -> None:

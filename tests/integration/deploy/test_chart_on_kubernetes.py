@@ -148,10 +148,11 @@ def test_a_wrong_image_and_a_password_that_only_the_secret_has_can_be_corrected(
 
 
 def test_no_rollback_loses_the_data_key_and_no_install_hides_the_data(operator):
-    values = VALUES | {"config": {"node": {"data_dir": "/var/lib/raftkv/db"}}}
+    values = VALUES | {"config": {"node": {"data_dir": "/var/lib/raftkv/$(RAFTKV_NODE_ID)"}}}
     command = upgrade("helm", CHART, values)
     operator.run(command)
     operator.raftkv("set greeting hello")
+    operator.raftkv("transfer raftkv-0")
     key = " --set config.security.data_key_file=/etc/raftkv/secrets/data.keys"
     operator.run(f"""
         raftkv data-key add data.keys
@@ -163,7 +164,7 @@ def test_no_rollback_loses_the_data_key_and_no_install_hides_the_data(operator):
     operator.uninstall()
     operator.refused(upgrade("helm", CHART, VALUES, timeout="30s") + key)
     log = "kubectl logs raftkv-0 -c prepare || true"
-    operator.wait_until(lambda: "/var/lib/raftkv/db has" in operator.run(log), "the reason")
+    operator.wait_until(lambda: "/var/lib/raftkv/raftkv-0 has" in operator.run(log), "the reason")
     operator.uninstall()
     operator.run(command + key)
     assert operator.raftkv("get greeting") == "hello"

@@ -130,8 +130,9 @@ def test_the_pin_of_another_cluster_is_refused(pods):
 
 def test_another_data_directory_is_refused_and_founds_no_cluster_beside_the_data(pods):
     pods.restore_and_start()
-    with pytest.raises(ConfigError, match="but the nodes' data is in"):
-        preflight._check_data_dir(pods.release, "/var/lib/raftkv/other")
+    preflight._check_data_dir(pods.release, [one.node.data_dir for one in pods.configs])
+    with pytest.raises(ConfigError, match="cannot change, because the data is in"):
+        preflight._check_data_dir(pods.release, ["/var/lib/raftkv/other"])
 
     config, volume = pods.configs[0], pods.volumes[0]
     node = dataclasses.replace(config.node, data_dir=str(volume / "other"))
