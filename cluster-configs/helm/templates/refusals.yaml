@@ -50,7 +50,7 @@ cluster, because the StatefulSet is absent while the volumes grow.
 {{- fail (printf "Helm alone cannot change storage.size from %s. See docs/howto/containers.md#grow-the-volumes" .spec.resources.requests.storage) }}
 {{- end }}
 {{- if ne (.spec.storageClassName | default "") ($.Values.storage.className | default "") }}
-{{- fail "storage.className cannot change in a rolling update. If the claims are still Pending, uninstall, delete them, and install again. Otherwise see docs/reference/kubernetes.md#stop-all-nodes" }}
+{{- fail "storage.className cannot change in a rolling update. If the cluster has never started and all its claims are Pending, uninstall, delete them, and install again. Otherwise see docs/reference/kubernetes.md#stop-all-nodes" }}
 {{- end }}
 {{- end }}
 {{- end }}
