@@ -23,12 +23,11 @@ def test_the_classifiers_begin_with_the_oldest_python_and_leave_none_out() -> No
 
 
 @pytest.mark.parametrize("platform", PLATFORMS)
-def test_only_lua_and_the_fast_stemmer_depend_on_the_python_version(platform: str) -> None:
+def test_only_the_fast_stemmer_depends_on_the_python_version(platform: str) -> None:
     oldest = wanted("3.11", platform)
     is_linux_arm = platform in ("glibc ARM64", "musl ARM64")
     assert (oldest.pop("pystemmer", None) is None) == is_linux_arm
-    assert oldest == wanted("3.14", platform)
-    assert wanted("3.14", platform).keys() - wanted("3.15", platform).keys() == {"lupa"}
+    assert oldest == wanted("3.14", platform) == wanted("3.15", platform)
 
 
 @pytest.mark.parametrize("platform", PLATFORMS)
