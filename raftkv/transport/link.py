@@ -43,6 +43,8 @@ REPORT_BYTES: Final = 4096
 KIND_LINK_FIRST: Final = 240
 
 _TOKEN: Final = struct.Struct("<Q")
+# TLS encrypts each part of a write on its own, so output that fits into one record is joined.
+_TLS_RECORD_BYTES: Final = 16 * 1024
 # The first bytes of a TLS connection.
 _TLS_RECORD: Final = b"\x16\x03"
 _SPEAKS_TLS: Final = "it speaks TLS, but this node's peer port does not (tls.peers)"
@@ -354,7 +356,10 @@ class PeerLink(asyncio.Protocol):
         self._outgoing_bytes = 0
         self.bytes_sent += size
         self.frames_sent += len(outgoing) // 2
-        self._transport.writelines(outgoing)
+        if size <= _TLS_RECORD_BYTES:
+            self._transport.write(b"".join(outgoing))
+        else:
+            self._transport.writelines(outgoing)
 
     def ping(self, token: int) -> None:
         """Send a ping; the response is reported by `link_pong`."""

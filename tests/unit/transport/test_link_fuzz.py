@@ -154,3 +154,15 @@ def test_frames_after_a_fragmented_handshake_are_delivered(size: int, body: byte
         accepted.link.data_received(stream[position : position + size])
     assert accepted.owner.frames == [(5, body), (6, b"")]
     assert accepted.owner.closed_count == 0
+
+
+def test_short_frames_of_one_flush_are_written_as_one_part(monkeypatch) -> None:
+    """TLS would encrypt each part as a record of its own."""
+    accepted, parts = Accepted(), []
+    accepted.shake_hands()
+    monkeypatch.setattr(accepted.transport, "write", parts.append)
+    monkeypatch.setattr(accepted.transport, "writelines", parts.extend)
+    accepted.link.queue(1, b"first")
+    accepted.link.queue(2, b"second")
+    accepted.link.flush()
+    assert parts == [encode_frame(1, b"first") + encode_frame(2, b"second")]
