@@ -76,11 +76,11 @@ def test_lease_time_that_gains_more_than_clock_drift_is_detected() -> None:
 
 
 def _too_fast(time: LogTime) -> int:
-    return time._lease_base + 2 * (time._read_ms - time._started_ms)
+    return time._lease_base + 2 * (time.read_ms - time._started_ms)
 
 
 def _too_slow(time: LogTime) -> int:
-    return time._lease_base + (time._read_ms - time._started_ms) // 2
+    return time._lease_base + (time.read_ms - time._started_ms) // 2
 
 
 _lead = BatchClock.lead

@@ -37,10 +37,15 @@ WALL_CLOCKS_WAIT_MS: Final = 1000
 # Maximum rate at which log time runs faster or slower than the boot clock while it approaches the
 # wall clocks: a ten-minute lock is off by at most three seconds.
 SLEW_RATE: Final = 0.005
+_NEVER_MS: Final = 1 << 61
 
 
 class LogTime:
-    """The leader's clocks for key expiry (log time) and leases (lease time) during one term."""
+    """The leader's clocks for key expiry (log time) and leases (lease time) during one term.
+
+    Attributes:
+        read_ms: Monotonic time of the last `advance`.
+    """
 
     def __init__(
         self,
@@ -61,7 +66,7 @@ class LogTime:
         self._log_time = float(max(log_time_ms, present_ms))
         self._lease_base = lease_time_ms
         self._started_ms = now_ms
-        self._read_ms = now_ms
+        self.read_ms = now_ms
 
     def advance(self, now_ms: int, wall_ms: int | None) -> None:
         """Advance log time by the elapsed monotonic time.
@@ -70,10 +75,10 @@ class LogTime:
             now_ms: Monotonic time.
             wall_ms: Median wall clock of the voters, approached slowly; None if unknown.
         """
-        elapsed = now_ms - self._read_ms
+        elapsed = now_ms - self.read_ms
         if elapsed <= 0:
             return
-        self._read_ms = now_ms
+        self.read_ms = now_ms
         steady = self._log_time + elapsed
         error = wall_ms - steady if wall_ms is not None else 0.0
         room = elapsed * SLEW_RATE
@@ -103,7 +108,7 @@ class LogTime:
     @property
     def lease_time_ms(self) -> int:
         """The clock for leases and sessions, as of the last `advance`."""
-        return self._lease_base + self._read_ms - self._started_ms
+        return self._lease_base + self.read_ms - self._started_ms
 
 
 class BatchClock:
@@ -237,18 +242,18 @@ class BatchClock:
         if (deadline is None and lease_deadline is None) or self._time is None:
             return None
         time = self._advance(store)
-        now_ms = self._clock.now_ms()
+        now_ms = time.read_ms
         if self._is_awaited:
             return now_ms
-        due: list[int] = []
+        due_ms = _NEVER_MS
         if deadline is not None:
-            due.append(now_ms + max(0, deadline - time.log_time_ms))
-            due.append(self._stamped_ms + FRESH_MS)
+            expiry_ms = now_ms + max(0, deadline - time.log_time_ms)
+            due_ms = min(expiry_ms, self._stamped_ms + FRESH_MS)
         if lease_deadline is not None:
-            due.append(now_ms + max(0, lease_deadline - time.lease_time_ms))
+            due_ms = min(due_ms, now_ms + max(0, lease_deadline - time.lease_time_ms))
         if store.status.lease_count:
-            due.append(self._stamped_ms + LEASE_FRESH_MS)
-        return max(min(due), self._stamped_ms + TICK_INTERVAL_MS)
+            due_ms = min(due_ms, self._stamped_ms + LEASE_FRESH_MS)
+        return max(due_ms, self._stamped_ms + TICK_INTERVAL_MS)
 
     def _advance(self, store: KvStore) -> LogTime:
         if self._time is None:

@@ -56,7 +56,7 @@ class LeaderClocks:
         clock = node.replica.writes.clock
         if node.replica.is_leader and clock.term == node.replica.term:
             time = clock._time
-            passed_ms = int((node.clock.now_ms() - time._read_ms) * (1 - _DRIFT))
+            passed_ms = int((node.clock.now_ms() - time.read_ms) * (1 - _DRIFT))
             self._samples.setdefault(clock.term, []).append(
                 (self._world.now_ms, time.log_time_ms + passed_ms, time.lease_time_ms + passed_ms)
             )
