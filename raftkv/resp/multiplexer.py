@@ -41,7 +41,8 @@ class Flow:
         unsent_bytes: Output that waits for credit or for a turn.
         sent_bytes: Output that has waited and was then sent.
         credit: How many more bytes this end may send.
-        inbox: Input that the owner has not read.
+        inbox: Input that the owner has not read. The data of one frame stays `bytes`, so that it is
+            not copied; more becomes a `bytearray`.
         rank: Its place among the streams with long output; 0 until it needs one.
         window: The limit on the input that is unread or on its way.
         has_end: No input follows that in `inbox`.
@@ -59,7 +60,7 @@ class Flow:
         self.credit = FIRST_WINDOW_BYTES
         self.last_frame = 0  # END or CLOSE, once the owner has asked for it
         self.awaits_turn = self.is_starved = self.has_lost_output = self.is_closed = False
-        self.inbox = bytearray()
+        self.inbox: Any = b""
         self.window = FIRST_WINDOW_BYTES
         self.owed_credit = 0
         self.is_peer_starved = self.has_end = self.is_peer_gone = False
@@ -136,6 +137,8 @@ class Multiplexer:
                 if flow.has_end or len(flow.inbox) + flow.owed_credit + value > flow.window:
                     limit = "its end" if flow.has_end else "its window"
                     raise ProtocolError(f"stream {number} has sent data beyond {limit}")
+                if flow.inbox and type(flow.inbox) is bytes:
+                    flow.inbox = bytearray(flow.inbox)
                 flow.inbox += data[body:end]
                 flow.is_peer_starved = False
                 if not flow.unsent_bytes:
@@ -197,8 +200,13 @@ class Multiplexer:
     def read(self, flow: Flow) -> bytes:
         """Remove and return the oldest input of a stream."""
         inbox = flow.inbox
-        data = bytes(inbox if len(inbox) <= TURN_BYTES else inbox[:TURN_BYTES])
-        del inbox[:TURN_BYTES]
+        if type(inbox) is bytes:
+            data, flow.inbox = inbox, b""
+        elif len(inbox) <= TURN_BYTES:
+            data, flow.inbox = bytes(inbox), b""
+        else:
+            data = bytes(inbox[:TURN_BYTES])
+            del inbox[:TURN_BYTES]
         flow.owed_credit += len(data)
         if flow.owed_credit >= CHUNK_BYTES or flow.is_peer_starved:
             self._give_credit(flow)
@@ -264,7 +272,7 @@ class Multiplexer:
             self._send(flow.last_frame, flow.number)
         if flow.last_frame == frames.CLOSE:
             flow.is_closed = True
-            flow.inbox.clear()
+            flow.inbox = b""
             self.flows.pop(flow.number, None)
 
     def _send(self, kind: int, number: int = 0, value: int = 0) -> None:
