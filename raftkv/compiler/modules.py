@@ -22,9 +22,10 @@ COMPILED: Final = _names("""
     kv: guard status store
     kv.acl: checker legacy_checker requests
     kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map
+    kv.algorithms: stored_keys
     kv.apply: batch_codec exactly_once fast_path forward_markers gateway_sessions small_commands
     kv.apply: growth state_hash tentative transactions
-    kv.catalog: arguments cluster_version databases key_specs request_keys
+    kv.catalog: arguments cluster_version databases key_specs request_keys utf8
     kv.commands: counters expire generic hash_value hashes lists sets sorted_set_ranges sorted_sets
     kv.commands: messages sorted_set_value strings
     kv.commands.json: reads requests value writes
@@ -52,16 +53,16 @@ COMPILED: Final = _names("""
     resp: encoder gateway_frames multiplexer parser scanner trunk_frames
     server: command_table peer_services service statistics
     server.auth: accounts initial_password provisional
-    server.blocking: blocked_clients wait_queues
+    server.blocking: blocked_clients requests wait_queues
     server.clients: client_reply flush_queue multi redaction reply_queue runs session throttle usage
-    server.clients: leader_refusals
+    server.clients: leader_refusals memory_budget
     server.cluster: leader_tracker
-    server.commands: kv
+    server.commands: kv multi
     server.diagnostics: slowlog slowlog_sampler
     server.net: connection intake tls_connection trunks websocket_connection
     server.pipeline: acl_check audit backlog dispatch forward_frames forward_groups forward_recovery
     server.pipeline: forwarding multi_exec numbering relay request_pipeline router run_builder
-    server.pipeline: follower_routes index_run search_commands
+    server.pipeline: follower_routes index_run ownership search_commands
     server.push: delivery
     server.resume: batching connection_state gateway_link push_state setup_link
     storage: wal wal_format wal_reader wal_segments wal_state

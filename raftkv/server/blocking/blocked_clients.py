@@ -253,7 +253,8 @@ class BlockedClients:
 
     def look_again(self, keys: Sequence[bytes]) -> None:
         """Check these keys for elements before the current replica turn ends."""
-        self._again.update(dict.fromkeys(keys))
+        for key in keys:
+            self._again[key] = None
 
     def look_later(self, key: bytes | None) -> None:
         """Check this key for elements at the next tick."""
@@ -265,7 +266,9 @@ class BlockedClients:
         again, self._again = self._again, {}
         if not self._waits:
             return
-        for key in {**again, **dict.fromkeys(self._replica.reads.take_ready())}:
+        for key in self._replica.reads.take_ready():
+            again[key] = None
+        for key in again:
             type_name = str(self.type_at(key))
             for run in self._readers(key, is_stream=type_name == "stream"):
                 run.tried = key

@@ -7,7 +7,6 @@ still ahead of later clients.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from typing import Generic, Protocol, TypeVar
 
@@ -54,7 +53,7 @@ class WaitList(Generic[W]):
         self._number = 0
         self._waiters: dict[int, W] = {}
         self._by_key: dict[bytes, dict[int, W]] = {}
-        self._by_type: Counter[tuple[bytes, str]] = Counter()
+        self._by_type: dict[tuple[bytes, str], int] = {}
         self._deadlines: SortedList[tuple[int, int]] = SortedList()
 
     def __len__(self) -> int:
@@ -85,13 +84,14 @@ class WaitList(Generic[W]):
         self._held_bytes += waiter.size
         self._key_count += len(keys)
         self._number += 1
-        waiter.number = self._number
-        self._waiters[waiter.number] = waiter
+        number = waiter.number = self._number
+        self._waiters[number] = waiter
         for key in keys:
-            self._by_key.setdefault(key, {})[waiter.number] = waiter
-            self._by_type[key, waiter.type_name] += 1
+            self._by_key.setdefault(key, {})[number] = waiter
+            awaited = (key, waiter.type_name)
+            self._by_type[awaited] = self._by_type.get(awaited, 0) + 1
         if waiter.deadline_ms:
-            self._deadlines.add((waiter.deadline_ms, waiter.number))
+            self._deadlines.add((waiter.deadline_ms, number))
         return True
 
     def remove(self, waiter: W) -> None:
@@ -106,9 +106,9 @@ class WaitList(Generic[W]):
             del others[number]
             if not others:
                 del self._by_key[key]
-            self._by_type[key, waiter.type_name] -= 1
-            if not self._by_type[key, waiter.type_name]:
-                del self._by_type[key, waiter.type_name]
+            awaited = (key, waiter.type_name)
+            if count := self._by_type.pop(awaited) - 1:
+                self._by_type[awaited] = count
         if waiter.deadline_ms:
             self._deadlines.remove((waiter.deadline_ms, number))
 

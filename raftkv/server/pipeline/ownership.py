@@ -30,12 +30,12 @@ _WITH_USER_NAME: Final = LISTING_OPCODES | frozenset(
 _WITH_DATABASES: Final = frozenset(
     map(int, (Opcode.LEASE_KEEPALIVE, Opcode.LEASE_ATTACH, Opcode.LEASE_SET))
 )
-_RESTRICTED: Final = _WITH_USER_NAME | _WITH_DATABASES
 _FOR_THE_OWNER: Final = frozenset(
     map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.SESSION_KEEPALIVE, Opcode.SESSION_CLOSE))
 )
 # Number of fields per condition, by transaction opcode.
 _CONDITION_FIELDS: Final = {int(Opcode.EXEC): 2, int(Opcode.TXN): 4}
+_RESTRICTED_OR_NESTED: Final = _WITH_USER_NAME | _WITH_DATABASES | frozenset(_CONDITION_FIELDS)
 
 
 def restrict_scripts(commands: list[Command], user: int) -> None:
@@ -67,6 +67,19 @@ def on_behalf_of(session: ConnectionSession, command: Command) -> Command:
     return _restricted(command, session.user, databases)
 
 
+def _has_restricted(transaction: Command, position: int) -> bool:
+    """Whether `_restricted` may change a command in the branches, which begin at `position`."""
+    while position < len(transaction):
+        count: int = transaction[position]
+        position += 1
+        for _ in range(count):
+            if transaction[position + 1] in _RESTRICTED_OR_NESTED:
+                return True
+            length: int = transaction[position]
+            position += 1 + length
+    return False
+
+
 def _restricted(command: Command, user: bytes, databases: frozenset[int] | None) -> Command:
     """Add a user's name or databases to a command that takes them, also inside a transaction."""
     if command[0] in _WITH_USER_NAME:
@@ -74,10 +87,11 @@ def _restricted(command: Command, user: bytes, databases: frozenset[int] | None)
     if databases is not None and command[0] in _WITH_DATABASES:
         return (command[0], lease_in_databases(command[1], databases), *command[2:])
     width = _CONDITION_FIELDS.get(command[0])
-    opcodes = _WITH_USER_NAME if databases is None else _RESTRICTED
-    if width is None or not any(opcode in command for opcode in opcodes):
+    if width is None:
         return command
     position = 2 + width * command[1]
+    if not _has_restricted(command, position):
+        return command
     fields = list(command[:position])
     while position < len(command):
         fields.append(count := command[position])
