@@ -42,6 +42,10 @@ _CACHED: Final = {
     "PyObject_VectorcallMethod": "RaftKv_CallMethod",
 }
 _LOOKUP: Final = re.compile(rf"= ({'|'.join(_CACHED)})\((\w+), (\w+)")
+# mypyc cancels what a coroutine awaits with `throw(type, value, traceback)`. Python 3.12 deprecates
+# that, so under `-W error`, a cancelled task would get a DeprecationWarning.
+_OLD_THROW: Final = "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)"
+_THROW: Final = "PyObject_CallOneArg(_m, value)"
 _ENTRY_FROM_PYTHON: Final = re.compile(r"^PyObject \*CPyPy_\w+\(.*\) \{$", re.MULTILINE)
 
 
@@ -81,6 +85,8 @@ def generate(root: Path, work: Path, names: tuple[str, ...] = modules.COMPILED) 
             bodies[found[1]] = _complete(code, found[1], lines[found[1]])
         else:
             support.append(work / path)
+            if _OLD_THROW in code:
+                support[-1].write_text(code.replace(_OLD_THROW, _THROW), encoding="utf-8")
     return Generated(
         library.name,
         [bodies[name] for name in names],

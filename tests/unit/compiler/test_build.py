@@ -41,6 +41,7 @@ def get(owner: Any) -> Any: return owner.x
 def put(owner: Any, value: Any) -> None: owner.x = value
 def call(owner: Any) -> Any: return owner.x(1, second=2)
 def limit() -> int: return LIMIT
+async def wait(awaited: Any) -> None: await awaited
 
 import enum
 class Side(enum.Enum): LEFT = 0; RIGHT = 1
@@ -100,6 +101,16 @@ CHECKS = {
         stop = []
         threading.Timer(0.02, stop.append, [1]).start()
         sample.spin(stop)
+    """,
+    "a cancellation passes one argument, since three are deprecated": """
+        class Awaited:
+            def __await__(self): return self
+            def __iter__(self): return self
+            def __next__(self): pass
+            def throw(self, error): raise error
+        waiting = sample.wait(sample.wait(Awaited()))
+        waiting.send(None)
+        assert outcome(waiting.throw, KeyError()) is KeyError
     """,
     "several types and unset slots": """
         owners = [Slotted(), Shifted(), Plain(), types.ModuleType("a"), types.ModuleType("b")]
