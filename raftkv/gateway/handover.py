@@ -13,16 +13,19 @@ The state is a file in memory (memfd), which only Linux has.
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 import os
 import socket
+import sys
 from dataclasses import dataclass, field
 from typing import Final
 
 from raftkv.errors import ProtocolError
 from raftkv.gateway.resume.saved_state import SavedClient, decode_state, encode_state
 
-IS_SUPPORTED: Final = hasattr(os, "memfd_create")
+IS_SUPPORTED: Final = sys.platform == "linux"
+_MFD_CLOEXEC: Final = 1
 # Linux passes no more in one message.
 _DESCRIPTORS_MAX: Final = 253
 # The one byte of a message. The first has the state, and the others have the sockets in its order.
@@ -58,7 +61,7 @@ def pack(handover: Handover) -> socket.socket:
     with contextlib.closing(handover), contextlib.ExitStack() as on_failure:
         sender, parcel = socket.socketpair()
         on_failure.enter_context(parcel)
-        with sender, open(os.memfd_create("raftkv-gateway"), "wb") as state:
+        with sender, open(_create_memory_file("raftkv-gateway"), "wb") as state:
             sender.setblocking(False)
             saved = (one for _, one in handover.clients)
             state.writelines(encode_state(handover.addresses, saved))
@@ -71,6 +74,21 @@ def pack(handover: Handover) -> socket.socket:
                 socket.send_fds(sender, [_CLIENTS], descriptors[first : first + _DESCRIPTORS_MAX])
         on_failure.pop_all()
     return parcel
+
+
+def _create_memory_file(name: str) -> int:
+    """Return the descriptor of a new memfd, also on builds of Python that lack the function."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name)
+    import ctypes  # Only here, because the clients wait while a gateway starts.
+
+    create = getattr(ctypes.CDLL(None, use_errno=True), "memfd_create", None)
+    if create is None:
+        raise OSError(errno.ENOSYS, "the C library has no memfd_create")
+    descriptor: int = create(name.encode(), _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
 
 
 def unpack(parcel: socket.socket) -> Handover:

@@ -314,7 +314,7 @@ class _GatewayService:
                 return
             _log.info("restarting")
             if self._resume and not handover.IS_SUPPORTED:
-                _log.warning("closing the clients: this Python has no os.memfd_create")
+                _log.warning("closing the clients: only Linux can hand them over")
             listening = server.copy_sockets()
             parcel = await self._pack(keeps_listening=True)
             if stop.is_set():

@@ -25,6 +25,13 @@ from tests.support.repo import GOLDEN
 on_linux = pytest.mark.skipif(not handover.IS_SUPPORTED, reason="systemd is for Linux")
 
 
+@on_linux
+def test_a_python_without_memfd_create_also_hands_over(monkeypatch):
+    """conda-forge builds Python against a C library that is older than that function."""
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    assert unpack(pack(Handover(["127.0.0.1:6379"]))).addresses == ["127.0.0.1:6379"]
+
+
 def golden(name):
     return ast.literal_eval((GOLDEN / name).read_text())
 
