@@ -24,8 +24,9 @@ from raftkv.errors import ConfigError, RaftKvError
 from raftkv.types.build import IS_COMPILED
 
 _PURE_BUILD_NOTE = (
-    "This is the slower, pure build. For the compiled one, install the wheel of "
-    "`RAFTKV_COMPILE=1 pip wheel . --no-cache-dir --no-deps`; see docs/howto/deploy.md."
+    "This is the slower, pure build. To replace it, run `RAFTKV_COMPILE=1 pip wheel . "
+    "--no-cache-dir --no-deps`, and install that wheel with `--force-reinstall`; see "
+    "docs/howto/deploy.md."
 )
 
 

@@ -91,7 +91,6 @@ def test_the_guide_ends_with_compiled_nodes_and_a_compiled_gateway():
         assert "pure" not in web.type("raftkv install gateway --dry-run")
 
         node = hosts.nodes[0]
-        node.type("rm raftkv-*.whl")
         shutil.copy(*shared_files(is_compiled=False).glob("*.whl"), node.file("/root"))
         node.type(f"systemctl stop raftkv\n{CHANGE_BUILD}systemctl start raftkv")
         assert build_in_use(node, "raftkv") == "pure"
