@@ -3,7 +3,7 @@
 The manifest says how far the log reaches. Whatever a log file holds beyond that, or beyond the
 start of the next file, is an interrupted write and is never read. Anything missing before that is
 damage. If the cluster leaves the archived history, the next one gets a subdirectory of the same
-form. docs/reference/backup-format.md has the layout; `archive_writer` writes it.
+form. docs/internals/formats/backups.md has the layout; `archive_writer` writes it.
 """
 
 from __future__ import annotations

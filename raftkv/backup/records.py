@@ -2,7 +2,7 @@
 
 The start frame has the format version, the kind of file and the key label. In an encrypted file,
 each record is sealed to its position and to the start frame. Files are written and read strictly
-in order, so both ends may be pipes. docs/reference/backup-format.md has the byte layout.
+in order, so both ends may be pipes. docs/internals/formats/backups.md has the byte layout.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ A restarted node continues from this anchor, so it can tell how much time has pa
 on the wall clock. The file is only a hint: it is not synced, and it is ignored if it is missing,
 torn or of another version.
 
-Layout: docs/reference/formats.md.
+Layout: docs/internals/formats/files.md.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ snapshot file. Nodes send each other that plaintext, and the receiver encrypts i
 Invariants: no snapshot byte is written unencrypted; every write of a block uses a new nonce.
 Checksums cover the ciphertext, so damage is detectable without the key.
 
-Layout: docs/reference/formats.md.
+Layout: docs/internals/formats/files.md.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from damage before anything is decrypted.
 Invariants: a key's id is derived from the key, so a mistyped line is rejected; keys never appear in
 messages or logs.
 
-Layout: docs/reference/formats.md.
+Layout: docs/internals/formats/files.md.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ so a directory without it has never voted.
 The disk id identifies the directory, not the node. A node whose directory was wiped returns with a
 new disk id, which the cluster must admit before its votes and acknowledgements count.
 
-Layout: docs/reference/formats.md.
+Layout: docs/internals/formats/files.md.
 """
 
 from __future__ import annotations

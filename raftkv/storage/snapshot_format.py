@@ -1,8 +1,8 @@
 """The snapshot file format: encoding, decoding and verification.
 
 A file consists of a header frame with the metadata, chunk frames with compressed pieces of the
-snapshot data, and a footer frame with a digest of everything before it. docs/reference/formats.md
-has the byte layout, and tests/golden/ pins each version.
+snapshot data, and a footer frame with a digest of everything before it.
+docs/internals/formats/files.md has the byte layout, and tests/golden/ pins each version.
 
 Invariant: pieces are read back with the content and boundaries with which they were written.
 """

@@ -5,7 +5,7 @@ batch frames and sync marks, then zeros. Every frame after the header repeats th
 digest of the header) and its own position. Neither stale bytes nor a frame that a client embedded
 in a value can therefore pass for a frame of this segment.
 
-docs/reference/formats.md has the byte layout, and tests/golden/ pins each version.
+docs/internals/formats/files.md has the byte layout, and tests/golden/ pins each version.
 """
 
 from __future__ import annotations

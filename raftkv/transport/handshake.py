@@ -14,7 +14,7 @@ Invariants: a node reveals nothing about itself before it has verified a proof, 
 that it dialed; a replayed proof fails on the nonce, and a reflected one on the role; a refusal
 without a valid proof is never marked as proven.
 
-Layout: docs/reference/peer-protocol.md. Rationale: docs/adr/0012-peer-authentication.md.
+Layout: docs/internals/formats/peer-protocol.md. Rationale: docs/adr/0012-peer-authentication.md.
 """
 
 from __future__ import annotations

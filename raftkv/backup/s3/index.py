@@ -1,6 +1,6 @@
 """The format of an archive in an object store: immutable pieces of files, and an index of them.
 
-docs/reference/backup-format.md has the layout.
+docs/internals/formats/backups.md has the layout.
 """
 
 from __future__ import annotations

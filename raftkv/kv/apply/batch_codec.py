@@ -2,7 +2,7 @@
 
 Layout, little endian: version (1 byte, currently 2), three zero bytes, log time in ms (8), lease
 time in ms (8), seed (8), then a MessagePack array with one array per command. An empty batch only
-advances time. See docs/reference/store-formats.md.
+advances time. See docs/internals/formats/store.md.
 
 The leader encodes a batch once; the log, the WAL and the peers treat it as opaque. Each node
 decodes it at apply, except a leader that still has the commands.

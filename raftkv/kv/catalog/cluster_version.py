@@ -9,7 +9,7 @@ which the leader proposes once every member has been upgraded (`replica.cluster.
 A released version never changes: a new opcode, changed result or changed format needs the version
 after `LAST_RELEASED`. Opcodes that are not listed here belong to that version.
 
-Docs: docs/reference/store-formats.md, docs/howto/upgrade.md.
+Docs: docs/internals/formats/store.md, docs/howto/upgrade.md.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ VERSION_1: Final = 1
 VERSION_2: Final = 2
 # Adds SET_LEVEL, and snapshot format 3, which records the cluster version.
 VERSION_3: Final = 3
-# Release 0.3.0, with snapshot format 4. docs/reference/store-formats.md lists the changes.
+# Release 0.3.0, with snapshot format 4. docs/internals/formats/store.md lists the changes.
 VERSION_4: Final = 4
 # Release 0.4.0, with snapshot format 5.
 VERSION_5: Final = 5

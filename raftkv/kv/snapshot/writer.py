@@ -28,7 +28,7 @@ The pieces are, in order:
 Buckets, types, keys and leases are in ascending order, so equal stores give identical bytes. A
 large collection continues in further sections or changes, a large lease or session under the same
 id. Compression, checksums and files belong to the storage layer. See
-docs/reference/store-formats.md.
+docs/internals/formats/store.md.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ stops sending them, and is replaced like a dead node.
 Invariant: `tick` changes only this object, sends only what is true between any two steps, and never
 raises, because an exception would surface in the interrupted command on this node alone.
 
-Design: docs/adr/0051-busy-frames.md. Frame format: docs/reference/peer-protocol.md.
+Design: docs/adr/0051-busy-frames.md. Frame format: docs/internals/formats/peer-protocol.md.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 From cluster version 4 on, small forwards travel together in a *bundle*, and so do their replies. A
 large forward or reply, and every one before that version, has frames of its own. The bodies are
-described in docs/reference/forwards.md.
+described in docs/internals/formats/forwards.md.
 
 The decoders raise `ValueError` for a malformed body.
 """

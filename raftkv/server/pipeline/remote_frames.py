@@ -1,6 +1,7 @@
 """The two peer frames of RAFT ON: a command for another node, and its reply.
 
-They are sent from cluster version 4 on. The bodies are described in docs/reference/forwards.md.
+They are sent from cluster version 4 on. The bodies are described in
+docs/internals/formats/forwards.md.
 """
 
 from __future__ import annotations

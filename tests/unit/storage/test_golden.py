@@ -128,7 +128,7 @@ def test_this_version_writes_the_same_encrypted_log(tmp_path: Path) -> None:
 
 
 def test_the_wal_layout_matches_the_formats_page() -> None:
-    """Read version 1 as docs/reference/formats.md has it, without our code."""
+    """Read version 1 as docs/internals/formats/files.md has it, without our code."""
     text = (VERSION_1 / "wal" / "00000000000000000002.segment").read_bytes()
     first = (VERSION_1 / "wal" / "00000000000000000001.segment").read_bytes()
 
@@ -207,7 +207,7 @@ def test_the_snapshot_layout_matches_the_formats_page() -> None:
 
 
 def test_the_encryption_matches_the_formats_page() -> None:
-    """Read version 2 as docs/reference/formats.md has it, without our code."""
+    """Read version 2 as docs/internals/formats/files.md has it, without our code."""
     secret = bytes(range(32))
     key_id = hashlib.blake2b(b"data key of raftkv", key=secret, digest_size=8).digest()
 

@@ -511,7 +511,7 @@ def test_handshake_frames_fit_their_limit() -> None:
 
 # ---------------------------------------------------------------- the page and the bytes
 
-PAGE = (ROOT / "docs" / "reference" / "peer-protocol.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/internals/formats/peer-protocol.md").read_text(encoding="utf-8")
 
 
 def test_the_page_lists_every_reason_with_its_code() -> None:

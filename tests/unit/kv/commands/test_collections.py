@@ -27,7 +27,7 @@ from tests.support.kv.driver import (
 )
 from tests.support.repo import ROOT
 
-FORMATS = (ROOT / "docs" / "reference" / "store-formats.md").read_text()
+FORMATS = (ROOT / "docs" / "internals" / "formats" / "store.md").read_text()
 
 
 every_type = pytest.mark.parametrize("kind", TYPES)

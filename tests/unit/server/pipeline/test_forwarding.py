@@ -605,7 +605,7 @@ class TestLost:
 
 
 class TestFrames:
-    """The bodies are those of docs/reference/forwards.md."""
+    """The bodies are those of docs/internals/formats/forwards.md."""
 
     def test_layout(self) -> None:
         cluster = proxied()
