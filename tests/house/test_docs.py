@@ -153,7 +153,7 @@ def test_the_readme_is_short() -> None:
 
 
 def test_no_page_for_users_exceeds_2000_words() -> None:
-    exempt = {"reference", "internals", "changelog.md", "contributing.md"}
+    exempt = {"reference", "internals", "releases", "changelog.md", "contributing.md"}
     words = {
         str(path.relative_to(DOCS)): len(path.read_text(encoding="utf-8").split())
         for path in DOCS.rglob("*.md")

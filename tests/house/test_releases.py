@@ -27,7 +27,9 @@ def test_every_earlier_release_names_its_commit():
 
 def test_every_release_in_the_changelog_is_recorded():
     changelog = (ROOT / "docs" / "changelog.md").read_text(encoding="utf-8")
-    assert re.findall(r"^## ([\d.]+)$", changelog, re.MULTILINE) == [*reversed(RELEASES)], ADVICE
+    newest = re.findall(r"^## ([\d.]+)$", changelog, re.MULTILINE)
+    earlier = re.findall(r"\]\(releases/([\d.]+)\.md\)", changelog)
+    assert newest + earlier == [*reversed(RELEASES)], ADVICE
 
 
 @pytest.mark.parametrize("version", RELEASES)
