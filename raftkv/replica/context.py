@@ -14,16 +14,16 @@ from traceback import clear_frames
 from typing import Any, TypeVar
 
 from raftkv.config.schema import Config
-from raftkv.engine.core import ContradictionError
+from raftkv.engine.core import ContradictionError, RaftCore
 from raftkv.errors import DamagedDataError, FileLostError
 from raftkv.kv.store import KvStore
 from raftkv.replica.clock.time_keeper import TimeKeeper
 from raftkv.replica.ports import Stopped, stopped_by
-from raftkv.replica.recovery import Recovered
 from raftkv.replica.runtime.stalls import Stalls
 from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry
-from raftkv.seams import Clock, Network, Observer, Worker
+from raftkv.seams import Clock, Disk, Network, Observer, Worker
 from raftkv.storage.damage import FILE_DAMAGE, contradiction_advice
+from raftkv.storage.wal import Wal
 from raftkv.storage.wal_format import DIRECTORY as WAL_DIRECTORY
 
 T = TypeVar("T")
@@ -69,7 +69,10 @@ class ReplicaContext:
         self,
         *,
         config: Config,
-        recovered: Recovered,
+        core: RaftCore,
+        store: KvStore,
+        disk: Disk,
+        wal: Wal,
         clock: Clock,
         network: Network,
         background: Worker,
@@ -78,10 +81,10 @@ class ReplicaContext:
         on_stop: Callable[[Stopped], None],
     ) -> None:
         self.config = config
-        self.core = core = recovered.core
-        self.store = recovered.store
-        self.disk = recovered.disk
-        self.wal = recovered.wal
+        self.core = core
+        self.store = store
+        self.disk = disk
+        self.wal = wal
         self.clock = clock
         self.network = network
         self.background = GuardedWorker(background, self.fail)

@@ -8,12 +8,12 @@ check for keys that have expired since the last entry; see `replica.reads.expiry
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
-from typing import Final
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Final, Protocol
 
 from raftkv.engine.ready import Proposal, Ready
 from raftkv.kv.catalog.opcodes import Command, ErrorReply
-from raftkv.kv.store import ReadProgress
+from raftkv.kv.store import KvStore, ReadProgress
 from raftkv.replica.clock.batch_clock import BatchClock
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.incremental_work import IncrementalWork
@@ -23,7 +23,6 @@ from raftkv.replica.read_turns import ReadTurns
 from raftkv.replica.reads.expiry import CANNOT_EXPIRE, LISTING_OPCODES, ExpiryCheck
 from raftkv.replica.reads.follower_reads import BEHIND, FollowerReads
 from raftkv.replica.reads.linearizable import Read, ReadQueue, Round
-from raftkv.replica.search_manager import SearchManager
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN, Completion, Failure
 from raftkv.types import Index, LeaderTime, Term
 
@@ -31,6 +30,25 @@ _BEHIND_REPLY: Final = ErrorReply(f"NOTAPPLIED {BEHIND.reason}")
 _UNKNOWN_REPLY: Final = ErrorReply("NOTAPPLIED stale unknown")
 # A follower that is staler than this leaves linearizable reads to the leader.
 _KEEPS_UP_MS: Final = 1000
+
+
+class IndexReads(Protocol):
+    """Serves the reads of search indexes; `replica.search_manager` implements it."""
+
+    def read(
+        self,
+        command: Command,
+        completion: Completion,
+        withdraw: Callable[[KvStore], bool],
+        execute: Callable[[Command, KvStore], object],
+    ) -> None:
+        """Execute a read of an index whose read barrier has passed."""
+
+    def postpone(self, stalled_ms: int) -> None:
+        """Extend all deadlines by the time that this node was blocked."""
+
+    def close(self, failure: Failure) -> None:
+        """Fail the unfinished requests."""
 
 
 class ReadPath:
@@ -46,7 +64,7 @@ class ReadPath:
         context: ReplicaContext,
         clock: BatchClock,
         incremental: IncrementalWork,
-        search: SearchManager,
+        search: IndexReads,
         group_commit_clients_min: int,
         stopwatch: Stopwatch | None,
     ) -> None:

@@ -41,6 +41,7 @@ from raftkv.replica.read_path import ReadPath
 from raftkv.replica.recovery import Recovered
 from raftkv.replica.search_manager import SearchManager
 from raftkv.replica.snapshot_manager import SnapshotManager
+from raftkv.replica.snapshots.schedule import SnapshotSchedule
 from raftkv.replica.status import build_status
 from raftkv.replica.write_path import WritePath
 from raftkv.replica.writes.in_flight import Batch
@@ -120,7 +121,10 @@ class Replica:
         stopwatches = stopwatches or Stopwatches()
         self.context = context = ReplicaContext(
             config=config,
-            recovered=recovered,
+            core=recovered.core,
+            store=recovered.store,
+            disk=recovered.disk,
+            wal=recovered.wal,
             clock=clock,
             network=network,
             background=background,
@@ -151,9 +155,19 @@ class Replica:
             group_commit_clients_min,
             stopwatches.read,
         )
+        schedule = SnapshotSchedule(
+            config.limits,
+            recovered.snapshots,
+            log_bytes=recovered.applied_bytes,
+            replay_ms=recovered.replay_ms,
+            snapshot_index=recovered.snapshot_index,
+            snapshot_revision=recovered.snapshot_revision,
+            wall_ms=clock.wall_ms,
+        )
         self.snapshots = snapshots = SnapshotManager(
             context,
-            recovered,
+            files=recovered.snapshots,
+            schedule=schedule,
             log=log,
             corruption_check=cluster.corruption_check,
             step_now=self._step_now,
@@ -163,7 +177,7 @@ class Replica:
         scrubber = Scrubber(
             context,
             snapshots=recovered.snapshots,
-            schedule=snapshots.schedule,
+            schedule=schedule,
             disk_id=recovered.identity.disk_id,
             worker=checker,
             device=device,

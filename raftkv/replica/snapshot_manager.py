@@ -15,7 +15,6 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.durable_log import DurableLog
 from raftkv.replica.log.disk_reserve import store_bytes
-from raftkv.replica.recovery import Recovered
 from raftkv.replica.snapshots import shutdown, transfer
 from raftkv.replica.snapshots.backups import Backups
 from raftkv.replica.snapshots.checkpoints import Checkpoints
@@ -27,6 +26,7 @@ from raftkv.replica.snapshots.schedule import SnapshotSchedule
 from raftkv.replica.snapshots.snapshotter import Snapshotter
 from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.seams import SHUTTING_DOWN, Completion
+from raftkv.storage.snapshots import SnapshotStore
 from raftkv.types import Index, NodeId, SnapshotMeta
 
 
@@ -36,8 +36,9 @@ class SnapshotManager:
     def __init__(
         self,
         context: ReplicaContext,
-        recovered: Recovered,
         *,
+        files: SnapshotStore,
+        schedule: SnapshotSchedule,
         log: DurableLog,
         corruption_check: CorruptionCheck,
         step_now: Callable[[Inbound], bool],
@@ -48,7 +49,8 @@ class SnapshotManager:
 
         Args:
             context: The replica's shared state.
-            recovered: State read from the data directory.
+            files: The snapshots in the data directory.
+            schedule: Says when the next snapshot is due.
             log: Reports a full disk, which makes a snapshot due.
             corruption_check: Confirms that a quorum has the same data as a new snapshot.
             step_now: Calls `Replica.turn` with this input first; returns False if it has stopped.
@@ -59,14 +61,14 @@ class SnapshotManager:
         background, observer, fail = context.background, context.observer, context.fail
         self._context = context
         self._core = context.core
-        self._files = recovered.snapshots
+        self._files = files
         self._corruption_check = corruption_check
         self._step_now = step_now
         self._discard = discard
         self.backups = Backups(
             core=context.core,
             wal=context.wal,
-            snapshots=recovered.snapshots,
+            snapshots=files,
             background=background,
             observer=observer,
             reply_bytes_max=config.limits.output_buffer_bytes_max,
@@ -90,22 +92,14 @@ class SnapshotManager:
             fail=context.repair_or_fail,
             refused=self._check_files,
         )
-        self.sender = sender(snapshots=recovered.snapshots)
+        self.sender = sender(snapshots=files)
         self._keyless = KeylessSnapshots(context.core)
         self._witness_sender = sender(snapshots=self._keyless)
-        self.schedule = SnapshotSchedule(
-            config.limits,
-            recovered.snapshots,
-            log_bytes=recovered.applied_bytes,
-            replay_ms=recovered.replay_ms,
-            snapshot_index=recovered.snapshot_index,
-            snapshot_revision=recovered.snapshot_revision,
-            wall_ms=clock.wall_ms,
-        )
+        self.schedule = schedule
         self.compactor = Compactor(
             core=context.core,
             wal=context.wal,
-            snapshots=recovered.snapshots,
+            snapshots=files,
             background=background,
             schedule=self.schedule,
             space=log.space,
@@ -116,7 +110,7 @@ class SnapshotManager:
         self.snapshotter = Snapshotter(
             core=context.core,
             clock=clock,
-            snapshots=recovered.snapshots,
+            snapshots=files,
             background=background,
             observer=observer,
             schedule=self.schedule,
@@ -138,7 +132,7 @@ class SnapshotManager:
         self._was_sending = False
         self._inbox = transfer.SnapshotInbox(
             network=network,
-            snapshots=recovered.snapshots,
+            snapshots=files,
             background=background,
             observer=observer,
             ready=self._on_loaded,
