@@ -23,11 +23,11 @@ COMPILED: Final = _names("""
     kv.acl: checker legacy_checker requests
     kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map
     kv.algorithms: stored_keys
-    kv.apply: batch_codec exactly_once fast_path forward_markers gateway_sessions small_commands
-    kv.apply: growth state_hash tentative transactions
+    kv.apply: batch_codec exactly_once fast_path forward_markers gateway_sessions growth
+    kv.apply: small_commands state_hash tentative transactions
     kv.catalog: arguments cluster_version databases key_specs request_keys utf8
-    kv.commands: counters expire generic hash_value hashes lists sets sorted_set_ranges sorted_sets
-    kv.commands: messages sorted_set_value strings
+    kv.commands: counters expire generic hash_value hashes lists messages sets sorted_set_ranges
+    kv.commands: sorted_set_value sorted_sets strings
     kv.commands.json: reads requests value writes
     kv.commands.streams: entries packing value
     kv.lua: calls dry_run effects interpreter replies runner runtime script_state
@@ -37,32 +37,32 @@ COMPILED: Final = _names("""
     kv.state: node_local recent_messages savepoints script_cache sessions system tombstones undo
     node: peers
     observe: latencies
-    replica: applier cache_manager cluster_manager context durable_log event_loop housekeeping
-    replica: incremental_work peer_input read_path read_turns replica snapshot_manager tracing
-    replica: memory_manager write_path
-    replica.caches: seed
+    replica: applier apply context event_loop group_commit housekeeping incremental_work peer_input
+    replica: replica tracing
+    replica.caches: cache_manager seed
     replica.clock: batch_clock time_keeper
-    replica.cluster: admission catch_up membership version_upgrade
-    replica.log: disk_space durability group_commit inbox outbox
-    replica.reads: follower_reads linearizable
+    replica.cluster: catch_up cluster_manager membership
+    replica.log: admission disk_space durability durable_log inbox outbox
+    replica.memory: memory_manager
+    replica.reads: follower_reads linearizable read_path read_turns
     replica.runtime: stalls
-    replica.snapshots: checkpoints corruption_check schedule snapshotter
-    replica.writes: apply chunked_proposals delivery headroom history_compaction in_flight
-    replica.writes: leader_proposals proposals script_barrier settings witness_store
-    replica.writes: write_turns
+    replica.snapshots: checkpoints corruption_check schedule snapshot_manager snapshotter
+    replica.writes: chunked_proposals delivery headroom history_compaction in_flight
+    replica.writes: leader_proposals proposals script_barrier settings version_upgrade witness_store
+    replica.writes: write_path write_turns
     resp: encoder gateway_frames multiplexer parser scanner trunk_frames
     server: command_table peer_services service statistics
     server.auth: accounts initial_password provisional
     server.blocking: blocked_clients requests wait_queues
-    server.clients: client_reply flush_queue multi redaction reply_queue runs session throttle usage
-    server.clients: leader_refusals memory_budget
+    server.clients: client_reply flush_queue leader_refusals memory_budget multi redaction
+    server.clients: reply_queue runs session throttle usage
     server.cluster: leader_tracker
     server.commands: kv multi
     server.diagnostics: slowlog slowlog_sampler
     server.net: connection intake tls_connection trunks websocket_connection
-    server.pipeline: acl_check audit backlog dispatch forward_frames forward_groups forward_recovery
-    server.pipeline: forwarding multi_exec numbering relay request_pipeline router run_builder
-    server.pipeline: follower_routes index_run ownership search_commands
+    server.pipeline: acl_check audit backlog dispatch follower_routes forward_frames forward_groups
+    server.pipeline: forward_recovery forwarding index_run multi_exec numbering ownership relay
+    server.pipeline: request_pipeline router run_builder search_commands
     server.push: delivery
     server.resume: batching connection_state gateway_link push_state setup_link
     storage: wal wal_format wal_reader wal_segments wal_state
@@ -102,7 +102,7 @@ REPLACEABLE: Final = _names("""
     engine.failure_detector.FailureDetector: excuse_stall on_busy
     kv.guard.Guard: run
     replica.clock.batch_clock.BatchClock: stamp
-    replica.read_turns.ReadTurns: _execute
+    replica.reads.read_turns.ReadTurns: _execute
     replica.replica.Replica: _notify_listener _turn
     replica.snapshots.corruption_check.CorruptionCheck: note_applied
     replica.writes.leader_proposals.LeaderProposal: take

@@ -5,18 +5,17 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.engine.ready import Ready
-from raftkv.replica.cache_manager import CacheManager
+from raftkv.replica.caches.cache_manager import CacheManager
 from raftkv.replica.caches.seed import SeedProposal
-from raftkv.replica.cluster_manager import ClusterManager
+from raftkv.replica.cluster.cluster_manager import ClusterManager
+from raftkv.replica.cluster.slow_disk import SlowDisk
 from raftkv.replica.context import ReplicaContext
-from raftkv.replica.durable_log import DurableLog
 from raftkv.replica.files.repair import FileRepair
 from raftkv.replica.incremental_work import IncrementalWork
-from raftkv.replica.memory_manager import MemoryManager
+from raftkv.replica.log.durable_log import DurableLog
+from raftkv.replica.memory.memory_manager import MemoryManager
 from raftkv.replica.search_manager import SearchManager
-from raftkv.replica.slow_disk import SlowDisk
-from raftkv.replica.snapshot_manager import SnapshotManager
-from raftkv.replica.write_path import WritePath
+from raftkv.replica.snapshots.snapshot_manager import SnapshotManager
 from raftkv.replica.writes.history_compaction import HistoryCompaction
 from raftkv.replica.writes.settings import (
     BaselineProposal,
@@ -24,6 +23,7 @@ from raftkv.replica.writes.settings import (
     MaxmemoryProposal,
     SettingsProposal,
 )
+from raftkv.replica.writes.write_path import WritePath
 
 # Interval between checks for infrequent periodic work. Heartbeats wake the replica often enough.
 UPKEEP_INTERVAL_MS: Final = 20
@@ -152,7 +152,7 @@ class Housekeeping:
         )
         cluster.fitness.turn()
         is_urgent = space.is_running_out or self._files.is_active or bool(self.memory.shortage)
-        cluster.handover.turn(now_ms, is_urgent=is_urgent)
+        cluster.step_aside.turn(now_ms, is_urgent=is_urgent)
 
     def tidy_store(self) -> None:
         """Log the internal errors that commands and reads have hit, and free some memory."""

@@ -14,14 +14,14 @@ from raftkv.engine.ready import (
 )
 from raftkv.errors import IdentityRefusedError, ProtocolError, StorageError
 from raftkv.replica.cluster import belonging
-from raftkv.replica.cluster_manager import ClusterManager
+from raftkv.replica.cluster.cluster_manager import ClusterManager
 from raftkv.replica.context import ReplicaContext
-from raftkv.replica.durable_log import DurableLog
 from raftkv.replica.housekeeping import Housekeeping
+from raftkv.replica.log.durable_log import DurableLog
 from raftkv.replica.runtime.slow_links import SlowLinks
 from raftkv.replica.runtime.stalls import decode_busy
-from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.snapshots import transfer
+from raftkv.replica.snapshots.snapshot_manager import SnapshotManager
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import NodeId
 from raftkv.types.cluster_ids import is_cluster_id

@@ -25,12 +25,12 @@ from raftkv.engine.ready import (
 from raftkv.errors import ConfigError, DamagedDataError, IdentityRefusedError, ProtocolError
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
+from raftkv.replica.apply import replay_entry
 from raftkv.replica.cluster import belonging
-from raftkv.replica.cluster.admission import Admission
+from raftkv.replica.log.admission import Admission
 from raftkv.replica.ports import RandomSource
 from raftkv.replica.snapshots.corruption_check import check_not_diverged
 from raftkv.replica.snapshots.interval import UNKNOWN_REPLAY_MS
-from raftkv.replica.writes.apply import replay_entry
 from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.seams import Clock, Disk, Observer
 from raftkv.storage.damage import damaged

@@ -23,29 +23,29 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.history import History
 from raftkv.replica.applier import Applier
+from raftkv.replica.cluster.cluster_manager import ClusterManager
 from raftkv.replica.cluster.membership import PendingChange
-from raftkv.replica.cluster_manager import ClusterManager
 from raftkv.replica.context import GuardedWorker, ReplicaContext
-from raftkv.replica.durable_log import DurableLog
 from raftkv.replica.files.repair import FileRepair
 from raftkv.replica.files.scrubber import Scrubber
+from raftkv.replica.group_commit import GROUP_COMMIT_CLIENTS_MIN
 from raftkv.replica.housekeeping import Housekeeping
 from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.log.disk_space import needed_bytes
-from raftkv.replica.log.group_commit import GROUP_COMMIT_CLIENTS_MIN
+from raftkv.replica.log.durable_log import DurableLog
 from raftkv.replica.log.inbox import INBOX_BYTES_MAX
 from raftkv.replica.node_warnings import Warnings
 from raftkv.replica.peer_input import PeerInput
 from raftkv.replica.ports import Collector, RandomSource, ReplicaListener, Stopped, Stopwatches
-from raftkv.replica.read_path import ReadPath
+from raftkv.replica.reads.read_path import ReadPath
 from raftkv.replica.recovery import Recovered
 from raftkv.replica.search_manager import SearchManager
-from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.snapshots.schedule import SnapshotSchedule
+from raftkv.replica.snapshots.snapshot_manager import SnapshotManager
 from raftkv.replica.status import build_status
-from raftkv.replica.write_path import WritePath
 from raftkv.replica.writes.in_flight import Batch
 from raftkv.replica.writes.logged_users import LoggedUsers, logged_users
+from raftkv.replica.writes.write_path import WritePath
 from raftkv.seams import (
     DISCARDED,
     NOT_LEADER,

@@ -19,7 +19,7 @@ from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.indexes import Definition, Definitions
 from raftkv.kv.store import KvStore
 from raftkv.replica.context import ReplicaContext
-from raftkv.replica.index_memory import IndexMemory
+from raftkv.replica.memory.index_memory import IndexMemory
 from raftkv.replica.writes.chunked_proposals import asker_of
 from raftkv.replica.writes.delivery import deliver
 from raftkv.replica.writes.witness_store import NO_DATA

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from raftkv.replica.cache_manager import CacheManager
+from raftkv.replica.caches.cache_manager import CacheManager
 from raftkv.replica.caches.seed import rules_warning
 from raftkv.replica.cluster import belonging
-from raftkv.replica.cluster_manager import ClusterManager
+from raftkv.replica.cluster.cluster_manager import ClusterManager
+from raftkv.replica.cluster.slow_disk import SlowDisk
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.disk_space import DiskSpaceGuard
-from raftkv.replica.memory_manager import MemoryManager
+from raftkv.replica.memory.memory_manager import MemoryManager
 from raftkv.replica.node_warnings import (
     Warnings,
     age_ms,
@@ -18,8 +19,7 @@ from raftkv.replica.node_warnings import (
     search_warning,
 )
 from raftkv.replica.search_manager import SearchManager
-from raftkv.replica.slow_disk import SlowDisk
-from raftkv.replica.snapshot_manager import SnapshotManager
+from raftkv.replica.snapshots.snapshot_manager import SnapshotManager
 from raftkv.replica.writes.settings import settings_warning
 from raftkv.types import FileStats, Index, Status
 

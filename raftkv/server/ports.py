@@ -123,7 +123,7 @@ class Backups(Protocol):
 
 
 class Reads(Protocol):
-    """Serves reads at every read level; see `replica.read_path`."""
+    """Serves reads at every read level; see `replica.reads.read_path`."""
 
     def read(self, commands: Sequence[Command], slot: Completion) -> None:
         """Evaluate reads on the leader, linearizably."""
@@ -199,7 +199,7 @@ class Reads(Protocol):
 
 
 class Writes(Protocol):
-    """Accepts writes; see `replica.write_path`."""
+    """Accepts writes; see `replica.writes.write_path`."""
 
     def propose(self, commands: Sequence[Command], slot: Completion) -> None:
         """Propose consecutive commands, which may include reads, to the log."""
@@ -215,7 +215,7 @@ class Writes(Protocol):
 
 
 class Snapshots(Protocol):
-    """Takes snapshots and backups; see `replica.snapshot_manager`."""
+    """Takes snapshots and backups; see `replica.snapshots.snapshot_manager`."""
 
     limits: Limits
 
@@ -230,7 +230,7 @@ class Snapshots(Protocol):
 
 
 class ClusterControl(Protocol):
-    """Changes members and leaders; see `replica.cluster_manager`."""
+    """Changes members and leaders; see `replica.cluster.cluster_manager`."""
 
     @property
     def address_token(self) -> str:

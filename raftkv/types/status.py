@@ -174,7 +174,7 @@ class Status:
         level: The cluster version; see `raftkv.kv.catalog.cluster_version`.
         clock_error_ms: This node's wall clock minus log time.
         address_warning: Set if the config file and the cluster disagree on this node's addresses.
-        fitness_warning: Set if this voter is unfit to lead; see `replica.fitness`.
+        fitness_warning: Set if this voter is unfit to lead; see `replica.cluster.fitness`.
         lua_warning: Set if this node cannot run scripts, and another member can.
         password_warning: Set if any client that reaches this node has full access.
         certificate_warning: Set if the certificate expires soon, or a new one failed to load.
@@ -189,7 +189,7 @@ class Status:
             allocation failed.
         sync_ms: How long a sync of the log may take now: the longest of the typical, the last and
             the running one. 0 if writes do not wait for syncs.
-        slow_disk_warning: Set if syncs hang, or are lastingly slow; see `replica.slow_disk`.
+        slow_disk_warning: Set if syncs hang or stay slow; see `replica.cluster.slow_disk`.
         backup_time_ms: Log time of the newest reported backup; 0 if there is none.
         backup_age_ms: Time since then; -1 if there is none.
         archive_time_ms: Log time up to which the archive was reported complete; 0 if never.

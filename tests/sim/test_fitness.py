@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.replica.handover import LASTING_MS, URGENT_MS
+from raftkv.replica.cluster.step_aside import LASTING_MS, URGENT_MS
 from raftkv.seams import NOT_LEADER
 from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.faults.slow_appliers import SlowAppliers

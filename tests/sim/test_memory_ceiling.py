@@ -7,7 +7,7 @@ import pytest
 from raftkv.kv.apply import growth
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.replica.memory_manager import MemoryManager
+from raftkv.replica.memory.memory_manager import MemoryManager
 from tests.support.sim.run import run_seed
 
 pytestmark = [pytest.mark.slow, pytest.mark.pure]

@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.kv.state.changed_keys import ChangedKeys
 from raftkv.kv.store import KvStore
-from raftkv.replica.read_path import ReadPath
+from raftkv.replica.reads.read_path import ReadPath
 from raftkv.replica.search_manager import SearchManager
 from raftkv.search import deletion
 from raftkv.search.contents.index import Index

@@ -14,9 +14,9 @@ from raftkv.engine.configuration import decode_configuration
 from raftkv.engine.ready import KIND_CONFIGURATION
 from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.store import KvStore
+from raftkv.replica.apply import EntryFailedError, replay_entry
 from raftkv.replica.recovery import load_store
 from raftkv.replica.snapshots.corruption_check import REPORT_NAME
-from raftkv.replica.writes.apply import EntryFailedError, replay_entry
 from raftkv.seams import Disk, DiskFile
 from raftkv.storage.clock_anchor import load_anchor
 from raftkv.storage.damage import is_too_new

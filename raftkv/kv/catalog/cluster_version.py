@@ -4,7 +4,7 @@ During a rolling upgrade, members run different releases, and a member stops at 
 snapshot that it cannot read. The cluster version is therefore replicated state. It determines the
 formats of entries and snapshots, and which commands may enter the log. It never decreases. It rises
 implicitly with the formats that older releases wrote, and explicitly with the SET_LEVEL entry,
-which the leader proposes once every member has been upgraded (`replica.cluster.version_upgrade`).
+which the leader proposes once every member has been upgraded (`replica.writes.version_upgrade`).
 
 A released version never changes: a new opcode, changed result or changed format needs the version
 after `LAST_RELEASED`. Opcodes that are not listed here belong to that version.

@@ -1,1 +1,1 @@
-"""Chooses the keys to evict. Nothing here is replicated; see docs/internals/caches.md."""
+"""Chooses the cache keys to evict, and proposes their eviction; see docs/internals/caches.md."""

@@ -1,1 +1,1 @@
-"""Membership, leadership transfer and cluster version upgrades."""
+"""Membership, leadership transfers, and whether this node is fit to lead."""

@@ -18,9 +18,9 @@ from typing import Final
 from raftkv.engine.ready import CompactLog
 from raftkv.errors import DamagedDataError, DiskFullError, FileLostError
 from raftkv.replica.context import ReplicaContext
-from raftkv.replica.durable_log import DurableLog
 from raftkv.replica.files.scrubber import Scrubber
-from raftkv.replica.snapshot_manager import SnapshotManager
+from raftkv.replica.log.durable_log import DurableLog
+from raftkv.replica.snapshots.snapshot_manager import SnapshotManager
 from raftkv.seams import DISK_FULL, STATES_DIFFER, Failure
 from raftkv.storage import damaged_files
 from raftkv.storage.damage import StrayBytesError, damaged

@@ -1,1 +1,1 @@
-"""Linearizable reads on the leader and on followers."""
+"""Serves reads at every read level, on the leader and on followers."""

@@ -5,8 +5,8 @@ diverge. So the leader compares the replicated state with its settings, and prop
 they disagree, for example after an election or a restart with a new config. Subclasses decide what
 to propose, and this class limits how often.
 
-The subclasses are in `maxmemory`, `settings`, `history_compaction`, `replica.memory_manager`,
-`replica.cluster.version_upgrade` and `replica.snapshots.checkpoints`.
+The subclasses are in `settings`, `history_compaction` and `version_upgrade`, and in
+`replica.caches.seed`, `replica.memory.memory_manager` and `replica.snapshots.checkpoints`.
 """
 
 from __future__ import annotations

@@ -21,8 +21,8 @@ from raftkv.errors import ProtocolError, RequestError
 from raftkv.gateway.resume.conversation import Conversation
 from raftkv.gateway.resume.saved_state import decode_state
 from raftkv.gateway.resume.session_pool import SessionPool
-from raftkv.replica import fitness
-from raftkv.replica.capacity import decode_capacity, encode_capacity
+from raftkv.replica.cluster import fitness
+from raftkv.replica.memory.capacity import decode_capacity, encode_capacity
 from raftkv.replica.snapshots import corruption_check, transfer
 from raftkv.resp import trunk_frames
 from raftkv.resp.multiplexer import WINDOW_BYTES_MAX, Multiplexer

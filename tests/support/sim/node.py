@@ -18,7 +18,7 @@ from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import Ready, WalRecord
 from raftkv.errors import ConfigError, DamagedDataError, DiskFailedError, DiskFullError
 from raftkv.kv.store import KvStore
-from raftkv.replica.log.group_commit import GROUP_COMMIT_CLIENTS_MIN
+from raftkv.replica.group_commit import GROUP_COMMIT_CLIENTS_MIN
 from raftkv.replica.log.inbox import INBOX_BYTES_MAX
 from raftkv.replica.ports import Stopped
 from raftkv.replica.recovery import recover

@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.admin.server import unready_reasons
 from raftkv.kv.catalog.cluster_version import NEWEST
-from raftkv.replica import capacity, index_memory, memory_manager
+from raftkv.replica.memory import capacity, index_memory, memory_manager
 from tests.support.kv.commands import command
 from tests.support.sim.healthy_cluster import call, followers_of, healthy, leader_of
 

@@ -15,7 +15,7 @@ from raftkv.kv.apply.small_commands import UNKNOWN, cost_of
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.guard import GUARD, CommandStopped
 from raftkv.kv.lua import dry_run
-from raftkv.replica.read_turns import ReadTurns
+from raftkv.replica.reads.read_turns import ReadTurns
 from raftkv.replica.writes import proposals
 from raftkv.replica.writes.witness_store import WitnessStore
 from tests.support.builds import replace_method, restore_method

@@ -31,10 +31,10 @@ from raftkv.engine.rounds import Rounds
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.store import KvStore
-from raftkv.replica import durable_log
 from raftkv.replica import recovery as recovery_module
 from raftkv.replica.applier import Applier
 from raftkv.replica.clock.batch_clock import BatchClock, LogTime
+from raftkv.replica.log import durable_log
 from raftkv.replica.log.outbox import Outbox
 from raftkv.replica.writes.in_flight import Batch, InFlight
 from raftkv.types import (

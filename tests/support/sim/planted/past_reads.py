@@ -11,7 +11,7 @@ from raftkv.kv.apply.registry import SLICED_HANDLERS
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands import mvcc_reads, ranges
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.replica.read_path import ReadPath
+from raftkv.replica.reads.read_path import ReadPath
 from tests.support.sim.planted.registry import patch_bug
 
 # Number of retained revisions that are wrongly rejected.

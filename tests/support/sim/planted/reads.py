@@ -13,7 +13,7 @@ from raftkv.engine.rounds import Rounds
 from raftkv.engine.staleness import Staleness
 from raftkv.kv.apply.transactions import is_one_read
 from raftkv.kv.store import KvStore
-from raftkv.replica.read_path import ReadPath, _TokenCompletion
+from raftkv.replica.reads.read_path import ReadPath, _TokenCompletion
 from raftkv.types import Index, NodeId
 from tests.support.sim.planted.registry import core_bug, engine_bug, patch_bug
 

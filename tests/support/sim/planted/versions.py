@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftkv.kv.catalog import cluster_version
-from raftkv.replica.cluster.version_upgrade import VersionUpgrade
+from raftkv.replica.writes.version_upgrade import VersionUpgrade
 from tests.support.sim.planted.registry import patch_bug
 
 

@@ -10,9 +10,9 @@ import pytest
 from raftkv.config.schema import TimingConfig
 from raftkv.engine.ready import Ready
 from raftkv.kv.catalog.opcodes import ErrorReply
+from raftkv.replica.group_commit import GROUP_COMMIT_CLIENTS_MIN
 from raftkv.replica.incremental_work import IncrementalWork
-from raftkv.replica.log.group_commit import GROUP_COMMIT_CLIENTS_MIN
-from raftkv.replica.read_path import ReadPath
+from raftkv.replica.reads.read_path import ReadPath
 from raftkv.replica.search_manager import SearchManager
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN
 from raftkv.types import Index, LeaderTime, Term, WriteSequence

@@ -8,8 +8,8 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.guard import GUARD
 from raftkv.kv.store import KvStore
 from raftkv.replica.incremental_work import IncrementalWork
-from raftkv.replica.read_turns import USERS_CHANGED, ReadTurns
 from raftkv.replica.reads.linearizable import Read
+from raftkv.replica.reads.read_turns import USERS_CHANGED, ReadTurns
 from tests.support.kv.commands import command
 from tests.support.kv.driver import apply
 

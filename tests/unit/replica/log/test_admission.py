@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv.errors import IdentityRefusedError
-from raftkv.replica.cluster.admission import Admission
+from raftkv.replica.log.admission import Admission
 from raftkv.storage.identity import Identity, load_identity
 from raftkv.types import Configuration, Member, NodeId, WriteSequence
 from tests.support.fakes import FakeObserver

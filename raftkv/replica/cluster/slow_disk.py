@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.replica.cluster.fitness import Fitness
 from raftkv.replica.context import ReplicaContext
-from raftkv.replica.fitness import Fitness
 from raftkv.replica.log.durability import Durability
 from raftkv.replica.runtime.stalls import encode_busy
 from raftkv.types.disk_speed import HANGING_MS, SLOW_MS, UNREPORTED_MS, is_much_slower

@@ -19,14 +19,14 @@ from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.kv.lua.host import ScriptHost
 from raftkv.kv.store import KvStore
 from raftkv.replica.clock.batch_clock import BatchClock
-from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.replica.context import ReplicaContext
-from raftkv.replica.log.group_commit import BARRIER_RETURN_MS, GroupCommit
+from raftkv.replica.group_commit import BARRIER_RETURN_MS, GroupCommit
 from raftkv.replica.ports import RandomSource, Stopwatch
 from raftkv.replica.writes.headroom import HeadroomQueue
 from raftkv.replica.writes.in_flight import Batch
 from raftkv.replica.writes.proposals import Batches
 from raftkv.replica.writes.script_barrier import ScriptBarrier
+from raftkv.replica.writes.version_upgrade import VersionUpgrade
 from raftkv.seams import NOT_LEADER, OVERLOADED, SHUTTING_DOWN, Completion, Failure
 
 _ONCE: Final = int(Opcode.ONCE)

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from raftkv.kv.state.indexes import Schema
-from raftkv.replica.capacity import CapacityEstimate, IndexBytes, Readings, margin_of
 from raftkv.replica.context import ReplicaContext
+from raftkv.replica.memory.capacity import CapacityEstimate, IndexBytes, Readings, margin_of
 from raftkv.search.engine import SearchEngine
 from raftkv.search.indexer import Indexer
 from raftkv.search.reply import REPLY_BYTES_MAX, ReplyMemory

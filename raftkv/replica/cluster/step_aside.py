@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.replica.cluster.address_check import RETRY_MS, RETRY_MS_MAX, AddressCheck
+from raftkv.replica.cluster.fitness import RECOVERED_MS, Fitness
 from raftkv.replica.cluster.leader_transfer import TransferTracker
 from raftkv.replica.context import ReplicaContext
-from raftkv.replica.fitness import RECOVERED_MS, Fitness
 from raftkv.seams import Failure
 from raftkv.types import NodeId
 
@@ -22,7 +22,7 @@ LASTING_MS: Final = 60_000
 URGENT_MS: Final = 10_000
 
 
-class LeaderHandover:
+class StepAside:
     """Chooses the moment and the successor, and receives the outcome of the transfer."""
 
     def __init__(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.replica.capacity import CAPACITY_BYTES_MIN, CapacityEstimate, margin_of
+from raftkv.replica.memory.capacity import CAPACITY_BYTES_MIN, CapacityEstimate, margin_of
 
 MIB = 1 << 20
 

@@ -6,7 +6,7 @@ import pytest
 from msgspec.msgpack import encode as pack
 
 from raftkv.errors import ProtocolError
-from raftkv.replica.fitness import Report, decode, encode, is_fit
+from raftkv.replica.cluster.fitness import Report, decode, encode, is_fit
 from tests.support.repo import GOLDEN
 
 

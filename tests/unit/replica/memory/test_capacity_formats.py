@@ -6,7 +6,7 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OK, OUT_OF_MEMORY, ErrorReply, Opcode
 from raftkv.kv.state.savepoints import Savepoint
-from raftkv.replica.capacity import decode_capacity, encode_capacity
+from raftkv.replica.memory.capacity import decode_capacity, encode_capacity
 from raftkv.replica.writes.witness_store import WitnessStore
 from tests.support.kv.commands import multi, parsed
 from tests.support.kv.driver import apply, load_snapshot, snapshot_bytes, store_at

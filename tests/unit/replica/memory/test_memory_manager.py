@@ -5,7 +5,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply, Opcode
-from raftkv.replica import capacity, memory_manager
+from raftkv.replica.memory import capacity, memory_manager
 from tests.support.sim.healthy_cluster import call, healthy, leader_of, submit
 
 pytestmark = pytest.mark.slow

@@ -16,7 +16,9 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.entry_memory import OVERSHOOT_BYTES_MAX
 from raftkv.kv.state.memory_accounting import UNLIMITED, headroom_above
 from raftkv.kv.store import KvStore
-from raftkv.replica.capacity import (
+from raftkv.replica.cluster.fitness import RECOVERED_MS
+from raftkv.replica.context import ReplicaContext
+from raftkv.replica.memory.capacity import (
     CAPACITY_BYTES_MIN,
     CapacityEstimate,
     Gauge,
@@ -25,11 +27,9 @@ from raftkv.replica.capacity import (
     encode_capacity,
     margin_of,
 )
-from raftkv.replica.context import ReplicaContext
-from raftkv.replica.fitness import RECOVERED_MS
-from raftkv.replica.index_memory import IndexMemory
-from raftkv.replica.write_path import WritePath
+from raftkv.replica.memory.index_memory import IndexMemory
 from raftkv.replica.writes.leader_proposals import LeaderProposal
+from raftkv.replica.writes.write_path import WritePath
 from raftkv.types import Configuration, Member, NodeId, size_text
 from raftkv.types.peer_frames import PEER_MEMORY
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from raftkv.engine.ready import EntriesRead, Ready, Synced
 from raftkv.errors import StorageError
-from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.context import GuardedWorker, ReplicaContext
+from raftkv.replica.log.admission import Admission
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.log.durability import Durability
 from raftkv.replica.log.inbox import Inbox

@@ -8,15 +8,15 @@ from raftkv.engine.ready import PeerHello
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.cluster.address_check import AddressCheck
-from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.cluster.catch_up import CatchUp
+from raftkv.replica.cluster.fitness import Fitness
 from raftkv.replica.cluster.leader_transfer import TransferTracker
 from raftkv.replica.cluster.membership import MembershipTracker, new_role_refusal
-from raftkv.replica.cluster.version_upgrade import VersionUpgrade
+from raftkv.replica.cluster.step_aside import StepAside
 from raftkv.replica.context import ReplicaContext
-from raftkv.replica.fitness import Fitness
-from raftkv.replica.handover import LeaderHandover
+from raftkv.replica.log.admission import Admission
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck
+from raftkv.replica.writes.version_upgrade import VersionUpgrade
 from raftkv.seams import SHUTTING_DOWN, Completion
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import Configuration, Member, MembershipChange, NodeId
@@ -54,9 +54,7 @@ class ClusterManager:
         # No peer is linked yet, and every hello will carry the result.
         self.address_check.take_unannounced()
         self.fitness = Fitness(context)
-        self.handover = LeaderHandover(
-            context, self.fitness, self.leader_transfer, self.address_check
-        )
+        self.step_aside = StepAside(context, self.fitness, self.leader_transfer, self.address_check)
         self.version_upgrade = VersionUpgrade(
             config.node.id, observer, newest_cluster_version, config.limits, core.log.last_index
         )

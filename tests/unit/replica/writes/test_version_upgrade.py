@@ -8,7 +8,7 @@ from raftkv.config.schema import MIB, Limits
 from raftkv.engine.ready import PeerHello
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.replica.cluster.version_upgrade import VersionUpgrade
+from raftkv.replica.writes.version_upgrade import VersionUpgrade
 from raftkv.seams import NOT_LEADER
 from raftkv.types import NodeId
 from tests.support.fakes import FakeObserver

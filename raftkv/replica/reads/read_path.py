@@ -16,13 +16,13 @@ from raftkv.kv.catalog.opcodes import Command, ErrorReply
 from raftkv.kv.store import KvStore, ReadProgress
 from raftkv.replica.clock.batch_clock import BatchClock
 from raftkv.replica.context import ReplicaContext
+from raftkv.replica.group_commit import GroupCommit
 from raftkv.replica.incremental_work import IncrementalWork
-from raftkv.replica.log.group_commit import GroupCommit
 from raftkv.replica.ports import Stopwatch
-from raftkv.replica.read_turns import ReadTurns
 from raftkv.replica.reads.expiry import CANNOT_EXPIRE, LISTING_OPCODES, ExpiryCheck
 from raftkv.replica.reads.follower_reads import BEHIND, FollowerReads
 from raftkv.replica.reads.linearizable import Read, ReadQueue, Round
+from raftkv.replica.reads.read_turns import ReadTurns
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN, Completion, Failure
 from raftkv.types import Index, LeaderTime, Term
 

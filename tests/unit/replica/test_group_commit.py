@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftkv.replica.log.group_commit import (
+from raftkv.replica.group_commit import (
     BARRIER_RETURN_MS,
     GROUP_COMMIT_CLIENTS_MIN,
     GROUP_COMMIT_MS,

@@ -11,7 +11,7 @@ from raftkv.replica.caches import frames
 from raftkv.replica.caches.evictor import Evictor
 from raftkv.replica.caches.index import CacheIndex
 from raftkv.replica.context import ReplicaContext
-from raftkv.replica.write_path import WritePath
+from raftkv.replica.writes.write_path import WritePath
 from raftkv.types import CacheStatus, NodeId
 from raftkv.types.peer_frames import PEER_CACHES
 

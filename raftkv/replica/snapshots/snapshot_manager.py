@@ -13,8 +13,8 @@ from raftkv.config.limits import Limits
 from raftkv.engine.ready import Inbound, SnapshotReceived, SnapshotTaken
 from raftkv.kv.store import KvStore
 from raftkv.replica.context import ReplicaContext
-from raftkv.replica.durable_log import DurableLog
 from raftkv.replica.log.disk_reserve import store_bytes
+from raftkv.replica.log.durable_log import DurableLog
 from raftkv.replica.snapshots import shutdown, transfer
 from raftkv.replica.snapshots.backups import Backups
 from raftkv.replica.snapshots.checkpoints import Checkpoints
