@@ -51,7 +51,7 @@ COMPILED: Final = _names("""
     replica.writes: leader_proposals proposals script_barrier settings version_upgrade witness_store
     replica.writes: write_path write_turns
     resp: encoder gateway_frames multiplexer parser scanner trunk_frames
-    server: command_table peer_services service statistics
+    server: command_table dispatch peer_services service statistics
     server.auth: accounts initial_password provisional
     server.blocking: blocked_clients requests wait_queues
     server.clients: client_reply flush_queue leader_refusals memory_budget multi redaction
@@ -59,9 +59,10 @@ COMPILED: Final = _names("""
     server.cluster: leader_tracker
     server.commands: kv multi
     server.diagnostics: slowlog slowlog_sampler
+    server.forwarding: follower_routes forward_frames forward_groups forward_recovery forwarder
+    server.forwarding: receiver
     server.net: connection intake tls_connection trunks websocket_connection
-    server.pipeline: acl_check audit backlog dispatch follower_routes forward_frames forward_groups
-    server.pipeline: forward_recovery forwarding index_run multi_exec numbering ownership relay
+    server.pipeline: acl_check audit backlog index_run multi_exec numbering ownership
     server.pipeline: request_pipeline router run_builder search_commands
     server.push: delivery
     server.resume: batching connection_state gateway_link push_state setup_link

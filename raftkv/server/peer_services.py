@@ -6,15 +6,15 @@ from collections.abc import Callable, Iterator
 
 from raftkv.server.diagnostics.long_commands import LongCommands
 from raftkv.server.diagnostics.remote_clients import RemoteClients, Row
+from raftkv.server.forwarding.forwarder import Forwarder
+from raftkv.server.forwarding.receiver import OpenPipeline, Relay
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.forwarding import Forwarder
-from raftkv.server.pipeline.relay import OpenPipeline, Relay
-from raftkv.server.pipeline.remote_calls import RemoteCalls
-from raftkv.server.pipeline.remote_execution import RemoteExecution
 from raftkv.server.ports import PeerLinks
 from raftkv.server.push.delivery import PushDelivery
-from raftkv.server.push.pubsub_relay import PubSubRelay
+from raftkv.server.push.pubsub_fanout import PubSubRelay
 from raftkv.server.push.remote_subscriptions import RemoteSubscriptions
+from raftkv.server.remote.remote_calls import RemoteCalls
+from raftkv.server.remote.remote_execution import RemoteExecution
 from raftkv.types import NodeId
 
 

@@ -44,21 +44,21 @@ from raftkv.server.diagnostics.log_level import LogLevel
 from raftkv.server.diagnostics.node_info import ClientGauges, NodeInfo
 from raftkv.server.diagnostics.remote_clients import Row
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
+from raftkv.server.dispatch import RequestDispatcher
 from raftkv.server.peer_services import PeerServices
-from raftkv.server.pipeline.acl_reset import PasswordResets
 from raftkv.server.pipeline.acl_setuser import UserChanges
 from raftkv.server.pipeline.audit import note_script
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.dispatch import RequestDispatcher
 from raftkv.server.pipeline.drop_wait import DropWait
-from raftkv.server.pipeline.internal_requests import InternalRequests
 from raftkv.server.pipeline.leader_wait import LeaderWait
-from raftkv.server.pipeline.remote_execution import RemoteCaller
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.pipeline.run_builder import RunBuilder
-from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.push.delivery import PushDelivery
+from raftkv.server.remote.acl_reset import PasswordResets
+from raftkv.server.remote.internal_requests import InternalRequests
+from raftkv.server.remote.remote_execution import RemoteCaller
+from raftkv.server.remote.shared_settings import SharedSettings
 from raftkv.server.resume.lead_polls import LeadPolls
 from raftkv.server.resume.liveness import GatewayLiveness
 from raftkv.server.resume.push_state import PositionTimer

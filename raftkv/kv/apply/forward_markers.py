@@ -3,7 +3,7 @@
 The leader logs a marker before the commands that it executes for another node. If the leader's
 reply is lost, that node either applies the same entry and so has the results, or first applies an
 entry of a later leader and so knows that the commands never ran.
-`server.pipeline.forward_recovery` reads the markers.
+`server.forwarding.forward_recovery` reads the markers.
 
 The layouts in the handlers' docstrings are part of the log format.
 """

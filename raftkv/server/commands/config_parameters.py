@@ -4,7 +4,7 @@ A parameter is listed only if raftkv has an equivalent, and it reports the real 
 four kinds:
 
 * mutable (`config.run_time`): changes last until the node stops, because no file is rewritten,
-  except that those for the whole cluster go through the log (`pipeline.shared_settings`);
+  except that those for the whole cluster go through the log (`remote.shared_settings`);
 * ignored: clients cannot observe them, so any value valid in Redis is accepted and has no effect;
 * derived: clients may rely on them, so only the current value is accepted, and the error names what
   controls it;

@@ -1,6 +1,6 @@
 """Handlers for MULTI, EXEC, DISCARD and UNWATCH, and the parser of WATCH.
 
-Queuing and executing a transaction is in `server.clients.multi` and `server.pipeline.dispatch`.
+Queuing and executing a transaction is in `server.clients.multi` and `server.dispatch`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """RAFT ON: runs an administrative command on another member, for a client that cannot reach it.
 
-`kv.catalog.remote_commands` lists the commands, and `pipeline.remote_calls` carries them.
+`kv.catalog.remote_commands` lists the commands, and `remote.remote_calls` carries them.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.command_table import printable
 from raftkv.server.commands.context import CommandContext
 from raftkv.server.commands.raft_member import NO_LEADER
-from raftkv.server.pipeline.remote_calls import Caller
-from raftkv.server.pipeline.remote_frames import ARGUMENT_BYTES, COMMAND_BYTES_MAX
+from raftkv.server.remote.remote_calls import Caller
+from raftkv.server.remote.remote_frames import ARGUMENT_BYTES, COMMAND_BYTES_MAX
 from raftkv.types import NodeId
 
 # No node id can have these forms.

@@ -20,8 +20,8 @@ from raftkv.resp.busy_probe import Busy
 from raftkv.seams import Completion, Observer
 from raftkv.server.cluster.peer_requests import PeerRequests
 from raftkv.server.diagnostics.running_request import Description, sender_of
+from raftkv.server.forwarding.forwarder import Forwarder
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.forwarding import Forwarder
 from raftkv.types import NodeId
 
 STOP_PREFIX: Final = b"raftkv-stop\0"

@@ -17,7 +17,7 @@ from raftkv.kv.catalog.key_specs import key_positions, name_of
 from raftkv.kv.guard import GUARD
 from raftkv.server.clients.redaction import cut, inside
 from raftkv.server.clients.runs import Run
-from raftkv.server.pipeline.relay import ForwardedClient
+from raftkv.server.forwarding.receiver import ForwardedClient
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 
 # Limits: the commands of a transaction that are looked at, and the names that are shown.

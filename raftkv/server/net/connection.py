@@ -29,8 +29,8 @@ from raftkv.server.clients.throttle import SINGLE_REQUESTS_MAX
 from raftkv.server.clients.usage import ClientUsage
 from raftkv.server.diagnostics.client_info import Buffers
 from raftkv.server.diagnostics.traces import Trace
+from raftkv.server.dispatch import SHUTTING_DOWN_REPLY
 from raftkv.server.net.intake import THROTTLED, Intake
-from raftkv.server.pipeline.dispatch import SHUTTING_DOWN_REPLY
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.resume.gateway_link import GatewayLink
 from raftkv.server.resume.setup_link import SetupLink

@@ -1,1 +1,1 @@
-"""The path of a request: ACL check, routing, dispatch and forwarding to the leader."""
+"""The path of a request on one node: the ACL check, the choice of a route, and runs."""

@@ -8,10 +8,19 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import Final, Protocol
 
+from raftkv.resp.encoder import encode_error
+from raftkv.server.clients.leader_refusals import NO_LEADER_REPLY
 from raftkv.server.clients.runs import Run, TimedCompletion
 from raftkv.server.cluster.leader_tracker import LeaderTracker
+
+_CATCHING_UP_REPLY: Final = encode_error("CLUSTERDOWN the leader is catching up with its log")
+
+
+def leaderless_reply(node: LeaderTracker) -> bytes:
+    """Return the error for a request that has waited in vain for a leader to serve it."""
+    return _CATCHING_UP_REPLY if node.replica.is_leader and node.is_catching_up else NO_LEADER_REPLY
 
 
 class HeldPipeline(Protocol):

@@ -27,7 +27,7 @@ from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.server.pipeline.acl_check import AclCheck
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.follower_routes import leaderless_reply
+from raftkv.server.pipeline.leader_wait import leaderless_reply
 from raftkv.server.pipeline.pubsub_waits import PubSubWaits, counts_subscribers
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
 from raftkv.server.pipeline.router import RequestRoute

@@ -2,7 +2,7 @@
 
 `Subscriptions` maps channels, patterns and shard channels to their subscribers on this node. A
 message is encoded once per RESP version, regardless of the number of subscribers. Each subscriber
-enforces its own buffer limit in `push`, and `pubsub_relay` carries messages between nodes.
+enforces its own buffer limit in `push`, and `pubsub_fanout` carries messages between nodes.
 The counts for PUBLISH and PUBSUB include what `remote_subscriptions` knows of other nodes.
 
 Runs only on the event loop thread.

@@ -13,9 +13,9 @@ from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.sessions import Sessions
 from raftkv.server.blocking.blocked_clients import BlockedClients
 from raftkv.server.clients.runs import Run
-from raftkv.server.pipeline.forward_recovery import LostForwards
+from raftkv.server.forwarding.forward_recovery import LostForwards
 from raftkv.server.push.key_watches import WatchHub
-from raftkv.server.push.pubsub_relay import PubSubRelay
+from raftkv.server.push.pubsub_fanout import PubSubRelay
 
 payload_being_applied = b""
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from raftkv.server.pipeline.forward_frames import ANONYMOUS
-from raftkv.server.pipeline.remote_frames import (
+from raftkv.server.forwarding.forward_frames import ANONYMOUS
+from raftkv.server.remote.remote_frames import (
     RemoteCommand,
     RemoteReply,
     decode_remote,

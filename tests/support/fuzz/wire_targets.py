@@ -28,7 +28,7 @@ from raftkv.resp import trunk_frames
 from raftkv.resp.multiplexer import WINDOW_BYTES_MAX, Multiplexer
 from raftkv.resp.parser import LINE_BYTES_MAX, RequestParser
 from raftkv.resp.scanner import scan_requests
-from raftkv.server.pipeline.forward_frames import decode_replies, decode_reply
+from raftkv.server.forwarding.forward_frames import decode_replies, decode_reply
 from raftkv.transport.frames import FrameDecoder
 from raftkv.transport.handshake import (
     HANDSHAKE_BODY_BYTES_MAX,

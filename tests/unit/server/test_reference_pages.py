@@ -9,8 +9,10 @@ import pytest
 
 from raftkv import seams
 from raftkv.resp import parser
+from raftkv.server import dispatch
 from raftkv.server.clients import memory_budget, reply_queue
-from raftkv.server.pipeline import dispatch, forwarding, multi_exec, request_pipeline
+from raftkv.server.forwarding import forwarder as forwarding
+from raftkv.server.pipeline import multi_exec, request_pipeline
 from tests.support.server.command_table import TABLE
 from tests.tools.commands_page import TITLES
 from tests.tools.reference_pages import DOCS

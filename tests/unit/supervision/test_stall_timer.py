@@ -34,7 +34,7 @@ def called_through(modules: str, action):
         ("raftkv.replica.replica raftkv.kv.store", True),
         ("raftkv.replica.replica raftkv.kv.store sortedcontainers.sortedlist", True),
         ("raftkv.server.net.connection raftkv.resp.parser raftkv.encoding.byte_buffer", True),
-        ("raftkv.transport.link raftkv.node raftkv.server.pipeline.forwarding", not IS_COMPILED),
+        ("raftkv.transport.link raftkv.node raftkv.server.forwarding.forwarder", not IS_COMPILED),
         ("raftkv.replica.replica raftkv.engine.core pysyncobj.syncobj", False),
         ("raftkv.replica.log.durability raftkv.storage.wal raftkv.encoding.framing", False),
         ("raftkv.replica.log.outbox raftkv.transport.link raftkv.encoding.framing", False),

@@ -2,7 +2,7 @@
 
 Requires files that only the machine's operator can read: the node's config and the peer secret. The
 password never leaves this process; the node receives a salted hash and a proof that is valid for
-one connection. The server side is `server.pipeline.acl_reset`.
+one connection. The server side is `server.remote.acl_reset`.
 """
 
 from __future__ import annotations

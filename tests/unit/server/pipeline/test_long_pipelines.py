@@ -7,7 +7,8 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.replica.writes import proposals
 from raftkv.resp.encoder import BULKY_ELEMENTS
-from raftkv.server.pipeline import forward_frames, relay
+from raftkv.server.forwarding import forward_frames
+from raftkv.server.forwarding import receiver as relay
 from tests.support.server.simulated import ServedCluster
 
 VIAS = ("leader", "follower")

@@ -9,8 +9,8 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.cluster_version import VERSION_4, VERSION_5
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.server.pipeline.forward_frames import ANSWERED, encode_reply
-from raftkv.server.pipeline.forward_groups import ForwardGroup
+from raftkv.server.forwarding.forward_frames import ANSWERED, encode_reply
+from raftkv.server.forwarding.forward_groups import ForwardGroup
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FORWARD_REPLY
 from tests.support.cluster.wire import encode

@@ -20,10 +20,11 @@ from raftkv.kv.catalog.remote_commands import changes_nothing
 from raftkv.resp.encoder import encode_error
 from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.cluster.peer_requests import PeerRequests
+from raftkv.server.forwarding.forward_frames import ANONYMOUS
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.forward_frames import ANONYMOUS
-from raftkv.server.pipeline.remote_execution import RemoteExecution
-from raftkv.server.pipeline.remote_frames import (
+from raftkv.server.ports import PeerLinks
+from raftkv.server.remote.remote_execution import RemoteExecution
+from raftkv.server.remote.remote_frames import (
     PENDING_MAX,
     REPLY_BYTES_MAX,
     RemoteCommand,
@@ -31,7 +32,6 @@ from raftkv.server.pipeline.remote_frames import (
     decode_remote,
     encode_remote,
 )
-from raftkv.server.ports import PeerLinks
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_COMMAND
 

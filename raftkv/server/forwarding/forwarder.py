@@ -36,9 +36,7 @@ from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.leader_refusals import LINK_LOST, refusal_among
 from raftkv.server.clients.multi import WatchRun
 from raftkv.server.clients.runs import Run
-from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.drop_wait import WAIT_MS_MAX
-from raftkv.server.pipeline.forward_frames import (
+from raftkv.server.forwarding.forward_frames import (
     ANONYMOUS,
     ANSWERED,
     ANSWERED_UNKNOWN,
@@ -53,8 +51,10 @@ from raftkv.server.pipeline.forward_frames import (
     decode_reply,
     encode_forward,
 )
-from raftkv.server.pipeline.forward_groups import MALFORMED, JoinedRun, forward_bytes
-from raftkv.server.pipeline.forward_recovery import LostForwards, Sent
+from raftkv.server.forwarding.forward_groups import MALFORMED, JoinedRun, forward_bytes
+from raftkv.server.forwarding.forward_recovery import LostForwards, Sent
+from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.pipeline.drop_wait import WAIT_MS_MAX
 from raftkv.server.pipeline.index_run import IndexRun
 from raftkv.server.pipeline.search_commands import SearchRun
 from raftkv.types import NodeId

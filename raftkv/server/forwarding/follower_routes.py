@@ -17,18 +17,17 @@ from raftkv.kv.catalog.opcodes import Command
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import NOT_LEADER
 from raftkv.server.blocking.blocked_clients import BlockedClients
-from raftkv.server.clients.leader_refusals import NO_LEADER_REPLY, NOT_LEADER_REPLY
+from raftkv.server.clients.leader_refusals import NOT_LEADER_REPLY
 from raftkv.server.clients.memory_budget import OVERLOADED
 from raftkv.server.clients.multi import publishes
 from raftkv.server.clients.redirect_close import RedirectedClients
 from raftkv.server.clients.runs import AclCheckedRun, Run
-from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.server.cluster.topology import redis_address
 from raftkv.server.command_table import CommandSpec, Kind
+from raftkv.server.forwarding.forward_groups import ForwardGroup, user_of
+from raftkv.server.forwarding.forwarder import Forwarder
 from raftkv.server.pipeline.acl_check import changes_users
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.forward_groups import ForwardGroup, user_of
-from raftkv.server.pipeline.forwarding import Forwarder
 from raftkv.server.pipeline.index_run import IndexRun
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
 from raftkv.server.pipeline.router import RequestRoute, reads_locally
@@ -42,7 +41,6 @@ _BLOCKING: Final = int(Kind.BLOCKING)
 # Commands whose result affects all later requests are forwarded alone.
 _FORWARDED_ALONE: Final = (int(Kind.WATCH), _BLOCKING)
 _NEVER_APPENDED: Final = (_LOCAL, int(Kind.WATCH))
-_CATCHING_UP_REPLY: Final = encode_error("CLUSTERDOWN the leader is catching up with its log")
 _MOVED: Final = b"-MOVED "
 OVERLOADED_REPLY: Final = encode_error(OVERLOADED)
 
@@ -220,11 +218,6 @@ class FollowerRoutes:
             group.runs.append(run)
             self._unsent[pipeline], pipeline.shared_route = group, RequestRoute.FORWARD
         return end - first
-
-
-def leaderless_reply(node: LeaderTracker) -> bytes:
-    """Return the error for a request that has waited in vain for a leader to serve it."""
-    return _CATCHING_UP_REPLY if node.replica.is_leader and node.is_catching_up else NO_LEADER_REPLY
 
 
 def refuse(pipeline: RequestPipeline, arguments: list[bytes], reply: bytes) -> int:

@@ -26,7 +26,7 @@ from raftkv.resp.elements import split_values
 from raftkv.seams import Failure
 from raftkv.server.clients.runs import Run
 from raftkv.server.clients.session import ConnectionSession
-from raftkv.server.pipeline.forward_frames import ANONYMOUS
+from raftkv.server.forwarding.forward_frames import ANONYMOUS
 from raftkv.types import NodeId
 
 # Limits for a forward of several requests, so that one client cannot hold up the peer link, which

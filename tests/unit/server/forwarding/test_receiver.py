@@ -12,8 +12,8 @@ from raftkv.encoding.framing import encode_frame
 from raftkv.kv.catalog.cluster_version import VERSION_3, VERSION_4, VERSION_5
 from raftkv.seams import TIMEOUT
 from raftkv.server.auth.accounts import OPERATOR
-from raftkv.server.pipeline import relay
-from raftkv.server.pipeline.forward_frames import ANONYMOUS, decode_replies
+from raftkv.server.forwarding import receiver as relay
+from raftkv.server.forwarding.forward_frames import ANONYMOUS, decode_replies
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import (

@@ -1,8 +1,9 @@
-"""Executes the requests that cannot be batched with their neighbors, as `router` directs.
+"""Executes the requests that cannot be batched with their neighbors, as `pipeline.router` directs.
 
 The dispatcher parses a request, and calls the replica, blocks the request, makes it wait for a
 leader, or replies itself. It keeps no per-client state: that is in the pipeline. The requests
-between MULTI and EXEC go to `multi_exec`, and those that need another node to `follower_routes`.
+between MULTI and EXEC go to `multi_exec`, and those that need another node to
+`forwarding.follower_routes`.
 
 A request rejected here was never proposed or forwarded.
 
@@ -37,18 +38,18 @@ from raftkv.server.clients.reply_queue import is_large
 from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.command_table import ArgumentError, CommandSpec, Kind
+from raftkv.server.forwarding.follower_routes import (
+    FollowerRoutes,
+    note_refusal,
+    refuse,
+)
+from raftkv.server.forwarding.forwarder import Forwarder
 from raftkv.server.pipeline.acl_check import AclCheck, changes_users
 from raftkv.server.pipeline.acl_setuser import UserChanges
 from raftkv.server.pipeline.audit import AuditedRun, note_for
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.follower_routes import (
-    FollowerRoutes,
-    leaderless_reply,
-    note_refusal,
-    refuse,
-)
-from raftkv.server.pipeline.forwarding import Forwarder
 from raftkv.server.pipeline.index_run import IndexRun
+from raftkv.server.pipeline.leader_wait import leaderless_reply
 from raftkv.server.pipeline.multi_exec import MultiExec
 from raftkv.server.pipeline.pubsub_waits import PubSubWaits
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single

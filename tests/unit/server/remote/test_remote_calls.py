@@ -13,10 +13,10 @@ from raftkv.seams import NOT_LEADER, TIMEOUT
 from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.auth.provisional import UNCONFIRMED
 from raftkv.server.command_table import Kind
-from raftkv.server.pipeline import remote_calls, remote_execution
-from raftkv.server.pipeline.forward_frames import ANONYMOUS
-from raftkv.server.pipeline.remote_calls import SNAPSHOT_TIMEOUT_MS, TIMEOUT_MS
-from raftkv.server.pipeline.remote_frames import RemoteCommand, decode_remote, encode_remote
+from raftkv.server.forwarding.forward_frames import ANONYMOUS
+from raftkv.server.remote import remote_calls, remote_execution
+from raftkv.server.remote.remote_calls import SNAPSHOT_TIMEOUT_MS, TIMEOUT_MS
+from raftkv.server.remote.remote_frames import RemoteCommand, decode_remote, encode_remote
 from raftkv.types.peer_frames import PEER_COMMAND
 from tests.support.cluster.wire import encode
 from tests.support.repo import GOLDEN

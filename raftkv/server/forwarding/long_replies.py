@@ -15,7 +15,7 @@ from collections import deque
 from typing import Final
 
 from raftkv.config.limits import Limits
-from raftkv.server.pipeline.forward_frames import Reply, encode_reply
+from raftkv.server.forwarding.forward_frames import Reply, encode_reply
 from raftkv.server.ports import PeerLinks
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FORWARD_REPLY

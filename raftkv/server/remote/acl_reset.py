@@ -20,8 +20,8 @@ from raftkv.kv.acl.passwords import is_record
 from raftkv.kv.commands.acl import PreparedRequest
 from raftkv.server.auth.acl_log import AclLog
 from raftkv.server.clients.runs import Run
-from raftkv.server.pipeline.internal_requests import InternalRequests
 from raftkv.server.ports import PeerLinks
+from raftkv.server.remote.internal_requests import InternalRequests
 from raftkv.transport.peer_secret import reset_message
 
 _WRONG_PROOF: Final = (

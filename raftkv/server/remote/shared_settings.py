@@ -16,9 +16,9 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.resp.encoder import OK_BYTES
 from raftkv.seams import Failure
 from raftkv.server.clients.runs import Run
-from raftkv.server.pipeline.internal_requests import InternalRequests
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.ports import Replica
+from raftkv.server.remote.internal_requests import InternalRequests
 
 
 class SharedSettings:

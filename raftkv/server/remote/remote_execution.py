@@ -14,10 +14,10 @@ from collections.abc import Callable, Sequence
 from raftkv.kv.catalog.remote_commands import is_remote_command
 from raftkv.resp.encoder import encode_error
 from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.forwarding.forward_frames import ANONYMOUS
+from raftkv.server.forwarding.receiver import OpenPipeline
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.forward_frames import ANONYMOUS
-from raftkv.server.pipeline.relay import OpenPipeline
-from raftkv.server.pipeline.remote_frames import PENDING_MAX, RemoteCommand
+from raftkv.server.remote.remote_frames import PENDING_MAX, RemoteCommand
 
 
 class RemoteCaller:

@@ -15,8 +15,8 @@ from raftkv.kv.catalog.opcodes import Command
 from raftkv.seams import Completion
 from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.clients.session import ConnectionSession
-from raftkv.server.pipeline.relay import OpenPipeline
-from raftkv.server.pipeline.remote_execution import RemoteCaller
+from raftkv.server.forwarding.receiver import OpenPipeline
+from raftkv.server.remote.remote_execution import RemoteCaller
 
 
 class InternalRequests:

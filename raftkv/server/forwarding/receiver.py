@@ -24,8 +24,7 @@ from raftkv.seams import NOT_LEADER, Completion, Failure, PartialCompletion
 from raftkv.server.clients.leader_refusals import NOT_LEADER_REPLY
 from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.clients.session import ConnectionSession, relayed_session
-from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.forward_frames import (
+from raftkv.server.forwarding.forward_frames import (
     ANONYMOUS,
     ANSWERED,
     ANSWERED_UNKNOWN,
@@ -40,7 +39,8 @@ from raftkv.server.pipeline.forward_frames import (
     decode_forwards,
     encode_reply,
 )
-from raftkv.server.pipeline.long_replies import LongReplies
+from raftkv.server.forwarding.long_replies import LongReplies
+from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.ports import PeerLinks
 from raftkv.types import NodeId

@@ -1,0 +1,1 @@
+"""Requests that a node submits itself, or runs on another node: RAFT ON and shared settings."""
