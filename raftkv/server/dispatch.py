@@ -161,7 +161,7 @@ class RequestDispatcher:
             RequestRoute.REFUSE_GROWTH: self._refuse_growth,
             RequestRoute.REFUSE_LEADERLESS: self._refuse_leaderless,
             RequestRoute.REFUSE_DRAINING: _refuse_with(SHUTTING_DOWN_REPLY),
-            RequestRoute.REFUSE_RELAYED: _refuse_with(NOT_LEADER_REPLY),
+            RequestRoute.REFUSE_FORWARDED: _refuse_with(NOT_LEADER_REPLY),
             RequestRoute.REFUSE_LOCAL: self._refuse_local,
         }
 
@@ -248,7 +248,7 @@ class RequestDispatcher:
             )
         if spec.kind == _LOCAL:
             if spec.internal_form is None or not (
-                session.is_relayed if spec.is_message else session.user_number == OPERATOR
+                session.is_forwarded if spec.is_message else session.user_number == OPERATOR
             ):
                 return spec, ()
             spec = spec.internal_form

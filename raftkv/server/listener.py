@@ -256,7 +256,7 @@ class ClientListener:
         """Handle a peer frame for the server. Unknown kinds, from newer versions, are ignored."""
         peers = self.service.peers
         if kind in (PEER_FORWARDS, PEER_FORWARD):
-            peers.relay.received(node, kind, bytes(body))
+            peers.receiver.received(node, kind, bytes(body))
         elif kind in (PEER_FORWARD_REPLIES, PEER_FORWARD_REPLY):
             peers.forwarder.received(node, kind, bytes(body))
         elif kind == PEER_PUBLISH:

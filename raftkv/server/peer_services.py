@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterator
 from raftkv.server.diagnostics.long_commands import LongCommands
 from raftkv.server.diagnostics.remote_clients import RemoteClients, Row
 from raftkv.server.forwarding.forwarder import Forwarder
-from raftkv.server.forwarding.receiver import OpenPipeline, Relay
+from raftkv.server.forwarding.receiver import ForwardReceiver, OpenPipeline
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
 from raftkv.server.push.delivery import PushDelivery
-from raftkv.server.push.pubsub_fanout import PubSubRelay
+from raftkv.server.push.pubsub_fanout import PubSubFanout
 from raftkv.server.push.remote_subscriptions import RemoteSubscriptions
 from raftkv.server.remote.remote_calls import RemoteCalls
 from raftkv.server.remote.remote_execution import RemoteExecution
@@ -22,12 +22,12 @@ class PeerServices:
     """Owns the server's state about peers, and updates it when a link comes up or breaks.
 
     Attributes:
-        publications: Relays published messages between nodes.
+        publications: Carries published messages between nodes.
         remote_subscriptions: The subscriber counts of the other nodes.
         remote_clients: Asks the other nodes for their named clients.
         remote_calls: Carries the commands of RAFT ON.
         forwarder: Sends requests to the leader.
-        relay: Executes the requests that other nodes forward.
+        receiver: Executes the requests that other nodes forward.
         long_commands: What keeps other nodes busy.
     """
 
@@ -41,7 +41,7 @@ class PeerServices:
     ) -> None:
         self._context = context
         self._sentinel_events = push.sentinel_events
-        self.publications = PubSubRelay(context, push.subscriptions, network)
+        self.publications = PubSubFanout(context, push.subscriptions, network)
         self.remote_subscriptions = RemoteSubscriptions(
             context, push.subscriptions, network, push.count_delay
         )
@@ -50,7 +50,7 @@ class PeerServices:
         execution = RemoteExecution(context, open_pipeline)
         self.remote_calls = RemoteCalls(context, network, execution)
         self.forwarder = Forwarder(context, network)
-        self.relay = Relay(context, network, open_pipeline)
+        self.receiver = ForwardReceiver(context, network, open_pipeline)
         self.long_commands = LongCommands(context, self.forwarder)
 
     def peer_up(self, node: NodeId) -> None:
@@ -64,7 +64,7 @@ class PeerServices:
         self._context.leader_tracker.peer_down(node)
         self._sentinel_events.peer_down(node)
         self.forwarder.peer_down(node)
-        self.relay.peer_down(node)
+        self.receiver.peer_down(node)
         self._context.flush_queue.end_turn()
         self.remote_subscriptions.peer_down(node)
         self.remote_clients.peer_down(node)

@@ -288,7 +288,7 @@ class Service(Generic[C]):
         for user, refusal in self.replica.store.take_denied():
             self.context.denials.add_from_store(refusal, user=user, leads=self.leader_tracker.leads)
         if self.leader_tracker.is_catching_up and self.leader_tracker.catch_up():
-            self.peers.relay.take_early()
+            self.peers.receiver.take_early()
             self.context.holding.retry()
             self._lead_polls.answer()
         if (
@@ -311,8 +311,8 @@ class Service(Generic[C]):
         if self.slow_requests.slow_ms is not None and self.flush_queue.dirty:
             self.slow_requests.look(self.flush_queue.dirty)
         self.flush_queue.write_all()
-        if self.peers.relay.replies.unsent:
-            self.peers.relay.replies.send()
+        if self.peers.receiver.replies.unsent:
+            self.peers.receiver.replies.send()
         if self.push.tracking.clients:
             self.push.tracking.make_room()
 
@@ -340,7 +340,7 @@ class Service(Generic[C]):
         if self.leader_tracker.leader_changed():
             self.client_services.hand_back_to_gateways()
             self.push.absent.expire(self.context.clock.now_ms(), leads=False)
-            self.peers.relay.take_early()
+            self.peers.receiver.take_early()
             self.blocked.end_all(NOT_LEADER)
             for client in self.clients.all():
                 client.close_if_redirected()
@@ -383,7 +383,7 @@ class Service(Generic[C]):
         self._lead_polls.answer()
         self.client_services.tick(now_ms)
         self.peers.forwarder.expire(now_ms)
-        self.peers.relay.tick()
+        self.peers.receiver.tick()
         self.context.holding.expire(now_ms)
         self._drops.settle()
         self.push.tracking.tick()
@@ -392,7 +392,7 @@ class Service(Generic[C]):
         self.client_services.listings.tick()
         self.push.tick(now_ms)
         self._position_timer.tick(now_ms, is_on=self.context.table.logs_messages)
-        if self.flush_queue.dirty or self.peers.relay.replies.unsent:
+        if self.flush_queue.dirty or self.peers.receiver.replies.unsent:
             self.turn_ended()
         if now_ms // 1000 != self.clients.seconds:
             self.info.rates.note(now_ms, self.context.table.total_calls, self.statistics)

@@ -59,13 +59,13 @@ class Poller:
         home = self._home or self._find_home()
         self._home = None
         reply = _ask(home, _REPLY_S, f"RAFT ON * {self._top}")
-        relayed = {} if isinstance(reply, RequestError) else fields_of(reply)
+        collected = {} if isinstance(reply, RequestError) else fields_of(reply)
         answers = {
             node: Answer(node, sample_of(one))
-            for node, one in relayed.items()
+            for node, one in collected.items()
             if not isinstance(one, RequestError)
         }
-        if not answers or len(answers) < len(relayed):
+        if not answers or len(answers) < len(collected):
             members = _ask(home, _INFO_S, "RAFT MEMBERS")
             if isinstance(members, RequestError) and not answers:
                 home = self._find_home()
@@ -74,10 +74,10 @@ class Poller:
                     raise members
             listed = [] if isinstance(members, RequestError) else members_from_reply(members)
             addresses = {str(one.get("id")): direct_address(one) for one in listed}
-            missing = [node for node in {**relayed, **addresses} if node not in answers]
+            missing = [node for node in {**collected, **addresses} if node not in answers]
 
             def ask(node: str) -> Answer:
-                return self._ask_directly(node, addresses.get(node), relayed.get(node))
+                return self._ask_directly(node, addresses.get(node), collected.get(node))
 
             with ThreadPoolExecutor(max_workers=len(missing) or 1) as threads:
                 answers.update(zip(missing, threads.map(ask, missing), strict=True))
@@ -110,9 +110,9 @@ class Poller:
             raise next((one for one in replies if isinstance(one, CommandError)), replies[0])
         return best
 
-    def _ask_directly(self, node: str, address: str | None, relayed: object) -> Answer:
-        """Ask a member on its client port; `relayed` is the error that RAFT ON gave for it."""
-        before = f"{relayed}; ".removeprefix("NOTAPPLIED ") if relayed else ""
+    def _ask_directly(self, node: str, address: str | None, collected: object) -> Answer:
+        """Ask a member on its client port; `collected` is the error that RAFT ON gave for it."""
+        before = f"{collected}; ".removeprefix("NOTAPPLIED ") if collected else ""
         if not address:
             return Answer(node, error=before.rstrip("; ") or "its address is unknown")
         client = self._client.node(address)

@@ -99,11 +99,11 @@ class BlockedRun(Run):
                 self.arrived_ms = self.asker.clock.now_ms()
             super().fail(failure)
 
-    def relay(self, replies: list[bytes]) -> None:
+    def resolve_encoded(self, replies: list[bytes]) -> None:
         """Handle the leader's reply, which is empty if the wait was cancelled."""
         if self.ends_with is not None and not any(replies):
             replies = [encode(self.ends_with, self.protocol)]
-        super().relay(replies)
+        super().resolve_encoded(replies)
 
     def leave(self) -> None:
         """Cancel the wait because the connection is closing."""
@@ -117,7 +117,7 @@ class BlockedRun(Run):
     def drop(self) -> None:
         """End the wait without a reply, because the client is gone."""
         self._clients.forget(self)
-        super().relay([])
+        super().resolve_encoded([])
 
     def _keep_waiting(self) -> None:
         """Keep the client blocked, unless its wait ended while the pop attempt was in flight."""

@@ -377,17 +377,17 @@ class WatchRun(Run):
         else:
             super().resolve(results)
 
-    def relay(self, replies: list[bytes]) -> None:
+    def resolve_encoded(self, replies: list[bytes]) -> None:
         """Record the revisions in the leader's reply, or pass on its error."""
         reply = b"".join(replies)
         if reply.startswith(b"*"):
             revisions = [int(line[1:]) for line in reply.split(b"\r\n")[1:-1]]
             answer = self._answer(revisions)
-            super().relay([OK_BYTES if answer == "OK" else encode_error(str(answer))])
+            super().resolve_encoded([OK_BYTES if answer == "OK" else encode_error(str(answer))])
         else:
             if refusal_among(replies):
                 self._transaction.has_refused_watch = True
-            super().relay(replies)
+            super().resolve_encoded(replies)
 
     def fail(self, failure: Failure) -> None:
         """Record a refusal for lack of a leader; after `NOT_LEADER`, WATCH is rerouted instead."""

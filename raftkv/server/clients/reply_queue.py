@@ -389,10 +389,10 @@ class ReplyQueue:
         return size
 
     def results_bytes(self) -> int:
-        """Estimate the memory of the results and relayed replies that wait to be sent."""
+        """Estimate the memory of the results and encoded replies that wait to be sent."""
         runs = [head for head in self.queue if type(head) is not bytes]
-        relayed = sum(len(reply) for run in runs if run.end for reply in run.replies or ())
-        return relayed + sum(held for run in runs for _, held in _unsent_sizes(run))
+        encoded = sum(len(reply) for run in runs if run.end for reply in run.replies or ())
+        return encoded + sum(held for run in runs for _, held in _unsent_sizes(run))
 
     # ------------------------------------------------------------ failures
 

@@ -1,7 +1,7 @@
 """The interface through which a request pipeline sends replies to its client.
 
 It is implemented by socket connections (`connection`), by the stand-in for another node's client
-(`relay`), and by `ClosedSink`.
+(`receiver`), and by `ClosedSink`.
 """
 
 from __future__ import annotations

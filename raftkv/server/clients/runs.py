@@ -122,7 +122,7 @@ class Run:
 
     @property
     def finished(self) -> bool:
-        """Whether the requests have completed, with results, relayed replies or a failure."""
+        """Whether the requests have completed, with results, encoded replies or a failure."""
         return self.results is not None or self.failure is not None or self.replies is not None
 
     def resolve(self, results: Sequence[object]) -> None:
@@ -138,7 +138,7 @@ class Run:
         self.asker.first_finished(first, self)
         return were_sent
 
-    def relay_first(self, replies: list[bytes]) -> None:
+    def resolve_first_encoded(self, replies: list[bytes]) -> None:
         """Complete the first requests, but not all, with one encoded reply each."""
         first = self._split(len(replies))
         first.replies = replies
@@ -156,16 +156,16 @@ class Run:
         """Count the errors among the results being sent, for INFO commandstats."""
         self.asker.count_errors(self.requests[self.first : self.first + len(results)], results)
 
-    def relay(self, replies: list[bytes]) -> None:
+    def resolve_encoded(self, replies: list[bytes]) -> None:
         """Complete the requests with the encoded replies from another node."""
         self.replies = replies
         self.asker.run_finished(self)
 
-    def relay_reply(self, parts: list[bytes]) -> None:
+    def resolve_reply(self, parts: list[bytes]) -> None:
         """Complete one request with the reply from another pipeline, which may be UNKNOWN."""
         if parts[0].startswith(b"-UNKNOWN "):
             self.asker.mark_unknown()
-        self.relay(parts)
+        self.resolve_encoded(parts)
 
     def fail(self, failure: Failure) -> None:
         """Fail all requests of this group."""
@@ -203,7 +203,7 @@ class SlicedRun(Run):
             # Only KEYS has such a result.
             shown = client_name if self.database else None
             self.slices = encode_slices(result, self.protocol, shown)
-            self.relay([])
+            self.resolve_encoded([])
         else:
             super().resolve(results)
 

@@ -51,7 +51,7 @@ class ConnectionSession:
         is_pinned_target: It is such a target, and must not be resumed: on another node, it would
             silently stop receiving them.
         wants_notices: CLIENT MAINT_NOTIFICATIONS is on.
-        is_relayed: The requests were forwarded by another node.
+        is_forwarded: The requests were forwarded by another node.
         is_remote: The request is the command of a RAFT ON, which concerns only this node.
         user: The user's name.
         user_number: Distinguishes the user from a later one with the same name.
@@ -83,12 +83,12 @@ class ConnectionSession:
         "gateway_id",
         "gateway_protocol",
         "is_absent",
+        "is_forwarded",
         "is_logged_in",
         "is_on_observer",
         "is_page",
         "is_pinned_target",
         "is_redirect_target",
-        "is_relayed",
         "is_remote",
         "is_setting_up",
         "is_standalone",
@@ -116,7 +116,7 @@ class ConnectionSession:
         """Use the configured routing mode and read level."""
         self._config = config
         self.library_name = self.library_version = b""
-        self.is_subscribed = self.is_relayed = self.is_tls = self.is_page = False
+        self.is_subscribed = self.is_forwarded = self.is_tls = self.is_page = False
         self.is_tracking = self.is_on_observer = self.is_remote = self.is_redirect_target = False
         self.is_standalone = config.clients.redis_mode == "standalone"
         self.gateway = ""
@@ -168,12 +168,12 @@ class ConnectionSession:
         return self.is_subscribed and self.protocol == 2
 
 
-def relayed_session(config: Config) -> ConnectionSession:
+def forwarded_session(config: Config) -> ConnectionSession:
     """Return a session for requests forwarded by another node.
 
     The client's own node has already handled its read level.
     """
     session = ConnectionSession(config)
-    session.is_relayed = True
+    session.is_forwarded = True
     session.choose_reads("linearizable")
     return session

@@ -87,7 +87,7 @@ def _handle_done(context: CommandContext, arguments: list[bytes]) -> object:
     if node.replica.status().level < cluster_version.BACKUP_TIMES:
         raise CommandError(NOT_UPGRADED)
     submit = partial(node.internal_requests.submit, arguments, user, origin)
-    return DeferredResult(lambda run: submit(cast(Run, run).relay_reply))
+    return DeferredResult(lambda run: submit(cast(Run, run).resolve_reply))
 
 
 def handle_backup(context: CommandContext, arguments: list[bytes]) -> object:

@@ -29,7 +29,7 @@ from raftkv.server.ports import ReplicaControl
 from raftkv.server.push.count_delay import CountDelay
 from raftkv.server.push.event_delivery import EventDelivery
 from raftkv.server.push.pubsub import Subscriptions
-from raftkv.server.push.pubsub_fanout import PubSubRelay
+from raftkv.server.push.pubsub_fanout import PubSubFanout
 from raftkv.server.remote.acl_reset import PasswordResets
 from raftkv.server.remote.internal_requests import InternalRequests
 from raftkv.server.remote.remote_calls import RemoteCalls
@@ -83,7 +83,7 @@ class NodeContext:
     info: NodeInfo
     subscriptions: Subscriptions
     events: EventDelivery
-    publications: PubSubRelay
+    publications: PubSubFanout
     slow_requests: SlowlogSampler
     saves: SaveTracker
     denials: AclLog

@@ -59,7 +59,7 @@ def handle_on(context: CommandContext, arguments: list[bytes]) -> object:
                 if wants_leader
                 else f"ERR {node} is not the leader; use RAFT ON @leader"
             )
-        run.relay_reply([reply])
+        run.resolve_reply([reply])
 
     calls = context.node.remote_calls
     return DeferredResult(
@@ -100,7 +100,7 @@ def _ask_all(context: CommandContext, args: list[bytes], caller: Caller, run: Ru
             parts = [b"%%%d\r\n" % count if run.protocol == 3 else b"*%d\r\n" % (2 * count)]
             for one in nodes:
                 parts += (encode_bulk(one.encode()), replies[one])
-            run.relay(parts)
+            run.resolve_encoded(parts)
 
     for node in nodes:
         context.node.remote_calls.call(node, args, caller, partial(collect, node))

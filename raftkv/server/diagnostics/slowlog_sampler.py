@@ -114,7 +114,7 @@ class SlowlogSampler:
 
     def _note_slow(self, writer: Flushable, before_ms: int) -> None:
         session = writer.session
-        if session.is_relayed:
+        if session.is_forwarded:
             return  # The client's own node measures it.
         for run in writer.replies.queue:
             if type(run) is bytes:
@@ -127,7 +127,7 @@ class SlowlogSampler:
 
     def note_immediate(self, writer: Flushable, arguments: list[bytes]) -> None:
         """Log a request that this node answered at once."""
-        if not writer.session.is_relayed:
+        if not writer.session.is_forwarded:
             self._add(writer, [arguments], writer.session.database, 0)
 
     def _note(self, run: Run, writer: Flushable) -> None:

@@ -114,7 +114,7 @@ class FollowerRoutes:
             if spec.kind == _LOCAL or spec.is_message or pipeline.session.proxied:
                 return b""
             refusal = NOT_LEADER_REPLY
-        if spec.kind == _LOCAL and publishes(arguments) and not pipeline.session.is_relayed:
+        if spec.kind == _LOCAL and publishes(arguments) and not pipeline.session.is_forwarded:
             return refusal
         if (
             spec.kind == _LOCAL

@@ -134,7 +134,7 @@ class JoinedRun(Run):
         for run, share in self._shares():
             run.resolve(results[share])
 
-    def relay(self, replies: list[bytes]) -> None:
+    def resolve_encoded(self, replies: list[bytes]) -> None:
         """Give each run its replies."""
         try:
             values = split_values(b"".join(replies))
@@ -144,19 +144,19 @@ class JoinedRun(Run):
             self.fail(MALFORMED)
             return
         for run, share in self._shares():
-            run.relay(values[share])
+            run.resolve_encoded(values[share])
 
-    def relay_first(self, replies: list[bytes]) -> None:
+    def resolve_first_encoded(self, replies: list[bytes]) -> None:
         """Give the first runs their replies; the last of them may get only some."""
         self.first += len(replies)
         self.arrived_ms = self.asker.clock.now_ms()
         shares, self._runs = [*self._shares()], []
         for run, share in shares:
             if share.stop <= len(replies):
-                run.relay(replies[share])
+                run.resolve_encoded(replies[share])
                 continue
             if replies[share]:
-                run.relay_first(replies[share])
+                run.resolve_first_encoded(replies[share])
             run.arrived_ms = self.arrived_ms
             self._runs.append(run)
 

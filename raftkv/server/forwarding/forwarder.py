@@ -1,7 +1,7 @@
-"""Forwarding: sends a client's requests to the leader, and relays the encoded replies.
+"""Forwarding: sends a client's requests to the leader, and passes on the encoded replies.
 
-A forward is a group of consecutive requests. It is sent once and over one hop; `relay` executes it
-on the leader. The forwards that arise in one pass of the event loop share a frame
+A forward is a group of consecutive requests. It is sent once and over one hop; `receiver` executes
+it on the leader. The forwards that arise in one pass of the event loop share a frame
 (`forward_frames`).
 
 A blocking command waits on the leader until the link is lost or the client's node cancels it, by
@@ -253,7 +253,7 @@ class Forwarder:
                 replies.append(encode_error(f"UNKNOWN {reason}"))
             else:
                 replies.append(encode_error(f"NOTAPPLIED {reason}"))
-        _relay(run, replies)
+        _complete(run, replies)
 
     def _may_write(self, request: list[bytes]) -> bool:
         """Whether a forwarded request may have an effect, and so has a result in the log."""
@@ -297,7 +297,7 @@ class Forwarder:
             self._finish(number)
             run, pieces = sent.run, [*sent.pieces, piece]
             if outcome == ANSWERED:
-                _relay(run, pieces)
+                _complete(run, pieces)
             elif outcome == TOO_LARGE:
                 writes = any(map(self._may_write, run.requests[run.first : run.end]))
                 if not (writes and self.lost.lose(number, sent, _TOO_LARGE_REASON)):
@@ -310,11 +310,11 @@ class Forwarder:
             ):
                 if outcome == ANSWERED_UNKNOWN:
                     run.asker.mark_unknown()
-                run.relay(pieces)
+                run.resolve_encoded(pieces)
         self._context.flush_queue.end_turn()
 
     def _take_first(self, number: int, sent: Sent, piece: bytes) -> None:
-        """Relay the replies to the first requests of a forward, which restarts its timeout."""
+        """Pass on the replies to the first requests of a forward, which restarts its timeout."""
         run = sent.run
         try:
             replies = split_values(b"".join((*sent.pieces, piece)))
@@ -330,14 +330,14 @@ class Forwarder:
         ):
             self._lose(number, _TOO_LARGE_REASON)
         else:
-            run.relay_first(replies)
+            run.resolve_first_encoded(replies)
 
 
-def _relay(run: Run, replies: list[bytes]) -> None:
+def _complete(run: Run, replies: list[bytes]) -> None:
     """Complete a forward; the next one must not be executed if this one found no leader."""
     if refusal := refusal_among(replies):
         run.asker.refuse_rest(refusal)
-    run.relay(replies)
+    run.resolve_encoded(replies)
 
 
 def _for_version(forward: Forward, run: Run, version: int) -> Forward:

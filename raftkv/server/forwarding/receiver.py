@@ -23,7 +23,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.seams import NOT_LEADER, Completion, Failure, PartialCompletion
 from raftkv.server.clients.leader_refusals import NOT_LEADER_REPLY
 from raftkv.server.clients.reply_sink import ReplySink
-from raftkv.server.clients.session import ConnectionSession, relayed_session
+from raftkv.server.clients.session import ConnectionSession, forwarded_session
 from raftkv.server.forwarding.forward_frames import (
     ANONYMOUS,
     ANSWERED,
@@ -62,7 +62,7 @@ _MARK: Final = int(Opcode.MARK)
 OpenPipeline = Callable[[ReplySink, ConnectionSession], RequestPipeline]
 
 
-class Relay:
+class ForwardReceiver:
     """Executes the forwards of other nodes, and sends the replies back.
 
     Attributes:
@@ -230,7 +230,7 @@ class ForwardedClient:
     Attributes:
         writable: False while early replies wait for room on the link.
         origin: Name of the forwarding node.
-        reserved_bytes: What its collected replies count in `Relay.long_replies`.
+        reserved_bytes: What its collected replies count in `ForwardReceiver.long_replies`.
         user: The user for whom the session has its permissions.
         users: The state of all users from which those permissions were taken.
     """
@@ -242,7 +242,7 @@ class ForwardedClient:
         "_is_too_large",
         "_parts",
         "_pipeline",
-        "_relay",
+        "_receiver",
         "_replica",
         "_size",
         "_sliced",
@@ -254,13 +254,13 @@ class ForwardedClient:
         "writable",
     )
 
-    def __init__(self, relay: Relay, open_pipeline: OpenPipeline) -> None:
+    def __init__(self, receiver: ForwardReceiver, open_pipeline: OpenPipeline) -> None:
         self.writable = True
         self.origin = NodeId("")
         self.user = ANONYMOUS
         self.users: object = None
-        self._relay = relay
-        self._replica = relay.context.replica
+        self._receiver = receiver
+        self._replica = receiver.context.replica
         self._forward: Forward | None = None  # None while idle
         self._is_bundle = self._is_too_large = False
         self._parts: list[bytes] = []
@@ -268,7 +268,7 @@ class ForwardedClient:
         # The run whose reply is arriving in slices, and the number of parts before that reply.
         self._sliced: object = None
         self._whole = 0
-        self._pipeline = open_pipeline(self, relayed_session(relay.context.config))
+        self._pipeline = open_pipeline(self, forwarded_session(receiver.context.config))
         self._pipeline.propose = self._propose
         # It then reports each time that every request has its reply.
         self._pipeline.ending = True
@@ -280,7 +280,7 @@ class ForwardedClient:
 
     def log_in(self, user: int) -> bool:
         """Take a user's current permissions; return False if the client has to log in first."""
-        accounts, session = self._relay.context.accounts, self._pipeline.session
+        accounts, session = self._receiver.context.accounts, self._pipeline.session
         self.users = None
         session.user, session.user_number, session.is_logged_in = DEFAULT, 0, False
         session.acl_checker = None
@@ -313,7 +313,7 @@ class ForwardedClient:
             pipeline.break_off(error)
             return
         if pipeline.backlog.is_stopped:
-            self._relay.waiting[node, forward.number] = self
+            self._receiver.waiting[node, forward.number] = self
         if pipeline.replies.ready or pipeline.dirty or not pipeline.replies.queue:
             pipeline.flush()
 
@@ -365,13 +365,13 @@ class ForwardedClient:
 
     def _reserves_more(self) -> bool:
         """Reserve room for long replies; return False if they get none."""
-        relay, forward = self._relay, self._forward
-        buffer_bytes = relay.context.config.limits.output_buffer_bytes_max
+        receiver, forward = self._receiver, self._forward
+        buffer_bytes = receiver.context.config.limits.output_buffer_bytes_max
         if (
             forward is None
             or self._size > REPLIES_BYTES_MAX + buffer_bytes
-            or not (self.reserved_bytes or relay.writes(forward))
-            or not relay.long_replies.has_room(self._size - self.reserved_bytes)
+            or not (self.reserved_bytes or receiver.writes(forward))
+            or not receiver.long_replies.has_room(self._size - self.reserved_bytes)
         ):
             return False
         self.reserve(self._size)
@@ -379,14 +379,14 @@ class ForwardedClient:
 
     def reserve(self, size: int) -> None:
         """Let the collected replies count with this size among the long ones."""
-        self._relay.long_replies.size_bytes += size - self.reserved_bytes
+        self._receiver.long_replies.size_bytes += size - self.reserved_bytes
         self.reserved_bytes = size
 
     def _send_early(self) -> None:
         """Send the collected replies of an unfinished forward, if they are large or late."""
-        relay, pipeline, forward = self._relay, self._pipeline, self._forward
+        receiver, pipeline, forward = self._receiver, self._pipeline, self._forward
         replies, now_ms = pipeline.replies, pipeline.clock.now_ms()
-        patience_ms = relay.context.config.timing.request_timeout_ms // _EARLY_SHARE
+        patience_ms = receiver.context.config.timing.request_timeout_ms // _EARLY_SHARE
         is_late, whole = now_ms - self._answered_ms >= patience_ms, self._whole
         if (
             forward is None
@@ -396,11 +396,11 @@ class ForwardedClient:
             or self._parts[whole - 1] is NOT_LEADER_REPLY
             or self._replica.store.cluster_version < cluster_version.EARLY_REPLIES
         ):
-            relay.stalled.pop(self, None)
-        elif relay.send_early(self, forward, self._parts[:whole], is_urgent=is_late):
+            receiver.stalled.pop(self, None)
+        elif receiver.send_early(self, forward, self._parts[:whole], is_urgent=is_late):
             del self._parts[:whole]
             self._size, self._whole, self._answered_ms = sum(map(len, self._parts)), 0, now_ms
-        self.writable = self not in relay.stalled
+        self.writable = self not in receiver.stalled
 
     def resume(self) -> None:
         """Try again to send early replies, and go on if they have left."""
@@ -420,7 +420,7 @@ class ForwardedClient:
         return not parts or (
             not self._pipeline.replies.has_unknown
             and self._replica.store.cluster_version >= cluster_version.EARLY_REPLIES
-            and self._relay.send_early(self, forward, parts, is_urgent=True)
+            and self._receiver.send_early(self, forward, parts, is_urgent=True)
         )
 
     def all_answered(self) -> None:
@@ -428,7 +428,7 @@ class ForwardedClient:
         forward = self._forward
         if forward is None:
             return
-        relay, pipeline = self._relay, self._pipeline
+        receiver, pipeline = self._receiver, self._pipeline
         data = b"".join(self._parts)
         if self.reserved_bytes:
             self.reserve(0)
@@ -442,29 +442,29 @@ class ForwardedClient:
         node, is_bundle = self.origin, self._is_bundle
         self._forward, self._parts, self._size = None, [], 0
         if self._answered_ms:
-            relay.stalled.pop(self, None)
+            receiver.stalled.pop(self, None)
             self.writable, self._sliced = True, None
-        if relay.waiting:
-            relay.waiting.pop((node, forward.number), None)
+        if receiver.waiting:
+            receiver.waiting.pop((node, forward.number), None)
         if (
             outcome == ANSWERED
             and not (pipeline.quitting or pipeline.backlog.is_stopped)
-            and len(relay.idle) < IDLE_PIPELINES_MAX
+            and len(receiver.idle) < IDLE_PIPELINES_MAX
         ):
-            relay.idle.append(self)
+            receiver.idle.append(self)
         else:
             self._close()
-        relay.reply(node, forward, outcome, data, is_bundle)
+        receiver.reply(node, forward, outcome, data, is_bundle)
 
     def fail(self) -> None:
         """Send no reply, so that the sender times out: the outcome is unknown."""
         forward, self._forward = self._forward, None
-        self._relay.stalled.pop(self, None)
+        self._receiver.stalled.pop(self, None)
         self.reserve(0)
         if forward is not None:
-            self._relay.waiting.pop((self.origin, forward.number), None)
-        elif self in self._relay.idle:
-            self._relay.idle.remove(self)
+            self._receiver.waiting.pop((self.origin, forward.number), None)
+        elif self in self._receiver.idle:
+            self._receiver.idle.remove(self)
         self._close()
 
     def _close(self) -> None:

@@ -99,7 +99,7 @@ class AclCheck:
         if (
             not isinstance(error, DeniedError)
             or error.refusal.reason == AUTH
-            or pipeline.session.is_relayed
+            or pipeline.session.is_forwarded
             or replica.is_leader
             or not replica.reads.can_read_by_index
             or pipeline.rechecked_request is arguments
@@ -134,7 +134,7 @@ class AclCheck:
         Missing authentication is not recorded: every client starts that way, and some probe.
         """
         session = pipeline.session
-        if not isinstance(error, DeniedError) or session.is_relayed:
+        if not isinstance(error, DeniedError) or session.is_forwarded:
             return
         if error.refusal.reason != AUTH and error.refusal is not UNCONFIRMED:
             self._context.denials.add(

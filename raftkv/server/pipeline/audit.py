@@ -66,7 +66,7 @@ def note_for(observer: Observer, pipeline: RequestPipeline, args: Request) -> No
     client_fields = _client_fields(pipeline)
 
     def note(result: object) -> None:
-        if session.is_relayed:
+        if session.is_forwarded:
             return  # The client's own node logs it.
         for action, branch in actions:
             is_taken = branch is None or _branch_of(result) in (None, branch)
@@ -134,9 +134,9 @@ class AuditedRun(Run):
         self._note(results[0])
         super().resolve(results)
 
-    def relay(self, replies: list[bytes]) -> None:
+    def resolve_encoded(self, replies: list[bytes]) -> None:
         self._note(b"".join(replies))
-        super().relay(replies)
+        super().resolve_encoded(replies)
 
     def fail(self, failure: Failure) -> None:
         """Log the failure, unless the request will be rerouted."""

@@ -69,7 +69,7 @@ class DropWait:
         for drop in [*self.waiting]:
             if reply := self._reply(drop):
                 self.waiting.remove(drop)
-                drop.run.relay_reply([reply])
+                drop.run.resolve_reply([reply])
 
     def _reply(self, drop: _Drop) -> bytes:
         node, now_ms = self._node, self._clock.now_ms()

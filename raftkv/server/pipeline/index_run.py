@@ -19,7 +19,7 @@ def without_once(command: Command) -> Command:
 
 
 class IndexRun(AuditedRun):
-    """Hands a successful drop to `drop_wait`, which completes it with `relay_reply`."""
+    """Hands a successful drop to `drop_wait`, which completes it with `resolve_reply`."""
 
     def __init__(self, pipeline: RequestPipeline, single: Single, note: Note) -> None:
         requests, position, _, command = single
@@ -37,14 +37,14 @@ class IndexRun(AuditedRun):
         else:
             super().resolve(results)
 
-    def relay(self, replies: list[bytes]) -> None:
+    def resolve_encoded(self, replies: list[bytes]) -> None:
         if self._is_waiting:
             self.replies = replies
             self.asker.run_finished(self)
         elif self._must_wait and replies == [OK_BYTES]:
             self._wait(is_applied=False)
         else:
-            super().relay(replies)
+            super().resolve_encoded(replies)
 
     def _wait(self, *, is_applied: bool) -> None:
         self._note(OK)
@@ -54,6 +54,6 @@ class IndexRun(AuditedRun):
 
 def _waits_here(pipeline: RequestPipeline) -> bool:
     context = pipeline.context
-    if not pipeline.session.is_relayed:
+    if not pipeline.session.is_forwarded:
         return not context.leader_tracker.is_witness
     return pipeline.client.origin in [one.id for one in context.replica.configuration.witnesses]

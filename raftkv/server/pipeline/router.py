@@ -30,14 +30,14 @@ class RequestRoute(enum.IntEnum):
     READ = 2  # read linearizably on the leader
     READ_LOCAL = 3  # read the local store, which may be stale
     READ_BY_INDEX = 4  # read the local store once the leader's read index is applied
-    FORWARD = 5  # forward to the leader and relay its reply
+    FORWARD = 5  # forward to the leader and pass on its reply
     REDIRECT = 6  # reply MOVED with the leader's address
     WAIT = 7  # wait for the pipeline's earlier requests
     AWAIT_LEADER = 8  # wait for a leader
     REFUSE_GROWTH = 9  # the dataset has reached maxmemory
     REFUSE_LEADERLESS = 10  # there has been no leader for too long
     REFUSE_DRAINING = 11  # this node is shutting down
-    REFUSE_RELAYED = 12  # forwarded here, but this node is not the leader
+    REFUSE_FORWARDED = 12  # forwarded here, but this node is not the leader
     REFUSE_LOCAL = 13  # forwarded here, but only the client's own node can execute it
     DEFER = 14  # publish after the pipeline's earlier requests, while later ones go on
 
@@ -123,7 +123,7 @@ def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Reques
     """Choose the route of a request."""
     kind, session = spec.kind, pipeline.session
     if kind == _LOCAL:
-        if session.is_relayed:
+        if session.is_forwarded:
             return RequestRoute.REFUSE_LOCAL
         if spec.ordered and pipeline.awaits_answers:
             return RequestRoute.DEFER if spec.is_message else RequestRoute.WAIT
@@ -154,8 +154,8 @@ def reads_locally(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -
 def _route_to_leader(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> RequestRoute:
     """Route a request that needs the leader, on a node that is not the leader."""
     session = pipeline.session
-    if session.is_relayed:
-        return RequestRoute.REFUSE_RELAYED
+    if session.is_forwarded:
+        return RequestRoute.REFUSE_FORWARDED
     if node.leader is None:
         if node.draining:
             return RequestRoute.REFUSE_DRAINING

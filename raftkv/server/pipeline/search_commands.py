@@ -66,11 +66,11 @@ class SearchRun(SlicedRun):
     def resolve(self, results: Sequence[object]) -> None:
         (result,) = results
         if isinstance(result, EncodedReply):
-            self.relay(result)
+            self.resolve_encoded(result)
         elif not isinstance(result, Postponed):
             Run.resolve(self, results)
         elif result.may_be_resent and self._hand_back():
-            self.relay([])
+            self.resolve_encoded([])
         else:
             Run.resolve(self, [result.error])
 

@@ -2,7 +2,7 @@
 
 As in Redis, `notify-keyspace-events` selects the event classes, and whether an event is published
 on `__keyspace@0__:<key>`, `__keyevent@0__:<event>` or both. Every node records the events of the
-commands that it applies (`kv.commands.events`), so they are never relayed. They go to the
+commands that it applies (`kv.commands.events`), so they are never sent to peers. They go to the
 subscribers that may read the key.
 
 Invariant: while `durable-pubsub` is on, a subscriber has got everything up to `position`, or its

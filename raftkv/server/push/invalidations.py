@@ -2,7 +2,7 @@
 
 A `QueuedInvalidation` puts an invalidation in the client's reply queue, after all pending requests.
 A pending read may return a value older than the change, so its reply must arrive first. The reply
-queue treats it like a reply relayed from another node.
+queue treats it like an encoded reply from another node.
 """
 
 from __future__ import annotations

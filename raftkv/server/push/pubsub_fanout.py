@@ -1,4 +1,4 @@
-"""Relays published messages to the subscribers of all nodes, while `durable-pubsub` is off.
+"""Sends published messages to the subscribers of all nodes, while `durable-pubsub` is off.
 
 A message is delivered to local subscribers immediately, and sent to every other member over the
 peer link, once and over one hop. It is not logged and never resent; if a link is down or full, it
@@ -34,7 +34,7 @@ _VERSION = 1
 _FRAME_BYTES = 256 * 1024
 
 
-class PubSubRelay:
+class PubSubFanout:
     """Sends this node's published messages to its peers, and delivers theirs."""
 
     def __init__(

@@ -76,4 +76,4 @@ class PasswordResets:
         """
         first, *others = _RULES
         request = PreparedRequest((b"ACL", b"SETUSER", name, first, b"$" + record, *others))
-        self._requests.submit(request, _NAME, origin, run.relay_reply)
+        self._requests.submit(request, _NAME, origin, run.resolve_reply)

@@ -59,7 +59,7 @@ class SharedSettings:
                 # A member of an earlier release has appeared meanwhile.
                 run.resolve([then(False)])
             else:
-                run.relay_reply(parts)
+                run.resolve_reply(parts)
 
         pairs = (text.encode() for pair in values.items() for text in pair)
         request = [b"RAFT", b"CONFIG", b"SET", *pairs]

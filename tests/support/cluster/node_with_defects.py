@@ -15,7 +15,7 @@ from raftkv.server.blocking.blocked_clients import BlockedClients
 from raftkv.server.clients.runs import Run
 from raftkv.server.forwarding.forward_recovery import LostForwards
 from raftkv.server.push.key_watches import WatchHub
-from raftkv.server.push.pubsub_fanout import PubSubRelay
+from raftkv.server.push.pubsub_fanout import PubSubFanout
 
 payload_being_applied = b""
 
@@ -101,7 +101,7 @@ def plant_in_commands():
 
 def plant_in_server():
     plant(Run, "resolve", lambda run, _: has("slot", run.requests[run.first : run.end]))
-    plant(PubSubRelay, "publish_request", lambda _, words: has("publish", words))
+    plant(PubSubFanout, "publish_request", lambda _, words: has("publish", words))
     plant(LostForwards, "on_forwards_applied", in_entry("carried_out"))
     plant(WatchHub, "turn", in_entry("watches"))
     plant(BlockedClients, "serve", in_entry("blocked"))

@@ -256,14 +256,14 @@ class TestOtherNodes:
         self, level: int, expected: list[int]
     ) -> None:
         versions = []
-        execute = self.leader.listener.service.peers.relay.received
+        execute = self.leader.listener.service.peers.receiver.received
 
         def received(node: NodeId, kind: int, body: bytes) -> None:
             if kind == PEER_FORWARD:
                 versions.append(body[0])
             execute(node, kind, body)
 
-        self.leader.listener.service.peers.relay.received = received
+        self.leader.listener.service.peers.receiver.received = received
         for node in (self.leader, self.behind):
             node.shared.store._keyspace.cluster_version = level
         client = self.behind.client()

@@ -25,7 +25,7 @@ def proxied(**options: Any) -> FrontEnds:
     return FrontEnds(on_follower="proxy", **options)
 
 
-class TestRelay:
+class TestForwards:
     def test_any_node_takes_everything(self) -> None:
         cluster = proxied()
         client = cluster["n2"].client()
@@ -43,7 +43,7 @@ class TestRelay:
         cluster.turn()
         assert bytes(client.transport.written).endswith(b"_\r\n")
 
-    def test_errors_are_relayed(self) -> None:
+    def test_errors_are_passed_on(self) -> None:
         cluster = proxied()
         client = cluster["n2"].client()
         client.send(pipeline("SET a x", "INCR a"))
@@ -570,7 +570,7 @@ class TestLost:
         assert client.replies() == ["UNKNOWN timeout", "NOTAPPLIED earlier command unknown"]
         assert client.transport.closed
 
-    def test_definite_failures_are_relayed(self) -> None:
+    def test_definite_failures_are_passed_on(self) -> None:
         cluster = proxied()
         client = cluster["n2"].client()
         client.send("SET a 1")

@@ -12,7 +12,7 @@ from raftkv.encoding.framing import encode_frame
 from raftkv.kv.catalog.cluster_version import VERSION_3, VERSION_4, VERSION_5
 from raftkv.seams import TIMEOUT
 from raftkv.server.auth.accounts import OPERATOR
-from raftkv.server.forwarding import receiver as relay
+from raftkv.server.forwarding import receiver
 from raftkv.server.forwarding.forward_frames import ANONYMOUS, decode_replies
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.types import NodeId
@@ -154,7 +154,7 @@ class TestBundles:
         assert proxy.leader.client().ask("RPUSH jobs a") == 1
         proxy.round()
         assert proxy.leader.client().ask("LLEN jobs") == 1
-        assert proxy.leader.service.peers.relay.waiting == {}
+        assert proxy.leader.service.peers.receiver.waiting == {}
 
     def test_each_client_finds_its_own_results_in_the_log(self):
         proxy = Proxy()
@@ -193,7 +193,7 @@ class TestBundles:
 
     @pytest.mark.parametrize("version", [VERSION_4, VERSION_5])
     def test_early_replies_match_the_golden_file_from_version_5(self, monkeypatch, version):
-        monkeypatch.setattr(relay, "_EARLY_BYTES", 1)
+        monkeypatch.setattr(receiver, "_EARLY_BYTES", 1)
         proxy = Proxy()
         proxy.leader.shared.store._keyspace.cluster_version = version
         (client,) = proxy.send(pipeline("INCR n", "SCAN 0"))
@@ -205,7 +205,7 @@ class TestBundles:
         assert early == (golden if version == VERSION_5 else [])
 
     def test_results_in_the_log_are_not_used_after_early_replies(self, monkeypatch):
-        monkeypatch.setattr(relay, "_EARLY_BYTES", 1)
+        monkeypatch.setattr(receiver, "_EARLY_BYTES", 1)
         proxy = Proxy()
         (client,) = proxy.send(pipeline("INCR n", "INCRBY m 10"))
         proxy.forward()
@@ -235,7 +235,7 @@ class TestReusedPipelines:
             assert proxy.ask(plain, "HGETALL zero") == [b"f", b"v"]
             assert proxy.ask(other, "KEYS *") == [b"two"]
             assert proxy.ask(plain, "KEYS *") == [b"zero"]
-        assert len(proxy.leader.service.peers.relay.idle) == 1
+        assert len(proxy.leader.service.peers.receiver.idle) == 1
 
     def test_permissions_are_those_of_the_forwards_user_at_that_moment(self):
         leader = Proxy().leader
@@ -260,7 +260,7 @@ class TestReusedPipelines:
             assert write_as(user) == before
             assert admin.ask(f"ACL {change}") in (b"OK", 1)
             assert [write_as(user), write_as(user)] == [after] * 2
-        assert len(leader.service.peers.relay.idle) == 1
+        assert len(leader.service.peers.receiver.idle) == 1
 
     def test_an_unknown_outcome_does_not_reach_the_next_client(self):
         proxy = Proxy()
@@ -285,7 +285,7 @@ class TestReusedPipelines:
         assert next_one.replies() == [[b"jobs", b"a"]]
 
     def test_the_leader_keeps_a_bounded_number_when_a_follower_vanishes(self, monkeypatch):
-        monkeypatch.setattr(relay, "IDLE_PIPELINES_MAX", 3)
+        monkeypatch.setattr(receiver, "IDLE_PIPELINES_MAX", 3)
         proxy = Proxy()
         service = proxy.leader.service
         # Young objects only: the collector of a node does not look at old ones either.
@@ -294,10 +294,10 @@ class TestReusedPipelines:
         try:
             proxy.send(*["INCR n", "BLPOP jobs 0"] * 10)
             proxy.round()
-            assert len(service.peers.relay.waiting) == len(service.blocked) == 10
+            assert len(service.peers.receiver.waiting) == len(service.blocked) == 10
             proxy.leader.listener.peer_down(N2)
-            assert len(service.peers.relay.waiting) == len(service.blocked) == 0
+            assert len(service.peers.receiver.waiting) == len(service.blocked) == 0
             pipelines = [one for one in gc.get_objects(0) if type(one) is RequestPipeline]
-            assert sum(one.context is service.peers.relay.context for one in pipelines) == 3
+            assert sum(one.context is service.peers.receiver.context for one in pipelines) == 3
         finally:
             gc.enable()

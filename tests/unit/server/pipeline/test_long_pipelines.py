@@ -7,8 +7,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.replica.writes import proposals
 from raftkv.resp.encoder import BULKY_ELEMENTS
-from raftkv.server.forwarding import forward_frames
-from raftkv.server.forwarding import receiver as relay
+from raftkv.server.forwarding import forward_frames, receiver
 from tests.support.server.simulated import ServedCluster
 
 VIAS = ("leader", "follower")
@@ -34,7 +33,7 @@ def slow_scripts(monkeypatch):
 @pytest.fixture
 def queue(monkeypatch):
     """A follower's client, and a list that exceeds the limit on one forwarded reply."""
-    monkeypatch.setattr(relay, "REPLIES_BYTES_MAX", 2_000_000)
+    monkeypatch.setattr(receiver, "REPLIES_BYTES_MAX", 2_000_000)
     cluster, client = connect("follower", output_buffer_bytes_max=1_500_000)
     cluster.ask(client, *[(b"RPUSH", b"q", job) for job in JOBS])
     return cluster, client
@@ -49,7 +48,7 @@ def test_large_replies_all_reach_a_followers_client(queue):
 
 def test_large_replies_wait_for_room_on_the_link(queue):
     cluster, client = queue
-    leader = cluster.server("leader").service.peers.relay
+    leader = cluster.server("leader").service.peers.receiver
     leader._network.queued_bytes = lambda _: Limits().peer_queue_bytes_max
     cluster.send(client, *POPS)
     cluster.sim.run(400)
@@ -61,7 +60,7 @@ def test_large_replies_wait_for_room_on_the_link(queue):
 
 def test_large_replies_get_their_turn_on_a_link_that_stays_busy(queue):
     cluster, client = queue
-    links = cluster.server("leader").service.peers.relay._network
+    links = cluster.server("leader").service.peers.receiver._network
     links.queued_bytes = lambda _: Limits().peer_queue_bytes_max // 2
     assert cluster.ask(client, *POPS)[2::3] == [[job] for job in JOBS]
 
@@ -83,7 +82,7 @@ class TestWritesWithLongReplies:
 
     @pytest.fixture
     def jobs(self, monkeypatch):
-        monkeypatch.setattr(relay, "REPLIES_BYTES_MAX", 200_000)
+        monkeypatch.setattr(receiver, "REPLIES_BYTES_MAX", 200_000)
         cluster, client = connect("follower", output_buffer_bytes_max=1_000_000)
         cluster.ask(client, *[(b"RPUSH", b"q", JOB)] * 6)
         return cluster, client
@@ -119,7 +118,7 @@ class TestWritesWithLongReplies:
 
     def test_the_reply_waits_for_a_full_link_and_overtakes_none(self, jobs):
         cluster, client = jobs
-        leader = cluster.server("leader").service.peers.relay
+        leader = cluster.server("leader").service.peers.receiver
         leader._network.queued_bytes = lambda _: Limits().peer_queue_bytes_max
         cluster.send(client, TAKE, "INCR n")
         cluster.sim.run(1000)
@@ -130,7 +129,7 @@ class TestWritesWithLongReplies:
     def test_a_reply_that_keeps_arriving_does_not_time_out(self, jobs, monkeypatch):
         cluster, client = jobs
         monkeypatch.setattr(forward_frames, "REPLY_PIECE_BYTES", 4000)
-        links, sent_ms = cluster.server("leader").service.peers.relay._network, []
+        links, sent_ms = cluster.server("leader").service.peers.receiver._network, []
         send, world = links.send, cluster.sim.world
         links.send = lambda *frame: (sent_ms.append(world.now_ms), send(*frame))
         links.queued_bytes = lambda _: (1 << 30) * (world.now_ms in sent_ms[-1:])
@@ -139,7 +138,7 @@ class TestWritesWithLongReplies:
 
     def test_the_leader_holds_bounded_replies_and_drops_them_with_the_link(self, jobs):
         cluster, client = jobs
-        leader = cluster.server("leader").service.peers.relay
+        leader = cluster.server("leader").service.peers.receiver
         leader._network.queued_bytes = lambda _: Limits().peer_queue_bytes_max
         for _ in range(30):
             other = cluster.client("follower", "app")

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from raftkv.config.schema import Config
-from raftkv.server.clients.session import ConnectionSession, relayed_session
+from raftkv.server.clients.session import ConnectionSession, forwarded_session
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.pipeline.router import RequestRoute, route
 from raftkv.types import Member
@@ -102,16 +102,16 @@ DECISIONS: list[tuple[str, dict[str, object], str, dict[str, bool], RequestRoute
     ("GET a", ALONE, "readonly", {"is_patient": False}, RequestRoute.READ_LOCAL),
     ("SET a 1", {"draining": True}, "", {}, RequestRoute.REFUSE_DRAINING),
     # Another node sent the request for a client of its own.
-    ("SET a 1", LEADER, "relayed", {}, RequestRoute.PROPOSE),
-    ("GET a", FOLLOWER, "relayed", {}, RequestRoute.REFUSE_RELAYED),
-    ("PING", LEADER, "relayed", {}, RequestRoute.REFUSE_LOCAL),
+    ("SET a 1", LEADER, "forwarded", {}, RequestRoute.PROPOSE),
+    ("GET a", FOLLOWER, "forwarded", {}, RequestRoute.REFUSE_FORWARDED),
+    ("PING", LEADER, "forwarded", {}, RequestRoute.REFUSE_LOCAL),
 ]
 
 
 def session_of(setting: str) -> ConnectionSession:
     """Return the session of a client that has set one thing."""
-    if setting == "relayed":
-        return relayed_session(CONFIG)
+    if setting == "forwarded":
+        return forwarded_session(CONFIG)
     session = ConnectionSession(CONFIG)
     session.readonly = setting == "readonly"
     session.proxied = setting == "proxy"
