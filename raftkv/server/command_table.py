@@ -97,6 +97,7 @@ class CommandSpec:
         traits: The `own` field of the catalog row.
         is_audited: Logged with its user and result, and therefore never grouped with others.
         is_message: PUBLISH or SPUBLISH, whose `kind` depends on `durable-pubsub`.
+        names_index: Reads or changes a search index; see `pipeline.search_commands`.
         parse: Converts the arguments of a store command to a `Command`.
         parse_run: Parses many consecutive requests at once; only for the shortest form of the most
             frequent commands.
@@ -137,6 +138,7 @@ class CommandSpec:
         "long_form",
         "low",
         "name",
+        "names_index",
         "once_form",
         "ordered",
         "parse",
@@ -173,6 +175,7 @@ class CommandSpec:
         self.traits = row.traits
         self.is_audited = "audited" in row.traits
         self.is_message = self.name in ("publish", "spublish")
+        self.names_index = "index" in row.traits
         self.kind = int(_kind_of(row))
         self.ordered = "ordered" in row.traits
         self.grows = "denyoom" in row.flags and row.traits.isdisjoint(_GROWING_PERHAPS)
@@ -224,9 +227,14 @@ class CommandSpec:
         return self.kind == _BLOCKING and (self.group != "stream" or block_position(arguments) > 0)
 
     @property
+    def reads_index(self) -> bool:
+        """Whether it reads an index, or is a transaction that does."""
+        return self.names_index and self.kind == Kind.SLICED
+
+    @property
     def is_search(self) -> bool:
         """Whether it reads an index, and may do so in a transaction that only reads."""
-        return self.group == "search" and self.kind == Kind.SLICED and self.name != "ft.cursor"
+        return self.group == "search" and self.reads_index and self.name != "ft.cursor"
 
     def refuse_arity(self) -> CommandError:
         """Return Redis' error for a wrong number of arguments."""
@@ -366,6 +374,7 @@ class CommandTable:
         spec = self.by_command[b"kv"].subcommands[b"exec"]
         form = copy(spec)
         form.kind, form.parse, form.read_form = int(Kind.SLICED), parser, None
+        form.names_index = True
         spec.search_form = form
         self._forms.append(form)
 
@@ -455,6 +464,7 @@ class CommandTable:
             inner.once_form = copy(once)
             inner.once_form.calls = 0
             inner.once_form.is_audited = inner.is_audited
+            inner.once_form.names_index = inner.names_index
             self._forms.append(inner.once_form)
         return inner.once_form
 

@@ -263,7 +263,7 @@ class RequestDispatcher:
         if read_form is not None and not self._leader_tracker.leads and is_one_read(command):
             spec = spec if is_audited(spec, arguments) else read_form
         acl_checker = session.acl_checker
-        if spec.kind == _SLICED or spec.is_audited:
+        if spec.names_index:
             command = for_index(command, spec, pipeline)
         if acl_checker is None:
             return spec, command

@@ -30,6 +30,7 @@ A row has three lines:
   * `outside`: not allowed in a transaction.
   * `may_grow`: grows the dataset only with some options.
   * `audited`: the node logs the user and the outcome.
+  * `index`: names a search index. It must be `sliced` or `audited` too, so that it runs alone.
   * `harmless`: changes nothing, so clients may retry it.
   * `stateful`: changes the state of its connection.
 
@@ -1144,42 +1145,42 @@ JSON.DEBUG|HELP
 
 FT.CREATE index [option ...] SCHEMA field type [argument ...]
     Create a search index on hashes or JSON documents
-    v7 search 8.0.0 O(N); write denyoom noscript; log FT_CREATE; own outside audited
+    v7 search 8.0.0 O(N); write denyoom noscript; log FT_CREATE; own index outside audited
     > i ON HASH PREFIX 1 k: SCHEMA f TAG
 FT.DROPINDEX index [DD]
     Drop a search index, and optionally delete its documents
-    v7 search 8.0.0 O(N); write noscript; log FT_DROPINDEX; own outside audited
+    v7 search 8.0.0 O(N); write noscript; log FT_DROPINDEX; own index outside audited
 FT.ALIASADD alias index
     Give a search index another name
-    v8 search 8.0.0 O(N); write noscript; log FT_ALIASADD; own outside audited
+    v8 search 8.0.0 O(N); write noscript; log FT_ALIASADD; own index outside audited
     > alias i
 FT.ALIASUPDATE alias index
     Add an alias, or move it to another search index
-    v8 search 8.0.0 O(N); write noscript; log FT_ALIASUPDATE; own outside audited
+    v8 search 8.0.0 O(N); write noscript; log FT_ALIASUPDATE; own index outside audited
     > alias i
 FT.ALIASDEL alias
     Remove an alias of a search index
-    v8 search 8.0.0 O(N); write noscript; log FT_ALIASDEL; own outside audited
+    v8 search 8.0.0 O(N); write noscript; log FT_ALIASDEL; own index outside audited
     > alias
 FT.SEARCH index query [option ...]
     Return the documents that match a query
-    v7 search 8.0.0 O(N); readonly noscript; own sliced
+    v7 search 8.0.0 O(N); readonly noscript; own index sliced
     > i * LIMIT 0 1
 FT.AGGREGATE index query [option ...]
     Group, transform and sort the documents that match a query
-    v8 search 8.0.0 O(N); readonly noscript; own sliced
+    v8 search 8.0.0 O(N); readonly noscript; own index sliced
     > i * GROUPBY 1 @f REDUCE COUNT 0
 FT.CURSOR (READ | DEL) index cursor [COUNT count]
     Read the next rows of an aggregation, or discard them
-    v8 search 8.0.0 O(N); readonly noscript; own sliced
+    v8 search 8.0.0 O(N); readonly noscript; own index sliced
     > READ i 1
 FT.HYBRID index SEARCH query option [option ...]
     Combine the results of a text search and of a vector search
-    v8 search 8.4.0 O(N); readonly noscript; own sliced
+    v8 search 8.4.0 O(N); readonly noscript; own index sliced
     > i SEARCH * VSIM @f $v
 FT.INFO index
     Return the definition and the size of a search index
-    v7 search 8.0.0 O(1); readonly noscript; own sliced
+    v7 search 8.0.0 O(1); readonly noscript; own index sliced
 FT._LIST
     List the search indexes
     v7 search 8.0.0 O(N); readonly

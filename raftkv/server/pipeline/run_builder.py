@@ -15,7 +15,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.apply.transactions import is_one_read
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import INDEX_OPCODES, Command
+from raftkv.kv.catalog.opcodes import Command
 from raftkv.seams import Completion
 from raftkv.server.blocking.blocked_clients import BlockedClients, BlockedRun
 from raftkv.server.blocking.requests import blocking_pop
@@ -24,10 +24,10 @@ from raftkv.server.clients.runs import Run, SlicedRun
 from raftkv.server.command_table import INVALID_SPEC, CommandSpec, Kind
 from raftkv.server.pipeline.audit import AuditedRun, note_for
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.index_run import IndexRun, without_once
+from raftkv.server.pipeline.index_run import IndexRun
 from raftkv.server.pipeline.ownership import restrict_scripts
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
-from raftkv.server.pipeline.search_commands import SearchRun, reads_index
+from raftkv.server.pipeline.search_commands import SearchRun
 
 _READ: Final = int(Kind.READ)
 _WRITE: Final = int(Kind.WRITE)
@@ -234,12 +234,12 @@ def run_of(pipeline: RequestPipeline, single: Single) -> Run:
     requests, position, spec, command = single
     if is_audited(spec, requests[position]):
         note = note_for(pipeline.context.observer, pipeline, requests[position])
-        if command and without_once(command)[0] in INDEX_OPCODES:
+        if command and spec.names_index:
             return IndexRun(pipeline, single, note)
         return AuditedRun(pipeline, requests, position, note)
     if spec.kind == _WATCH and pipeline.transaction is not None:
         return WatchRun(pipeline, requests, position, pipeline.transaction)
-    if reads_index(spec):
+    if spec.reads_index:
         return SearchRun(pipeline, requests, position)
     return (SlicedRun if spec.kind == _SLICED else Run)(pipeline, requests, position, position + 1)
 

@@ -11,7 +11,7 @@ from raftkv.kv.catalog.opcodes import INDEX_OPCODES, Command, Opcode
 from raftkv.search.requests import Postponed, Reader
 from raftkv.server.clients.multi import SearchingRequest
 from raftkv.server.clients.runs import Run, SlicedRun
-from raftkv.server.command_table import CommandSpec, Kind
+from raftkv.server.command_table import CommandSpec
 from raftkv.server.pipeline.index_run import without_once
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.types import EncodedReply
@@ -30,7 +30,7 @@ def for_index(command: Command, spec: CommandSpec, pipeline: RequestPipeline) ->
     """
     session, node = pipeline.session, pipeline.context.leader_tracker
     opcode, store = without_once(command)[0], node.replica.store
-    is_search = reads_index(spec)
+    is_search = spec.reads_index
     if session.database and opcode == Opcode.FT_CREATE:
         raise CommandError("Cannot create index on db != 0")
     if session.database and (is_search or opcode in INDEX_OPCODES):
@@ -49,11 +49,6 @@ def for_index(command: Command, spec: CommandSpec, pipeline: RequestPipeline) ->
             waited_ms=numbering.waited_ms, deadline_ms=session.gateway_deadline_ms
         )
     return (*command, reader)
-
-
-def reads_index(spec: CommandSpec) -> bool:
-    """Whether a command reads an index, or is a transaction that does."""
-    return spec.kind == Kind.SLICED and (spec.group == "search" or spec.name == "kv|exec")
 
 
 class SearchRun(SlicedRun):

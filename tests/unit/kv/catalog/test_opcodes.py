@@ -5,7 +5,8 @@ from __future__ import annotations
 from raftkv.kv.apply import dispatch, registry
 from raftkv.kv.catalog import opcodes
 from raftkv.kv.catalog.cluster_version import LAST_RELEASED
-from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.catalog.opcodes import INDEX_OPCODES, SEARCH_OPCODES, Opcode
+from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.commands.operation import NO_KEYS
 from tests.support.repo import GOLDEN_KV
 from tests.tools.golden.write_opcodes import opcode_lines, operand_lines
@@ -50,3 +51,12 @@ def test_sliced_opcodes_are_reads():
     assert not opcodes.is_write((Opcode.GET, b"k"))
     assert opcodes.is_sliced((int(Opcode.KEYS), b"*"))
     assert not opcodes.is_sliced((Opcode.GET, b"k"))
+
+
+def test_the_commands_of_indexes_have_their_trait_and_run_alone() -> None:
+    reads = {opcode.name.replace("_", ".") for opcode in SEARCH_OPCODES}
+    writes = {opcode.name for opcode in INDEX_OPCODES}
+    for row in ROWS:
+        is_of_index = row.name in reads or not writes.isdisjoint(row.logged)
+        assert ("index" in row.traits) == is_of_index, row.name
+        assert not is_of_index or row.traits & {"sliced", "audited"}, row.name
