@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import time
+import subprocess
 from collections import Counter
+from pathlib import Path
 
 import pytest
 
@@ -54,10 +55,13 @@ def test_a_command_that_is_seldom_acknowledged_is_named() -> None:
 
 
 @pytest.mark.slow
-def test_a_cancelled_sweep_starts_no_more_jobs() -> None:
-    hours = spread(time.sleep, [0.1] * 5_000, 2)
-    next(hours)
-    hours.close()  # Ctrl-C has to return, too.
+def test_a_cancelled_sweep_starts_no_more_jobs(tmp_path: Path) -> None:
+    jobs = [["sh", "-c", 'touch "$0"; sleep 0.1', tmp_path / str(one)] for one in range(400)]
+    results = spread(subprocess.call, jobs, 2)
+    assert next(results) == 0
+    results.close()
+    # The few jobs that were already queued for a process cannot be cancelled.
+    assert 0 < len(list(tmp_path.iterdir())) < len(jobs) // 2
 
 
 def test_the_table_is_aligned() -> None:
