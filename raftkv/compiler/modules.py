@@ -32,9 +32,13 @@ COMPILED: Final = _names("""
     kv.commands.streams: entries packing value
     kv.lua: calls dry_run effects interpreter replies runner runtime script_state
     kv.scripts: eval
-    kv.state: batch buckets caches collection database_counts deadline_index edits entries
-    kv.state: entry_memory event_queue flushing history hot_loops keyspace leases memory_accounting
-    kv.state: node_local recent_messages savepoints script_cache sessions system tombstones undo
+    kv.state: batch buckets collection database_counts entries flushing hot_loops keyspace
+    kv.state: savepoints undo
+    kv.state.expiry: deadline_index leases
+    kv.state.history: edits history tombstones
+    kv.state.local: event_queue node_local recent_messages
+    kv.state.memory: entry_memory memory_accounting
+    kv.state.system: caches script_cache sessions system
     node: peers
     observe: latencies
     replica: applier apply context event_loop group_commit housekeeping incremental_work peer_input
@@ -78,7 +82,7 @@ NEVER_COMPILED: Final = {
     "raftkv.kv.algorithms.glob_match": "the stall timer looks for its frames",
     "raftkv.kv.algorithms.interruptible": "the stall timer looks for its frames",
     "raftkv.kv.algorithms.long_string": "reads reference counts",
-    "raftkv.kv.state.lazyfree": "reads reference counts",
+    "raftkv.kv.state.memory.lazyfree": "reads reference counts",
     "raftkv.supervision.stall_timer": "looks for its own frames",
     SAFE_POINT: "exists to enter the interpreter",
     "raftkv.storage.disk": "the disk watchdog looks for its frames",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from raftkv.kv.apply.gateway_sessions import GATEWAY_OWNER
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.node_local import KeyspaceStats
+from raftkv.kv.state.local.node_local import KeyspaceStats
 
 
 class StoreStatus:

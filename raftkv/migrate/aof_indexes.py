@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 from raftkv.kv.commands.index_schema import arguments_of
-from raftkv.kv.state.indexes import Schema
+from raftkv.kv.state.system.indexes import Schema
 from raftkv.migrate.indexes import (
     OTHER_DATABASE,
     SYNONYMS,

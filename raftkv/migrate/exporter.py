@@ -16,10 +16,10 @@ from raftkv.errors import CommandError, NotAppliedError
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.catalog.databases import DATABASES, client_name, database_of, prefix_in
 from raftkv.kv.snapshot.key_reader import KeyReader
-from raftkv.kv.state.edits import type_name
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline
-from raftkv.kv.state.indexes import Definitions
-from raftkv.kv.state.script_cache import ScriptCache
+from raftkv.kv.state.history.edits import type_name
+from raftkv.kv.state.system.indexes import Definitions
+from raftkv.kv.state.system.script_cache import ScriptCache
 from raftkv.kv.store import KvStore
 from raftkv.migrate.indexes import UNNAMED, Named, about, named_in, read_indexes
 from raftkv.migrate.jsonl import staging_key

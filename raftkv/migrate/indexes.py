@@ -16,7 +16,7 @@ from raftkv.encoding.text import printable
 from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.commands.index_schema import arguments_of, parse_schema
 from raftkv.kv.commands.indexes import INDEX_EXISTS, UNKNOWN_INDEX
-from raftkv.kv.state.indexes import Definitions, Schema
+from raftkv.kv.state.system.indexes import Definitions, Schema
 
 
 class Alias(Struct, frozen=True):

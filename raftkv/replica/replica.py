@@ -21,7 +21,7 @@ from raftkv.config.schema import Config
 from raftkv.engine.ready import DiskSpace, Inbound, Proposal, Ready
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.state.entries import Entry
-from raftkv.kv.state.history import History
+from raftkv.kv.state.history.history import History
 from raftkv.replica.applier import Applier
 from raftkv.replica.cluster.cluster_manager import ClusterManager
 from raftkv.replica.cluster.membership import PendingChange

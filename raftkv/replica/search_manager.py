@@ -16,7 +16,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.apply.transactions import commands_inside, with_commands
 from raftkv.kv.catalog.opcodes import SEARCH_OPCODES, AnswerKind, Command, ErrorReply, Opcode
 from raftkv.kv.state.entries import Entry
-from raftkv.kv.state.indexes import Definition, Definitions
+from raftkv.kv.state.system.indexes import Definition, Definitions
 from raftkv.kv.store import KvStore
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.memory.index_memory import IndexMemory

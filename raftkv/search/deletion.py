@@ -8,7 +8,7 @@ from typing import Final
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.entries import Entry
-from raftkv.kv.state.indexes import Definition
+from raftkv.kv.state.system.indexes import Definition
 from raftkv.kv.store import KvStore
 from raftkv.search.documents import InvalidDocumentError, extract, fields_of
 

@@ -20,7 +20,7 @@ from raftkv.kv.json.path_parser import parse_path
 from raftkv.kv.json.scalars import string_of
 from raftkv.kv.json.selection import select
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry
-from raftkv.kv.state.indexes import Field, Schema, Vector
+from raftkv.kv.state.system.indexes import Field, Schema, Vector
 from raftkv.search.steps import Steps
 from raftkv.search.words import decoded
 

@@ -11,7 +11,7 @@ from raftkv.kv.catalog.option_reader import shown
 from raftkv.kv.commands.indexes import UNKNOWN_INDEX
 from raftkv.kv.state.changed_keys import ChangedKeys
 from raftkv.kv.state.entries import Entry
-from raftkv.kv.state.indexes import Definitions, is_indexable
+from raftkv.kv.state.system.indexes import Definitions, is_indexable
 from raftkv.kv.store import KvStore
 from raftkv.search.indexer import Indexer, Shared
 from raftkv.search.query.aggregate_options import CursorOptions

@@ -23,7 +23,7 @@ from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, ErrorReply
 from raftkv.kv.catalog.option_reader import shown
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.entries import Entry
-from raftkv.kv.state.indexes import Schema
+from raftkv.kv.state.system.indexes import Schema
 from raftkv.kv.store import KvStore
 from raftkv.resp.encoder import encode
 from raftkv.search.aggregator import Aggregator

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from raftkv.kv.commands.index_schema import decimal
-from raftkv.kv.state.indexes import Field, Schema
+from raftkv.kv.state.system.indexes import Field, Schema
 from raftkv.types import IndexStatus, Pairs
 
 _FLAGS: Final = "CASESENSITIVE SORTABLE UNF NOSTEM NOINDEX WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING"

@@ -11,7 +11,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.acl.users import User
 from raftkv.kv.catalog.opcodes import ErrorReply
-from raftkv.kv.state.indexes import Schema
+from raftkv.kv.state.system.indexes import Schema
 from raftkv.kv.store import KvStore
 from raftkv.search.query.options import Options
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from itertools import filterfalse
 from typing import Final
 
-from raftkv.kv.state.indexes import Field, Schema
+from raftkv.kv.state.system.indexes import Field, Schema
 
 _STOP_WORDS: Final = """
 a an and are as at be but by for if in into is it no not of on or such that the their then

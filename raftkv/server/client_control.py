@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AUTH, AclRefusal
 from raftkv.kv.acl.users import DEFAULT
-from raftkv.kv.state.sessions import SESSIONS_MAX
+from raftkv.kv.state.system.sessions import SESSIONS_MAX
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import Completion
 from raftkv.server.auth.confirmation import LoginConfirmation

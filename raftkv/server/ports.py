@@ -17,11 +17,11 @@ from raftkv.kv.acl.users import Users
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.lua.host import ScriptHost
 from raftkv.kv.state.entries import Entry
-from raftkv.kv.state.event_queue import EventQueue
-from raftkv.kv.state.history import History
-from raftkv.kv.state.indexes import Definitions
-from raftkv.kv.state.script_cache import ScriptCache
-from raftkv.kv.state.settings import Settings
+from raftkv.kv.state.history.history import History
+from raftkv.kv.state.local.event_queue import EventQueue
+from raftkv.kv.state.system.indexes import Definitions
+from raftkv.kv.state.system.script_cache import ScriptCache
+from raftkv.kv.state.system.settings import Settings
 from raftkv.kv.status import StoreStatus
 from raftkv.replica.node_warnings import Warnings
 from raftkv.replica.ports import ReplicaListener

@@ -17,7 +17,7 @@ from typing import Final
 from raftkv.config.schema import Config
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.guard import GUARD, Baseline, Meter
-from raftkv.kv.state.settings import COMMAND_TIMEOUT, Settings, limit_in_force
+from raftkv.kv.state.system.settings import COMMAND_TIMEOUT, Settings, limit_in_force
 from raftkv.replica.runtime.malloc import trim_heap
 from raftkv.seams import Clock, Observer
 

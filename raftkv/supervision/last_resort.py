@@ -20,7 +20,7 @@ from typing import Final
 
 from raftkv.config.schema import Config
 from raftkv.kv.guard import GUARD
-from raftkv.kv.state.settings import COMMAND_TIMEOUT, Settings, limit_in_force
+from raftkv.kv.state.system.settings import COMMAND_TIMEOUT, Settings, limit_in_force
 from raftkv.seams import Observer
 from raftkv.storage.apply_marker import APPLYING
 from raftkv.supervision.hang_alarm import STANDARD_ERROR, HangAlarm

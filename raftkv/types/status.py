@@ -161,8 +161,8 @@ class Status:
         keys_expiring: Number of keys with a TTL.
         history_oldest_revision: Oldest revision at which the store can be read.
         history_events: Number of changes in the history.
-        history_bytes: Their accounted size; see `raftkv.kv.state.history`.
-        dataset_bytes: Accounted size of all keys; see `kv.state.memory_accounting`.
+        history_bytes: Their accounted size; see `raftkv.kv.state.history.history`.
+        dataset_bytes: Accounted size of all keys; see `kv.state.memory.memory_accounting`.
         dataset_bytes_max: The effective `maxmemory`; 0 for no limit.
         capacity_bytes: The dataset size that the leader and a quorum have memory for; 0 while the
             dataset is far from it.

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import client_name, database_of
-from raftkv.kv.state.event_queue import EventQueue
+from raftkv.kv.state.local.event_queue import EventQueue
 from tests.support.differential.catalog import catalog_of
 from tests.support.differential.draw import BLOCKING
 from tests.support.differential.oracles import Oracle, rows_of

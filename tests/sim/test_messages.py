@@ -2,8 +2,8 @@
 
 import pytest
 
-from raftkv.kv.state.event_queue import EventQueue
-from raftkv.kv.state.recent_messages import RecentMessages
+from raftkv.kv.state.local.event_queue import EventQueue
+from raftkv.kv.state.local.recent_messages import RecentMessages
 from raftkv.server.pipeline.pubsub_waits import PubSubWaits
 from raftkv.server.pipeline.router import RequestRoute
 from raftkv.server.push.event_delivery import EventDelivery

@@ -13,7 +13,7 @@ from raftkv.kv import store
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.settings import limit_dataset
-from raftkv.kv.state.settings import MAXMEMORY
+from raftkv.kv.state.system.settings import MAXMEMORY
 from raftkv.types import MemberRole
 from tests.support.sim.cluster import SimCluster, SimSlot
 from tests.support.sim.faults.versions import Versions

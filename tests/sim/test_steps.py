@@ -17,7 +17,7 @@ from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.streams.entries import ID_IS_SMALL, SETID_IS_SMALL
 from raftkv.kv.commands.streams.groups import NO_STREAM
 from raftkv.kv.json import splices
-from raftkv.kv.state.tombstones import Tombstones
+from raftkv.kv.state.history.tombstones import Tombstones
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import apply_scripts, scripting

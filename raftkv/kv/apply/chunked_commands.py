@@ -25,7 +25,7 @@ from raftkv.kv.catalog.opcodes import (
 )
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Handler, Operation
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.system import CommandChunks
+from raftkv.kv.state.system.system import CommandChunks
 
 # These limits decide what is discarded, and so are part of the log format. This one is how long to
 # wait for the next chunk, in log time.

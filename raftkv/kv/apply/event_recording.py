@@ -15,9 +15,9 @@ from raftkv.kv.apply.registry import OPERATIONS
 from raftkv.kv.catalog.opcodes import MACHINE_ERRORS, Command
 from raftkv.kv.commands.events import Effect, EventRule
 from raftkv.kv.commands.operation import Handler, Keys
-from raftkv.kv.state.event_queue import EventQueue
-from raftkv.kv.state.history import BEFORE
+from raftkv.kv.state.history.history import BEFORE
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.local.event_queue import EventQueue
 
 
 def recording(handlers: Mapping[int, Handler]) -> dict[int, Handler]:

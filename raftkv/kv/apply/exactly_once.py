@@ -44,9 +44,9 @@ from raftkv.kv.catalog.utf8 import utf8_result
 from raftkv.kv.commands.exec_reads import LISTING_OPCODES, rename_listed
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Handler, Operation
 from raftkv.kv.guard import GUARD, uninterruptible
-from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.sessions import FENCED, RESULT_BYTES_MAX, OnceSession, size_of
+from raftkv.kv.state.memory.entry_memory import WRITTEN_BYTES_FREE, AbortError
+from raftkv.kv.state.system.sessions import FENCED, RESULT_BYTES_MAX, OnceSession, size_of
 from raftkv.types import NullArray, Pairs
 
 EXPIRED: Final = "UNKNOWN session expired"

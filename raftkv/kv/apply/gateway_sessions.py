@@ -38,10 +38,10 @@ from raftkv.kv.catalog.opcodes import (
 from raftkv.kv.catalog.utf8 import utf8_result
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Handler, Operation
 from raftkv.kv.guard import GUARD, uninterruptible
-from raftkv.kv.state.history import CHUNK_CHANGES
+from raftkv.kv.state.history.history import CHUNK_CHANGES
 from raftkv.kv.state.hot_loops import execute_sets
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.sessions import (
+from raftkv.kv.state.system.sessions import (
     FENCED,
     RESULT_BYTES_MAX,
     SESSION_BYTES_MAX,

@@ -17,8 +17,8 @@ from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, Opcode
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.state.entries import VALUE, Entry
-from raftkv.kv.state.entry_memory import AbortError
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.memory.entry_memory import AbortError
 
 # A consumer of a stream keeps up if it has at most this many pending entries before it reads.
 _PENDING_ENTRIES_MAX: Final = 100

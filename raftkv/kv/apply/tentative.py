@@ -21,8 +21,8 @@ from raftkv.kv.catalog.opcodes import (
 from raftkv.kv.commands.operation import Handler
 from raftkv.kv.guard import GUARD
 from raftkv.kv.state.entries import Entry
-from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.memory.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.savepoints import Savepoint
 
 # A savepoint cannot undo these; they change no key.

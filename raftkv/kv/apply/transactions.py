@@ -45,10 +45,10 @@ from raftkv.kv.commands.operation import ALL_KEYS, NO_KEYS, Cost, Handler, Opera
 from raftkv.kv.commands.strings import string_of
 from raftkv.kv.guard import GUARD
 from raftkv.kv.state.entries import CREATE_REVISION, MODIFY_REVISION, VERSION, Entry
-from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.memory_accounting import UNLIMITED
-from raftkv.kv.state.sessions import unpack_result
+from raftkv.kv.state.memory.entry_memory import WRITTEN_BYTES_FREE, AbortError
+from raftkv.kv.state.memory.memory_accounting import UNLIMITED
+from raftkv.kv.state.system.sessions import unpack_result
 from raftkv.types import NullArray
 
 _COMPARISONS: Final[dict[int, Callable[[Any, Any], bool]]] = {

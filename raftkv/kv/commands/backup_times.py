@@ -14,8 +14,8 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
-from raftkv.kv.state.backup_times import BackupKind, BackupTimes
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.system.backup_times import BackupKind, BackupTimes
 
 NOT_UPGRADED: Final = (
     "ERR RAFT BACKUP DONE is not available before all members of the cluster have been upgraded: "

@@ -26,8 +26,8 @@ from raftkv.kv.catalog.opcodes import (
 from raftkv.kv.commands.events import Effect, Events, emits_for_target, key_events
 from raftkv.kv.commands.operation import ONE_KEY, Cost, Keys, Operation
 from raftkv.kv.commands.strings import put_string, stored_string, string_of
-from raftkv.kv.state.edits import UNCHANGED
 from raftkv.kv.state.entries import DEADLINE, VALUE
+from raftkv.kv.state.history.edits import UNCHANGED
 from raftkv.kv.state.keyspace import Keyspace
 
 BAD_POSITION: Final = "ERR bit offset is not an integer or out of range"

@@ -18,9 +18,9 @@ from raftkv.kv.catalog.arguments import SYNTAX_ERROR
 from raftkv.kv.catalog.databases import MARK, RESERVED_NAME, parse_database
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Keys, Operation
-from raftkv.kv.state.caches import CacheRules, checked_rule, name_of
 from raftkv.kv.state.entries import DEADLINE, MODIFY_REVISION, VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.system.caches import CacheRules, checked_rule, name_of
 
 NOT_UPGRADED: Final = (
     "ERR caches are not available before all members of the cluster have been upgraded: "

@@ -22,8 +22,8 @@ from raftkv.kv.catalog.opcodes import Command, ExpireFlag, Extension, Opcode
 from raftkv.kv.commands.events import Effect, Events, deadline_events, emits
 from raftkv.kv.commands.operation import ONE_KEY, Cost, Operation
 from raftkv.kv.commands.strings import deadline_after, string_of
-from raftkv.kv.state.edits import UNCHANGED
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline, with_deadline
+from raftkv.kv.state.history.edits import UNCHANGED
 from raftkv.kv.state.keyspace import Keyspace
 
 EXPIRE_NX_CONFLICT: Final = "ERR NX and XX, GT or LT options at the same time are not compatible"

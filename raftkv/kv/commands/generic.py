@@ -34,10 +34,10 @@ from raftkv.kv.catalog.opcodes import OK, Command, CopyFlag, Opcode
 from raftkv.kv.commands.events import Effect, EventRule, Events, deletion_events
 from raftkv.kv.commands.operation import ALL_KEYS, NO_KEYS, ONE_KEY, TWO_KEYS, Cost, Operation
 from raftkv.kv.state.database_counts import stored_keys
-from raftkv.kv.state.edits import type_name as type_name
 from raftkv.kv.state.entries import DEADLINE, VALUE
+from raftkv.kv.state.history.edits import type_name as type_name
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.memory_accounting import bytes_of
+from raftkv.kv.state.memory.memory_accounting import bytes_of
 from raftkv.kv.state.undo import Move
 
 # Limit: SWAPDB renames every key of both databases, and blocks other clients meanwhile.

@@ -27,8 +27,8 @@ from raftkv.kv.commands.expire import is_allowed
 from raftkv.kv.commands.hash_value import Hash, change_expiring, joined, with_times
 from raftkv.kv.commands.hashes import hash_of
 from raftkv.kv.commands.operation import ONE_KEY, Operation
-from raftkv.kv.state.edits import UNCHANGED, Edit
 from raftkv.kv.state.entries import VALUE, Entry
+from raftkv.kv.state.history.edits import UNCHANGED, Edit
 from raftkv.kv.state.keyspace import Keyspace
 
 # Source: t_hash.c of Redis 7.4 and 8.0.

@@ -30,8 +30,8 @@ from raftkv.kv.state.collection import (
     Part,
     change,
 )
-from raftkv.kv.state.edits import UNCHANGED, Edit, is_worth_an_edit
 from raftkv.kv.state.entries import Entry, Shared, own_deadline
+from raftkv.kv.state.history.edits import UNCHANGED, Edit, is_worth_an_edit
 from raftkv.kv.state.keyspace import Keyspace
 
 # Memory accounted per deadline, for its items in `times` and `order`.

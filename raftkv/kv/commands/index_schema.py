@@ -8,7 +8,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.option_reader import OptionReader, shown, unsupported
 from raftkv.kv.json.path_parser import parse_path
-from raftkv.kv.state.indexes import DIMENSIONS_MAX, ELEMENT_BYTES, Field, Schema, Vector
+from raftkv.kv.state.system.indexes import DIMENSIONS_MAX, ELEMENT_BYTES, Field, Schema, Vector
 
 # Limits: the arguments of one definition.
 _BYTES_MAX: Final = 64 * 1024

@@ -16,7 +16,8 @@ from raftkv.kv.commands.caches import awaits_expiry
 from raftkv.kv.commands.index_schema import parse_schema
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Keys, Operation
 from raftkv.kv.state.entries import MODIFY_REVISION
-from raftkv.kv.state.indexes import (
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.system.indexes import (
     ALIASES_MAX,
     INDEXES_MAX,
     Definition,
@@ -24,7 +25,6 @@ from raftkv.kv.state.indexes import (
     index_named,
     unpack_schema,
 )
-from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members
 
 # Clients compare these texts, which have no error code in Redis either.

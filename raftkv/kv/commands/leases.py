@@ -1,8 +1,8 @@
 """Lease commands: grant, renew and revoke leases, and attach keys to them.
 
-Only lease time is used (see `state.leases`). Changing a lease or a binding creates no revision;
-only the removal of keys does. Overwriting a whole key detaches it from its lease, as in etcd, just
-as it clears the TTL. A partial update keeps the binding.
+Only lease time is used (see `state.expiry.leases`). Changing a lease or a binding creates no
+revision; only the removal of keys does. Overwriting a whole key detaches it from its lease, as in
+etcd, just as it clears the TTL. A partial update keeps the binding.
 
 Limits are operands of the command, so that nodes with different settings compute the same result.
 
@@ -25,9 +25,9 @@ from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, Opcode, ValueCondi
 from raftkv.kv.commands.operation import ALL_KEYS, NO_KEYS, ONE_KEY, Cost, Keys, Operation
 from raftkv.kv.commands.strings import set_events, set_if, set_with
 from raftkv.kv.state.collection import charge
-from raftkv.kv.state.entry_memory import AbortError
+from raftkv.kv.state.expiry.leases import LEASE_ID_MAX, Lease
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.leases import LEASE_ID_MAX, Lease
+from raftkv.kv.state.memory.entry_memory import AbortError
 from raftkv.types import NullArray, Pairs
 
 NO_LEASE: Final = "NOLEASE no such lease"

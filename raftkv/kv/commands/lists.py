@@ -42,8 +42,8 @@ from raftkv.kv.commands.events import (
 from raftkv.kv.commands.generic import NO_SUCH_KEY
 from raftkv.kv.commands.operation import ONE_KEY, TWO_KEYS, Cost, Keys, Operation
 from raftkv.kv.state.collection import WRONG_TYPE, Collection, Part, change, charge, positions_of
-from raftkv.kv.state.edits import Edit, is_worth_an_edit
 from raftkv.kv.state.entries import VALUE, Entry
+from raftkv.kv.state.history.edits import Edit, is_worth_an_edit
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import NullArray
 

@@ -7,7 +7,7 @@ from typing import Final
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.recent_messages import CHANNEL, SHARD_CHANNEL
+from raftkv.kv.state.local.recent_messages import CHANNEL, SHARD_CHANNEL
 
 _PUBLISH: Final = int(Opcode.PUBLISH)
 

@@ -22,7 +22,7 @@ from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.commands.strings import string_of
 from raftkv.kv.state.collection import Collection, charge
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, Value, is_string
-from raftkv.kv.state.history import CompactedError
+from raftkv.kv.state.history.history import CompactedError
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members, NullArray, PairList, Pairs
 

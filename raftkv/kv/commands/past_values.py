@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 from raftkv.kv.algorithms import long_string
 from raftkv.kv.commands.hash_value import edited_fields
 from raftkv.kv.commands.json.value import Document
-from raftkv.kv.state.edits import Edit, Edits, Moved, unpack
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, Value, is_string
-from raftkv.kv.state.history import History
+from raftkv.kv.state.history.edits import Edit, Edits, Moved, unpack
+from raftkv.kv.state.history.history import History
 
 # Limit: changes examined per slice; well below 1 ms.
 SLICE_CHANGES: Final = 8192

@@ -21,9 +21,9 @@ from raftkv.kv.commands.operation import NO_KEYS, Operation
 from raftkv.kv.commands.past_values import SLICE_EDITS, Trail, rebuild
 from raftkv.kv.state import key_order
 from raftkv.kv.state.buckets import BUCKET_COUNT
-from raftkv.kv.state.edits import Edits, Moved
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, value_bytes
-from raftkv.kv.state.history import Chunk
+from raftkv.kv.state.history.edits import Edits, Moved
+from raftkv.kv.state.history.history import Chunk
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import LeaderTime, Pairs
 

@@ -43,8 +43,8 @@ from raftkv.kv.state.collection import (
     scan_page,
     store_result,
 )
-from raftkv.kv.state.edits import Edit, is_worth_an_edit
 from raftkv.kv.state.entries import VALUE, Entry
+from raftkv.kv.state.history.edits import Edit, is_worth_an_edit
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members
 

@@ -1,4 +1,4 @@
-"""Commands that change cluster-wide settings; see `state.settings`."""
+"""Commands that change cluster-wide settings; see `state.system.settings`."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.memory_accounting import UNLIMITED
-from raftkv.kv.state.settings import (
+from raftkv.kv.state.memory.memory_accounting import UNLIMITED
+from raftkv.kv.state.system.settings import (
     COMMAND_TIMEOUT,
     DURABLE_PUBSUB,
     FROM_FILES,

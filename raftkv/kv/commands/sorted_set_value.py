@@ -19,8 +19,8 @@ from raftkv.kv.state.collection import (
     Collection,
     Part,
 )
-from raftkv.kv.state.edits import Edit
 from raftkv.kv.state.entries import VALUE, Entry, Shared
+from raftkv.kv.state.history.edits import Edit
 from raftkv.types import PairList
 
 Ranked: TypeAlias = tuple[float, bytes]

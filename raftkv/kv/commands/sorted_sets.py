@@ -44,8 +44,8 @@ from raftkv.kv.state.collection import (
     charge,
     scan_page,
 )
-from raftkv.kv.state.edits import is_worth_an_edit
 from raftkv.kv.state.entries import VALUE, Entry
+from raftkv.kv.state.history.edits import is_worth_an_edit
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import NullArray
 

@@ -39,9 +39,9 @@ from raftkv.kv.commands.events import (
     key_events,
 )
 from raftkv.kv.commands.operation import ALL_KEYS, ONE_KEY, TWO_KEYS, Cost, Keys, Operation
-from raftkv.kv.state.edits import UNCHANGED, Edit
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, Shared, own_deadline
 from raftkv.kv.state.entries import WRONG_TYPE as WRONG_TYPE
+from raftkv.kv.state.history.edits import UNCHANGED, Edit
 from raftkv.kv.state.hot_loops import get, mget
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Pairs

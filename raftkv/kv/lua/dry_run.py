@@ -57,12 +57,12 @@ from raftkv.kv.lua.effects import (
 )
 from raftkv.kv.scripts.eval import with_user
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry
-from raftkv.kv.state.entry_memory import TOO_MUCH_RETURNED
-from raftkv.kv.state.history import History
+from raftkv.kv.state.history.history import History
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.memory.entry_memory import TOO_MUCH_RETURNED
 from raftkv.kv.state.savepoints import Savepoint
-from raftkv.kv.state.sessions import RESULT_BYTES_MAX, pack_result, size_of
-from raftkv.kv.state.system import CommandChunks
+from raftkv.kv.state.system.sessions import RESULT_BYTES_MAX, pack_result, size_of
+from raftkv.kv.state.system.system import CommandChunks
 from raftkv.kv.state.undo import move_to_history
 
 _EXEC: Final = int(Opcode.EXEC)

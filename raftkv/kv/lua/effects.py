@@ -25,11 +25,11 @@ from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, ErrorReply, Opcode
 from raftkv.kv.guard import GUARD
 from raftkv.kv.lua.host import ScriptHost
 from raftkv.kv.scripts.eval import Budget, UndoneError
-from raftkv.kv.state.entry_memory import AbortError
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.memory.entry_memory import AbortError
 from raftkv.kv.state.savepoints import NestedUndo
-from raftkv.kv.state.sessions import size_of
-from raftkv.kv.state.settings import SCRIPT_TIMEOUT, limit_in_force
+from raftkv.kv.state.system.sessions import size_of
+from raftkv.kv.state.system.settings import SCRIPT_TIMEOUT, limit_in_force
 
 if TYPE_CHECKING:
     from raftkv.kv.lua.runner import Runner

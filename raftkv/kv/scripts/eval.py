@@ -20,7 +20,7 @@ from raftkv.kv.catalog.arguments import Parser, check_keys, integer_argument
 from raftkv.kv.catalog.opcodes import Command, Opcode, ScriptKind
 from raftkv.kv.commands.operation import NO_KEYS, Keys, Operation
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.script_cache import digest_of
+from raftkv.kv.state.system.script_cache import digest_of
 
 NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
 # The names of the commands that run a script.

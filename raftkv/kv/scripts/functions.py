@@ -2,7 +2,7 @@
 
 The leader runs a new library's code once to discover its functions (`lua.runner`). It then logs the
 library together with the function list, so that no other node has to run it. Libraries are stored
-with the script cache (`state.script_cache`).
+with the script cache (`state.system.script_cache`).
 
 The operands in the handlers' docstrings are part of the log format.
 """
@@ -25,7 +25,7 @@ from raftkv.kv.rdb.writer import write_string
 from raftkv.kv.scripts.shebang import split_shebang
 from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.script_cache import Library, unpack_library
+from raftkv.kv.state.system.script_cache import Library, unpack_library
 from raftkv.types import Members, Pairs
 
 # The byte that precedes each library in a payload. Source: rdb.h of Redis 7.

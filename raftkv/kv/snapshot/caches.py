@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from raftkv.kv.state.caches import CacheRules, Caches, checked_rule, name_of
+from raftkv.kv.state.system.caches import CacheRules, Caches, checked_rule, name_of
 
 _Piece = tuple[bool, int, list[tuple[int, bytes, int, int]]]
 _DECODER: Final = msgspec.msgpack.Decoder(_Piece)

@@ -32,9 +32,9 @@ from raftkv.kv.snapshot.writer import (
     HistoryMeta,
 )
 from raftkv.kv.state.collection import Collection
-from raftkv.kv.state.edits import Edits, Moved
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry
-from raftkv.kv.state.history import (
+from raftkv.kv.state.history.edits import Edits, Moved
+from raftkv.kv.state.history.history import (
     CHUNK_CHANGES,
     EXPIRE,
     PUT,

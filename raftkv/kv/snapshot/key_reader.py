@@ -19,10 +19,10 @@ from raftkv.kv.snapshot.writer import (
     PIECE_SCRIPTS,
     TYPE_STRING,
 )
-from raftkv.kv.state.caches import Caches
 from raftkv.kv.state.entries import Bucket, Entry
-from raftkv.kv.state.indexes import Definitions
-from raftkv.kv.state.script_cache import ScriptCache
+from raftkv.kv.state.system.caches import Caches
+from raftkv.kv.state.system.indexes import Definitions
+from raftkv.kv.state.system.script_cache import ScriptCache
 
 
 class KeyReader(SnapshotLoader):

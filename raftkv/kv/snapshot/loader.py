@@ -47,17 +47,17 @@ from raftkv.kv.snapshot.writer import (
     TYPE_STRING,
     StateHeader,
 )
-from raftkv.kv.state.backup_times import BackupTimes
 from raftkv.kv.state.buckets import BUCKET_COUNT, bucket_of
 from raftkv.kv.state.collection import Collection
 from raftkv.kv.state.entries import Bucket
-from raftkv.kv.state.history import History
-from raftkv.kv.state.indexes import Definition, Schema
+from raftkv.kv.state.expiry.leases import Lease, fits_snapshot
+from raftkv.kv.state.history.history import History
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.leases import Lease, fits_snapshot
-from raftkv.kv.state.script_cache import digest_of, unpack_library
-from raftkv.kv.state.sessions import OnceSession, unpack_result
-from raftkv.kv.state.settings import checked_setting, with_setting
+from raftkv.kv.state.system.backup_times import BackupTimes
+from raftkv.kv.state.system.indexes import Definition, Schema
+from raftkv.kv.state.system.script_cache import digest_of, unpack_library
+from raftkv.kv.state.system.sessions import OnceSession, unpack_result
+from raftkv.kv.state.system.settings import checked_setting, with_setting
 from raftkv.kv.store import KvStore
 
 _META: Final = msgspec.msgpack.Decoder(StateHeader)

@@ -48,13 +48,13 @@ from raftkv.kv.snapshot.caches import piece_of_caches
 from raftkv.kv.snapshot.strings import BLOCK_KEYS, Block, encode_around, holds_long, string_sections
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.collection import parts_of
-from raftkv.kv.state.edits import Edits, Moved
 from raftkv.kv.state.entries import CREATE_REVISION, VALUE, Bucket, Entry, own_deadline
-from raftkv.kv.state.history import Change, Chunk
+from raftkv.kv.state.history.edits import Edits, Moved
+from raftkv.kv.state.history.history import Change, Chunk
+from raftkv.kv.state.history.tombstones import Row
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.script_cache import ScriptCache, pack_library
-from raftkv.kv.state.sessions import OnceSession, SessionsView, pack_result
-from raftkv.kv.state.tombstones import Row
+from raftkv.kv.state.system.script_cache import ScriptCache, pack_library
+from raftkv.kv.state.system.sessions import OnceSession, SessionsView, pack_result
 from raftkv.kv.state.views import View
 
 FORMAT_VERSION: Final = 5

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.kv.state.entry_memory import EntryUsage
+from raftkv.kv.state.memory.entry_memory import EntryUsage
 
 
 class BatchState:

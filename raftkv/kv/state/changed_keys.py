@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.kv.state.entries import DEADLINE, VALUE
-from raftkv.kv.state.history import Chunk
+from raftkv.kv.state.history.history import Chunk
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.memory_accounting import UNLIMITED, bytes_of
+from raftkv.kv.state.memory.memory_accounting import UNLIMITED, bytes_of
 
 _KEY: Final = 2
 

@@ -15,9 +15,9 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_map
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.catalog.opcodes import Command
-from raftkv.kv.state.edits import Edit
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry
 from raftkv.kv.state.entries import WRONG_TYPE as WRONG_TYPE
+from raftkv.kv.state.history.edits import Edit
 from raftkv.kv.state.keyspace import Keyspace
 
 TOO_MUCH_ASKED: Final = "ERR elements asked for in one pipeline exceed 64 MiB"

@@ -9,8 +9,8 @@ from typing import Final
 
 from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.state.buckets import bucket_of
-from raftkv.kv.state.deadline_index import DeadlineIndex
 from raftkv.kv.state.entries import DEADLINE
+from raftkv.kv.state.expiry.deadline_index import DeadlineIndex
 from raftkv.kv.state.keyspace import Keyspace
 
 # Limit: deadlines sampled for an estimate.

@@ -10,10 +10,10 @@ from raftkv.kv.guard import uninterruptible
 from raftkv.kv.state.buckets import BUCKET_COUNT, bucket_of
 from raftkv.kv.state.database_counts import has_other_databases, key_count, key_counts, stored_keys
 from raftkv.kv.state.database_index import NAMED_MAX, DatabaseIndex
-from raftkv.kv.state.deadline_index import DeadlineIndex, FieldDeadlines
 from raftkv.kv.state.entries import DEADLINE, MODIFY_REVISION, VALUE, Bucket
+from raftkv.kv.state.expiry.deadline_index import DeadlineIndex, FieldDeadlines
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.memory_accounting import bytes_of
+from raftkv.kv.state.memory.memory_accounting import bytes_of
 from raftkv.kv.state.undo import BeforeFlush
 
 # Up to this many keys are removed one by one, so that the history records each removal.

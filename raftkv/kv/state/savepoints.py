@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftkv.kv.state.entry_memory import EntryUsage
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.memory.entry_memory import EntryUsage
 from raftkv.kv.state.undo import UndoRecord
 
 

@@ -15,7 +15,7 @@ from typing import Final
 from raftkv.kv.algorithms.stored_keys import stored_key
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.entries import Bucket
-from raftkv.kv.state.history import History
+from raftkv.kv.state.history.history import History
 
 # Limit: keys replayed per slice while nobody reads; about 1 ms.
 KEPT_UP_SLICE_KEYS: Final = 512

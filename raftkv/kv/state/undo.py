@@ -8,8 +8,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.state.database_index import DatabaseIndex
-from raftkv.kv.state.deadline_index import DeadlineIndex, FieldDeadlines
-from raftkv.kv.state.edits import (
+from raftkv.kv.state.entries import VALUE, Bucket, Entry, Value
+from raftkv.kv.state.expiry.deadline_index import DeadlineIndex, FieldDeadlines
+from raftkv.kv.state.history.edits import (
     ARRAY_OF_ONE,
     EDITS_BYTES_MAX,
     SHORT_BYTES,
@@ -19,11 +20,10 @@ from raftkv.kv.state.edits import (
     outweigh,
     pack,
 )
-from raftkv.kv.state.entries import VALUE, Bucket, Entry, Value
-from raftkv.kv.state.entry_memory import FLUSH_BYTES
-from raftkv.kv.state.history import DELETE, EXPIRE, PUT, History
-from raftkv.kv.state.indexes import Definitions
-from raftkv.kv.state.lazyfree import LazyFree
+from raftkv.kv.state.history.history import DELETE, EXPIRE, PUT, History
+from raftkv.kv.state.memory.entry_memory import FLUSH_BYTES
+from raftkv.kv.state.memory.lazyfree import LazyFree
+from raftkv.kv.state.system.indexes import Definitions
 
 # Intermediate versions are dropped each time this many bytes have been written.
 _UNDO_INTERVAL_BYTES: Final = 16 * 1024 * 1024

@@ -12,10 +12,10 @@ from typing import Final
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.database_index import DatabaseIndex
 from raftkv.kv.state.entries import VALUE, Bucket, Entry, is_string
-from raftkv.kv.state.history import Chunk
-from raftkv.kv.state.lazyfree import LazyFree
-from raftkv.kv.state.leases import LeaseView
-from raftkv.kv.state.system import SystemState
+from raftkv.kv.state.expiry.leases import LeaseView
+from raftkv.kv.state.history.history import Chunk
+from raftkv.kv.state.memory.lazyfree import LazyFree
+from raftkv.kv.state.system.system import SystemState
 
 # Soft limits on the memory that an open view retains: replaced entries (a few hundred bytes each,
 # plus the value), bytes of replaced strings, and old versions of collections that cannot be freed

@@ -13,8 +13,8 @@ from raftkv.backup.restore import PastState, settle_deadlines
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
 from raftkv.kv.commands.hash_value import Hash
 from raftkv.kv.rdb.writer import write_value
-from raftkv.kv.state.caches import Caches
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline, value_bytes
+from raftkv.kv.state.system.caches import Caches
 from raftkv.migrate.backup_keys import TargetKey
 from raftkv.migrate.compare.values import EQUAL, Timing, compare, decoded
 from raftkv.migrate.in_place.markers import ProgressBits, is_marker, read_marker

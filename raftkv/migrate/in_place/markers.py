@@ -24,7 +24,7 @@ from raftkv.kv.catalog.databases import (
     prefix_in,
     prefix_of,
 )
-from raftkv.kv.state.caches import CacheRules
+from raftkv.kv.state.system.caches import CacheRules
 
 _NAME: Final = re.compile(rb"raftkv:restore:(all|[0-9]|1[0-5]):([0-9]{1,20})")
 PROGRESS_PREFIX: Final = b"raftkv:restore:written:"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.kv.state.cache_reads import CacheReads
-from raftkv.kv.state.caches import CacheRules, name_of
+from raftkv.kv.state.local.cache_reads import CacheReads
+from raftkv.kv.state.system.caches import CacheRules, name_of
 from raftkv.kv.store import KvStore
 from raftkv.replica.caches import frames
 from raftkv.replica.caches.evictor import Evictor

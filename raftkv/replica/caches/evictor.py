@@ -7,7 +7,7 @@ from typing import Final
 
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.entries import MODIFY_REVISION
-from raftkv.kv.state.memory_accounting import UNLIMITED
+from raftkv.kv.state.memory.memory_accounting import UNLIMITED
 from raftkv.kv.store import KvStore
 from raftkv.replica.caches.index import CacheIndex, LruOrder
 from raftkv.seams import Completion, Failure

@@ -12,8 +12,8 @@ from operator import itemgetter
 from typing import Final
 
 from raftkv.kv.state.buckets import BUCKET_COUNT
-from raftkv.kv.state.caches import CacheRules
-from raftkv.kv.state.memory_accounting import UNLIMITED
+from raftkv.kv.state.memory.memory_accounting import UNLIMITED
+from raftkv.kv.state.system.caches import CacheRules
 from raftkv.kv.store import KvStore
 
 # Limit: keys that a scan examines per turn, besides as many as caches received in that turn.

@@ -1,7 +1,8 @@
 """Computes how much disk space to reserve for the next snapshot, and how often to check.
 
-A snapshot is never larger than the store's accounted size: `kv.state.memory_accounting` counts more
-per key and element than their encoding takes, and the same holds for history and sessions.
+A snapshot is never larger than the store's accounted size: `kv.state.memory.memory_accounting`
+counts more per key and element than their encoding takes, and the same holds for history and
+sessions.
 """
 
 from __future__ import annotations

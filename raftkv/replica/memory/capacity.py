@@ -18,7 +18,7 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 
 from raftkv.errors import ProtocolError
-from raftkv.kv.state.memory_accounting import UNLIMITED
+from raftkv.kv.state.memory.memory_accounting import UNLIMITED
 
 # The name of each limit, its size, and the memory of the process that counts against it.
 Readings = Sequence[tuple[str, int, int]]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftkv.kv.state.indexes import Schema
+from raftkv.kv.state.system.indexes import Schema
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.memory.capacity import CapacityEstimate, IndexBytes, Readings, margin_of
 from raftkv.search.engine import SearchEngine

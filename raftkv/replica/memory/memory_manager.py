@@ -13,8 +13,8 @@ from typing import Final
 
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.state.entry_memory import OVERSHOOT_BYTES_MAX
-from raftkv.kv.state.memory_accounting import UNLIMITED, headroom_above
+from raftkv.kv.state.memory.entry_memory import OVERSHOOT_BYTES_MAX
+from raftkv.kv.state.memory.memory_accounting import UNLIMITED, headroom_above
 from raftkv.kv.store import KvStore
 from raftkv.replica.cluster.fitness import RECOVERED_MS
 from raftkv.replica.context import ReplicaContext

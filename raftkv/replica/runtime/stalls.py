@@ -23,7 +23,7 @@ from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import PeerBusy
 from raftkv.errors import ProtocolError
 from raftkv.kv.guard import GUARD
-from raftkv.kv.state.settings import COMMAND_TIMEOUT, Settings, limit_in_force
+from raftkv.kv.state.system.settings import COMMAND_TIMEOUT, Settings, limit_in_force
 from raftkv.seams import Clock, Network, Observer
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_BUSY, PEER_RAFT

@@ -17,8 +17,8 @@ from raftkv.config.schema import Config
 from raftkv.engine.core import RaftCore
 from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.catalog.opcodes import GROWING_OPCODES, Command, Opcode
-from raftkv.kv.state.caches import HEADROOM_BYTES, CacheRules
-from raftkv.kv.state.memory_accounting import UNLIMITED, headroom_above
+from raftkv.kv.state.memory.memory_accounting import UNLIMITED, headroom_above
+from raftkv.kv.state.system.caches import HEADROOM_BYTES, CacheRules
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.chunked_proposals import WriteRun
 from raftkv.replica.writes.proposals import Batches

@@ -12,7 +12,7 @@ from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.state.settings import HISTORY_BYTES, HISTORY_REVISIONS, limit_in_force
+from raftkv.kv.state.system.settings import HISTORY_BYTES, HISTORY_REVISIONS, limit_in_force
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration

@@ -15,7 +15,13 @@ from raftkv.config.schema import Config
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.settings import SettingOrigin
-from raftkv.kv.state.settings import DURABLE_PUBSUB, KEYSPACE_EVENTS, MAXMEMORY, UNSET, Settings
+from raftkv.kv.state.system.settings import (
+    DURABLE_PUBSUB,
+    KEYSPACE_EVENTS,
+    MAXMEMORY,
+    UNSET,
+    Settings,
+)
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration, MemberRole

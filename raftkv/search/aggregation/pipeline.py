@@ -8,7 +8,7 @@ from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.option_reader import shown
-from raftkv.kv.state.indexes import Schema
+from raftkv.kv.state.system.indexes import Schema
 from raftkv.search.aggregation import stages
 from raftkv.search.aggregation.expressions import parse_expression
 from raftkv.search.aggregation.reducers import Reduction, parse_reduction

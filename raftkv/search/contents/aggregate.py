@@ -10,7 +10,7 @@ import numpy as np
 
 from raftkv.kv.catalog.option_reader import number_in
 from raftkv.kv.state.entries import Entry
-from raftkv.kv.state.indexes import Schema
+from raftkv.kv.state.system.indexes import Schema
 from raftkv.search.aggregation.pipeline import KEY, SCORE, Pipeline
 from raftkv.search.aggregation.values import Row, Scalar, Stream
 from raftkv.search.contents.arrays import Numbers

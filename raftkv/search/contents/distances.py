@@ -13,7 +13,7 @@ from typing import Any, Final
 import numpy as np
 
 from raftkv.kv.algorithms.geohash import EARTH_RADIUS, Point
-from raftkv.kv.state.indexes import Vector
+from raftkv.kv.state.system.indexes import Vector
 from raftkv.search.contents.arrays import Numbers
 
 _TYPES: Final = {"FLOAT16": "<f2", "FLOAT32": "<f4", "FLOAT64": "<f8", "INT8": "i1", "UINT8": "u1"}

@@ -8,7 +8,7 @@ from typing import Final, TypeAlias, TypeVar
 import numpy as np
 
 from raftkv.kv.state.entries import CREATE_REVISION, DEADLINE, VALUE, Entry
-from raftkv.kv.state.indexes import Field, Schema
+from raftkv.kv.state.system.indexes import Field, Schema
 from raftkv.search.contents.arrays import Mask, picked
 from raftkv.search.contents.rows import RowColumn
 from raftkv.search.contents.terms import TagColumn, TermColumn, TextColumn

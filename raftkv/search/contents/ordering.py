@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from raftkv.kv.state.indexes import Field
+from raftkv.kv.state.system.indexes import Field
 from raftkv.search.contents.arrays import Numbers, picked
 from raftkv.search.contents.index import Index
 from raftkv.search.contents.rows import RowColumn

@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
-from raftkv.kv.state.indexes import Field
+from raftkv.kv.state.system.indexes import Field
 from raftkv.search.contents.arrays import Mask, Numbers, picked
 from raftkv.search.contents.distances import row_type, stored_rows
 from raftkv.search.steps import Steps

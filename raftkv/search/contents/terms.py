@@ -13,7 +13,7 @@ from typing import Final
 import numpy as np
 from sortedcontainers import SortedList
 
-from raftkv.kv.state.indexes import Field
+from raftkv.kv.state.system.indexes import Field
 from raftkv.search.contents.arrays import Numbers
 from raftkv.search.contents.stems import cost_of_stem, may_have_stem, stem_of
 from raftkv.search.steps import CHUNK_ITEMS, Steps, chunks

@@ -9,7 +9,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.geohash import Point
 from raftkv.kv.catalog.option_reader import number_in, shown, unsupported
-from raftkv.kv.state.indexes import Field, Schema
+from raftkv.kv.state.system.indexes import Field, Schema
 from raftkv.search.documents import is_on_map
 from raftkv.search.query import lexer, nodes
 from raftkv.search.query.lexer import AFFIX, PARAMETER, QUOTED, TERMS, WORD, Tokens

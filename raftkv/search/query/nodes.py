@@ -7,7 +7,7 @@ from typing import TypeAlias
 from msgspec import Struct
 
 from raftkv.kv.algorithms.geohash import Point
-from raftkv.kv.state.indexes import Field
+from raftkv.kv.state.system.indexes import Field
 
 Scope: TypeAlias = tuple[Field, ...]
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.state.indexes import Schema
+from raftkv.kv.state.system.indexes import Schema
 from raftkv.search.query import lexer, nodes
 from raftkv.search.query.conditions import Conditions, filter_of
 from raftkv.search.query.lexer import Tokens

@@ -16,7 +16,7 @@ from typing import Final
 from raftkv.kv.acl.requests import requests_in
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.kv.scripts.eval import SCRIPT_COMMANDS
-from raftkv.kv.state.script_cache import ScriptCache
+from raftkv.kv.state.system.script_cache import ScriptCache
 from raftkv.resp.elements import split_values
 from raftkv.seams import Failure
 from raftkv.server.clients.reply_queue import ReplyQueue

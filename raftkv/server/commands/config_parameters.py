@@ -26,7 +26,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.kv.commands.settings import logged_value
 from raftkv.kv.state.collection import LISTPACK_BYTES_MAX, LISTPACK_ENTRIES_MAX
-from raftkv.kv.state.settings import (
+from raftkv.kv.state.system.settings import (
     DURABLE_PUBSUB,
     HISTORY_BYTES,
     HISTORY_REVISIONS,

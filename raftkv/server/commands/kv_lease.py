@@ -19,7 +19,7 @@ from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, check_keys
 from raftkv.kv.catalog.opcodes import Command, Opcode, ValueCondition
 from raftkv.kv.commands.strings import parse_set
-from raftkv.kv.state.leases import LEASE_ID_MAX, TTL_MS_MAX, TTL_MS_MIN
+from raftkv.kv.state.expiry.leases import LEASE_ID_MAX, TTL_MS_MAX, TTL_MS_MIN
 from raftkv.server.command_table import printable
 
 # Limit: ids per page of KV LEASE LIST.

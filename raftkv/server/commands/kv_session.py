@@ -16,7 +16,7 @@ from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import NOT_AN_INTEGER, SYNTAX_ERROR
 from raftkv.kv.catalog.key_specs import ONCE_ARGS
 from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Command, Opcode
-from raftkv.kv.state.sessions import TTL_MS_DEFAULT, TTL_MS_MAX, TTL_MS_MIN
+from raftkv.kv.state.system.sessions import TTL_MS_DEFAULT, TTL_MS_MAX, TTL_MS_MIN
 from raftkv.server.command_table import CommandTable, Kind
 
 _ONCE: Final = int(Opcode.ONCE)

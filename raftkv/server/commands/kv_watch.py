@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, check_key
-from raftkv.kv.state.history import CompactedError
+from raftkv.kv.state.history.history import CompactedError
 from raftkv.server.command_table import printable
 from raftkv.server.commands.context import CommandContext
 

@@ -15,7 +15,7 @@ from typing import Final
 from msgspec import Struct
 
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.state.indexes import index_named
+from raftkv.kv.state.system.indexes import index_named
 from raftkv.resp.encoder import OK_BYTES, encode_error
 from raftkv.seams import Clock, Failure
 from raftkv.server.clients.runs import Run

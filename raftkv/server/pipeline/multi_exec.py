@@ -10,7 +10,7 @@ from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply
-from raftkv.kv.state.settings import COMMAND_TIMEOUT, limit_in_force
+from raftkv.kv.state.system.settings import COMMAND_TIMEOUT, limit_in_force
 from raftkv.resp.encoder import OK_BYTES, encode
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.clients.multi import (

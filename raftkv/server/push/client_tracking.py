@@ -24,7 +24,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.catalog.databases import client_name, prefix_of
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.lua.host import CallListener
-from raftkv.kv.state.history import Change
+from raftkv.kv.state.history.history import Change
 from raftkv.seams import Completion
 from raftkv.server.clients.request_hooks import HookOrder
 from raftkv.server.command_table import CommandTable

@@ -11,7 +11,7 @@ from raftkv.config.schema import Limits
 from raftkv.errors import format_traceback
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.commands.messages import message_command
-from raftkv.kv.state.settings import DURABLE_PUBSUB
+from raftkv.kv.state.system.settings import DURABLE_PUBSUB
 from raftkv.server.clients.memory_budget import MemoryBudget
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.push.absent_subscribers import AbsentSubscribers

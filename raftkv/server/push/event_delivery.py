@@ -18,8 +18,8 @@ from typing import Final
 from raftkv.config.event_flags import normalize_event_flags
 from raftkv.errors import format_traceback
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
-from raftkv.kv.state.event_queue import EventQueue
-from raftkv.kv.state.recent_messages import (
+from raftkv.kv.state.local.event_queue import EventQueue
+from raftkv.kv.state.local.recent_messages import (
     KEYEVENT,
     KEYSPACE,
     SHARD_CHANNEL,

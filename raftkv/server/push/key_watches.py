@@ -24,7 +24,7 @@ from itertools import groupby
 from typing import Final
 
 from raftkv.kv.state.entries import Entry
-from raftkv.kv.state.history import Change, CompactedError, History, revision_of
+from raftkv.kv.state.history.history import Change, CompactedError, History, revision_of
 from raftkv.server.push import watch_messages
 from raftkv.server.push.watch_index import KeyWatch, Watcher, WatchIndex
 from raftkv.server.push.watched_strings import Rebuilding, WatchedStrings, lacks_string

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import struct
 
-from raftkv.kv.state.recent_messages import end_of_entry
+from raftkv.kv.state.local.recent_messages import end_of_entry
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
 from raftkv.server.push.pubsub import Subscriptions

@@ -21,7 +21,7 @@ import msgspec
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.glob_match import check_pattern
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.state.settings import logs_messages
+from raftkv.kv.state.system.settings import logs_messages
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
 from raftkv.server.push.channel_patterns import Patterns

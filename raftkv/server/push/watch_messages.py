@@ -21,7 +21,7 @@ from typing import Final
 
 from raftkv.kv.catalog.databases import client_name
 from raftkv.kv.state.entries import VALUE, Value, is_string
-from raftkv.kv.state.history import Change
+from raftkv.kv.state.history.history import Change
 from raftkv.resp.encoder import NULL_2, NULL_3, encode_bulk
 
 _ACTIONS: Final = tuple(map(encode_bulk, (b"put", b"delete", b"expire")))

@@ -16,9 +16,9 @@ from typing import Final, TypeAlias
 from raftkv.kv.algorithms.long_string import SHORT_BYTES_MAX, String
 from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.commands.past_values import SLICE_CHANGES, SLICE_EDITS, trail_of, versions
-from raftkv.kv.state.edits import Edits, Moved
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, is_string
-from raftkv.kv.state.history import Change, CompactedError, History
+from raftkv.kv.state.history.edits import Edits, Moved
+from raftkv.kv.state.history.history import Change, CompactedError, History
 
 # Limit: bytes of the versions kept from one rebuild, and from all. Beyond `SHORT_BYTES_MAX`, the
 # versions of a string share their pieces.

@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
-from raftkv.kv.state.recent_messages import POSITIONS_PER_ENTRY
+from raftkv.kv.state.local.recent_messages import POSITIONS_PER_ENTRY
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp.gateway_frames import encode_frame
 from raftkv.seams import Failure

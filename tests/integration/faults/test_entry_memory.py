@@ -131,7 +131,7 @@ def test_the_nodes_replay_a_pipeline_of_setbits(cluster):
     assert cluster.wait_for_leader().call("BITCOUNT", "b") == 1001
 
 
-@pytest.mark.long  # repeats tests/unit/kv/state/test_lazyfree.py
+@pytest.mark.long  # repeats tests/unit/kv/state/memory/test_lazyfree.py
 @pytest.mark.parametrize("removal", [("FLUSHALL",), ("FLUSHDB",), ("DEL", "far0")], ids=" ".join)
 def test_a_follower_catches_up_with_removals_in_separate_entries(cluster, removal):
     cluster.heal()

@@ -8,9 +8,9 @@ from raftkv.kv import store
 from raftkv.kv.apply import exactly_once, registry, transactions
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.guard import GUARD
-from raftkv.kv.state.history import History
+from raftkv.kv.state.history.history import History
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.sessions import Sessions
+from raftkv.kv.state.system.sessions import Sessions
 from raftkv.server.blocking.blocked_clients import BlockedClients
 from raftkv.server.clients.runs import Run
 from raftkv.server.forwarding.forward_recovery import LostForwards

@@ -5,7 +5,7 @@ import functools
 
 from raftkv.errors import CommandError
 from raftkv.kv.commands.index_schema import arguments_of, parse_schema
-from raftkv.kv.state.indexes import unpack_schema
+from raftkv.kv.state.system.indexes import unpack_schema
 from tests.support.fuzz.target import Target
 from tests.support.kv.searched_store import SearchedStore, floats
 

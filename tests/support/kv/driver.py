@@ -18,10 +18,10 @@ from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.collection import Collection
-from raftkv.kv.state.edits import Edits, type_name
-from raftkv.kv.state.history import KeyChangeKind, change_bytes
+from raftkv.kv.state.history.edits import Edits, type_name
+from raftkv.kv.state.history.history import KeyChangeKind, change_bytes
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.memory_accounting import bytes_of
+from raftkv.kv.state.memory.memory_accounting import bytes_of
 from raftkv.kv.store import KvStore
 
 

@@ -8,9 +8,9 @@ from typing import Any
 from raftkv.kv.algorithms import persistent_map
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.commands import mvcc_reads
-from raftkv.kv.state.edits import Edits, type_name
 from raftkv.kv.state.entries import Entry, value_bytes
-from raftkv.kv.state.history import Change
+from raftkv.kv.state.history.edits import Edits, type_name
+from raftkv.kv.state.history.history import Change
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply, finish
 

@@ -9,7 +9,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.lua.effects import Scripting
-from raftkv.kv.state import history
+from raftkv.kv.state.history import history
 from raftkv.kv.store import KvStore
 from tests.support.kv.commands import command
 from tests.support.kv.driver import check_invariants, rehearsed, scripting, snapshot_bytes

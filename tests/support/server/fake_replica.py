@@ -17,7 +17,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.state.entries import Entry
-from raftkv.kv.state.history import History
+from raftkv.kv.state.history.history import History
 from raftkv.kv.store import KvStore
 from raftkv.replica.node_warnings import Warnings
 from raftkv.replica.ports import ReplicaListener

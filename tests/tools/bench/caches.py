@@ -23,7 +23,7 @@ from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from raftkv.kv.state.memory_accounting import bytes_of
+from raftkv.kv.state.memory.memory_accounting import bytes_of
 from tests.support.cluster.processes import PATIENT, WAIT_S, ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
 from tests.tools.bench.harness.loads import VALUE_BYTES, bench_command, run_program

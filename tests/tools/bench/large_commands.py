@@ -32,7 +32,7 @@ from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import WRITE_OPCODES, ErrorReply, Opcode
 from raftkv.kv.lua.dry_run import has_script
-from raftkv.kv.state.script_cache import digest_of
+from raftkv.kv.state.system.script_cache import digest_of
 from raftkv.kv.store import KvStore
 from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.wire import ReplyError, Wire, encode

@@ -10,7 +10,7 @@ from raftkv.backup.restore import PastState
 from raftkv.config.cache_rules import CacheRule
 from raftkv.errors import DamagedDataError
 from raftkv.kv.catalog.databases import prefix_of
-from raftkv.kv.state.caches import CacheRules, Caches
+from raftkv.kv.state.system.caches import CacheRules, Caches
 from raftkv.migrate.in_place.differences import Differences, PastKeys
 from raftkv.migrate.in_place.markers import Marker, ProgressBits, is_marker, read_marker
 from raftkv.migrate.in_place.snapshots import ClusterSnapshot

@@ -8,8 +8,8 @@ from typing import Any, Final
 from raftkv.errors import CommandError
 from raftkv.kv.json import splices
 from raftkv.kv.state.collection import Collection, Part
-from raftkv.kv.state.edits import Edit
 from raftkv.kv.state.entries import DEADLINE, VALUE, WRONG_TYPE, Entry
+from raftkv.kv.state.history.edits import Edit
 from raftkv.kv.state.keyspace import Keyspace
 
 # Part of the snapshot format.

@@ -17,8 +17,8 @@ from raftkv.kv.commands.streams.packing import Id
 from raftkv.kv.commands.streams.references import POLICIES, pending_by_group, referenced
 from raftkv.kv.commands.streams.value import Stream, joined, stream_of
 from raftkv.kv.state.collection import change
-from raftkv.kv.state.edits import Edit
 from raftkv.kv.state.entries import VALUE
+from raftkv.kv.state.history.edits import Edit
 from raftkv.kv.state.keyspace import Keyspace
 
 BAD_ID_COUNT: Final = "ERR Number of IDs must be a positive integer"

@@ -27,8 +27,8 @@ from raftkv.kv.commands.streams.packing import (
     unpack_all,
 )
 from raftkv.kv.state.collection import WRONG_TYPE, Collection, Part
-from raftkv.kv.state.edits import Edit, is_worth_an_edit
 from raftkv.kv.state.entries import VALUE, Entry
+from raftkv.kv.state.history.edits import Edit, is_worth_an_edit
 
 Edited: TypeAlias = "tuple[Stream, Edit | None]"
 

@@ -17,7 +17,7 @@ from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.operation import Handler
 from raftkv.kv.state.entries import DEADLINE, MODIFY_REVISION, VALUE
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.memory_accounting import UNLIMITED, bytes_of
+from raftkv.kv.state.memory.memory_accounting import UNLIMITED, bytes_of
 from raftkv.kv.store import KvStore
 from raftkv.replica.apply import replay_entry
 from tests.support.sim.caches.clients import KEYS, NAMES

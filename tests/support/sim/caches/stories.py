@@ -10,7 +10,7 @@ import pytest
 from raftkv.config.cache_rules import CacheRule
 from raftkv.kv import store
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.state import caches
+from raftkv.kv.state.system import caches
 from raftkv.replica.caches import evictor, index
 from raftkv.replica.writes import headroom
 from tests.support.sim.caches.audit import Audit

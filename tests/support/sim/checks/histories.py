@@ -11,7 +11,7 @@ import zlib
 from itertools import groupby
 from typing import Any
 
-from raftkv.kv.state.history import Change, History, revision_of
+from raftkv.kv.state.history.history import Change, History, revision_of
 from raftkv.kv.store import KvStore
 
 EVERYTHING = 1 << 30

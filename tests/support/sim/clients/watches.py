@@ -21,9 +21,9 @@ from typing import Any, NamedTuple
 import hiredis
 
 from raftkv.kv.catalog.databases import database_of
-from raftkv.kv.state.edits import type_name
 from raftkv.kv.state.entries import is_string
-from raftkv.kv.state.history import Change, CompactedError
+from raftkv.kv.state.history.edits import type_name
+from raftkv.kv.state.history.history import Change, CompactedError
 from raftkv.kv.store import KvStore
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.watch_index import KeyWatch

@@ -29,7 +29,7 @@ from raftkv.kv.catalog.opcodes import (
 )
 from raftkv.kv.state.collection import Collection
 from raftkv.kv.state.entries import is_string
-from raftkv.kv.state.memory_accounting import bytes_of
+from raftkv.kv.state.memory.memory_accounting import bytes_of
 from raftkv.kv.store import KvStore
 from raftkv.replica.reads.expiry import CANNOT_EXPIRE
 from raftkv.seams import NOT_LEADER, Failure

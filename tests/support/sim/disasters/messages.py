@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.gateway.resume import conversation
 from raftkv.gateway.resume.session_pool import SessionPool
-from raftkv.kv.state import recent_messages
+from raftkv.kv.state.local import recent_messages
 from raftkv.resp import gateway_frames as frames
 from raftkv.server.push import event_delivery
 from tests.support.cluster.wire import take_replies

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.state.history import CompactedError
+from raftkv.kv.state.history.history import CompactedError
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.watch_index import KeyWatch
 from tests.support.sim.cluster import SimCluster, SimSlot, Violation

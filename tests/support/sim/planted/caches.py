@@ -15,11 +15,11 @@ from raftkv.kv.catalog.databases import MARK
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands import caches
 from raftkv.kv.commands.operation import Handler
-from raftkv.kv.state.caches import CacheRules, Caches
 from raftkv.kv.state.changed_keys import ChangedKeys
 from raftkv.kv.state.entries import DEADLINE, MODIFY_REVISION, VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.savepoints import Savepoint
+from raftkv.kv.state.system.caches import CacheRules, Caches
 from raftkv.kv.store import KvStore
 from raftkv.replica.caches.seed import SeedProposal
 from tests.support.sim.caches.rules import victims_of

@@ -28,7 +28,7 @@ from raftkv.engine.messages import Append, Heartbeat
 from raftkv.engine.witnesses import Witnesses
 from raftkv.kv.acl.users import Users
 from raftkv.kv.catalog.opcodes import USER_OPCODES, Opcode
-from raftkv.kv.state.history import History
+from raftkv.kv.state.history.history import History
 from raftkv.kv.store import KvStore
 from raftkv.replica.cluster import membership
 from raftkv.replica.snapshots import compactor

@@ -7,7 +7,7 @@ from typing import Any
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.snapshot.history import HistoryLoader
 from raftkv.kv.snapshot.writer import HistoryMeta
-from raftkv.kv.state.history import EXPIRE, History
+from raftkv.kv.state.history.history import EXPIRE, History
 from raftkv.replica.writes.history_compaction import HistoryCompaction
 from tests.support.sim.planted.registry import patch_bug
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from raftkv.kv.apply import exactly_once
 from raftkv.kv.snapshot import writer
-from raftkv.kv.state.sessions import FENCED, OnceSession, Sessions
+from raftkv.kv.state.system.sessions import FENCED, OnceSession, Sessions
 from tests.support.sim.planted.registry import patch_bug
 
 _FREE_BELOW = Sessions.free_below

@@ -7,7 +7,7 @@ from typing import Any
 from raftkv.engine.ready import KIND_COMMANDS
 from raftkv.kv.apply.batch_codec import decode_batch
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.state.history import PUT, CompactedError, History
+from raftkv.kv.state.history.history import PUT, CompactedError, History
 from raftkv.replica.replica import Replica
 from raftkv.server.push import key_watches
 from raftkv.server.push.key_watches import WatchHub

@@ -13,8 +13,8 @@ from raftkv.kv.apply.chunked_commands import whole_handler
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.operation import Handler
-from raftkv.kv.state.indexes import unpack_schema
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.system.indexes import unpack_schema
 from raftkv.kv.store import KvStore
 from raftkv.replica.apply import replay_entry
 from tests.support.sim.cluster import SimCluster, Violation

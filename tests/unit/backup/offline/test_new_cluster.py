@@ -17,7 +17,7 @@ from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig
 from raftkv.errors import ConfigError, DamagedDataError, RaftKvError
 from raftkv.kv.apply.chunked_commands import cut
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.state.history import CompactedError
+from raftkv.kv.state.history.history import CompactedError
 from raftkv.kv.store import KvStore
 from raftkv.replica.recovery import recover
 from raftkv.storage.encryption_keys import NO_KEYS, KeyRing, make_key

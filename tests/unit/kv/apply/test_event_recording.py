@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from raftkv.kv.apply.chunked_commands import cut
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
-from raftkv.kv.state import event_queue
-from raftkv.kv.state.event_queue import EventQueue
+from raftkv.kv.state.local import event_queue
+from raftkv.kv.state.local.event_queue import EventQueue
 from tests.support.differential.store_under_test import StoreUnderTest
 from tests.support.kv.driver import apply, take_events, words
 

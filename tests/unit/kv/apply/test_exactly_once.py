@@ -29,8 +29,8 @@ from raftkv.kv.snapshot.writer import (
     PIECE_META,
     PIECE_SESSIONS,
 )
-from raftkv.kv.state import sessions
-from raftkv.kv.state.sessions import FENCED, RESULT_BYTES_MAX, WINDOW_NUMBERS_MAX
+from raftkv.kv.state.system import sessions
+from raftkv.kv.state.system.sessions import FENCED, RESULT_BYTES_MAX, WINDOW_NUMBERS_MAX
 from raftkv.kv.store import KvStore
 from raftkv.types import NullArray, Pairs
 from tests.support.kv.driver import (

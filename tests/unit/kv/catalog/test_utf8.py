@@ -8,7 +8,7 @@ from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.state.sessions import RESULT_BYTES_MAX, size_of
+from raftkv.kv.state.system.sessions import RESULT_BYTES_MAX, size_of
 from raftkv.kv.store import KvStore
 from tests.support.kv.commands import multi
 from tests.support.kv.driver import (

@@ -10,10 +10,10 @@ from raftkv.kv.catalog.databases import MARK, prefix_of
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OUT_OF_MEMORY, ErrorReply, Opcode
 from raftkv.kv.commands.caches import NOT_UPGRADED, TOO_MANY_RULES, parse_raft_cache
 from raftkv.kv.commands.generic import OTHER_CACHE_RULES
-from raftkv.kv.state.cache_reads import NAMES_BYTES_MAX, CacheReads
-from raftkv.kv.state.caches import CacheRules
-from raftkv.kv.state.event_queue import EventQueue
-from raftkv.kv.state.history import DELETE
+from raftkv.kv.state.history.history import DELETE
+from raftkv.kv.state.local.cache_reads import NAMES_BYTES_MAX, CacheReads
+from raftkv.kv.state.local.event_queue import EventQueue
+from raftkv.kv.state.system.caches import CacheRules
 from raftkv.kv.store import EXPIRE_SLICE_KEYS
 from raftkv.replica.writes.witness_store import WitnessStore
 from tests.support.kv.commands import command, grant

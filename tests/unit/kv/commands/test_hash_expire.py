@@ -11,7 +11,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.hash_value import ExpiringHash
-from raftkv.kv.state.history import EXPIRE, PUT
+from raftkv.kv.state.history.history import EXPIRE, PUT
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from tests.support.cases import first_short
 from tests.support.kv.commands import parsed

@@ -12,9 +12,9 @@ from raftkv.kv.algorithms.persistent_map import LEAF_MAX
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
 from raftkv.kv.commands import past_values
-from raftkv.kv.state.edits import Edits
 from raftkv.kv.state.entries import VALUE
-from raftkv.kv.state.history import BEFORE
+from raftkv.kv.state.history.edits import Edits
+from raftkv.kv.state.history.history import BEFORE
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.commands import command

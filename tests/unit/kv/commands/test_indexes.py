@@ -8,8 +8,8 @@ from raftkv.kv.catalog.cluster_version import SEARCH_INDEXES
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.index_schema import arguments_of, parse_schema
 from raftkv.kv.commands.indexes import INDEX_EXISTS, UNKNOWN_INDEX
-from raftkv.kv.state.indexes import ALIASES_MAX, INDEXES_MAX
-from raftkv.kv.state.sessions import RESULT_BYTES_MAX
+from raftkv.kv.state.system.indexes import ALIASES_MAX, INDEXES_MAX
+from raftkv.kv.state.system.sessions import RESULT_BYTES_MAX
 from tests.support.kv.driver import (
     check_invariants,
     load_snapshot,

@@ -16,7 +16,7 @@ from raftkv.kv.catalog.cluster_version import NEWEST, VERSION_3
 from raftkv.kv.catalog.opcodes import WRITE_OPCODES, ErrorReply, Opcode
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.snapshot.writer import PIECE_BYTES_MAX
-from raftkv.kv.state.event_queue import EventQueue
+from raftkv.kv.state.local.event_queue import EventQueue
 from raftkv.server.commands.registry import standard_commands
 from tests.support.cases import first_short
 from tests.support.kv.commands import LIMITS, command, multi

@@ -11,7 +11,7 @@ from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.sorted_set_value import SortedSet
-from raftkv.kv.state.edits import pack, unpack
+from raftkv.kv.state.history.edits import pack, unpack
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.commands import multi, parsed

@@ -14,7 +14,7 @@ from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.streams.packing import PACKED_BYTES_MAX
-from raftkv.kv.state import edits
+from raftkv.kv.state.history import edits
 from tests.support.cases import first_short
 from tests.support.differential.draw import Draw
 from tests.support.differential.streams import KEYS, newer_stream_request, stream_request

@@ -9,7 +9,8 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode, RangeReadFlag
 from raftkv.kv.commands.leases import LEASE_EXISTS
 from raftkv.kv.lua.effects import ScriptClock, Scripting
-from raftkv.kv.state import memory_accounting, sessions
+from raftkv.kv.state.memory import memory_accounting
+from raftkv.kv.state.system import sessions
 from raftkv.kv.store import EXPIRE_SLICE_KEYS
 from tests.support.kv.commands import LIMITS, command, grant, leased_set, multi
 from tests.support.kv.driver import apply, rehearsed, snapshot_bytes

@@ -12,7 +12,7 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.lua.effects import ScriptClock, Scripting
-from raftkv.kv.state.script_cache import EVAL_SCRIPTS_MAX, digest_of
+from raftkv.kv.state.system.script_cache import EVAL_SCRIPTS_MAX, digest_of
 from raftkv.kv.store import KvStore
 from raftkv.types import Members, Pairs
 from tests.support.kv.commands import LIMITS, command

@@ -10,8 +10,9 @@ from raftkv.errors import CommandError
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.lua.effects import ScriptClock, Scripting
-from raftkv.kv.state import collection, script_cache
-from raftkv.kv.state.script_cache import digest_of
+from raftkv.kv.state import collection
+from raftkv.kv.state.system import script_cache
+from raftkv.kv.state.system.script_cache import digest_of
 from tests.support.kv.commands import LIMITS, command
 from tests.support.kv.driver import rehearsed, reload, scripting
 from tests.support.kv.leader import Leader

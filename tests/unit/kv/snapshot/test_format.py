@@ -24,11 +24,11 @@ from raftkv.kv.snapshot.writer import (
 from raftkv.kv.state import views
 from raftkv.kv.state.batch import BatchState
 from raftkv.kv.state.buckets import bucket_of
-from raftkv.kv.state.history import Change, History
+from raftkv.kv.state.history.history import Change, History
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.node_local import NodeLocal
-from raftkv.kv.state.sessions import Sessions
-from raftkv.kv.state.system import SystemState
+from raftkv.kv.state.local.node_local import NodeLocal
+from raftkv.kv.state.system.sessions import Sessions
+from raftkv.kv.state.system.system import SystemState
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import apply, check_invariants, free_all, load_snapshot, reload

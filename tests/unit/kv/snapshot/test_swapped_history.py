@@ -7,7 +7,8 @@ import pytest
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.state import flushing, history
+from raftkv.kv.state import flushing
+from raftkv.kv.state.history import history
 from tests.support.kv.collection_commands import names
 from tests.support.kv.commands import command, multi
 from tests.support.kv.driver import apply, reload, snapshot_bytes, store_at

@@ -8,7 +8,12 @@ import pytest
 
 from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.kv.state.buckets import bucket_of
-from raftkv.kv.state.deadline_index import BIN_ITEMS_MAX, NEVER, DeadlineIndex, DeadlineLoader
+from raftkv.kv.state.expiry.deadline_index import (
+    BIN_ITEMS_MAX,
+    NEVER,
+    DeadlineIndex,
+    DeadlineLoader,
+)
 from raftkv.kv.store import KvStore
 from tests.support.kv.commands import command
 from tests.support.kv.driver import apply, check_invariants, reload

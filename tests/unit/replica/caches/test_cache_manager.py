@@ -5,7 +5,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.errors import ProtocolError
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply, Opcode
-from raftkv.kv.state import caches
+from raftkv.kv.state.system import caches
 from raftkv.replica.caches import frames
 from raftkv.replica.caches.evictor import Evictor
 from raftkv.replica.writes import headroom

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.state.memory_accounting import ENTRY_BYTES
+from raftkv.kv.state.memory.memory_accounting import ENTRY_BYTES
 from raftkv.replica.caches import evictor, index
 from raftkv.replica.caches.evictor import Evictor, share_room
 from raftkv.replica.caches.index import CacheIndex

@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.snapshot.loader import SnapshotLoader
-from raftkv.kv.state.deadline_index import BIN_ITEMS_MAX
+from raftkv.kv.state.expiry.deadline_index import BIN_ITEMS_MAX
 from tests.support.kv.commands import command
 from tests.support.sim.healthy_cluster import call, follower_of, healthy, leader_of
 

@@ -8,8 +8,8 @@ from typing import Any
 
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.state.history import BYTES_KEPT, CHANGE_BYTES, PUT, REVISIONS_KEPT, History
-from raftkv.kv.state.memory_accounting import DatasetSize
+from raftkv.kv.state.history.history import BYTES_KEPT, CHANGE_BYTES, PUT, REVISIONS_KEPT, History
+from raftkv.kv.state.memory.memory_accounting import DatasetSize
 from raftkv.replica.writes.history_compaction import SLACK_REVISIONS, HistoryCompaction
 from raftkv.types import Configuration
 from tests.support.sim.cluster import SimCluster, SimNode

@@ -11,7 +11,7 @@ from raftkv.config.limits import Limits
 from raftkv.config.run_time import CHANGEABLE, CLUSTER_WIDE
 from raftkv.config.schema import Config, NodeConfig
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
-from raftkv.kv.state.settings import (
+from raftkv.kv.state.system.settings import (
     DURABLE_PUBSUB,
     HISTORY_BYTES,
     HISTORY_REVISIONS,

@@ -11,7 +11,7 @@ from valkey.lock import Lock as ValkeyLock
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import ONCE_OPCODES
-from raftkv.kv.state.sessions import OnceSession
+from raftkv.kv.state.system.sessions import OnceSession
 from raftkv.kv.store import KvStore
 from raftkv.seams import DISCARDED, NOT_LEADER, TIMEOUT
 from raftkv.server.command_table import Kind

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.kv.state.history import DELETE, EXPIRE, PUT, Change, CompactedError, History
+from raftkv.kv.state.history.history import DELETE, EXPIRE, PUT, Change, CompactedError, History
 from raftkv.server.push import key_watches
 from raftkv.server.push.key_watches import (
     FEW_CLIENTS,

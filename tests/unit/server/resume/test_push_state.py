@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv.config.schema import NotificationsConfig
-from raftkv.kv.state import event_queue, recent_messages
+from raftkv.kv.state.local import event_queue, recent_messages
 from raftkv.resp import gateway_frames as frames
 from raftkv.server.push import event_delivery
 from raftkv.server.push.absent_subscribers import ABSENCE_MS_MAX

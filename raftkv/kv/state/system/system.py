@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from typing import Any, TypeAlias
 
 from raftkv.kv.acl.users import Users
-from raftkv.kv.state.backup_times import BackupTimes
-from raftkv.kv.state.caches import Caches
-from raftkv.kv.state.indexes import Definitions
-from raftkv.kv.state.script_cache import ScriptCache
-from raftkv.kv.state.sessions import Sessions
-from raftkv.kv.state.settings import Settings
+from raftkv.kv.state.system.backup_times import BackupTimes
+from raftkv.kv.state.system.caches import Caches
+from raftkv.kv.state.system.indexes import Definitions
+from raftkv.kv.state.system.script_cache import ScriptCache
+from raftkv.kv.state.system.sessions import Sessions
+from raftkv.kv.state.system.settings import Settings
 
 # Command number -> (log time at which it is discarded, its chunks, their assembler).
 CommandChunks: TypeAlias = Mapping[int, tuple[int, tuple[tuple[Any, ...], ...], Any]]

@@ -9,8 +9,8 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.kv.acl.checker import AclRefusal
-from raftkv.kv.state.cache_reads import CacheReads
-from raftkv.kv.state.event_queue import EventQueue
+from raftkv.kv.state.local.cache_reads import CacheReads
+from raftkv.kv.state.local.event_queue import EventQueue
 from raftkv.types import LeaderTime
 
 # Limit: ACL denials queued for the server.

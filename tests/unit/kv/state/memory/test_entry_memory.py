@@ -13,9 +13,9 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply, Opcode
 from raftkv.kv.lua.dry_run import DryRun
-from raftkv.kv.state import history
-from raftkv.kv.state.entry_memory import TOO_MUCH_RETURNED
+from raftkv.kv.state.history import history
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.memory.entry_memory import TOO_MUCH_RETURNED
 from tests.support.kv.commands import command, multi
 from tests.support.kv.driver import apply, check_invariants, rehearsed, snapshot_bytes
 from tests.support.kv.leader import MIB, leader_at

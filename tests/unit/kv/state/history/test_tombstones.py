@@ -13,7 +13,8 @@ from raftkv.kv.apply.transactions import MISSING_SINCE
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.caches import parse_raft_cache
-from raftkv.kv.state import flushing, tombstones
+from raftkv.kv.state import flushing
+from raftkv.kv.state.history import tombstones
 from tests.support.kv.commands import multi
 from tests.support.kv.driver import (
     apply,

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Command, Opcode
-from raftkv.kv.state.history import (
+from raftkv.kv.state.history.history import (
     BYTES_KEPT,
     CHANGE_BYTES,
     CHUNK_CHANGES,

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from raftkv.kv.state.entry_memory import OVERSHOOT_BYTES_MAX
+from raftkv.kv.state.memory.entry_memory import OVERSHOOT_BYTES_MAX
 
 # `hot_loops.set_run` inlines the formula for strings.
 ENTRY_BYTES: Final = 290

@@ -7,9 +7,9 @@ command. So `Leases.counted` keeps the last count, and these functions bring it 
 from __future__ import annotations
 
 from raftkv.kv.state.buckets import bucket_of
-from raftkv.kv.state.deadline_index import DeadlineIndex
 from raftkv.kv.state.entries import DEADLINE, Bucket
-from raftkv.kv.state.leases import Leases, LostCount
+from raftkv.kv.state.expiry.deadline_index import DeadlineIndex
+from raftkv.kv.state.expiry.leases import Leases, LostCount
 
 
 def count(

@@ -17,8 +17,8 @@ from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
 from raftkv.kv.catalog.databases import MARK, database_of
-from raftkv.kv.state.edits import Edits, Moved, type_name
 from raftkv.kv.state.entries import VALUE, is_string
+from raftkv.kv.state.history.edits import Edits, Moved, type_name
 
 # A list of `history.Change`.
 _Changes: TypeAlias = list[Any]

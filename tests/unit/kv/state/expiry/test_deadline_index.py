@@ -8,8 +8,8 @@ import tracemalloc
 
 import pytest
 
-from raftkv.kv.state import deadline_index
-from raftkv.kv.state.deadline_index import NEVER, DeadlineIndex
+from raftkv.kv.state.expiry import deadline_index
+from raftkv.kv.state.expiry.deadline_index import NEVER, DeadlineIndex
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.commands import command

@@ -16,10 +16,10 @@ from itertools import repeat
 from sys import getrefcount
 from typing import Any, Final
 
-from raftkv.kv.state.deadline_index import DeadlineIndex
 from raftkv.kv.state.entries import VALUE, Bucket, Value
-from raftkv.kv.state.history import BEFORE, CHUNK_CHANGES, Change, Chunk, History
-from raftkv.kv.state.leases import Bindings, LeaseKeys, free_keys
+from raftkv.kv.state.expiry.deadline_index import DeadlineIndex
+from raftkv.kv.state.expiry.leases import Bindings, LeaseKeys, free_keys
+from raftkv.kv.state.history.history import BEFORE, CHUNK_CHANGES, Change, Chunk, History
 
 # Limit: entries per slice. Freeing this many takes 1-2 ms with a cold CPU cache.
 FREE_SLICE_KEYS: Final = 512

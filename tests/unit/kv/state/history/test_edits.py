@@ -16,9 +16,10 @@ from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.commands import past_values
 from raftkv.kv.commands.mvcc_reads import value_result
 from raftkv.kv.snapshot.writer import PIECE_HEADER, PIECE_HISTORY, TYPE_EDITS, TYPE_MOVED
-from raftkv.kv.state import edits, history, undo
-from raftkv.kv.state.edits import Edits, Moved
+from raftkv.kv.state import undo
 from raftkv.kv.state.entries import value_bytes
+from raftkv.kv.state.history import edits, history
+from raftkv.kv.state.history.edits import Edits, Moved
 from raftkv.kv.store import KvStore
 from tests.support.differential.draw import Draw
 from tests.support.differential.streams import stream_request

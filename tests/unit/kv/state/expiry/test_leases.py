@@ -25,10 +25,10 @@ from raftkv.kv.catalog.opcodes import (
 from raftkv.kv.commands.leases import LEASE_EXISTS, NO_LEASE, TOO_MANY_KEYS, TOO_MANY_LEASES
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.snapshot.writer import PIECE_HEADER, PIECE_KEYS_MAX, PIECE_LEASES
-from raftkv.kv.state import lazyfree
 from raftkv.kv.state.buckets import bucket_of
-from raftkv.kv.state.history import DELETE, EXPIRE, PUT
-from raftkv.kv.state.sessions import RESULT_BYTES_MAX
+from raftkv.kv.state.history.history import DELETE, EXPIRE, PUT
+from raftkv.kv.state.memory import lazyfree
+from raftkv.kv.state.system.sessions import RESULT_BYTES_MAX
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from raftkv.types import NullArray
 from tests.support import costs

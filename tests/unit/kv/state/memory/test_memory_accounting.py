@@ -17,7 +17,7 @@ from raftkv.kv.catalog.opcodes import (
     Opcode,
 )
 from raftkv.kv.snapshot.loader import SnapshotLoader
-from raftkv.kv.state.memory_accounting import UNLIMITED, bytes_of
+from raftkv.kv.state.memory.memory_accounting import UNLIMITED, bytes_of
 from raftkv.kv.store import KvStore
 from raftkv.server.command_table import CommandSpec
 from tests.support.kv.commands import multi

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.kv.state.caches import CacheRules
+from raftkv.kv.state.system.caches import CacheRules
 
 # Limit: accounted size of the collected names. Further reads are only counted.
 NAMES_BYTES_MAX: Final = 2 * 1024 * 1024

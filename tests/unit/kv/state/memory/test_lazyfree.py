@@ -9,9 +9,10 @@ import pytest
 
 from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.state import history, lazyfree
 from raftkv.kv.state.buckets import bucket_of
-from raftkv.kv.state.history import CHUNK_CHANGES
+from raftkv.kv.state.history import history
+from raftkv.kv.state.history.history import CHUNK_CHANGES
+from raftkv.kv.state.memory import lazyfree
 from raftkv.kv.store import KvStore
 from tests.support.kv.commands import command
 from tests.support.kv.driver import apply, apply_scripts, check_invariants, load_snapshot, scripting

@@ -25,9 +25,9 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 
-from raftkv.kv.state.edits import SHORT_BYTES, Edits, Moved, type_name
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, value_bytes
-from raftkv.kv.state.spared_changes import SparedChanges, largest_database
+from raftkv.kv.state.history.edits import SHORT_BYTES, Edits, Moved, type_name
+from raftkv.kv.state.history.spared_changes import SparedChanges, largest_database
 
 # A chunk is sealed at this many changes. Consecutive SETs append up to as many at once, so a chunk
 # may hold almost twice that.

@@ -14,7 +14,7 @@ from typing import Final
 from raftkv.config.event_flags import parse_event_flags
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.state.entries import DEADLINE, Entry, own_deadline
-from raftkv.kv.state.recent_messages import (
+from raftkv.kv.state.local.recent_messages import (
     KEYEVENT,
     KEYSPACE,
     POSITIONS_PER_ENTRY,
@@ -22,7 +22,7 @@ from raftkv.kv.state.recent_messages import (
     RecentMessages,
     end_of_entry,
 )
-from raftkv.kv.state.settings import KEYSPACE_EVENTS, UNSET, Settings, logs_messages
+from raftkv.kv.state.system.settings import KEYSPACE_EVENTS, UNSET, Settings, logs_messages
 
 # Limit: accounted size of the events that wait for delivery. Further ones are dropped.
 QUEUED_BYTES_MAX: Final = 64 * 1024 * 1024

@@ -1,0 +1,1 @@
+"""What makes keys expire: their deadlines and their leases."""

@@ -1,0 +1,1 @@
+"""Recent changes, for watches, for reads at past revisions and for WATCH."""

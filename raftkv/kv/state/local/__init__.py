@@ -1,0 +1,1 @@
+"""What applied commands leave for this node alone. Nothing here is replicated."""

@@ -1,0 +1,1 @@
+"""Counts the memory of the data, and releases that memory after deletions."""

@@ -1,0 +1,1 @@
+"""Replicated state other than keys: users, scripts, sessions, settings, caches and indexes."""
