@@ -1,1 +1,1 @@
-"""Node settings: schema, validation and loading."""
+"""Node settings: their schema, and the reading and writing of config files."""

@@ -4,34 +4,30 @@
 output with redirect routing. The template lives here because an installed package does not include
 that folder.
 
-Invariants: existing files are overwritten only on request, and keep their pins; the secret is never
-readable by others, even briefly; a rendered file loads without errors or warnings.
+Invariants: existing files are overwritten only on request, and keep their pins; a rendered file
+loads without errors or warnings.
 """
 
 from __future__ import annotations
 
 import itertools
-import os
-import secrets
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
 
+from raftkv.config.peer_secret_file import ensure_peer_secret
+from raftkv.config.pins import first_pin, keeping_pin
 from raftkv.config.schema import (
     MEMBERS_MAX,
-    Config,
     ListenConfig,
-    is_loopback,
     is_wildcard,
     split_address,
 )
 from raftkv.config.validation import check_roles
 from raftkv.config.writer import FILE_HEADER, quoted, render_members
 from raftkv.deploy.git_ignore import ignore
-from raftkv.deploy.pins import first_pin, keeping_pin
 from raftkv.errors import ConfigError
-from raftkv.system.file_writing import create_file, full_sync, link_target, sync_directory
 from raftkv.types import Member, MemberRole, NodeId
 
 LOCAL_HOST = "127.0.0.1"
@@ -61,8 +57,6 @@ PROFILE_NAME = "profile.toml"
 GATEWAY_PROFILE_NAME = "gateway.toml"
 GATEWAY_USER = "gateway"
 GATEWAY_RULES = "+raft|status +raft|members +raft|routing +raft|gateway"
-# The secret is as long as the HMAC-SHA256 digest that it keys.
-SECRET_BYTES = 32
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -456,64 +450,3 @@ def check_shared(overrides: Sequence[str]) -> None:
     ]
     if problems:
         raise ConfigError(problems)
-
-
-def is_local_cluster(config: Config) -> bool:
-    """Whether all nodes are local, in which case the first to start creates the peer secret."""
-    addresses = [config.listen.peer, *(member.peer for member in config.members)]
-    return all(is_loopback(address) for address in addresses)
-
-
-def ensure_local_peer_secret(config: Config) -> bool:
-    """Create the configured peer secret if it is missing and all nodes are local.
-
-    This lets `raftkv start` work in a fresh checkout, which has no secret. On separate machines
-    each node would create a different secret and reject the others, so there a missing file remains
-    an error.
-
-    Returns:
-        Whether this call created the file.
-
-    Raises:
-        ConfigError: The file cannot be created.
-    """
-    path = config.security.peer_secret_file
-    if not path or not is_local_cluster(config):
-        return False
-    try:
-        return ensure_peer_secret(Path(path))
-    except OSError as error:
-        problem = f"{path} cannot be created: {error.strerror or error}"
-        raise ConfigError([f"security.peer_secret_file: {problem}"]) from None
-
-
-def ensure_peer_secret(path: Path) -> bool:
-    """Create a random secret with mode 0600, unless the file exists.
-
-    Safe to call from several processes at once: all end up with the same, complete secret.
-
-    Returns:
-        Whether this call created the file.
-
-    Raises:
-        OSError: The directory or the file cannot be created.
-    """
-    if path.exists():
-        return False
-    path = link_target(path)
-    path.parent.mkdir(parents=True, exist_ok=True)
-    temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
-    file = create_file(temporary)
-    try:
-        with file:
-            file.write(secrets.token_hex(SECRET_BYTES).encode() + b"\n")
-            file.flush()
-            full_sync(file.fileno())
-        # Unlike rename, link fails if another process has already created the secret.
-        os.link(temporary, path)
-    except FileExistsError:
-        return False
-    finally:
-        temporary.unlink()
-    sync_directory(path.parent)
-    return True

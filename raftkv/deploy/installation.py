@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftkv.config.loader import load_config
+from raftkv.config.pins import PinFile, read_pin_file, with_setting
 from raftkv.config.schema import Config
 from raftkv.deploy import cluster_files as names
 from raftkv.deploy import machine_directories as machines
 from raftkv.deploy import unit_files
-from raftkv.deploy.pins import PinFile, read_pin_file, with_setting
 from raftkv.errors import ConfigError
 
 _FILES_OF_PROFILE: Final = ("cacert", "cert", "key", "password_file")

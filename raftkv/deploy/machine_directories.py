@@ -16,13 +16,14 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
+from raftkv.config.peer_secret_file import ensure_peer_secret
+from raftkv.config.pins import first_pin, keeping_pin
 from raftkv.config.schema import Config, split_address
 from raftkv.config.writer import quoted, render_config
 from raftkv.deploy import CERTIFICATE_DAYS
 from raftkv.deploy import cluster_files as names
 from raftkv.deploy.cluster_files import ClusterFiles, render_profile
 from raftkv.deploy.git_ignore import ignore
-from raftkv.deploy.pins import first_pin, keeping_pin
 from raftkv.errors import ConfigError
 from raftkv.kv.acl.passwords import redis_hash
 from raftkv.storage.encryption_keys import add_data_key, parse_keys
@@ -245,7 +246,7 @@ def user_passwords(directory: Path) -> dict[str, bytes]:
     with _file_errors(directory):
         for path in paths.values():
             ignore(directory, f"/{path.name}")
-            names.ensure_peer_secret(path)
+            ensure_peer_secret(path)
     return {user: read_password(path) for user, path in paths.items()}
 
 

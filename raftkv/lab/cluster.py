@@ -26,13 +26,13 @@ from typing import Self
 
 from raftkv import AsyncClient
 from raftkv.client.status import NodeStatus, shown_role
+from raftkv.config.peer_secret_file import ensure_peer_secret
 from raftkv.config.schema import ListenConfig
 from raftkv.deploy.cluster_files import (
     ALL_VOTERS,
     LOCAL_HOST,
     PEER_SECRET_NAME,
     RoleCounts,
-    ensure_peer_secret,
     render_node_config,
 )
 from raftkv.deploy.ports import claim_block

@@ -18,9 +18,9 @@ from collections.abc import Awaitable, Callable, Iterator
 
 from raftkv import __version__
 from raftkv.admin.recovery_probes import answering_probes
+from raftkv.config.peer_secret_file import ensure_local_peer_secret
+from raftkv.config.pins import read_pin_file
 from raftkv.config.schema import Config
-from raftkv.deploy.cluster_files import ensure_local_peer_secret
-from raftkv.deploy.pins import read_pin_file
 from raftkv.errors import (
     ConfigError,
     DamagedDataError,

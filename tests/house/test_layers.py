@@ -47,6 +47,21 @@ def test_imports_point_down() -> None:
     assert not wrong
 
 
+def test_the_node_imports_no_tool_client_or_gateway() -> None:
+    node, others = (
+        tuple(f"{name}." for name in contract("node-alone")[key])
+        for key in ("source_modules", "forbidden_modules")
+    )
+    wrong = [
+        f"{module} imports {imported}"
+        for module, path in modules().items()
+        if f"{module}.".startswith(node)
+        for imported in imported_names(path)
+        if f"{imported}.".startswith(others)
+    ]
+    assert not wrong
+
+
 def test_pure_modules_import_no_io_modules() -> None:
     pure = [
         name for name in modules() if any(name == one or name.startswith(f"{one}.") for one in PURE)

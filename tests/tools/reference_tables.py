@@ -24,7 +24,7 @@ import click
 import msgspec
 
 import raftkv
-from raftkv.admin.gateway_port import GATEWAY_METRICS
+from raftkv.cli.gateway_port import GATEWAY_METRICS
 from raftkv.cli.main import command as raftkv_command
 from raftkv.engine.messages import Message
 from raftkv.gateway.statistics import CLOSE_REASONS, RELAY_REASONS

@@ -177,7 +177,7 @@ def _load_the_rest(metrics: str | None) -> None:
     """Import what a running gateway may need, before another release replaces the files."""
     importlib.import_module("raftkv.kv.catalog.key_specs")
     if metrics is not None:
-        importlib.import_module("raftkv.admin.gateway_port")
+        importlib.import_module("raftkv.cli.gateway_port")
         importlib.import_module("raftkv.observe.prometheus_metrics")
 
 
@@ -279,7 +279,7 @@ class _GatewayService:
         restart.accept_signals()
         async with contextlib.AsyncExitStack() as stack:
             if metrics is not None:
-                from raftkv.admin.gateway_port import GatewayPort
+                from raftkv.cli.gateway_port import GatewayPort
 
                 port = GatewayPort(metrics, server, self._certificate, LoggingObserver())
                 with self._listening_on(metrics):

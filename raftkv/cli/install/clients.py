@@ -25,11 +25,11 @@ from raftkv.cli.install.probes import log_in, target_of
 from raftkv.cli.waiting import wait_while
 from raftkv.client.protocol import credentials_in, split_address
 from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
+from raftkv.config.pins import write_pin
 from raftkv.deploy import unit_files
 from raftkv.deploy.cluster_files import GATEWAY_PROFILE_NAME, HOST_DATA, HOST_DIRECTORY
 from raftkv.deploy.installation import Installation, store_files
 from raftkv.deploy.machine_directories import APP_ENVIRONMENT_NAME, BACKUP_PROFILE_NAME
-from raftkv.deploy.pins import write_pin
 from raftkv.errors import RaftKvError
 
 _GATEWAY: Final = "raftkv-gateway"

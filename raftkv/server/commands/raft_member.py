@@ -9,9 +9,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from raftkv.config.addresses import can_be_dialed
+from raftkv.config.joining import joining_config
 from raftkv.config.schema import is_node_id, split_address
 from raftkv.config.writer import render_config
-from raftkv.deploy.joining import joining_config
 from raftkv.errors import CommandError
 from raftkv.kv.catalog import cluster_version
 from raftkv.server.clients.runs import DeferredResult

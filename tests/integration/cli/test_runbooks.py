@@ -9,7 +9,7 @@ import shutil
 import pytest
 
 from raftkv import Client
-from raftkv.deploy.pins import write_pin
+from raftkv.config.pins import write_pin
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.identity import read_identity
 from tests.support.cli.runner import run_command

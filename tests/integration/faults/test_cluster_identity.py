@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from raftkv import Client, ConnectFailedError
-from raftkv.deploy.pins import read_pin_file, write_pin
+from raftkv.config.pins import read_pin_file, write_pin
 from tests.support.cli.runner import run_command
 from tests.support.cluster.members import EXIT_REFUSED, join
 from tests.support.cluster.processes import RealCluster

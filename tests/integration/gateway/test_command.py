@@ -15,7 +15,7 @@ import pytest
 import redis
 from click.testing import CliRunner
 
-from raftkv.admin.gateway_port import GATEWAY_METRICS
+from raftkv.cli.gateway_port import GATEWAY_METRICS
 from raftkv.cli.main import command
 from tests.support.cluster.one_url import Manual
 from tests.support.cluster.processes import WAIT_S, RealCluster, run_raftkv, running_raftkv

@@ -15,8 +15,9 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
+from raftkv.config.peer_secret_file import ensure_peer_secret
 from raftkv.config.schema import ListenConfig
-from raftkv.deploy.cluster_files import PEER_SECRET_NAME, ensure_peer_secret, render_node_config
+from raftkv.deploy.cluster_files import PEER_SECRET_NAME, render_node_config
 from raftkv.deploy.node_process import Process
 from raftkv.types import Member, NodeId
 from tests.support.chaos.network import PacketLinks, node_address

@@ -6,7 +6,7 @@ import stat
 import pytest
 
 from raftkv.cli.commands.migrate import export
-from raftkv.deploy.cluster_files import ensure_peer_secret
+from raftkv.config.peer_secret_file import ensure_peer_secret
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys, write_plain
 from tests.support.cli.runner import run_command
 

@@ -10,12 +10,11 @@ from pathlib import Path
 import pytest
 
 from raftkv.config.loader import SETTINGS, load_config, parse_config
+from raftkv.config.peer_secret_file import ensure_local_peer_secret, ensure_peer_secret
 from raftkv.config.schema import ListenConfig
 from raftkv.deploy.cluster_files import (
     BASE_PORT_MAX,
     default_gateway_port,
-    ensure_local_peer_secret,
-    ensure_peer_secret,
     local_members,
     render_node_config,
     write_cluster,

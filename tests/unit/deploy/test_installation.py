@@ -7,9 +7,9 @@ import pytest
 from raftkv.cli.commands.cluster.member_machine import write_directory
 from raftkv.cli.profile import read_profile
 from raftkv.config.loader import load_config
+from raftkv.config.pins import read_pin_file, write_pin
 from raftkv.deploy.ca import read_node_certificate
 from raftkv.deploy.installation import Action, Planner, kind_of
-from raftkv.deploy.pins import read_pin_file, write_pin
 from raftkv.errors import ConfigError
 from raftkv.storage.encryption_keys import add_data_key
 from tests.support.cli.runner import run_command

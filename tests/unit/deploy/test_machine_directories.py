@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.deploy.pins import read_pin_file, write_pin, write_settings
+from raftkv.config.pins import read_pin_file, write_pin, write_settings
 from tests.support.cli.runner import run_command
 
 ID = "a" * 32

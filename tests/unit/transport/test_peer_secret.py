@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.deploy.cluster_files import ensure_peer_secret
+from raftkv.config.peer_secret_file import ensure_peer_secret
 from raftkv.errors import ConfigError
 from raftkv.transport.peer_secret import (
     SECRET_BYTES_MAX,

@@ -274,9 +274,9 @@ def _pin(cluster: Client[bytes]) -> list[str]:
 
 def _checked(text: str, overrides: Sequence[str]) -> tuple[str, list[str]]:
     """Return a config with the overrides applied, and the files it needs; exit if it is invalid."""
+    from raftkv.config.joining import files_to_provide
     from raftkv.config.loader import parse_config
     from raftkv.config.writer import render_config
-    from raftkv.deploy.joining import files_to_provide
 
     try:
         config = parse_config(text, source="the new config", overrides=overrides).config
@@ -308,7 +308,7 @@ def _replace_config(path: str, node: str, text: str) -> None:
     import tomllib
 
     from raftkv.config.loader import SECTIONS, SETTINGS
-    from raftkv.deploy.pins import read_pin_file
+    from raftkv.config.pins import read_pin_file
     from raftkv.system.file_writing import replace_file
 
     try:
@@ -462,7 +462,7 @@ def readdress_members(path: str, token: str | None, overrides: tuple[str, ...]) 
     from its original. The token and the cluster id are also written into FILE.
     """
     from raftkv.backup.offline.readdress import readdress
-    from raftkv.deploy.pins import write_settings
+    from raftkv.config.pins import write_settings
 
     if token is not None and not token.strip():
         raise click.UsageError("--token is empty; leave it out only on the first node.")

@@ -15,9 +15,9 @@ from raftkv.cli.waiting import wait_while
 from raftkv.client.cluster_check import ASK_CLUSTER_ID, cluster_in
 from raftkv.client.retry_policy import Request
 from raftkv.config.loader import parse_config
+from raftkv.config.pins import read_pin_file, write_pin
 from raftkv.deploy.cluster_files import PROFILE_NAME
 from raftkv.deploy.machine_directories import pinnable_files, write_for_member
-from raftkv.deploy.pins import read_pin_file, write_pin
 from raftkv.errors import CommandError, ConfigError, RaftKvError, RequestError
 
 

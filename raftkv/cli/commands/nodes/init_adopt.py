@@ -16,10 +16,10 @@ from raftkv.cli.install.probes import log_in, target_of
 from raftkv.cli.profile import Profile, read_profile
 from raftkv.cli.target import Target
 from raftkv.client.protocol import decode_text
+from raftkv.config.pins import read_pin_file, write_pin
 from raftkv.config.writer import quoted
 from raftkv.deploy import machine_directories as machines
 from raftkv.deploy.cluster_files import GATEWAY_USER, PROFILE_NAME
-from raftkv.deploy.pins import read_pin_file, write_pin
 from raftkv.errors import CommandError, ConfigError
 from raftkv.kv.acl.passwords import redis_hash
 from raftkv.storage.encryption_keys import load_data_keys, option_problem

@@ -221,9 +221,9 @@ def init(
     first, then observers, then witnesses. --hosts also writes a directory for `raftkv install` on
     each node, gateway and backup machine, with the users app, gateway and backup.
     """
+    from raftkv.config.pins import first_pin
     from raftkv.deploy.cluster_files import RoleCounts, write_cluster, write_for_hosts
     from raftkv.deploy.machine_directories import CA_NAME, secrets_to_be_made, write_for_new_cluster
-    from raftkv.deploy.pins import first_pin
 
     if adopts:
         _adopt(directory)

@@ -21,8 +21,8 @@ from raftkv.cli.diagnosis.survey import Survey, survey
 from raftkv.cli.options import Target, offline_if
 from raftkv.cli.profile import read_profile
 from raftkv.client.protocol import parse_addresses
+from raftkv.config.pins import PinFile, read_pin_file, write_pin
 from raftkv.deploy.machine_directories import pinnable_files
-from raftkv.deploy.pins import PinFile, read_pin_file, write_pin
 from raftkv.errors import ConfigError, RaftKvError
 from raftkv.storage.identity import read_identity
 from raftkv.storage.read_only import ReadOnlyDisk

@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import NamedTuple
 
+from raftkv.config.peer_secret_file import is_local_cluster
 from raftkv.config.schema import Config
-from raftkv.deploy.cluster_files import is_local_cluster
 from raftkv.errors import ConfigError
 from raftkv.server.auth.initial_password import initial_password_warnings, read_password_file
 from raftkv.server.auth.initial_users import read_users_file

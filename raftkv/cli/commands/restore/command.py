@@ -379,7 +379,7 @@ def _restore_node(
 def _update_pin(path: str, overrides: tuple[str, ...], config: Config, cluster_id: str) -> bool:
     """Replace the pin in a node's config file; warn and return False if the old one stays."""
     from raftkv.config.loader import load_config
-    from raftkv.deploy.pins import write_pin
+    from raftkv.config.pins import write_pin
     from raftkv.storage.identity import IDENTITY_NAME
 
     try:

@@ -12,8 +12,8 @@ from raftkv.backup.offline.data_dir_reader import read_data_dir
 from raftkv.backup.offline.new_cluster import write_node
 from raftkv.cli import terminal
 from raftkv.config.loader import load_config
+from raftkv.config.pins import write_pin
 from raftkv.deploy.cluster_files import write_cluster
-from raftkv.deploy.pins import write_pin
 from raftkv.errors import ConfigError, DiskFullError
 from raftkv.kv.acl.passwords import derive, redis_hash
 from raftkv.kv.acl.setuser import find_password

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from raftkv.deploy.pins import read_pin_file, write_pin
+from raftkv.config.pins import read_pin_file, write_pin
 from raftkv.errors import ConfigError
 from tests.support.cli.runner import run_command
 

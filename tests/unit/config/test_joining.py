@@ -4,10 +4,10 @@ import os
 
 import pytest
 
+from raftkv.config.joining import files_to_provide, joining_config
 from raftkv.config.loader import load_config, parse_config
 from raftkv.config.writer import render_config
 from raftkv.deploy.cluster_files import RoleCounts, write_cluster, write_for_hosts
-from raftkv.deploy.joining import files_to_provide, joining_config
 from raftkv.errors import ConfigError
 from raftkv.types import Member, MemberRole, NodeId
 
