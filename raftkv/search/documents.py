@@ -15,7 +15,7 @@ from raftkv.kv.catalog.option_reader import number_in, shown
 from raftkv.kv.commands.hash_value import Hash
 from raftkv.kv.commands.json.value import Document
 from raftkv.kv.json import paths
-from raftkv.kv.json.outline import Node, Outline
+from raftkv.kv.json.outline import Outline, Span
 from raftkv.kv.json.path_parser import parse_path
 from raftkv.kv.json.scalars import string_of
 from raftkv.kv.json.selection import select
@@ -104,8 +104,8 @@ def _check_visits(count: int) -> None:
 class _LimitedOutline(Outline):
     visits = 0
 
-    def visit(self, node: Node) -> None:
-        self.visits += 1 + (node.end - node.head) // _VISIT_BYTES
+    def visit(self, span: Span) -> None:
+        self.visits += 1 + (span.end - span.head) // _VISIT_BYTES
         _check_visits(self.visits)
 
 
@@ -198,14 +198,14 @@ def _selected(outline: _LimitedOutline, steps: list[Any]) -> Steps[list[bytes]]:
     """Follow any path in a text of any length, in one step."""
     outline.visits, size = 0, len(outline.text)
     try:
-        nodes = select(outline, steps)
+        spans = select(outline, steps)
     except CommandError:
         yield VISITS_MAX
         raise
     yield 50 + 4 * outline.visits
-    if sum(node.end - node.start for node in nodes) > size + _DECODED_BYTES_MAX:
+    if sum(span.end - span.start for span in spans) > size + _DECODED_BYTES_MAX:
         raise CommandError("ERR a path of an index matches the same values too often")
-    return [outline.text_of(node) for node in nodes]
+    return [outline.text_of(span) for span in spans]
 
 
 Fields: TypeAlias = HashFields | JsonFields

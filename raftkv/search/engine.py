@@ -195,11 +195,11 @@ class SearchEngine:
                 else:
                     self._transactions.append(transaction)
                 return
-        rounds: defaultdict[Indexer, list[Request]] = defaultdict(list)
+        passes: defaultdict[Indexer, list[Request]] = defaultdict(list)
         for request in transaction.begin(store):
             if (indexer := self._indexer_for(store, request)) is not None:
-                rounds[indexer].append(request)
-        for indexer, requests in rounds.items():
+                passes[indexer].append(request)
+        for indexer, requests in passes.items():
             indexer.pin(requests)
             self._busy[indexer] = None
 

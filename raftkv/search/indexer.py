@@ -1,11 +1,11 @@
 """Builds one index, keeps it up to date, and executes its requests.
 
-After the build, it works in *rounds*. A round takes the changed entries and the waiting requests at
+After the build, it works in *passes*. A pass takes the changed entries and the waiting requests at
 one instant, indexes those entries, and then executes those requests. So a search sees exactly one
 revision, which is not older than its arrival, however fast writes go on.
 
-A transaction begins a round in each of its indexes at the same instant. An index that is still busy
-keeps that round for later.
+A transaction begins a pass in each of its indexes at the same instant. An index that is still busy
+keeps that pass for later.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ class _Job(NamedTuple):
     steps: Steps[object]
 
 
-class _Round(NamedTuple):
+class _Pass(NamedTuple):
     """What an index takes from the store at one instant.
 
     Attributes:
@@ -113,8 +113,8 @@ class Indexer:
     """Owns the contents of one index on one store.
 
     Attributes:
-        changed: The current entries of the keys that have changed since the last round began.
-        waiting: The requests for the next round, oldest first.
+        changed: The current entries of the keys that have changed since the last pass began.
+        waiting: The requests for the next pass, oldest first.
         error: Why this node cannot hold the index; empty if it can.
     """
 
@@ -126,10 +126,10 @@ class Indexer:
         self.is_built = False
         self.error = ""
         self._store, self._shared = store, shared
-        self._round = _Round({}, deque())
-        self._later_rounds: deque[_Round] = deque()
+        self._pass = _Pass({}, deque())
+        self._later_passes: deque[_Pass] = deque()
         self._running: deque[_Job] = deque()
-        # These only write their replies, so rounds go on beside them.
+        # These only write their replies, so passes go on beside them.
         self._replying: deque[_Job] = deque()
         self._steps: Steps[None] | None = None
         self._scanned_buckets = self._searches = self._metered_ms = 0
@@ -138,7 +138,7 @@ class Indexer:
     @property
     def backlog(self) -> int:
         """The number of changed keys that are not indexed yet."""
-        return len(self.changed) + sum(len(one.entries) for one in self._rounds())
+        return len(self.changed) + sum(len(one.entries) for one in self._passes())
 
     @property
     def is_behind(self) -> bool:
@@ -161,15 +161,15 @@ class Indexer:
         )
 
     def tables(self) -> list[object]:
-        entries = [one.entries for one in self._rounds()]
+        entries = [one.entries for one in self._passes()]
         return [self.changed, *entries, *(() if self.index is None else self.index.tables())]
 
-    def _rounds(self) -> list[_Round]:
-        return [self._round, *self._later_rounds]
+    def _passes(self) -> list[_Pass]:
+        return [self._pass, *self._later_passes]
 
     def pin(self, requests: Sequence[Request]) -> None:
         """Have requests see the store's current state. The index must be built."""
-        self._later_rounds.append(self._take_round(requests))
+        self._later_passes.append(self._take_pass(requests))
 
     def read_cursor(self, request: Request, options: CursorOptions) -> None:
         """Begin to answer FT.CURSOR, which needs nothing from the index."""
@@ -181,7 +181,7 @@ class Indexer:
         for job in (jobs := self._running + self._replying):
             job.steps.close()
         self._steps = None
-        admitted = [request for one in self._rounds() for request in one.requests]
+        admitted = [request for one in self._passes() for request in one.requests]
         return [*(job.request for job in jobs), *admitted, *self.waiting]
 
     def advance(self, budget: int) -> tuple[int, bool]:
@@ -203,14 +203,14 @@ class Indexer:
 
     def _work(self) -> Steps[None]:
         index = (yield from self._build()) if self.index is None else self.index
-        while self.changed or self.waiting or self._later_rounds or not self.is_built:
-            self._round = self._later_rounds.popleft() if self._later_rounds else self._take_round()
+        while self.changed or self.waiting or self._later_passes or not self.is_built:
+            self._pass = self._later_passes.popleft() if self._later_passes else self._take_pass()
             yield from self._catch_up(index)
             self.is_built = True
             yield from self._serve(index)
 
     def _build(self) -> Steps[Index]:
-        """Index every key. The first round then corrects those that have changed meanwhile."""
+        """Index every key. The first pass then corrects those that have changed meanwhile."""
         from raftkv.search.contents.index import Index
 
         store = self._store
@@ -224,15 +224,15 @@ class Indexer:
             self._scanned_buckets = number + 1
         return index
 
-    def _take_round(self, pinned: Sequence[Request] = ()) -> _Round:
+    def _take_pass(self, pinned: Sequence[Request] = ()) -> _Pass:
         store, requests = self._store, deque(pinned)
         self._admit(requests)
         lost_keys = store.lost_keys() if requests and store.holds_expired else None
         entries, self.changed = self.changed, {}
-        return _Round(entries, requests, store.log_time_ms, lost_keys)
+        return _Pass(entries, requests, store.log_time_ms, lost_keys)
 
     def _catch_up(self, index: Index) -> Steps[None]:
-        entries, _, index.now_ms, lost_keys = self._round
+        entries, _, index.now_ms, lost_keys = self._pass
         while entries:
             self._key_cost *= 1 - _COST_WEIGHT
             for cost in index.put(*entries.popitem()):
@@ -255,9 +255,9 @@ class Indexer:
                 insort(requests, request, key=_FIRST_SENT)
 
     def _serve(self, index: Index) -> Steps[None]:
-        admitted = self._round.requests
+        admitted = self._pass.requests
         while admitted or self._running:
-            is_current = not (self.changed or self._later_rounds)
+            is_current = not (self.changed or self._later_passes)
             if self.waiting and is_current and not self._store.holds_expired:
                 self._admit(admitted)
             self._meter()
@@ -354,7 +354,7 @@ class Indexer:
 
     def expire(self) -> int:
         """Answer the requests that can wait no longer, and return the number of the others."""
-        queues = [*(one.requests for one in self._rounds()), self.waiting]
+        queues = [*(one.requests for one in self._passes()), self.waiting]
         for queue in queues:
             for _ in range(len(queue)):
                 request = queue.popleft()

@@ -6,7 +6,7 @@ from bisect import bisect_left
 from typing import Final
 
 from raftkv.kv.algorithms.interruptible import in_order
-from raftkv.kv.json.outline import NULL, OBJECT, Node, Outline
+from raftkv.kv.json.outline import NULL, OBJECT, Outline, Span
 from raftkv.kv.json.selection import bounded
 from raftkv.kv.json.splices import Splices, outermost
 
@@ -14,7 +14,7 @@ from raftkv.kv.json.splices import Splices, outermost
 _FEW_MEMBERS: Final = 16
 
 
-def merge(splices: Splices, matches: list[Node], patch: Outline) -> None:
+def merge(splices: Splices, matches: list[Span], patch: Outline) -> None:
     """Merge a patch into each match; as in Redis, into the inner ones first."""
     matches = in_order(matches)
     for target in outermost(matches):
@@ -28,7 +28,7 @@ def merge(splices: Splices, matches: list[Node], patch: Outline) -> None:
         for one in inner:
             patch.visit(one)
             level = one.level - target.level
-            moved.append(Node(one.start - start, one.end - start, level, one.head - start))
+            moved.append(Span(one.start - start, one.end - start, level, one.head - start))
         copy = Splices(splices.outline.text_of(target), splices.bytes_max)
         merge(copy, moved, patch)
         copy = Splices(copy.applied()[0], splices.bytes_max)
@@ -36,7 +36,7 @@ def merge(splices: Splices, matches: list[Node], patch: Outline) -> None:
         splices.replace(target, copy.applied()[0])
 
 
-def _merge(splices: Splices, target: Node, patch: Outline, source: Node) -> None:
+def _merge(splices: Splices, target: Span, patch: Outline, source: Span) -> None:
     """Merge the value `source` of a patch into the value `target`."""
     outline = splices.outline
     if patch.kind(source) != OBJECT or outline.kind(target) != OBJECT:
@@ -62,7 +62,7 @@ def _merge(splices: Splices, target: Node, patch: Outline, source: Node) -> None
         splices.append(target, b",".join(added), is_emptied=is_emptied)
 
 
-def _without_nulls(patch: Outline, source: Node) -> bytes:
+def _without_nulls(patch: Outline, source: Span) -> bytes:
     """Return the result of merging a value into nothing."""
     if patch.kind(source) != OBJECT or patch.find(b'":null', source.start, source.end) < 0:
         return patch.text_of(source)

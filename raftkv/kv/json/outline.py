@@ -27,7 +27,7 @@ _SEARCH_BYTES: Final = 1024 * 1024
 _STRIDES: Final = (16384, 256)
 
 
-class Node(NamedTuple):
+class Span(NamedTuple):
     """The place of a value in a text.
 
     Attributes:
@@ -58,7 +58,7 @@ class Outline:
 
     def __init__(self, text: bytes) -> None:
         self.text = text
-        self.root = Node(0, len(text), 0, 0)
+        self.root = Span(0, len(text), 0, 0)
         self._marks = b""
         self._visits = 0
 
@@ -68,46 +68,46 @@ class Outline:
             self._marks = RECENT_MARKS.of(self.text)
         return self._marks
 
-    def visit(self, node: Node) -> None:
+    def visit(self, span: Span) -> None:
         """Count the work of examining a value, and raise `CommandError` past the limit."""
-        self._visits += 1 + (node.end - node.head) // _VISIT_BYTES
+        self._visits += 1 + (span.end - span.head) // _VISIT_BYTES
         if self._visits > VISITS_MAX:
             raise CommandError(TOO_MANY_VISITS)
 
-    def text_of(self, node: Node) -> bytes:
-        return self.text[node.start : node.end]
+    def text_of(self, span: Span) -> bytes:
+        return self.text[span.start : span.end]
 
-    def name_of(self, member: Node) -> bytes:
+    def name_of(self, member: Span) -> bytes:
         return self.text[member.head : member.start]
 
-    def kind(self, node: Node) -> bytes:
-        return _KINDS.get(self.text[node.start], NUMBER)
+    def kind(self, span: Span) -> bytes:
+        return _KINDS.get(self.text[span.start], NUMBER)
 
-    def type_name(self, node: Node) -> bytes:
+    def type_name(self, span: Span) -> bytes:
         """Return the type as JSON.TYPE reports it."""
-        kind = self.kind(node)
-        return b"integer" if kind == NUMBER and is_integer(self.text_of(node)) else kind
+        kind = self.kind(span)
+        return b"integer" if kind == NUMBER and is_integer(self.text_of(span)) else kind
 
-    def number(self, node: Node) -> int | float:
-        return number_of(self.text_of(node))
+    def number(self, span: Span) -> int | float:
+        return number_of(self.text_of(span))
 
-    def length(self, node: Node) -> int:
+    def length(self, span: Span) -> int:
         """Return the number of children of a container."""
-        return 0 if node.is_empty else self.marks.count(node.level + 1, node.start, node.end) + 1
+        return 0 if span.is_empty else self.marks.count(span.level + 1, span.start, span.end) + 1
 
-    def children(self, node: Node, first: int = 0) -> Iterator[Node]:
+    def children(self, span: Span, first: int = 0) -> Iterator[Span]:
         """Yield the elements or members of a value, from the valid index `first` on."""
-        kind = self.kind(node)
+        kind = self.kind(span)
         if kind not in CONTAINERS:
             return
-        marks, level, last = self.marks, node.level + 1, node.end - 1
-        head = self._skip(node.start + 1, last, level, first) if first else node.start + 1
+        marks, level, last = self.marks, span.level + 1, span.end - 1
+        head = self._skip(span.start + 1, last, level, first) if first else span.start + 1
         while head < last:
             end = marks.find(level, head, last)
             start = string_end(self.text, head) + 1 if kind == OBJECT else head
             end = last if end < 0 else end
             # Twice as fast as the constructor of a named tuple.
-            child = tuple.__new__(Node, (start, end, level, head))
+            child = tuple.__new__(Span, (start, end, level, head))
             self.visit(child)
             yield child
             head = end + 1
@@ -125,7 +125,7 @@ class Outline:
             position = marks.index(level, position, end) + 1
         return position
 
-    def element(self, array: Node, index: int) -> Node:
+    def element(self, array: Span, index: int) -> Span:
         """Return the element at a valid index."""
         return next(self.children(array, index))
 
@@ -137,40 +137,40 @@ class Outline:
                 return found
         return -1
 
-    def member(self, node: Node, name: bytes) -> Node | None:
+    def member(self, span: Span, name: bytes) -> Span | None:
         """Return the member of an object that has this name."""
-        level, head = node.level + 1, node.start
-        while (head := self.find(name, head, node.end)) >= 0:
-            end = self.marks.find(level, head, node.end)
-            found = Node(head + len(name), node.end - 1 if end < 0 else end, level, head)
-            if head == node.start + 1 or self._marks[head - 1] == level:
+        level, head = span.level + 1, span.start
+        while (head := self.find(name, head, span.end)) >= 0:
+            end = self.marks.find(level, head, span.end)
+            found = Span(head + len(name), span.end - 1 if end < 0 else end, level, head)
+            if head == span.start + 1 or self._marks[head - 1] == level:
                 return found
             # The name was inside another member.
             self.visit(found)
             head = found.end
         return None
 
-    def equals(self, node: Node, other: Outline, twin: Node, *, is_strict: bool = False) -> bool:
+    def equals(self, span: Span, other: Outline, twin: Span, *, is_strict: bool = False) -> bool:
         """Compare a value with one of another text, ignoring the order of members.
 
         With `is_strict`, an integer differs from a floating-point number of the same value.
         """
-        kind = self.kind(node)
+        kind = self.kind(span)
         if kind != other.kind(twin):
             return False
         if kind == NUMBER:
-            first, second = self.number(node), other.number(twin)
+            first, second = self.number(span), other.number(twin)
             return first == second and not (is_strict and type(first) is not type(second))
-        is_as_long = node.end - node.start == twin.end - twin.start
-        if is_as_long and self.text_of(node) == other.text_of(twin):
+        is_as_long = span.end - span.start == twin.end - twin.start
+        if is_as_long and self.text_of(span) == other.text_of(twin):
             return True
         if kind not in CONTAINERS:
             return False
         self.visit(twin)
-        if self.length(node) != other.length(twin):
+        if self.length(span) != other.length(twin):
             return False
-        for child, beside in zip(self.children(node), other.children(twin), strict=True):
-            found: Node | None = beside
+        for child, beside in zip(self.children(span), other.children(twin), strict=True):
+            found: Span | None = beside
             if (name := self.name_of(child)) != other.name_of(beside):
                 self.visit(twin)
                 found = other.member(twin, name)

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from raftkv.errors import CommandError
 from raftkv.kv.json.limits import REPLY_BYTES_MAX, REPLY_TOO_LARGE
-from raftkv.kv.json.outline import CONTAINERS, OBJECT, Node, Outline
+from raftkv.kv.json.outline import CONTAINERS, OBJECT, Outline, Span
 
 Child = TypeVar("Child")
 
@@ -52,17 +52,17 @@ class Printer:
     def name(self, name: bytes) -> None:
         self._write(name + self._space)
 
-    def value(self, node: Node) -> None:
+    def value(self, span: Span) -> None:
         outline = self._outline
-        if self._is_compact or outline.kind(node) not in CONTAINERS:
-            self._write(outline.text_of(node))
+        if self._is_compact or outline.kind(span) not in CONTAINERS:
+            self._write(outline.text_of(span))
             return
-        is_object = outline.kind(node) == OBJECT
-        for child in self.container(b"{}" if is_object else b"[]", outline.children(node)):
+        is_object = outline.kind(span) == OBJECT
+        for child in self.container(b"{}" if is_object else b"[]", outline.children(span)):
             if is_object:
                 self.name(outline.name_of(child))
             self.value(child)
 
-    def array(self, nodes: list[Node]) -> None:
-        for node in self.container(b"[]", nodes):
-            self.value(node)
+    def array(self, spans: list[Span]) -> None:
+        for span in self.container(b"[]", spans):
+            self.value(span)

@@ -9,21 +9,21 @@ from typing import TypeAlias
 from raftkv.errors import CommandError
 from raftkv.kv.json import paths
 from raftkv.kv.json.limits import MATCHES_MAX, TOO_MANY_MATCHES
-from raftkv.kv.json.outline import ARRAY, CONTAINERS, NUMBER, OBJECT, STRING, Node, Outline
+from raftkv.kv.json.outline import ARRAY, CONTAINERS, NUMBER, OBJECT, STRING, Outline, Span
 from raftkv.kv.json.paths import Term
 from raftkv.kv.json.scalars import string_of
 
-_Values: TypeAlias = tuple[Outline, list[Node]]
+_Values: TypeAlias = tuple[Outline, list[Span]]
 
 
-def select(outline: Outline, steps: Sequence[Term]) -> list[Node]:
+def select(outline: Outline, steps: Sequence[Term]) -> list[Span]:
     """Return the matches of a path, or raise `CommandError` if it exceeds a limit."""
     return _Selection(outline).follow(outline.root, steps)
 
 
-def bounded(nodes: Iterable[Node], held: int = 0) -> list[Node]:
-    """List nodes, or raise `CommandError` if they and `held` others are too many."""
-    found = list(islice(nodes, MATCHES_MAX + 1 - held))
+def bounded(spans: Iterable[Span], held: int = 0) -> list[Span]:
+    """List spans, or raise `CommandError` if they and `held` others are too many."""
+    found = list(islice(spans, MATCHES_MAX + 1 - held))
     if held + len(found) > MATCHES_MAX:
         raise CommandError(TOO_MANY_MATCHES)
     return found
@@ -36,68 +36,68 @@ class _Selection:
         self._constants: dict[int, _Values] = {}
         self._constant_count = 0
 
-    def follow(self, start: Node, steps: Sequence[Term]) -> list[Node]:
-        nodes = [start]
+    def follow(self, start: Span, steps: Sequence[Term]) -> list[Span]:
+        spans = [start]
         for step in steps:
-            found: list[Node] = []
+            found: list[Span] = []
             selectors = step[1:]
-            for node in self._descendants(nodes, selectors) if step[0] else nodes:
+            for span in self._descendants(spans, selectors) if step[0] else spans:
                 for selector in selectors:
-                    if selected := self._selected(node, selector):
+                    if selected := self._selected(span, selector):
                         found += bounded(selected, len(found))
             if not found:
                 return found
-            nodes = found
-        return nodes
+            spans = found
+        return spans
 
-    def _descendants(self, nodes: list[Node], selectors: Sequence[Term]) -> Iterator[Node]:
+    def _descendants(self, spans: list[Span], selectors: Sequence[Term]) -> Iterator[Span]:
         """Yield the containers in which the selectors may match, each before its children."""
         outline = self._outline
         name = selectors[0][1] if len(selectors) == 1 and selectors[0][0] == paths.NAME else b""
-        stack: list[Iterator[Node]] = [iter(nodes)]
+        stack: list[Iterator[Span]] = [iter(spans)]
         while stack:
-            for node in stack[-1]:
+            for span in stack[-1]:
                 if len(stack) == 1:
-                    outline.visit(node)
-                is_container = outline.kind(node) in CONTAINERS
-                if is_container and outline.find(name, node.start, node.end) >= 0:
-                    yield node
-                    stack.append(outline.children(node))
+                    outline.visit(span)
+                is_container = outline.kind(span) in CONTAINERS
+                if is_container and outline.find(name, span.start, span.end) >= 0:
+                    yield span
+                    stack.append(outline.children(span))
                     break
             else:
                 stack.pop()
 
-    def _selected(self, node: Node, selector: Term) -> Iterable[Node]:
+    def _selected(self, span: Span, selector: Term) -> Iterable[Span]:
         outline, code = self._outline, selector[0]
-        outline.visit(node)
+        outline.visit(span)
         if code == paths.NAME:
-            member = outline.member(node, selector[1]) if outline.kind(node) == OBJECT else None
+            member = outline.member(span, selector[1]) if outline.kind(span) == OBJECT else None
             return () if member is None else (member,)
         if code == paths.WILDCARD:
-            return outline.children(node)
+            return outline.children(span)
         if code == paths.FILTER:
-            return (one for one in outline.children(node) if self._passes(one, selector[1]))
-        if outline.kind(node) != ARRAY:
+            return (one for one in outline.children(span) if self._passes(one, selector[1]))
+        if outline.kind(span) != ARRAY:
             return ()
-        length = outline.length(node)
+        length = outline.length(span)
         if code == paths.INDEX:
             index = selector[1]
-            return (outline.element(node, index % length),) if -length <= index < length else ()
+            return (outline.element(span, index % length),) if -length <= index < length else ()
         start, end, step = slice(*selector[1:]).indices(length)
-        return islice(outline.children(node, start), 0, end - start, step) if start < end else ()
+        return islice(outline.children(span, start), 0, end - start, step) if start < end else ()
 
-    def _passes(self, node: Node, test: Term) -> bool:
+    def _passes(self, span: Span, test: Term) -> bool:
         code = test[0]
         if code in (paths.ANY, paths.ALL):
-            results = (self._passes(node, one) for one in islice(test, 1, None))
+            results = (self._passes(span, one) for one in islice(test, 1, None))
             return any(results) if code == paths.ANY else all(results)
         if code == paths.NOT:
-            return not self._passes(node, test[1])
-        self._outline.visit(node)
-        left, firsts = self._values(node, test[1])
+            return not self._passes(span, test[1])
+        self._outline.visit(span)
+        left, firsts = self._values(span, test[1])
         if code == paths.EXISTS:
             return bool(firsts)
-        right, seconds = self._values(node, test[2])
+        right, seconds = self._values(span, test[2])
         for first in firsts if seconds else ():
             for second in seconds:
                 left.visit(first)
@@ -108,19 +108,19 @@ class _Selection:
                     return True
         return False
 
-    def _values(self, node: Node, operand: Term) -> _Values:
+    def _values(self, span: Span, operand: Term) -> _Values:
         code, content = operand
         if code == paths.FROM_CURRENT:
-            return self._outline, self.follow(node, content)
+            return self._outline, self.follow(span, content)
         if id(operand) not in self._constants:
             outline = Outline(content) if code == paths.LITERAL else self._outline
-            nodes = self.follow(outline.root, () if code == paths.LITERAL else content)
-            self._constants[id(operand)] = outline, bounded(nodes, self._constant_count)
-            self._constant_count += len(nodes)
+            spans = self.follow(outline.root, () if code == paths.LITERAL else content)
+            self._constants[id(operand)] = outline, bounded(spans, self._constant_count)
+            self._constant_count += len(spans)
         return self._constants[id(operand)]
 
 
-def _is_less(left: Outline, first: Node, right: Outline, second: Node) -> bool:
+def _is_less(left: Outline, first: Span, right: Outline, second: Span) -> bool:
     kind = left.kind(first)
     if kind != right.kind(second):
         return False

@@ -9,7 +9,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.json.limits import MATCHES_MAX, TOO_LARGE, TOO_MANY_MATCHES
 from raftkv.kv.json.marks_cache import RECENT_MARKS
-from raftkv.kv.json.outline import Node, Outline
+from raftkv.kv.json.outline import Outline, Span
 from raftkv.kv.json.scanner import marks_of
 
 # Stands for the level of text that goes inside a string.
@@ -19,12 +19,12 @@ _FEW_SPLICES: Final = 32
 _COMMA: Final = ord(",")
 
 
-def outermost(nodes: list[Node]) -> list[Node]:
-    """Return the distinct nodes that are not inside another, in the order of the text."""
-    kept: list[Node] = []
-    for node in in_order(nodes):
-        if not kept or node.start >= kept[-1].end:
-            kept.append(node)
+def outermost(spans: list[Span]) -> list[Span]:
+    """Return the distinct spans that are not inside another, in the order of the text."""
+    kept: list[Span] = []
+    for span in in_order(spans):
+        if not kept or span.start >= kept[-1].end:
+            kept.append(span)
     return kept
 
 
@@ -56,33 +56,33 @@ class Splices:
             raise CommandError(TOO_MANY_MATCHES)
         self._splices.append((start, end, text, level))
 
-    def replace(self, node: Node, text: bytes) -> None:
-        self.add(node.start, node.end, text, node.level)
+    def replace(self, span: Span, text: bytes) -> None:
+        self.add(span.start, span.end, text, span.level)
 
-    def append(self, container: Node, children: bytes, *, is_emptied: bool = False) -> None:
+    def append(self, container: Span, children: bytes, *, is_emptied: bool = False) -> None:
         """Add elements or members after those that a container keeps."""
         comma = b"" if is_emptied or container.is_empty else b","
         self.add(container.end - 1, container.end - 1, comma + children, container.level + 1)
 
-    def append_characters(self, string: Node, escaped: bytes) -> None:
+    def append_characters(self, string: Span, escaped: bytes) -> None:
         self.add(string.end - 1, string.end - 1, escaped, _IN_STRING)
 
-    def remove(self, nodes: list[Node]) -> int:
+    def remove(self, spans: list[Span]) -> int:
         """Remove elements or members, with their commas, and count the outermost ones.
 
         Siblings must be removed in one call.
         """
-        nodes, text = outermost(nodes), self.outline.text
+        spans, text = outermost(spans), self.outline.text
         runs: list[tuple[int, int]] = []
-        for node in nodes:
-            is_adjacent = runs and runs[-1][1] + 1 == node.head
-            runs.append((runs.pop()[0] if is_adjacent else node.head, node.end))
+        for span in spans:
+            is_adjacent = runs and runs[-1][1] + 1 == span.head
+            runs.append((runs.pop()[0] if is_adjacent else span.head, span.end))
         for start, end in runs:
             if text[end] == _COMMA:
                 self.add(start, end + 1)
             else:
                 self.add(start - (text[start - 1] == _COMMA), end)
-        return len(nodes)
+        return len(spans)
 
     def applied(self) -> tuple[bytes, list[Any]]:
         """Return the new text, and the edit from which `reverted` restores the old one.

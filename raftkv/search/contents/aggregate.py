@@ -18,7 +18,7 @@ from raftkv.search.contents.index import Index
 from raftkv.search.contents.matching import Matcher
 from raftkv.search.contents.ordering import by_age, by_number
 from raftkv.search.documents import Fields, fields_of
-from raftkv.search.query import nodes
+from raftkv.search.query import tree
 from raftkv.search.query.aggregate_options import AggregateOptions
 from raftkv.search.query.parser import parse_query
 from raftkv.search.reply import Allowance
@@ -41,11 +41,13 @@ def aggregated(
     if has_scores:
         numbers[SCORE] = np.zeros(len(mask)) if scores is None else scores
     yield from pipeline.prepare(numbers)
-    slots = np.flatnonzero(mask)
-    if isinstance(root, nodes.Nearest) and root.name is not None:
-        order = yield from by_number(index, slots, numbers[root.name][slots], range(len(slots)))
+    ordinals = np.flatnonzero(mask)
+    if isinstance(root, tree.Nearest) and root.name is not None:
+        order = yield from by_number(
+            index, ordinals, numbers[root.name][ordinals], range(len(ordinals))
+        )
     else:
-        order = yield from by_age(index, slots)
+        order = yield from by_age(index, ordinals)
     loader = Loader(index.schema, options, pipeline.implied, numbers, memory, {})
     return pipeline.run((yield from loader.rows_of(index, order)))
 
@@ -75,7 +77,7 @@ class Loader:
         memory: Allowance,
         unshown: Mapping[bytes, Numbers],
     ) -> None:
-        """Each row gets the `numbers` of its slot, and those of `unshown` that it loads."""
+        """Each row gets the `numbers` of its ordinal, and those of `unshown` that it loads."""
         self._schema, self._shown, self._memory = schema, numbers, memory
         self._numbers = {**unshown, **numbers}
         self._loads_all = options.loads_all
@@ -90,28 +92,30 @@ class Loader:
             elif source in (KEY, *self._numbers) or source[:1] == b"$" or schema.key_type == "HASH":
                 self._sources[name] = _Source(source)
 
-    def rows_of(self, index: Index, slots: Sequence[int]) -> Steps[Stream]:
-        """Take the documents in these slots from the index, and return a stream of their rows."""
-        self._memory.take(_MATCH_BYTES * len(slots))
+    def rows_of(self, index: Index, ordinals: Sequence[int]) -> Steps[Stream]:
+        """Take these documents from the index, and return a stream of their rows."""
+        self._memory.take(_MATCH_BYTES * len(ordinals))
         batches = []
-        for chunk in chunks(slots):
-            batches.append([(slot, index.keys[slot], index.entry(slot)) for slot in chunk])
+        for chunk in chunks(ordinals):
+            batches.append(
+                [(ordinal, index.keys[ordinal], index.entry(ordinal)) for ordinal in chunk]
+            )
             yield len(chunk) // 2
         batches.reverse()
         return self._rows(batches, index.now_ms)
 
     def _rows(self, batches: list[list[tuple[int, bytes, Entry | None]]], now_ms: int) -> Stream:
         while batches:
-            for slot, key, entry in (batch := batches.pop()):
+            for ordinal, key, entry in (batch := batches.pop()):
                 fields = fields_of(self._schema, entry, now_ms)
                 assert fields is not None
-                yield (yield from self._row(slot, key, fields))
+                yield (yield from self._row(ordinal, key, fields))
             self._memory.give(_MATCH_BYTES * len(batch))
 
-    def _row(self, slot: int, key: bytes, fields: Fields) -> Steps[Row]:
+    def _row(self, ordinal: int, key: bytes, fields: Fields) -> Steps[Row]:
         row: Row = {}
         for name, numbers in self._shown.items():
-            if not math.isnan(number := float(numbers[slot])):
+            if not math.isnan(number := float(numbers[ordinal])):
                 row[name] = number
         yield 4 + len(self._numbers) + len(self._sources) // 4
         size = 0
@@ -119,7 +123,7 @@ class Loader:
             if (path := source.path) == KEY:
                 row[name] = key
             elif path in self._numbers:
-                if not math.isnan(number := float(self._numbers[path][slot])):
+                if not math.isnan(number := float(self._numbers[path][ordinal])):
                     row[name] = number
             else:
                 for text in (yield from fields.returned(path)):

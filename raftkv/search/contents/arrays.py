@@ -1,4 +1,4 @@
-"""The types of the arrays with one element for each slot."""
+"""The types of the arrays with one element for each ordinal."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ from raftkv.search.contents.arrays import Numbers
 from raftkv.search.contents.index import Index
 from raftkv.search.contents.matching import Matcher
 from raftkv.search.contents.ordering import by_number
-from raftkv.search.query import nodes
+from raftkv.search.query import tree
 from raftkv.search.query.conditions import check_vector
 from raftkv.search.query.hybrid_options import HybridOptions
 from raftkv.search.query.parser import parse_query
@@ -43,8 +43,8 @@ def combined(
         else:
             fused[best] += weight * scores[best]
         yield 20 + len(best) // 8
-    slots = np.flatnonzero(is_found)
-    order = yield from by_number(index, slots, -fused[slots], range(len(slots)))
+    ordinals = np.flatnonzero(is_found)
+    order = yield from by_number(index, ordinals, -fused[ordinals], range(len(ordinals)))
 
     kinds = {"SEARCH": text_scores, "VSIM": similarities, "COMBINE": fused}
     numbers = {name: kinds[kind] for kind, name in options.score_names.items()}
@@ -58,12 +58,12 @@ def combined(
 def _text_search(
     index: Index, query: bytes, options: HybridOptions
 ) -> Steps[tuple[list[int], Numbers]]:
-    """Return the best slots in order, and their scores; those of other slots are NaN."""
+    """Return the best ordinals in order, and their scores; those of other ordinals are NaN."""
     root = yield from _parsed(query, index, options)
     mask, scores = yield from Matcher(index, options.scorer).results(root)
     scores = np.zeros(len(mask)) if scores is None else scores
-    slots = np.flatnonzero(mask)
-    best = yield from by_number(index, slots, -scores[slots], range(options.window))
+    ordinals = np.flatnonzero(mask)
+    best = yield from by_number(index, ordinals, -scores[ordinals], range(options.window))
     return best, _only(best, scores)
 
 
@@ -79,27 +79,27 @@ def _vector_search(index: Index, options: HybridOptions) -> Steps[tuple[list[int
         raise CommandError(f"ERR No such parameter `{shown(blob[1:])}`")
     check_vector(field, blob)
     among = yield from _parsed(options.vector_filter, index, options)
-    root: nodes.Node
+    root: tree.Condition
     if options.radius is None:
-        root = nodes.Nearest(field, blob, _DISTANCE, options.nearest, among)
+        root = tree.Nearest(field, blob, _DISTANCE, options.nearest, among)
     else:
-        root = nodes.And([among, nodes.Within(field, blob, _DISTANCE, options.radius)])
+        root = tree.And([among, tree.Within(field, blob, _DISTANCE, options.radius)])
     matcher = Matcher(index, "")
-    slots = np.flatnonzero((yield from matcher.results(root)).mask)
+    ordinals = np.flatnonzero((yield from matcher.results(root)).mask)
     distances = matcher.distances[_DISTANCE]
-    best = yield from by_number(index, slots, distances[slots], range(options.window))
+    best = yield from by_number(index, ordinals, distances[ordinals], range(options.window))
     scores = 1 / (1 + distances) if field.vector.metric == "L2" else 1 - distances / 2
     return best, _only(best, scores)
 
 
-def _parsed(query: bytes, index: Index, options: HybridOptions) -> Steps[nodes.Node]:
+def _parsed(query: bytes, index: Index, options: HybridOptions) -> Steps[tree.Condition]:
     root = yield from parse_query(query, index.schema, options)
-    if isinstance(root, nodes.Nearest):
+    if isinstance(root, tree.Nearest):
         raise CommandError("ERR in FT.HYBRID, only VSIM can search for the nearest vectors")
     return root
 
 
-def _only(slots: list[int], scores: Numbers) -> Numbers:
+def _only(ordinals: list[int], scores: Numbers) -> Numbers:
     kept = np.full(len(scores), np.nan)
-    kept[slots] = scores[slots]
+    kept[ordinals] = scores[ordinals]
     return kept

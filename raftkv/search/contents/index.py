@@ -20,18 +20,18 @@ Column: TypeAlias = TagColumn | TextColumn | RowColumn
 ColumnT = TypeVar("ColumnT")
 
 _NEVER: Final = 2**63 - 1
-# Estimates of memory: a slot with its key, and its place in a column.
-_SLOT_BYTES: Final = 190
+# Estimates of memory: an ordinal with its key, and its place in a column.
+_ORDINAL_BYTES: Final = 190
 _CELL_BYTES: Final = 12
 
 
 class Index:
     """Holds the entries that it has indexed, so that a search needs nothing from the store.
 
-    An invalid document has a slot too, because it becomes valid if the offending field expires.
+    An invalid document has an ordinal too, because it becomes valid if the offending field expires.
 
     Attributes:
-        keys: The key in each slot.
+        keys: The key in each ordinal.
         created: Its create revision.
         failures: The invalid documents, each with the reason.
         now_ms: The log time by which expiry is judged; it never decreases.
@@ -48,19 +48,21 @@ class Index:
         self._missing = {
             field.name: bytearray() for field in schema.fields if "INDEXMISSING" in field.flags
         }
-        self._slots: dict[bytes, int] = {}
+        self._ordinals: dict[bytes, int] = {}
         self._entries: list[Entry | None] = []
         self._is_valid = bytearray()
         self._deadlines = array("q")
-        self._free_slots = array("q")
+        self._free_ordinals = array("q")
 
     def __len__(self) -> int:
-        return len(self._slots) - len(self.failures)
+        return len(self._ordinals) - len(self.failures)
 
     @property
     def byte_count(self) -> int:
-        slot_bytes = _SLOT_BYTES + _CELL_BYTES * len(self._columns)
-        return len(self.keys) * slot_bytes + sum(one.byte_count for one in self._columns.values())
+        ordinal_bytes = _ORDINAL_BYTES + _CELL_BYTES * len(self._columns)
+        return len(self.keys) * ordinal_bytes + sum(
+            one.byte_count for one in self._columns.values()
+        )
 
     @property
     def term_count(self) -> int:
@@ -68,7 +70,7 @@ class Index:
 
     def tables(self) -> list[object]:
         """Return the containers that grow with the documents."""
-        own: list[object] = [self._slots, self.keys, self._entries, self.failures]
+        own: list[object] = [self._ordinals, self.keys, self._entries, self.failures]
         return own + [table for column in self._columns.values() for table in column.tables()]
 
     def column(self, field: Field, kind: type[ColumnT]) -> ColumnT:
@@ -82,64 +84,70 @@ class Index:
     def without(self, field: Field) -> Mask:
         return np.array(self._missing[field.name], np.uint8).view(np.bool_)
 
-    def fields(self, slot: int) -> Fields:
+    def fields(self, ordinal: int) -> Fields:
         """Return a reader of a document, which later changes do not affect."""
-        fields = fields_of(self.schema, self._entries[slot], self.now_ms)
+        fields = fields_of(self.schema, self._entries[ordinal], self.now_ms)
         assert fields is not None
         return fields
 
-    def entry(self, slot: int) -> Entry | None:
-        return self._entries[slot]
+    def entry(self, ordinal: int) -> Entry | None:
+        return self._entries[ordinal]
 
     def has(self, key: bytes, entry: Entry) -> bool:
         """Whether exactly this entry is indexed."""
-        slot = self._slots.get(key)
-        return slot is not None and self._entries[slot] is entry and bool(self._is_valid[slot])
+        ordinal = self._ordinals.get(key)
+        return (
+            ordinal is not None
+            and self._entries[ordinal] is entry
+            and bool(self._is_valid[ordinal])
+        )
 
     # ------------------------------------------------------------ changes
 
     def put(self, key: bytes, entry: Entry | None) -> Steps[None]:
         """Index the new entry of a key. No search may run until this has ended."""
-        fields, slot = fields_of(self.schema, entry, self.now_ms), self._slots.get(key)
+        fields, ordinal = fields_of(self.schema, entry, self.now_ms), self._ordinals.get(key)
         yield 8
         if fields is None or entry is None:
-            if slot is not None:
-                yield from self._remove(key, slot)
+            if ordinal is not None:
+                yield from self._remove(key, ordinal)
             return
-        if slot is None:
-            slot = self._slots[key] = self._free_slots.pop() if self._free_slots else self._grow()
-            self.keys[slot] = key
-        old, value = self._entries[slot], entry[VALUE]
+        if ordinal is None:
+            ordinal = self._ordinals[key] = (
+                self._free_ordinals.pop() if self._free_ordinals else self._grow()
+            )
+            self.keys[ordinal] = key
+        old, value = self._entries[ordinal], entry[VALUE]
         if old is None or old[VALUE] is not value or value.due_ms:
             self.failures.pop(key, None)
             try:
                 values = yield from extract(self.schema, fields)
             except InvalidDocumentError as error:
                 values, self.failures[key] = [], str(error)
-            yield from self._fill(slot, values)
-        self._entries[slot], self.created[slot] = entry, entry[CREATE_REVISION]
-        self._deadlines[slot] = min(entry[DEADLINE] or _NEVER, value.due_ms or _NEVER, _NEVER)
+            yield from self._fill(ordinal, values)
+        self._entries[ordinal], self.created[ordinal] = entry, entry[CREATE_REVISION]
+        self._deadlines[ordinal] = min(entry[DEADLINE] or _NEVER, value.due_ms or _NEVER, _NEVER)
 
     def expire(self) -> Steps[None]:
         """Remove the keys and hash fields that have expired, but that the store still holds."""
-        for slot in np.flatnonzero(picked(self._deadlines, slice(None)) <= self.now_ms).tolist():
-            yield from self.put(self.keys[slot], self._entries[slot])
+        for ordinal in np.flatnonzero(picked(self._deadlines, slice(None)) <= self.now_ms).tolist():
+            yield from self.put(self.keys[ordinal], self._entries[ordinal])
 
-    def _remove(self, key: bytes, slot: int) -> Steps[None]:
-        yield from self._fill(slot, [])
-        del self._slots[key]
+    def _remove(self, key: bytes, ordinal: int) -> Steps[None]:
+        yield from self._fill(ordinal, [])
+        del self._ordinals[key]
         self.failures.pop(key, None)
-        self.keys[slot], self._entries[slot], self._deadlines[slot] = b"", None, _NEVER
-        self._free_slots.append(slot)
+        self.keys[ordinal], self._entries[ordinal], self._deadlines[ordinal] = b"", None, _NEVER
+        self._free_ordinals.append(ordinal)
 
-    def _fill(self, slot: int, values: list[Values]) -> Steps[None]:
-        """Set the values of all fields, or with an empty list clear the slot."""
+    def _fill(self, ordinal: int, values: list[Values]) -> Steps[None]:
+        """Set the values of all fields, or with an empty list clear the ordinal."""
         for position, (name, column) in enumerate(self._columns.items()):
             own = values[position] if values else None
-            yield from column.put(slot, own or [])
+            yield from column.put(ordinal, own or [])
             if name in self._missing:
-                self._missing[name][slot] = own is None
-        self._is_valid[slot] = bool(values)
+                self._missing[name][ordinal] = own is None
+        self._is_valid[ordinal] = bool(values)
         yield 2 * len(self._columns)
 
     def _grow(self) -> int:
@@ -148,7 +156,7 @@ class Index:
         for numbers in (self.created, self._deadlines, self._is_valid, *self._missing.values()):
             numbers.append(0)
         for column in self._columns.values():
-            column.add_slot()
+            column.add_ordinal()
         return len(self.keys) - 1
 
 

@@ -17,18 +17,18 @@ from raftkv.search.contents.rows import RowColumn
 from raftkv.search.contents.scoring import final_scores, term_scores
 from raftkv.search.contents.terms import TermColumn, TextColumn
 from raftkv.search.contents.wildcards import fitting
-from raftkv.search.query import nodes
-from raftkv.search.query.nodes import Node
+from raftkv.search.query import tree
+from raftkv.search.query.tree import Condition
 from raftkv.search.steps import Steps, chunks
 
 # Fewer vectors are measured at once, without an estimate.
 _ESTIMATED_MIN: Final = 512
 # These cost less after others have narrowed the search.
-_SCANS: Final = (nodes.Between, nodes.Circle, nodes.Within, nodes.Phrase)
+_SCANS: Final = (tree.Between, tree.Circle, tree.Within, tree.Phrase)
 
 
 class Matches(NamedTuple):
-    """Documents, and a score for each slot, which means nothing outside `mask`; None for 0."""
+    """Documents, and a score for each ordinal, which means nothing outside `mask`; None for 0."""
 
     mask: Mask
     scores: Numbers | None = None
@@ -38,7 +38,7 @@ class Matcher:
     """Evaluates one query.
 
     Attributes:
-        distances: Those that the query names, for each slot; NaN where there is none.
+        distances: Those that the query names, for each ordinal; NaN where there is none.
     """
 
     def __init__(self, index: Index, scorer: str) -> None:
@@ -48,94 +48,96 @@ class Matcher:
         self._scorer = scorer
         self._size = len(index.keys)
 
-    def results(self, root: Node) -> Steps[Matches]:
+    def results(self, root: Condition) -> Steps[Matches]:
         """Return the documents that a whole query matches."""
         mask, sums = yield from self.match(root, self._index.documents())
         return Matches(mask, final_scores(self._index, self._scorer, mask, sums))
 
-    def match(self, node: Node, within: Mask) -> Steps[Matches]:
+    def match(self, condition: Condition, within: Mask) -> Steps[Matches]:
         """Return the matches among `within`. Masks and scores are never changed in place."""
         yield 10 + self._size // 512
-        match node:
-            case nodes.And(parts):
+        match condition:
+            case tree.And(parts):
                 scores = None
                 for part in sorted(parts, key=lambda part: isinstance(part, _SCANS)):
                     found = yield from self.match(part, within)
                     within, scores = found.mask, _added(scores, found)
                 return Matches(within, scores)
-            case nodes.Or(parts):
+            case tree.Or(parts):
                 mask, scores = np.zeros_like(within), None
                 for part in parts:
                     found = yield from self.match(part, within)
                     combine = np.maximum if self._scorer == "DISMAX" else np.add
                     mask, scores = mask | found.mask, _added(scores, found, combine)
                 return Matches(mask, scores)
-            case nodes.Not(part):
+            case tree.Not(part):
                 return Matches(within & ~(yield from self.match(part, within)).mask)
-            case nodes.Optional(part):
+            case tree.Optional(part):
                 return Matches(within, _added(None, (yield from self.match(part, within))))
-            case nodes.Weighted(part, weight):
+            case tree.Weighted(part, weight):
                 mask, scores = yield from self.match(part, within)
                 # The bound keeps nested weights finite.
                 return Matches(mask, None if scores is None else np.fmin(scores * weight, 1e200))
-        return (yield from self._condition(node, within))
+        return (yield from self._condition(condition, within))
 
-    def _condition(self, node: Node, within: Mask) -> Steps[Matches]:
-        match node:
-            case nodes.Terms():
-                return (yield from self._terms(node, within))
-            case nodes.Phrase():
-                return (yield from self._phrase(node, within))
-            case nodes.Missing(field):
+    def _condition(self, condition: Condition, within: Mask) -> Steps[Matches]:
+        match condition:
+            case tree.Terms():
+                return (yield from self._terms(condition, within))
+            case tree.Phrase():
+                return (yield from self._phrase(condition, within))
+            case tree.Missing(field):
                 return Matches(within & self._index.without(field))
-            case nodes.Between(field) | nodes.Circle(field) if "NOINDEX" in field.flags:
+            case tree.Between(field) | tree.Circle(field) if "NOINDEX" in field.flags:
                 return Matches(np.zeros_like(within))
-            case nodes.Between(field, low, high):
+            case tree.Between(field, low, high):
                 outside = yield from self._index.column(field, RowColumn).lowest(
                     lambda rows: ~((rows[:, 0] >= low) & (rows[:, 0] <= high)), within
                 )
                 return Matches(outside == 0)
-            case nodes.Circle(field, center, meters):
+            case tree.Circle(field, center, meters):
                 measure = partial(distances.meters_from, center)
                 found = yield from self._index.column(field, RowColumn).lowest(measure, within)
                 return Matches(found <= meters)
-            case nodes.Within():
-                found = yield from self._distances(node, within)
-                found[found > node.radius] = np.nan
+            case tree.Within():
+                found = yield from self._distances(condition, within)
+                found[found > condition.radius] = np.nan
                 return Matches(~np.isnan(found))
-        assert isinstance(node, nodes.Nearest)
-        among = yield from self.match(node.among, within)
-        found = yield from self._distances(node, among.mask)
-        slots, mask = np.flatnonzero(~np.isnan(found)), np.zeros_like(within)
-        mask[(yield from by_number(self._index, slots, found[slots], range(node.count)))] = True
+        assert isinstance(condition, tree.Nearest)
+        among = yield from self.match(condition.among, within)
+        found = yield from self._distances(condition, among.mask)
+        ordinals, mask = np.flatnonzero(~np.isnan(found)), np.zeros_like(within)
+        mask[
+            (yield from by_number(self._index, ordinals, found[ordinals], range(condition.count)))
+        ] = True
         return Matches(mask, among.scores)
 
-    def _distances(self, node: nodes.Similar, within: Mask) -> Steps[Numbers]:
+    def _distances(self, condition: tree.Similar, within: Mask) -> Steps[Numbers]:
         """Return the distances of the documents that can be among the results; otherwise NaN."""
-        vector = node.field.vector
+        vector = condition.field.vector
         assert vector is not None
-        target = distances.vector_rows(vector, [node.vector])[0]
-        column = self._index.column(node.field, RowColumn)
+        target = distances.vector_rows(vector, [condition.vector])[0]
+        column = self._index.column(condition.field, RowColumn)
         square_max = yield from column.square_max()
         estimate, margin = distances.estimator(vector.metric, target, square_max)
         if margin < math.inf and np.count_nonzero(within) > _ESTIMATED_MIN:
-            within = _candidates(node, (yield from column.lowest(estimate, within)), margin)
+            within = _candidates(condition, (yield from column.lowest(estimate, within)), margin)
         measure = partial(distances.vector_distances, vector.metric, target)
         found = yield from column.lowest(measure, within)
-        if node.name is not None:
-            self.distances[node.name] = found
+        if condition.name is not None:
+            self.distances[condition.name] = found
         return found
 
-    def _terms(self, node: nodes.Terms, within: Mask) -> Steps[Matches]:
+    def _terms(self, condition: tree.Terms, within: Mask) -> Steps[Matches]:
         mask, frequencies = np.zeros_like(within), None
-        for field in node.fields:
+        for field in condition.fields:
             column = self._index.column(field, TermColumn)
             counts = np.zeros(self._size) if self._scorer and field.type == "TEXT" else None
-            for slots, own in column.postings((yield from _expanded(node, column))):
-                mask[slots] = True
+            for ordinals, own in column.postings((yield from _expanded(condition, column))):
+                mask[ordinals] = True
                 if counts is not None:
-                    np.add.at(counts, slots, own.astype(np.float64))
-                yield 200 + len(slots) // 32
+                    np.add.at(counts, ordinals, own.astype(np.float64))
+                yield 200 + len(ordinals) // 32
             if counts is not None:
                 counts *= field.weight
                 frequencies = counts if frequencies is None else frequencies + counts
@@ -143,28 +145,32 @@ class Matcher:
         if frequencies is None:
             return Matches(mask & within)
         holders, mask = int(np.count_nonzero(mask)), mask & within
-        slots = np.flatnonzero(mask)
-        frequencies[slots] = yield from term_scores(
-            self._index, self._scorer, frequencies[slots], holders, slots
+        ordinals = np.flatnonzero(mask)
+        frequencies[ordinals] = yield from term_scores(
+            self._index, self._scorer, frequencies[ordinals], holders, ordinals
         )
         return Matches(mask, frequencies)
 
-    def _phrase(self, node: nodes.Phrase, within: Mask) -> Steps[Matches]:
-        words = nodes.And([nodes.Exact(node.fields, [word]) for word in dict.fromkeys(node.words)])
+    def _phrase(self, condition: tree.Phrase, within: Mask) -> Steps[Matches]:
+        words = tree.And(
+            [tree.Exact(condition.fields, [word]) for word in dict.fromkeys(condition.words)]
+        )
         found, mask = (yield from self.match(words, within)), np.zeros_like(within)
-        for field in node.fields:
+        for field in condition.fields:
             column = self._index.column(field, TextColumn)
-            mask[(yield from column.with_phrase(node.words, np.flatnonzero(found.mask)))] = True
+            mask[(yield from column.with_phrase(condition.words, np.flatnonzero(found.mask)))] = (
+                True
+            )
         return Matches(mask, found.scores)
 
 
-def _candidates(node: nodes.Similar, estimates: Numbers, margin: float) -> Mask:
-    """Return the slots that may match, if no estimate is wrong by more than `margin`."""
-    if isinstance(node, nodes.Within):
-        return estimates <= node.radius + margin
-    assert isinstance(node, nodes.Nearest)
+def _candidates(condition: tree.Similar, estimates: Numbers, margin: float) -> Mask:
+    """Return the ordinals that may match, if no estimate is wrong by more than `margin`."""
+    if isinstance(condition, tree.Within):
+        return estimates <= condition.radius + margin
+    assert isinstance(condition, tree.Nearest)
     # NaN sorts last.
-    rank = min(node.count, len(estimates) - 1)
+    rank = min(condition.count, len(estimates) - 1)
     last = float(np.partition(estimates, rank)[rank])
     return estimates <= (math.inf if math.isnan(last) else last + 2 * margin)
 
@@ -176,37 +182,37 @@ def _added(scores: Numbers | None, found: Matches, combine: np.ufunc = np.add) -
     return own if scores is None else combine(scores, own)
 
 
-def _expanded(node: nodes.Terms, column: TermColumn) -> Steps[list[str]]:
-    """Return the terms that a node stands for."""
-    if isinstance(node, nodes.Exact):
-        return node.texts
-    if isinstance(node, nodes.Stemmed):
+def _expanded(condition: tree.Terms, column: TermColumn) -> Steps[list[str]]:
+    """Return the terms that a condition stands for."""
+    if isinstance(condition, tree.Exact):
+        return condition.texts
+    if isinstance(condition, tree.Stemmed):
         assert isinstance(column, TextColumn)
-        yield 30 + len(node.text)
-        return column.forms_of(node.text)
-    if isinstance(node, nodes.Affix) and not node.is_open_before:
-        return (yield from _similar(node, column.starting_with(node.text)))
-    found = yield from _similar(node, column.terms)
-    has_trie = not isinstance(node, nodes.Fuzzy) and "WITHSUFFIXTRIE" in column.field.flags
+        yield 30 + len(condition.text)
+        return column.forms_of(condition.text)
+    if isinstance(condition, tree.Affix) and not condition.is_open_before:
+        return (yield from _similar(condition, column.starting_with(condition.text)))
+    found = yield from _similar(condition, column.terms)
+    has_trie = not isinstance(condition, tree.Fuzzy) and "WITHSUFFIXTRIE" in column.field.flags
     if isinstance(column, TextColumn) and not has_trie:
         # Redis keeps stems among its terms, each after a plus sign: `*run` finds "running".
-        for stem in (yield from _similar(node, map("+".__add__, column.stems))):
+        for stem in (yield from _similar(condition, map("+".__add__, column.stems))):
             found += column.stems[stem[1:]]
             yield 2
     return found
 
 
-def _similar(node: nodes.Terms, candidates: Iterable[str]) -> Steps[list[str]]:
+def _similar(condition: tree.Terms, candidates: Iterable[str]) -> Steps[list[str]]:
     found: list[str] = []
-    match node:
-        case nodes.Affix(_, text, _, is_open_after):
+    match condition:
+        case tree.Affix(_, text, _, is_open_after):
             test = str.__contains__ if is_open_after else str.endswith
             for terms in chunks(candidates):
                 found += [term for term in terms if test(term, text)]
                 yield len(terms) // 2 + sum(map(len, terms)) // 256
-        case nodes.Wildcard(_, pattern):
+        case tree.Wildcard(_, pattern):
             found = yield from fitting(pattern, candidates)
-        case nodes.Fuzzy(_, text, distance):
+        case tree.Fuzzy(_, text, distance):
             for terms in chunks(candidates, 8192 // (len(text) + 4)):
                 found += distances.near_words(text, terms, distance)
                 yield 20 * len(text) + len(terms) * (1 + len(text) ** 2 // 128)

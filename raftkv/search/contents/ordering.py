@@ -28,13 +28,13 @@ _FEW_ITEMS: Final = 64
 
 
 def by_number(
-    index: Index, slots: Numbers, numbers: Numbers, page: range, *, descending: bool = False
+    index: Index, ordinals: Numbers, numbers: Numbers, page: range, *, descending: bool = False
 ) -> Steps[list[int]]:
-    """Order slots by their numbers, among which NaN stands for no value."""
+    """Order ordinals by their numbers, among which NaN stands for no value."""
     found: list[int] = []
     first, end, lacks = page.start, page.stop, np.isnan(numbers)
     for group in (~lacks, lacks):
-        own = slots[group]
+        own = ordinals[group]
         if wanted := range(max(first, 0), min(end, len(own))):
             values = np.zeros(len(own)) if group is lacks else numbers[group]
             own, values, wanted = yield from _narrowed(index, own, values, wanted, descending)
@@ -47,55 +47,57 @@ def by_number(
     return found
 
 
-def by_age(index: Index, slots: Numbers) -> Steps[list[int]]:
-    """Order all these slots as ties."""
-    created = picked(index.created, slots)
+def by_age(index: Index, ordinals: Numbers) -> Steps[list[int]]:
+    """Order all these ordinals as ties."""
+    created = picked(index.created, ordinals)
     order = np.argsort(created, kind="stable")
-    yield 20 + len(slots) // 16
+    yield 20 + len(ordinals) // 16
     if np.diff(created[order]).all():
-        return list(slots[order].tolist())
-    return (yield from by_number(index, slots, np.zeros(len(slots)), range(len(slots))))
+        return list(ordinals[order].tolist())
+    return (yield from by_number(index, ordinals, np.zeros(len(ordinals)), range(len(ordinals))))
 
 
 def _narrowed(
-    index: Index, slots: Numbers, values: Numbers, page: range, descending: bool
+    index: Index, ordinals: Numbers, values: Numbers, page: range, descending: bool
 ) -> Steps[tuple[Numbers, Numbers, range]]:
     """Leave out what certainly comes before or after a page, without sorting."""
     for is_by_age in (False, True):
-        if len(slots) <= _FEW_ITEMS:
+        if len(ordinals) <= _FEW_ITEMS:
             break
-        yield 40 + len(slots) // 32
-        ranks = picked(index.created, slots) if is_by_age else values
+        yield 40 + len(ordinals) // 32
+        ranks = picked(index.created, ordinals) if is_by_age else values
         ranks = -ranks if descending else ranks
         low, high = ranks.min(), ranks.max()
         if low != high:
             head = np.partition(ranks, page[-1])[: page.stop]
             low, high = np.partition(head, page.start)[page.start], head[-1]
             skipped, kept = int(np.count_nonzero(ranks < low)), (ranks >= low) & (ranks <= high)
-            slots, values = slots[kept], values[kept]
+            ordinals, values = ordinals[kept], values[kept]
             page = range(page.start - skipped, page.stop - skipped)
         if low != high:
             break
-    return slots, values, page
+    return ordinals, values, page
 
 
 def by_field(
-    index: Index, slots: Numbers, field: Field, page: range, *, descending: bool
+    index: Index, ordinals: Numbers, field: Field, page: range, *, descending: bool
 ) -> Steps[list[int]]:
-    """Order slots by the first value of a field."""
+    """Order ordinals by the first value of a field."""
     is_sortable = "SORTABLE" in field.flags
     is_held = is_sortable or "NOINDEX" not in field.flags
     if field.type == "NUMERIC" and is_held:
-        numbers = index.column(field, RowColumn).first_numbers(slots)
-        return (yield from by_number(index, slots, numbers, page, descending=descending))
+        numbers = index.column(field, RowColumn).first_numbers(ordinals)
+        return (yield from by_number(index, ordinals, numbers, page, descending=descending))
     is_kept = (field.type == "TAG" and is_held) or (field.type == "TEXT" and is_sortable)
     column = index.column(field, TermColumn) if is_kept else None
     folds = is_sortable and "UNF" not in field.flags
     sorter = _Sorter(index, page, descending)
-    for chunk in chunks(slots.tolist()):
+    for chunk in chunks(ordinals.tolist()):
         values = []
-        for slot in chunk:
-            own = column.values_of(slot) if column else (yield from _stored(index, slot, field))
+        for ordinal in chunk:
+            own = (
+                column.values_of(ordinal) if column else (yield from _stored(index, ordinal, field))
+            )
             value = own[0] if own else ""
             if isinstance(value, str):
                 value = value[:SORTED_LENGTH_MAX]
@@ -104,9 +106,9 @@ def by_field(
     return (yield from sorter.page())
 
 
-def _stored(index: Index, slot: int, field: Field) -> Steps[Sequence[Any]]:
+def _stored(index: Index, ordinal: int, field: Field) -> Steps[Sequence[Any]]:
     """Read a field from its document."""
-    fields = index.fields(slot)
+    fields = index.fields(ordinal)
     values: Sequence[Any] = ()
     if field.type == "GEO":
         texts = yield from fields.returned(field.path)
@@ -126,10 +128,13 @@ class _Sorter:
         self._index, self._page, self._descending = index, page, descending
         self._runs: list[list[tuple[Any, int, bytes, int]]] = []
 
-    def add(self, values_and_slots: Iterable[tuple[Any, int]]) -> int:
+    def add(self, values_and_ordinals: Iterable[tuple[Any, int]]) -> int:
         """Add a short run, and return the cost."""
         keys, created = self._index.keys, self._index.created
-        run = [(value, created[slot], keys[slot], slot) for value, slot in values_and_slots]
+        run = [
+            (value, created[ordinal], keys[ordinal], ordinal)
+            for value, ordinal in values_and_ordinals
+        ]
         self._runs.append(sorted(run, reverse=self._descending)[: self._page.stop])
         return 3 * len(run)
 

@@ -37,43 +37,43 @@ def search(
     needs_scores = options.count > 0 and (has_scores or options.sort_by is None)
     matcher = Matcher(index, options.scorer if needs_scores else "")
     mask, scores = yield from matcher.results(root)
-    slots = np.flatnonzero(mask)
-    page = yield from _page(index, slots, scores, matcher.distances, options)
+    ordinals = np.flatnonzero(mask)
+    page = yield from _page(index, ordinals, scores, matcher.distances, options)
     reader = _ContentReader(index, options, matcher.distances) if options.has_content else None
     hits: deque[tuple[int, bytes, Fields]] = deque()
     for chunk in chunks(page, 128):
-        hits += [(slot, index.keys[slot], index.fields(slot)) for slot in chunk]
+        hits += [(ordinal, index.keys[ordinal], index.fields(ordinal)) for ordinal in chunk]
         yield 3 * len(chunk)
-    reply.begin(len(slots), len(page), 1 + has_scores + options.has_content)
+    reply.begin(len(ordinals), len(page), 1 + has_scores + options.has_content)
     while hits:
-        slot, key, fields = hits.popleft()
+        ordinal, key, fields = hits.popleft()
         note_read(key)
-        score = None if not has_scores else 0.0 if scores is None else float(scores[slot])
-        content = None if reader is None else (yield from reader.read(slot, fields, reply))
+        score = None if not has_scores else 0.0 if scores is None else float(scores[ordinal])
+        content = None if reader is None else (yield from reader.read(ordinal, fields, reply))
         yield from reply.add(key, score, content)
     reply.end()
 
 
 def _page(
     index: Index,
-    slots: Numbers,
+    ordinals: Numbers,
     scores: Numbers | None,
     distances: dict[bytes, Numbers],
     options: Options,
 ) -> Steps[list[int]]:
     page, name = range(options.offset, options.offset + options.count), options.sort_by
     if name is None:
-        ranks = np.zeros(len(slots)) if scores is None else -scores[slots]
-        return by_number(index, slots, ranks, page)
+        ranks = np.zeros(len(ordinals)) if scores is None else -scores[ordinals]
+        return by_number(index, ordinals, ranks, page)
     descending = options.is_descending
     if name in distances:
-        return by_number(index, slots, distances[name][slots], page, descending=descending)
+        return by_number(index, ordinals, distances[name][ordinals], page, descending=descending)
     field = next((field for field in index.schema.fields if field.name == name), None)
     if field is None:
         raise CommandError(f"ERR Property `{shown(name)}` not loaded nor in schema")
     if field.vector is not None:
         raise unsupported("SORTBY a vector field; sort by its distance")
-    return by_field(index, slots if page else slots[:0], field, page, descending=descending)
+    return by_field(index, ordinals if page else ordinals[:0], field, page, descending=descending)
 
 
 class _ContentReader:
@@ -95,12 +95,12 @@ class _ContentReader:
             if source not in distances and (is_hash or source in paths or source.startswith(b"$"))
         }
 
-    def read(self, slot: int, fields: Fields, reply: SearchReply) -> Steps[Content]:
+    def read(self, ordinal: int, fields: Fields, reply: SearchReply) -> Steps[Content]:
         size = 0
         content: Content = {}
         for name, distances in self._distances.items():
-            if not math.isnan(distances[slot]):
-                content[name] = b"%.12g" % distances[slot]
+            if not math.isnan(distances[ordinal]):
+                content[name] = b"%.12g" % distances[ordinal]
         for name, path in self._paths.items():
             for value in (yield from fields.returned(path)):
                 content[name] = value

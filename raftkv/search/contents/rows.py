@@ -50,7 +50,7 @@ class RowColumn:
         self._blocks: list[Numbers] = []
         self._first_rows = array("q")
         self._next_rows = array("q")
-        self._slots = array("q")
+        self._ordinals = array("q")
         self._free_row = _NONE
         self._had_several = False
         # The vectors that are not in their rows yet.
@@ -60,21 +60,29 @@ class RowColumn:
     def tables(self) -> list[object]:
         return [self._blocks]
 
-    def add_slot(self) -> None:
+    def add_ordinal(self) -> None:
         self._first_rows.append(_NONE)
 
-    def put(self, slot: int, values: list[Any]) -> Steps[None]:
+    def put(self, ordinal: int, values: list[Any]) -> Steps[None]:
         first_rows, next_rows, vector = self._first_rows, self._next_rows, self.field.vector
-        while (row := first_rows[slot]) != _NONE:
-            first_rows[slot], next_rows[row], self._free_row = next_rows[row], self._free_row, row
-            self._slots[row] = _NONE
+        while (row := first_rows[ordinal]) != _NONE:
+            first_rows[ordinal], next_rows[row], self._free_row = (
+                next_rows[row],
+                self._free_row,
+                row,
+            )
+            self._ordinals[row] = _NONE
             yield 2
         self._had_several |= len(values) > 1
         for value in reversed(values):
             if (row := self._free_row) == _NONE:
                 row = self._add_row()
-            self._free_row, next_rows[row], first_rows[slot] = next_rows[row], first_rows[slot], row
-            self._slots[row] = slot
+            self._free_row, next_rows[row], first_rows[ordinal] = (
+                next_rows[row],
+                first_rows[ordinal],
+                row,
+            )
+            self._ordinals[row] = ordinal
             if vector is None:
                 self._store(row, value)
             else:
@@ -101,7 +109,7 @@ class RowColumn:
         return self._square_max
 
     def _add_row(self) -> int:
-        row = len(self._slots)
+        row = len(self._ordinals)
         position = row % self._block_rows
         if not position:
             self._blocks.append(np.empty((0, self._width), self._type))
@@ -109,15 +117,15 @@ class RowColumn:
             new = np.empty((min(2 * row + 1, self._block_rows), self._width), self._type)
             new[:position], self._blocks[-1] = old, new
             self.byte_count += new.nbytes - old.nbytes
-        self._slots.append(_NONE)
+        self._ordinals.append(_NONE)
         self._next_rows.append(_NONE)
         self.byte_count += 16
         return row
 
     def lowest(self, measure: _Measure, within: Mask) -> Steps[Numbers]:
-        """Return the lowest measure of each slot's rows; NaN without rows, or outside `within`."""
+        """Return each ordinal's lowest measure; NaN if it has no rows or is outside `within`."""
         yield 20 + self._store_pending()
-        count, size = len(self._slots), self._block_rows
+        count, size = len(self._ordinals), self._block_rows
         if not self._had_several and np.count_nonzero(within) > 0.9 * count:
             # Measuring all rows is faster than selecting nearly all.
             parts = ((one[: count - at * size], _ALL) for at, one in enumerate(self._blocks))
@@ -126,8 +134,8 @@ class RowColumn:
             found[~within] = np.nan
             return found
         if self._had_several:
-            # The last element stands for the slot of free rows.
-            rows = np.flatnonzero(np.append(within, False)[picked(self._slots, _ALL)])
+            # The last element stands for the ordinal of free rows.
+            rows = np.flatnonzero(np.append(within, False)[picked(self._ordinals, _ALL)])
         else:
             rows = np.sort(picked(self._first_rows, within), kind="stable")
             rows = rows[rows.searchsorted(0) :]
@@ -135,9 +143,9 @@ class RowColumn:
         measures = (yield from self._measured(measure, self._parts(rows), len(rows)))[:-1]
         found = np.full(len(within), np.nan)
         if self._had_several:
-            np.fmin.at(found, picked(self._slots, rows), measures)
+            np.fmin.at(found, picked(self._ordinals, rows), measures)
         else:
-            found[picked(self._slots, rows)] = measures
+            found[picked(self._ordinals, rows)] = measures
         return found
 
     def _measured(self, measure: _Measure, parts: Iterator[_Part], count: int) -> Steps[Numbers]:
@@ -170,7 +178,7 @@ class RowColumn:
             elif first < end:
                 yield block[rows[first:end] - number * size], _ALL
 
-    def first_numbers(self, slots: Numbers) -> Numbers:
-        """Return the first number of each of these slots, or NaN."""
+    def first_numbers(self, ordinals: Numbers) -> Numbers:
+        """Return the first number of each of these ordinals, or NaN."""
         numbers: Numbers = np.concatenate([*(block[:, 0] for block in self._blocks), [np.nan]])
-        return numbers[picked(self._first_rows, slots)]
+        return numbers[picked(self._first_rows, ordinals)]

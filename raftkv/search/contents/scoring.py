@@ -20,21 +20,21 @@ _TANH_FACTOR: Final = 4
 
 
 def term_scores(
-    index: Index, scorer: str, frequencies: Numbers, holders: int, slots: Numbers
+    index: Index, scorer: str, frequencies: Numbers, holders: int, ordinals: Numbers
 ) -> Steps[Numbers]:
-    """Return the scores in `slots` of one term, which `holders` documents have.
+    """Return the scores in `ordinals` of one term, which `holders` documents have.
 
-    `frequencies` says how often it occurs in each of these slots, times its field's weight.
+    `frequencies` says how often it occurs in each of these ordinals, times its field's weight.
     """
     if scorer == "DISMAX":
         return frequencies
-    lengths, peaks, total = np.zeros(len(slots)), np.ones(len(slots)), 0
+    lengths, peaks, total = np.zeros(len(ordinals)), np.ones(len(ordinals)), 0
     for column in _text_columns(index):
-        lengths += picked(column.lengths, slots)
+        lengths += picked(column.lengths, ordinals)
         total += column.total_length
         if scorer == "TFIDF":
-            peaks = np.maximum(peaks, picked(column.peaks, slots) * column.field.weight)
-        yield 20 + len(slots) // 32
+            peaks = np.maximum(peaks, picked(column.peaks, ordinals) * column.field.weight)
+        yield 20 + len(ordinals) // 32
     scores: Numbers
     if scorer.startswith("TFIDF"):
         rarity = math.floor(math.log2(1 + len(index) / (holders or 1)))

@@ -19,7 +19,7 @@ from raftkv.search.contents.stems import cost_of_stem, may_have_stem, stem_of
 from raftkv.search.steps import CHUNK_ITEMS, Steps, chunks
 from raftkv.search.words import encoded, tags_in, words_in
 
-# A posting is one integer: the slot, followed by these bits for the term's frequency.
+# A posting is one integer: the ordinal, followed by these bits for the term's frequency.
 _FREQUENCY_BITS: Final = 24
 _FREQUENCY_MAX: Final = (1 << _FREQUENCY_BITS) - 1
 # Appending is faster for an unsigned type.
@@ -54,20 +54,23 @@ class TermColumn:
     def tables(self) -> list[object]:
         return [self._values, self._postings, *vars(self.terms)["_lists"]]
 
-    def add_slot(self) -> None:
+    def add_ordinal(self) -> None:
         self._values.append(())
 
-    def values_of(self, slot: int) -> tuple[str, ...]:
+    def values_of(self, ordinal: int) -> tuple[str, ...]:
         """Return the values of a tag field, or the first one of a sortable text field."""
-        values = self._values[slot]
+        values = self._values[ordinal]
         return (values,) if isinstance(values, str) else values
 
-    def _keep(self, slot: int, values: tuple[str, ...]) -> None:
-        old, self._values[slot] = self.values_of(slot), values[0] if len(values) == 1 else values
+    def _keep(self, ordinal: int, values: tuple[str, ...]) -> None:
+        old, self._values[ordinal] = (
+            self.values_of(ordinal),
+            values[0] if len(values) == 1 else values,
+        )
         self.byte_count += sum(map(sys.getsizeof, values)) - sum(map(sys.getsizeof, old))
 
     def postings(self, terms: Iterable[str]) -> Iterator[tuple[Numbers, Numbers]]:
-        """Yield the slots that have these terms, and the frequencies. A slot may recur."""
+        """Yield the ordinals that have these terms, and the frequencies. An ordinal may recur."""
         found = array(_POSTINGS_TYPE)
         for count, term in enumerate(terms, 1):
             postings = self._postings.get(term)
@@ -84,9 +87,9 @@ class TermColumn:
     def starting_with(self, prefix: str) -> Iterator[str]:
         return takewhile(lambda term: term.startswith(prefix), self.terms.irange(prefix))
 
-    def _add(self, slot: int, terms: Iterable[tuple[str, int]]) -> Steps[None]:
+    def _add(self, ordinal: int, terms: Iterable[tuple[str, int]]) -> Steps[None]:
         """Add occurrences of terms to a document."""
-        base, cost = slot << _FREQUENCY_BITS, 2
+        base, cost = ordinal << _FREQUENCY_BITS, 2
         for term, count in terms:
             postings = self._postings.get(term)
             cost += 2
@@ -94,7 +97,7 @@ class TermColumn:
                 self._postings[term] = base + count
                 cost += self._note_term(term, 1)
             elif isinstance(postings, int):
-                if postings >> _FREQUENCY_BITS == slot:
+                if postings >> _FREQUENCY_BITS == ordinal:
                     self._postings[term] = min(postings + count, base + _FREQUENCY_MAX)
                 else:
                     self._postings[term] = array(_POSTINGS_TYPE, sorted((postings, base + count)))
@@ -102,7 +105,7 @@ class TermColumn:
             elif postings[-1] < base:
                 postings.append(base + count)
                 self.byte_count += _POSTING_BYTES
-            elif postings[at := bisect_left(postings, base)] >> _FREQUENCY_BITS == slot:
+            elif postings[at := bisect_left(postings, base)] >> _FREQUENCY_BITS == ordinal:
                 postings[at] = min(postings[at] + count, base + _FREQUENCY_MAX)
             else:
                 postings.insert(at, base + count)
@@ -113,12 +116,12 @@ class TermColumn:
                 cost = 0
         yield cost
 
-    def _append(self, slot: int, counts: Mapping[str, int]) -> list[tuple[str, int]]:
-        """Add the common terms of a slot above all that have postings; return the others.
+    def _append(self, ordinal: int, counts: Mapping[str, int]) -> list[tuple[str, int]]:
+        """Add the common terms of an ordinal above all that have postings; return the others.
 
         A build takes this path for nearly every word, so it does as little as it can.
         """
-        base, table, others = slot << _FREQUENCY_BITS, self._postings, []
+        base, table, others = ordinal << _FREQUENCY_BITS, self._postings, []
         for term, count in counts.items():
             try:
                 table[term].append(base + count)  # type: ignore[union-attr]
@@ -127,19 +130,19 @@ class TermColumn:
         self.byte_count += _POSTING_BYTES * (len(counts) - len(others))
         return others
 
-    def _remove(self, slot: int, terms: Iterable[str]) -> Steps[None]:
+    def _remove(self, ordinal: int, terms: Iterable[str]) -> Steps[None]:
         """Remove terms from a document, if it still has them."""
-        base, cost = slot << _FREQUENCY_BITS, 2
+        base, cost = ordinal << _FREQUENCY_BITS, 2
         for term in terms:
             postings = self._postings.get(term, -1)
             cost += 2
             if isinstance(postings, int):
-                if postings >> _FREQUENCY_BITS == slot:
+                if postings >> _FREQUENCY_BITS == ordinal:
                     del self._postings[term]
                     cost += self._note_term(term, -1)
             else:
                 at = bisect_left(postings, base, 0, len(postings) - 1)
-                if postings[at] >> _FREQUENCY_BITS == slot:
+                if postings[at] >> _FREQUENCY_BITS == ordinal:
                     del postings[at]
                     self.byte_count -= _POSTING_BYTES
                     cost += 1 + (len(postings) - at) // 1024
@@ -166,22 +169,22 @@ def _unpacked(postings: array[int]) -> tuple[Numbers, Numbers]:
 class TagColumn(TermColumn):
     """A tag field."""
 
-    def put(self, slot: int, values: list[str]) -> Steps[None]:
-        field, old, new = self.field, self.values_of(slot), tuple(values)
+    def put(self, ordinal: int, values: list[str]) -> Steps[None]:
+        field, old, new = self.field, self.values_of(ordinal), tuple(values)
         if old == new:
             return
-        self._keep(slot, new)
+        self._keep(ordinal, new)
         if "NOINDEX" in field.flags:
             return
         for value in old:
             yield len(value) // 128
             for tags in tags_in(field, value):
-                yield from self._remove(slot, tags)
+                yield from self._remove(ordinal, tags)
         has_empty = "INDEXEMPTY" in field.flags
         for value in new:
             yield 3 + len(value) // 128
             for tags in tags_in(field, value):
-                yield from self._add(slot, [(tag, 0) for tag in tags if tag or has_empty])
+                yield from self._add(ordinal, [(tag, 0) for tag in tags if tag or has_empty])
                 if len(tags) > 1:
                     yield len(tags)
 
@@ -206,21 +209,21 @@ class TextColumn(TermColumn):
         # Each document's words for phrases and removal. A zero byte precedes each value of the
         # field, and follows each word.
         self._texts: list[str] = []
-        # No slot from this one on has ever had a word.
-        self._slots_used = 0
+        # No ordinal from this one on has ever had a word.
+        self._ordinals_used = 0
 
     def tables(self) -> list[object]:
         return [self._texts, self.stems, *super().tables()]
 
-    def add_slot(self) -> None:
-        super().add_slot()
+    def add_ordinal(self) -> None:
+        super().add_ordinal()
         self._texts.append("")
         self.lengths.append(0)
         self.peaks.append(0)
 
-    def put(self, slot: int, values: list[str]) -> Steps[None]:
+    def put(self, ordinal: int, values: list[str]) -> Steps[None]:
         if "SORTABLE" in self.field.flags:
-            self._keep(slot, tuple(values[:1]))
+            self._keep(ordinal, tuple(values[:1]))
         parts: list[str] = []
         words: list[str] = []
         length, has_empty = 0, "INDEXEMPTY" in self.field.flags and "" in values
@@ -230,32 +233,39 @@ class TextColumn(TermColumn):
                 parts.append("\0".join([*words, ""]))
                 length += len(words)
                 yield 6 + min(len(value), _WINDOW) // 8
-        old, new = self._texts[slot], "".join(parts)
+        old, new = self._texts[ordinal], "".join(parts)
         if old == new and "INDEXEMPTY" not in self.field.flags:
             return
         for some in _split(old):
-            yield from self._remove(slot, dict.fromkeys(some))
+            yield from self._remove(ordinal, dict.fromkeys(some))
         peak, is_short = 0, len(new) <= _WINDOW
         # Most texts have come in one part, and need not be split again.
         for some in [words] if 0 < length == len(words) else _split(new):
             counts = Counter(some)
             counts.pop("", None)
-            is_last, self._slots_used = slot >= self._slots_used, max(self._slots_used, slot + 1)
-            yield from self._add(slot, self._append(slot, counts) if is_last else counts.items())
-            totals = counts.values() if is_short else (self._frequency(slot, one) for one in counts)
+            is_last, self._ordinals_used = (
+                ordinal >= self._ordinals_used,
+                max(self._ordinals_used, ordinal + 1),
+            )
+            yield from self._add(
+                ordinal, self._append(ordinal, counts) if is_last else counts.items()
+            )
+            totals = (
+                counts.values() if is_short else (self._frequency(ordinal, one) for one in counts)
+            )
             peak = max(peak, max(totals, default=0))
             yield 5 + len(some) // 2
         if has_empty and new:
-            yield from self._add(slot, [("", 1)])
+            yield from self._add(ordinal, [("", 1)])
         self.byte_count += sys.getsizeof(new) * bool(new) - sys.getsizeof(old) * bool(old)
-        self.total_length += length - self.lengths[slot]
-        self._texts[slot], self.lengths[slot], self.peaks[slot] = new, length, peak
+        self.total_length += length - self.lengths[ordinal]
+        self._texts[ordinal], self.lengths[ordinal], self.peaks[ordinal] = new, length, peak
 
-    def _frequency(self, slot: int, term: str) -> int:
+    def _frequency(self, ordinal: int, term: str) -> int:
         """Return how often a document has one of its terms."""
         postings = self._postings[term]
         if not isinstance(postings, int):
-            postings = postings[bisect_left(postings, slot << _FREQUENCY_BITS)]
+            postings = postings[bisect_left(postings, ordinal << _FREQUENCY_BITS)]
         return postings & _FREQUENCY_MAX
 
     def _note_term(self, term: str, sign: int) -> int:
@@ -276,12 +286,12 @@ class TextColumn(TermColumn):
         stem = stem_of(word)
         return [*dict.fromkeys((word, stem, *self.stems.get(stem, ())))]
 
-    def with_phrase(self, words: list[str], slots: Numbers) -> Steps[list[int]]:
-        """Return those of the slots in which these words follow each other."""
+    def with_phrase(self, words: list[str], ordinals: Numbers) -> Steps[list[int]]:
+        """Return those of the ordinals in which these words follow each other."""
         phrase, found = "\0".join(["", *words, ""]), []
-        for chunk in chunks(slots.tolist(), 16):
-            texts = [self._texts[slot] for slot in chunk]
-            found += [slot for slot, text in zip(chunk, texts, strict=True) if phrase in text]
+        for chunk in chunks(ordinals.tolist(), 16):
+            texts = [self._texts[ordinal] for ordinal in chunk]
+            found += [ordinal for ordinal, text in zip(chunk, texts, strict=True) if phrase in text]
             yield 8 + sum(map(len, texts)) // 256
         return found
 

@@ -11,10 +11,10 @@ from raftkv.kv.algorithms.geohash import Point
 from raftkv.kv.catalog.option_reader import number_in, shown, unsupported
 from raftkv.kv.state.system.indexes import Field, Schema
 from raftkv.search.documents import is_on_map
-from raftkv.search.query import lexer, nodes
+from raftkv.search.query import lexer, tree
 from raftkv.search.query.lexer import AFFIX, PARAMETER, QUOTED, TERMS, WORD, Tokens
-from raftkv.search.query.nodes import Node, Scope
 from raftkv.search.query.options import Options
+from raftkv.search.query.tree import Condition, Scope
 from raftkv.search.steps import Steps
 from raftkv.search.words import (
     decoded,
@@ -42,7 +42,7 @@ DISTANCES_MAX: Final = 16
 _WEIGHT_MAX: Final = 1e15
 
 
-class Conditions:
+class ConditionParser:
     """Each method consumes the rule that it is named after. None stands for a stop word."""
 
     def __init__(self, tokens: Tokens, schema: Schema, options: Options) -> None:
@@ -68,7 +68,7 @@ class Conditions:
     def at_stop_word(self) -> bool:
         return self._tokens.kind in TERMS and lowered(self._tokens.text) in self._stop_words
 
-    def missing(self) -> Node:
+    def missing(self) -> Condition:
         tokens = self._tokens
         tokens.advance()
         tokens.expect("(")
@@ -79,11 +79,11 @@ class Conditions:
                 "'INDEXMISSING', and DIALECT 2"
             )
         tokens.expect(")")
-        return nodes.Missing(field)
+        return tree.Missing(field)
 
     # ------------------------------------------------------------ words and tags
 
-    def text(self, scope: Scope) -> Steps[Node | None]:
+    def text(self, scope: Scope) -> Steps[Condition | None]:
         tokens = self._tokens
         if tokens.kind in (AFFIX, lexer.PATTERN):
             return self._affix(scope)
@@ -100,7 +100,7 @@ class Conditions:
         if is_stop_word:
             return None
         is_verbatim = "VERBATIM" in self._options.flags or not word
-        return _exact(scope, [word]) if is_verbatim else nodes.Stemmed(scope, word)
+        return _exact(scope, [word]) if is_verbatim else tree.Stemmed(scope, word)
 
     def _word_list(self) -> Steps[list[str]]:
         """Redis drops stop words from such a list, except from its first two places."""
@@ -113,7 +113,7 @@ class Conditions:
             yield self._tokens.take_cost()
         return words
 
-    def _affix(self, scope: Scope) -> Node:
+    def _affix(self, scope: Scope) -> Condition:
         if self._tokens.kind == lexer.PATTERN:
             return self._pattern(scope)
         token = self._tokens.advance()
@@ -121,18 +121,18 @@ class Conditions:
         is_open_after = head != token and (len(head) - len(head.rstrip("\\"))) % 2 == 0
         text = self._tokens.value_of((head if is_open_after else token).removeprefix("*"))
         if not scope or len(encoded(text)) < _AFFIX_BYTES_MIN:
-            return nodes.Or([])
-        return nodes.Affix(scope, folded(scope[0], text), token[0] == "*", is_open_after)
+            return tree.Or([])
+        return tree.Affix(scope, folded(scope[0], text), token[0] == "*", is_open_after)
 
-    def _pattern(self, scope: Scope) -> Node:
+    def _pattern(self, scope: Scope) -> Condition:
         text = self._tokens.advance()[2:-1]
         if text.startswith("$") and len(text) > 1:
             text = decoded(self._tokens.parameter(text))
         if len(text) > PATTERN_LENGTH_MAX:
             raise CommandError(f"ERR a pattern can have at most {PATTERN_LENGTH_MAX} characters")
-        return nodes.Wildcard(scope, folded(scope[0], text)) if scope else nodes.Or([])
+        return tree.Wildcard(scope, folded(scope[0], text)) if scope else tree.Or([])
 
-    def _fuzzy(self, scope: Scope) -> Node:
+    def _fuzzy(self, scope: Scope) -> Condition:
         tokens, distance = self._tokens, 0
         while distance < _FUZZY_DISTANCE_MAX and tokens.take("%"):
             distance += 1
@@ -140,9 +140,9 @@ class Conditions:
             raise tokens.error(f"a fuzzy word can have at most {FUZZY_LENGTH_MAX} characters")
         for _ in range(distance):
             tokens.expect("%")
-        return nodes.Fuzzy(scope, word, distance)
+        return tree.Fuzzy(scope, word, distance)
 
-    def tags(self, name: str) -> Steps[Node]:
+    def tags(self, name: str) -> Steps[Condition]:
         tokens, field = self._tokens, self.field(name, "TAG")
         tags, affixes, is_closed = [], [], False
         while True:
@@ -161,17 +161,17 @@ class Conditions:
                 break
             tokens.advance()
         if field.type == _UNKNOWN:
-            return nodes.Or([])
+            return tree.Or([])
         exact = _exact((field,), tags)
-        return nodes.Or([exact, *affixes]) if affixes else exact
+        return tree.Or([exact, *affixes]) if affixes else exact
 
     # ------------------------------------------------------------ numbers and places
 
-    def range(self, name: str) -> Node:
+    def range(self, name: str) -> Condition:
         tokens, kind = self._tokens, self.field(name).type
-        node: Node
+        condition: Condition
         if kind == _UNKNOWN:
-            node = nodes.Or([])
+            condition = tree.Or([])
             for _ in range(_RANGE_TOKENS_MAX):
                 if tokens.kind != "]":
                     tokens.expect("(", "-", *TERMS)
@@ -179,35 +179,35 @@ class Conditions:
             self._keyword("VECTOR_RANGE")
             if (radius := tokens.number()) < 0:
                 raise tokens.error("the radius is negative")
-            node = nodes.Within(*self._vector(name), None, radius)
+            condition = tree.Within(*self._vector(name), None, radius)
         elif kind == "GEO":
             center, radius = Point(tokens.number(), tokens.number()), tokens.number()
             if (circle := _circle(self.field(name), center, radius, tokens.term())) is None:
                 raise tokens.error(_NO_CIRCLE)
-            node = circle
+            condition = circle
         else:
             field, is_open = self.field(name, "NUMERIC"), tokens.kind == "("
             low = self._bound(math.inf)
             high = low if tokens.kind == "]" and not is_open else self._bound(-math.inf)
-            node = nodes.Between(field, low, high)
+            condition = tree.Between(field, low, high)
         tokens.expect("]")
-        return node
+        return condition
 
     def _bound(self, inwards: float) -> float:
         is_open = self._tokens.take("(")
         return _beyond(self._tokens.number(), inwards) if is_open else self._tokens.number()
 
-    def comparison(self) -> Node:
+    def comparison(self) -> Condition:
         token = self._tokens.advance()
         operator = token[-2:] if token.endswith("=") else token[-1]
         field = self.field(token.removesuffix(operator).rstrip(), "NUMERIC")
         number = self._tokens.number()
         if operator in ("==", "!="):
-            equal = nodes.Between(field, number, number)
-            return equal if operator == "==" else nodes.Not(equal)
+            equal = tree.Between(field, number, number)
+            return equal if operator == "==" else tree.Not(equal)
         far = math.inf if operator[0] == ">" else -math.inf
         near = number if operator[1:] else _beyond(number, far)
-        return nodes.Between(field, near, far) if far > 0 else nodes.Between(field, far, near)
+        return tree.Between(field, near, far) if far > 0 else tree.Between(field, far, near)
 
     # ------------------------------------------------------------ vectors and attributes
 
@@ -222,22 +222,22 @@ class Conditions:
         check_vector(field, blob)
         return field, blob
 
-    def nearest(self, among: Node) -> Steps[Node]:
+    def nearest(self, among: Condition) -> Steps[Condition]:
         tokens = self._tokens
         tokens.expect("[")
         self._keyword("KNN")
         if (count := tokens.number()) < 0 or not count.is_integer():
             raise tokens.error("the count of KNN must be an integer, and not negative")
-        node = nodes.Nearest(*self._vector(tokens.expect(lexer.FIELD)), None, int(count), among)
+        condition = tree.Nearest(*self._vector(tokens.expect(lexer.FIELD)), None, int(count), among)
         while not tokens.take("]"):
-            self._vector_option(node, tokens.expect(WORD).upper(), tokens.term())
+            self._vector_option(condition, tokens.expect(WORD).upper(), tokens.term())
             yield tokens.take_cost()
-        if tokens.take("=>") and (yield from self.attributes(node)) is not node:
+        if tokens.take("=>") and (yield from self.attributes(condition)) is not condition:
             raise unsupported("$weight on KNN")
-        node.name = node.name or b"__%b_score" % node.field.name
-        return node
+        condition.name = condition.name or b"__%b_score" % condition.field.name
+        return condition
 
-    def attributes(self, node: Node | None) -> Steps[Node | None]:
+    def attributes(self, condition: Condition | None) -> Steps[Condition | None]:
         tokens, weight = self._tokens, None
         tokens.expect("{")
         while not tokens.take("}"):
@@ -248,24 +248,26 @@ class Conditions:
                 weight = number_in(encoded(value))
                 if weight is None or not 0 <= weight <= _WEIGHT_MAX:
                     raise tokens.error(f"$weight must be a number from 0 to {_WEIGHT_MAX:g}")
-            elif isinstance(node, nodes.Similar):
-                self._vector_option(node, name.upper(), value)
+            elif isinstance(condition, tree.Similar):
+                self._vector_option(condition, name.upper(), value)
             else:
                 raise unsupported(f"the attribute ${shown(encoded(name))} here")
             if tokens.kind != "}":
                 tokens.expect(";")
             yield tokens.take_cost()
-        return node if node is None or weight is None else nodes.Weighted(node, weight)
+        return (
+            condition if condition is None or weight is None else tree.Weighted(condition, weight)
+        )
 
-    def _vector_option(self, node: nodes.Similar, option: str, value: str) -> None:
+    def _vector_option(self, condition: tree.Similar, option: str, value: str) -> None:
         if option in ("AS", "YIELD_DISTANCE_AS"):
             name = encoded(value)
-            if name in self._fields or name in self._distance_names or node.name is not None:
+            if name in self._fields or name in self._distance_names or condition.name is not None:
                 raise CommandError(f"ERR Property `{shown(name)}` already exists")
             if len(self._distance_names) >= DISTANCES_MAX:
                 raise CommandError(f"ERR a query can return at most {DISTANCES_MAX} distances")
             self._distance_names.add(name)
-            node.name = name
+            condition.name = name
         elif option not in _TUNING:
             raise unsupported(f"the option {shown(encoded(option))} of a vector query")
 
@@ -280,7 +282,7 @@ def check_vector(field: Field, blob: bytes) -> None:
         )
 
 
-def filter_of(words: Sequence[bytes], schema: Schema) -> Node:
+def filter_of(words: Sequence[bytes], schema: Schema) -> Condition:
     """Return the condition of the option FILTER, or of GEOFILTER with its five arguments."""
     name, *bounds = words
     option, kind = ("FILTER", "NUMERIC") if len(bounds) == 2 else ("GEOFILTER", "GEO")
@@ -288,7 +290,7 @@ def filter_of(words: Sequence[bytes], schema: Schema) -> Node:
     if field is None:
         raise CommandError(f"ERR {option} needs a {kind} field, which `{shown(name)}` is not")
     if kind == "NUMERIC":
-        return nodes.Between(field, _limit(bounds[0], math.inf), _limit(bounds[1], -math.inf))
+        return tree.Between(field, _limit(bounds[0], math.inf), _limit(bounds[1], -math.inf))
     longitude, latitude, radius = (_number(option, text) for text in bounds[:3])
     if (circle := _circle(field, Point(longitude, latitude), radius, shown(bounds[3]))) is None:
         raise CommandError(f"ERR Bad arguments for {option}: {_NO_CIRCLE}")
@@ -306,12 +308,12 @@ def _limit(text: bytes, inwards: float) -> float:
     return _beyond(number, inwards) if text.startswith(b"(") else number
 
 
-def _circle(field: Field, center: Point, radius: float, unit: str) -> Node | None:
+def _circle(field: Field, center: Point, radius: float, unit: str) -> Condition | None:
     """Return the condition on a place, or None if an argument is invalid."""
     meters = _METERS.get(unit.lower())
     if meters is None or radius <= 0 or not is_on_map(center):
         return None
-    return nodes.Circle(field, center, radius * meters)
+    return tree.Circle(field, center, radius * meters)
 
 
 def _beyond(number: float, direction: float) -> float:
@@ -319,11 +321,11 @@ def _beyond(number: float, direction: float) -> float:
     return math.nan if number == direction else math.nextafter(number, direction)
 
 
-def _phrase(scope: Scope, words: list[str]) -> Node:
-    return nodes.Phrase(scope, words) if len(words) > 1 else _exact(scope, words)
+def _phrase(scope: Scope, words: list[str]) -> Condition:
+    return tree.Phrase(scope, words) if len(words) > 1 else _exact(scope, words)
 
 
-def _exact(scope: Scope, texts: list[str]) -> Node:
+def _exact(scope: Scope, texts: list[str]) -> Condition:
     if "" in texts and not any("INDEXEMPTY" in field.flags for field in scope):
         raise CommandError("ERR Use `INDEXEMPTY` in field creation to query for empty strings")
-    return nodes.Exact(scope, texts)
+    return tree.Exact(scope, texts)

@@ -9,11 +9,11 @@ from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.state.system.indexes import Schema
-from raftkv.search.query import lexer, nodes
-from raftkv.search.query.conditions import Conditions, filter_of
+from raftkv.search.query import lexer, tree
+from raftkv.search.query.conditions import ConditionParser, filter_of
 from raftkv.search.query.lexer import Tokens
-from raftkv.search.query.nodes import Node, Scope
 from raftkv.search.query.options import Options
+from raftkv.search.query.tree import Condition, Scope
 from raftkv.search.steps import Steps
 
 # Limits: nested brackets, signs and fields; and all of those and the conditions in one query.
@@ -30,7 +30,7 @@ _CLINGING: Final = (lexer.NUMBER, lexer.AFFIX, lexer.PARAMETER, "%")
 _ENDS_OF_SIGNS: Final = {"-": (*_ENDS, "~", "-", '"'), "~": (*_ENDS, "~")}
 
 
-def parse_query(query: bytes, schema: Schema, options: Options) -> Steps[Node]:
+def parse_query(query: bytes, schema: Schema, options: Options) -> Steps[Condition]:
     """Return the root of a query, or raise `CommandError`."""
     parser = _Dialect1 if options.dialect == 1 else _Dialect2
     root = yield from parser(Tokens(query, options), schema, options).query()
@@ -38,14 +38,14 @@ def parse_query(query: bytes, schema: Schema, options: Options) -> Steps[Node]:
     for words in options.filters:
         filters.append(filter_of(words, schema))
         yield 10 + len(schema.fields) // 8
-    if filters and isinstance(root, nodes.Nearest):
-        root.among = nodes.And([root.among, *filters])
+    if filters and isinstance(root, tree.Nearest):
+        root.among = tree.And([root.among, *filters])
     elif filters:
-        root = nodes.And([root, *filters])
+        root = tree.And([root, *filters])
     return root
 
 
-def _joined(kind: type[nodes.And | nodes.Or], parts: Sequence[Node | None]) -> Node | None:
+def _joined(kind: type[tree.And | tree.Or], parts: Sequence[Condition | None]) -> Condition | None:
     kept = [part for part in parts if part is not None]
     return kind(kept) if len(kept) > 1 else kept[0] if kept else None
 
@@ -55,63 +55,65 @@ class _Parser(ABC):
 
     def __init__(self, tokens: Tokens, schema: Schema, options: Options) -> None:
         self._tokens = tokens
-        self._conditions = Conditions(tokens, schema, options)
+        self._conditions = ConditionParser(tokens, schema, options)
         self._all_text = tuple(field for field in schema.fields if field.type == "TEXT")
         self._depth = self._operands = 0
 
-    def query(self) -> Steps[Node]:
+    def query(self) -> Steps[Condition]:
         tokens = self._tokens
-        node: Node | None = None
+        condition: Condition | None = None
         if tokens.is_before(_EVERYTHING):
-            node, brackets = nodes.And([]), 0
+            condition, brackets = tree.And([]), 0
             while tokens.expect("(", "*") == "(":
                 brackets += 1
             for _ in range(brackets):
                 tokens.expect(")")
         elif tokens.kind != lexer.END:
-            node = yield from self._expression(self._all_text)
+            condition = yield from self._expression(self._all_text)
         if tokens.take("=>"):
-            node = yield from self._conditions.nearest(node or nodes.And([]))
+            condition = yield from self._conditions.nearest(condition or tree.And([]))
         tokens.expect(lexer.END)
-        return node or nodes.Or([])
+        return condition or tree.Or([])
 
     @abstractmethod
-    def _expression(self, scope: Scope) -> Steps[Node | None]:
+    def _expression(self, scope: Scope) -> Steps[Condition | None]:
         """Consume all up to a closing bracket, or to the end of the filter."""
 
     @abstractmethod
-    def _after_sign(self, sign: str, scope: Scope) -> Steps[Node | None]:
+    def _after_sign(self, sign: str, scope: Scope) -> Steps[Condition | None]:
         """Consume what `-` or `~` applies to."""
 
     @abstractmethod
-    def _after_field(self, scope: Scope) -> Steps[Node | None]:
+    def _after_field(self, scope: Scope) -> Steps[Condition | None]:
         """Consume what the name of a text field applies to."""
 
     @abstractmethod
-    def _condition(self, scope: Scope) -> Steps[Node | None]:
+    def _condition(self, scope: Scope) -> Steps[Condition | None]:
         """Consume an operand that begins with neither a bracket nor a sign."""
 
-    def _operand(self, scope: Scope) -> Steps[Node | None]:
+    def _operand(self, scope: Scope) -> Steps[Condition | None]:
         tokens = self._tokens
         self._depth += 1
         if self._depth > DEPTH_MAX:
             raise CommandError(f"ERR a query can be nested at most {DEPTH_MAX} levels deep")
         yield self._count_operand(scope)
-        node: Node | None
+        condition: Condition | None
         if tokens.take("("):
-            node = yield from self._expression(scope)
+            condition = yield from self._expression(scope)
             tokens.expect(")")
         elif tokens.kind in ("-", "~"):
             sign = tokens.advance()
-            node = yield from self._after_sign(sign, scope)
-            node = node and (nodes.Not(node) if sign == "-" else nodes.Optional(node))
+            condition = yield from self._after_sign(sign, scope)
+            condition = condition and (
+                tree.Not(condition) if sign == "-" else tree.Optional(condition)
+            )
         else:
-            node = yield from self._condition(scope)
+            condition = yield from self._condition(scope)
         if tokens.kind == "=>" and tokens.is_before(_ATTRIBUTES):
             tokens.advance()
-            node = yield from self._conditions.attributes(node)
+            condition = yield from self._conditions.attributes(condition)
         self._depth -= 1
-        return node
+        return condition
 
     def _count_operand(self, scope: Scope) -> int:
         """Count one more operand, and return the cost of parsing so far."""
@@ -120,7 +122,7 @@ class _Parser(ABC):
             raise CommandError(f"ERR a query can have at most {OPERANDS_MAX} conditions")
         return self._tokens.take_cost() + len(scope)
 
-    def _field(self, outer: Scope) -> Steps[Node | None]:
+    def _field(self, outer: Scope) -> Steps[Condition | None]:
         tokens, conditions = self._tokens, self._conditions
         names = [tokens.advance()]
         while tokens.expect(":", "|") == "|":
@@ -137,28 +139,28 @@ class _Parser(ABC):
 class _Dialect1(_Parser):
     """A series of plain words binds most tightly, then `|`, a field, "and", and the signs."""
 
-    def _expression(self, scope: Scope) -> Steps[Node | None]:
+    def _expression(self, scope: Scope) -> Steps[Condition | None]:
         return self._intersection(scope, _ENDS)
 
-    def _after_sign(self, sign: str, scope: Scope) -> Steps[Node | None]:
+    def _after_sign(self, sign: str, scope: Scope) -> Steps[Condition | None]:
         return self._intersection(scope, _ENDS_OF_SIGNS[sign])
 
-    def _after_field(self, scope: Scope) -> Steps[Node | None]:
+    def _after_field(self, scope: Scope) -> Steps[Condition | None]:
         return self._union(scope)
 
-    def _intersection(self, scope: Scope, ends: tuple[str, ...]) -> Steps[Node | None]:
+    def _intersection(self, scope: Scope, ends: tuple[str, ...]) -> Steps[Condition | None]:
         parts = [(yield from self._union(scope))]
         while self._tokens.kind not in ends:
             parts.append((yield from self._union(scope)))
-        return _joined(nodes.And, parts)
+        return _joined(tree.And, parts)
 
-    def _union(self, scope: Scope) -> Steps[Node | None]:
+    def _union(self, scope: Scope) -> Steps[Condition | None]:
         parts = [(yield from self._operand(scope))]
         while self._tokens.take("|"):
             parts.append((yield from self._operand(scope)))
-        return _joined(nodes.Or, parts)
+        return _joined(tree.Or, parts)
 
-    def _condition(self, scope: Scope) -> Steps[Node | None]:
+    def _condition(self, scope: Scope) -> Steps[Condition | None]:
         tokens, conditions = self._tokens, self._conditions
         if tokens.kind == lexer.FIELD:
             return (yield from self._field(scope))
@@ -172,7 +174,7 @@ class _Dialect1(_Parser):
                 break
             yield self._count_operand(scope)
             parts.append((yield from conditions.text(scope)))
-        return _joined(nodes.And, parts)
+        return _joined(tree.And, parts)
 
 
 class _Dialect2(_Parser):
@@ -180,32 +182,32 @@ class _Dialect2(_Parser):
 
     _is_in_field = False
 
-    def _expression(self, scope: Scope) -> Steps[Node | None]:
+    def _expression(self, scope: Scope) -> Steps[Condition | None]:
         tokens = self._tokens
-        alternatives: list[list[Node | None]] = [[]]
+        alternatives: list[list[Condition | None]] = [[]]
         while True:
             alternatives[-1].append((yield from self._operand(scope)))
             if tokens.kind in _ENDS:
-                return _joined(nodes.Or, [_joined(nodes.And, parts) for parts in alternatives])
+                return _joined(tree.Or, [_joined(tree.And, parts) for parts in alternatives])
             if tokens.take("|"):
                 alternatives.append([])
 
-    def _after_sign(self, _sign: str, scope: Scope) -> Steps[Node | None]:
+    def _after_sign(self, _sign: str, scope: Scope) -> Steps[Condition | None]:
         return self._extent(scope)
 
-    def _after_field(self, scope: Scope) -> Steps[Node | None]:
+    def _after_field(self, scope: Scope) -> Steps[Condition | None]:
         self._is_in_field = True
-        node = yield from self._extent(scope)
+        condition = yield from self._extent(scope)
         self._is_in_field = False
-        return node
+        return condition
 
-    def _extent(self, scope: Scope) -> Steps[Node | None]:
+    def _extent(self, scope: Scope) -> Steps[Condition | None]:
         parts = [(yield from self._operand(scope))]
         while self._tokens.kind in _CLINGING:
             parts.append((yield from self._operand(scope)))
-        return _joined(nodes.And, parts)
+        return _joined(tree.And, parts)
 
-    def _condition(self, scope: Scope) -> Steps[Node | None]:
+    def _condition(self, scope: Scope) -> Steps[Condition | None]:
         tokens, conditions = self._tokens, self._conditions
         if not self._is_in_field:
             if tokens.kind == lexer.FIELD:

@@ -11,7 +11,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.catalog.utf8 import quoted
 from raftkv.kv.commands.json.value import Document, text_of
 from raftkv.kv.commands.operation import NO_KEYS, ONE_KEY, Cost, Keys, Operation
-from raftkv.kv.json.outline import ARRAY, OBJECT, STRING, Node, Outline
+from raftkv.kv.json.outline import ARRAY, OBJECT, STRING, Outline, Span
 from raftkv.kv.json.paths import Path, unpack_path
 from raftkv.kv.json.printer import Printer
 from raftkv.kv.json.scalars import string_of
@@ -64,11 +64,11 @@ def get(keyspace: Keyspace, command: Command) -> object:
     for path in printer.container(b"{}", paths) if has_several else iter(paths):
         if has_several:
             printer.name(path.text + b":")
-        nodes = select(outline, path.steps)
+        spans = select(outline, path.steps)
         if not is_legacy:
-            printer.array(nodes)
-        elif nodes:
-            printer.value(nodes[0])
+            printer.array(spans)
+        elif spans:
+            printer.value(spans[0])
         else:
             raise CommandError(missing_path(path))
     charge(keyspace, 1, len(printer.output))
@@ -83,13 +83,13 @@ def mget(keyspace: Keyspace, command: Command) -> object:
         entry, text = keyspace.find(key), None
         if entry is not None and isinstance(entry[VALUE], Document):
             outline = Outline(text_of(entry))
-            nodes = select(outline, path.steps)
+            spans = select(outline, path.steps)
             if not path.is_legacy:
                 printer = Printer(outline)
-                printer.array(nodes)
+                printer.array(spans)
                 text = bytes(printer.output)
-            elif nodes:
-                text = outline.text_of(nodes[0])
+            elif spans:
+                text = outline.text_of(spans[0])
         if text is not None and (path.steps or not path.is_legacy):
             charge(keyspace, 1, len(text))
         results.append(text)
@@ -100,7 +100,7 @@ def _each(
     keyspace: Keyspace,
     command: Command,
     kind: bytes,
-    read: Callable[[Outline, Node], object],
+    read: Callable[[Outline, Span], object],
     *,
     needs_key: bool = False,
 ) -> object:
@@ -111,23 +111,23 @@ def _each(
             raise CommandError(NO_SUCH_KEY)
         return None
     outline = Outline(text_of(entry))
-    nodes = select(outline, path.steps)
+    spans = select(outline, path.steps)
     if not path.is_legacy:
-        charge(keyspace, len(nodes))
-        return [read(outline, one) if outline.kind(one) == kind else None for one in nodes]
-    if not nodes:
+        charge(keyspace, len(spans))
+        return [read(outline, one) if outline.kind(one) == kind else None for one in spans]
+    if not spans:
         if kind == OBJECT:
             return None
         raise CommandError(missing_path(path))
-    if outline.kind(nodes[0]) != kind:
+    if outline.kind(spans[0]) != kind:
         raise CommandError(
             f"WRONGTYPE wrong type of path value - expected {kind.decode()} but found "
-            + outline.type_name(nodes[0]).decode()
+            + outline.type_name(spans[0]).decode()
         )
-    return read(outline, nodes[0])
+    return read(outline, spans[0])
 
 
-def string_length(outline: Outline, string: Node) -> int:
+def string_length(outline: Outline, string: Span) -> int:
     return len(string_of(outline.text_of(string)))
 
 
@@ -149,8 +149,8 @@ def objlen(keyspace: Keyspace, command: Command) -> object:
 def objkeys(keyspace: Keyspace, command: Command) -> object:
     """Execute JSON.OBJKEYS. Operands: key, path."""
 
-    def read(outline: Outline, node: Node) -> object:
-        names = [string_of(outline.name_of(one)[:-1]) for one in bounded(outline.children(node))]
+    def read(outline: Outline, span: Span) -> object:
+        names = [string_of(outline.name_of(one)[:-1]) for one in bounded(outline.children(span))]
         charge(keyspace, len(names), sum(map(len, names)))
         return names
 
@@ -161,7 +161,7 @@ def arrindex(keyspace: Keyspace, command: Command) -> object:
     """Execute JSON.ARRINDEX. Operands: key, path, value, start, stop (exclusive; 0 for none)."""
     wanted = Outline(command[3])
 
-    def read(outline: Outline, array: Node) -> object:
+    def read(outline: Outline, array: Span) -> object:
         length = outline.length(array)
         # As in Redis, a start beyond the end stands for the last element.
         start, end, _ = slice(min(command[4], length - 1), command[5] or None).indices(length)

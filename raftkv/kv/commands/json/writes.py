@@ -15,7 +15,7 @@ from raftkv.kv.commands.json.value import store, text_of
 from raftkv.kv.commands.operation import ONE_KEY, Cost, Handler, Keys, Operation
 from raftkv.kv.json import merge_patch
 from raftkv.kv.json.limits import REPLY_BYTES_MAX, REPLY_TOO_LARGE
-from raftkv.kv.json.outline import ARRAY, BOOLEAN, CONTAINERS, NUMBER, OBJECT, STRING, Node, Outline
+from raftkv.kv.json.outline import ARRAY, BOOLEAN, CONTAINERS, NUMBER, OBJECT, STRING, Outline, Span
 from raftkv.kv.json.paths import NAME, Path, unpack_path
 from raftkv.kv.json.scalars import number_of, number_text, string_of
 from raftkv.kv.json.scanner import check_depth
@@ -49,7 +49,7 @@ class _Write:
         self.outline = self.splices.outline
         self.matches = select(self.outline, self.path.steps)
 
-    def of_kind(self, kind: bytes) -> list[Node]:
+    def of_kind(self, kind: bytes) -> list[Span]:
         return [one for one in self.matches if self.outline.kind(one) == kind]
 
     def commit(self) -> None:
@@ -57,16 +57,16 @@ class _Write:
             text, edit = self.splices.applied()
             store(self._keyspace, self._key, self._entry, text, self._keyspace.revision + 1, edit)
 
-    def change_all(self, kind: bytes, change: Callable[[Node], object]) -> list[Any]:
+    def change_all(self, kind: bytes, change: Callable[[Span], object]) -> list[Any]:
         """Change each value of one kind once, commit, and return a result for every match."""
-        results: dict[Node, object] = {}
-        for node in self.of_kind(kind):
-            if node not in results:
-                results[node] = change(node)
+        results: dict[Span, object] = {}
+        for span in self.of_kind(kind):
+            if span not in results:
+                results[span] = change(span)
         if self.path.is_legacy and not results:
             raise CommandError(missing_path(self.path, kind))
         self.commit()
-        return [results.get(node) for node in self.matches]
+        return [results.get(span) for span in self.matches]
 
     def reply(self, kind: bytes, results: list[Any]) -> Any:
         """Return all results, or for a legacy path that of the last value of this kind."""
@@ -74,14 +74,14 @@ class _Write:
             return results
         return results[self.matches.index(self.of_kind(kind)[-1])]
 
-    def each(self, kind: bytes, change: Callable[[Node], object]) -> Any:
+    def each(self, kind: bytes, change: Callable[[Span], object]) -> Any:
         return self.reply(kind, self.change_all(kind, change))
 
 
-def _check_depth(value: bytes, nodes: list[Node], below: int = 0) -> None:
-    """Check that a value fits in the place of each node, or `below` levels further down."""
-    if nodes:
-        check_depth(value, max([one.level for one in nodes]) + below)
+def _check_depth(value: bytes, spans: list[Span], below: int = 0) -> None:
+    """Check that a value fits in the place of each span, or `below` levels further down."""
+    if spans:
+        check_depth(value, max([one.level for one in spans]) + below)
 
 
 # ---------------------------------------------------------------- any value
@@ -99,13 +99,13 @@ def set_root(keyspace: Keyspace, command: Command) -> object:
     return OK
 
 
-def _assign(splices: Splices, path: Path, matches: list[Node], value: bytes) -> None:
+def _assign(splices: Splices, path: Path, matches: list[Span], value: bytes) -> None:
     """Replace the matches. If there are none, add the path's last name to its parent, if any."""
     if matches:
         matches = outermost(matches)
         _check_depth(value, matches)
-        for node in matches:
-            splices.replace(node, value)
+        for span in matches:
+            splices.replace(span, value)
         return
     if not path.is_static:
         raise CommandError(NOT_STATIC)
@@ -198,13 +198,13 @@ def delete(keyspace: Keyspace, command: Command) -> object:
 def clear(keyspace: Keyspace, command: Command) -> object:
     """Execute JSON.CLEAR. Operands: key, path, limit."""
     write, count = _Write(keyspace, command), 0
-    for node in outermost(write.matches):
-        kind = write.outline.kind(node)
-        if kind in CONTAINERS and not node.is_empty:
-            write.splices.add(node.start + 1, node.end - 1)
+    for span in outermost(write.matches):
+        kind = write.outline.kind(span)
+        if kind in CONTAINERS and not span.is_empty:
+            write.splices.add(span.start + 1, span.end - 1)
             count += 1
-        elif kind == NUMBER and write.outline.number(node):
-            write.splices.replace(node, b"0")
+        elif kind == NUMBER and write.outline.number(span):
+            write.splices.replace(span, b"0")
             count += 1
     write.commit()
     return count
@@ -217,9 +217,9 @@ def toggle(keyspace: Keyspace, command: Command) -> object:
     """Execute JSON.TOGGLE. Operands: key, path, limit."""
     write = _Write(keyspace, command)
 
-    def change(node: Node) -> object:
-        text = b"true" if write.outline.text_of(node) == b"false" else b"false"
-        write.splices.replace(node, text)
+    def change(span: Span) -> object:
+        text = b"true" if write.outline.text_of(span) == b"false" else b"false"
+        write.splices.replace(span, text)
         return text if write.path.is_legacy else int(text == b"true")
 
     return write.each(BOOLEAN, change)
@@ -231,12 +231,12 @@ def calculate(keyspace: Keyspace, command: Command) -> object:
     operand: Any = number_of(command[4])
     is_sum = command[0] == Opcode.JSON_NUMINCRBY
 
-    def change(node: Node) -> object:
-        old: Any = write.outline.number(node)
+    def change(span: Span) -> object:
+        old: Any = write.outline.number(span)
         new: Any = old + operand if is_sum else old * operand
         if isinf(new) if type(new) is float else not -INT64_MAX - 1 <= new <= INT64_MAX:
             raise CommandError("ERR numeric overflow: the result is not a 64-bit number")
-        write.splices.replace(node, number_text(new))
+        write.splices.replace(span, number_text(new))
         return new
 
     numbers = write.change_all(NUMBER, change)
@@ -248,7 +248,7 @@ def strappend(keyspace: Keyspace, command: Command) -> object:
     """Execute JSON.STRAPPEND. Operands: key, path, limit, string."""
     write, escaped, added = _Write(keyspace, command), command[4][1:-1], len(string_of(command[4]))
 
-    def change(string: Node) -> object:
+    def change(string: Span) -> object:
         write.splices.append_characters(string, escaped)
         return string_length(write.outline, string) + added
 
@@ -267,7 +267,7 @@ def arrinsert(keyspace: Keyspace, command: Command) -> object:
     index, count, values = command[4:]
     _check_depth(values, write.of_kind(ARRAY), 1)
 
-    def change(array: Node) -> object:
+    def change(array: Span) -> object:
         length = write.outline.length(array)
         if index is None or index == length:
             write.splices.append(array, values)
@@ -284,7 +284,7 @@ def arrinsert(keyspace: Keyspace, command: Command) -> object:
 def arrpop(keyspace: Keyspace, command: Command) -> object:
     """Execute JSON.ARRPOP. Operands: key, path, limit, index."""
     write, index = _Write(keyspace, command), command[4]
-    popped: dict[Node, Node] = {}
+    popped: dict[Span, Span] = {}
     size = 0
     for array in write.of_kind(ARRAY):
         if length := write.outline.length(array):
@@ -303,7 +303,7 @@ def arrtrim(keyspace: Keyspace, command: Command) -> object:
     """Execute JSON.ARRTRIM. Operands: key, path, limit, first index, last index."""
     write = _Write(keyspace, command)
 
-    def change(array: Node) -> object:
+    def change(array: Span) -> object:
         outline = write.outline
         length = outline.length(array)
         # Unlike in LTRIM, a last index before the start of the array stands for the first element.

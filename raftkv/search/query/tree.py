@@ -1,4 +1,7 @@
-"""A parsed query. Words and tags are unescaped, and in the case in which they are indexed."""
+"""A parsed query, as a tree of conditions.
+
+Words and tags are unescaped, and in the case in which they are indexed.
+"""
 
 from __future__ import annotations
 
@@ -12,48 +15,48 @@ from raftkv.kv.state.system.indexes import Field
 Scope: TypeAlias = tuple[Field, ...]
 
 
-class Node(Struct):
+class Condition(Struct):
     """A condition on documents."""
 
 
-class And(Node):
+class And(Condition):
     """Without parts, it matches everything."""
 
-    parts: list[Node]
+    parts: list[Condition]
 
 
-class Or(Node):
+class Or(Condition):
     """Without parts, it matches nothing."""
 
-    parts: list[Node]
+    parts: list[Condition]
 
 
-class Not(Node):
+class Not(Condition):
     """`-part`."""
 
-    part: Node
+    part: Condition
 
 
-class Optional(Node):
+class Optional(Condition):
     """Matches everything, and raises the score of what `part` matches."""
 
-    part: Node
+    part: Condition
 
 
-class Weighted(Node):
+class Weighted(Condition):
     """`part => {$weight: 2}`."""
 
-    part: Node
+    part: Condition
     weight: float
 
 
-class Missing(Node):
+class Missing(Condition):
     """`ismissing(@field)`."""
 
     field: Field
 
 
-class Terms(Node):
+class Terms(Condition):
     """Any of some words or tags, in any of some fields."""
 
     fields: Scope
@@ -92,14 +95,14 @@ class Fuzzy(Terms):
     distance: int
 
 
-class Phrase(Node):
+class Phrase(Condition):
     """`"several words"`."""
 
     fields: Scope
     words: list[str]
 
 
-class Between(Node):
+class Between(Condition):
     """Both bounds are inclusive."""
 
     field: Field
@@ -107,7 +110,7 @@ class Between(Node):
     high: float
 
 
-class Circle(Node):
+class Circle(Condition):
     """`[longitude latitude radius unit]`."""
 
     field: Field
@@ -115,7 +118,7 @@ class Circle(Node):
     meters: float
 
 
-class Similar(Node):
+class Similar(Condition):
     """A comparison with a vector, whose distance is returned under `name` if there is one."""
 
     field: Field
@@ -133,4 +136,4 @@ class Nearest(Similar):
     """Occurs only as the root."""
 
     count: int
-    among: Node
+    among: Condition
