@@ -30,7 +30,7 @@ _BUFFER_BYTES: Final = 64 * 1024 * 1024
 CAPACITY_BYTES_MIN: Final = 4 * 1024 * 1024
 
 
-def margin_of(size_bytes: int) -> int:
+def reserve_of(size_bytes: int) -> int:
     """Return the part of a limit that is kept for requests, replies and writing a snapshot."""
     return min(size_bytes // 4, _BUFFER_BYTES + size_bytes // 10)
 
@@ -40,7 +40,7 @@ def ceiling_above(capacity: int) -> int:
 
     Inside the reserve, the capacity falls behind the dataset by half of what the process takes.
     """
-    return capacity + margin_of(capacity) // 4
+    return capacity + reserve_of(capacity) // 4
 
 
 class IndexBytes(NamedTuple):
@@ -73,7 +73,7 @@ class _Mark:
 
     def reusable(self, limit: int, used: int, dataset: int) -> int:
         """Return how much more data should fit without the process growing."""
-        start = max(self.used, limit - margin_of(limit))
+        start = max(self.used, limit - reserve_of(limit))
         span = max(1, (limit - start) // 2)
         left = min(span, max(0, start + span - used))
         return max(0, self.held - dataset) * left // span
@@ -125,7 +125,7 @@ class CapacityEstimate:
         """Count the allocator's free blocks, which a ulimit sees as used even after trimming."""
         for name, limit, used in readings:
             # Deep in the reserve, the process has shown that blocks between its data are no use.
-            left_min = margin_of(limit) // (4 if free > 2 * held else 2)
+            left_min = reserve_of(limit) // (4 if free > 2 * held else 2)
             if name.startswith("ulimit") and limit - used > left_min:
                 self._heaps[name] = _Mark(used, held + free)
 
@@ -141,7 +141,7 @@ class CapacityEstimate:
             latest = now
         self._marks[name] = peak, latest
         reusable = max(mark.reusable(limit, used, dataset) for mark in (peak, latest, heap))
-        free = limit - margin_of(limit) - used
+        free = limit - reserve_of(limit) - used
         # Deleting what took the process into its reserve must be more than enough to resume.
         return max(reusable + free, latest.reusable(limit, used, held) + free // 2)
 

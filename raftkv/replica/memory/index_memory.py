@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from raftkv.kv.state.system.indexes import Schema
 from raftkv.replica.context import ReplicaContext
-from raftkv.replica.memory.capacity import CapacityEstimate, IndexBytes, Readings, margin_of
+from raftkv.replica.memory.capacity import CapacityEstimate, IndexBytes, Readings, reserve_of
 from raftkv.search.engine import SearchEngine
 from raftkv.search.indexer import Indexer
 from raftkv.search.reply import REPLY_BYTES_MAX, ReplyMemory
@@ -90,13 +90,13 @@ class IndexMemory:
             return
         free = min(limit - used for _, limit, used in readings)
         replies.limit = max(0, min(REPLY_BYTES_MAX, (free + replies.used) // 4))
-        held, margin = self._held(), margin_of(estimate.limit_bytes)
+        held, reserve = self._held(), reserve_of(estimate.limit_bytes)
         building = [one for one in held if not one.is_built]
         dataset = self._context.store.dataset
-        is_full = 0 < dataset.capacity < dataset.used + margin // 4
+        is_full = 0 < dataset.capacity < dataset.used + reserve // 4
         self._was_full = bool(building) and (self._was_full or is_full)
         # A build leaves room for writes. But a node of a full cluster must get its indexes back.
-        room_min = -margin // 8 if self._was_full else margin // 16
+        room_min = -reserve // 8 if self._was_full else reserve // 16
         room = estimate.rooms[estimate.limit_name]
         if not self.may_load:
             if limit_name := _limit_against_libraries(readings, estimate, room_min):
@@ -107,12 +107,12 @@ class IndexMemory:
             self._context.wake()
         if building and room < room_min:
             self._give_up(max(building, key=_size_of), estimate.limit_name)
-        elif held and room < 0 and free < margin // 4:
+        elif held and room < 0 and free < reserve // 4:
             # Refusing writes has not helped, or the quorum goes on without this node.
-            if _size_of(largest := max(held, key=_size_of)) > margin // 4:
+            if _size_of(largest := max(held, key=_size_of)) > reserve // 4:
                 self._give_up(largest, estimate.limit_name)
         elif not building and now_ms >= self._retry_ms:
-            self._retry(room - margin // 4)
+            self._retry(room - reserve // 4)
 
     def note_shortage(self, indexer: Indexer) -> None:
         """Call before an index is freed for lack of memory."""
@@ -149,7 +149,7 @@ class IndexMemory:
 def _limit_against_libraries(readings: Readings, estimate: CapacityEstimate, room_min: int) -> str:
     """Return the name of a limit that has no room for the libraries, or an empty string."""
     for name, limit, used in readings:
-        room = min(estimate.rooms[name] - room_min, limit - used - margin_of(limit) // 2)
+        room = min(estimate.rooms[name] - room_min, limit - used - reserve_of(limit) // 2)
         if room < _LIBRARY_BYTES.get(name, _LIBRARY_RESIDENT_BYTES):
             return name
     return ""

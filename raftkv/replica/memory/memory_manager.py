@@ -25,7 +25,7 @@ from raftkv.replica.memory.capacity import (
     ceiling_above,
     decode_capacity,
     encode_capacity,
-    margin_of,
+    reserve_of,
 )
 from raftkv.replica.memory.index_memory import IndexMemory
 from raftkv.replica.writes.leader_proposals import LeaderProposal
@@ -151,7 +151,7 @@ class MemoryManager(LeaderProposal):
                 context.network.send(node, PEER_MEMORY, encode_capacity(self._own))
 
     def _shortage(self, capacity: int) -> str:
-        slack = margin_of(capacity) // 4 if self.shortage else 0
+        slack = reserve_of(capacity) // 4 if self.shortage else 0
         # Caches do not shrink for a node that the quorum can do without.
         is_outgrown = self._own and self._roomier_voters() >= self._core.configuration.quorum
         size = self._context.store.dataset.used if is_outgrown else self._kept_bytes
@@ -163,7 +163,7 @@ class MemoryManager(LeaderProposal):
         """Return the number of other voters with clearly more capacity."""
         own = self.estimate.capacity
         others = self._capacities(self._core.configuration.voters)
-        return sum(other >= own + 2 * margin_of(own) for other in others)
+        return sum(other >= own + 2 * reserve_of(own) for other in others)
 
     def unfit_reason(self, now_ms: int) -> str:
         """Return why another node should lead; empty if none should.
@@ -176,7 +176,7 @@ class MemoryManager(LeaderProposal):
         if self.shortage and core.is_leader:
             own, limit = self.estimate.capacity, self.estimate.limit_bytes
             is_back = self._unfit_term not in (0, core.term) and now_ms < self._unfit_until_ms
-            gain = limit // 2 if is_back else max(2 * margin_of(own), margin_of(limit))
+            gain = limit // 2 if is_back else max(2 * reserve_of(own), reserve_of(limit))
             if max(self._capacities(core.configuration.data_voters), default=0) < own + gain:
                 return ""
             self._unfit_term, self._unfit_until_ms = core.term, now_ms + RECOVERED_MS
@@ -278,7 +278,7 @@ def _is_new_ceiling(store: KvStore, ceiling: int) -> bool:
 
 
 def _is_near(capacity: int, dataset: int) -> bool:
-    return capacity - dataset < margin_of(capacity)
+    return capacity - dataset < reserve_of(capacity)
 
 
 def _differs(known: int, capacity: int, dataset: int) -> bool:

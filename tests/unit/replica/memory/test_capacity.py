@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.replica.memory.capacity import CAPACITY_BYTES_MIN, CapacityEstimate, margin_of
+from raftkv.replica.memory.capacity import CAPACITY_BYTES_MIN, CapacityEstimate, reserve_of
 
 MIB = 1 << 20
 
@@ -30,7 +30,7 @@ def test_growth_ends_at_the_reserve_whatever_values_really_take(real_size):
 
 
 def test_the_reserve_is_not_sized_for_a_second_copy():
-    assert margin_of(8 << 30) < 1 << 30
+    assert reserve_of(8 << 30) < 1 << 30
 
 
 @pytest.mark.parametrize("used", [300, 220, 150])
