@@ -473,15 +473,15 @@ class ClientHandle:
         connection.translate_keys()
         targets = self._services.push.targets
 
-        def begin(slot: Completion, has_target: bool) -> None:
+        def begin(completion: Completion, has_target: bool) -> None:
             if has_target:
-                tracking.begin(connection, modes, prefixes, slot)
+                tracking.begin(connection, modes, prefixes, completion)
             else:
-                slot.resolve([CommandError(NO_TARGET)])
+                completion.resolve([CommandError(NO_TARGET)])
 
         target = modes.redirect or connection.number
         return DeferredResult(
-            lambda slot: targets.await_target(connection, target, partial(begin, slot))
+            lambda completion: targets.await_target(connection, target, partial(begin, completion))
         )
 
     def may_redirect_to(self, client_id: int) -> bool:

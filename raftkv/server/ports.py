@@ -109,15 +109,15 @@ class Store(Protocol):
 class Backups(Protocol):
     """Serves this node's snapshots and log to `reader`; see `replica.snapshots.backups`."""
 
-    def begin(self, reader: str, slot: Completion, /, *, keeps_log: bool = False) -> None:
+    def begin(self, reader: str, completion: Completion, /, *, keeps_log: bool = False) -> None:
         """Take a snapshot of everything committed, and complete with its description."""
         ...
 
-    def read(self, reader: str, index: int, offset: int, slot: Completion, /) -> None:
+    def read(self, reader: str, index: int, offset: int, completion: Completion, /) -> None:
         """Complete with a block of the snapshot file at `index`."""
         ...
 
-    def read_log(self, reader: str, first: int, slot: Completion, /) -> None:
+    def read_log(self, reader: str, first: int, completion: Completion, /) -> None:
         """Complete with applied entries from index `first` on."""
         ...
 
@@ -125,11 +125,11 @@ class Backups(Protocol):
 class Reads(Protocol):
     """Serves reads at every read level; see `replica.reads.read_path`."""
 
-    def read(self, commands: Sequence[Command], slot: Completion) -> None:
+    def read(self, commands: Sequence[Command], completion: Completion) -> None:
         """Evaluate reads on the leader, linearizably."""
         ...
 
-    def read_leased(self, commands: Sequence[Command], slot: Completion) -> None:
+    def read_leased(self, commands: Sequence[Command], completion: Completion) -> None:
         """Evaluate reads linearizably on the leader, at once if its read lease is valid."""
         ...
 
@@ -138,7 +138,7 @@ class Reads(Protocol):
         """Whether this follower can request a read index and its store is nearly up to date."""
         ...
 
-    def read_by_index(self, commands: Sequence[Command], slot: Completion) -> None:
+    def read_by_index(self, commands: Sequence[Command], completion: Completion) -> None:
         """Evaluate reads linearizably on a follower, using a read index from the leader."""
         ...
 
@@ -170,7 +170,7 @@ class Reads(Protocol):
         """Whether this leader should confirm a bounded read by a round, rather than refuse it."""
         ...
 
-    def read_sliced(self, command: Command, slot: Completion, *, linearizable: bool) -> None:
+    def read_sliced(self, command: Command, completion: Completion, *, linearizable: bool) -> None:
         """Read the whole store incrementally, and resolve with the combined result."""
         ...
 
@@ -178,14 +178,14 @@ class Reads(Protocol):
         """Return an upper bound on the staleness of this node's store; None if unknown."""
         ...
 
-    def take_token(self, slot: Completion, *, ask: bool) -> None:
+    def take_token(self, completion: Completion, *, ask: bool) -> None:
         """Resolve with a token: a log position that covers every reply sent so far.
 
         With `ask`, query the leader, to include replies that other nodes have sent.
         """
         ...
 
-    def await_token(self, term: Term, index: Index, slot: Completion) -> None:
+    def await_token(self, term: Term, index: Index, completion: Completion) -> None:
         """Resolve once this node has applied the log position in a token from `take_token`."""
         ...
 
@@ -201,7 +201,7 @@ class Reads(Protocol):
 class Writes(Protocol):
     """Accepts writes; see `replica.writes.write_path`."""
 
-    def propose(self, commands: Sequence[Command], slot: Completion) -> None:
+    def propose(self, commands: Sequence[Command], completion: Completion) -> None:
         """Propose consecutive commands, which may include reads, to the log."""
         ...
 
@@ -224,7 +224,7 @@ class Snapshots(Protocol):
         """The node's side of RAFT BACKUP."""
         ...
 
-    def take(self, slot: Completion) -> None:
+    def take(self, completion: Completion) -> None:
         """Write a snapshot, and resolve with its log index."""
         ...
 
@@ -246,11 +246,11 @@ class ClusterControl(Protocol):
         """Whether the cluster has reached a cluster version, or is about to."""
         ...
 
-    def transfer_leadership(self, target: NodeId | None, slot: Completion) -> None:
+    def transfer_leadership(self, target: NodeId | None, completion: Completion) -> None:
         """Transfer leadership, and resolve with the id of the new leader."""
         ...
 
-    def change_membership(self, change: MembershipChange, slot: Completion) -> None:
+    def change_membership(self, change: MembershipChange, completion: Completion) -> None:
         """Propose a membership change, and resolve once it is committed."""
         ...
 

@@ -10,7 +10,7 @@ from raftkv.kv.catalog.cluster_version import NEWEST, VERSION_4
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.types import MemberRole
-from tests.support.sim.cluster import SimCluster, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, Violation
 from tests.support.sim.disasters.successor import ask
 from tests.support.sim.faults.versions import Versions
 from tests.support.sim.healthy_cluster import leader_of
@@ -60,7 +60,7 @@ def play(seed):
         expected[kind] = max(expected[kind], time_ms)
         settle(cluster)
         for node in dice.sample(nodes, 2):
-            node.replica.snapshots.take(SimSlot(lambda _results, _failure: None))
+            node.replica.snapshots.take(SimCompletion(lambda _results, _failure: None))
         cluster.run(500)
         down = ([leader_of(cluster)], nodes, [dice.choice(nodes)])[number % 3]
         restart(cluster, down, wipes=number % 3 == 2)

@@ -12,7 +12,7 @@ from raftkv.replica.clock.time_keeper import TimeKeeper
 from tests.support.cases import first_short
 from tests.support.sim.cluster import SimCluster
 from tests.support.sim.healthy_cluster import call, leader_of
-from tests.support.sim.node import SimSlot
+from tests.support.sim.node import SimCompletion
 
 HOUR_MS = 3_600_000
 WRONG = [0, HOUR_MS, 0, -HOUR_MS, 0]
@@ -50,7 +50,9 @@ def change_leader(cluster: SimCluster, *, by_crash: bool) -> None:
     else:
         names = sorted(cluster.nodes)
         target = names[(names.index(before.name) + 1) % len(names)]
-        before.replica.cluster.transfer_leadership(target, SimSlot(lambda _results, _failure: None))
+        before.replica.cluster.transfer_leadership(
+            target, SimCompletion(lambda _results, _failure: None)
+        )
         cluster.foresight.handed_over_ms = cluster.world.now_ms
 
     def changed() -> bool:

@@ -14,7 +14,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.request_keys import qualify
 from raftkv.server.commands.registry import standard_commands
-from tests.support.sim.cluster import SimCluster, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion
 from tests.support.sim.faults.nemesis import Nemesis
 from tests.support.sim.mix import draw
 
@@ -43,7 +43,7 @@ TABLE = standard_commands()
 def ask(cluster, words):
     """Return the list that gets the result, if there ever is one."""
     told, leader = [], cluster.leader()
-    slot = SimSlot(lambda results, _failure: told.extend(results or ()), leader)
+    slot = SimCompletion(lambda results, _failure: told.extend(results or ()), leader)
     command = TABLE.resolve(words).parse(words, Limits())
     leader.guarded(lambda: leader.replica.writes.propose([command], slot))
     return told

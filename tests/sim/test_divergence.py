@@ -22,7 +22,7 @@ from raftkv.kv.commands import strings
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.keyspace import Keyspace
 from tests.support.sim.clients.workload import LIMIT
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of
 
 Handler = Callable[[Keyspace, Command], object]
@@ -37,7 +37,7 @@ def write(cluster: SimCluster, *commands: Command) -> None:
     def written() -> bool:
         leader = cluster.leader()
         if leader is not None and not answers:
-            slot = SimSlot(lambda results, failure: answers.append(results))
+            slot = SimCompletion(lambda results, failure: answers.append(results))
             leader.replica.writes.propose(list(commands), slot)
             cluster.run(50)
         return bool(answers) and answers[-1] is not None
@@ -173,7 +173,7 @@ def ask_for_snapshot(cluster: SimCluster, node: SimNode | None = None) -> list[A
     node = node or cluster.leader()
     if node is not None:
         node.replica.snapshots.take(
-            SimSlot(lambda results, failure: answers.append(results or failure))
+            SimCompletion(lambda results, failure: answers.append(results or failure))
         )
     return answers
 

@@ -8,7 +8,7 @@ from raftkv.replica.reads.expiry import CANNOT_EXPIRE
 from raftkv.seams import NOT_LEADER, READ_TIMEOUT
 from raftkv.types import Index
 from tests.support.kv.commands import grant, leased_set, parsed, set_to
-from tests.support.sim.cluster import SimSlot
+from tests.support.sim.cluster import SimCompletion
 from tests.support.sim.faults.stalls import stall
 from tests.support.sim.healthy_cluster import call, follower_of, healthy, leader_of, submit
 
@@ -79,7 +79,7 @@ def test_a_clients_later_reads_stay_behind_the_one_that_waits(cluster):
     resume = pass_deadline_without_entry(cluster)
     answers = []
     for request in (GET, STAYS):
-        slot = SimSlot(lambda results, _failure: answers.extend(results))
+        slot = SimCompletion(lambda results, _failure: answers.extend(results))
         slot.asker = answers
         leader_of(cluster).replica.reads.read([request], slot)
     cluster.run(100)

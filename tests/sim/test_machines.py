@@ -12,7 +12,7 @@ from raftkv.errors import DiskFailedError
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_RAFT
-from tests.support.sim.cluster import SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCompletion, SimNode, Violation
 from tests.support.sim.disk import SECTOR_BYTES, TORN_BY_SECTORS, TORN_WRITE, SimDisk
 from tests.support.sim.faults.hardware import choose_place
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write
@@ -24,8 +24,8 @@ from tests.support.sim.world import SimClock, World
 def test_a_request_stays_pending_until_its_reply_or_a_crash() -> None:
     cluster = healthy()
     node = leader_of(cluster)
-    slot = SimSlot(lambda results, failure: None, asked=node)
-    lost = SimSlot(lambda results, failure: None, asked=node)
+    slot = SimCompletion(lambda results, failure: None, asked=node)
+    lost = SimCompletion(lambda results, failure: None, asked=node)
     assert not cluster.owes_nothing()
     node.replica.writes.propose([(Opcode.SET, b"key", b"value")], slot)
     cluster.run(1000)
@@ -152,7 +152,7 @@ def test_a_node_whose_sync_fails_stops_and_comes_back() -> None:
     leader = leader_of(cluster)
     leader.disk.sync_fails = True
     answers: list[object] = []
-    slot = SimSlot(lambda results, failure: answers.append(results), leader)
+    slot = SimCompletion(lambda results, failure: answers.append(results), leader)
     leader.replica.writes.propose([(Opcode.SET, b"key", b"value")], slot)
     cluster.run_until(lambda: not leader.alive, 2000)
     assert [name for name, _ in cluster.stops] == [leader.name]
@@ -207,7 +207,7 @@ def test_a_frozen_leader_is_replaced_and_steps_down_when_it_wakes() -> None:
     assert old.is_frozen
     assert leader_of(cluster) is not old
     answers: list[object] = []
-    slot = SimSlot(lambda results, failure: answers.append(failure), old)
+    slot = SimCompletion(lambda results, failure: answers.append(failure), old)
     cluster.world.after(
         501, lambda: old.guarded(lambda: old.replica.reads.read([(Opcode.GET, b"k")], slot))
     )
@@ -230,7 +230,7 @@ def test_a_process_ends_before_each_kind_of_effect(kind: str) -> None:
 
     leader.effect = leader.disk.effect = effect  # type: ignore[method-assign]
     answers: list[object] = []
-    slot = SimSlot(lambda results, failure: answers.append(results), leader)
+    slot = SimCompletion(lambda results, failure: answers.append(results), leader)
     leader.guarded(lambda: leader.replica.writes.propose([(Opcode.SET, b"key", b"value")], slot))
     cluster.run_until(lambda: not leader.alive, 2000)
     assert effects[-1] == kind

@@ -10,7 +10,7 @@ from tests.support.cases import first_short
 from tests.support.sim.checks.past_record import PastRecord
 from tests.support.sim.clients.past_reads import PastReaders
 from tests.support.sim.clients.workload import Workload
-from tests.support.sim.cluster import SimCluster, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion
 from tests.support.sim.healthy_cluster import leader_of
 
 
@@ -29,7 +29,9 @@ def _recorded(*entries: list[Command]) -> PastRecord:
     answers: list[object] = []
     for number, commands in enumerate(entries, 1):
         leader = leader_of(cluster)
-        leader.replica.writes.propose(commands, SimSlot(lambda results, _: answers.append(results)))
+        leader.replica.writes.propose(
+            commands, SimCompletion(lambda results, _: answers.append(results))
+        )
         cluster.run_until(lambda number=number: len(answers) == number)
     return readers.record
 

@@ -7,7 +7,7 @@ import pytest
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.replica import Replica
 from tests.support.sim.checks.invariants import Violation
-from tests.support.sim.cluster import SimSlot
+from tests.support.sim.cluster import SimCompletion
 from tests.support.sim.healthy_cluster import healthy
 from tests.support.sim.planted.registry import patched
 
@@ -33,7 +33,9 @@ def read_one_by_one(cluster, leader) -> None:
     def read_next(*outcome) -> None:
         done.append(outcome)
         if len(done) <= READS:
-            leader.replica.reads.read([(int(Opcode.GET), b"key")], SimSlot(read_next, asked=leader))
+            leader.replica.reads.read(
+                [(int(Opcode.GET), b"key")], SimCompletion(read_next, asked=leader)
+            )
 
     read_next()
     cluster.run_until(lambda: len(done) > READS)

@@ -15,7 +15,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.settings import limit_dataset
 from raftkv.kv.state.system.settings import MAXMEMORY
 from raftkv.types import MemberRole
-from tests.support.sim.cluster import SimCluster, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion
 from tests.support.sim.faults.versions import Versions
 from tests.support.sim.healthy_cluster import healthy, leader_of, write
 
@@ -25,7 +25,7 @@ ROUNDS = 6
 
 def ask(cluster, request):
     answers = []
-    request(SimSlot(lambda results, failure: answers.append(failure or results[0])))
+    request(SimCompletion(lambda results, failure: answers.append(failure or results[0])))
     cluster.run_until(lambda: bool(answers))
     return answers[0]
 

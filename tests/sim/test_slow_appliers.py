@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.admin.server import unready_reasons
 from raftkv.config.schema import Limits
-from tests.support.replica.fakes import TestSlot
+from tests.support.replica.fakes import FakeCompletion
 from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.faults.slow_appliers import SlowAppliers
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write
@@ -64,7 +64,7 @@ def test_nodes_that_are_as_slow_as_their_leader_stay_ready() -> None:
 
 def test_a_transfer_without_a_target_avoids_a_slow_follower() -> None:
     cluster, slow = with_backlog()
-    leader, slot = leader_of(cluster), TestSlot()
+    leader, slot = leader_of(cluster), FakeCompletion()
     leader.replica.cluster.transfer_leadership(None, slot)
     cluster.run_until(lambda: bool(slot.answers))
     assert slot.answer == [

@@ -12,7 +12,7 @@ from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.runtime import slow_links
 from raftkv.types.peer_frames import PEER_FORWARD
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode
 from tests.support.sim.faults.stalls import stall
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write
 
@@ -72,7 +72,7 @@ def test_messages_behind_a_long_frame_keep_the_leader_and_confirm_no_read(cluste
     cluster.run(700)
     answers: list[Any] = []
     leader.replica.reads.read(
-        [(Opcode.GET, b"key")], SimSlot(lambda *answer: answers.append(answer))
+        [(Opcode.GET, b"key")], SimCompletion(lambda *answer: answers.append(answer))
     )
     cluster.run(1000)
     assert views(cluster) == before

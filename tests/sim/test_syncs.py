@@ -10,7 +10,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.errors import DiskFailedError
 from raftkv.kv.catalog.opcodes import Opcode
-from tests.support.sim.cluster import SimNode, SimSlot
+from tests.support.sim.cluster import SimCompletion, SimNode
 from tests.support.sim.disk import SimDisk
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write
 from tests.support.sim.world import World
@@ -82,7 +82,7 @@ def test_a_process_ends_around_a_sync_on_its_loop(moment: str, power_cut: bool) 
     node.effect = node.disk.effect = effect  # type: ignore[method-assign]
     node.power_cut_on_crash = power_cut
     answers: list[object] = []
-    slot = SimSlot(lambda results, failure: answers.append(results), node)
+    slot = SimCompletion(lambda results, failure: answers.append(results), node)
     node.guarded(lambda: node.replica.writes.propose([(Opcode.SET, b"key", b"v")], slot))
     cluster.run_until(lambda: not node.alive, 2000)
     assert effects[-1] == "sync"
@@ -123,7 +123,7 @@ def test_nothing_follows_a_sync_that_failed(leads: bool, quiet: bool) -> None:
     use_loop(node, 1.0)
     if not quiet:
         node.disk.sync_fails = True
-        slot = SimSlot(lambda results, failure: None)
+        slot = SimCompletion(lambda results, failure: None)
         leader_of(cluster).replica.writes.propose([(Opcode.SET, b"key", b"v")], slot)
     else:
         # The next sync is that of the mark, long behind the last write.
@@ -146,7 +146,7 @@ def test_the_outbox_stays_bounded_while_a_sync_hangs() -> None:
     follower.slow_disk = 1.0
     answers: list[object] = []
     for _ in range(250):
-        slot = SimSlot(lambda results, failure: answers.append(results))
+        slot = SimCompletion(lambda results, failure: answers.append(results))
         leader.guarded(partial(leader.replica.reads.read, [(Opcode.GET, b"key")], slot))
         cluster.run(10)
     outbox = follower.replica.log.outbox
@@ -186,7 +186,7 @@ def test_a_node_that_cannot_save_a_snapshots_name_stops_and_comes_back(seed: int
     write(cluster)
     node = leader_of(cluster)
     node.disk.directory_sync_fails = True
-    node.guarded(lambda: node.replica.snapshots.take(SimSlot(lambda *_: None)))
+    node.guarded(lambda: node.replica.snapshots.take(SimCompletion(lambda *_: None)))
     cluster.run_until(lambda: not node.alive, 5000)
     assert [name for name, _ in cluster.stops] == [node.name]
     assert "directory" in cluster.stops[0][1].reason

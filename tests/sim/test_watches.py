@@ -10,7 +10,7 @@ from raftkv.engine.messages import Append, Message
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.types import NodeId
 from tests.support.sim.clients.watches import Watchers
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 from tests.support.sim.healthy_cluster import leader_of
 from tests.support.sim.planted.registry import all_mutants
 
@@ -19,7 +19,7 @@ ENTRY_BYTES = 64
 
 
 def _propose(node: SimNode, command: Command) -> None:
-    node.replica.writes.propose([command], SimSlot(lambda *_: None))
+    node.replica.writes.propose([command], SimCompletion(lambda *_: None))
 
 
 def flush_behind_a_change(core_class: type[RaftCore] = RaftCore) -> Watchers:

@@ -11,7 +11,7 @@ from raftkv.kv.snapshot.writer import StateSnapshot
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import EXIT_INTERNAL
 from raftkv.storage.wal import Wal
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write
 
 
@@ -56,7 +56,7 @@ def test_a_memory_error_while_taking_a_snapshot_stops_the_node(monkeypatch: pyte
     monkeypatch.setattr(
         StateSnapshot, "slices", lambda image: (cut_off if image in own else slices)(image)
     )
-    node.guarded(lambda: node.replica.snapshots.take(SimSlot(lambda *_: None)))
+    node.guarded(lambda: node.replica.snapshots.take(SimCompletion(lambda *_: None)))
     comes_back_after_a_stop(cluster, node, monkeypatch)
 
 

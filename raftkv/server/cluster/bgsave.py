@@ -27,9 +27,9 @@ class SaveTracker:
         """Wall clock time at which a snapshot was last known to be up to date."""
         return max(self._completed_ms, self._replica.status().saving.saved_ms)
 
-    def begin(self, slot: Completion | None = None) -> None:
-        """Take a snapshot, and resolve `slot`, if given, with `OK` once it is written."""
-        self._replica.snapshots.take(_Save(self, slot))
+    def begin(self, completion: Completion | None = None) -> None:
+        """Take a snapshot, and resolve `completion`, if given, with `OK` once it is written."""
+        self._replica.snapshots.take(_Save(self, completion))
 
     def completed(self) -> None:
         """Record that the newest snapshot is up to date now."""
@@ -39,15 +39,15 @@ class SaveTracker:
 class _Save:
     """Receives the result of one snapshot request and passes it on to the client."""
 
-    def __init__(self, saves: SaveTracker, slot: Completion | None) -> None:
+    def __init__(self, saves: SaveTracker, completion: Completion | None) -> None:
         self._saves = saves
-        self._slot = slot
+        self._completion = completion
 
     def resolve(self, results: Sequence[object]) -> None:
         self._saves.completed()
-        if self._slot is not None:
-            self._slot.resolve(["OK"])
+        if self._completion is not None:
+            self._completion.resolve(["OK"])
 
     def fail(self, failure: Failure) -> None:
-        if self._slot is not None:
-            self._slot.fail(failure)
+        if self._completion is not None:
+            self._completion.fail(failure)

@@ -112,7 +112,7 @@ def handle_backup(context: CommandContext, arguments: list[bytes]) -> object:
             start = partial(backups.read_log, reader, _number(arguments[3]))
         case _:
             raise CommandError(SYNTAX_ERROR)
-    return DeferredResult(lambda slot: start(_Reply(context, cast(Run, slot))))
+    return DeferredResult(lambda completion: start(_Reply(context, cast(Run, completion))))
 
 
 HANDLERS = {"raft|backup": handle_backup}

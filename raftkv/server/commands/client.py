@@ -171,13 +171,13 @@ def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
             yield
         run.resolve([Verbatim(b"".join([*parts, context.shown_clients(b"".join(some))]))])
 
-    def start(slot: Completion, rows: list[Row]) -> None:
-        clients.start_listing(listing(cast(Run, slot), rows))
+    def start(completion: Completion, rows: list[Row]) -> None:
+        clients.start_listing(listing(cast(Run, completion), rows))
 
     if not ids and not context.client.session.is_remote and remote.is_available:
-        return DeferredResult(lambda slot: remote.ask(partial(start, slot)))
+        return DeferredResult(lambda completion: remote.ask(partial(start, completion)))
     if len(ids or clients.ids()) > SLICE_CLIENTS:
-        return DeferredResult(lambda slot: start(slot, []))
+        return DeferredResult(lambda completion: start(completion, []))
     return Verbatim(context.shown_clients(b"".join(_lines(context, ids, kind, []))))
 
 

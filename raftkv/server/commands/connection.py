@@ -85,7 +85,7 @@ def _log_in(
     reply: Callable[[Run], object],
 ) -> DeferredResult:
     return DeferredResult(
-        lambda slot: context.client.log_in(name, password, cast(Run, slot), reply)
+        lambda completion: context.client.log_in(name, password, cast(Run, completion), reply)
     )
 
 

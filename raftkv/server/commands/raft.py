@@ -262,7 +262,9 @@ def handle_token(context: CommandContext, arguments: list[bytes]) -> object:
     elsewhere = ask and not replica.is_leader
     if elsewhere and context.client.leader_wait_expired:
         raise CommandError(NO_LEADER)
-    return DeferredResult(lambda slot: replica.reads.take_token(slot, ask=ask), forwarded=elsewhere)
+    return DeferredResult(
+        lambda completion: replica.reads.take_token(completion, ask=ask), forwarded=elsewhere
+    )
 
 
 def handle_after(context: CommandContext, arguments: list[bytes]) -> object:
@@ -276,7 +278,9 @@ def handle_after(context: CommandContext, arguments: list[bytes]) -> object:
     session = context.client.session
     session.floor_index = max(session.floor_index, position)
     replica = context.node.replica
-    return DeferredResult(lambda slot: replica.reads.await_token(Term(int(term)), position, slot))
+    return DeferredResult(
+        lambda completion: replica.reads.await_token(Term(int(term)), position, completion)
+    )
 
 
 def handle_snapshot(context: CommandContext, arguments: list[bytes]) -> object:
@@ -294,7 +298,7 @@ def handle_resetuser(context: CommandContext, arguments: list[bytes]) -> object:
     _, _, name, record, proof = arguments
     resets.check(context.client.id, name, record, proof)
     return DeferredResult(
-        lambda slot: resets.begin(name, record, context.client.address, cast(Run, slot))
+        lambda completion: resets.begin(name, record, context.client.address, cast(Run, completion))
     )
 
 

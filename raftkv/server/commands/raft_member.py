@@ -74,7 +74,9 @@ def handle_transfer(context: CommandContext, arguments: list[bytes]) -> object:
         if replica.is_leader and target == replica.node_id:
             raise CommandError(f"ERR {target} is already the leader")
     _require_leadership(context)
-    return DeferredResult(lambda slot: replica.cluster.transfer_leadership(target, slot))
+    return DeferredResult(
+        lambda completion: replica.cluster.transfer_leadership(target, completion)
+    )
 
 
 def handle_member(context: CommandContext, arguments: list[bytes]) -> object:
@@ -99,7 +101,7 @@ def handle_member(context: CommandContext, arguments: list[bytes]) -> object:
     ) and replica.status().level < cluster_version.TRAILING_DOT_HOSTS:
         raise CommandError("ERR host names ending in a dot require all members to be upgraded")
     _require_leadership(context)
-    return DeferredResult(lambda slot: replica.cluster.change_membership(change, slot))
+    return DeferredResult(lambda completion: replica.cluster.change_membership(change, completion))
 
 
 def _config_file(context: CommandContext, wanted: Member) -> bytes:

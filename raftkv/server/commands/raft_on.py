@@ -47,7 +47,9 @@ def handle_on(context: CommandContext, arguments: list[bytes]) -> object:
     if target == _ALL:
         if not changes_nothing(args):
             raise CommandError("ERR RAFT ON * runs only commands that change nothing; name a node")
-        return DeferredResult(lambda slot: _ask_all(context, args, caller, cast(Run, slot)))
+        return DeferredResult(
+            lambda completion: _ask_all(context, args, caller, cast(Run, completion))
+        )
     wants_leader = target.lower() == _LEADER
     node = _leader(context) if wants_leader else _member(context, target)
 
@@ -63,7 +65,7 @@ def handle_on(context: CommandContext, arguments: list[bytes]) -> object:
 
     calls = context.node.remote_calls
     return DeferredResult(
-        lambda slot: calls.call(node, args, caller, partial(finish, cast(Run, slot)))
+        lambda completion: calls.call(node, args, caller, partial(finish, cast(Run, completion)))
     )
 
 

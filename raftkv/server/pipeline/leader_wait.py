@@ -51,9 +51,9 @@ class LeaderWait:
 
     def timed(self, run: Run) -> TimedCompletion:
         """Wrap a group of requests so that they fail at their original deadline."""
-        slot = TimedCompletion(run, run.arrived_ms + self._request_timeout_ms)
-        self._timed.append(slot)
-        return slot
+        completion = TimedCompletion(run, run.arrived_ms + self._request_timeout_ms)
+        self._timed.append(completion)
+        return completion
 
     def retry(self) -> None:
         """Retry the waiting requests if a leader is known or the node is draining."""
@@ -73,4 +73,6 @@ class LeaderWait:
     def expire(self, now_ms: int) -> None:
         """Fail the submitted requests whose original deadline has passed."""
         if self._timed:
-            self._timed = [slot for slot in self._timed if not slot.expire(now_ms)]
+            self._timed = [
+                completion for completion in self._timed if not completion.expire(now_ms)
+            ]

@@ -119,20 +119,20 @@ class RunBuilder:
         if not commands:
             return first
         run = Run(pipeline, requests, first, first + len(commands))
-        slot = pipeline.timed(run) if pipeline.waiting_since_ms else run
+        completion = pipeline.timed(run) if pipeline.waiting_since_ms else run
         if logged:
             run.logged = True
             replies.expect(run)
             if session.acl_checker is not None:
                 restrict_scripts(commands, session.user_number)
-            pipeline.propose(pipeline.for_log(commands) if needs_user else commands, slot)
+            pipeline.propose(pipeline.for_log(commands) if needs_user else commands, completion)
         else:
             replies.expect(run)
             # A transaction trusts no clock, whatever the read level.
             may_lease = session.lease_reads and not has_transaction
             may_skip_round = may_lease or pipeline.backlog.is_covered
             read = self._cheapest_read(pipeline) if may_skip_round else self._replica.reads.read
-            read(commands, slot)
+            read(commands, completion)
         return run.end
 
     def _add_transaction(

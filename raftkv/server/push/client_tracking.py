@@ -108,9 +108,13 @@ class Tracking:
     # --------------------------------------------------------- enabling and disabling
 
     def begin(
-        self, connection: TrackedConnection, modes: Modes, prefixes: list[bytes], slot: Completion
+        self,
+        connection: TrackedConnection,
+        modes: Modes,
+        prefixes: list[bytes],
+        completion: Completion,
     ) -> None:
-        """Turn tracking on or change its modes, and complete `slot` once that has taken effect.
+        """Turn tracking on or change its modes, and resolve `completion` once that has effect.
 
         Requests pipelined after this one have already been read, so their keys are registered at
         that point.
@@ -132,7 +136,7 @@ class Tracking:
                 client.prefixes.append(prefix)
                 self._prefixes.add(watch)
                 self._broadcasts[watch] = client
-        self._starting.append((client, slot))
+        self._starting.append((client, completion))
         self._wake()
 
     def end(self, connection: TrackedConnection) -> None:
@@ -263,10 +267,10 @@ class Tracking:
             else:
                 self._targets.deliver(client, mark.invalidation)
         starting, self._starting = self._starting, []
-        for client, slot in starting:
+        for client, completion in starting:
             if not client.has_ended:
                 client.see(client.connection.pipeline.backlog.requests)
-                slot.resolve(["OK"])
+                completion.resolve(["OK"])
         for client in list(self._due)[:_CLIENTS_PER_TURN]:
             del self._due[client]
             if not client.has_ended:

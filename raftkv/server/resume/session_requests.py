@@ -19,17 +19,17 @@ from raftkv.server.ports import Replica
 class _Collected:
     """Turns the results of several commands into one reply; null while no write is possible."""
 
-    def __init__(self, slot: Completion) -> None:
-        self._slot = slot
+    def __init__(self, completion: Completion) -> None:
+        self._completion = completion
 
     def resolve(self, results: Sequence[object]) -> None:
-        self._slot.resolve([list(results)])
+        self._completion.resolve([list(results)])
 
     def fail(self, failure: Failure) -> None:
         if failure.reason in (DISK_FULL.reason, STATES_DIFFER.reason):
-            self._slot.resolve([None])
+            self._completion.resolve([None])
         else:
-            self._slot.fail(failure)
+            self._completion.fail(failure)
 
 
 class GatewaySessions:
@@ -43,22 +43,22 @@ class GatewaySessions:
         self._replica = replica
         self.trusted_cas: Callable[[], list[bytes]] = list
 
-    def open(self, count: int, slot: Completion) -> None:
+    def open(self, count: int, completion: Completion) -> None:
         count = min(count, SHARED_SESSIONS_MAX - self._replica.store.status.session_count)
         command = (int(Opcode.SESSION_OPEN), SESSION_TTL_S * 1000, GATEWAY_OWNER)
-        self._propose([command] * count, slot)
+        self._propose([command] * count, completion)
 
-    def renew(self, lowest_numbers: dict[int, int], slot: Completion) -> None:
+    def renew(self, lowest_numbers: dict[int, int], completion: Completion) -> None:
         opcode = int(Opcode.SESSION_FENCE)
         pairs = lowest_numbers.items()
-        self._propose([(opcode, session_field(id_), low, 0) for id_, low in pairs], slot)
+        self._propose([(opcode, session_field(id_), low, 0) for id_, low in pairs], completion)
 
-    def close(self, ids: list[int], slot: Completion) -> None:
+    def close(self, ids: list[int], completion: Completion) -> None:
         opcode = int(Opcode.SESSION_CLOSE)
-        self._propose([(opcode, session_of_user(id_, GATEWAY_OWNER)) for id_ in ids], slot)
+        self._propose([(opcode, session_of_user(id_, GATEWAY_OWNER)) for id_ in ids], completion)
 
-    def _propose(self, commands: list[Command], slot: Completion) -> None:
+    def _propose(self, commands: list[Command], completion: Completion) -> None:
         if commands and self._replica.store.cluster_version >= cluster_version.GATEWAY_SESSIONS:
-            self._replica.writes.propose(commands, _Collected(slot))
+            self._replica.writes.propose(commands, _Collected(completion))
         else:
-            slot.resolve([None])
+            completion.resolve([None])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftkv.backup.nodes import Nodes
 from raftkv.kv.catalog.opcodes import ErrorReply
 from tests.support.sim.cluster import SimCluster
-from tests.support.sim.node import SimSlot
+from tests.support.sim.node import SimCompletion
 
 
 class SimulatedNodes(Nodes):
@@ -31,12 +31,12 @@ class SimulatedNodes(Nodes):
         if not node.alive:
             raise self._failed("down")
         outcomes = []
-        slot = SimSlot(lambda results, failure: outcomes.append(failure or results[0]))
+        completion = SimCompletion(lambda results, failure: outcomes.append(failure or results[0]))
         backups = node.replica.snapshots.backups
         if verb == "BEGIN":
-            backups.begin("reader", slot, keeps_log=bool(arguments))
+            backups.begin("reader", completion, keeps_log=bool(arguments))
         else:
-            {"READ": backups.read, "LOG": backups.read_log}[verb]("reader", *arguments, slot)
+            {"READ": backups.read, "LOG": backups.read_log}[verb]("reader", *arguments, completion)
         self._cluster.run_until(lambda: bool(outcomes))
         (outcome,) = outcomes
         if isinstance(outcome, ErrorReply):

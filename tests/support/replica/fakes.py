@@ -10,7 +10,7 @@ from raftkv.seams import Failure
 from raftkv.types import Configuration, Member, MemberRole, NodeId
 
 
-class TestSlot:
+class FakeCompletion:
     """Stores its result, and rejects a second one."""
 
     __test__ = False

@@ -186,25 +186,25 @@ class FakeReplica:
     def dataset_is_full(self) -> bool:
         return self.shared.store.dataset_is_full
 
-    def _refuses(self, slot: Completion) -> bool:
+    def _refuses(self, completion: Completion) -> bool:
         """Fail a request that only a leader serves, unless this node leads."""
         if not self.is_leader:
-            slot.fail(NOT_LEADER)
+            completion.fail(NOT_LEADER)
         return not self.is_leader
 
-    def propose(self, commands: Sequence[Command], slot: Completion) -> None:
-        if self._refuses(slot):
+    def propose(self, commands: Sequence[Command], completion: Completion) -> None:
+        if self._refuses(completion):
             return
         asked = [command for command in commands if command[0] != Opcode.MARK]
         self.asked.append(("propose", asked))
-        self.proposed.append((list(commands), slot))
+        self.proposed.append((list(commands), completion))
         self._schedule()
 
-    def read(self, commands: Sequence[Command], slot: Completion) -> None:
-        if self._refuses(slot):
+    def read(self, commands: Sequence[Command], completion: Completion) -> None:
+        if self._refuses(completion):
             return
         self.asked.append(("read", list(commands)))
-        self.reading.append((list(commands), slot))
+        self.reading.append((list(commands), completion))
         self._schedule()
 
     @property
@@ -258,16 +258,16 @@ class FakeReplica:
     def expect_large(self) -> None:
         """Do nothing: here every command is a single entry."""
 
-    def read_leased(self, commands: Sequence[Command], slot: Completion) -> None:
+    def read_leased(self, commands: Sequence[Command], completion: Completion) -> None:
         if not (self.leased and self.is_leader):
-            self.read(commands, slot)
+            self.read(commands, completion)
             return
         self.asked.append(("leased", list(commands)))
-        slot.resolve([self._execute(command) for command in commands])
+        completion.resolve([self._execute(command) for command in commands])
 
-    def read_by_index(self, commands: Sequence[Command], slot: Completion) -> None:
+    def read_by_index(self, commands: Sequence[Command], completion: Completion) -> None:
         self.asked.append(("indexed", list(commands)))
-        self.indexed.append((list(commands), slot))
+        self.indexed.append((list(commands), completion))
 
     def read_local(self, command: Command, bound_ms: int | None, floor_index: Index) -> object:
         refusal = self.local_refusal(bound_ms, floor_index)
@@ -292,37 +292,37 @@ class FakeReplica:
     def take_ready(self) -> Iterable[bytes]:
         return self.shared.store.take_ready() if self.is_leader else ()
 
-    def take_token(self, slot: Completion, *, ask: bool) -> None:
+    def take_token(self, completion: Completion, *, ask: bool) -> None:
         self.asked.append(("token, asked" if ask else "token", []))
-        slot.resolve([b"%d/%d" % (self.applied_term, self.shared.store.applied_index)])
+        completion.resolve([b"%d/%d" % (self.applied_term, self.shared.store.applied_index)])
 
-    def await_token(self, term: Term, index: Index, slot: Completion) -> None:
+    def await_token(self, term: Term, index: Index, completion: Completion) -> None:
         if self.shared.store.applied_index >= index:
-            slot.resolve(["OK"])
+            completion.resolve(["OK"])
         else:
-            self.awaited.append((term, index, slot))
+            self.awaited.append((term, index, completion))
 
-    def read_sliced(self, command: Command, slot: Completion, *, linearizable: bool) -> None:
-        if linearizable and self._refuses(slot):
+    def read_sliced(self, command: Command, completion: Completion, *, linearizable: bool) -> None:
+        if linearizable and self._refuses(completion):
             return
         self.asked.append(("sliced", [command]))
-        self.sliced.append((command, slot, linearizable))
+        self.sliced.append((command, completion, linearizable))
         self._schedule()
 
-    def take(self, slot: Completion) -> None:
-        self.snapshot_requests.append(slot)
+    def take(self, completion: Completion) -> None:
+        self.snapshot_requests.append(completion)
         self._schedule()
 
     def supports(self, version: int) -> bool:
         return self.store.cluster_version >= version or self.is_raising_cluster_version
 
-    def transfer_leadership(self, target: NodeId | None, slot: Completion) -> None:
-        self.transfers.append((target, slot))
+    def transfer_leadership(self, target: NodeId | None, completion: Completion) -> None:
+        self.transfers.append((target, completion))
 
     address_token = ""
 
-    def change_membership(self, change: MembershipChange, slot: Completion) -> None:
-        self.changes.append((change, slot))
+    def change_membership(self, change: MembershipChange, completion: Completion) -> None:
+        self.changes.append((change, completion))
 
     def status(self) -> Status:
         store = self.shared.store
@@ -399,12 +399,12 @@ class FakeReplica:
         self.answer_proposed()
         self.answer_reading()
         sliced, self.sliced = self.sliced, []
-        for command, slot, _ in sliced:
-            slot.resolve([self._execute(command)])
+        for command, completion, _ in sliced:
+            completion.resolve([self._execute(command)])
         snapshots, self.snapshot_requests = self.snapshot_requests, []
-        for slot in snapshots:
+        for completion in snapshots:
             self._snapshot_index = Index(self.shared.store.applied_index)
-            slot.resolve([self._snapshot_index])
+            completion.resolve([self._snapshot_index])
         awaited, self.awaited = self.awaited, []
         for waiting in awaited:
             self.await_token(*waiting)
@@ -421,8 +421,8 @@ class FakeReplica:
             if markers and other is not self and other.listener is not None:
                 other.listener.on_forwards_applied(markers, results)
         position = 0
-        for run, slot in proposed:
-            slot.resolve(results[position : position + len(run)])
+        for run, completion in proposed:
+            completion.resolve(results[position : position + len(run)])
             position += len(run)
         published, self.shared.published = self.shared.published, []
         if published and self.listener is not None:
@@ -430,14 +430,14 @@ class FakeReplica:
 
     def answer_reading(self) -> None:
         reading, self.reading = self.reading, []
-        for run, slot in reading:
-            slot.resolve([self._execute(command) for command in run])
+        for run, completion in reading:
+            completion.resolve([self._execute(command) for command in run])
 
     def answer_indexed(self) -> None:
         """Act as if the leader had sent its read index and this node had applied up to it."""
         indexed, self.indexed = self.indexed, []
-        for run, slot in indexed:
-            slot.resolve([self._execute(command) for command in run])
+        for run, completion in indexed:
+            completion.resolve([self._execute(command) for command in run])
         if indexed:
             self.end_turn()
 
@@ -446,9 +446,11 @@ class FakeReplica:
         proposed, self.proposed = self.proposed, []
         reading, self.reading = self.reading, []
         sliced, self.sliced = self.sliced, []
-        slots = [slot for _, slot in proposed + reading] + [slot for _, slot, _ in sliced]
-        for slot in slots:
-            slot.fail(failure)
+        completions = [completion for _, completion in proposed + reading] + [
+            completion for _, completion, _ in sliced
+        ]
+        for completion in completions:
+            completion.fail(failure)
         self.end_turn()
 
     def end_turn(self) -> None:

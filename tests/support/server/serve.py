@@ -37,20 +37,20 @@ class PlainReplica(FakeReplica):
 
     def answer_proposed(self) -> None:
         proposed, self.proposed = self.proposed, []
-        for run, slot in proposed:
-            slot.resolve(self._run(run))
+        for run, completion in proposed:
+            completion.resolve(self._run(run))
 
     def answer_reading(self) -> None:
         reading, self.reading = self.reading, []
-        for run, slot in reading:
-            slot.resolve(self._run(run))
+        for run, completion in reading:
+            completion.resolve(self._run(run))
 
-    def propose(self, commands: Sequence[Command], slot: Completion) -> None:
-        self.proposed.append((commands, slot))  # type: ignore[arg-type]
+    def propose(self, commands: Sequence[Command], completion: Completion) -> None:
+        self.proposed.append((commands, completion))  # type: ignore[arg-type]
         self._schedule()
 
-    def read(self, commands: Sequence[Command], slot: Completion) -> None:
-        self.reading.append((commands, slot))  # type: ignore[arg-type]
+    def read(self, commands: Sequence[Command], completion: Completion) -> None:
+        self.reading.append((commands, completion))  # type: ignore[arg-type]
         self._schedule()
 
     def _run(self, run: list[Command]) -> list[object]:

@@ -27,10 +27,10 @@ from tests.support.sim.checks.log_time import LogTimeWatch
 from tests.support.sim.checks.read_floors import Floors
 from tests.support.sim.faults.versions import Versions
 from tests.support.sim.network import SimNetwork
-from tests.support.sim.node import SimNode, SimSlot
+from tests.support.sim.node import SimCompletion, SimNode
 from tests.support.sim.world import START_MS, WALL_START_MS, World
 
-__all__ = ["SimCluster", "SimNode", "SimSlot", "Violation", "founders"]
+__all__ = ["SimCluster", "SimCompletion", "SimNode", "Violation", "founders"]
 
 
 def founders(roles: Mapping[str, MemberRole]) -> tuple[Member, ...]:
@@ -313,8 +313,8 @@ class SimCluster:
 
     # ------------------------------------------------------------------- clients
 
-    def propose(self, node: SimNode, command: Command, slot: SimSlot) -> None:
-        node.replica.writes.propose([command], slot)
+    def propose(self, node: SimNode, command: Command, completion: SimCompletion) -> None:
+        node.replica.writes.propose([command], completion)
 
     def applied(self, node: SimNode) -> Index:
         return Index(node.replica.store.applied_index)

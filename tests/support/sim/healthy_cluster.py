@@ -7,7 +7,7 @@ from typing import Any
 
 from raftkv.kv.catalog.opcodes import Opcode
 from tests.support.sim.clients.workload import Workload
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode
 
 
 def healthy(seed: int = 1, **settings: Any) -> SimCluster:
@@ -36,7 +36,7 @@ def follower_of(cluster: SimCluster) -> SimNode:
 def submit(method: Callable[..., None], *arguments: Any) -> list[Any]:
     """Make a request of a replica; return a list that receives its results or its failure."""
     answers: list[Any] = []
-    method(*arguments, SimSlot(lambda results, failure: answers.append(failure or results)))
+    method(*arguments, SimCompletion(lambda results, failure: answers.append(failure or results)))
     return answers
 
 

@@ -57,7 +57,7 @@ class SimObserver:
             print(f"{self._node.world.now_ms:10.2f} {self._node.name} {name} {fields}")
 
 
-class SimSlot:
+class SimCompletion:
     """Completion for one run of commands; checks that it completes only once.
 
     With `node`, the reply is an effect, so that node may crash before sending it. The `asked` node
@@ -81,7 +81,7 @@ class SimSlot:
 
     def _once(self) -> None:
         if self._done:
-            raise Violation("a slot was answered twice", invariant="answered_at_most_once")
+            raise Violation("a request was answered twice", invariant="answered_at_most_once")
         if self._node is not None:
             self._node.effect("reply")
             self._node.cluster.invariants.answered(self._node)
@@ -170,7 +170,7 @@ class SimNode:
         self.retired = False
         self.is_witness = False
         self.is_destroyed = False
-        self.debts: set[SimSlot] = set()
+        self.debts: set[SimCompletion] = set()
         self.outside_since_ms = float("inf")
         self.keeper: KeyKeeper | None = None
         self.replica: Replica

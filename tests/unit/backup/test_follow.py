@@ -25,7 +25,7 @@ from raftkv.storage.encryption_keys import NO_KEYS
 from raftkv.types import ChangeKind, MembershipChange
 from tests.support.replica.backups import SimulatedNodes
 from tests.support.sim.healthy_cluster import call, healthy
-from tests.support.sim.node import SimSlot
+from tests.support.sim.node import SimCompletion
 
 LOG_BYTES = 64 * 1024
 LIMITS = Limits(
@@ -111,7 +111,7 @@ def test_entries_of_a_deposed_leader_never_reach_the_archive(writer):
     catch_up(nodes, writer)
     before = writer.span
     cluster.network.stall(links_of(cluster, name))
-    old.replica.writes.propose([(int(Opcode.SET), b"lost", b"1")], SimSlot(lambda *_: None))
+    old.replica.writes.propose([(int(Opcode.SET), b"lost", b"1")], SimCompletion(lambda *_: None))
     assert isinstance(follow_once(nodes, writer), Stalled)
     assert writer.span == before
     cluster.run_until(lambda: cluster.leader() not in (None, old))
@@ -130,7 +130,9 @@ def test_an_entry_is_served_only_once_it_is_applied():
     nodes = SimulatedNodes(cluster, leader.replica.node_id)
 
     def keep_proposing(*_):
-        leader.replica.writes.propose([(int(Opcode.SET), b"key", b"v")], SimSlot(keep_proposing))
+        leader.replica.writes.propose(
+            [(int(Opcode.SET), b"key", b"v")], SimCompletion(keep_proposing)
+        )
 
     for _ in range(4):
         keep_proposing()

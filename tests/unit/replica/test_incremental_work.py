@@ -9,7 +9,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.store import KvStore
 from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.seams import SHUTTING_DOWN
-from tests.support.replica.fakes import TestSlot
+from tests.support.replica.fakes import FakeCompletion
 
 
 def quorum_view(slices: int, result: object) -> Generator[None, None, object]:
@@ -20,7 +20,7 @@ def quorum_view(slices: int, result: object) -> Generator[None, None, object]:
 
 def test_reads_take_turns() -> None:
     slices = IncrementalWork()
-    long, short = TestSlot(), TestSlot()
+    long, short = FakeCompletion(), FakeCompletion()
     slices.add(quorum_view(3, "long"), long)
     slices.add(quorum_view(1, "short"), short)
     turns = 0
@@ -39,7 +39,7 @@ def test_a_store_is_freed_beside_reads() -> None:
     store = KvStore()
     commands = [(Opcode.SET, b"key%d" % number, b"value") for number in range(5000)]
     store.apply(1, encode_batch(1, 1, 1, commands))
-    completion = TestSlot()
+    completion = FakeCompletion()
     slices.retire(store)
     slices.add(quorum_view(1, "read"), completion)
     turns = 0
@@ -70,7 +70,7 @@ def test_a_store_is_kept_until_nothing_of_it_is_read() -> None:
 
 def test_unfinished_reads_fail_on_close() -> None:
     slices = IncrementalWork()
-    completion = TestSlot()
+    completion = FakeCompletion()
     closed: list[str] = []
 
     def read() -> Generator[None, None, object]:

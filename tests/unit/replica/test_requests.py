@@ -11,7 +11,7 @@ from raftkv.replica.search_manager import SearchManager
 from raftkv.seams import Failure
 from raftkv.search.requests import Reader
 from tests.support.kv.commands import command
-from tests.support.replica.fakes import TestSlot
+from tests.support.replica.fakes import FakeCompletion
 from tests.support.sim.healthy_cluster import call, healthy, submit, write
 from tests.support.sim.planted.registry import patched
 
@@ -35,7 +35,7 @@ def test_a_leader_that_is_cut_off_answers_no_read_of_the_whole_store(opcode):
     leader = cluster.leader()
 
     def read():
-        completion = TestSlot()
+        completion = FakeCompletion()
         leader.replica.reads.read_sliced(
             (int(opcode), *SLICED[opcode]), completion, linearizable=True
         )
@@ -50,7 +50,7 @@ def test_a_leader_that_is_cut_off_answers_no_read_of_the_whole_store(opcode):
 @pytest.mark.pure
 def test_a_search_omits_a_key_that_became_overdue_while_it_waited_for_its_index():
     cluster = healthy(11)
-    replica, slot = cluster.leader().replica, TestSlot()
+    replica, slot = cluster.leader().replica, FakeCompletion()
     index = command("FT.CREATE", "idx", "SCHEMA", "color", "TAG")
     call(cluster, replica.writes.propose, [index])
     cluster.run(500)

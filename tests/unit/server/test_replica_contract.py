@@ -15,7 +15,7 @@ from raftkv.seams import NOT_LEADER
 from raftkv.server import ports
 from raftkv.types import Configuration, Role
 from tests.support.kv.commands import parsed
-from tests.support.replica.fakes import TestSlot
+from tests.support.replica.fakes import FakeCompletion
 from tests.support.server.fake_replica import FakeReplica, SharedStore, members
 from tests.support.sim.cluster import SimCluster
 
@@ -27,7 +27,7 @@ class Replicas:
 
     def ask(self, method, *arguments, **options):
         """Call a method that takes a completion, and return its results or its failure."""
-        completion = TestSlot()
+        completion = FakeCompletion()
         method(*arguments, completion, **options)
         self.settle()
         return completion.answer
@@ -113,7 +113,7 @@ def test_every_member_of_the_ports_exists_and_takes_their_arguments(replicas):
 
 
 def test_proposals_complete_later_in_order_with_a_result_for_each_command(replicas):
-    first, second = TestSlot(), TestSlot()
+    first, second = FakeCompletion(), FakeCompletion()
     replicas.leader.writes.propose([GET, SET, parsed("INCR k")], first)
     replicas.leader.writes.propose([parsed("APPEND k w"), GET], second)
     assert not first.answers
@@ -136,7 +136,7 @@ def test_every_kind_of_read_sees_a_completed_write(replicas):
 
 @pytest.mark.parametrize("name", ["propose", "read", "read_leased", "read_covered", "read_sliced"])
 def test_a_follower_refuses_the_work_of_a_leader_at_once(replicas, name):
-    follower, completion = replicas.follower, TestSlot()
+    follower, completion = replicas.follower, FakeCompletion()
     if name == "propose":
         follower.writes.propose([SET], completion)
     elif name == "read_sliced":
@@ -151,7 +151,7 @@ def test_a_follower_refuses_the_work_of_a_leader_at_once(replicas, name):
 def test_a_token_names_the_applied_entry_and_is_awaited(replicas):
     replicas.write("SET k v")
     term, index = replicas.leader.applied_term, replicas.leader.store.applied_index
-    reads, later = replicas.follower.reads, TestSlot()
+    reads, later = replicas.follower.reads, FakeCompletion()
     assert replicas.ask(reads.take_token, ask=True) == [b"%d/%d" % (term, index)]
     assert replicas.ask(reads.await_token, term, index) == ["OK"]
     assert reads.read_local(GET, None, index + 1) == ErrorReply("NOTAPPLIED behind the token")

@@ -18,7 +18,7 @@ from raftkv.kv.store import KvStore
 from raftkv.server.commands.registry import standard_commands
 from tests.support.sim.caches.rules import KEEP, Name
 from tests.support.sim.clients.read_levels import read_at_some_level
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode
 
 DATABASES = (0, 1, 2)
 PREFIXES = (b"", b"c:", b"c:lock", b"c:lock:old")
@@ -75,14 +75,14 @@ class CacheClients:
         dice, replica = self._dice, node.replica
         if dice.random() < 0.1:
             read = (int(Opcode.MGET), *dice.sample(KEYS, 3))
-            read_at_some_level(node, [read], SimSlot(lambda *_: None, asked=node))
+            read_at_some_level(node, [read], SimCompletion(lambda *_: None, asked=node))
         if not replica.is_leader:
             return
         kinds = {self._write: 60, self._expire: 10, self._lease_keys: 10, self._move: 6}
         kinds |= {self._script: 6, self._forge: 4, self._reconfigure: 5 * self.reconfigures}
         (kind,) = dice.choices(list(kinds), kinds.values())
         if commands := kind(dice.choice(DATABASES), replica.store):
-            replica.writes.propose(commands, SimSlot(lambda *_: None, node, asked=node))
+            replica.writes.propose(commands, SimCompletion(lambda *_: None, node, asked=node))
 
     def _write(self, db: int, _store: KvStore) -> list[Command]:
         dice, commands = self._dice, []
@@ -144,7 +144,7 @@ class CacheClients:
             due = [*store._keyspace.due_keys(store.log_time_ms, with_fields=True)]
             if len(due) > 2:
                 commands = self._eviction(sorted(set(due)), store)
-                node.replica.writes.propose(commands, SimSlot(lambda *_: None))
+                node.replica.writes.propose(commands, SimCompletion(lambda *_: None))
 
     def _eviction(self, keys: list[bytes], store: KvStore) -> list[Command]:
         held = [(key, store.held(key)) for key in keys]

@@ -22,7 +22,7 @@ from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.initial_password import InitialPassword
 from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.cluster.leader_tracker import LeaderTracker
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 
 USER = b"ann"
 # The key never exists, so the request changes nothing.
@@ -138,8 +138,10 @@ class Rights:
                 self._dice.uniform(0.05, 1.0), lambda: self._told(number, takes and done)
             )
 
-        slot = SimSlot(answered, leader)
-        leader.guarded(lambda: leader.replica.writes.propose([TAKEN if takes else GIVEN], slot))
+        completion = SimCompletion(answered, leader)
+        leader.guarded(
+            lambda: leader.replica.writes.propose([TAKEN if takes else GIVEN], completion)
+        )
 
     def _crashed(self, node: SimNode) -> None:
         """Abandon a request whose node has crashed."""
@@ -174,4 +176,4 @@ class Rights:
                     invariant="no_write_passes_a_taken_right",
                 )
 
-        node.replica.writes.propose([COMMAND], SimSlot(answered, node))
+        node.replica.writes.propose([COMMAND], SimCompletion(answered, node))

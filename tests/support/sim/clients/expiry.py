@@ -21,7 +21,7 @@ from raftkv.replica.reads.expiry import CANNOT_EXPIRE
 from raftkv.seams import Failure
 from raftkv.types import Term
 from tests.support.kv.commands import command, grant, leased_set, multi
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 
 # Covers only rounding: the product has no grace period.
 GRACE_MS = 3
@@ -134,8 +134,8 @@ class ExpiryReaders:
                     max(0, due_ms + late_ms - self._world.now_ms), lambda: self._read(value)
                 )
 
-        slot = SimSlot(written, asked=leader)
-        leader.guarded(lambda: leader.replica.writes.propose([multi(*steps)], slot))
+        completion = SimCompletion(written, asked=leader)
+        leader.guarded(lambda: leader.replica.writes.propose([multi(*steps)], completion))
 
     def _read_any(self) -> None:
         if not self._running:
@@ -170,7 +170,7 @@ class ExpiryReaders:
 
         def arrive() -> None:
             if node.alive and node.life == life:
-                node.guarded(lambda: self._send(node, request, SimSlot(answered, asked=node)))
+                node.guarded(lambda: self._send(node, request, SimCompletion(answered, asked=node)))
 
         self._world.after(node.frozen_for_ms, arrive)
 
@@ -185,22 +185,22 @@ class ExpiryReaders:
             ]
         )
 
-    def _send(self, node: SimNode, request: Command, slot: SimSlot) -> None:
+    def _send(self, node: SimNode, request: Command, completion: SimCompletion) -> None:
         reads, choice = node.replica.reads, self._dice.random()
         if is_sliced(request):
-            reads.read_sliced(request, slot, linearizable=True)
+            reads.read_sliced(request, completion, linearizable=True)
         elif not node.replica.is_leader and request[0] != Opcode.SCAN:
-            reads.read_by_index([request], slot)
+            reads.read_by_index([request], completion)
         elif choice < 0.4:
-            reads.read_leased([request], slot)
+            reads.read_leased([request], completion)
         elif (
             choice < 0.9
             or request[0] == Opcode.SCAN
             or self._world.now_ms < self._cluster.quiet_until_ms
         ):
-            reads.read([request], slot)
+            reads.read([request], completion)
         else:
-            node.replica.writes.propose([request], slot)
+            node.replica.writes.propose([request], completion)
 
     def _has_full_disk(self) -> bool:
         """Whether listings may go on without an entry."""

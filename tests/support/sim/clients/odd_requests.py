@@ -22,7 +22,7 @@ from raftkv.kv.catalog.request_keys import qualify
 from raftkv.kv.catalog.table import ROWS, Row
 from raftkv.seams import Failure
 from raftkv.server.commands.registry import standard_commands
-from tests.support.sim.cluster import SimCluster, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, Violation
 from tests.support.sim.mix import FIRST_JSON_SEED
 from tests.support.sweep.cases import LONG_NUMBER, Case, Words, cases_of
 from tests.support.sweep.contexts import CALL
@@ -99,8 +99,8 @@ class OddRequests:
             elif type(results[0]) is int:
                 self._session = results[0]
 
-        slot = SimSlot(answered, leader)
-        leader.guarded(lambda: leader.replica.writes.propose(commands, slot))
+        completion = SimCompletion(answered, leader)
+        leader.guarded(lambda: leader.replica.writes.propose(commands, completion))
 
     def _draw(self) -> list[Command]:
         """Pick a case. Its keys stay until the next one, so that snapshots contain them."""

@@ -28,7 +28,7 @@ from raftkv.replica.reads.expiry import CANNOT_EXPIRE
 from raftkv.seams import Failure
 from tests.support.sim.checks.past_record import Kept, PastRecord
 from tests.support.sim.clients.workload import FAMILIES
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 
 CLIENTS = 2
 PAUSE_MS = (60, 1600)
@@ -288,7 +288,7 @@ class _Client:
             self._go_on(command, results[0])
 
         node.replica.reads.read_sliced(
-            command, SimSlot(answered, asked=node), linearizable=linearizable
+            command, SimCompletion(answered, asked=node), linearizable=linearizable
         )
 
     def _go_on(self, command: Command, answer: Any) -> None:

@@ -20,7 +20,7 @@ from typing import Any
 from raftkv.kv.catalog.opcodes import OK, Command, ErrorReply, Opcode
 from raftkv.seams import Failure
 from raftkv.types import Index, Term
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 
 # Upper bound on the relative difference between two clock rates.
 DRIFT = 0.05
@@ -30,20 +30,20 @@ BOUNDS_MS = (60, 200, 500, 2000)
 _READ: Command = (Opcode.GET, b"burst0")
 
 
-def read_at_some_level(node: SimNode, commands: list[Command], slot: SimSlot) -> None:
+def read_at_some_level(node: SimNode, commands: list[Command], completion: SimCompletion) -> None:
     """Read with a randomly chosen linearizable method."""
     choice = node.world.random.random()
     if choice < 0.4:
-        node.replica.reads.read(commands, slot)
+        node.replica.reads.read(commands, completion)
     elif choice < 0.7:
-        node.replica.reads.read_leased(commands, slot)
+        node.replica.reads.read_leased(commands, completion)
     else:
-        node.replica.reads.read_by_index(commands, slot)
+        node.replica.reads.read_by_index(commands, completion)
 
 
 def _judged(
     cluster: SimCluster, node: SimNode, level: str, noted: Callable[[str], None] = lambda _: None
-) -> SimSlot:
+) -> SimCompletion:
     """Return a completion that checks a linearizable read starting now."""
     floor = cluster.floors.now
 
@@ -61,7 +61,7 @@ def _judged(
             )
         cluster.floors.note(applied)
 
-    return SimSlot(answered, asked=node)
+    return SimCompletion(answered, asked=node)
 
 
 def _judge_age(cluster: SimCluster, node: SimNode, age_ms: int, invariant: str) -> None:
@@ -187,7 +187,7 @@ class Readers:
                     invariant="a_token_is_behind_all_that_was_answered",
                 )
 
-        node.replica.reads.take_token(SimSlot(answered), ask=True)
+        node.replica.reads.take_token(SimCompletion(answered), ask=True)
 
 
 class _TokenClient:
@@ -234,8 +234,8 @@ class _TokenClient:
 
         self._written = number = self._written + 1
         command: Command = (Opcode.SET, self._key, b"%d" % number)
-        slot = SimSlot(answered, asked=node)
-        node.guarded(lambda: node.replica.writes.propose([command], slot))
+        completion = SimCompletion(answered, asked=node)
+        node.guarded(lambda: node.replica.writes.propose([command], completion))
 
     def _read(self, node: SimNode) -> None:
         term, index = self._token
@@ -264,5 +264,5 @@ class _TokenClient:
                 )
             self._learn(number, node)
 
-        slot = SimSlot(waited, asked=node)
-        node.guarded(lambda: node.replica.reads.await_token(term, index, slot))
+        completion = SimCompletion(waited, asked=node)
+        node.guarded(lambda: node.replica.reads.await_token(term, index, completion))

@@ -26,7 +26,7 @@ from raftkv.seams import Failure
 from tests.support.linearizability.history import Outcome
 from tests.support.sim.clients.read_levels import DRIFT
 from tests.support.sim.clients.workload import Request, Workload
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 
 CLIENTS = 3
 UNDER_WAY_MAX = 3
@@ -109,7 +109,7 @@ class SessionClients:
             if node.is_frozen:
                 self.world.after(node.frozen_for_ms + 0.1, arrive)
                 return
-            node.guarded(lambda: node.replica.writes.propose([command], SimSlot(leave, node)))
+            node.guarded(lambda: node.replica.writes.propose([command], SimCompletion(leave, node)))
 
         def leave(results: list[Any] | None, failure: Failure | None) -> None:
             if failure is None:

@@ -37,7 +37,7 @@ from tests.support.linearizability.checker import CheckResult, check
 from tests.support.linearizability.history import History, Operation, Outcome, Value
 from tests.support.linearizability.retirement import KeyRetirement
 from tests.support.sim.clients.read_levels import read_at_some_level
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 from tests.support.sim.faults.guard import STOPPED
 from tests.support.sim.mix import FIRST_JSON_SEED
 from tests.support.sim.steps.commands import VALUE_BYTES_MAX, Asker, Step
@@ -235,7 +235,7 @@ class Workload:
             # The server holds the request for up to `writes.leader_wait_ms`.
             self._world.after(50, lambda: self._arrive(attempt))
             return
-        slot = SimSlot(lambda results, failure: self._answer(attempt, results, failure), node)
+        slot = SimCompletion(lambda results, failure: self._answer(attempt, results, failure), node)
         steps = attempt.request.steps
         commands = [step.command for step in steps]
         has_write = any(step.is_write for step in steps)

@@ -21,7 +21,7 @@ from raftkv.backup.records import BackupError
 from raftkv.backup.source import Backup, open_backups
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.storage.encryption_keys import NO_KEYS
-from tests.support.sim.cluster import SimCluster, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, Violation
 from tests.support.sim.disasters.life import Life
 from tests.support.sim.disasters.successor import ask
 
@@ -52,15 +52,17 @@ class SimNodes(Nodes):
         if not node.alive or node.is_frozen:
             raise self._failed("no connection")
         replies: list[Any] = []
-        slot = SimSlot(lambda results, failure: replies.append(results or [failure]), node)
+        completion = SimCompletion(
+            lambda results, failure: replies.append(results or [failure]), node
+        )
         backups = node.replica.snapshots.backups
         match arguments:
             case ("BEGIN", *keeps_log):
-                node.guarded(lambda: backups.begin(_READER, slot, keeps_log=bool(keeps_log)))
+                node.guarded(lambda: backups.begin(_READER, completion, keeps_log=bool(keeps_log)))
             case ("READ", index, offset):
-                node.guarded(lambda: backups.read(_READER, index, offset, slot))
+                node.guarded(lambda: backups.read(_READER, index, offset, completion))
             case ("LOG", first):
-                node.guarded(lambda: backups.read_log(_READER, first, slot))
+                node.guarded(lambda: backups.read_log(_READER, first, completion))
         end_ms = cluster.world.now_ms + REPLY_MS
         while not replies and node.alive and cluster.world.now_ms < end_ms:
             cluster.run(5)
@@ -162,7 +164,7 @@ class Operator:
         def have_compacted() -> bool:
             behind = [node for node in nodes if node.replica._core.log.base_index <= index]
             for node in behind:
-                node.replica.snapshots.take(SimSlot(lambda _results, _failure: None))
+                node.replica.snapshots.take(SimCompletion(lambda _results, _failure: None))
             cluster.run(100)
             return not behind
 

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.store import KvStore
 from raftkv.seams import Failure
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 from tests.support.sim.disasters.timeline import State, Timeline
 
 DAY_MS = 24 * 3600 * 1000
@@ -111,7 +111,7 @@ class Ledger:
                     self.receipts.append(Receipt(command[1], now_ms, store.log_time_ms))
 
         node.guarded(
-            lambda: node.replica.writes.propose(commands, SimSlot(answered, node, asked=node))
+            lambda: node.replica.writes.propose(commands, SimCompletion(answered, node, asked=node))
         )
 
     def serves_within(self, limit_ms: float) -> bool:

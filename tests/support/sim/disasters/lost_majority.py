@@ -11,7 +11,7 @@ from raftkv.backup.offline.lost_majority import Rebuilt
 from raftkv.backup.offline.survey import survey
 from raftkv.storage import replacement
 from raftkv.types import ChangeKind, MemberRole, MembershipChange, NodeId
-from tests.support.sim.cluster import SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCompletion, SimNode, Violation
 from tests.support.sim.disasters.life import Life, Run
 from tests.support.sim.disasters.successor import start_successor
 from tests.support.sim.disasters.timeline import State
@@ -168,7 +168,7 @@ def add_member(life: Life, role: MemberRole) -> None:
         change = add if member is None else MembershipChange(kind=ChangeKind.PROMOTE, node=name)
         if (leader := cluster.leader()) is not None:
             leader.replica.cluster.change_membership(
-                change, SimSlot(lambda _results, _failure: None)
+                change, SimCompletion(lambda _results, _failure: None)
             )
         return False
 

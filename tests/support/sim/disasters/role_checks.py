@@ -15,7 +15,7 @@ from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.kv.store import KvStore
 from raftkv.types import Configuration, Index, Member, MemberRole
 from tests.support.sim.clients.read_levels import read_at_every_level
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 
 MEMBERS_MAX = 15
 _READ: Command = (int(Opcode.GET), b"burst0")
@@ -171,8 +171,8 @@ class RoleChecks:
         def ask() -> None:
             replica = node.replica
             for request in (replica.writes.propose, replica.reads.read, replica.reads.read_leased):
-                request([_READ], SimSlot(answered))
-            replica.reads.read_by_index([_READ], SimSlot(answered))
+                request([_READ], SimCompletion(answered))
+            replica.reads.read_by_index([_READ], SimCompletion(answered))
             answered([replica.reads.read_stale(_READ)])
             answered([replica.reads.read_local(_READ, None, Index(0))])
 
@@ -208,7 +208,7 @@ class RoleChecks:
         def serves() -> bool:
             read_at_every_level(self._cluster, node)
             node.replica.reads.read_by_index(
-                [_READ], SimSlot(lambda results, _: served.append(results))
+                [_READ], SimCompletion(lambda results, _: served.append(results))
             )
             bounded = node.replica.reads.read_local(_READ, 500, Index(0))
             return any(served) and not isinstance(bounded, ErrorReply)
@@ -222,7 +222,7 @@ class RoleChecks:
         index = replica.store.applied_index
         # The leader tells the witness with its next heartbeat.
         cluster.run(2 * node.config.timing.heartbeat_ms)
-        replica.snapshots.take(SimSlot(lambda _results, _failure: None))
+        replica.snapshots.take(SimCompletion(lambda _results, _failure: None))
         kept_bytes = node.config.limits.snapshot_keep_log_bytes
 
         def has_dropped() -> bool:

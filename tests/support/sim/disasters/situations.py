@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from raftkv.kv.catalog.opcodes import OK, Opcode
 from raftkv.types import ChangeKind, MemberRole, MembershipChange, NodeId
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 from tests.support.sim.disasters import lost_majority
 from tests.support.sim.disasters.life import Life, Mixture, Run, destroy, start
 from tests.support.sim.disasters.role_checks import MEMBERS_MAX
@@ -82,7 +82,7 @@ def _write_and_compact(run: Run, cluster: SimCluster) -> None:
         cluster.run(250)
         for node in cluster.nodes.values():
             if node.alive:
-                node.replica.snapshots.take(SimSlot(lambda _results, _failure: None))
+                node.replica.snapshots.take(SimCompletion(lambda _results, _failure: None))
     cluster.run(random.Random(f"moment of seed {run.seed}").uniform(200, 400))
 
 
@@ -167,7 +167,9 @@ def deposed_leader_survives(run: Run) -> None:
 def _fill(cluster: SimCluster, size: int) -> None:
     """Propose a write of this size that leaves no data."""
     commands = [(int(Opcode.SET), b"filler", bytes(size)), (int(Opcode.DEL), b"filler")]
-    leader_of(cluster).replica.writes.propose(commands, SimSlot(lambda _results, _failure: None))
+    leader_of(cluster).replica.writes.propose(
+        commands, SimCompletion(lambda _results, _failure: None)
+    )
     cluster.run(50)
 
 
@@ -229,8 +231,8 @@ def _new_disk_beside_a_full_witness(run: Run, *, overflows: bool) -> None:
     cluster.run(2000)
     if not overflows:
         read: list[object] = []
-        slot = SimSlot(lambda results, _failure: read.append(results))
-        leader_of(cluster).replica.reads.read([(int(Opcode.GET), b"filler")], slot)
+        completion = SimCompletion(lambda results, _failure: read.append(results))
+        leader_of(cluster).replica.reads.read([(int(Opcode.GET), b"filler")], completion)
         cluster.run_until(lambda: any(read), SERVE_MS, invariant="a_full_witness_allows_reads")
     elif survivor.replica._core.has_own_noop:
         raise Violation(f"the witness took the large write: {cluster.describe()}")
@@ -263,8 +265,10 @@ def _change(cluster: SimCluster, kind: ChangeKind, name: str, **fields: Any) -> 
     )
     for _ in range(10):
         answers: list[list[Any] | None] = []
-        slot = SimSlot(lambda results, _failure, answers=answers: answers.append(results))
-        leader_of(cluster).replica.cluster.change_membership(change, slot)
+        completion = SimCompletion(
+            lambda results, _failure, answers=answers: answers.append(results)
+        )
+        leader_of(cluster).replica.cluster.change_membership(change, completion)
         cluster.run_until(answers.__len__)
         if answers[0] is not None:
             return answers[0] == [OK]

@@ -9,7 +9,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.history.history import CompactedError
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.watch_index import KeyWatch
-from tests.support.sim.cluster import SimCluster, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, Violation
 from tests.support.sim.disasters.life import Life, await_leader
 from tests.support.sim.time_limits import ELECT_MS
 
@@ -24,8 +24,8 @@ def ask(cluster: SimCluster, commands: list[Command]) -> list[Any]:
     def is_answered() -> bool:
         leader = cluster.leader()
         if leader is not None and not any(answers):
-            slot = SimSlot(lambda results, _failure: answers.append(results))
-            leader.guarded(lambda: leader.replica.writes.propose(commands, slot))
+            completion = SimCompletion(lambda results, _failure: answers.append(results))
+            leader.guarded(lambda: leader.replica.writes.propose(commands, completion))
         return any(answers)
 
     cluster.run_until(is_answered, ELECT_MS, invariant="a_new_cluster_serves")

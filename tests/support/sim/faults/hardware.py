@@ -15,7 +15,7 @@ from raftkv.storage.wal_format import (
     decode_segment_header,
     segment_tag,
 )
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode
 from tests.support.sim.disk import SimDisk
 from tests.support.storage.crashing_disk import PLENTY_BYTES
 
@@ -105,8 +105,8 @@ class HardwareNemesis:
         disk.directory_sync_fails = True
         failures = disk.directory_failures
         if self._world.chance(0.6):
-            slot = SimSlot(lambda _results, _failure: None, asked=node)
-            node.guarded(lambda: node.replica.snapshots.take(slot))
+            completion = SimCompletion(lambda _results, _failure: None, asked=node)
+            node.guarded(lambda: node.replica.snapshots.take(completion))
 
         def over() -> None:
             disk.directory_sync_fails = False

@@ -12,7 +12,7 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from raftkv.types import ChangeKind, MemberRole, MembershipChange, NodeId
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 
 if TYPE_CHECKING:
     from raftkv.seams import Failure
@@ -124,8 +124,8 @@ class MembershipNemesis:
         change = MembershipChange(
             kind=kind, node=NodeId(name), client=f"{address}1", peer=f"{address}2", role=role
         )
-        slot = SimSlot(answered, asked=leader)
-        leader.guarded(lambda: leader.replica.cluster.change_membership(change, slot))
+        completion = SimCompletion(answered, asked=leader)
+        leader.guarded(lambda: leader.replica.cluster.change_membership(change, completion))
 
     # ---------------------------------------------------------------- operator
 

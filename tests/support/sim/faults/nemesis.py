@@ -16,7 +16,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.types import NodeId
 from tests.support.sim import mix as mixes
 from tests.support.sim.clients.read_levels import read_at_every_level
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot, Violation
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 from tests.support.sim.faults import scenarios
 from tests.support.sim.network import Direction
 
@@ -159,7 +159,9 @@ class Nemesis:
                 if raising:
                     raise ConnectionResetError(UNDELIVERABLE)
 
-        node.guarded(lambda: node.replica.writes.propose([command], SimSlot(answered, asked=node)))
+        node.guarded(
+            lambda: node.replica.writes.propose([command], SimCompletion(answered, asked=node))
+        )
 
     def probe(self, node: SimNode, count: int = 1, every_ms: float = 10.0) -> None:
         """Send `count` reads to one node."""
@@ -182,7 +184,9 @@ class Nemesis:
                 )
 
         command = (Opcode.GET, b"burst0")
-        node.guarded(lambda: node.replica.reads.read([command], SimSlot(answered, asked=node)))
+        node.guarded(
+            lambda: node.replica.reads.read([command], SimCompletion(answered, asked=node))
+        )
 
     def probe_levels(self, node: SimNode) -> None:
         """Read at every level, and check each level's guarantee."""
@@ -198,13 +202,13 @@ class Nemesis:
 
         self.cluster.foresight.handed_over_ms = self.world.now_ms
         node_id = None if target is None else NodeId(target)
-        slot = SimSlot(answered, asked=leader)
-        leader.guarded(lambda: leader.replica.cluster.transfer_leadership(node_id, slot))
+        completion = SimCompletion(answered, asked=leader)
+        leader.guarded(lambda: leader.replica.cluster.transfer_leadership(node_id, completion))
 
     def ask_snapshot(self, node: SimNode) -> None:
         """Request a snapshot, as an operator may at any time."""
-        slot = SimSlot(lambda _results, _failure: None, asked=node)
-        node.guarded(lambda: node.replica.snapshots.take(slot))
+        completion = SimCompletion(lambda _results, _failure: None, asked=node)
+        node.guarded(lambda: node.replica.snapshots.take(completion))
 
     # --------------------------------------------------------------- processes
 

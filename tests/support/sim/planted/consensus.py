@@ -470,8 +470,8 @@ def _resolve_uncontained(batches: InFlight, batch: Batch, results: Any) -> None:
     position = 0
     batches._end(batch)
     if batches._close(batch):
-        for slot, count in batch.runs:
-            slot.resolve(results[position : position + count])
+        for completion, count in batch.runs:
+            completion.resolve(results[position : position + count])
             position += count
 
 

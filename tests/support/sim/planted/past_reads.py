@@ -63,12 +63,12 @@ def _compacted_early(keyspace: Keyspace, revision: int) -> None:
         )
 
 
-def _read_at_once(reads: Any, command: Command, slot: Any, *, linearizable: bool) -> None:
+def _read_at_once(reads: Any, command: Command, completion: Any, *, linearizable: bool) -> None:
     """Serve a range read without a confirmation round."""
     if command[0] == Opcode.KV_RANGE and reads._core.serves:
-        reads.read_covered([command], slot, sliced=True)
+        reads.read_covered([command], completion, sliced=True)
     else:
-        _read_sliced(reads, command, slot, linearizable=linearizable)
+        _read_sliced(reads, command, completion, linearizable=linearizable)
 
 
 patch_bug("past off by one", "a past read returns the key as of the requested revision",

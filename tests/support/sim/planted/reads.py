@@ -101,23 +101,23 @@ def _read_unguarded(levels: Any, command: Any, _bound_ms: Any, _floor_index: Any
     return levels._context.store.execute(command)
 
 
-def _resolve_at_once(_levels: Any, _term: Any, _index: Any, slot: Any) -> None:
-    slot.resolve(["OK"])
+def _resolve_at_once(_levels: Any, _term: Any, _index: Any, completion: Any) -> None:
+    completion.resolve(["OK"])
 
 
-def _take_own_token(levels: Any, slot: Any, *, ask: bool) -> None:
+def _take_own_token(levels: Any, completion: Any, *, ask: bool) -> None:
     if ask and not levels._core.serves:
-        levels.read_by_index([], _TokenCompletion(levels, slot))
+        levels.read_by_index([], _TokenCompletion(levels, completion))
     else:
-        slot.resolve([levels.token()])
+        completion.resolve([levels.token()])
 
 
 def _stale_for_transactions(read: Any) -> Any:
-    def read_or_answer(levels: Any, commands: Any, slot: Any) -> None:
+    def read_or_answer(levels: Any, commands: Any, completion: Any) -> None:
         if commands and all(map(is_one_read, commands)):
-            slot.resolve([*map(levels.read_stale, commands)])
+            completion.resolve([*map(levels.read_stale, commands)])
         else:
-            read(levels, commands, slot)
+            read(levels, commands, completion)
 
     return read_or_answer
 

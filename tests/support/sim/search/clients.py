@@ -12,7 +12,7 @@ from raftkv.kv.store import KvStore
 from raftkv.seams import Failure
 from tests.support.kv.commands import grant, multi
 from tests.support.sim.caches.clients import parsed
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode
 from tests.support.sim.faults.guard import STOPPED
 from tests.support.sim.search.readers import NAMES, SearchReaders
 from tests.support.sim.search.record import CACHED, KEYS
@@ -53,8 +53,8 @@ class SearchClients:
         if dice.random() < 0.15:
             # A script makes the leader try these commands and roll them back.
             commands.append(parsed(0, "EVAL", _SCRIPT, 2, *dice.sample(KEYS, 2)))
-        slot = SimSlot(partial(self._written, node, commands[-1]), node, asked=node)
-        replica.writes.propose(commands, slot)
+        completion = SimCompletion(partial(self._written, node, commands[-1]), node, asked=node)
+        replica.writes.propose(commands, completion)
 
     def _written(self, node: SimNode, last: Command, results: Any, failure: Failure | None) -> None:
         if failure is None:

@@ -24,7 +24,7 @@ from raftkv.types import Term
 from tests.support.kv.commands import command, multi
 from tests.support.sim.clients.expiry import GRACE_MS, LeaderClocks
 from tests.support.sim.clients.read_levels import read_at_some_level
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode
 from tests.support.sim.faults.guard import STOPPED
 from tests.support.sim.search.record import Record
 from tests.support.sim.search.scan import Document, Index, Query, as_dict
@@ -94,8 +94,10 @@ class SearchReaders:
     def read_any(self, node: SimNode) -> None:
         dice = self._dice
         if dice.random() < 0.05:
-            slot = SimSlot(partial(self._listed, node, self._cluster.floors.now), asked=node)
-            read_at_some_level(node, [command("FT._LIST")], slot)
+            completion = SimCompletion(
+                partial(self._listed, node, self._cluster.floors.now), asked=node
+            )
+            read_at_some_level(node, [command("FT._LIST")], completion)
         elif dice.random() < 0.15:
             self._read_together(node, [dice.choice(NAMES) for _ in range(3)])
         else:
@@ -111,8 +113,8 @@ class SearchReaders:
         self._reads[user] = [read]
         words = ("FT.INFO", name) if query is None else query.request(name)
         request = (*command(*words), Reader(2, None, user, None))
-        slot = SimSlot(partial(self._answered, read), asked=node)
-        node.replica.reads.read_sliced(request, slot, linearizable=linearizable)
+        completion = SimCompletion(partial(self._answered, read), asked=node)
+        node.replica.reads.read_sliced(request, completion, linearizable=linearizable)
 
     def _read_together(self, node: SimNode, names: list[bytes]) -> None:
         cluster, user, replica = self._cluster, b"reader%d" % len(self._reads), node.replica
@@ -129,8 +131,8 @@ class SearchReaders:
 
         searches = multi(*(command(*read.query.request(read.name)) for read in reads))
         request = (*searches, Reader(2, None, user, None))
-        slot = SimSlot(answered, asked=node)
-        replica.reads.read_sliced(request, slot, linearizable=replica.is_leader)
+        completion = SimCompletion(answered, asked=node)
+        replica.reads.read_sliced(request, completion, linearizable=replica.is_leader)
 
     # ------------------------------------------------------------------ replies
 

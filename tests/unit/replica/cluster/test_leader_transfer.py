@@ -6,13 +6,13 @@ from raftkv.replica.cluster.leader_transfer import TransferTracker
 from raftkv.seams import SHUTTING_DOWN
 from raftkv.types import NodeId
 from tests.support.engine.harness import SETTINGS, CoreCluster
-from tests.support.replica.fakes import TestSlot
+from tests.support.replica.fakes import FakeCompletion
 
 PATIENCE_MS = 1000
 
 
-def begun(cluster: CoreCluster, target: str = "C") -> tuple[TransferTracker, TestSlot]:
-    leader_transfer, completion = TransferTracker(cluster["A"].core, PATIENCE_MS), TestSlot()
+def begun(cluster: CoreCluster, target: str = "C") -> tuple[TransferTracker, FakeCompletion]:
+    leader_transfer, completion = TransferTracker(cluster["A"].core, PATIENCE_MS), FakeCompletion()
     leader_transfer.begin(NodeId(target), completion)
     return leader_transfer, completion
 
@@ -57,7 +57,7 @@ def test_a_leader_that_is_gone_without_a_successor_is_an_indefinite_failure() ->
 def test_second_transfer_is_refused_while_the_first_continues() -> None:
     cluster = CoreCluster.led_by_first()
     leader_transfer, first = begun(cluster)
-    second = TestSlot()
+    second = FakeCompletion()
     leader_transfer.begin(NodeId("B"), second)
     assert second.answer.definite
     assert not first.answers

@@ -12,7 +12,7 @@ from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, SHUTTING_DOWN, TIMEOUT, Fa
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import ChangeKind, Configuration, MembershipChange, NodeId
 from tests.support.fakes import FakeObserver
-from tests.support.replica.fakes import TestSlot, members
+from tests.support.replica.fakes import FakeCompletion, members
 
 UNKNOWN = RefusalReason.UNKNOWN_NODE
 OTHER = RefusalReason.OTHER_CLUSTER
@@ -32,7 +32,7 @@ def membership(core: FakeCore | None = None) -> MembershipTracker:
     return MembershipTracker(core or FakeCore(), FakeObserver(), 1000)  # type: ignore[arg-type]
 
 
-def pending(one: MembershipTracker, completion: TestSlot, now_ms: int = 0) -> PendingChange:
+def pending(one: MembershipTracker, completion: FakeCompletion, now_ms: int = 0) -> PendingChange:
     one.add(REMOVE, completion)
     (request,) = one.take(now_ms)
     assert request.change is REMOVE
@@ -42,7 +42,7 @@ def pending(one: MembershipTracker, completion: TestSlot, now_ms: int = 0) -> Pe
 
 class TestChanges:
     def test_a_committed_change_is_answered_once(self) -> None:
-        one, completion = membership(), TestSlot()
+        one, completion = membership(), FakeCompletion()
         token = pending(one, completion)
         token.resolve()
         token.fail(LEADERSHIP_LOST)
@@ -51,13 +51,13 @@ class TestChanges:
         assert completion.answer == ["OK"]
 
     def test_a_follower_refuses_a_change(self) -> None:
-        one, completion = membership(FakeCore(serves=False)), TestSlot()
+        one, completion = membership(FakeCore(serves=False)), FakeCompletion()
         one.add(REMOVE, completion)
         assert one.take(0) == []
         assert completion.answer is NOT_LEADER
 
     def test_a_lasting_refusal_is_an_error_and_a_temporary_one_a_definite_failure(self) -> None:
-        one, completion, later = membership(), TestSlot(), TestSlot()
+        one, completion, later = membership(), FakeCompletion(), FakeCompletion()
         refusal = Failure("n3 is not a member", definite=True)
         pending(one, completion).fail(refusal, lasting=True)
         assert completion.answer == [ErrorReply("ERR n3 is not a member")]
@@ -65,7 +65,7 @@ class TestChanges:
         assert later.answer is refusal
 
     def test_a_change_times_out_with_an_unknown_outcome(self) -> None:
-        one, completion = membership(), TestSlot()
+        one, completion = membership(), FakeCompletion()
         token = pending(one, completion, now_ms=5)
         assert one.next_deadline_ms() == 1005
         one.expire(1004)
@@ -75,7 +75,7 @@ class TestChanges:
         token.resolve()
 
     def test_at_shutdown_only_a_proposed_change_has_an_unknown_outcome(self) -> None:
-        one, proposed, new = membership(), TestSlot(), TestSlot()
+        one, proposed, new = membership(), FakeCompletion(), FakeCompletion()
         pending(one, proposed)
         one.add(REMOVE, new)
         one.close(SHUTTING_DOWN)

@@ -7,7 +7,7 @@ from raftkv.replica.reads.follower_reads import BEHIND, FollowerReads
 from raftkv.replica.reads.linearizable import Read
 from raftkv.seams import NOT_LEADER, READ_TIMEOUT, SHUTTING_DOWN
 from raftkv.types import Index, WriteSequence
-from tests.support.replica.fakes import TestSlot
+from tests.support.replica.fakes import FakeCompletion
 
 
 def ready(**fields: object) -> Ready:
@@ -21,8 +21,8 @@ class Store:
         self.reads = FollowerReads(1000)
         self.applied = 0
 
-    def add(self) -> TestSlot:
-        completion = TestSlot()
+    def add(self) -> FakeCompletion:
+        completion = FakeCompletion()
         self.reads.add(Read([(1, b"key")], completion, sliced=False))
         return completion
 
@@ -83,7 +83,7 @@ def test_a_question_that_is_not_answered_ends_with_its_deadline() -> None:
 
 def test_wait_for_a_token_succeeds_or_times_out() -> None:
     store = Store()
-    near, far = TestSlot(), TestSlot()
+    near, far = FakeCompletion(), FakeCompletion()
     store.reads.await_applied(Index(9), 0, far)
     store.reads.await_applied(Index(2), 10, near)
     assert store.reads.next_deadline_ms() == 1000
@@ -99,7 +99,7 @@ def test_wait_for_a_token_succeeds_or_times_out() -> None:
 
 def test_close_fails_pending_reads_and_token_waits() -> None:
     store = Store()
-    read, token = store.add(), TestSlot()
+    read, token = store.add(), FakeCompletion()
     store.reads.await_applied(Index(9), 0, token)
     store.reads.close(SHUTTING_DOWN)
     assert read.answer == token.answer == SHUTTING_DOWN

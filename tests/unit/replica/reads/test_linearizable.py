@@ -8,17 +8,17 @@ from raftkv.engine.ready import ReadsReady
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.replica.reads.linearizable import Read, ReadQueue
 from raftkv.types import Index
-from tests.support.replica.fakes import TestSlot
-from tests.support.sim.cluster import SimSlot
+from tests.support.replica.fakes import FakeCompletion
+from tests.support.sim.cluster import SimCompletion
 from tests.support.sim.healthy_cluster import healthy, leader_of
 
 
-def reads_with(count: int) -> tuple[ReadQueue, list[TestSlot], list[Read]]:
+def reads_with(count: int) -> tuple[ReadQueue, list[FakeCompletion], list[Read]]:
     reads = ReadQueue(1000)
-    return reads, [TestSlot() for _ in range(count)], []
+    return reads, [FakeCompletion() for _ in range(count)], []
 
 
-def add(reads: ReadQueue, completion: TestSlot) -> None:
+def add(reads: ReadQueue, completion: FakeCompletion) -> None:
     reads.add(Read([(1, b"key")], completion, sliced=False))
 
 
@@ -87,8 +87,10 @@ def test_reads_of_all_kinds_share_a_round_and_each_gets_its_own_answer() -> None
     replica = leader.replica
     answers: dict[str, Any] = {}
 
-    def completion(name: str) -> SimSlot:
-        return SimSlot(lambda results, failure: answers.update({name: failure or list(results)}))
+    def completion(name: str) -> SimCompletion:
+        return SimCompletion(
+            lambda results, failure: answers.update({name: failure or list(results)})
+        )
 
     writes = [
         (int(Opcode.SET), b"a", b"1"),
@@ -119,7 +121,7 @@ def test_a_single_read_of_a_round_is_answered() -> None:
     cluster = healthy(4, size=1)
     leader = leader_of(cluster)
     answers: list[Any] = []
-    completion = SimSlot(lambda results, failure: answers.append(failure or list(results)))
+    completion = SimCompletion(lambda results, failure: answers.append(failure or list(results)))
     leader.replica.reads.read([(int(Opcode.GET), b"missing")], completion)
     cluster.run_until(lambda: bool(answers))
     assert answers == [[None]]

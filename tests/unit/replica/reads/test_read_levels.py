@@ -17,7 +17,7 @@ from raftkv.replica.search_manager import SearchManager
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN
 from raftkv.types import Index, LeaderTime, Term, WriteSequence
 from tests.support.fakes import FakeClock
-from tests.support.replica.fakes import TestSlot
+from tests.support.replica.fakes import FakeCompletion
 
 GET = (1, b"key")
 
@@ -80,14 +80,14 @@ def read_path() -> ReadPath:
 
 
 def test_a_read_under_a_lease_is_answered_at_once() -> None:
-    reads, completion = read_path(), TestSlot()
+    reads, completion = read_path(), FakeCompletion()
     reads._core.lease_end_ms = 1001
     reads.read_leased([GET, GET], completion)
     assert completion.answer == [b"value", b"value"]
 
 
 def test_a_read_that_outlives_the_lease_is_executed_once_and_the_next_waits_for_a_round() -> None:
-    reads, first, second = read_path(), TestSlot(), TestSlot()
+    reads, first, second = read_path(), FakeCompletion(), FakeCompletion()
     reads._core.lease_end_ms = 1100
     reads._context.store.takes_ms = 100  # type: ignore[attr-defined]
     reads.read_leased([GET], first)
@@ -101,7 +101,7 @@ def test_a_read_that_outlives_the_lease_is_executed_once_and_the_next_waits_for_
 
 @pytest.mark.parametrize("lacks", ["has_own_noop", "applied"])
 def test_a_lease_is_of_no_use_to_a_store_that_may_lack_something(lacks: str) -> None:
-    reads, completion = read_path(), TestSlot()
+    reads, completion = read_path(), FakeCompletion()
     reads._core.lease_end_ms = 5000
     if lacks == "applied":
         reads._core.commit_index = 8
@@ -140,21 +140,21 @@ def test_a_follower_that_is_behind_leaves_reads_to_the_leader() -> None:
 
 
 def test_a_token_names_term_and_index() -> None:
-    reads, completion = read_path(), TestSlot()
+    reads, completion = read_path(), FakeCompletion()
     reads.take_token(completion, ask=False)
     assert completion.answer == [b"3/7"]
 
 
 def test_a_leader_asks_a_quorum_for_a_token_of_what_others_answered() -> None:
     """A new leader may not yet have applied everything that its predecessor acknowledged."""
-    reads, completion = read_path(), TestSlot()
+    reads, completion = read_path(), FakeCompletion()
     reads.take_token(completion, ask=True)
     assert completion.answers == []
     assert reads.rounds.new
 
 
 def test_a_follower_asks_the_leader_for_a_token_of_what_others_answered() -> None:
-    reads, completion = read_path(), TestSlot()
+    reads, completion = read_path(), FakeCompletion()
     reads._core.is_leader = reads._core.serves = False
     reads.take_token(completion, ask=True)
     assert completion.answers == []
@@ -164,7 +164,7 @@ def test_a_follower_asks_the_leader_for_a_token_of_what_others_answered() -> Non
 
 
 def test_a_token_of_another_history_is_refused() -> None:
-    reads, completion = read_path(), TestSlot()
+    reads, completion = read_path(), FakeCompletion()
     reads.await_token(Term(2), Index(7), completion)
     assert completion.answer == [ErrorReply("ERR token 2/7 is not in this cluster's log")]
 
@@ -172,7 +172,7 @@ def test_a_token_of_another_history_is_refused() -> None:
 def test_a_node_that_has_stopped_waits_for_nothing() -> None:
     reads = read_path()
     reads._context.stopped = object()  # type: ignore[assignment]
-    token, read = TestSlot(), TestSlot()
+    token, read = FakeCompletion(), FakeCompletion()
     reads.await_token(Term(3), Index(7), token)
     reads.read_by_index([GET], read)
     assert token.answer == read.answer == SHUTTING_DOWN

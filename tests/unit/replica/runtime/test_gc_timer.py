@@ -16,7 +16,7 @@ import pytest
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.applier import BULK_BYTES_MIN
 from raftkv.replica.runtime.gc_timer import IDLE_PASS_S, PASS_S, SECOND_LOOK_PASSES, GcTimer
-from tests.support.sim.cluster import SimSlot
+from tests.support.sim.cluster import SimCompletion
 from tests.support.sim.healthy_cluster import healthy, leader_of
 
 
@@ -214,7 +214,7 @@ def test_a_replica_tells_of_large_batches() -> None:
 
     def write(count: int) -> None:
         done: list[Any] = []
-        completion = SimSlot(lambda results, failure: done.append(results or failure))
+        completion = SimCompletion(lambda results, failure: done.append(results or failure))
         value = bytes(100)
         leader.replica.writes.propose(
             [(int(Opcode.SET), b"key%d" % number, value) for number in range(count)], completion

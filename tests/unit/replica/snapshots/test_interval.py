@@ -20,7 +20,7 @@ from raftkv.replica.snapshots.interval import (
 from raftkv.replica.snapshots.schedule import MEASURE_MS
 from raftkv.storage.snapshots import SnapshotWriter
 from raftkv.types import Index, MemberRole
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode
 from tests.support.sim.healthy_cluster import call, leader_of
 
 KIB = 1 << 10
@@ -76,7 +76,7 @@ class Filled:
     def send(self, commands: list[Command]) -> None:
         done: list[Any] = []
         self.leader.replica.writes.propose(
-            commands, SimSlot(lambda results, _: done.append(results))
+            commands, SimCompletion(lambda results, _: done.append(results))
         )
         self.cluster.run_until(lambda: bool(done))
         assert done[0]

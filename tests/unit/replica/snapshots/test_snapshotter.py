@@ -19,7 +19,7 @@ from raftkv.storage.encryption_keys import KeyRing, make_key
 from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshots import SnapshotWriter
 from raftkv.types import Index
-from tests.support.sim.cluster import SimCluster, SimNode, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode
 from tests.support.sim.healthy_cluster import append, call, healthy, leader_of
 
 
@@ -30,7 +30,9 @@ def led(limits: Limits | None = None) -> tuple[SimCluster, SimNode]:
 
 
 def request(node: SimNode, into: list[Any]) -> None:
-    node.replica.snapshots.take(SimSlot(lambda results, failure: into.append(results or failure)))
+    node.replica.snapshots.take(
+        SimCompletion(lambda results, failure: into.append(results or failure))
+    )
 
 
 def test_a_request_is_answered_with_the_index_of_a_durable_snapshot() -> None:

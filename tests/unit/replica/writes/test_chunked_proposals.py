@@ -15,7 +15,7 @@ from raftkv.kv.catalog.opcodes import Opcode, ScriptKind
 from raftkv.replica.writes.chunked_proposals import ChunkedRuns
 from raftkv.seams import DISK_FULL, NOT_LEADER, Failure
 from tests.support.kv.commands import set_to
-from tests.support.sim.cluster import SimCluster, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion
 from tests.support.sim.healthy_cluster import healthy, leader_of
 
 LIMITS = Limits(
@@ -48,7 +48,7 @@ class Asker:
             assert self.answers[place] is None, "answered twice"
             self.answers[place] = results if failure is None else failure
 
-        completion = SimSlot(answer)
+        completion = SimCompletion(answer)
         completion.asker = self
         (node or leader_of(self.cluster)).replica.writes.propose(list(commands), completion)
 
@@ -142,7 +142,7 @@ def test_no_chunk_leaves_before_all_members_know_them() -> None:
     cluster = upgraded()
     leader = leader_of(cluster).replica
     leader.writes.batches.chunking_enabled = False
-    leader.writes.batches.add([set_to(LARGE)], SimSlot(lambda _results, _failure: None))
+    leader.writes.batches.add([set_to(LARGE)], SimCompletion(lambda _results, _failure: None))
     (proposal,) = leader.writes.batches.take(0, partial(leader.writes._encode, leader.store))
     assert len(proposal.payload) > len(LARGE)
 
@@ -165,7 +165,7 @@ def sent_in_parts(round_trip_ms: int) -> tuple[int, int]:
     """Return how long the largest value takes to send, and the size of its largest chunk."""
     limits = Limits()
     runs = ChunkedRuns(limits.append_bytes_max, 3000, lambda: 7, lambda: None)
-    completion = SimSlot(lambda _results, _failure: None)
+    completion = SimCompletion(lambda _results, _failure: None)
     runs.add((completion, [set_to(bytes(limits.value_bytes_max))]), 0, lambda _: True)
     now_ms = largest = 0
     while runs.waiting:

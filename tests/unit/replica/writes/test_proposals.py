@@ -14,7 +14,7 @@ from raftkv.replica.writes.in_flight import Batch
 from raftkv.replica.writes.proposals import Batches
 from raftkv.seams import DISCARDED, LEADERSHIP_LOST, NOT_LEADER, TIMEOUT
 from raftkv.types import WriteSequence
-from tests.support.replica.fakes import TestSlot
+from tests.support.replica.fakes import FakeCompletion
 from tests.support.sim.healthy_cluster import healthy, leader_of
 
 LIMITS = Limits(batch_commands_max=4, batch_bytes_max=40)
@@ -28,8 +28,8 @@ def batches() -> Batches:
     return Batches(LIMITS, 1000)
 
 
-def add(one: Batches, *sizes: int) -> TestSlot:
-    completion = TestSlot()
+def add(one: Batches, *sizes: int) -> FakeCompletion:
+    completion = FakeCompletion()
     one.add([(b"x" * size,) for size in sizes], completion)
     return completion
 
@@ -164,7 +164,7 @@ def test_runs_that_were_never_proposed_fail_as_told() -> None:
 
 def test_an_early_batch_that_ends_late_does_not_hide_later_deadlines() -> None:
     one = batches()
-    first_slot, second_slot = add(one, 1), TestSlot()
+    first_slot, second_slot = add(one, 1), FakeCompletion()
     (first,) = one.take(0, encode)
     one.add([(b"y",)], second_slot)
     (second,) = one.take(500, encode)
@@ -183,7 +183,7 @@ def test_whatever_the_sizes_all_commands_go_once_in_order(runs: list[list[int]])
     number = 0
     expected = []
     for run in runs:
-        completion = TestSlot()
+        completion = FakeCompletion()
         commands = []
         for size in run:
             commands.append((b"%03d" % number + b"." * size,))
@@ -230,7 +230,7 @@ def test_each_answered_batch_is_timed_once() -> None:
 
 def test_discarded_proposal_fails_with_not_leader() -> None:
     replica = leader_of(healthy()).replica
-    completion = TestSlot()
+    completion = FakeCompletion()
     batch = replica.writes.batches.in_flight.begin(
         [(completion, [("command",)])], [("command",)], 1, 0
     )

@@ -15,7 +15,7 @@ from raftkv.replica.writes import proposals
 from raftkv.replica.writes.proposals import SCRIPTS_MS, Batches
 from tests.support.kv.commands import command, multi
 from tests.support.kv.driver import apply, scripting
-from tests.support.replica.fakes import TestSlot
+from tests.support.replica.fakes import FakeCompletion
 from tests.support.sim.cluster import SimCluster
 from tests.support.sim.healthy_cluster import healthy, leader_of, submit
 
@@ -38,8 +38,8 @@ class Stop:
         self.store, self.scripts = KvStore(), scripting()
         self.clock_ms = 0
 
-    def add(self, *commands: tuple[Any, ...]) -> TestSlot:
-        completion = TestSlot()
+    def add(self, *commands: tuple[Any, ...]) -> FakeCompletion:
+        completion = FakeCompletion()
         self.batches.add(list(commands), completion)
         return completion
 

@@ -12,8 +12,8 @@ from raftkv.kv.catalog.opcodes import Opcode, ScriptKind
 from raftkv.replica.writes.proposals import Batches
 from raftkv.seams import READ_TIMEOUT
 from tests.support.kv.commands import command
-from tests.support.replica.fakes import TestSlot
-from tests.support.sim.cluster import SimCluster, SimSlot
+from tests.support.replica.fakes import FakeCompletion
+from tests.support.sim.cluster import SimCluster, SimCompletion
 from tests.support.sim.healthy_cluster import healthy, leader_of
 
 LIMITS = Limits(
@@ -48,7 +48,7 @@ def ask(cluster: SimCluster, *runs: list[Any], repeats: bool = False) -> list[An
             ask(cluster, *runs, repeats=True)
 
     for run in runs:
-        completion = SimSlot(answer)
+        completion = SimCompletion(answer)
         completion.asker = outcomes
         leader_of(cluster).replica.writes.propose(run, completion)
     return outcomes
@@ -57,7 +57,7 @@ def ask(cluster: SimCluster, *runs: list[Any], repeats: bool = False) -> list[An
 def entries_until_done(cluster: SimCluster, run: list[Any]) -> int:
     store = leader_of(cluster).replica.store
     first, ends = store.applied_index, []
-    slot = SimSlot(lambda _, failure: ends.append(failure or store.applied_index))
+    slot = SimCompletion(lambda _, failure: ends.append(failure or store.applied_index))
     leader_of(cluster).replica.writes.propose(run, slot)
     cluster.run_until(lambda: bool(ends))
     return ends[0] - first
@@ -108,7 +108,7 @@ def test_a_large_write_does_not_overtake_an_earlier_write_of_its_client(cluster,
 
 
 def test_a_client_without_a_turn_is_refused_at_the_request_timeout() -> None:
-    batches, early, late = Batches(LIMITS, 1000), TestSlot(), TestSlot()
+    batches, early, late = Batches(LIMITS, 1000), FakeCompletion(), FakeCompletion()
     batches.add([SCRIPT], early)
     batches.expire(0)
     batches.add([SMALL], late)

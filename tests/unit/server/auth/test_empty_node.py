@@ -18,7 +18,7 @@ from tests.support.cluster.wire import encode
 from tests.support.server.command_table import TABLE, request_for
 from tests.support.server.fake_replica import SharedStore
 from tests.support.server.harness import Node
-from tests.support.sim.cluster import SimCluster, SimSlot
+from tests.support.sim.cluster import SimCluster, SimCompletion
 from tests.support.sim.faults.scenarios import around
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
@@ -80,7 +80,7 @@ def test_anonymous_reads_are_refused_throughout_log_replay(restarts):
     leader = cluster.leader()
     cluster.run_until(lambda: leader.replica.store.cluster_version == cluster_version.NEWEST)
     for command in [*[(int(Opcode.SET), b"key", b"value")] * 20, CLOSE]:
-        leader.replica.writes.propose([command], SimSlot(lambda *_: None))
+        leader.replica.writes.propose([command], SimCompletion(lambda *_: None))
         cluster.run(20)
     # One entry for each round trip.
     engine = leader.replica._core._engine

@@ -150,7 +150,10 @@ class TestWaiting:
         node.client().send("RPUSH a 1")
         node.replica.turn()
         # The pop from `a` is proposed; these come in front of it in the log.
-        taken = [([(181, b"a", 0, None)], NullSlot()), ([(180, b"b", 0, 0, b"2")], NullSlot())]
+        taken = [
+            ([(181, b"a", 0, None)], NullCompletion()),
+            ([(180, b"b", 0, 0, b"2")], NullCompletion()),
+        ]
         node.replica.proposed[:0] = taken
         settle(node)
         assert client.replies() == [[b"b", b"2"]]
@@ -169,7 +172,7 @@ class TestWaiting:
         node.client().send("RPUSH l 1")
         node.replica.turn()
         # The pop is proposed; this comes in front of it in the log.
-        node.replica.proposed.insert(0, ([(1, b"l", b"text")], NullSlot()))
+        node.replica.proposed.insert(0, ([(1, b"l", b"text")], NullCompletion()))
         settle(node)
         assert client.replies() == []
         ask(node, "DEL l", "RPUSH l 2")
@@ -269,7 +272,7 @@ class TestEnd:
         client = wait(node, "BLPOP l 0.1")
         node.client().send("RPUSH l 1")
         node.replica.turn()
-        node.replica.proposed.insert(0, ([(181, b"l", 0, None)], NullSlot()))
+        node.replica.proposed.insert(0, ([(181, b"l", 0, None)], NullCompletion()))
         node.wait(100)
         settle(node)
         assert client.replies() == [None]
@@ -325,7 +328,7 @@ class TestEnd:
         client = wait(node, "BLPOP l 0")
         node.client().send("RPUSH l 1")
         node.replica.turn()
-        node.replica.proposed.insert(0, ([(181, b"l", 0, None)], NullSlot()))
+        node.replica.proposed.insert(0, ([(181, b"l", 0, None)], NullCompletion()))
         client.lose()
         settle(node)
         assert len(node.service.blocked) == 0
@@ -524,7 +527,7 @@ class TestProxied:
         assert len(cluster["n1"].service.blocked) == 0
 
 
-class NullSlot:
+class NullCompletion:
     """Takes what nobody asked for."""
 
     def resolve(self, results: object) -> None:

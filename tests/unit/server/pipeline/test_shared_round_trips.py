@@ -10,7 +10,7 @@ import pytest
 from raftkv.kv.catalog.cluster_version import VERSION_4
 from raftkv.seams import NOT_LEADER, OVERLOADED, TIMEOUT
 from tests.support.cluster.wire import encode
-from tests.support.replica.fakes import TestSlot
+from tests.support.replica.fakes import FakeCompletion
 from tests.support.server.harness import FrontEnds, Node, pipeline
 from tests.support.server.simulated import ServedCluster
 
@@ -217,7 +217,7 @@ def test_a_leader_change_in_mid_pipeline_keeps_order_and_outcomes(via, fault, se
         if number == moment and fault == "crash":
             old.crash(power_cut=False)
         elif number == moment and fault == "transfer":
-            old.replica.cluster.transfer_leadership(None, TestSlot())
+            old.replica.cluster.transfer_leadership(None, FakeCompletion())
         elif number == moment:
             sim.network.stall(way for n in sim.nodes for way in ((n, old.name), (old.name, n)))
     sim.run_until(lambda: sim.leader() not in (None, old))
