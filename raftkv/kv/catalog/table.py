@@ -3,7 +3,7 @@
 Data only. The store, the server, COMMAND, the clients, the CLI, the reference page and the tests
 all derive their command lists from it. A new command needs a row, an opcode unless it shares one
 (reads need one too), and a parser and an `Operation` in the module of its family; see "Add a
-command" in docs/tour.md.
+command" in docs/internals/changes.md.
 
 A row has three lines:
 
