@@ -1,9 +1,12 @@
 """Keeps the dataset within the memory of the leader and of a quorum.
 
-Each data node measures its own capacity and tells its peers. The leader logs the cluster's, which
-then acts like `maxmemory`, and a ceiling above it, which no command may pass. So measurements
-decide only what is logged, and never a result of apply. While the dataset is far from every limit,
-nothing is sent or logged.
+Each data node measures its own capacity, and tells its peers. The leader finds the largest dataset
+that both it and a quorum can hold, and logs that size as the cluster's capacity. The logged
+capacity acts like `maxmemory`. The same entry holds the ceiling, which no command may pass.
+
+Nodes refuse a command only by these logged numbers, and never by their own measurements. So all
+nodes get the same result for each command. While the dataset is far from every node's capacity,
+nothing is sent or logged. ADR 85 has the alternatives.
 """
 
 from __future__ import annotations
@@ -33,14 +36,17 @@ from raftkv.replica.writes.write_path import WritePath
 from raftkv.types import Configuration, Member, NodeId, size_text
 from raftkv.types.peer_frames import PEER_MEMORY
 
-# More room than this cannot be used up before the next measurement has reached the log.
+# A node with this much room is far from its capacity: clients cannot fill the room before the next
+# measurement has reached the log.
 _FAR_BYTES: Final = 512 * 1024 * 1024
-# Pauses between measurements: if the dataset is not far from the capacity, and otherwise.
+# The pause between measurements while the dataset is near the capacity, and while it is far.
 _NEAR_INTERVAL_MS: Final = 20
 _FAR_INTERVAL_MS: Final = 200
 _MEASUREMENTS_PER_REREAD: Final = 10
-# A steep drop is often a buffer or a snapshot. Writes wait this long before caches pay for it.
+# A steep drop of the capacity is often caused by a buffer or a snapshot, and passes. So writes wait
+# this long before the leader logs the drop, which would evict cache keys.
 _SPIKE_MS: Final = 500
+# A smaller change of a capacity is neither sent nor logged.
 _STEP_BYTES_MIN: Final = 1024 * 1024
 
 
@@ -49,7 +55,8 @@ class MemoryManager(LeaderProposal):
 
     Attributes:
         estimate: This node's capacity.
-        shortage: Set while this node is near its capacity, not counting caches that shrink.
+        shortage: The reason why this node is short of memory, or empty. Cache keys that would
+            be evicted do not count.
     """
 
     gap_ms = _NEAR_INTERVAL_MS
@@ -65,16 +72,17 @@ class MemoryManager(LeaderProposal):
         self._writes = writes
         self._indexes = indexes
         self._is_enabled = context.config.limits.memory_guard
-        # These capacities are 0 or absent while the dataset is far from them.
+        # The capacity of this node, the capacities of the peers, and what each peer was told.
+        # Each is 0 or absent while the dataset is far from it.
         self._own = 0
         self._peers: dict[NodeId, int] = {}
         self._told: dict[NodeId, int] = {}
         self._measure_ms = self._calm_ms = self._measurements = self._kept_bytes = 0
-        # The last term in which this node led and was unfit, and until when that counts.
+        # The last term in which this node was an unfit leader, and until when it remembers that.
         self._unfit_term = self._unfit_until_ms = 0
 
     def watch(self, gauge: Gauge, reclaim: Callable[[], None]) -> None:
-        """Start measuring; until then, this node counts as having no limit.
+        """Start measuring. Before this call, the node counts as having no limit.
 
         `reclaim` recovers the allocator's free memory, and is called before a shortage begins.
         """
@@ -83,7 +91,7 @@ class MemoryManager(LeaderProposal):
             self._indexes.may_load = False
 
     def note_loaded(self, store: KvStore) -> None:
-        """Call before `store` replaces the current one, whose memory can then be reused."""
+        """Record that two stores fit, before `store` replaces the current store and frees it."""
         if (gauge := self._gauge) is not None:
             held = _held_bytes(store) + _held_bytes(self._context.store)
             self.estimate.update(gauge(False), store.dataset.used, held, self._indexes.measure())
@@ -131,12 +139,14 @@ class MemoryManager(LeaderProposal):
         indexes = self._indexes.measure()
         self.estimate.update(readings, dataset, _held_bytes(store), indexes)
         if not self.shortage and self._shortage(self.estimate.capacity):
-            # A leader hands over at once, so first rule out memory that buffers have left behind.
+            # A shortage makes a leader step aside at once. So first free the memory that buffers
+            # have left behind, and measure again.
             reclaim()
             readings = gauge(False)
             self.estimate.update(readings, dataset, _held_bytes(store), indexes)
         self._indexes.enforce(readings, self.estimate, now_ms)
         capacity = self.estimate.capacity
+        # A node that has begun to report needs a quarter more room to stop, so it does not flap.
         far_bytes = max(_FAR_BYTES, capacity // 5)
         if capacity - dataset > (far_bytes * 5 // 4 if self._own else far_bytes):
             self._own = 0
@@ -151,8 +161,10 @@ class MemoryManager(LeaderProposal):
                 context.network.send(node, PEER_MEMORY, encode_capacity(self._own))
 
     def _shortage(self, capacity: int) -> str:
+        """Return why this node is short of memory; empty if it is not."""
+        # A shortage ends only a quarter of the reserve below where it began, so it does not flap.
         slack = reserve_of(capacity) // 4 if self.shortage else 0
-        # Caches do not shrink for a node that the quorum can do without.
+        # If a quorum has more room, the cluster evicts nothing for this node, so cache keys count.
         is_outgrown = self._own and self._roomier_voters() >= self._core.configuration.quorum
         size = self._context.store.dataset.used if is_outgrown else self._kept_bytes
         if not (self.estimate.is_exhausted or _is_near(capacity, size + slack)):
@@ -168,9 +180,10 @@ class MemoryManager(LeaderProposal):
     def unfit_reason(self, now_ms: int) -> str:
         """Return why another node should lead; empty if none should.
 
-        The buffers of clients move with the lead, so on equal machines a handover gains nothing.
-        Another node must have more room than usual buffers explain; and if the lead has come back
-        since the last attempt, more than any buffers do.
+        The leader holds the clients' buffers, so among equal machines it always seems to have the
+        least room, and a transfer would gain nothing. Another voter's capacity must therefore be
+        larger by about two reserves, which is more than ordinary buffers take. If this node has
+        already stepped aside and leads again, the difference must be half of its limit.
         """
         core = self._core
         if self.shortage and core.is_leader:
@@ -220,6 +233,7 @@ class MemoryManager(LeaderProposal):
         return sorted(capacities, reverse=True)
 
     def _wanted(self, store: KvStore, configuration: Configuration, now_ms: int) -> Command | None:
+        """Return the command that logs a new capacity and ceiling; None if they need no change."""
         logged, dataset = store.dataset.capacity, store.dataset.used
         self._writes.headroom.proposed_capacity = 0
         if store.cluster_version < cluster_version.MEMORY_CAPACITY or not (
@@ -227,12 +241,14 @@ class MemoryManager(LeaderProposal):
         ):
             return None
         if self._core.transfer_target is not None:
-            # This node's capacity must not bind its successor.
+            # The next leader may have more room, so this node's capacity must not be logged.
             return None
+        # The leader and these voters, which have the most room, are a quorum.
         needed = self._capacities(configuration.voters)[: len(configuration.voters) // 2]
         wanted = min([self._own or UNLIMITED, *needed])
         if wanted == UNLIMITED or not self._is_enabled:
             return (int(Opcode.LIMIT_MEMORY), 0) if logged else None
+        # A drop is steep if caches would have to evict more than an eighth of the dataset.
         if not (logged and store.caches.headroom_bytes) or wanted >= dataset - dataset // 8:
             self._calm_ms = now_ms
         elif now_ms - self._calm_ms < _SPIKE_MS:
@@ -240,9 +256,11 @@ class MemoryManager(LeaderProposal):
             return None
         measured = wanted
         if 0 < logged < wanted and store.caches.headroom_bytes:
-            # A snapshot holds on to evicted values. Caches that had to shrink leave room for them.
+            # A snapshot keeps evicted values alive. So caches that had to shrink regain only two
+            # thirds of the room, or the next snapshot would evict most of their keys again.
             wanted = max(logged, wanted - max(0, wanted - self._kept_bytes) // 3)
-        # Far above the limit, a consumer's script could not even note which job it has taken.
+        # The capacity never drops more than half an overshoot below the dataset. Otherwise, the
+        # script of a queue's consumer could not even record which job it has taken.
         wanted = max(wanted, min(logged or UNLIMITED, dataset - OVERSHOOT_BYTES_MAX // 2))
         command: Command = (int(Opcode.LIMIT_MEMORY), wanted)
         is_due = _differs(logged, wanted, dataset)
@@ -265,7 +283,7 @@ def _headroom_at(store: KvStore, capacity: int) -> int:
 
 
 def _is_new_ceiling(store: KvStore, ceiling: int) -> bool:
-    """Whether a ceiling is worth logging; always if the last one cuts into the caches' headroom."""
+    """Whether a ceiling is worth logging. It always is if the logged one is inside the headroom."""
     logged, capacity, dataset = (
         store.dataset.stored_ceiling,
         store.dataset.capacity,
@@ -273,7 +291,7 @@ def _is_new_ceiling(store: KvStore, ceiling: int) -> bool:
     )
     if logged < capacity + _headroom_at(store, capacity):
         return True
-    # Apply does not lower it below the data.
+    # Applying the command would not lower the ceiling below the dataset.
     return _differs(logged, max(ceiling, min(logged, dataset)), dataset)
 
 
@@ -282,6 +300,10 @@ def _is_near(capacity: int, dataset: int) -> bool:
 
 
 def _differs(known: int, capacity: int, dataset: int) -> bool:
-    """Whether a new capacity is worth passing on; the nearer the dataset, the less it takes."""
+    """Whether a new capacity differs enough from the `known` one to be sent or logged.
+
+    The change must exceed an eighth of the distance to the dataset, so the figure is precise only
+    where it matters. It must also exceed a 256th of the capacity, which filters out noise.
+    """
     step = max(_STEP_BYTES_MIN, known // 256, abs(known - dataset) // 8)
     return not known or abs(capacity - known) > step
