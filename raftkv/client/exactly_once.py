@@ -9,9 +9,8 @@ Invariant: a write that raises a definite error was not executed and never will 
 is still in flight. A rejection is therefore definite only if no earlier copy has an unknown
 outcome.
 
-No I/O. The session's background work is in client.session_keepalive.
-
-Each client's keeper runs `background_steps`, which sends keepalives and resolves unknown outcomes.
+No I/O. Each client's keeper runs `background_steps`, which sends keepalives and resolves unknown
+outcomes.
 """
 
 from __future__ import annotations
