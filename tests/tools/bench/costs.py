@@ -20,8 +20,8 @@ a store of this checkout. `harness.durations` describes the other parts.
 
 To compare two compiled trees: `--compiled NEW --against OLD --without-pure`.
 
-Writes costs.json, costs.md and the plot costs.svg to DIR. A round of the workloads takes about
-three minutes for each tree.
+Writes costs.json and costs.md to DIR. A round of the workloads takes about three minutes for
+each tree.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from tests.support.cluster.wire import Wire, encode
 from tests.support.kv.driver import apply, store_at
-from tests.tools.bench.harness import durations, plot, report
+from tests.tools.bench.harness import durations, report
 from tests.tools.bench.harness.contenders import (
     Contender,
     Deployed,
@@ -252,16 +252,6 @@ def core_mean(costs: Costs, upper: str, lower: str, metric: str) -> float | None
     return statistics.geometric_mean(one.median for one in spreads) if all(spreads) else None
 
 
-def _plot(costs: Costs, build: str) -> str:
-    groups: dict[str, dict[str, float]] = {}
-    servers = {"gateway": through_gateways(build), "direct": build, Etcd.name: Etcd.name}
-    for work, (name, server) in product((*GROUPS["main"], *GROUPS["jobs"]), servers.items()):
-        if spread := ratio(costs.get(work, {}), server, Redis.name, "rate"):
-            groups.setdefault(work, {})[name] = spread.median
-    title = "Rate of three nodes beside one Redis, all synced"
-    return plot.bars(title, Redis.name, groups) if groups else ""
-
-
 def _median(turns: Sequence[Cost], metric: str, digits: int = 0) -> str:
     return number(statistics.median(getattr(cost, metric) for cost in turns) or None, digits)
 
@@ -393,8 +383,6 @@ class Benchmark:
             for server in servers:
                 server.fill(min(KEYS, self._scaled(KEYS)))
             costs = measure_rounds(servers, works, options.rounds, options.scale)
-        if picture := _plot(costs, builds[0]):
-            (options.out / "costs.svg").write_text(picture, encoding="utf-8")
         ratios = [_ratio_table(costs, *pair) for pair in self._compared(builds)]
         return costs, "\n".join([_figure_table(costs), *filter(None, ratios)])
 

@@ -103,7 +103,6 @@ def test_the_costs_benchmark_measures_every_workload(tmp_path: Path) -> None:
         assert all(turn["rate"] > 0 < turn["processor_us"] for (turn,) in by_server.values())
     assert set(facts["memory"]) == {"empty node", *(shape.name for shape in SHAPES)}
     assert all(facts["heap"][shape.name][PURE] > 20 for shape in SHAPES)
-    assert all(f">{name}<" in (tmp_path / "costs.svg").read_text() for name in MAIN)
 
 
 @pytest.mark.long
