@@ -97,10 +97,9 @@ RAFT CONFIG RESET maxmemory
 ```
 
 * Any node accepts `CONFIG SET`. It needs the `@admin` permission, is
-  [audited](../security.md#users), and changes all of its values or none. Units, ranges and the
+  [audited](security.md#the-audit-log), and changes all of its values or none. Units, ranges and the
   rules above apply as in the file, which is never rewritten.
-* A change for the cluster needs a leader, and works while the store is full. A limit of the cluster
-  cannot change until all members run 0.3.0.
+* A change for the cluster needs a leader, and works while the store is full.
 * A later change in the file has no effect until the reset, and the node
   [warns of it](../howto/monitor.md#warnings).
 * `RAFT SETTINGS` shows each `value`, its `scope`, its `source` (`run time`, `config` or `default`),

@@ -141,6 +141,7 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
         raise CommandError(f"ERR wrong number of arguments for '{known}' command")
     if keyspace.cluster_version >= cluster_version.DRYRUN_IMPLIED_DENIALS:
         user = with_implied_denials(user)
+    # The implied grants, such as `MODULE LIST`, came with the same cluster version as search.
     if keyspace.cluster_version >= cluster_version.SEARCH_INDEXES:
         user = with_implied_grants(user)
     checker = LegacyAclChecker(user) if is_legacy else AclChecker(user, command_rules=rules)
