@@ -16,6 +16,7 @@ from raftkv.cli.main import command
 from raftkv.config.loader import SETTINGS
 from raftkv.kv.catalog.table import ROWS
 from raftkv.transport.fd_limit import RESERVED
+from tests.support.releases import RELEASES
 from tests.support.repo import PACKAGE, ROOT, project, tracked_files
 from tests.tools.reference_pages import PAGES
 from tests.tools.reference_tables import MARKED, TABLES
@@ -160,6 +161,18 @@ def test_no_page_for_users_exceeds_2000_words() -> None:
         if path.relative_to(DOCS).parts[0] not in exempt
     }
     assert not {name: count for name, count in words.items() if count > 2000}
+
+
+def test_only_the_page_on_upgrades_names_an_old_release() -> None:
+    guides = [DOCS / "quickstart.md", DOCS / "security.md", DOCS / "performance.md"]
+    guides += [
+        path for name in ("howto", "concepts", "runbooks") for path in DOCS.glob(f"{name}/*")
+    ]
+    old = [version for version in RELEASES if version != raftkv.__version__]
+    remark = re.compile(
+        "|".join([*(rf"\b{re.escape(one)}\b" for one in old), r"luster version \d"])
+    )
+    assert [path.name for path in guides if remark.search(prose(path))] == ["upgrade.md"]
 
 
 def test_pages_and_docstrings_name_files_that_exist() -> None:

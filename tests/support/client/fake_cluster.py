@@ -319,7 +319,7 @@ class FakeCluster:
         if name == b"CLIENT" or name in (b"SELECT", b"READONLY"):
             return "OK"
         if name == b"INFO" and second == b"SERVER":
-            return b"# Server\r\nraftkv_version:0.6.0\r\n"
+            return b"# Server\r\nraftkv_version:0.7.0\r\n"
         if name == b"INFO":
             return b"# Raft\r\nraft_role:leader\r\nraft_term:7\r\n"
         if name == b"CLUSTER" and second == b"SLOTS":

@@ -18,8 +18,8 @@ def test_status_is_a_table_of_every_node(run: Run, cluster: FakeCluster) -> None
     assert result.exit_code == 0
     lines = [line.split() for line in result.stdout.splitlines()]
     assert lines[0] == ["node", "role", "term", "commit", "applied", "lag", "address", "version"]
-    assert lines[1] == ["n1", "leader", "7", "40", "40", "0", cluster.addresses[0], "0.6.0"]
-    assert lines[2] == ["n2", "follower", "7", "38", "38", "2", cluster.addresses[1], "0.6.0"]
+    assert lines[1] == ["n1", "leader", "7", "40", "40", "0", cluster.addresses[0], "0.7.0"]
+    assert lines[2] == ["n2", "follower", "7", "38", "38", "2", cluster.addresses[1], "0.7.0"]
     assert result.stdout.splitlines()[-1] == (
         f"n1 leads at {cluster.addresses[0]}; 3 of 3 nodes answer"
     )
@@ -43,7 +43,7 @@ def test_status_names_the_builds_of_a_mixed_cluster(
     monkeypatch.setattr(cluster, "status_of", status)
     cluster.nodes[2].stop()
     assert [line.split()[7:] for line in run("status").stdout.splitlines()[:4]] == [
-        ["version", "build"], ["0.6.0", "compiled"], ["0.6.0", "pure"], ["-", "-"],
+        ["version", "build"], ["0.7.0", "compiled"], ["0.7.0", "pure"], ["-", "-"],
     ]  # fmt: skip
     nodes = json.loads(run("status", "--json").stdout)
     assert [one["build"] for one in nodes] == ["compiled", "pure", None]
