@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.repo import ROOT
 from tests.support.sim.mix import FIRST_SEARCH_SEED
 from tests.support.sim.planted.registry import all_mutants
 from tests.tools.sim.mutants import STORY_BUGS, caught_by, first_finding, listing
@@ -86,6 +87,12 @@ def test_every_bug_patches_code_that_exists() -> None:
     for bug in (*all_mutants().values(), *STORY_BUGS.values()):
         with bug.plant():
             pass
+
+
+def test_the_short_test_of_every_bug_exists() -> None:
+    for test in finders().values():
+        file, *_, function = test.partition("[")[0].split("::")
+        assert f"def {function}(" in (ROOT / file).read_text(encoding="utf-8"), test
 
 
 def test_every_name_is_a_mutant() -> None:
