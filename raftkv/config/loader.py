@@ -84,7 +84,7 @@ MEMBER_KEYS: Mapping[str, SettingKind] = {
     "role": Choice(
         ("voter", "observer", "witness"),
         "Optional; the default is `voter`. An `observer` holds the data and never votes; a "
-        "`witness` votes and holds no data. A witness's own file must always say so.",
+        "`witness` votes and holds no keys. A witness's own file must always say so.",
     ),
 }
 # The arrays of tables.

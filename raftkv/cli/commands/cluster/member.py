@@ -106,7 +106,7 @@ def _member_cell(name: str, value: Any) -> Cell:
 @click.argument("client")
 @click.argument("peer")
 @click.option("--role", type=click.Choice(list(_ADDED)), default="learner", show_default=True,
-              help="An observer never votes; a witness votes but holds no data.")  # fmt: skip
+              help="An observer never votes; a witness votes but holds no keys.")  # fmt: skip
 @click.option("--write-config", "path", metavar="FILE",
               help="Write the node's config to a new FILE; - prints it.")  # fmt: skip
 @click.option("--dir", "directory", type=_DIRECTORY, metavar="DIR", help=_DIRECTORY_HELP)

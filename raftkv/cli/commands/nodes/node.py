@@ -34,7 +34,7 @@ OBSERVERS = click.option(
 )  # fmt: skip
 WITNESSES = click.option(
     "--witnesses", type=click.IntRange(0, 7), metavar="N",
-    help="How many of the nodes are witnesses, which vote but hold no data.",
+    help="How many of the nodes are witnesses, which vote but hold no keys.",
 )  # fmt: skip
 
 CLUSTER = click.option(
