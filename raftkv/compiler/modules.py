@@ -41,7 +41,7 @@ COMPILED: Final = _names("""
     kv.state.system: caches script_cache sessions system
     node: peers
     observe: latencies
-    replica: applier apply context event_loop group_commit housekeeping incremental_work peer_input
+    replica: applier context event_loop group_commit housekeeping incremental_work peer_input replay
     replica: replica tracing
     replica.caches: cache_manager seed
     replica.clock: batch_clock time_keeper

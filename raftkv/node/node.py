@@ -38,10 +38,10 @@ from raftkv.node.signals import handled_by
 from raftkv.observe.event_log import EventLog
 from raftkv.observe.latencies import Timings
 from raftkv.observe.logs import LogObserver, configure_logging
-from raftkv.replica.apply import EntryFailedError, report_failed_entry, skip_advice
 from raftkv.replica.event_loop import SyncWorker, SystemClock, ThreadWorker, TurnScheduler, run_jobs
 from raftkv.replica.ports import Stopped, Stopwatches
 from raftkv.replica.recovery import recover
+from raftkv.replica.replay import EntryFailedError, report_failed_entry, skip_advice
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.gc_timer import GcTimer
 from raftkv.replica.runtime.malloc import limit_arenas, trim_heap

@@ -11,12 +11,12 @@ from typing import Final
 from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION, CommittedEntry, Ready
 from raftkv.errors import StorageError
 from raftkv.kv.store import KvStore
-from raftkv.replica.apply import EntryFailedError
 from raftkv.replica.cluster.cluster_manager import ClusterManager
 from raftkv.replica.cluster.membership import PendingChange
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.admission import Admission
 from raftkv.replica.ports import Collector, ReplicaListener, Stopwatches
+from raftkv.replica.replay import EntryFailedError
 from raftkv.replica.snapshots.snapshot_manager import SnapshotManager
 from raftkv.replica.writes.in_flight import Batch, InFlight
 from raftkv.storage.apply_marker import APPLYING

@@ -17,9 +17,9 @@ from raftkv.config.schema import Config
 from raftkv.engine.core import ContradictionError, RaftCore
 from raftkv.errors import DamagedDataError, FileLostError
 from raftkv.kv.store import KvStore
-from raftkv.replica.apply import EntryFailedError, report_failed_entry
 from raftkv.replica.clock.time_keeper import TimeKeeper
 from raftkv.replica.ports import Stopped, stopped_by
+from raftkv.replica.replay import EntryFailedError, report_failed_entry
 from raftkv.replica.runtime.stalls import Stalls
 from raftkv.seams import Clock, Disk, Network, Observer, Worker
 from raftkv.storage.damage import FILE_DAMAGE, contradiction_advice

@@ -25,10 +25,10 @@ from raftkv.engine.ready import (
 from raftkv.errors import ConfigError, DamagedDataError, IdentityRefusedError, ProtocolError
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
-from raftkv.replica.apply import replay_entry
 from raftkv.replica.cluster import belonging
 from raftkv.replica.log.admission import Admission
 from raftkv.replica.ports import RandomSource
+from raftkv.replica.replay import replay_entry
 from raftkv.replica.snapshots.corruption_check import check_not_diverged
 from raftkv.replica.snapshots.interval import UNKNOWN_REPLAY_MS
 from raftkv.replica.writes.witness_store import WitnessStore

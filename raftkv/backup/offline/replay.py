@@ -16,7 +16,7 @@ from raftkv.errors import ProtocolError, RaftKvError
 from raftkv.kv.apply.batch_codec import decode_batch, log_time_of
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.store import KvStore
-from raftkv.replica.apply import EntryFailedError, replay_entry
+from raftkv.replica.replay import EntryFailedError, replay_entry
 from raftkv.types import EntryId
 
 # Replaces the commands that are left out: their number decides how many expired keys are removed.

@@ -14,8 +14,8 @@ from raftkv.engine.configuration import decode_configuration
 from raftkv.engine.ready import KIND_CONFIGURATION
 from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.store import KvStore
-from raftkv.replica.apply import EntryFailedError, replay_entry
 from raftkv.replica.recovery import load_store
+from raftkv.replica.replay import EntryFailedError, replay_entry
 from raftkv.replica.snapshots.corruption_check import REPORT_NAME
 from raftkv.seams import Disk, DiskFile
 from raftkv.storage.clock_anchor import load_anchor

@@ -1,1 +1,1 @@
-"""Proposing and applying writes, and delivering their results."""
+"""Proposes writes, and delivers their results. `replica.applier` applies them."""

@@ -15,7 +15,7 @@ from raftkv.engine.log import RaftLog
 from raftkv.kv.acl.users import Users
 from raftkv.kv.catalog.opcodes import USER_OPCODES, Opcode
 from raftkv.kv.store import KvStore
-from raftkv.replica.apply import EntryFailedError, replay_entry
+from raftkv.replica.replay import EntryFailedError, replay_entry
 from raftkv.replica.writes.witness_store import WitnessStore
 
 # An entry that contains none of these encoded opcodes need not be decoded.

@@ -12,7 +12,7 @@ from raftkv.engine.configuration import encode_configuration
 from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION, EntryRecord, SnapshotRecord
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.store import KvStore
-from raftkv.replica.apply import replay_entry
+from raftkv.replica.replay import replay_entry
 from raftkv.replica.snapshots.snapshotter import snapshot_meta
 from raftkv.storage.identity import Identity, save_identity
 from raftkv.storage.snapshots import SnapshotStore

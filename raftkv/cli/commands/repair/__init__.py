@@ -1,1 +1,1 @@
-"""Commands that repair the data directories of stopped nodes."""
+"""Commands for emergencies: damaged or lost data directories, and lost passwords."""

@@ -19,7 +19,7 @@ from raftkv.kv.state.entries import DEADLINE, MODIFY_REVISION, VALUE
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory.memory_accounting import UNLIMITED, bytes_of
 from raftkv.kv.store import KvStore
-from raftkv.replica.apply import replay_entry
+from raftkv.replica.replay import replay_entry
 from tests.support.sim.caches.clients import KEYS, NAMES
 from tests.support.sim.caches.rules import Name, Rules, split, victims_of
 from tests.support.sim.cluster import SimCluster, SimNode, Violation

@@ -16,7 +16,7 @@ from raftkv.kv.commands.operation import Handler
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.system.indexes import unpack_schema
 from raftkv.kv.store import KvStore
-from raftkv.replica.apply import replay_entry
+from raftkv.replica.replay import replay_entry
 from tests.support.sim.cluster import SimCluster, Violation
 from tests.support.sim.disasters import timeline
 from tests.support.sim.search.scan import Document, Index
