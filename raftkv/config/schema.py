@@ -371,7 +371,8 @@ class TlsConfig:
         Choice(
             ("off", "optional", "required"),
             "Whether clients on `listen.client_tls` must present a certificate. With `optional`, "
-            "a certificate is verified if the client presents one.",
+            "a certificate is verified if the client presents one. A certificate logs its client "
+            "in as the user with its common name.",
         ),
     ] = "off"
     client_address: Annotated[
