@@ -17,7 +17,7 @@ from tests.support.sim.planted.disasters import BUGS
 from tests.tools.sim.mutants import seed_that_finds
 
 PAGE = ROOT / "docs" / "concepts" / "roles.md"
-COLUMNS = "| data voters | witnesses | quorum | nodes that may be down | disks that may be lost |"
+COLUMNS = "| data voters | witnesses | quorum | voters that may be down | disks that may be lost |"
 # With another order of random choices, a later seed finds a planted bug.
 MORE_SEEDS = 60
 
