@@ -115,6 +115,8 @@ def hit_rates(case: str, keys: int) -> tuple[float, float, int]:
         leader = cluster.wait_for_leader()
         nodes = cluster.others(leader) if case == FOLLOWERS else [leader]
         real_hits(nodes, warm_up)
+        # A follower that has just started forwards its reads, until it knows how stale it is.
+        forwarded_before = cache_status(leader)[b"hits"]
         if case == ELECTION:
             leader.kill()
             nodes = [cluster.wait_for_leader(other_than=leader)]
@@ -122,7 +124,7 @@ def hit_rates(case: str, keys: int) -> tuple[float, float, int]:
         cluster.wait_until(lambda: nodes[0].call("DBSIZE") <= room, "the cache is within its size")
         if case == FOLLOWERS:
             # A follower may forward a read that it cannot serve.
-            forwarded = cache_status(leader)[b"hits"]
+            forwarded = cache_status(leader)[b"hits"] - forwarded_before
             assert forwarded < hits / 100, f"the leader has served {forwarded} reads"
     return 100 * hits / reads, 100 * exact_hits(order, room, trace) / reads, held
 
