@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.kv.commands import command
 from tests.support.repo import ROOT
 from tests.support.sim.cluster import SimCluster
 from tests.support.sim.mix import FIRST_SEARCH_SEED
@@ -46,6 +47,14 @@ def traces(python: str, salt: str) -> str:
 @pytest.mark.slow
 def test_a_seed_gives_one_trace_whatever_the_salt() -> None:
     assert len({traces(sys.executable, salt) for salt in ("0", "1", "4711")}) == 1
+
+
+def test_a_run_does_not_depend_on_earlier_runs_in_its_process() -> None:
+    def first_choices():
+        SimCluster(1)
+        return [command("RANDOMKEY"), command("SRANDMEMBER", "set")]
+
+    assert first_choices() == first_choices()
 
 
 def other_interpreters() -> dict[str, str]:

@@ -14,7 +14,6 @@ import re
 from collections.abc import Callable
 from fractions import Fraction
 from functools import lru_cache
-from itertools import count
 from math import ceil
 from typing import Final, NamedTuple, TypeAlias
 
@@ -58,12 +57,21 @@ SCAN_COUNT_DEFAULT: Final = 10
 _CURSOR: Final = re.compile(rb"[+-]?[0-9]{1,20}|")
 _UINT64_LIMIT: Final = 2**64
 _EXPIRY_OPTIONS: Final = frozenset((b"EX", b"PX", b"EXAT", b"PXAT"))
-_seeds: Final = count(1)
 
 
-def next_seed() -> int:
-    """Return a seed that no earlier read in this process has used."""
-    return next(_seeds)
+class SeedCounter:
+    """Numbers the requests that choose at random. The simulator resets `last` before each run."""
+
+    def __init__(self) -> None:
+        self.last = 0
+
+    def take(self) -> int:
+        """Return a seed that no earlier request has used."""
+        self.last += 1
+        return self.last
+
+
+SEEDS: Final = SeedCounter()
 
 
 def check_key(key: bytes, limits: Limits) -> None:
@@ -333,7 +341,7 @@ def parse_random(opcode: Opcode, option: bytes | None) -> Callable[[list[bytes],
         key = arguments[1]
         check_key(key, limits)
         if len(arguments) == 2:
-            return (number, key, None, 0, next_seed())
+            return (number, key, None, 0, SEEDS.take())
         doubled = len(arguments) > 3
         if doubled and option is None:
             raise CommandError(SYNTAX_ERROR)
@@ -343,7 +351,7 @@ def parse_random(opcode: Opcode, option: bytes | None) -> Callable[[list[bytes],
             raise CommandError(SYNTAX_ERROR)
         if doubled:
             random_count(count_text, doubled=True)
-        return (number, key, chosen, int(doubled), next_seed())
+        return (number, key, chosen, int(doubled), SEEDS.take())
 
     return parse
 

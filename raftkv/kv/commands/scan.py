@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Generator
-from itertools import chain, count
+from itertools import chain
 from typing import Final, TypeAlias
 
 from raftkv.config.schema import Limits
@@ -24,6 +24,7 @@ from raftkv.kv.algorithms.prng import next_random
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import (
     SCAN_COUNT_DEFAULT,
+    SEEDS,
     SYNTAX_ERROR,
     Parser,
     integer_argument,
@@ -60,7 +61,6 @@ SCAN_SEARCHED_KEYS_MAX: Final = 16_384
 
 # Limit: keys examined per step of an incremental read, rounded up to the end of a bucket.
 SLICE_KEYS: Final = 768
-_random_key_seeds: Final = count(1)
 
 # A cursor has 42 bits, so that clients can store it as a float without loss.
 _HASH_BITS: Final = 32
@@ -248,7 +248,7 @@ def count_keys_in_slot(keyspace: Keyspace, command: Command) -> Generator[None, 
 
 def parse_random_key(_arguments: list[bytes], _limits: Limits) -> Command:
     """RANDOMKEY"""
-    return (int(Opcode.RANDOMKEY), next(_random_key_seeds))
+    return (int(Opcode.RANDOMKEY), SEEDS.take())
 
 
 def random_key(keyspace: Keyspace, command: Command) -> object:
