@@ -31,7 +31,7 @@ _SCHEDULE_DIVISOR: Final = 3
 # Chunks in flight when progress is below half of that rate, as on slow disks.
 _IN_FLIGHT_LATE_MAX: Final = 16
 # Commands that await their WHOLE. The nodes keep twice as many, which includes abandoned ones.
-_UNEXECUTED_MAX: Final = KEPT_MAX // 2
+UNEXECUTED_MAX: Final = KEPT_MAX // 2
 # The commands of one run, and what receives their results.
 WriteRun = tuple[Completion, list[Command]]
 
@@ -188,7 +188,7 @@ class ChunkedRuns:
         if not self.waiting or self.waiting[0].sent:
             return True
         count = sum(_count_chunked(commands) for _, commands in queued)
-        return not count or count + _count_chunked(self.waiting[0].commands) <= _UNEXECUTED_MAX
+        return not count or count + _count_chunked(self.waiting[0].commands) <= UNEXECUTED_MAX
 
     def take(self, now_ms: int) -> tuple[list[tuple[ChunkedRun, Command]], ChunkedRun | None]:
         """Return the chunks that may be sent now, or else the request that is now complete."""

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.kv.apply.chunked_commands import KEPT_MS
+from raftkv.kv.apply.chunked_commands import KEPT_MAX, KEPT_MS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode, ScriptKind
 from raftkv.replica.writes.chunked_proposals import ChunkedRuns
@@ -23,6 +23,7 @@ LIMITS = Limits(
 )
 LARGE = b"x" * 200_000
 GET = (int(Opcode.GET), b"k")
+LENGTH = (int(Opcode.EVAL), int(ScriptKind.TEXT), b"return redis.call('strlen','k')", 0)
 
 
 def upgraded(limits: Limits = LIMITS) -> SimCluster:
@@ -212,10 +213,22 @@ def test_a_snapshot_that_falls_due_waits_for_the_last_part() -> None:
 
 def test_a_script_in_the_same_pipeline_as_a_large_value_runs() -> None:
     asker = Asker(upgraded())
-    length = (int(Opcode.EVAL), int(ScriptKind.TEXT), b"return redis.call('strlen','k')", 0)
-    asker.ask(length, set_to(LARGE), length)
-    asker.ask(set_to(b"after"), length)
+    asker.ask(LENGTH, set_to(LARGE), LENGTH)
+    asker.ask(set_to(b"after"), LENGTH)
     assert asker.wait() == [[0, "OK", len(LARGE)], ["OK", 5]]
+
+
+@pytest.mark.parametrize("ending", [GET, LENGTH], ids=["read", "script"])
+def test_pipelines_with_more_large_commands_than_nodes_keep_are_executed_in_order(ending) -> None:
+    cluster, count = upgraded(), 2 * KEPT_MAX + 1
+    askers = [Asker(cluster), Asker(cluster)]
+    for key, asker in zip((b"k", b"other"), askers, strict=True):
+        asker.ask(*[(int(Opcode.APPEND), key, bytes(5000), 1 << 21)] * count, ending)
+        asker.ask((int(Opcode.STRLEN), key))
+    lengths = [5000 * number for number in range(1, count + 1)]
+    for asker in askers:
+        pipeline, later = asker.wait()
+        assert (pipeline[:-1], later) == (lengths, lengths[-1:])
 
 
 @pytest.mark.parametrize("version", [cluster_version.VERSION_5, cluster_version.NEWEST])
