@@ -4,7 +4,8 @@ Unlike that to a read, such a reply cannot be asked for again. The forwards of a
 frame by frame, which keeps each from timing out.
 
 Invariants: the replies of one forward leave in order. What is held here, or is still being
-collected for it, fits four times `limits.output_buffer_bytes_max`.
+collected for it, fits four times `limits.output_buffer_bytes_max`; only the replies to blocking
+pops may exceed that.
 
 Runs only on the event loop thread.
 """

@@ -58,6 +58,8 @@ IDLE_PIPELINES_MAX: Final = 1024
 _SHORT_REPLY_BYTES: Final = 4096
 _LOG_SHARE: Final = 8
 _MARK: Final = int(Opcode.MARK)
+# No limit applies to their replies, which take the place of data that has left the store.
+_BLOCKING_POPS: Final = frozenset(("blpop", "brpop", "blmpop", "bzpopmin", "bzpopmax", "bzmpop"))
 
 OpenPipeline = Callable[[ReplySink, ConnectionSession], RequestPipeline]
 
@@ -193,6 +195,11 @@ class ForwardReceiver:
         """Whether a forward may have an effect, so that it cannot be repeated for its replies."""
         return any(map(self.context.table.may_write, forward.requests))
 
+    def pops(self, forward: Forward) -> bool:
+        """Whether a forward is a blocking pop, whose reply is the only copy of its elements."""
+        spec = self.context.table.find(forward.requests[0])
+        return spec is not None and spec.name in _BLOCKING_POPS
+
     def _fits_link(self, node: NodeId, forward: Forward, size: int) -> bool:
         """Whether replies can be sent at once."""
         if size > REPLIES_BYTES_MAX or self.long_replies.holds(node, forward.number):
@@ -209,7 +216,7 @@ class ForwardReceiver:
         reply = (number, outcome, data)
         waits = long_replies.size_bytes > 0 and long_replies.holds(node, number)
         if size > _SHORT_REPLY_BYTES and not self._fits_link(node, forward, size):
-            if self.writes(forward) and long_replies.has_room(size):
+            if self.pops(forward) or (self.writes(forward) and long_replies.has_room(size)):
                 waits = True
             else:
                 reply, size = (number, TOO_LARGE, b""), 0
@@ -367,9 +374,10 @@ class ForwardedClient:
         """Reserve room for long replies; return False if they get none."""
         receiver, forward = self._receiver, self._forward
         buffer_bytes = receiver.context.config.limits.output_buffer_bytes_max
-        if (
-            forward is None
-            or self._size > REPLIES_BYTES_MAX + buffer_bytes
+        if forward is None:
+            return False
+        if not receiver.pops(forward) and (
+            self._size > REPLIES_BYTES_MAX + buffer_bytes
             or not (self.reserved_bytes or receiver.writes(forward))
             or not receiver.long_replies.has_room(self._size - self.reserved_bytes)
         ):

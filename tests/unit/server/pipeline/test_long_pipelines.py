@@ -97,6 +97,7 @@ class TestWritesWithLongReplies:
             (["LPOP q 2", "PING", TAKE, "INCR n"], [[JOB] * 2, b"PONG", [JOB] * 2, 1]),
             (["LMPOP 1 q LEFT COUNT 6"], [[b"q", [JOB] * 6]]),
             (["MULTI", "LPOP q 6", "EXEC"], [b"OK", b"QUEUED", [[JOB] * 6]]),
+            (["BLMPOP 0 1 q LEFT COUNT 6", "LLEN q"], [[b"q", [JOB] * 6], 0]),
         ],
         ids=[
             "pop",
@@ -106,6 +107,7 @@ class TestWritesWithLongReplies:
             "pipeline",
             "from the log",
             "MULTI from the log",
+            "blocking beyond the limit",
         ],
     )
     def test_the_reply_reaches_the_client(self, jobs, requests, replies):
@@ -135,6 +137,13 @@ class TestWritesWithLongReplies:
         links.queued_bytes = lambda _: (1 << 30) * (world.now_ms in sent_ms[-1:])
         assert cluster.ask(client, TAKE) == [[JOB] * 2]
         assert sent_ms[-1] - sent_ms[0] > 5000
+
+    def test_a_blocking_pop_gets_its_element_although_long_replies_have_no_room(self, jobs):
+        cluster, client = jobs
+        leader = cluster.server("leader").service.peers.receiver
+        leader.long_replies.size_bytes += 4_000_000
+        assert cluster.ask(client, "BLPOP q 0") == [[b"q", JOB]]
+        assert leader.long_replies.size_bytes == 4_000_000
 
     def test_the_leader_holds_bounded_replies_and_drops_them_with_the_link(self, jobs):
         cluster, client = jobs
