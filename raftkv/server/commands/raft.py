@@ -205,7 +205,7 @@ def handle_reads(context: CommandContext, arguments: list[bytes]) -> object:
     reads = context.node.config.reads
     args = [arg.lower() for arg in arguments[2:]]
     if not args:
-        return _read_level(context.client.session)
+        return _read_level(context.client.session, leads=context.node.leader_tracker.leads)
     if len(args) > (2 if args[0] == b"bounded" else 1):
         raise CommandError("ERR wrong number of arguments for 'raft|reads' command")
     if args[0] == b"default":
@@ -221,10 +221,10 @@ def handle_reads(context: CommandContext, arguments: list[bytes]) -> object:
     return "OK"
 
 
-def _read_level(session: ConnectionSession) -> bytes:
+def _read_level(session: ConnectionSession, *, leads: bool) -> bytes:
     if session.bound_ms is not None:
         return b"bounded %d" % session.bound_ms
-    if session.stale_reads:
+    if session.stale_reads or (session.readonly and not leads):
         return b"stale"
     return b"lease" if session.lease_reads else b"linearizable"
 

@@ -542,6 +542,12 @@ class TestRaft:
         assert client.ask("RAFT READS STALE") == b"OK"
         assert client.ask("RAFT READS") == b"stale"
 
+    @pytest.mark.parametrize(("name", "level"), [("n1", b"linearizable"), ("n2", b"stale")])
+    def test_reads_are_shown_as_stale_after_readonly_on_a_follower(self, name, level) -> None:
+        client = Node(name).client()
+        assert client.ask("READONLY") == b"OK"
+        assert client.ask("RAFT READS") == level
+
     def test_snapshot(self) -> None:
         client = Node().client_after("SET a 1")
         assert client.ask("RAFT SNAPSHOT") == 1
