@@ -57,6 +57,7 @@ _INSPECTIONS = (
     ("ACL", "LIST"),
     ("CONFIG", "GET", "*"),
     ("KV", "LEASE", "LIST"),
+    ("RAFT", "CACHES"),
     ("RAFT", "MEMBERS"),
 )
 _REQUEST_S_MAX = 2.0
@@ -239,7 +240,7 @@ class LocalCluster:
         self._settle()
 
     def reset(self) -> None:
-        """End all faults and remove all data, scripts, users, leases and changed settings.
+        """End all faults and remove all data, scripts, users, leases, rules and changed settings.
 
         The URLs stay the same. If flushing is not enough, the nodes restart with empty directories.
         """

@@ -168,6 +168,7 @@ def test_reset_removes_whatever_a_test_left():
             ("ACL SETUSER other on", "ACL LIST"),
             ("CONFIG SET notify-keyspace-events KA", "CONFIG GET notify-keyspace-events"),
             ("KV LEASE GRANT 60000", "KV LEASE LIST"),
+            ("RAFT CACHE ADD 0 page: 1048576", "RAFT CACHES"),
         ]:
             before = eventually(cluster.url, *question.split())
             eventually(cluster.url, *change.split())
