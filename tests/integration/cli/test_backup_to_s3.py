@@ -470,6 +470,20 @@ class TestSingleBackups:
         assert "AccessDenied" in raftkv("backup", "prune", prefix.url, "--keep", 1, code=1)
         assert dict(prefix.objects()).keys() == {"raftkv-3Z.backup", "raftkv-4Z.backup"}
 
+    @pytest.mark.parametrize(
+        ("method", "failing", "left"),
+        [("GET", 0, "01234"), ("GET", 3, "01234"), ("GET", 4, "01234"), ("DELETE", 1, "0134")],
+    )
+    def test_prune_names_an_object_that_always_fails_and_keeps_the_newest_backups(
+        self, prefix, proxy, method, failing, left
+    ):
+        self.put_nightly(prefix, range(5))
+        name = f"raftkv-{failing}Z.backup"
+        proxy.fault = lambda one: one.method == method and name in one.path and "fail"
+        words = ("--deadline", 0.001, "backup", "prune", prefix.url, "--keep", 2)
+        assert name in raftkv(*words, code=1)
+        assert dict(prefix.objects()).keys() == {f"raftkv-{number}Z.backup" for number in left}
+
     def test_prune_downloads_an_unchanged_backup_once(self, prefix, proxy, monkeypatch):
         def downloaded():
             proxy.requests.clear()
