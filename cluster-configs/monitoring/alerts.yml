@@ -55,7 +55,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: >-
-            Prometheus has no target in the job raftkv, so no other alert of raftkv can fire.
+            Prometheus has no target in the job raftkv, so an outage would raise no alert.
           runbook: docs/howto/monitor.md#raftkvnothingscraped
 
       - alert: RaftkvPeerUnreachable
