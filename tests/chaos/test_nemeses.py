@@ -146,6 +146,15 @@ def test_clients_of_a_plain_gateway_get_errors_and_lose_replies(tmp_path: Path) 
     assert re.search(r" [1-9]\d* errors;.* [1-9]\d* lost.* history illegal", last), last
 
 
+@pytest.mark.long
+def test_a_short_soak_passes_through_every_fault(tmp_path: Path) -> None:
+    require_application("redis")
+    require_node_package("bullmq")
+    options = "--seed 1 --duration 0 --pause 1"
+    code, last = run("soak", tmp_path, *options.split(), limit_s=3 * LIMIT_S)
+    assert code == 0, last
+
+
 def run_subscribers(tmp_path: Path, options: str) -> tuple[int, str]:
     require_application("channels_redis")
     for name in ("ioredis", "socket.io", "socket.io-client", "@socket.io/redis-adapter"):

@@ -56,9 +56,13 @@ def _disable(
 
 
 def strike(
-    script: Script, cluster: ProductionCluster, fault: str, wait_for_clients: Callable[[], None]
-) -> str:
-    """Disable the leader until another leads, or any majority for a while; return what was done."""
+    script: Script, cluster: ProductionCluster, fault: str, wait_for_clients: Callable[[], None],
+    spared: ClusterNode | None = None,
+) -> str:  # fmt: skip
+    """Disable the leader until another leads, or any majority for a while; return what was done.
+
+    If a majority is killed, the node `spared` is only frozen.
+    """
     leader = cluster.wait_for_leader()
     time.sleep(script.random.uniform(0.0, 1.0))
     with contextlib.ExitStack() as repairs:
@@ -67,7 +71,8 @@ def strike(
             victims = script.random.sample(nodes, len(nodes) // 2 + 1)
             fault = script.random.choice(("kill", "freeze", "silence"))
             for node in victims:
-                _disable(cluster, node, fault, repairs)
+                is_spared = node is spared and fault == "kill"
+                _disable(cluster, node, "freeze" if is_spared else fault, repairs)
             time.sleep(MAJORITY_AWAY_S)
         else:
             victims = [leader]
