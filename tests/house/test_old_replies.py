@@ -2,13 +2,11 @@
 
 import re
 import zlib
-from itertools import count
 
 import msgspec
 import pytest
 
 from raftkv.kv.catalog import arguments
-from raftkv.kv.commands import scan
 from tests.support.repo import GOLDEN
 from tests.tools.golden.write_replies import replies
 
@@ -44,8 +42,8 @@ def has_only_another_cursor(words, before, after):
 @pytest.mark.parametrize("released", RELEASED, ids=lambda path: path.stem)
 def test_commands_reply_as_in_earlier_releases(released, monkeypatch):
     # The choices of SRANDMEMBER and the like go by the number of those before.
-    monkeypatch.setattr(arguments, "_seeds", count(1))
-    monkeypatch.setattr(scan, "_random_key_seeds", count(1))
+    monkeypatch.setattr(arguments.ELEMENT_SEEDS, "last", 0)
+    monkeypatch.setattr(arguments.KEY_SEEDS, "last", 0)
     told = msgspec.msgpack.decode(zlib.decompress(released.read_bytes()))
     again = replies([words for _, words, _ in told])
     changed = [

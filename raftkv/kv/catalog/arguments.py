@@ -71,7 +71,8 @@ class SeedCounter:
         return self.last
 
 
-SEEDS: Final = SeedCounter()
+ELEMENT_SEEDS: Final = SeedCounter()
+KEY_SEEDS: Final = SeedCounter()
 
 
 def check_key(key: bytes, limits: Limits) -> None:
@@ -341,7 +342,7 @@ def parse_random(opcode: Opcode, option: bytes | None) -> Callable[[list[bytes],
         key = arguments[1]
         check_key(key, limits)
         if len(arguments) == 2:
-            return (number, key, None, 0, SEEDS.take())
+            return (number, key, None, 0, ELEMENT_SEEDS.take())
         doubled = len(arguments) > 3
         if doubled and option is None:
             raise CommandError(SYNTAX_ERROR)
@@ -351,7 +352,7 @@ def parse_random(opcode: Opcode, option: bytes | None) -> Callable[[list[bytes],
             raise CommandError(SYNTAX_ERROR)
         if doubled:
             random_count(count_text, doubled=True)
-        return (number, key, chosen, int(doubled), SEEDS.take())
+        return (number, key, chosen, int(doubled), ELEMENT_SEEDS.take())
 
     return parse
 

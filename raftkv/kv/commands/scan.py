@@ -23,8 +23,8 @@ from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.algorithms.prng import next_random
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import (
+    KEY_SEEDS,
     SCAN_COUNT_DEFAULT,
-    SEEDS,
     SYNTAX_ERROR,
     Parser,
     integer_argument,
@@ -248,7 +248,7 @@ def count_keys_in_slot(keyspace: Keyspace, command: Command) -> Generator[None, 
 
 def parse_random_key(_arguments: list[bytes], _limits: Limits) -> Command:
     """RANDOMKEY"""
-    return (int(Opcode.RANDOMKEY), SEEDS.take())
+    return (int(Opcode.RANDOMKEY), KEY_SEEDS.take())
 
 
 def random_key(keyspace: Keyspace, command: Command) -> object:

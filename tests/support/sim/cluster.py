@@ -16,7 +16,7 @@ from itertools import count, islice
 from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig, TimingConfig
 from raftkv.encoding import deflate
 from raftkv.engine.core import RaftCore
-from raftkv.kv.catalog.arguments import SEEDS
+from raftkv.kv.catalog.arguments import ELEMENT_SEEDS, KEY_SEEDS
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.replica.ports import Stopped
 from raftkv.replica.replica import Replica
@@ -66,7 +66,7 @@ class SimCluster:
         # ISA-L's output depends on the CPU, and a seed must give the same run everywhere.
         deflate.compress = zlib.compress
         # The random choices of commands must not depend on earlier runs in this process.
-        SEEDS.last = 0
+        ELEMENT_SEEDS.last = KEY_SEEDS.last = 0
         self.world = World(seed, start_ms)
         self.network = SimNetwork(self.world)
         self.verbose = verbose
