@@ -567,11 +567,38 @@ def large_results():
     return log
 
 
+def aliases():
+    """Aliases that are added, moved and removed, also with their index and by a restricted user."""
+    log = Log()
+    log.send("KV SESSION OPEN TTL 600000", "ACL SETUSER u +@all ~a:*")
+    log.send(*(f"FT.CREATE {name} PREFIX 1 {name}: SCHEMA t TAG" for name in "ab"))
+    changes = ("FT.ALIASADD one a", "FT.ALIASADD one b", "FT.ALIASADD b a", "FT.ALIASUPDATE two b")
+    log.send(*changes, "FT.ALIASDEL missing", "FT.CREATE one SCHEMA t TAG")
+    log.take_snapshot()
+    moves = ("FT.ALIASUPDATE one b", "FT.ALIASDEL two", "FT.ALIASADD three a")
+    log.append([(*log.parse(one), b"u") for one in moves])
+    log.send(*["KV ONCE 1 1 1 FT.ALIASDEL three"] * 2, "FT.DROPINDEX two", "FT._LIST")
+    log.send("FT.ALIASDEL two", "FLUSHALL", "FT.ALIASDEL one")
+    return log
+
+
+def bound_users():
+    """Users with each rule on databases, and what they are refused."""
+    log = Log()
+    log.send("ACL SETUSER u on nopass db=3,5 ~* +@all '(resetdbs +get)' '(alldbs ~all:* +get)'")
+    log.take_snapshot()
+    requests = ("GET k", "GET all:k", "SELECT 3", "SELECT 4", "FLUSHALL", "SWAPDB 3 5", "MOVE k 5")
+    for rule in ("db=0,5", "resetdbs", "alldbs", "db=x"):
+        log.send(*(f"ACL DRYRUN u {one}" for one in requests), "ACL GETUSER u", "ACL LIST")
+        log.send(f"ACL SETUSER u {rule}")
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
     new_in_version_4, new_in_version_5, gateway_sessions, caches, results_of_version_5,
     counted_chunks, logged_messages, commands_of_redis_8, newer_streams, memory_limit,
-    json_documents, search_indexes, memory_ceiling, large_results,
+    json_documents, search_indexes, memory_ceiling, large_results, aliases, bound_users,
 )  # fmt: skip
 
 if __name__ == "__main__":

@@ -21,6 +21,8 @@ from raftkv.kv.commands.acl import PreparedRequest
 from raftkv.resp.encoder import encode
 from raftkv.search.engine import SearchEngine
 from raftkv.search.indexer import Shared
+from raftkv.search.query.aggregate_options import parse_aggregate_options
+from raftkv.search.query.hybrid_options import parse_hybrid_options
 from raftkv.search.query.options import parse_options
 from raftkv.search.requests import Reader, Request
 from raftkv.types import EncodedReply
@@ -32,6 +34,11 @@ from tests.tools.golden import json_requests
 
 START_MS = 1_700_000_000_000
 ROUNDS = 16
+SEARCHES = {
+    b"FT.SEARCH": parse_options,
+    b"FT.AGGREGATE": parse_aggregate_options,
+    b"FT.HYBRID": parse_hybrid_options,
+}
 # Requests for commands that Redis lacks, which the catalogue does not generate.
 OWN = """
 KV SET a 1
@@ -231,6 +238,35 @@ FT.SEARCH j * RETURN 1 $.v
 FT.SEARCH j '*=>[KNN 2 @v $zero AS d]' PARAMS 2 zero \0\0\0\0 SORTBY d DIALECT 2
 FT.DROPINDEX j
 """
+ADDED_IN_0_7_0 = """
+FLUSHALL
+FT.CREATE i SCHEMA t TAG n NUMERIC x TEXT g GEO v VECTOR FLAT 6 \
+    TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2
+HSET a t red n 1 x 'running dogs' g 13.4,52.5 v \0\0\0@
+HSET b t blue n 2.5 x 'a dog sleeps' g 2.3,48.9 v \0\0@@
+HSET c t blue n 4 x cats v \0\0\0A
+FT.ALIASADD current i
+FT.ALIASADD other missing
+FT.ALIASUPDATE current i
+FT.SEARCH current '@t:{red}|blue' NOCONTENT
+FT.SEARCH i @missing:{red}
+FT.SEARCH i "w'c?t*'" NOCONTENT DIALECT 2
+FT.SEARCH i * FILTER n 2 +inf GEOFILTER g 2 49 100 km NOCONTENT
+FT.SEARCH i dog SCORER TFIDF WITHSCORES NOCONTENT
+FT.AGGREGATE i * GROUPBY 1 @t REDUCE COUNT 0 AS count REDUCE AVG 1 @n AS mean SORTBY 2 @t DESC
+FT.AGGREGATE i * LOAD 2 @__key @n APPLY '@n * 2' AS twice FILTER '@twice > 2' SORTBY 1 @n LIMIT 0 1
+FT.AGGREGATE i @t:{red} LOAD 1 @n WITHCURSOR COUNT 5
+FT.AGGREGATE i * APPLY 'missing(' AS m
+FT.HYBRID i SEARCH dog VSIM @v $zero COMBINE RRF 2 CONSTANT 60 PARAMS 2 zero \0\0\0\0
+FT.ALIASDEL current
+ACL SETUSER bound on nopass db=1,2 ~* +@all '(db=3 ~shared:* +get)'
+ACL GETUSER bound
+ACL DRYRUN bound SELECT 4
+ACL DRYRUN bound FLUSHALL
+ACL SETUSER bound db=x
+ACL SETUSER bound resetdbs
+ACL LIST
+"""
 LIBRARY = (
     b"#!lua name=counters\n"
     b"redis.register_function('bump', function(keys) return redis.call('INCR', keys[1]) end)"
@@ -266,6 +302,7 @@ def requests(store):
     for line in filter(None, (ADDED_IN_0_3_0 + ADDED_IN_0_4_0 + ADDED_IN_0_5_0).splitlines()):
         yield line.encode().split()
     yield from added_in_0_6_0()
+    yield from in_both_protocols(ADDED_IN_0_7_0)
 
 
 def added_in_0_6_0():
@@ -275,16 +312,23 @@ def added_in_0_6_0():
     for words in json_requests.requests():
         yield from (create, words, [b"JSON.FORGET", b"d"]) * 2
     yield [b"FLUSHALL"]
-    for line in INDEXES.strip().splitlines():
+    yield from in_both_protocols(INDEXES)
+
+
+def in_both_protocols(lines):
+    for line in lines.strip().splitlines():
         yield from [[word.encode() for word in shlex.split(line)]] * 2
 
 
 def search(store, words):
-    """Return the reply to FT.SEARCH, which the store alone cannot give."""
+    """Return the reply to a search, which the store alone cannot give."""
     engine, results = SearchEngine(Shared(4000, 90_000, print, int)), []
-    options, reader = parse_options(words[3:]), Reader(store.protocol, None, b"", None)
+    name, query, *rest = words[1:]
+    if words[0] == b"FT.HYBRID":
+        query, rest[0] = rest[0], query
+    options, reader = SEARCHES[words[0]](rest), Reader(store.protocol, None, b"", None)
     engine.follow(store.store)
-    engine.submit(Request(words[1], words[2], options, reader, results.append, bool, 0))
+    engine.submit(Request(name, query, options, reader, results.append, bool, 0))
     while engine.has_work:
         engine.follow(store.store)
         engine.work()
@@ -309,7 +353,7 @@ def replies(asked=None):
     told = []
     for number, words in enumerate(requests(kinds) if asked is None else asked):
         store.protocol = 2 + number % 2
-        if words[0] == b"FT.SEARCH":
+        if words[0] in SEARCHES:
             reply = search(store, words)
         else:
             (reply,) = store.pipeline_at(START_MS + number, [words])
