@@ -34,10 +34,10 @@ VERSION_5: Final = 5
 VERSION_6: Final = 6
 # Release 0.6.0.
 VERSION_7: Final = 7
-# Release 0.7.0, in development.
+# Release 0.7.0.
 VERSION_8: Final = 8
 
-LAST_RELEASED: Final = VERSION_7
+LAST_RELEASED: Final = VERSION_8
 NEWEST: Final = VERSION_8
 
 # Each feature, with the first version that has it. Other modules compare with these names only.
@@ -165,6 +165,9 @@ JSON_GET_ROOT JSON_GET JSON_MGET JSON_TYPE JSON_STRLEN JSON_ARRLEN JSON_ARRINDEX
 JSON_OBJKEYS JSON_MEMORY JSON_HELP RESTORE_JSON FT_CREATE FT_DROPINDEX FT_DELETE FT_LIST
 FT_SEARCH FT_INFO
 """
+_OPCODES_V8: Final = """
+FT_AGGREGATE FT_CURSOR FT_HYBRID FT_ALIASADD FT_ALIASUPDATE FT_ALIASDEL
+"""
 _RELEASED: Final = {
     **dict.fromkeys(_OPCODES_V2.split(), VERSION_2),
     **dict.fromkeys(_OPCODES_V3.split(), VERSION_3),
@@ -172,6 +175,7 @@ _RELEASED: Final = {
     **dict.fromkeys(_OPCODES_V5.split(), VERSION_5),
     **dict.fromkeys(_OPCODES_V6.split(), VERSION_6),
     **dict.fromkeys(_OPCODES_V7.split(), VERSION_7),
+    **dict.fromkeys(_OPCODES_V8.split(), VERSION_8),
 }
 
 # The version that introduced each opcode. Version 1 opcodes are omitted.

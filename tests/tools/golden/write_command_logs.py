@@ -481,7 +481,7 @@ def memory_limit():
 
 def json_documents(note=lambda _line: None):
     """Every JSON command, then a snapshot with their edits and results; `note` gets each result."""
-    log, document = Log(cluster_version.VERSION_7), json_requests.DOCUMENT.encode()
+    log, document = Log(), json_requests.DOCUMENT.encode()
     create = [b"JSON.SET", b"d", b"$", document]
     log.send(create, "SET string 1", "KV SESSION OPEN TTL 600000")
     for words in json_requests.requests():
@@ -506,9 +506,9 @@ def json_documents(note=lambda _line: None):
     return log
 
 
-def search_indexes():
+def search_indexes(version=cluster_version.NEWEST):
     """Every option of a schema, and a snapshot in the middle of a drop."""
-    log = Log(cluster_version.VERSION_7)
+    log = Log(version)
     log.send("KV SESSION OPEN TTL 600000", "ACL SETUSER u +@all ~d:* %R~e:*")
     hashes = (
         "FT.CREATE h PREFIX 2 d: e: SCORE 0.5 STOPWORDS 1 the SCHEMA n NUMERIC SORTABLE NOINDEX "

@@ -158,7 +158,8 @@ def test_json_requests_keep_their_results():
 
 
 def test_index_definitions_are_parsed_into_the_same_entries():
-    assert [one[0] for one in search_indexes().entries] == [one[0] for one in logs("7-search")[0]]
+    entries = search_indexes(cluster_version.VERSION_7).entries
+    assert [one[0] for one in entries] == [one[0] for one in logs("7-search")[0]]
 
 
 def codes_in(term):

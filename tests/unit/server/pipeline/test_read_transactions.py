@@ -247,7 +247,7 @@ def test_a_watched_key_that_the_user_lost_before_multi_is_checked(cluster):
 
 def test_it_needs_no_new_cluster_version():
     node = Node()
-    node.replica.store._keyspace.cluster_version = cluster_version.LAST_RELEASED
+    node.replica.store._keyspace.cluster_version = cluster_version.VERSION_7
     assert node.client().ask_all(*multi("GET k"))[-1] == [None]
     assert routes(node) == ["read"]
 
