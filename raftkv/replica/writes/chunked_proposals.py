@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from heapq import nlargest
 from itertools import islice
 from typing import Final
 
@@ -31,7 +32,7 @@ _SCHEDULE_DIVISOR: Final = 3
 # Chunks in flight when progress is below half of that rate, as on slow disks.
 _IN_FLIGHT_LATE_MAX: Final = 16
 # Commands that await their WHOLE. The nodes keep twice as many, which includes abandoned ones.
-UNEXECUTED_MAX: Final = KEPT_MAX // 2
+_UNEXECUTED_MAX: Final = KEPT_MAX // 2
 # The commands of one run, and what receives their results.
 WriteRun = tuple[Completion, list[Command]]
 
@@ -147,12 +148,18 @@ class ChunkedRuns:
         return self._size - self.waiting[0].size if self.waiting else 0
 
     def add(self, run: WriteRun, now_ms: int, is_large: Callable[[Command], bool]) -> None:
-        """Queue a request, and split the commands for which `is_large` is true into chunks."""
+        """Queue a request, and split the commands for which `is_large` is true into chunks.
+
+        If the nodes could not keep the chunks of so many commands, only the largest are split. The
+        others go into the log whole.
+        """
         completion, commands = run
         large = ChunkedRun(self, completion, now_ms)
         large.is_small = stay_small(commands)
-        for command in commands:
-            if is_large(command):
+        sizes = {place: bytes_of(one) for place, one in enumerate(commands) if is_large(one)}
+        largest = nlargest(_UNEXECUTED_MAX, sizes, key=sizes.__getitem__)
+        for place, command in enumerate(commands):
+            if place in largest:
                 large.cut(command, self._make_number(), lambda: self._chunk_bytes)
             else:
                 large.commands.append(command)
@@ -187,8 +194,8 @@ class ChunkedRuns:
         """Whether the next request may be sent without displacing the chunks of queued ones."""
         if not self.waiting or self.waiting[0].sent:
             return True
-        count = sum(_count_chunked(commands) for _, commands in queued)
-        return not count or count + _count_chunked(self.waiting[0].commands) <= UNEXECUTED_MAX
+        count = sum(count_chunked(commands) for _, commands in queued)
+        return not count or count + count_chunked(self.waiting[0].commands) <= _UNEXECUTED_MAX
 
     def take(self, now_ms: int) -> tuple[list[tuple[ChunkedRun, Command]], ChunkedRun | None]:
         """Return the chunks that may be sent now, or else the request that is now complete."""
@@ -241,7 +248,8 @@ class ChunkedRuns:
         return self.waiting[0].since_ms + self._timeout_ms if self.waiting else None
 
 
-def _count_chunked(commands: Sequence[Command]) -> int:
+def count_chunked(commands: Sequence[Command]) -> int:
+    """Return how many of these commands stand for one that was sent in chunks."""
     return sum(command[0] == _WHOLE for command in commands)
 
 

@@ -25,11 +25,11 @@ from raftkv.kv.lua.dry_run import NOTHING_SPENT, DryRun, has_script
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import Stopwatch
 from raftkv.replica.writes.chunked_proposals import (
-    UNEXECUTED_MAX,
     ChunkedRuns,
     WriteRun,
     asker_of,
     bytes_of,
+    count_chunked,
 )
 from raftkv.replica.writes.in_flight import Batch, InFlight
 from raftkv.replica.writes.split_runs import SplitRun, split_completion, split_group
@@ -242,23 +242,19 @@ class Batches:
         for run in group:
             if self._large.waiting and self._large.queue_after_chunked(run, known):
                 continue
-            if any(map(self._is_large, run[1])):
-                self._add_large(run, now_ms)
+            if self._needs_chunks(run):
+                self._large.add(run, now_ms, self._is_large)
             else:
                 rest.append(run)
         return rest
 
-    def _add_large(self, run: WriteRun, now_ms: int) -> None:
-        """Queue an oversized request, in parts if the nodes could not keep all its chunks."""
+    def _needs_chunks(self, run: WriteRun) -> bool:
+        """Whether a request has a large command, and has not been in the chunk queue yet."""
         completion, commands = run
-        large = [position for position, one in enumerate(commands) if self._is_large(one)]
-        if len(large) <= UNEXECUTED_MAX:
-            self._large.add(run, now_ms, self._is_large)
-            return
-        spent = completion.spent if type(completion) is SplitRun else NOTHING_SPENT
-        joined, end = split_completion(completion, spent), large[UNEXECUTED_MAX]
-        self._large.add((joined, commands[:end]), now_ms, self._is_large)
-        self._large.queue_after_chunked((joined, commands[end:]), len(self.chunked) - 1)
+        # A part of a split request must not be overtaken by the later parts.
+        if type(completion) is SplitRun:
+            return False
+        return any(map(self._is_large, commands)) and not count_chunked(commands)
 
     def _is_large(self, command: Command) -> bool:
         """Whether a command needs chunking. Script arguments never enter the log."""

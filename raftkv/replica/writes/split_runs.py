@@ -1,4 +1,9 @@
-"""Splits requests that do not fit into one log entry, and joins their results."""
+"""Splits requests that do not fit into one log entry, and joins their results.
+
+Invariant: no other client's command follows the first part of a request in its entry. A follower
+that has lost the reply to a forward takes the results after the forward's marker for its own
+(`server.forwarding.forward_recovery`), and notices a split only because the entry ends too soon.
+"""
 
 from __future__ import annotations
 

@@ -1,0 +1,30 @@
+"""A follower that takes lost replies from its log gives a client only that client's results."""
+
+import pytest
+
+from raftkv.config.schema import Limits
+from raftkv.kv.apply.chunked_commands import KEPT_MAX
+from tests.support.server.simulated import ServedCluster
+
+LIMITS = Limits(batch_bytes_max=4096, append_bytes_max=4096)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [KEPT_MAX // 2, KEPT_MAX // 2 + 2, 2 * KEPT_MAX])
+@pytest.mark.parametrize("neighbor", ["GETSET card secret", "EVAL return(ARGV[1]) 0 secret"])
+def test_a_pipeline_of_chunked_commands_gets_true_replies_if_the_leader_dies(count, neighbor):
+    cluster = ServedCluster(limits=LIMITS)
+    client, store = cluster.client("follower"), cluster.server("leader").replica.store
+    neighbors = [cluster.client("leader") for _ in range(6)]
+    cluster.send(client, *[(b"HSET", b"hash", b"%d" % one, bytes(4200)) for one in range(count)])
+    while store.held(b"hash") is None:
+        # Their results share log entries with those of the pipeline.
+        for idle in [one for one in neighbors if one.connection.pipeline.is_idle][:1]:
+            cluster.send(idle, neighbor, neighbor)
+        cluster.sim.run(0.2)
+    cluster.kill_leader()
+    replies = cluster.replies(client)
+    (fields,) = cluster.ask(cluster.client("leader"), "HKEYS hash")
+    assert sorted(map(int, fields)) == [*range(len(fields))]
+    acknowledged = [one for one in replies if not str(one).startswith(("UNKNOWN", "NOTAPPLIED"))]
+    assert acknowledged == [1] * min(len(acknowledged), len(fields))
