@@ -18,6 +18,7 @@ from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import Ready, WalRecord
 from raftkv.errors import ConfigError, DamagedDataError, DiskFailedError, DiskFullError
 from raftkv.kv.store import KvStore
+from raftkv.replica import recovery
 from raftkv.replica.group_commit import GROUP_COMMIT_CLIENTS_MIN
 from raftkv.replica.log.inbox import INBOX_BYTES_MAX
 from raftkv.replica.ports import Stopped
@@ -115,18 +116,18 @@ class _WatchedNetwork(NodeNetwork):
 @contextlib.contextmanager
 def _watched_recovery(cluster: SimCluster) -> Iterator[None]:
     """Report the entries that recovery applies, since no node may have applied them yet."""
-    apply = KvStore.apply
+    # Not `KvStore.apply`, because the compiled build would not call its replacement.
+    replay_entry = recovery.replay_entry
 
-    def watched(store: KvStore, *arguments: Any) -> list[object]:
-        results = apply(store, *arguments)
+    def watched(store: KvStore, *arguments: Any) -> None:
+        replay_entry(store, *arguments)
         cluster.invariants.seen_applied(store)
-        return results
 
-    KvStore.apply = watched  # type: ignore[method-assign]
+    recovery.replay_entry = watched
     try:
         yield
     finally:
-        KvStore.apply = apply  # type: ignore[method-assign]
+        recovery.replay_entry = replay_entry
 
 
 class SimNode:
