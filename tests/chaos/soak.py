@@ -123,7 +123,7 @@ class Soak(contextlib.ExitStack):
         sent = {name: list(map(int, clients.lines(name))) for name in SENDERS}
         publishers = [name for name in SENDERS if name.startswith("publish")]
         messages = sum(len(sent[name]) for name in publishers)
-        found = [*clients.lines("errors")]
+        found = []
         for subscriber in SUBSCRIBERS:
             clients.wait_for(lambda name=subscriber: len(clients.lines(name)), messages)
             received = by_publisher(clients.lines(subscriber))
@@ -133,8 +133,9 @@ class Soak(contextlib.ExitStack):
         clients.wait_for(lambda: len(clients.lines("runs")), len(sent["jobs"]))
         runs = sorted(map(int, clients.lines("runs")))
         found += [f"jobs: {kind} {one[:5]}" for kind, one in flaws(sent["jobs"], runs).items()]
-        assert not found, f"{len(found)} errors or wrong answers: {found[:10]}"
         self.cluster.wait_until(self._is_idle, "the jobs have ended and the sessions have expired")
+        found += clients.lines("errors")
+        assert not found, f"{len(found)} errors or wrong answers: {found[:10]}"
         clients.close()
         steps = Counter(name.partition("-")[0] for name in SENDERS for _ in sent[name])
         return ", ".join(f"{count} {name}" for name, count in steps.items())
@@ -145,9 +146,11 @@ class Soak(contextlib.ExitStack):
             return not any(wire.pipeline(requests)[1::2])
 
     def complaints(self) -> list[str]:
-        """Return the lines in which a node or a gateway reports a defect."""
-        logs = [one.log.read_text() for one in (*self.cluster.nodes, *self._gateways)]
-        return re.findall(r".*(?:Traceback|internal error).*", "".join(logs))
+        """Return the nodes and gateways that have exited, and the lines that report a defect."""
+        processes = (*self.cluster.nodes, *self._gateways)
+        logs = "".join(one.log.read_text() for one in processes)
+        exited = [f"{one.id} has exited" for one in processes if not one.is_running]
+        return exited + re.findall(r".*(?:Traceback|internal error).*", logs)
 
 
 def run(script: Script) -> str:
