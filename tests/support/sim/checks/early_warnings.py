@@ -511,6 +511,7 @@ class Foresight:
                 known is None
                 or known[:2] != (core.term, match)
                 or match >= core.commit_index
+                or (self._cluster.nodes[name].is_witness and _withholds_snapshot(leader, match))
                 or not self._are_well(leader.name, name, now_ms, 0.0)
                 or self._sleeps(leader.name, now_ms)
                 or self._sleeps(name, now_ms)
@@ -525,6 +526,14 @@ class Foresight:
                     f"{name} holds {match} of {core.commit_index} entries and has got no "
                     f"further with {leader.name} for {STUCK_MS:.0f} ms, though both are well",
                 )
+
+
+def _withholds_snapshot(leader: SimNode, match: int) -> bool:
+    """Whether a witness with this many entries must wait until lagging data voters catch up."""
+    core = leader.replica._core
+    others = [one.id for one in core.configuration.data_voters if one.id != leader.name]
+    holders = 1 + sum(core.match_index(one) >= core.commit_index for one in others)
+    return match < core.log.base_index and holders < core.configuration.quorum
 
 
 def _position(record: DiskRecord) -> tuple[int, int]:
