@@ -91,6 +91,9 @@ class _Newcomer:
     failures: int = 0
     task: asyncio.Task[None] | None = None
 
+    def task_ended(self, _task: asyncio.Task[None]) -> None:
+        self.task = None  # The traceback of a cancelled task refers to this object.
+
 
 class OutageSetup:
     """The new clients of one gateway."""
@@ -131,7 +134,7 @@ class OutageSetup:
         for client, one in tuple(self._clients.items()):
             # A leader may answer probes and still serve nobody, as when no disk syncs.
             is_due = is_outage or now_s - one.opened_s >= _NEW_S
-            if not is_due or (one.task and not one.task.done()):
+            if not is_due or one.task:
                 continue
             if (
                 leader
@@ -140,6 +143,7 @@ class OutageSetup:
                 and client.pending_setup(leader)
             ):
                 one.task = asyncio.create_task(self._serve(client, one, leader))
+                one.task.add_done_callback(one.task_ended)
             elif not is_leader_silent:
                 del self._clients[client]
 

@@ -35,44 +35,20 @@ Endpoint = tuple[str, int]
 Connect = Callable[[str, Endpoint], Awaitable[NodeLink | None]]
 
 
-class _NodeTrunk:
-    """One trunk; implements `TrunkOwner`.
+class _TrunkEvents:
+    """Implements `TrunkOwner`.
+
+    It must not refer to its trunk. A cycle would keep the buffers of a lost trunk until the next
+    full garbage collection, which may be hours away.
 
     Attributes:
-        credentials: Those with which it was opened.
         pinged_s: When the first ping was sent that no input has followed.
     """
 
-    def __init__(
-        self, link: NodeLink, address: str, endpoint: Endpoint, credentials: object
-    ) -> None:
-        self.endpoint = endpoint
-        self.credentials = credentials
+    def __init__(self, address: str) -> None:
         self.pinged_s: float | None = None
         self._address = address
         self._loop = asyncio.get_running_loop()
-        self._is_reported = False
-        self.trunk = Trunk(link.transport, self, is_gateway=True)
-        if early := link.take_early_input():
-            self.trunk.data_received(early)
-
-    def look(self, node: WatchedNode) -> None:
-        """Ping the node, and move the clients off the trunk if only probes reach the node."""
-        trunk, report, now_s = self.trunk, node.report, time.monotonic()
-        pinged_s = self.pinged_s = self.pinged_s or now_s
-        trunk.ping()
-        if report is None and not trunk.streams:
-            # After a partition, a new connection works sooner than TCP retransmits on this one.
-            trunk.abort()
-        elif report is not None and report.asked_s > pinged_s + SILENT_S:
-            if not self._is_reported:
-                _log.warning("%s answers, but not on the trunk; opening another", self._address)
-            self._is_reported = True
-            trunk.retire()
-            for stream in trunk.streams:
-                cast(NodeLink, stream.attached).leave_silent_trunk()
-            if not trunk.streams:
-                trunk.abort()
 
     def call_soon(self, callback: Callable[[], None]) -> object:
         return self._loop.call_soon(callback)
@@ -97,6 +73,44 @@ class _NodeTrunk:
 
     def trunk_lost(self) -> None:
         """Do nothing: each link reports its own loss, and the next one opens another trunk."""
+
+
+class _NodeTrunk:
+    """One trunk, and the check that it works.
+
+    Attributes:
+        credentials: Those with which it was opened.
+    """
+
+    def __init__(
+        self, link: NodeLink, address: str, endpoint: Endpoint, credentials: object
+    ) -> None:
+        self.endpoint = endpoint
+        self.credentials = credentials
+        self._address = address
+        self._events = _TrunkEvents(address)
+        self._is_reported = False
+        self.trunk = Trunk(link.transport, self._events, is_gateway=True)
+        if early := link.take_early_input():
+            self.trunk.data_received(early)
+
+    def look(self, node: WatchedNode) -> None:
+        """Ping the node, and move the clients off the trunk if only probes reach the node."""
+        trunk, report, now_s = self.trunk, node.report, time.monotonic()
+        pinged_s = self._events.pinged_s = self._events.pinged_s or now_s
+        trunk.ping()
+        if report is None and not trunk.streams:
+            # After a partition, a new connection works sooner than TCP retransmits on this one.
+            trunk.abort()
+        elif report is not None and report.asked_s > pinged_s + SILENT_S:
+            if not self._is_reported:
+                _log.warning("%s answers, but not on the trunk; opening another", self._address)
+            self._is_reported = True
+            trunk.retire()
+            for stream in trunk.streams:
+                cast(NodeLink, stream.attached).leave_silent_trunk()
+            if not trunk.streams:
+                trunk.abort()
 
 
 class _NodeTrunks:

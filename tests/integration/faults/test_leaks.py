@@ -97,16 +97,33 @@ class Client(Wire):
 
 
 class Site:
-    """Three nodes and a gateway, each of which can take a census."""
+    """Three nodes, a plain gateway and a resuming one, each of which can take a census."""
 
-    def __init__(
-        self, cluster: RealCluster, context: ssl.SSLContext, gateway: str, pid: int
-    ) -> None:
-        self.cluster, self.context, self.gateway = cluster, context, gateway
-        self.pids = {node.id: node.pid for node in cluster.nodes} | {"gateway": pid}
+    def __init__(self, cluster: RealCluster, context: ssl.SSLContext) -> None:
+        self.cluster, self.context = cluster, context
+        self.gateways: dict[str, str] = {}
+        self.pids = {node.id: node.pid for node in cluster.nodes}
         self.admins = {node: Wire(node.client) for node in cluster.nodes}
         self._latest: dict[tuple[str, str], int] = {}
         self.find_leader()
+
+    def start_gateway(self, stack: contextlib.ExitStack, name: str, *options: str) -> None:
+        cluster, address = self.cluster, f"127.0.0.1:{free_port()}"
+        arguments = ("gateway", "--listen", address, "--nodes", ",".join(cluster.addresses))
+        gateway = subprocess.Popen(
+            [sys.executable, "-m", census.MODULE, *arguments, *options],
+            cwd=cluster.directory, env=node_environment(),
+        )  # fmt: skip
+        stack.callback(gateway.wait)
+        stack.callback(gateway.kill)
+
+        def relays() -> bool:
+            with contextlib.suppress(OSError), Wire(address) as wire:
+                return wire.call("PING") == b"PONG"
+            return False
+
+        cluster.wait_until(relays, "the gateway relays")
+        self.gateways[name], self.pids[name] = address, gateway.pid
 
     def find_leader(self) -> None:
         self.leader = self.cluster.wait_until_settled()
@@ -164,21 +181,9 @@ def site(tmp_path_factory) -> Iterator[Site]:
         for node in cluster.nodes:
             node.module = census.MODULE
         cluster.start_upgraded()
-        address = f"127.0.0.1:{free_port()}"
-        arguments = ("gateway", "--listen", address, "--nodes", ",".join(cluster.addresses))
-        gateway = subprocess.Popen(
-            [sys.executable, "-m", census.MODULE, *arguments], cwd=directory, env=node_environment()
-        )
-        stack.callback(gateway.wait)
-        stack.callback(gateway.kill)
-
-        def relays() -> bool:
-            with contextlib.suppress(OSError), Wire(address) as wire:
-                return wire.call("PING") == b"PONG"
-            return False
-
-        cluster.wait_until(relays, "the gateway relays")
-        site = Site(cluster, tls.client_context(certificates), address, gateway.pid)
+        site = Site(cluster, tls.client_context(certificates))
+        site.start_gateway(stack, "gateway")
+        site.start_gateway(stack, "resume", "--resume")
         for node, admin in site.admins.items():
             stack.enter_context(admin)
             assert node.http("/livez")[0] == 200
@@ -270,7 +275,7 @@ def use_and_end(site: Site, node: ClusterNode, connect, use: str, *, as_app: boo
             client.close()
 
 
-@pytest.mark.long_except("tls-*", "gateway-*", "websocket-*")
+@pytest.mark.long_except("tls-*", "gateway-*", "resume-*", "websocket-*")
 @pytest.mark.parametrize(
     ("route", "role", "user"),
     [
@@ -278,6 +283,7 @@ def use_and_end(site: Site, node: ClusterNode, connect, use: str, *, as_app: boo
         ("plain", "follower", "default"),
         ("tls", "follower", "app"),
         ("gateway", "leader", "app"),
+        ("resume", "leader", "app"),
         ("websocket", "leader", "default"),
     ],
 )
@@ -286,7 +292,8 @@ def test_clients_leave_nothing(site: Site, route: str, role: str, user: str) -> 
     connect = {
         "plain": partial(dial, node.client),
         "tls": partial(site.encrypted, node),
-        "gateway": partial(dial, site.gateway),
+        "gateway": partial(dial, site.gateways["gateway"]),
+        "resume": partial(dial, site.gateways["resume"]),
         "websocket": partial(WebSocket, node.admin, "/api/client"),
     }[route]
 
@@ -452,7 +459,7 @@ def test_elections_and_peer_reconnects_leave_nothing(site: Site) -> None:
 
     def action() -> None:
         with contextlib.ExitStack() as stack:
-            for address in (*site.cluster.addresses, site.gateway):
+            for address in (*site.cluster.addresses, *site.gateways.values()):
                 client = stack.enter_context(Client(dial(address)))
                 assert client.call("WATCH", "x") == b"OK"
                 client.send(encode("BLPOP", f"x{next(NUMBERS)}", 0))

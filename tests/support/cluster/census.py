@@ -41,6 +41,8 @@ BOUNDED = {
     "Logins._verified": "_VERIFIED_MAX",
     "RaftLog._entries": "snapshots",
     "RaftLog._sequences": "snapshots",
+    "RedirectTargets._closed": "RETURN_MS_MAX",
+    "RedirectTargets._lost": "_LOST_MAX",
     "_Hashes.reports": "REPORTS_MAX",
 }
 _TABLES = (dict, list, set, frozenset, deque, tuple)
