@@ -20,6 +20,10 @@ from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.remote.remote_frames import PENDING_MAX, RemoteCommand
 
 
+def _keep_open() -> None:
+    """Do nothing: this node cannot close the connection of another node's client."""
+
+
 class RemoteCaller:
     """The sender of one RAFT ON or internal request; implements `reply_sink.ReplySink`.
 
@@ -37,7 +41,7 @@ class RemoteCaller:
         self.origin = origin
         self.writable = True
         self.id = 0
-        self.quit: Callable[[], None] = self.intake_changed
+        self.quit: Callable[[], None] = _keep_open
         self._on_reply: Callable[[bytes], None] | None = on_reply
         self._parts: list[bytes] = []
 

@@ -223,7 +223,12 @@ if importlib.util.find_spec("lupa"):
         "&EVAL redis.call('DEL',KEYS[1]) 1 @",
     ]
 APP_USES = ["!GET other; !CONFIG GET *; MULTI; !GET other"]
-ADMIN_USES = ["MONITOR", "KV WATCH PREFIX @", "INFO; RAFT TOP; &RAFT ON all CLIENT LIST"]
+ADMIN_USES = [
+    "MONITOR",
+    "KV WATCH PREFIX @",
+    "INFO; RAFT TOP; &RAFT ON * CLIENT LIST",
+    "RAFT ON * INFO",
+]
 
 # What the client sends last, and whether the node then closes the connection.
 ENDINGS = {
