@@ -34,7 +34,7 @@ from tests.support.chaos import leader_faults, network, verdict
 from tests.support.chaos.application import DefaultClients
 from tests.support.chaos.archiver import Archiver
 from tests.support.chaos.deliveries import by_publisher, flaws
-from tests.support.chaos.gauges import Gauges
+from tests.support.chaos.gauges import MEMORY, Gauges
 from tests.support.chaos.retries import ask_leader
 from tests.support.chaos.script import Script
 from tests.support.cluster.gateways import ClusterGateway
@@ -176,7 +176,10 @@ def run(script: Script) -> str:
         assert not soak.complaints(), soak.complaints()[:5]
         builds = " and ".join({node.build() for node in cluster.nodes})
     is_long = options.duration >= GROWTH_S_MIN
-    assert not (is_long and gauges.growth()), "; ".join(gauges.growth())
+    if is_long:
+        for name, early, late in gauges.medians(MEMORY):
+            script.say(f"{name}: {early:.0f} MiB in the second quarter, {late:.0f} MiB in the last")
+        assert not gauges.growth(), "; ".join(gauges.growth())
     return (
         f"{builds} build, {steps}; a write waited {waits_ms[len(waits_ms) // 2]:.1f} ms at the "
         f"median and {waits_ms[-1] / 1000:.1f} s at most; {archive}; "

@@ -16,8 +16,8 @@ import psutil
 MIB = 1 << 20
 SAMPLE_S = 5.0
 MEMORY, DESCRIPTORS, THREADS, DISK = "memory, MiB", "descriptors", "threads", "data on disk, MiB"
-# A gauge may grow by a tenth, plus this much. The log is deleted in segments of 16 MiB.
-_ALLOWANCES = {MEMORY: 8, DESCRIPTORS: 4, THREADS: 2, DISK: 16}
+# A gauge may grow by a twentieth, plus this much. The log is deleted in segments of 16 MiB.
+_ALLOWANCES = {MEMORY: 4, DESCRIPTORS: 4, THREADS: 2, DISK: 16}
 _WAITS_WINDOW_S = 30
 _COLORS = ("#3b7dd8", "#d8423b", "#2f9e55", "#d88a3b", "#8a4fd0", "#555")
 _WIDTH_PX, _HEIGHT_PX, _LEFT_PX = 900, 160, 60
@@ -58,20 +58,24 @@ class Gauges:
         if directory := self._directories.get(name):
             yield DISK, sum(path.stat().st_size for path in directory.rglob("*")) / MIB
 
-    def growth(self) -> list[str]:
-        """Describe each gauge whose median is much higher in the last quarter than in the second.
+    def medians(self, gauge: str) -> Iterator[tuple[str, float, float]]:
+        """Yield each process with its medians in the second and the last quarter of the run.
 
         The first quarter does not count, because bounded buffers fill during that time.
         """
-        found = []
-        for gauge, allowance in _ALLOWANCES.items():
-            for name, samples in self.series[gauge].items():
-                values, quarter = [value for _, value in samples], len(samples) // 4
-                early = statistics.median(values[quarter : 2 * quarter])
-                late = statistics.median(values[-quarter:])
-                if late > 1.1 * early + allowance:
-                    found.append(f"{name}: {gauge} grew from {early:.0f} to {late:.0f}")
-        return found
+        for name, samples in self.series[gauge].items():
+            values, quarter = [value for _, value in samples], len(samples) // 4
+            early, late = values[quarter : 2 * quarter], values[-quarter:]
+            yield name, statistics.median(early), statistics.median(late)
+
+    def growth(self) -> list[str]:
+        """Describe each gauge that has kept growing."""
+        return [
+            f"{name}: {gauge} grew from {early:.0f} to {late:.0f}"
+            for gauge, allowance in _ALLOWANCES.items()
+            for name, early, late in self.medians(gauge)
+            if late > 1.05 * early + allowance
+        ]
 
     def write_page(self, path: Path, title: str, waits_ms: Iterable[tuple[float, float]]) -> None:
         """Plot every gauge, and the waits of a client, as an HTML page."""

@@ -24,6 +24,8 @@ PRODUCTS = 60
 DICE = random.Random()
 # Larger than a log entry, so that it is replicated in chunks.
 UPLOAD_BYTES = 1_500_000
+# So that the nodes' buffer of recent messages is full within a quarter of an hour.
+MESSAGE_BYTES = 2500
 PUBLISH = "return redis.call('PUBLISH', 'chat:room', ARGV[1])"
 # For each gateway, the transfers that have been acknowledged.
 transfers = [0] * len(GATEWAYS)
@@ -122,7 +124,9 @@ def publish(gateway):
         lambda text: client.pipeline().incr("sent").publish("chat:room", text).execute(),
         lambda text: client.eval(PUBLISH, 0, text),
     )
-    return lambda number: ways[number % len(ways)](f"publish-{gateway}:{number}")
+    return lambda number: ways[number % len(ways)](
+        f"publish-{gateway}:{number}".ljust(MESSAGE_BYTES)
+    )
 
 
 def subscribe(gateway, protocol, subscribed):
@@ -133,7 +137,7 @@ def subscribe(gateway, protocol, subscribed):
             if message["type"] == "subscribe":
                 subscribed.release()
             else:
-                record(name, message["data"].decode())
+                record(name, message["data"].decode().rstrip())
 
 
 class Shop:
