@@ -52,7 +52,9 @@ class Gauges:
                         self.series[gauge][name].append((time.monotonic(), value))
 
     def _read(self, name: str, process: psutil.Process) -> Iterator[tuple[str, float]]:
-        yield MEMORY, process.memory_info().rss / MIB
+        # Without mapped files, which the kernel may drop from memory at any time.
+        memory = process.memory_info()
+        yield MEMORY, (memory.rss - memory.shared) / MIB
         yield DESCRIPTORS, process.num_fds()
         yield THREADS, process.num_threads()
         if directory := self._directories.get(name):
