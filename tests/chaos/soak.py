@@ -150,7 +150,8 @@ class Soak(contextlib.ExitStack):
         processes = (*self.cluster.nodes, *self._gateways)
         logs = "".join(one.log.read_text() for one in processes)
         exited = [f"{one.id} has exited" for one in processes if not one.is_running]
-        return exited + re.findall(r".*(?:Traceback|internal error).*", logs)
+        # A node logs an exception as the field `traceback` of an event.
+        return exited + re.findall(r".*(?:traceback|internal error).*", logs, re.IGNORECASE)
 
 
 def run(script: Script) -> str:
