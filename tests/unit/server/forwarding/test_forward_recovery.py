@@ -17,7 +17,9 @@ def test_a_pipeline_of_chunked_commands_gets_true_replies_if_the_leader_dies(cou
     client, store = cluster.client("follower"), cluster.server("leader").replica.store
     neighbors = [cluster.client("leader") for _ in range(6)]
     cluster.send(client, *[(b"HSET", b"hash", b"%d" % one, bytes(4200)) for one in range(count)])
+    end_ms = cluster.sim.world.now_ms + 5000
     while store.held(b"hash") is None:
+        assert cluster.sim.world.now_ms < end_ms, "the pipeline has not begun"
         # Their results share log entries with those of the pipeline.
         for idle in [one for one in neighbors if one.connection.pipeline.is_idle][:1]:
             cluster.send(idle, neighbor, neighbor)
