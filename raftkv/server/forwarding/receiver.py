@@ -58,7 +58,7 @@ IDLE_PIPELINES_MAX: Final = 1024
 _SHORT_REPLY_BYTES: Final = 4096
 _LOG_SHARE: Final = 8
 _MARK: Final = int(Opcode.MARK)
-# No limit applies to their replies, which take the place of data that has left the store.
+# Their replies take the place of data that has left the store, so forwarding does not limit them.
 _BLOCKING_POPS: Final = frozenset(("blpop", "brpop", "blmpop", "bzpopmin", "bzpopmax", "bzmpop"))
 
 OpenPipeline = Callable[[ReplySink, ConnectionSession], RequestPipeline]
