@@ -72,6 +72,11 @@ class BlockedRun(Run):
     def is_absent(self) -> bool:
         return self.asker.session.is_absent
 
+    @property
+    def may_write(self) -> bool:
+        """Whether the command takes what it returns, which all but XREAD do."""
+        return self.type_name != "stream" or self.pop.group is not None
+
     def resolve(self, results: Sequence[object]) -> None:
         """Handle the result of a pop attempt; keep waiting if it found nothing."""
         (result,) = results

@@ -102,7 +102,7 @@ class ReplyQueue:
         Args:
             pipeline_max: Maximum number of pending requests.
             bytes_max: Maximum number of bytes copied to encode one reply.
-            report: Called when the result of a logged command cannot be encoded.
+            report: Called when the result of a write cannot be encoded.
         """
         self._bytes_max = bytes_max
         self._report = report
@@ -328,7 +328,7 @@ class ReplyQueue:
         return False
 
     def _too_large(self, run: Run) -> ErrorReply:
-        start = "UNKNOWN the command was executed, but its" if run.logged else "ERR the"
+        start = "UNKNOWN the command was executed, but its" if run.may_write else "ERR the"
         return ErrorReply(
             f"{start} reply exceeds limits.output_buffer_bytes_max ({self._bytes_max} bytes)"
         )
@@ -344,7 +344,7 @@ class ReplyQueue:
         except ReplyTooLargeError:
             return self._too_large(run)
         except Exception as error:
-            if not run.logged or isinstance(error, MemoryError):
+            if not run.may_write or isinstance(error, MemoryError):
                 raise
             self._report(error)
             return RESULT_LOST

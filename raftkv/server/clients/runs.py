@@ -125,6 +125,11 @@ class Run:
         """Whether the requests have completed, with results, encoded replies or a failure."""
         return self.results is not None or self.failure is not None or self.replies is not None
 
+    @property
+    def may_write(self) -> bool:
+        """Whether the requests may change data. An error in place of a result is then UNKNOWN."""
+        return self.logged
+
     def resolve(self, results: Sequence[object]) -> None:
         """Complete the requests with one result each, in order."""
         self.results = results
@@ -247,7 +252,7 @@ class TimedCompletion:
     def expire(self, now_ms: int) -> bool:
         """Fail the requests if their deadline has passed; return whether they are finished."""
         if self._run is not None and now_ms >= self._deadline_ms:
-            self.fail(TIMEOUT if self._run.logged else READ_TIMEOUT)
+            self.fail(TIMEOUT if self._run.may_write else READ_TIMEOUT)
         return self._run is None
 
 
