@@ -31,6 +31,7 @@ LEFT_OUT = (
     "sweep/",
     # These call our modules, and send no requests.
     "test_acl.py",
+    "test_acl_databases.py",
     "test_acl_rules.py",
     "test_lua_libraries.py",
     "test_oracles.py",
