@@ -63,6 +63,12 @@ def drain(node, count):
             assert wire.pipeline([("LPOP", "q")] * 20) == [JOB] * 20
 
 
+def save(node):
+    """Send SAVE, which may wait for two throttled snapshots: the one in progress and its own."""
+    with Wire(node.client, timeout_s=60) as wire:
+        assert wire.call("SAVE") == b"OK"
+
+
 def wait_until_writable(node):
     wait_until(lambda: node.call("SET", "k", "v") == b"OK", "writes resume")
 
@@ -78,7 +84,7 @@ def test_a_queue_without_a_consumer_gets_oom_until_it_is_drained(tmp_path):
         node = cluster.wait_for_leader()
         jobs = flood(node.client)
         assert node.call("LLEN", "q") == jobs > 1500
-        assert node.call("SAVE") == b"OK"
+        save(node)
         drain(node, 1200)
         wait_until_writable(node)
         assert flood(node.client) > 300
@@ -262,7 +268,8 @@ def test_values_of_changing_sizes_stay_within_each_kind_of_limit(tmp_path, kind)
         for size, depth in ((200, 1000), (4 * MIB, 2), (20_000, 200), (200, 1000)):
             value = bytes(size)
             assert flood(node.client, lambda n, value=value: ("SET", n, value), depth) > 1
-            assert node.call("SAVE") == node.call("FLUSHALL") == b"OK"
+            save(node)
+            assert node.call("FLUSHALL") == b"OK"
             wait_until(lambda: int(node.info("memory")["memory_capacity"]) > 30 * MIB)
         assert node.memory_peak_bytes() < 400 * MIB
 
