@@ -194,8 +194,12 @@ def test_a_login_after_12_s_stops_a_command_of_the_gateway(shared, leader, admin
 def test_a_large_sort_is_stopped_in_its_trial_and_named_while_it_is_applied(shared, leader, admin):
     for first in range(0, 500_000, 10_000):
         leader.call("RPUSH", "list", *range(first, first + 10_000))
-    sort = ("SORT", "list", "BY", "w:*", "GET", "v:*", "STORE", "sorted")
+    sort = ["SORT", "list", "BY", "w:*", "GET", "v:*", "STORE", "sorted"]
     with Wire(leader.client, timeout_s=4 * WAIT_S) as wire:
+        # Longer names of the weights slow the sort down, until it is long on any machine.
+        while not re.search("state=running .*command=SORT", leader.log_text()):
+            assert wire.pipeline([sort, ("DEL", "sorted")]) == [500_000, 1]
+            sort[3] = "w" * (3 * len(sort[3]) + 500) + "*"
         send(wire, [sort])
         assert admin.call("RAFT", "KILL", long_command(shared, admin)["id"]) == b"OK"
         assert (str(wire.read()), wire.call("EXISTS", "sorted")) == (STOPPED, 0)
