@@ -21,7 +21,7 @@ from tests.support.programs import require_tool
 from tests.support.repo import ROOT
 from tests.tools.bench import costs, failovers, large_cases, large_commands, turns
 from tests.tools.bench.costs import heap_bytes_each
-from tests.tools.bench.harness import loads
+from tests.tools.bench.harness import cost_workloads, loads
 from tests.tools.bench.harness.contenders import through_gateways
 from tests.tools.bench.harness.cost_workloads import CORE, DEPLOYED, MAIN, SHAPES, WORKS
 from tests.tools.bench.harness.report import Spread
@@ -87,6 +87,12 @@ def test_a_tree_must_have_the_build_that_it_is_said_to_have(tmp_path: Path) -> N
     for source, build in ((ROOT, COMPILED), (tmp_path, PURE)):
         with pytest.raises(SystemExit, match=f"has no {build} build"):
             require_build(source, build)
+
+
+def test_a_run_of_under_a_millisecond_has_a_finite_rate(monkeypatch) -> None:
+    line = '"GET","inf","0.04","0.03","0.04","0.05","0.06","0.06"'
+    monkeypatch.setattr(cost_workloads, "run_program", lambda _: line)
+    assert cost_workloads._redis_benchmark("127.0.0.1:1", 20, 1, ["GET", "k"]).rate == 20_000
 
 
 @pytest.mark.long

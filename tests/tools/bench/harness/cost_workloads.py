@@ -154,7 +154,8 @@ def _redis_benchmark(addresses: str, count: int, clients: int, arguments: list[s
             "-c", str(clients // shares), "-r", str(KEYS), *arguments,
         ])  # fmt: skip
         rate, _, _, p50, _, p99, _ = output.strip().replace('"', "").split(",")[-7:]
-        return float(rate) * shares, float(p50), float(p99)
+        # The program counts whole milliseconds, and prints `inf` for a run of less than one.
+        return min(float(rate) * shares, count * 1000), float(p50), float(p99)
 
     with ThreadPoolExecutor(shares) as pool:
         return Timing(*min(pool.map(run, _each_of(addresses))))
