@@ -59,12 +59,17 @@ def raftkv(cluster, *arguments):
 
 
 def long_command(cluster, admin, *, after_ms=0):
+    """Wait for the row of a command that can be stopped, unlike an entry that a node applies."""
+
     def found():
         rows = admin.call("RAFT", "BUSY")
         assert isinstance(rows, list), rows
-        words = [one.decode() if isinstance(one, bytes) else one for one in (rows or [[]])[0]]
-        row = dict(zip(words[::2], words[1::2], strict=True))
-        return row if row and row["duration_ms"] > after_ms else None
+        for fields in rows:
+            words = [one.decode() if isinstance(one, bytes) else one for one in fields]
+            row = dict(zip(words[::2], words[1::2], strict=True))
+            if row["state"] == "running" and row["duration_ms"] > after_ms:
+                return row
+        return None
 
     return cluster.wait_until(found, "a long command")
 
@@ -200,6 +205,8 @@ def test_a_large_sort_is_stopped_in_its_trial_and_named_while_it_is_applied(shar
         while not re.search("state=running .*command=SORT", leader.log_text()):
             assert wire.pipeline([sort, ("DEL", "sorted")]) == [500_000, 1]
             sort[3] = "w" * (3 * len(sort[3]) + 500) + "*"
+        # A follower that still applies one of these sorts could not ask for the stop in time.
+        shared.wait_until_converged()
         send(wire, [sort])
         assert admin.call("RAFT", "KILL", long_command(shared, admin)["id"]) == b"OK"
         assert (str(wire.read()), wire.call("EXISTS", "sorted")) == (STOPPED, 0)
