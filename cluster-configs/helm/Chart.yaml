@@ -1,5 +1,5 @@
 apiVersion: v2
 name: raftkv
 description: A Raft-replicated key-value store that speaks the Redis protocol
-version: 0.7.0
-appVersion: 0.7.0
+version: 0.8.0
+appVersion: 0.8.0
