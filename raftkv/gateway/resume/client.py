@@ -283,7 +283,7 @@ class ResumedClient(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         """Go on with the requests of a client that did not wait for replies, as a node would."""
-        self._socket.is_gone = True
+        self._socket.note_gone()
         queue = self._conversation.queue
         # What was read ahead is dropped: its client waited for replies, and may send it again.
         is_short = self._socket.is_writable and queue.unparsed_bytes < 2 * _BUFFER_BYTES
@@ -581,7 +581,10 @@ class ResumedClient(asyncio.Protocol):
         return bool(self._conversation.subscriptions) or not self._socket.is_sending(elapsed_ms)
 
     def hand_over(self) -> tuple[socket.socket, SavedClient] | None:
-        """Stop serving it, and return its socket and state; None if it cannot continue."""
+        """Stop serving it, and return its socket and state; None if it cannot continue.
+
+        The state lacks the unsent output until the host is told that the client has closed.
+        """
         if self._link is not None and self.can_be_handed_over:
             self.link_lost()
         if not self.can_be_handed_over or not self._socket.is_open:
@@ -591,16 +594,16 @@ class ResumedClient(asyncio.Protocol):
             # Even if it is idle: until the next process runs, nobody would see its request.
             self._socket.write(self._notices.failing_over(time.monotonic()))
         try:
-            connection, unsent = self._socket.copy()
+            connection, unsent = self._socket.detach()
         except OSError:
             return None
         conversation = self._conversation.hand_over()
-        self.abort()
+        self._release()
         return connection, SavedClient(self._cluster_id, conversation, unsent, self._notices.count)
 
     def discard(self) -> None:
         """Give up an inherited client whose socket could not be used."""
-        self._socket.is_gone = True
+        self._socket.note_gone()
         self._release()
 
     # ------------------------------------------------------------ closing

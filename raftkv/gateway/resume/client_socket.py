@@ -33,6 +33,8 @@ class ClientSocket:
         self._has_read_ahead = self._is_tls = False
         self._last_output: OutputStall | None = None
         self._unsent: UnsentOutput | None = None
+        self._left: list[bytes] | None = None  # see `detach`
+        self._dropped_bytes = 0
 
     def attach(self, transport: asyncio.Transport, buffer_bytes: int) -> None:
         """Use this transport, which stays writable until it holds `buffer_bytes` of output."""
@@ -90,20 +92,33 @@ class ClientSocket:
         return watched.count_idle(elapsed_ms) <= _SENDING_MS
 
     def forget_sent_output(self) -> None:
-        if (unsent := self._unsent) is not None and not self.is_gone:
+        if (unsent := self._unsent) is not None and self._left is None:
             unsent.trim(self.transport.get_write_buffer_size())
 
     # ------------------------------------------------------------ closing
 
-    def copy(self) -> tuple[socket.socket, list[bytes]]:
-        """Return a socket that outlives this one, and the output that it must still send.
+    def detach(self) -> tuple[socket.socket, list[bytes]]:
+        """Abort the transport, and return a socket that outlives it, and the output that is left.
+
+        That list is filled only by `note_gone`. asyncio drops its buffer in `abort`, but uvloop
+        goes on writing until it reports the loss of the connection.
 
         Raises:
             OSError: The process has no free descriptor.
         """
         copied = socket.socket(fileno=os.dup(self.transport.get_extra_info("socket").fileno()))
-        unsent = self._unsent
-        return copied, unsent.last(self.unsent_bytes) if unsent else []
+        left: list[bytes] = []
+        buffered = self.unsent_bytes
+        self.transport.abort()
+        self._left, self._dropped_bytes = left, buffered - self.unsent_bytes
+        return copied, left
+
+    def note_gone(self) -> None:
+        """Record that the transport has lost its connection, and so writes no more."""
+        left, unsent = self._left, self._unsent
+        if left is not None and unsent is not None:
+            left += unsent.last(self._dropped_bytes + self.unsent_bytes)
+        self.is_gone, self._left, self._unsent = True, None, None
 
     def close(self) -> None:
         """Close after the output so far."""

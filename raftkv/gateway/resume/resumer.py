@@ -154,7 +154,7 @@ class Resumer:
                 while [one for one in self.clients if not (hands_over and one.has_left(_POLL_MS))]:
                     await asyncio.sleep(_POLL_MS / 1000)
         has_subscribers = any(client.is_resumable_subscriber for client in self.clients)
-        kept = [one for client in tuple(self.clients) if hands_over and (one := client.hand_over())]
+        kept = await self._hand_over() if hands_over else []
         carrier = next((saved for _, saved in kept if saved.cluster_id is not None), None)
         if carrier and has_subscribers and (free := self.watch.pool.hand_over_free()):
             carrier.session = SavedSession(free.id, free.renewed_s, free.first)
@@ -172,6 +172,13 @@ class Resumer:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         return kept
+
+    async def _hand_over(self) -> list[tuple[socket.socket, SavedClient]]:
+        kept = {client: one for client in tuple(self.clients) if (one := client.hand_over())}
+        # Only a transport that has closed can tell which output is left.
+        while not self.clients.isdisjoint(kept):
+            await asyncio.sleep(0)
+        return [*kept.values()]
 
     def opened(self, client: ResumedClient) -> None:
         if not self._tasks:

@@ -7,7 +7,9 @@ import re
 import shutil
 import signal
 import subprocess
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -128,6 +130,47 @@ def test_sigusr2_keeps_every_kind_of_client(node, start, connect):
     assert is_closed(relayed)
     assert gateway.has_logged("handing over 12 of 13 clients")
     assert "Traceback" not in gateway.log.read_text()
+
+
+@pytest.mark.parametrize(
+    ("restarts", "idle"), [(2, 200), pytest.param(100, 1000, marks=pytest.mark.long)]
+)
+def test_every_byte_of_large_pipelined_replies_is_right(node, start, connect, restarts, idle):
+    gateway, values, is_over = start(), [os.urandom(1 << 20) for _ in range(8)], threading.Event()
+    for key, value in enumerate(values):
+        node.call("SET", key, value)
+    requests = b"".join(encode("GET", key) for key in range(len(values)))
+    replies = b"".join(b"$%d\r\n%b\r\n" % (len(value), value) for value in values)
+    readers, checked = [connect(gateway) for _ in range(10)], [0] * 10
+    others = [connect(gateway) for _ in range(idle)]
+
+    def check(number):
+        connection = readers[number].socket
+        while not is_over.is_set():
+            connection.sendall(requests)
+            position = 0
+            while position < len(replies):
+                part = connection.recv(1 << 16)
+                is_right = bool(part) and replies.startswith(part, position)
+                assert is_right, f"{len(part)} wrong bytes at {position}"
+                position += len(part)
+                checked[number] += len(part)
+                time.sleep(0.002)  # A slow reader leaves output in the gateway.
+
+    with ThreadPoolExecutor(len(readers)) as threads:
+        checks = [threads.submit(check, number) for number in range(len(readers))]
+        try:
+            for _ in range(restarts):
+                goal = sum(checked) + len(replies)
+                gateway.wait_until(lambda g=goal: sum(checked) > g or checks[0].done())
+                gateway.restart()
+                for failed in filter(lambda one: one.done(), checks):
+                    failed.result()
+        finally:
+            is_over.set()
+    assert [one.result() for one in checks] == [None] * len(readers)
+    assert {wire.call("PING") for wire in readers + others} == {b"PONG"}
+    print(f"{restarts} restarts beside {idle} idle clients: {sum(checked) >> 20} MiB, all right")
 
 
 def test_one_session_tells_a_new_leader_of_the_subscribers_during_a_restart(node, start, connect):

@@ -1,13 +1,16 @@
 """The state of a gateway's clients, and the parcel in which it travels with their sockets."""
 
 import ast
+import asyncio
 import contextlib
 import io
 import os
 import socket
 import struct
+import time
 
 import pytest
+import uvloop
 
 from raftkv.errors import ProtocolError
 from raftkv.gateway import handover
@@ -18,8 +21,10 @@ from raftkv.gateway.resume.notices import Notices
 from raftkv.gateway.resume.saved_state import SavedClient, decode_state, encode_state
 from raftkv.gateway.resume.session_pool import Session, SessionPool
 from raftkv.gateway.resume.unsent_output import UnsentOutput
+from raftkv.gateway.server import Gateway
 from raftkv.resp import gateway_frames as frames
 from tests.support.cluster.wire import encode
+from tests.support.free_ports import free_port
 from tests.support.repo import GOLDEN
 
 on_linux = pytest.mark.skipif(not handover.IS_SUPPORTED, reason="systemd is for Linux")
@@ -77,6 +82,35 @@ def test_unsent_output_is_the_end_of_what_was_written():
     assert output.last(4) == [b"bc", b"de"]
     assert output.last(2) == [b"de"]
     assert output.last(0) == []
+
+
+@pytest.mark.parametrize("make_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+def test_a_client_that_reads_during_a_handover_gets_each_byte_once(make_loop):
+    output, received = os.urandom(8 << 20), bytearray()
+    near, far = socket.socketpair()
+
+    async def hand_over():
+        gateway = Gateway(f"127.0.0.1:{free_port()}", resume=True)
+        saved = SavedClient(None, conversation_of().hand_over(), [output], 0)
+        await gateway.start(lambda: Handover([], [(near, saved)]))
+        handing_over = asyncio.create_task(
+            gateway.hand_over(keeps_clients=True, keeps_listening=False)
+        )
+        while not handing_over.done():
+            await asyncio.sleep(0)
+            # It makes room in each iteration of the loop, and is slow enough to leave a rest.
+            with contextlib.suppress(BlockingIOError):
+                received.extend(far.recv(1 << 20, socket.MSG_DONTWAIT))
+            time.sleep(0.001)  # noqa: ASYNC251
+        return handing_over.result().clients
+
+    with far, asyncio.Runner(loop_factory=make_loop) as runner:
+        ((connection, saved),) = runner.run(hand_over())
+        connection.close()
+        received.extend(b"".join(iter(lambda: far.recv(1 << 20), b"")))
+    assert saved.unsent
+    assert len(received) + sum(map(len, saved.unsent)) == len(output)
+    assert received + b"".join(saved.unsent) == output
 
 
 def test_an_open_notice_is_ended_by_the_next_process():
