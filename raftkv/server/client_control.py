@@ -474,10 +474,13 @@ class ClientHandle:
         targets = self._services.push.targets
 
         def begin(completion: Completion, has_target: bool) -> None:
-            if has_target:
-                tracking.begin(connection, modes, prefixes, completion)
-            else:
+            if not has_target:
                 completion.resolve([CommandError(NO_TARGET)])
+                return
+            try:
+                tracking.begin(connection, modes, prefixes, completion)
+            except CommandError as error:
+                completion.resolve([error])
 
         target = modes.redirect or connection.number
         return DeferredResult(

@@ -61,6 +61,8 @@ _LOCAL: Final = int(Kind.LOCAL)
 _SLICED: Final = int(Kind.SLICED)
 _ALONE: Final = int(Kind.ALONE)
 _BLOCKING: Final = int(Kind.BLOCKING)
+# Limit: time in local commands after which the rest of a pipeline lets other clients go first.
+_LOCAL_MS_MAX: Final = 10
 # Local commands after which an earlier request would be executed or answered differently.
 _CHANGING_SETTINGS: Final = frozenset(
     (
@@ -137,6 +139,7 @@ class RequestDispatcher:
         self._user_changes = user_changes
         self._slow_requests = slow_requests
         self._command_context = command_context
+        self._local_ms = 0
         self._acl_check = AclCheck(context)
         self._pubsub_waits = PubSubWaits(context, may_count)
         self._multi = MultiExec(
@@ -294,6 +297,7 @@ class RequestDispatcher:
         spec.calls += 1
         selected = pipeline.session.selected
         note = note_for(self._context.observer, pipeline, arguments) if spec.is_audited else None
+        began_ms = pipeline.clock.now_ms()
         try:
             value = spec.handle(self._command_context(pipeline.client), arguments)
         except CommandError as error:
@@ -303,7 +307,7 @@ class RequestDispatcher:
             if self._slow_requests.logs_all:
                 self._slow_requests.note_immediate(pipeline, arguments)
             pipeline.reply_error(error)
-            return int(not pipeline.quitting)
+            return self._after_local(pipeline, single, began_ms)
         pipeline.update_run_commands()
         if pipeline.replies.queue and spec.name in _CHANGING_SETTINGS:
             pipeline.replies.pin()
@@ -328,7 +332,19 @@ class RequestDispatcher:
             pipeline.replies.add_confirmation(reply)
         else:
             pipeline.replies.add(reply, slow=GUARD.must_yield)
-        return int(not pipeline.quitting)
+        return self._after_local(pipeline, single, began_ms)
+
+    def _after_local(self, pipeline: RequestPipeline, single: Single, began_ms: int) -> int:
+        """Stop a pipeline whose local commands take long, whatever the size of their replies."""
+        requests, position, _, _ = single
+        self._local_ms += pipeline.clock.now_ms() - began_ms
+        if self._local_ms < _LOCAL_MS_MAX or position + 1 >= len(requests):
+            return int(not pipeline.quitting)
+        self._local_ms = 0
+        pipeline.replies.count_as_much()
+        pipeline.wait(requests, position + 1)
+        pipeline.flush_soon()
+        return 0
 
     def _defer(self, pipeline: RequestPipeline, single: Single) -> int:
         requests, position, spec, _ = single

@@ -1,8 +1,8 @@
 """One shared limit for client state that outlives a request.
 
-It covers MULTI queues, watches and subscriptions. Callers check the budget before they allocate,
-and subtract what they free. Incomplete requests and unread replies are limited by `client_eviction`
-instead.
+It covers MULTI queues, watches, subscriptions and tracked prefixes. Callers check the budget before
+they allocate, and subtract what they free. Incomplete requests and unread replies are limited by
+`client_eviction` instead.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ OVERLOADED: Final = "NOTAPPLIED overloaded"
 
 
 class MemoryBudget:
-    """Memory budget for the MULTI queues, watches and subscriptions of all clients.
+    """Memory budget for the MULTI queues, watches, subscriptions and prefixes of all clients.
 
     Attributes:
         used_bytes: Total in use.

@@ -144,6 +144,10 @@ class ReplyQueue:
         """Whether so much output is ready that this client should yield to other clients."""
         return self._ready_bytes > _READY_BYTES_MAX
 
+    def count_as_much(self) -> None:
+        """Make `is_much` true until the next `take`."""
+        self._ready_bytes += _READY_BYTES_MAX + 1
+
     # -------------------------------------------------------- adding
 
     def add(self, reply: bytes, *, slow: bool = False) -> None:

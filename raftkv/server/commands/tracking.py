@@ -7,7 +7,6 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, integer_argument
 from raftkv.server.commands.context import CommandContext
-from raftkv.server.push.client_tracking import check_prefixes
 from raftkv.server.push.redirect_targets import NO_TARGET
 from raftkv.server.push.tracked_client import Modes, TrackedClient
 from raftkv.types import Members
@@ -79,7 +78,6 @@ def _check(tracked: TrackedClient | None, modes: Modes, prefixes: list[bytes]) -
         (modes.opts_in and tracked.modes.opts_out) or (modes.opts_out and tracked.modes.opts_in)
     ):
         raise CommandError(_SWITCHED.format("OPTIN/OPTOUT", ""))
-    check_prefixes(tracked, prefixes)
 
 
 def handle_info(context: CommandContext, arguments: list[bytes]) -> object:

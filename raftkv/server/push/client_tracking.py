@@ -20,20 +20,20 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
-from raftkv.errors import CommandError
-from raftkv.kv.catalog.databases import client_name, prefix_of
+from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.lua.host import CallListener
 from raftkv.kv.state.history.history import Change
 from raftkv.seams import Completion
+from raftkv.server.clients.memory_budget import MemoryBudget
 from raftkv.server.clients.request_hooks import HookOrder
 from raftkv.server.command_table import CommandTable
 from raftkv.server.ports import Replica
+from raftkv.server.push.broadcasts import Broadcasts
 from raftkv.server.push.invalidations import QueuedInvalidation
 from raftkv.server.push.redirect_targets import RedirectTargets
 from raftkv.server.push.script_reads import ScriptReads
 from raftkv.server.push.tracked_client import Modes, TrackedClient, TrackedConnection, keys_read
-from raftkv.server.push.watch_index import KeyWatch, WatchIndex
 
 # Limit: memory for registered keys, estimated with the next two constants.
 BYTES_MAX: Final = 64 * 1024 * 1024
@@ -60,6 +60,7 @@ class Tracking:
         table: CommandTable,
         replica: Replica,
         targets: RedirectTargets,
+        memory_budget: MemoryBudget,
         *,
         behind_ms: int,
         wake: Callable[[], None],
@@ -71,6 +72,7 @@ class Tracking:
             table: Identifies the keys in a request.
             replica: Reports how stale this node may be.
             targets: Delivers the invalidations of clients with REDIRECT.
+            memory_budget: Pays for the prefixes of BCAST.
             behind_ms: Staleness above which all keys are invalidated.
             wake: Schedules a call of `turn`.
             used: Called when a client turns tracking on or off.
@@ -87,8 +89,7 @@ class Tracking:
         self._bytes = 0
         self._unswept: list[bytes] = []
         self._is_sweep_due = False
-        self._prefixes = WatchIndex()
-        self._broadcasts: dict[KeyWatch, TrackedClient] = {}
+        self._broadcasts = Broadcasts(memory_budget)
         self._starting: list[tuple[TrackedClient, Completion]] = []
         self._due: dict[TrackedClient, None] = {}
         # Clients that may be reading an unregistered key. All their keys are invalidated
@@ -118,8 +119,16 @@ class Tracking:
 
         Requests pipelined after this one have already been read, so their keys are registered at
         that point.
+
+        Raises:
+            CommandError: The prefixes overlap or exceed a limit. Nothing was changed.
         """
         client = self.clients.get(connection)
+        known = () if client is None else client.prefixes
+        if modes.broadcasts and not (known or prefixes):
+            prefixes = [b""]
+        if prefixes:
+            self._broadcasts.check(known, prefixes)
         if client is None:
             client = TrackedClient(connection, self._table, self._register, self._scripts)
             connection.session.is_tracking = True
@@ -130,12 +139,7 @@ class Tracking:
         client.modes = modes
         self._targets.add(client)
         client.is_redirect_broken = False
-        if modes.broadcasts:
-            for prefix in prefixes or [b""] * (not client.prefixes):
-                watch = KeyWatch(connection.mailbox, 0, prefix, is_prefix=True, previous=False)
-                client.prefixes.append(prefix)
-                self._prefixes.add(watch)
-                self._broadcasts[watch] = client
+        self._broadcasts.add(client, prefixes)
         self._starting.append((client, completion))
         self._wake()
 
@@ -145,14 +149,12 @@ class Tracking:
         if client is None:
             return
         self._targets.remove(client)
+        self._broadcasts.remove(client)
         client.leave()
         self._is_sweep_due = True
         connection.session.is_tracking = False
         connection.set_hook(HookOrder.TRACKING, None)
         self._used()
-        for watch in [watch for watch, other in self._broadcasts.items() if other is client]:
-            self._prefixes.remove(watch)
-            del self._broadcasts[watch]
 
     # ------------------------------------------------------------ keys
 
@@ -221,11 +223,7 @@ class Tracking:
         key = change[2]
         if key in self._readers:
             self._invalidate_readers(key)
-        if self._broadcasts:
-            for watch in self._prefixes.matching(client_name(key)):
-                client = self._broadcasts[watch]
-                if client.has_selected(key):
-                    self._invalidate(client, key)
+        self._broadcasts.changed(key)
 
     def _invalidate_readers(self, key: bytes) -> None:
         readers = self._readers[key]
@@ -258,6 +256,9 @@ class Tracking:
 
     def turn(self) -> None:
         """Send a bounded number of invalidations, and complete pending CLIENT TRACKING ON."""
+        for client, invalidation in self._broadcasts.take():
+            client.note_some(invalidation)
+            self._due[client] = None
         late, self._late = self._late, []
         for mark, client in late:
             if client.has_ended:
@@ -307,24 +308,3 @@ class Tracking:
             return True
         staleness_ms = replica.reads.staleness_ms()
         return staleness_ms is None or staleness_ms > self._behind_ms
-
-
-def check_prefixes(client: TrackedClient | None, prefixes: list[bytes]) -> None:
-    """Reject overlapping BCAST prefixes, as Redis does.
-
-    Raises:
-        CommandError: One prefix starts with another.
-    """
-    known = client.prefixes if client is not None else []
-    for position, prefix in enumerate(prefixes):
-        pairs = [("an existing", other) for other in known]
-        pairs += [("another provided", other) for other in prefixes[position + 1 :]]
-        for what, other in pairs:
-            if prefix.startswith(other) or other.startswith(prefix):
-                first, second = (
-                    text.decode("utf-8", "surrogateescape") for text in (prefix, other)
-                )
-                raise CommandError(
-                    f"ERR Prefix '{first}' overlaps with {what} prefix '{second}'. "
-                    "Prefixes for a single client must not overlap."
-                )

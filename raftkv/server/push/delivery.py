@@ -48,6 +48,7 @@ class PushDelivery:
             context.table,
             replica,
             self.targets,
+            memory_budget,
             behind_ms=context.config.timing.election_timeout_ms[1],
             wake=context.flush_queue.flush_soon,
             used=self._route_changes,

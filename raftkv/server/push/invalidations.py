@@ -36,11 +36,11 @@ class Invalidation:
 
     def include(self, other: Invalidation) -> None:
         """Merge another invalidation into this one."""
-        if other.keys is None:
-            self.keys = None
-        else:
-            for key in other.keys:
-                self.add(key)
+        if self.keys is not None and other.keys is not None:
+            self.keys |= other.keys
+            if len(self.keys) <= KEYS_MAX:
+                return
+        self.keys = None
 
     def encoded(self, protocol: int, /) -> bytes:
         """Encode as a RESP3 push, or for RESP2 as a message on Redis' invalidation channel."""

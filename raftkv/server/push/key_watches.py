@@ -26,7 +26,7 @@ from typing import Final
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.history.history import Change, CompactedError, History, revision_of
 from raftkv.server.push import watch_messages
-from raftkv.server.push.watch_index import KeyWatch, Watcher, WatchIndex
+from raftkv.server.push.watch_index import KeyWatch, Watcher, Watches, WatchIndex
 from raftkv.server.push.watched_strings import Rebuilding, WatchedStrings, lacks_string
 
 # Limit: changes examined per call of `WatchHub.turn`; this takes about 1 ms.
@@ -210,30 +210,39 @@ class WatchHub:
             self._jump(history)
             return 1
         listener = self._on_change
+        # For groups of watches that all start in the future, the last revision that none wants.
+        idle_until: dict[int, int] = {}
         for revision, changes in _revisions(history, self.position, limit):
             count += len(changes)
-            found: dict[KeyWatch, list[Change]] = {}
-            for change in changes:
-                if listener is not None:
+            if listener is not None:
+                for change in changes:
                     listener(change)
-                self._find(change, revision, found)
+            found = self._find(changes) if self._live else None
             if found:
                 bodies = watch_messages.EventCache()
-                for watch, matching in found.items():
-                    # Delivery to an earlier watch may have ended this one.
-                    if watch.is_live:
-                        self._deliver(watch, revision, matching, bodies)
+                for group, (watches, matching) in found.items():
+                    if revision <= idle_until.get(group, 0):
+                        continue
+                    due = [watch for watch in watches if watch.position < revision]
+                    if watches and not due:
+                        idle_until[group] = min(watch.position for watch in watches)
+                    for watch in due:
+                        # Delivery to an earlier watch may have ended this one.
+                        if watch.is_live:
+                            self._deliver(watch, revision, matching, bodies)
             self.position = revision
         if count < limit:
             # The newest revisions may have changed nothing.
             self.position = history.revision
         return count
 
-    def _find(self, change: Change, revision: int, found: dict[KeyWatch, list[Change]]) -> None:
-        """Add a change to `found` for each watch that it matches."""
-        for watch in self._live.matching(change[2]):
-            if watch.position < revision and watch.matches(change[2]):
-                found.setdefault(watch, []).append(change)
+    def _find(self, changes: list[Change]) -> dict[int, tuple[Watches, list[Change]]]:
+        """Return the changes that each group of watches covers, by the identity of the group."""
+        found: dict[int, tuple[Watches, list[Change]]] = {}
+        for change in changes:
+            for watches in self._live.matching(change[2]):
+                found.setdefault(id(watches), (watches, []))[1].append(change)
+        return found
 
     def _deliver(
         self,

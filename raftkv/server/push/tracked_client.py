@@ -6,7 +6,7 @@ holds the CLIENT TRACKING modes. The table of registered keys is in `client_trac
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Final, NamedTuple, Protocol
 
 from raftkv.errors import CommandError
@@ -96,7 +96,7 @@ class TrackedClient:
         """
         self.connection = connection
         self.modes = Modes()
-        self.prefixes: list[bytes] = []
+        self.prefixes: tuple[bytes, ...] = ()
         self._database_prefixes = {prefix_of(connection.session.database)}
         self.caching = False
         self.has_read = True
@@ -119,10 +119,6 @@ class TrackedClient:
             elif (database := database_chosen_by(args)) is not None:
                 self._database_prefixes.add(prefix_of(database))
         return requests
-
-    def has_selected(self, key: bytes) -> bool:
-        """Whether the client has selected the key's database since BCAST was enabled."""
-        return prefix_in(key) in self._database_prefixes
 
     def _see(self, args: Request) -> None:
         name = args[0].lower()
@@ -185,6 +181,27 @@ class TrackedClient:
         acl_checker = self.connection.session.acl_checker
         if acl_checker is None or acl_checker.may_read(key):
             self._due.add(client_name(key))
+
+    @property
+    def view(self) -> Hashable:
+        """Equal for clients that get the same result from `invalidation_of`."""
+        return self.connection.session.acl_checker, frozenset(self._database_prefixes)
+
+    def invalidation_of(self, keys: list[bytes]) -> Invalidation:
+        """Return what a broadcast tells this client about changed keys."""
+        acl_checker, due = self.connection.session.acl_checker, Invalidation()
+        for key in keys:
+            if prefix_in(key) in self._database_prefixes and (
+                acl_checker is None or acl_checker.may_read(key)
+            ):
+                due.add(client_name(key))
+                if due.keys is None:
+                    break
+        return due
+
+    def note_some(self, invalidation: Invalidation) -> None:
+        """Add keys that the user may read to the next invalidation."""
+        self._due.include(invalidation)
 
     def note_all(self) -> None:
         """Make the next invalidation cover all keys."""

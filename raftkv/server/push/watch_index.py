@@ -1,15 +1,15 @@
 """Watches, and the index that finds those matching a changed key.
 
-`WatchIndex` needs one dict lookup for exact keys, and one per distinct prefix length up to the
-key's length. Unrelated watches therefore cost a change almost nothing, however many there are.
+`WatchIndex` needs one dict lookup for exact keys, and one walk along the key for prefixes.
+Unrelated watches therefore cost a change almost nothing, however many there are.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Protocol
 
 from raftkv.kv.catalog.databases import database_of, prefix_in
+from raftkv.server.push.prefix_tree import PrefixTree
 
 
 class Watcher(Protocol):
@@ -99,17 +99,16 @@ class KeyWatch:
         return key.startswith(self.key) and len(self.key) >= len(prefix_in(key))
 
 
-_Watches = dict[KeyWatch, None]
+# The watches on one key, or on one prefix.
+Watches = dict[KeyWatch, None]
 
 
 class WatchIndex:
     """Watches indexed by key or prefix; truthy while not empty."""
 
     def __init__(self) -> None:
-        self._keys: dict[bytes, _Watches] = {}
-        # Prefix length -> prefix -> watches; and the sorted lengths.
-        self._prefixes: dict[int, dict[bytes, _Watches]] = {}
-        self._lengths: list[int] = []
+        self._keys: dict[bytes, Watches] = {}
+        self._prefixes: PrefixTree[KeyWatch] = PrefixTree()
         self._count = 0
 
     def __len__(self) -> int:
@@ -118,38 +117,26 @@ class WatchIndex:
     def add(self, watch: KeyWatch) -> None:
         """Add a watch that is not in the index yet."""
         self._count += 1
-        group = self._keys
         if watch.is_prefix:
-            length = len(watch.key)
-            if length not in self._prefixes:
-                self._prefixes[length] = {}
-                self._lengths = sorted(self._prefixes)
-            group = self._prefixes[length]
-        group.setdefault(watch.key, {})[watch] = None
+            self._prefixes.add(watch.key, watch)
+        else:
+            self._keys.setdefault(watch.key, {})[watch] = None
 
     def remove(self, watch: KeyWatch) -> None:
         """Remove a watch that is in the index."""
         self._count -= 1
-        length = len(watch.key)
-        group = self._prefixes[length] if watch.is_prefix else self._keys
-        watches = group[watch.key]
+        if watch.is_prefix:
+            self._prefixes.remove(watch.key, watch)
+            return
+        watches = self._keys[watch.key]
         del watches[watch]
         if not watches:
-            del group[watch.key]
-            if watch.is_prefix and not group:
-                del self._prefixes[length]
-                self._lengths = sorted(self._prefixes)
+            del self._keys[watch.key]
 
-    def matching(self, key: bytes) -> Iterator[KeyWatch]:
-        """Yield the watches on a key and its prefixes; the index must not change meanwhile."""
-        yield from self._keys.get(key, ())
-        for length in self._lengths:
-            if length > len(key):
-                break
-            yield from self._prefixes[length].get(key[:length], ())
+    def matching(self, key: bytes) -> list[Watches]:
+        """Return the watches that cover a key: those on the key, and those on each prefix."""
+        groups = self._prefixes.matching(key, len(prefix_in(key)))
+        return [self._keys[key], *groups] if key in self._keys else groups
 
     def all(self) -> list[KeyWatch]:
-        groups = [*self._keys.values()]
-        for prefixes in self._prefixes.values():
-            groups += prefixes.values()
-        return [watch for group in groups for watch in group]
+        return [*(watch for watches in self._keys.values() for watch in watches), *self._prefixes]

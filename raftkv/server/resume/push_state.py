@@ -63,7 +63,7 @@ class Obstacle(enum.Enum):
     DENIED = "it may no longer subscribe to its channels or track its keys"
     MISSED = "the messages that it has missed are not kept, or durable-pubsub was off"
     OVERLOOKED = "PUBSUB has counted the subscribers without it"
-    NO_ROOM = "its subscriptions or its missed messages exceed a limit"
+    NO_ROOM = "its subscriptions, prefixes or missed messages exceed a limit"
     UNSUPPORTED = "its gateway runs a release that cannot resume tracking with REDIRECT"
 
 
@@ -116,7 +116,7 @@ class PushState:
         options = Options(connection.number, session.wants_notices)
         if (tracked := self._services.tracking.of(connection)) is not None:
             options.tracking, options.caching = tracked.modes, tracked.caching
-            options.prefixes = tuple(tracked.prefixes)
+            options.prefixes = tracked.prefixes
         self._known_role = (session.is_redirect_target, session.is_pinned_target)
         options.is_redirect_target = session.is_redirect_target and not session.is_pinned_target
         flags = self._flags_for(options.tracking)
@@ -213,9 +213,12 @@ class PushState:
         """Restore a client that has its login again, and queue the messages that it has missed."""
         connection, tracking = self._connection, self._services.tracking
         options = self._options
-        if options is not None:
-            self._restore_options(options)
         names, self._names, self.held_bytes = self._names, [[] for _ in KINDS], 0
+        try:
+            if options is not None:
+                self._restore_options(options)
+        except CommandError:
+            return Obstacle.NO_ROOM
         was_counted = self._push.absent.release(connection.number)
         if any(names):
             self._push.events.catch_up()
