@@ -154,13 +154,13 @@ class LocalCluster:
     def resuming_url(self) -> str:
         """Like `url`, but connections survive a failover, and each request is executed once.
 
-        Subscribers miss no message. The first use starts a `raftkv gateway --resume`.
+        Subscribers miss no message. The first use starts a `raftkv gateway`.
         """
         with self._starting:
             if not self._resuming_address:
                 if self._running is not None and os.getpid() != self._owner_pid:
                     raise LocalClusterError("read `resuming_url` once before the process forks")
-                self._resuming = self._resuming or self._spawn_gateway("resuming", "--resume")
+                self._resuming = self._resuming or self._spawn_gateway("resuming", resume=True)
                 self._resuming_address = self._await_resuming(self._resuming)
         return self._url_of(self._resuming_address)
 
@@ -283,7 +283,7 @@ class LocalCluster:
                 lab.clients, deadline_s=_REQUEST_S_MAX, exactly_once=False, password=self._password
             )
         )
-        gateway = self._spawn_gateway("gateway") if self._count > 1 else None
+        gateway = self._spawn_gateway("gateway", resume=False) if self._count > 1 else None
         self._start_empty_nodes()
         self._pristine = self._wait_for("the nodes did not serve requests", self._try_to_inspect)
         if gateway is not None:
@@ -304,10 +304,11 @@ class LocalCluster:
             )
         return False
 
-    def _spawn_gateway(self, name: str, *options: str) -> GatewayProcess:
+    def _spawn_gateway(self, name: str, *, resume: bool) -> GatewayProcess:
         lab = self._lab
         # The resuming one must find its port free again after a reset. There is no page here.
-        listen = f"{LOCAL_HOST}:{lab.page_port if options else 0}"
+        listen = f"{LOCAL_HOST}:{lab.page_port if resume else 0}"
+        options = () if resume else ("--no-resume",)
         gateway = GatewayProcess(
             name, lab.directory, ["--nodes", ",".join(lab.clients), "--listen", listen, *options]
         )

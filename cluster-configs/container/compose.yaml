@@ -75,7 +75,7 @@ services:
   # node's, so the health check is the same.
   gateway:
     <<: *node
-    command: [gateway, --resume, --listen, "0.0.0.0:7379", --metrics, "127.0.0.1:7201"]
+    command: [gateway, --listen, "0.0.0.0:7379", --metrics, "127.0.0.1:7201"]
     ports: ["127.0.0.1:7379:7379"]
     volumes: ["config:/etc/raftkv:ro"]
 

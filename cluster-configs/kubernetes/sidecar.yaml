@@ -22,7 +22,7 @@ spec:
         - name: gateway
           image: raftkv:local
           restartPolicy: Always
-          command: [raftkv, gateway, --resume, --listen, "127.0.0.1:6379", --metrics, "0.0.0.0:7279"]
+          command: [raftkv, gateway, --listen, "127.0.0.1:6379", --metrics, "0.0.0.0:7279"]
           env:
             - name: NAMESPACE
               valueFrom:

@@ -15,6 +15,7 @@ from raftkv.client.cluster_check import WrongClusterError
 from raftkv.client.protocol import unreachable
 from raftkv.errors import ProtocolError
 from raftkv.gateway.probe import Probe
+from raftkv.gateway.resume.leader_watch import MAY_NOT_RESUME
 
 _ANSWER_S: Final = 5.0
 # A node gives these errors only if it is sure of its users.
@@ -53,4 +54,4 @@ async def _refusal(probe: Probe, *, resume: bool) -> str:
         return refusal
     # A follower checks the permission too, before it says that it does not lead.
     (reply,) = await probe.exchange([(b"RAFT", b"GATEWAY", b"INFO")])
-    return str(reply) if str(reply).startswith(_REFUSALS) else ""
+    return f"{reply}; {MAY_NOT_RESUME}" if str(reply).startswith(_REFUSALS) else ""

@@ -55,23 +55,26 @@ def caller_has_leader(environment: Mapping[str, str]) -> bool | None:
     return {"0": False, "1": True}.get(environment.get(_LEADER_VARIABLE, ""))
 
 
-async def obstacle_to_exec(reaches_leader: Callable[[], Awaitable[bool]]) -> str:
-    """Try the installed program with this one's options and files; return why it fails, or "".
+async def obstacle_to_exec(
+    options: Sequence[str], reaches_leader: Callable[[], Awaitable[bool]]
+) -> str:
+    """Try the installed program with this one's files; return why it fails, or "".
 
-    It must be able to log in, unless this process reaches no leader either.
+    It gets `options` after those of this process. It must be able to log in, unless this process
+    reaches no leader either.
     """
     if await reaches_leader():
-        obstacle = await _try_program(has_leader=True)
+        obstacle = await _try_program(options, has_leader=True)
         if not obstacle or await reaches_leader():
             return obstacle
-    return await _try_program(has_leader=False)
+    return await _try_program(options, has_leader=False)
 
 
-async def _try_program(*, has_leader: bool) -> str:
+async def _try_program(options: Sequence[str], *, has_leader: bool) -> str:
     try:
         # Unlike uvloop, this passes on no descriptors.
         trial = subprocess.Popen(  # noqa: ASYNC220
-            [*_own_command(), CHECK_OPTION, str(VERSION)], text=True, errors="replace",
+            [*_own_command(), *options, CHECK_OPTION, str(VERSION)], text=True, errors="replace",
             env=os.environ | {_LEADER_VARIABLE: str(int(has_leader))},
             stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE,
         )  # fmt: skip
@@ -93,9 +96,10 @@ async def _try_program(*, has_leader: bool) -> str:
 
 
 def exec_again(
-    listening: Sequence[socket.socket], parcel: socket.socket | None, *, owns_sockets: bool
-) -> NoReturn:
-    """Replace this process by the installed program.
+    options: Sequence[str], listening: Sequence[socket.socket], parcel: socket.socket | None,
+    *, owns_sockets: bool,
+) -> NoReturn:  # fmt: skip
+    """Replace this process by the installed program, which gets `options` in addition.
 
     Raises:
         OSError: That cannot be executed. The process must exit: its descriptors are overwritten.
@@ -109,7 +113,7 @@ def exec_again(
         "LISTEN_FDS": str(len(sockets)),
         "LISTEN_FDNAMES": ":".join(names[: len(sockets)]),
     }
-    command = _own_command()
+    command = [*_own_command(), *options]
     # They would end the next program before it has its handlers; see `accept_signals`.
     signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGHUP, signal.SIGUSR2))
     above = FIRST_DESCRIPTOR + len(sockets)

@@ -1,8 +1,8 @@
-"""The gateway: accepts connections and relays each to one node, preferably the leader.
+"""The gateway: accepts connections, and hands them to the package `resume` or relays them.
 
-By default it keeps no state and parses no request, so logins and TLS pass through. A connection
-closes with its node: on another it would lack its login, database and watched keys. With `resume`,
-connections are handed to the package of that name instead.
+A plain gateway relays each connection to one node, preferably the leader. It keeps no state and
+parses no request, so logins and TLS pass through. A connection closes with its node: on another it
+would lack its login, database and watched keys.
 """
 
 from __future__ import annotations

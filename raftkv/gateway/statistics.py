@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 RELAY_REASONS: Final = {
-    "plain": "the gateway runs without `--resume`",
+    "plain": "the gateway runs with `--no-resume`",
     "command": "the client sent a command that cannot be resumed, such as `MONITOR`",
     "old_leader": "the leader runs a release before 0.4.0",
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that LangGraph behind `raftkv gateway --resume` does not notice failovers.
+"""Checks that LangGraph behind `raftkv gateway` does not notice failovers.
 
     python tests/chaos/agents.py --faults 10 --seed 1
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks Celery, counters and client-side caches behind `raftkv gateway --resume`.
+"""Checks Celery, counters and client-side caches behind `raftkv gateway`.
 
     python tests/chaos/default_clients.py --faults 10 --seed 5900000
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that the clients of `raftkv gateway --resume` notice no restart of the gateway.
+"""Checks that the clients of `raftkv gateway` notice no restart of the gateway.
 
     python tests/chaos/gateway_restarts.py --restarts 20 --failovers 5 --kills 10 [--systemd]
 

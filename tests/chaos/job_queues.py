@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that job queues behind `raftkv gateway --resume` run every job exactly once.
+"""Checks that job queues behind `raftkv gateway` run every job exactly once.
 
     python tests/chaos/job_queues.py --kills 5 --seed 1 [--only sidekiq rq bullmq]
 

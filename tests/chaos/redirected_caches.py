@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that tracking with REDIRECT keeps caches fresh behind `raftkv gateway --resume`.
+"""Checks that tracking with REDIRECT keeps caches fresh behind `raftkv gateway`.
 
     python tests/chaos/redirected_caches.py --faults 10 --restarts 2 --seed 5900000
 

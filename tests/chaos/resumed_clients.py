@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that Redis clients behind `raftkv gateway --resume` do not notice failovers.
+"""Checks that Redis clients behind `raftkv gateway` do not notice failovers.
 
     python tests/chaos/resumed_clients.py --faults 30 --seed 1
 

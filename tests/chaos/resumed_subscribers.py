@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that subscribers behind `raftkv gateway --resume` miss no message in a failover.
+"""Checks that subscribers behind `raftkv gateway` miss no message in a failover.
 
     python tests/chaos/resumed_subscribers.py --faults 30 --seed 5900000
 

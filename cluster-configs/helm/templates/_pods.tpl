@@ -221,7 +221,7 @@ spec:
         - name: raftkv-gateway{{ $suffix }}
           {{- include "raftkv.image" . | nindent 10 }}
           restartPolicy: Always
-          args: [gateway, --resume, --listen, "127.0.0.1:{{ $port }}", --metrics, "*:{{ $metrics }}"]
+          args: [gateway, --listen, "127.0.0.1:{{ $port }}", --metrics, "*:{{ $metrics }}"]
           securityContext:
             runAsNonRoot: true
             {{- with dig "runAsUser" "" (include "raftkv.podIds" . | fromYaml) }}

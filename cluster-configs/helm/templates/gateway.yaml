@@ -23,7 +23,6 @@ spec:
           {{- include "raftkv.container" . | nindent 10 }}
           args:
             - gateway
-            - --resume
             - --listen=*:6379
             - --metrics=*:7279
             {{- if .Values.tls.enabled }}

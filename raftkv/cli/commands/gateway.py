@@ -69,23 +69,21 @@ class _Formatter(logging.Formatter):
     "systemd take its place.",
 )  # fmt: skip
 @click.option(
-    "--resume", is_flag=True,
-    help="Keep connections open through a failover, and execute each request once.",
+    "--resume/--no-resume", default=True,
+    help="Keep connections open through a failover, and execute each request once (the default), "
+    "or only relay bytes.",
 )  # fmt: skip
-@click.option(
-    "--listen-cert", metavar="FILE", help="With --resume: serve TLS with this certificate."
-)
+@click.option("--listen-cert", metavar="FILE", help="Serve TLS with this certificate.")
 @click.option("--listen-key", metavar="FILE", help="Private key for --listen-cert.")
 @click.option("--listen-ca", metavar="FILE", help="Require client certificates from these CAs.")
 @click.option(
     "--read-ahead", metavar="SIZE",
-    help="With --resume: keep this much of a pipeline whose client reads no replies until it has "
-    "sent all (256mb).",
+    help="Keep this much of a pipeline whose client reads no replies until it has sent all "
+    "(256mb).",
 )  # fmt: skip
 @click.option(
     "--tls-curve", metavar="NAME",
-    help="With --resume: the key exchange with the nodes, such as X25519, in place of OpenSSL's "
-    "choice.",
+    help="The key exchange with the nodes, such as X25519, in place of OpenSSL's choice.",
 )  # fmt: skip
 @click.option("--metrics", metavar="HOST:PORT", help="Serve /metrics, /livez and /readyz here.")
 @click.option(
@@ -104,21 +102,21 @@ def gateway(
     Run it on the application's machine. The login and TLS options are the gateway's own: clients
     log in themselves.
 
-    With --resume, a connection continues on the next leader, and a request waits up to --deadline
-    (then 30 s by default) for one. TLS ends at the gateway.
+    A connection continues on the next leader, and a request waits up to --deadline (here 30 s by
+    default) for one. TLS ends at the gateway.
 
-    Without it, each connection is relayed to one node, preferably the leader, and closes with that
-    node. A new connection waits up to --deadline for a node. TLS passes through. The nodes need
-    writes.on_follower = "proxy".
+    With --no-resume, each connection is relayed to one node, preferably the leader, and closes with
+    that node, so a failover can lose a popped job or repeat a write. A new connection waits up to
+    --deadline (10 s) for a node. TLS passes through. The nodes need writes.on_follower = "proxy".
 
-    SIGUSR2 restarts it in place, as the release that is installed by then. With --resume on Linux,
-    connections without TLS stay open.
+    SIGUSR2 restarts the gateway in place, as the release that is installed by then. On Linux, a
+    resuming gateway keeps its connections without TLS open.
     """
     try:
         tls = target.tls()
         if tls_curve is not None:
             if not (resume and tls):
-                raise click.UsageError("--tls-curve needs --resume, and TLS to the nodes.")
+                raise click.UsageError("--tls-curve needs resuming, and TLS to the nodes.")
             tls = tls.with_curve(tls_curve)
         certificate = _certificate(listen_cert, listen_key, listen_ca, resume=resume)
         sockets, parcels, are_own = passed_sockets(os.environ)
@@ -128,7 +126,7 @@ def gateway(
             login=target.login(),
             tls=tls,
             cluster_id=target.cluster_id,
-            hold_s=None if resume and not _has_deadline() else target.deadline_s,
+            hold_s=None if resume and not _is_given("deadline") else target.deadline_s,
             # Each client takes two descriptors.
             clients_max=min(CLIENTS_MAX_DEFAULT, clients_possible() // 2),
             resume=resume,
@@ -139,11 +137,19 @@ def gateway(
         )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
+    names_mode = _is_given("resume")
+    if state_version is not None and tls and not names_mode:
+        # Only release 0.7.0 checks without the option, and it meant a plain gateway by that.
+        raise click.UsageError(
+            "the gateway would now resume, and no longer pass its clients' TLS through. Start it "
+            "anew with --no-resume, or with --resume and either --listen-cert or plain clients."
+        )
     if resume and tls and not certificate and server.is_exposed:
         listen = ", ".join(map(address_of, sockets)) or listen
         raise click.UsageError(
             f"The nodes use TLS, but clients would send passwords and data to {listen} in plain "
-            "text. Give --listen-cert and --listen-key, or listen on loopback or a Unix socket."
+            "text. Give --listen-cert and --listen-key, listen on loopback or a Unix socket, or "
+            "pass the clients' TLS through with --no-resume."
         )
     if metrics is not None:
         try:
@@ -159,7 +165,11 @@ def gateway(
         _check_restart(server, state_version, metrics)
         return
     password = PasswordFile(target.password_file, server) if target.password_file else None
-    service = _GatewayService(server, certificate, password, resume=resume, as_json=target.json)
+    service = _GatewayService(
+        server, certificate, password, resume=resume, as_json=target.json,
+        # The next program may be a release with another default.
+        next_options=() if names_mode else ("--resume",),
+    )  # fmt: skip
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(service.run(metrics, parcels))
 
@@ -197,18 +207,18 @@ def _inherited(parcels: list[socket.socket]) -> handover.Handover:
     return found[0] if found else handover.Handover()
 
 
-def _has_deadline() -> bool:
-    """Whether --deadline was given, before or after the subcommand."""
+def _is_given(option: str) -> bool:
+    """Whether an option was given, before or after the subcommand."""
     context = click.get_current_context()
-    is_default = context.get_parameter_source("deadline") is click.core.ParameterSource.DEFAULT
-    return not is_default or "deadline" in (context.find_root().obj or {})
+    is_default = context.get_parameter_source(option) is click.core.ParameterSource.DEFAULT
+    return not is_default or option in (context.find_root().obj or {})
 
 
 def _read_ahead_bytes(text: str | None, *, resume: bool) -> int:
     if text is None:
         return READ_AHEAD_BYTES_MAX
     if not resume:
-        raise click.UsageError("--read-ahead needs --resume; without it, the nodes' limit applies.")
+        raise click.UsageError("--no-resume takes no --read-ahead; the nodes' limit applies.")
     from raftkv.config.units import parse_quantity
 
     with contextlib.suppress(ValueError):
@@ -236,7 +246,7 @@ def _certificate(
     if not given:
         return None
     if not resume:
-        raise click.UsageError(f"{given[0]} needs --resume; without it, TLS passes through.")
+        raise click.UsageError(f"--no-resume takes no {given[0]}; TLS passes through.")
     for name in given:
         # An unset shell variable must not turn a check off.
         if not options[name]:
@@ -254,7 +264,7 @@ class _GatewayService:
 
     def __init__(
         self, server: Gateway, certificate: ListenerTls | None, password: PasswordFile | None,
-        *, resume: bool, as_json: bool,
+        *, resume: bool, as_json: bool, next_options: tuple[str, ...],
     ) -> None:  # fmt: skip
         self._server = server
         self._certificate = certificate
@@ -266,6 +276,7 @@ class _GatewayService:
         self._resume = resume
         self._can_keep_clients = resume and certificate is None and handover.IS_SUPPORTED
         self._as_json = as_json
+        self._next_options = next_options
 
     async def run(self, metrics: str | None, parcels: list[socket.socket]) -> None:
         server, loop, stop = self._server, asyncio.get_running_loop(), asyncio.Event()
@@ -321,7 +332,9 @@ class _GatewayService:
                 self._store(parcel)
                 return
             try:
-                restart.exec_again(listening, parcel, owns_sockets=server.owns_sockets)
+                restart.exec_again(
+                    self._next_options, listening, parcel, owns_sockets=server.owns_sockets
+                )
             except OSError as error:
                 _log.error("the restart has failed: %s", error)
                 os._exit(terminal.EXIT_FAILED)
@@ -331,7 +344,8 @@ class _GatewayService:
         while True:
             await self._exec_is_wanted.wait()
             self._exec_is_wanted.clear()
-            if obstacle := await restart.obstacle_to_exec(self._server.reaches_leader):
+            reaches_leader = self._server.reaches_leader
+            if obstacle := await restart.obstacle_to_exec(self._next_options, reaches_leader):
                 _log.error("not restarting, because the installed program fails: %s", obstacle)
             elif self._password and (refusal := await self._password.reload()):
                 _log.error("not restarting, because of the changed password file: %s", refusal)

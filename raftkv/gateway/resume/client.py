@@ -51,6 +51,12 @@ _OVERDUE_S: Final = 2.0
 # A search that waits for its index is sent again after this share of its wait, up to a limit.
 _PAUSE_SHARE: Final = 0.1
 _PAUSE_S_MAX: Final = 0.5
+# How a TLS handshake begins, and no request.
+_TLS_HELLO: Final = b"\x16\x03"
+_NO_TLS: Final = (
+    "ERR this port of the gateway has no TLS: give it --listen-cert and --listen-key, or pass TLS "
+    "through to the nodes with --no-resume"
+)
 
 
 class ClientHost(Protocol):
@@ -117,6 +123,7 @@ class ResumedClient(asyncio.Protocol):
         self._inherited_cluster_id: str | None = None
         self._is_unblocking = False  # see `leave`
         self._inherited_output: list[bytes] | None = None
+        self._has_sent_nothing = saved is None
         if saved is not None:
             self._conversation.take_over(saved.conversation)
             self._inherited_cluster_id, self._notices = saved.cluster_id, Notices(saved.notices)
@@ -167,6 +174,11 @@ class ResumedClient(asyncio.Protocol):
             self.start_link()
 
     def data_received(self, data: bytes) -> None:
+        if self._has_sent_nothing:
+            self._has_sent_nothing = False
+            if data.startswith(_TLS_HELLO):
+                self.close("refused", _NO_TLS)
+                return
         queue = self._conversation.queue
         must_wait = self._awaits_node or self._state is not SERVING or not self._socket.is_writable
         if self._link is None or self.is_relayed or must_wait:

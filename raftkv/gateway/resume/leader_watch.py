@@ -25,6 +25,7 @@ from raftkv.gateway.routing import ProbeAnswer
 from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX, COUNTS_PROTOCOL, FIRST_PROTOCOL
 
 UPGRADE_FIRST: Final = "the cluster's version is below 5: upgrade every node to 0.4.0 or later"
+MAY_NOT_RESUME: Final = "its user must be allowed +raft|gateway, or it must run with --no-resume"
 _HEARTBEAT_S: Final = 1.0
 _RETRY_S: Final = 0.02
 
@@ -284,7 +285,7 @@ def _leader_in(reply: Any, node: WatchedNode, report: ProbeAnswer) -> Leader:
     if "unknown subcommand" in str(reply):
         return Leader(node, report.endpoint, report.cluster_id)
     if str(reply).startswith(("NOAUTH", "NOPERM")) and not report.is_leaderless:
-        refusal = f"its user must be allowed +raft|gateway ({report.refusal or reply})"
+        refusal = f"{MAY_NOT_RESUME} ({report.refusal or reply})"
         if report.refusal.startswith("WRONGPASS"):
             refusal = f"its login is refused ({report.refusal})"
         elif report.predates_sessions:

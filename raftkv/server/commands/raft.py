@@ -72,7 +72,7 @@ BUSY
 KILL <id>
     Stop one of them, unless it is in the log. Used by `raftkv busy --stop`.
 GATEWAY INFO|CONNECT|OPEN|RENEW|CLOSE|RESTORED|AWAIT|SPARE|SETUP|TRUNK [<arg> ...]
-    Serve the clients of a resuming gateway. Used by `raftkv gateway --resume`.
+    Serve the clients of a resuming gateway. Used by `raftkv gateway`.
 ON <id>|@leader|* <command> [<arg> ...]
     Run an administrative command, such as CLIENT LIST, on another member or on all.
 BACKUP BEGIN [KEEPLOG] | READ <index> <offset> | LOG <index>

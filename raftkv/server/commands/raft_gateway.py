@@ -1,4 +1,4 @@
-"""RAFT GATEWAY: the requests of `raftkv gateway --resume`; see docs/internals/gateway.md."""
+"""RAFT GATEWAY: the requests of `raftkv gateway`; see docs/internals/gateway.md."""
 
 from __future__ import annotations
 

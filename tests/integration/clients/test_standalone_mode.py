@@ -34,7 +34,7 @@ def test_the_commands_reach_every_node(cluster, tmp_path):
 
 def test_the_client_and_the_commands_stay_with_a_resuming_gateway(cluster, tmp_path):
     nodes = ",".join(cluster.addresses)
-    arguments = ["--json", "gateway", "--resume", "--nodes", nodes, "--listen", "127.0.0.1:0"]
+    arguments = ["--json", "gateway", "--nodes", nodes, "--listen", "127.0.0.1:0"]
     with running_raftkv(*arguments, stdout=subprocess.PIPE) as gateway:
         address = json.loads(gateway.stdout.readline())["url"].removeprefix("redis://")
         with Client(address) as client:

@@ -182,8 +182,8 @@ def site(tmp_path_factory) -> Iterator[Site]:
             node.module = census.MODULE
         cluster.start_upgraded()
         site = Site(cluster, tls.client_context(certificates))
-        site.start_gateway(stack, "gateway")
-        site.start_gateway(stack, "resume", "--resume")
+        site.start_gateway(stack, "gateway", "--no-resume")
+        site.start_gateway(stack, "resume")
         for node, admin in site.admins.items():
             stack.enter_context(admin)
             assert node.http("/livez")[0] == 200

@@ -27,7 +27,8 @@ from tests.support.free_ports import free_port
 def test_the_gateway_starts_before_the_nodes_warns_of_redirects_and_stops_cleanly(tmp_path):
     path = tmp_path / "s"
     with RealCluster(tmp_path, size=1, overrides=["writes.on_follower=redirect"]) as cluster:
-        arguments = ["--json", "gateway", "--nodes", cluster.addresses[0], "--listen", str(path)]
+        arguments = ["--json", "gateway", "--no-resume"]
+        arguments += ["--nodes", cluster.addresses[0], "--listen", str(path)]
         with running_raftkv(*arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as gateway:
             url = json.loads(gateway.stdout.readline())["url"]
             cluster.start()
@@ -57,19 +58,19 @@ def test_a_port_in_use_gives_exit_code_4(tmp_path, options):
     [
         (["--listen", "gateway.sock"], "host:port or a path with a slash, got 'gateway.sock'"),
         (["--listen", "127.0.0.1:0", "--cacert", "missing.pem"], "missing.pem: No such file"),
-        (["--listen-cert", "c", "--listen-key", "k"], "--listen-cert needs --resume"),
-        (["--resume", "--listen-cert", "c"], "--listen-cert needs --listen-key"),
-        (["--resume", "--listen-ca", "c"], "--listen-ca needs --listen-cert and --listen-key"),
-        (["--read-ahead", "1mb"], "--read-ahead needs --resume"),
-        (["--resume", "--read-ahead", "much"], "--read-ahead must be a size"),
-        (["--resume", "--listen-ca", ""], "--listen-ca must name a file"),
+        (["--no-resume", "--listen-cert", "c"], "--no-resume takes no --listen-cert"),
+        (["--listen-cert", "c"], "--listen-cert needs --listen-key"),
+        (["--listen-ca", "c"], "--listen-ca needs --listen-cert and --listen-key"),
+        (["--no-resume", "--read-ahead", "1mb"], "--no-resume takes no --read-ahead"),
+        (["--read-ahead", "much"], "--read-ahead must be a size"),
+        (["--listen-ca", ""], "--listen-ca must name a file"),
         (
-            ["--resume", "--listen-cert", "c", "--listen-key", "k"],
+            ["--listen-cert", "c", "--listen-key", "k"],
             "--listen-cert: c cannot be read",
         ),
-        (["--resume", "--tls", "--listen", "0.0.0.0:0"], "to 0.0.0.0:0 in plain text"),
-        (["--resume", "--tls-curve", "X25519"], "--tls-curve needs --resume, and TLS"),
-        (["--resume", "--tls", "--tls-curve", "round"], "OpenSSL has no curve 'round'"),
+        (["--tls", "--listen", "0.0.0.0:0"], "to 0.0.0.0:0 in plain text"),
+        (["--tls-curve", "X25519"], "--tls-curve needs resuming, and TLS"),
+        (["--tls", "--tls-curve", "round"], "OpenSSL has no curve 'round'"),
         (["--metrics", "7279"], "--metrics must be HOST:PORT"),
     ],
 )

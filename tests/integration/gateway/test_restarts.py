@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import signal
+import ssl
 import subprocess
 import threading
 import time
@@ -18,6 +19,7 @@ from tests.support.cluster.gateways import ClusterGateway
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import Endpoint, Wire, call, encode
 from tests.support.free_ports import free_port
+from tests.support.programs import require_release
 from tests.support.repo import ROOT
 
 pytestmark = [
@@ -302,8 +304,7 @@ def test_a_unix_socket_stays_through_a_restart_and_is_removed_in_the_end(cluster
 
 @pytest.mark.long
 def test_a_plain_gateway_keeps_only_its_port(cluster, node, stack):
-    gateway = ClusterGateway(cluster)
-    gateway.options = tuple(one for one in gateway.options if one != "--resume")
+    gateway = ClusterGateway(cluster, mode=["--no-resume"])
     stack.enter_context(gateway).wait_until(lambda: "listening on" in gateway._output())
     address = Endpoint(gateway.address, cluster.app)
     with Wire(address) as wire:
@@ -332,7 +333,7 @@ class ProfiledGateway(ClusterGateway):
 
     def _arguments(self, _overrides):
         addresses = ["--listen", self.address, "--metrics", self._metrics]
-        return ["gateway", "--profile", str(self.profile), "--resume", *addresses]
+        return ["gateway", "--profile", str(self.profile), *addresses]
 
 
 def test_sigusr2_is_refused_after_a_typo_in_the_profile(cluster, node, stack, connect, tmp_path):
@@ -380,3 +381,42 @@ def test_clients_are_taken_over_before_anything_else_is_loaded(
     # A later import could find the files of another release.
     gateway.wait_until(lambda: "prometheus_client" in gateway.log.read_text().split("taking")[-1])
     assert gateway.metric("resumed_total") == 1
+
+
+def test_a_plain_gateway_of_0_7_0_with_tls_refuses_sigusr2_and_keeps_serving(
+    cluster, node, stack, tmp_path
+):
+    installed = tmp_path / "installed"
+    installed.symlink_to(require_release("0.7.0", tmp_path / "old"))
+    gateway = stack.enter_context(ClusterGateway(cluster, source=installed, mode=()))
+    gateway.wait_until(lambda: gateway.has_logged("the leader is"))
+    with Wire(Endpoint(gateway.address, cluster.app)) as wire:
+        installed.unlink()
+        installed.symlink_to(ROOT)
+        gateway.signal(signal.SIGUSR2)
+        gateway.wait_until(lambda: gateway.has_logged("(not )?restarting"))
+        assert gateway.has_logged("not restarting.* --no-resume"), gateway.log.read_text()
+        assert wire.call("PING") == b"PONG"
+    assert call(Endpoint(gateway.address, cluster.app), "PING") == b"PONG"
+
+
+def test_a_gateway_without_options_resumes_also_after_a_restart_into_0_7_0(
+    cluster, node, stack, connect, tmp_path
+):
+    installed = tmp_path / "installed"
+    installed.symlink_to(ROOT)
+    gateway = stack.enter_context(ClusterGateway(cluster, source=installed, mode=()))
+    gateway.wait_until_ready()
+    wire = connect(gateway)
+    for count, tree in enumerate((ROOT, require_release("0.7.0", tmp_path / "old")), 1):
+        installed.unlink()
+        installed.symlink_to(tree)
+        gateway.restart()
+        assert wire.call("INCR", "n") == count
+
+
+def test_a_client_that_expects_tls_is_refused_and_the_log_names_both_remedies(cluster, start):
+    gateway = start()
+    with pytest.raises(ssl.SSLError):
+        call(Endpoint(gateway.address, cluster.app), "PING")
+    gateway.wait_until(lambda: gateway.has_logged("closing.*--listen-cert.*--no-resume"))

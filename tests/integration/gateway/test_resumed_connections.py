@@ -366,7 +366,7 @@ def test_clients_are_refused_until_the_gateway_has_its_permission(node, tmp_path
     path = str(tmp_path_factory.mktemp("g") / "s")
     with serving([node.client], path, login=(b"gateway", b"secret")) as (gateway, _):
         with Wire(path) as wire:
-            assert b"+raft|gateway" in wire.read_to_end()
+            assert b"+raft|gateway, or it must run with --no-resume" in wire.read_to_end()
         node.call("ACL", "SETUSER", "gateway", "+raft|gateway")
         wait_until(lambda: not gateway.unready_reason)
         with Wire(path) as wire:

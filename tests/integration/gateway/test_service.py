@@ -64,7 +64,7 @@ def count(gateway):
 
 
 @on_linux
-@pytest.mark.parametrize("options", [[], ["--resume"]], ids=["plain", "resuming"])
+@pytest.mark.parametrize("options", [["--no-resume"], []], ids=["plain", "resuming"])
 def test_connections_wait_on_passed_sockets_through_a_stop_and_a_crash(plain, options):
     path = plain.directory / f"s{len(options)}"
     with (
@@ -82,7 +82,7 @@ def test_connections_wait_on_passed_sockets_through_a_stop_and_a_crash(plain, op
 
 @on_linux
 @pytest.mark.long
-@pytest.mark.parametrize("options", [[], ["--resume"]], ids=["plain", "resuming"])
+@pytest.mark.parametrize("options", [["--no-resume"], []], ids=["plain", "resuming"])
 def test_every_short_connection_is_served_through_restarts(plain, options):
     done, served = threading.Event(), []
 
@@ -118,7 +118,7 @@ def test_an_exposed_passed_socket_gets_no_plain_text_in_front_of_tls(tmp_path):
     with (
         socket.create_server(str(tmp_path / "s"), family=socket.AF_UNIX) as local,
         socket.create_server(("0.0.0.0", 0)) as port,
-        activated([local, port], "--resume", "--tls") as gateway,
+        activated([local, port], "--tls") as gateway,
     ):
         assert "in plain text" in gateway.communicate(timeout=WAIT_S)[1]
 

@@ -1,4 +1,4 @@
-"""The faults that clients of `raftkv gateway --resume` must not notice."""
+"""The faults that clients of `raftkv gateway` must not notice."""
 
 from __future__ import annotations
 

@@ -31,6 +31,14 @@ class PlainAccess(Access):
 PLAIN_APP = PlainAccess(Path(), "app", "APP_PASSWORD")
 
 
+def mode_options(source, *, resume):
+    """Return the options that make the gateway of a source tree resume, or only relay."""
+    command = Path(source) / "raftkv" / "cli" / "commands" / "gateway.py"
+    if "--no-resume" in command.read_text():
+        return [] if resume else ["--no-resume"]
+    return ["--resume"] if resume else []
+
+
 class ClusterGateway(GatewayProcess):
     """A resuming gateway with the login of the guide; it runs within its `with` block.
 
@@ -38,9 +46,14 @@ class ClusterGateway(GatewayProcess):
         inside: Command prefix that runs it in a network namespace.
         source: The directory with its raftkv package, if not this tree.
         path: A Unix socket to listen on, in place of a port on loopback.
+        mode: The options that say whether it resumes. Earlier releases need `--resume`.
     """
 
-    def __init__(self, cluster, *options, name="resuming", inside=(), source=None, path=""):
+    def __init__(
+        self, cluster, *options, name="resuming", inside=(), source=None, path="", mode=None
+    ):
+        if mode is None:
+            mode = ["--resume"] if source else []
         self.password_file = cluster.directory / f"{name}-password"
         self.password_file.write_text("GATEWAY_PASSWORD\n")
         self.address = str(path) or f"127.0.0.1:{free_port()}"
@@ -48,7 +61,7 @@ class ClusterGateway(GatewayProcess):
         self._inside, self._source = inside, source
         if hasattr(cluster, "app"):
             options = ("--cacert", cluster.app.cacert, *options)
-        options = ("--resume", "--nodes", ",".join(cluster.addresses), "--listen", self.address,
+        options = (*mode, "--nodes", ",".join(cluster.addresses), "--listen", self.address,
                    "--metrics", self._metrics, "--user", "gateway",
                    "--password-file", self.password_file, *options)  # fmt: skip
         super().__init__(name, cluster.directory, [*map(str, options)])

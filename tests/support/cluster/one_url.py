@@ -109,7 +109,7 @@ class Manual:
 
     def start_resuming_gateway(self):
         (self.directory / "etc/gateway.toml").write_text(self.block("# /etc/raftkv/gateway.toml"))
-        options = f"--resume --profile etc/gateway.toml --listen 127.0.0.1:{self.port}"
+        options = f"--profile etc/gateway.toml --listen 127.0.0.1:{self.port}"
         self._serve("gateway", f"{sys.executable} -m raftkv gateway {options}")
         self.cluster.wait_until(lambda: " ready\n" in self.log("gateway"), "the gateway is ready")
 

@@ -28,6 +28,7 @@ from functools import cached_property
 from pathlib import Path
 
 from tests.support.chaos.network import PacketLinks, node_address
+from tests.support.cluster.gateways import mode_options
 from tests.support.cluster.one_url import PAGE
 from tests.support.cluster.processes import WAIT_S, ClusterNode, RealCluster, node_environment
 from tests.support.cluster.wire import Access, Endpoint
@@ -35,7 +36,7 @@ from tests.support.free_ports import claim_ports, free_port
 from tests.support.releases import RELEASES, check_out
 from tests.support.repo import ROOT
 
-# `resume` is a gateway with --resume.
+# `gateway` is a plain gateway, and `resume` a resuming one.
 GATEWAYS = ("gateway", "resume")
 VIAS = ("leader", "follower", *GATEWAYS)
 _ROLES_POLL_S = 0.2
@@ -257,13 +258,14 @@ class ProductionCluster(RealCluster):
         return {f"{name} {reason}".strip(): int(float(count)) for name, reason, count in found}
 
     def _start_gateway(self, *, resume: bool) -> Endpoint:
-        options: list[object] = []
+        source = self._environment_of("gateway").get("PYTHONPATH", ROOT)
+        options: list[object] = mode_options(source, resume=resume)
         if resume:
             self._metrics = f"127.0.0.1:{free_port()}"
             # A node's certificate also names 127.0.0.1.
             own = self.files / "n1"
-            options = ["--resume", "--metrics", self._metrics, "--listen-cert", own / "node.pem",
-                       "--listen-key", own / "node-key.pem", *self.resume_options]  # fmt: skip
+            options += ["--metrics", self._metrics, "--listen-cert", own / "node.pem",
+                        "--listen-key", own / "node-key.pem", *self.resume_options]  # fmt: skip
         password = self.directory / "gateway-password"
         password.touch(0o600)
         password.write_text("GATEWAY_PASSWORD\n")

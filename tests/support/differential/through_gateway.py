@@ -3,7 +3,7 @@
     python -m pytest -p tests.support.differential.through_gateway -n 0 -m "" tests/differential
 
 The stores and nodes that the tests create become connections to one real node, behind
-`raftkv gateway --resume` and `LossyProxy`. The run also fails if nothing was resumed, or if a
+`raftkv gateway` and `LossyProxy`. The run also fails if nothing was resumed, or if a
 connection became a plain relay or was closed. With `--gateway-tls`, the gateway uses TLS and a
 password towards the node.
 """

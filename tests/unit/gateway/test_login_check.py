@@ -70,4 +70,4 @@ async def test_a_leader_that_is_lost_during_the_check_is_no_obstacle(
     async def reaches_leader():
         return answers.pop(0)
 
-    assert await restart.obstacle_to_exec(reaches_leader) == obstacle
+    assert await restart.obstacle_to_exec((), reaches_leader) == obstacle

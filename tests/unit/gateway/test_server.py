@@ -329,7 +329,7 @@ def inherited(cluster_id, addresses=()):
     return Handover([*addresses], [(near, SavedClient(cluster_id, conversation, [], 0))]), far
 
 
-@pytest.mark.parametrize("change", ["cluster", "address", "no --resume", "TLS"])
+@pytest.mark.parametrize("change", ["cluster", "address", "--no-resume", "TLS"])
 @on_the_loop
 async def test_a_restart_closes_the_clients_that_are_out_of_place(runner, cluster, change):
     for node in cluster.nodes:
@@ -338,7 +338,7 @@ async def test_a_restart_closes_the_clients_that_are_out_of_place(runner, cluste
         ("d" if change == "cluster" else "c") * 32, ["0.0.0.0:1"] * (change == "address")
     )
     tls = (lambda: ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)) if change == "TLS" else None
-    gateway = Gateway(cluster.addresses, resume=change != "no --resume", listen_tls=tls)
+    gateway = Gateway(cluster.addresses, resume=change != "--no-resume", listen_tls=tls)
     with far:
         await gateway.start(lambda: handover)
         assert await asyncio.get_running_loop().sock_recv(far, 1) == b""

@@ -146,7 +146,7 @@ class LocalGateway(GatewayProcess, LocalProcess):
         self, directory: Path, nodes: Sequence[LocalMember], port: int, *, is_default: bool = False
     ) -> None:
         listen, clients = f"{LOCAL_HOST}:{port}", ",".join(node.client for node in nodes)
-        super().__init__("gateway", directory, ["--resume", "--nodes", clients, "--listen", listen])
+        super().__init__("gateway", directory, ["--nodes", clients, "--listen", listen])
         self.port = port
         self.addresses = (listen,)
         self.url = f"redis://{listen}"

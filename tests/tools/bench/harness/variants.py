@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from raftkv.storage.encryption_keys import add_data_key
+from tests.support.cluster.gateways import mode_options
 from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.tls import address_of, client_context, encrypt, make_certificates
 from tests.support.cluster.wire import call
@@ -83,7 +84,7 @@ class Gateway(Variant):
 
     def start(self, directory: Path) -> None:
         super().start(directory)
-        self._spawn_gateway(self, directory)
+        self._spawn_gateway(self, directory, *mode_options(self.source, resume=False))
 
     def adapt(self, work: Work) -> Work | None:
         return None if work.via_follower else work
