@@ -13,6 +13,8 @@ PREFIX_BYTES_MAX: Final = 1024
 KEEP: Final = 0
 DATABASE: Final = Number(0, 15, "", "The database.")
 SIZE: Final = Number(KIB, 1 << 50, "bytes", "The cache's size, counted like `limits.maxmemory`.")
+# A keep rule for `lock:*` would protect no lock. RAFT CACHE takes such a prefix, as literal text.
+NO_PATTERN: Final = "has a *, but a prefix is not a pattern: give only the text before the *"
 
 
 class CacheRule(NamedTuple):

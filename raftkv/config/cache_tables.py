@@ -5,7 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from raftkv.config.cache_rules import DATABASE, KEEP, PREFIX_BYTES_MAX, RULES_MAX, SIZE, CacheRule
+from raftkv.config.cache_rules import (
+    DATABASE,
+    KEEP,
+    NO_PATTERN,
+    PREFIX_BYTES_MAX,
+    RULES_MAX,
+    SIZE,
+    CacheRule,
+)
 from raftkv.config.units import parse_quantity
 from raftkv.config.validation import check_value, did_you_mean, type_name
 from raftkv.config.value_types import Number
@@ -56,6 +64,8 @@ def _read_rule(table: Mapping[str, Any]) -> CacheRule:
         raise _invalid("prefix", f"is {type_name(prefix)}")
     if len(prefix.encode()) > PREFIX_BYTES_MAX:
         raise _invalid("prefix", "is too long")
+    if "*" in prefix:
+        raise ValueError(f"prefix: {NO_PATTERN}")
     if not isinstance(keeps, bool):
         raise _invalid("keep", f"is {type_name(keeps)}")
     if keeps and "size" in table:

@@ -56,6 +56,11 @@ def test_a_rule_needs_a_size_or_keep(run, options):
     assert "nothing is evicted" in run("cache list")
 
 
+def test_a_pattern_is_refused_because_its_keep_rule_would_protect_nothing(run):
+    assert "not a pattern" in run("cache add --db 1 --keep --prefix lock:*", code=2)
+    assert rules(run) == []
+
+
 def test_add_shows_exactly_the_keys_of_the_rule_and_needs_consent(cluster, run):
     write(cluster, "SET [a]other 1", "SELECT 1", "SET [a]page:1 1 EX 999", "SET [a]page:2 1 EX 999",
           "RPUSH [a]queue job", "SET [a]lock:1 1", "SET a 1")  # fmt: skip

@@ -30,6 +30,7 @@ def test_rules_are_read_and_written_back():
         ("[{db = 1, size = 4096, keep = true}]", "contradicts keep"),
         ("[{db = 1, size = 4096, keep = 'no'}]", "keep: is a string"),
         ("[{db = 1, size = 4096, prefx = 'a'}]", "did you mean prefix"),
+        ("[{db = 1, keep = true, prefix = 'lock:*'}]", "prefix: .* not a pattern"),
         ("[{db = 1, keep = true}, {db = 1, size = 4096}]", "repeats an earlier rule"),
     ],
 )

@@ -23,6 +23,7 @@ from raftkv.cli.target import open_clients
 from raftkv.cli.top.figures import fields_of
 from raftkv.client.calls import request_of
 from raftkv.client.retry_policy import Request
+from raftkv.config.cache_rules import NO_PATTERN
 from raftkv.config.units import parse_quantity
 from raftkv.errors import CommandError, DefiniteError, RequestError
 from raftkv.kv.catalog.databases import DATABASES
@@ -91,7 +92,7 @@ def add(db: int, prefix: bytes, size: int, keep: bool, yes: bool, target: Target
     if keep == bool(size):
         raise click.UsageError("Give either --size or --keep.")
     if b"*" in prefix:
-        terminal.echo_warning("a prefix is not a pattern: its * matches only a *")
+        raise click.UsageError(f"--prefix {NO_PATTERN}.")
     name, found = _name(db, prefix), None
     with target.open() as client:
         rules = _leaders_rules(client)
