@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 
+from tests.support.deploy.application import Application
 from tests.support.deploy.deployment import CHANGE_BUILD, Operator, voters
 from tests.support.deploy.hosts import Hosts, shared_files
 from tests.support.guides import blocks, printed
@@ -25,28 +26,6 @@ while True:
     print(count, flush=True)
     time.sleep(0.02)
 """
-
-
-class Application:
-    """A service of an ordinary user, whose unit has the lines of the guide."""
-
-    def __init__(self, hosts, host):
-        self._hosts, self._host = hosts, host
-        (unit,) = blocks("Add a gateway", "ini", page="deploy.md")
-        unit += "User=nobody\nExecStart=/opt/raftkv/bin/python /usr/local/src/shop.py\n"
-        host.file("/usr/local/src/shop.py").write_text(APPLICATION)
-        host.file("/etc/systemd/system/shop.service").write_text(unit)
-        host.type("chmod 644 /usr/local/src/shop.py; systemctl daemon-reload; systemctl start shop")
-        self.wait_for_writes()
-
-    def counts(self):
-        log = self._host.log("shop")
-        assert "Traceback" not in log, log
-        return [int(line) for line in log.splitlines() if line.isdecimal()]
-
-    def wait_for_writes(self):
-        goal = len(self.counts()) + 20
-        self._hosts.wait_until(lambda: len(self.counts()) >= goal, "writes of the application")
 
 
 def assert_pinned(hosts):
@@ -85,7 +64,7 @@ def test_the_guide_ends_with_compiled_nodes_and_a_compiled_gateway():
         operator, (web,) = Operator(hosts), hosts.others
         operator.deploy()
         operator.add_gateway(web)
-        application = Application(hosts, web)
+        application = Application(hosts, web, APPLICATION)
         assert [build_in_use(node, "raftkv") for node in hosts.nodes] == ["compiled"] * 3
         assert build_in_use(web, "raftkv-gateway") == "compiled"
         assert "pure" not in web.type("raftkv install gateway --dry-run")
@@ -133,7 +112,7 @@ def test_the_guides_work_in_order_and_stay_short(tmp_path):
         assert secrets_on(hosts, r1) == {"password", "peer.secret"}
         assert secrets_on(hosts, web) == {"app-password", "gateway-password"}
         assert secrets_on(hosts, vault) == {"backup-password", "backup.keys"}
-        application = Application(hosts, web)
+        application = Application(hosts, web, APPLICATION)
 
         r1.type("raftkv transfer n2")
         application.wait_for_writes()
@@ -180,7 +159,7 @@ def test_the_guides_work_in_order_and_stay_short(tmp_path):
         vault.type(install_backup, {"/raftkv": "/second --force"})
         assert_pinned(hosts)
         assert voters(r3) == ["n1", "n2", "n3"]
-        assert Application(hosts, web).counts()[0] == orders + 1
+        assert Application(hosts, web, APPLICATION).counts()[0] == orders + 1
 
         admin.type(send.splitlines()[-1])
         again = r1.run(clear_old_node + restore.replace("TOKEN", printed("--token", tried)))
