@@ -75,10 +75,6 @@ class _NullArray:
 NULL_ARRAY: Final = _NullArray()
 
 
-class ReplyTooLargeError(Exception):
-    """Encoding a reply would copy more bytes than the client's output limit allows."""
-
-
 def copied_bytes(value: object) -> int:
     """Return the number of string bytes that encoding a reply would copy.
 
@@ -151,13 +147,10 @@ def encode_results(
         room: Byte budget for large values and collections; small replies do not count. Encoding
             stops after the reply that exhausts it, and before one that `is_bulky`, or is a list
             of more than half of `bytes_max`.
-        bytes_max: Limit on `copied_bytes` for one reply.
+        bytes_max: The client's output limit.
 
     Returns:
         The number of results encoded, and the remaining room.
-
-    Raises:
-        ReplyTooLargeError: A reply exceeds `bytes_max`.
     """
     if results and type(results[0]) is str and results.count("OK") == len(results):
         parts.append(OK_BYTES * len(results))
@@ -187,10 +180,10 @@ def encode_results(
             small.append(b":%d\r\n" % value)
         else:
             _join_into(small, parts)
-            if is_bulky(value):
+            if is_bulky(value) or (
+                bytes_max < BULKY_ELEMENTS * LARGE_BYTES and copied_bytes(value) > bytes_max
+            ):
                 return len(results) - length_hint(remaining) - 1, room
-            if bytes_max < BULKY_ELEMENTS * LARGE_BYTES and copied_bytes(value) > bytes_max:
-                raise ReplyTooLargeError
             before = len(parts)
             encode_into(value, protocol, parts)
             size = sum(map(len, parts[before:]))

@@ -93,7 +93,7 @@ class CommandMeter(Meter):
             baseline = GUARD.baseline = Baseline(self._last)
         last, self._last = self._last, self._sizes()
         grown = baseline.grown(last, self._last)
-        allowed = self._allowed_bytes(grown)
+        allowed = self.allowed_bytes(grown)
         timeout_ms = limit_in_force(self._settings(), COMMAND_TIMEOUT, self._timeout_ms)
         if grown > allowed:
             verdict = f"needs more than {allowed} bytes of memory (limits.command_memory_bytes_max"
@@ -107,7 +107,7 @@ class CommandMeter(Meter):
         self.release()
         GUARD.verdict = GUARD.verdict or _REFUSED + verdict
 
-    def _allowed_bytes(self, grown: int) -> int:
+    def allowed_bytes(self, grown: int) -> int:
         """Return a pipeline's limit. Half of the free memory stays for the log and the reply."""
         bounds, used = self.bounds, self._last
         free = grown + min(bounds[0] - used[0], bounds[1] - used[1], bounds[2] - used[2])
@@ -118,7 +118,7 @@ class CommandMeter(Meter):
             return
         GUARD.is_confined = True
         data = self._sizes()[1]
-        ceiling = data + max(self._allowed_bytes(0) * 3 // 2, _CONFINED_BYTES_MIN)
+        ceiling = data + max(self.allowed_bytes(0) * 3 // 2, _CONFINED_BYTES_MIN)
         soft, hard = limits = resource.getrlimit(resource.RLIMIT_DATA)
         if data and (soft == resource.RLIM_INFINITY or ceiling < soft):
             try:

@@ -3,7 +3,8 @@
 An immediate reply waits here for earlier requests that the replica or another node completes later.
 `take` encodes everything before the first unfinished `Run` (group of requests). Each call returns a
 bounded amount, so large values are not copied before the client is ready to read them. Push
-messages are sent between two replies, never inside one.
+messages are sent between two replies, never inside one. Only the reply to a read is ever refused
+for its size: that to a write may be the only copy of what the write has removed.
 
 `take` is the only step between results and bytes, and it depends only on `Run`, so a compiled reply
 writer could replace it. This module does no I/O.
@@ -21,7 +22,6 @@ from raftkv.kv.catalog.opcodes import RESULT_LOST, ErrorReply
 from raftkv.resp.encoder import (
     BULKY_ELEMENTS,
     LARGE_BYTES,
-    ReplyTooLargeError,
     encode_bulky,
     encode_error,
     encode_results,
@@ -101,7 +101,7 @@ class ReplyQueue:
 
         Args:
             pipeline_max: Maximum number of pending requests.
-            bytes_max: Maximum number of bytes copied to encode one reply.
+            bytes_max: Maximum number of bytes copied to encode the reply to a read.
             report: Called when the result of a write cannot be encoded.
         """
         self._bytes_max = bytes_max
@@ -263,7 +263,9 @@ class ReplyQueue:
                     except Exception:
                         del ready[count:]
                         results = [self._encodable(head, result) for result in results]
-                        done, room = encode_results(results, head.protocol, ready, room)
+                        done, room = encode_results(
+                            results, head.protocol, ready, room, self._bytes_max
+                        )
                     if room != before:
                         # Errors always reduce `room`; small strings and numbers do not.
                         head.count_errors(results[:done])
@@ -304,14 +306,16 @@ class ReplyQueue:
             self.queue.popleft()
         self.queue.appendleft(own)
         copied, shared, count = _measure(result)
-        if copied > self._bytes_max:
-            own.results, own.sizes = [self._too_large(run)], None
+        own.is_sliced_write = run.asker.is_write(own.requests[own.first])
+        if copied > self._bytes_max and not own.is_sliced_write:
+            limit = f"limits.output_buffer_bytes_max ({self._bytes_max} bytes)"
+            own.results, own.sizes = [ErrorReply(f"ERR the reply exceeds {limit}")], None
             return
         own.count_errors([result])
         piece_bytes = min(_PIECE_BYTES_MAX, self._bytes_max // 4)
         own.results, own.replies = None, []
         own.slices = _in_pieces(encode_bulky(result, run.protocol), piece_bytes)
-        own.sizes = [(copied + shared, copied + count * _ELEMENT_BYTES)]
+        own.sizes = [(copied + shared, self._charged(own, copied + count * _ELEMENT_BYTES))]
 
     def _next_slice(self, run: Run) -> list[bytes] | None:
         """Return more of a long reply. An encoded one is cut up to fit the output limit."""
@@ -323,19 +327,13 @@ class ReplyQueue:
             if size <= share or not run.end or self.needs_whole_replies:
                 return None
             run.slices = _cut(replies, min(_PIECE_BYTES_MAX, share))
-            run.replies, run.sizes = [], [(size, size)]
+            run.replies, run.sizes = [], [(size, self._charged(run, size))]
         return next(run.slices, None)
 
     @property
     def needs_whole_replies(self) -> bool:
         """Whether the caller of `take` has to tell another node's replies apart."""
         return False
-
-    def _too_large(self, run: Run) -> ErrorReply:
-        start = "UNKNOWN the command was executed, but its" if run.may_write else "ERR the"
-        return ErrorReply(
-            f"{start} reply exceeds limits.output_buffer_bytes_max ({self._bytes_max} bytes)"
-        )
 
     def _encodable(self, run: Run, result: object) -> object:
         """Return `result`, or an error reply if it cannot be encoded.
@@ -345,8 +343,6 @@ class ReplyQueue:
         """
         try:
             encode_results([result], run.protocol, [], bytes_max=self._bytes_max)
-        except ReplyTooLargeError:
-            return self._too_large(run)
         except Exception as error:
             if not run.may_write or isinstance(error, MemoryError):
                 raise
@@ -379,6 +375,12 @@ class ReplyQueue:
         head = self.queue[0] if self.queue else None
         return head is not None and type(head) is not bytes and head.slices is not None
 
+    @property
+    def is_amid_write(self) -> bool:
+        """Whether that is the reply to a write."""
+        head = self.queue[0] if self.queue else None
+        return isinstance(head, Run) and head.is_sliced_write
+
     def finished_bytes(self) -> int:
         """Return the total size of the replies before the first pending request."""
         size = 0
@@ -394,9 +396,20 @@ class ReplyQueue:
 
     def results_bytes(self) -> int:
         """Estimate the memory of the results and encoded replies that wait to be sent."""
-        runs = [head for head in self.queue if type(head) is not bytes]
-        encoded = sum(len(reply) for run in runs if run.end for reply in run.replies or ())
-        return encoded + sum(held for run in runs for _, held in _unsent_sizes(run))
+        size = 0
+        for run in self.queue:
+            if isinstance(run, Run):
+                size += self._charged(run, sum(map(len, run.replies or ())))
+                for position, (_, held) in enumerate(_unsent_sizes(run), run.first):
+                    size += self._charged(run, held, position)
+        return size
+
+    def _charged(self, run: Run, size: int, position: int | None = None) -> int:
+        """Count a write's reply as one output buffer at most, lest its client be evicted for it."""
+        if size <= self._bytes_max:
+            return size
+        first, end = (run.first, run.end) if position is None else (position, position + 1)
+        return self._bytes_max if any(map(run.asker.is_write, run.requests[first:end])) else size
 
     # ------------------------------------------------------------ failures
 
@@ -463,14 +476,10 @@ class ReplyQueue:
 def _in_pieces(slices: Iterator[list[bytes]], piece_bytes: int) -> Iterator[list[bytes]]:
     """Cut the slices of a reply to about this size, so that none exceeds the output limit."""
     for parts in slices:
-        first = size = 0
         if sum(map(len, parts)) > piece_bytes:
-            for position, part in enumerate(parts):
-                if size >= piece_bytes:
-                    yield parts[first:position]
-                    first, size = position, 0
-                size += len(part)
-        yield parts[first:]
+            yield from _cut(parts, piece_bytes)
+        else:
+            yield parts
 
 
 def _cut(replies: list[bytes], piece_bytes: int) -> Iterator[list[bytes]]:

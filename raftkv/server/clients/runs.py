@@ -55,6 +55,10 @@ class RunOwner(Protocol):
         """Count the errors among the results of these requests."""
         ...
 
+    def is_write(self, request: list[bytes]) -> bool:
+        """Whether a request may change data, so that it cannot be repeated for its reply."""
+        ...
+
     def refresh_permissions(self) -> None:
         """Update the client's permissions to the ACL state that this node has applied."""
         ...
@@ -92,6 +96,7 @@ class Run:
         results: One result per request, once available.
         replies: Encoded replies from another node, instead of `results`.
         slices: Output that precedes `replies`, encoded incrementally over loop iterations.
+        is_sliced_write: `slices` is the reply to a write, which no limit on its size may drop.
         sizes: Cache of `reply_queue.sizes_of` for each result, including those already sent.
         failure: Why the run has no results.
     """
@@ -105,6 +110,7 @@ class Run:
     is_deferred = False
     is_pinned = False
     is_noted = False
+    is_sliced_write = False
     results: Sequence[object] | None = None
     replies: list[bytes] | None = None
     slices: Iterator[list[bytes]] | None = None

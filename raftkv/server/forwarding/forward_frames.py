@@ -167,14 +167,14 @@ def decode_forward(body: bytes, limits: Limits) -> Forward:
     return forward
 
 
-def encode_reply(reply: Reply, limits: Limits) -> Iterator[bytes]:
-    """Yield the bodies of the frames for one reply."""
+def encode_reply(reply: Reply, limits: Limits, *, has_more: bool = False) -> Iterator[bytes]:
+    """Yield the bodies of the frames for one reply, or for a part of it that is not the last."""
     number, outcome, data = reply
     frame_bytes = min(limits.peer_frame_bytes_max, limits.peer_queue_bytes_max // 2)
     piece_bytes = min(REPLY_PIECE_BYTES, frame_bytes - _REPLY.size)
     for start in range(0, len(data) or 1, piece_bytes):
         end = start + piece_bytes
-        yield _REPLY.pack(_VERSION, outcome, end < len(data), number) + data[start:end]
+        yield _REPLY.pack(_VERSION, outcome, has_more or end < len(data), number) + data[start:end]
 
 
 def decode_reply(body: bytes) -> tuple[Reply, bool]:

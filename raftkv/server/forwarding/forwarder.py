@@ -29,6 +29,7 @@ from raftkv.config.limits import OLD_REQUEST_ARGUMENTS_MAX, Limits
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.apply.transactions import is_one_read
 from raftkv.kv.catalog import cluster_version
+from raftkv.kv.guard import GUARD
 from raftkv.resp.elements import split_values
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, Failure, Network
@@ -53,6 +54,7 @@ from raftkv.server.forwarding.forward_frames import (
 )
 from raftkv.server.forwarding.forward_groups import MALFORMED, JoinedRun, forward_bytes
 from raftkv.server.forwarding.forward_recovery import LostForwards, Sent
+from raftkv.server.forwarding.long_replies import OUTPUT_BUFFERS
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.drop_wait import WAIT_MS_MAX
 from raftkv.server.pipeline.index_run import IndexRun
@@ -91,6 +93,7 @@ class Forwarder:
         self._bundles: Bundles[Forward] = Bundles(network, PEER_FORWARDS)
         self._will_send = False
         self._busy_ms = 0
+        self._piece_bytes = 0  # of all replies that have not arrived completely
         self._down: set[NodeId] = set()
         self.pending_bytes: dict[NodeId, int] = {}
         self.lost = LostForwards(context.replica, self._forwards, self._give_up)
@@ -228,7 +231,13 @@ class Forwarder:
     def _finish(self, number: int) -> Sent:
         sent = self._forwards.pop(number)
         self.pending_bytes[sent.node] -= sent.size
+        if sent.pieces:
+            self._drop_pieces(sent)
         return sent
+
+    def _drop_pieces(self, sent: Sent) -> None:
+        self._piece_bytes -= sum(map(len, sent.pieces))
+        sent.pieces = ()
 
     def _lose(self, number: int, reason: str) -> None:
         """Handle forwarded requests whose replies will not arrive."""
@@ -284,6 +293,11 @@ class Forwarder:
         elif sent is not None and sent.node == node:
             sent.pieces += (piece,)
             sent.run.arrived_ms, sent.paused_ms = self._context.clock.now_ms(), 0
+            self._piece_bytes = held = self._piece_bytes + len(piece)
+            usual = OUTPUT_BUFFERS * self._context.config.limits.output_buffer_bytes_max
+            # A complete reply is copied once more.
+            if held > usual and 2 * held > GUARD.meter.allowed_bytes(held):
+                self._take_replies(node, [(number, TOO_LARGE, b"")])
 
     def _take_replies(self, node: NodeId, replies: list[Reply]) -> None:
         """Complete forwards with their replies, or the last piece of them."""
@@ -294,8 +308,8 @@ class Forwarder:
             if outcome == CONTINUED:
                 self._take_first(number, sent, piece)
                 continue
-            self._finish(number)
             run, pieces = sent.run, [*sent.pieces, piece]
+            self._finish(number)
             if outcome == ANSWERED:
                 _complete(run, pieces)
             elif outcome == TOO_LARGE:
@@ -320,8 +334,9 @@ class Forwarder:
             replies = split_values(b"".join((*sent.pieces, piece)))
         except ProtocolError:
             replies = []
+        self._drop_pieces(sent)
         # The marker in the log no longer precedes the first unanswered request.
-        sent.pieces, sent.paused_ms, sent.store = (), 0, None
+        sent.paused_ms, sent.store = 0, None
         if not 0 < len(replies) < run.end - run.first:
             self._finish(number).run.fail(MALFORMED)
         elif (

@@ -3,9 +3,9 @@
 Unlike that to a read, such a reply cannot be asked for again. The forwards of a node take turns
 frame by frame, which keeps each from timing out.
 
-Invariants: the replies of one forward leave in order. What is held here, or is still being
-collected for it, fits four times `limits.output_buffer_bytes_max`; only the replies to blocking
-pops may exceed that.
+Invariants: the replies of one forward leave in order. What is held here fits four times
+`limits.output_buffer_bytes_max`, apart from the replies to blocking pops, and from one piece of
+each reply that is sent while it is encoded.
 
 Runs only on the event loop thread.
 """
@@ -21,7 +21,7 @@ from raftkv.server.ports import PeerLinks
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FORWARD_REPLY
 
-_OUTPUT_BUFFERS: Final = 4
+OUTPUT_BUFFERS: Final = 4
 # Frames are sent while less than this part of the peer queue is in use.
 _QUEUE_SHARE: Final = 4
 
@@ -30,7 +30,7 @@ class LongReplies:
     """The leader's unsent replies.
 
     Attributes:
-        size_bytes: Size of the unsent frames, and of what has been reserved.
+        size_bytes: Size of the unsent frames.
     """
 
     def __init__(self, network: PeerLinks, limits: Limits) -> None:
@@ -40,14 +40,14 @@ class LongReplies:
         self._unsent: dict[NodeId, dict[int, deque[bytes]]] = {}
 
     def has_room(self, size: int) -> bool:
-        return self.size_bytes + size <= _OUTPUT_BUFFERS * self._limits.output_buffer_bytes_max
+        return self.size_bytes + size <= OUTPUT_BUFFERS * self._limits.output_buffer_bytes_max
 
     def holds(self, node: NodeId, number: int) -> bool:
         """Whether earlier replies of this forward are still here."""
         return node in self._unsent and number in self._unsent[node]
 
-    def add(self, node: NodeId, reply: Reply) -> None:
-        frames = [*encode_reply(reply, self._limits)]
+    def add(self, node: NodeId, reply: Reply, *, has_more: bool = False) -> None:
+        frames = [*encode_reply(reply, self._limits, has_more=has_more)]
         self._unsent.setdefault(node, {}).setdefault(reply[0], deque()).extend(frames)
         self.size_bytes += sum(map(len, frames))
         self.send()

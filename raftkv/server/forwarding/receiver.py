@@ -46,7 +46,8 @@ from raftkv.server.ports import PeerLinks
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FORWARD_REPLIES, PEER_FORWARD_REPLY, PEER_FORWARDS
 
-# Limit: encoded replies that are sent together. With a write, an output buffer may come on top.
+# Limit: encoded replies that are sent together. Longer ones leave as they are encoded, and only
+# if their forward may write.
 REPLIES_BYTES_MAX: Final = 16 * 1024 * 1024
 # Replies are sent before their forward ends if they reach this size, or after this part of the
 # request timeout. Until then, they wait while this part of the peer queue is in use.
@@ -71,7 +72,7 @@ class ForwardReceiver:
         context: Dependencies shared by all pipelines.
         idle: Stand-ins whose pipelines can serve another forward.
         waiting: Stand-ins that may be blocked, by the node and number of their forward.
-        stalled: Stand-ins whose early replies wait for room on the link, with their size.
+        stalled: Stand-ins that wait for room on the link, with the size of their early replies.
         replies: Replies that leave at the end of the replica turn.
         long_replies: Replies to writes that leave as their link drains.
     """
@@ -162,11 +163,9 @@ class ForwardReceiver:
         node, writes = client.origin, self.writes(forward)
         is_busy = self._network.queued_bytes(node) >= limit // _EARLY_SHARE
         if (is_urgent or not is_busy) and (
-            self._fits_link(node, forward, size)
-            or (writes and self.long_replies.has_room(size - client.reserved_bytes))
+            self._fits_link(node, forward, size) or (writes and self.long_replies.has_room(size))
         ):
             self.stalled.pop(client, None)
-            client.reserve(0)
             self.reply(node, forward, CONTINUED, b"".join(parts), is_bundle=False)
             return True
         if writes or client in self.stalled or sum(self.stalled.values()) + size < limit:
@@ -235,9 +234,8 @@ class ForwardedClient:
     """The leader's stand-in for another node's client; implements `reply_sink.ReplySink`.
 
     Attributes:
-        writable: False while early replies wait for room on the link.
+        writable: False while replies wait for room on the link.
         origin: Name of the forwarding node.
-        reserved_bytes: What its collected replies count in `ForwardReceiver.long_replies`.
         user: The user for whom the session has its permissions.
         users: The state of all users from which those permissions were taken.
     """
@@ -246,6 +244,7 @@ class ForwardedClient:
         "_answered_ms",
         "_forward",
         "_is_bundle",
+        "_is_streaming",
         "_is_too_large",
         "_parts",
         "_pipeline",
@@ -254,8 +253,8 @@ class ForwardedClient:
         "_size",
         "_sliced",
         "_whole",
+        "_write_bytes",
         "origin",
-        "reserved_bytes",
         "user",
         "users",
         "writable",
@@ -269,9 +268,10 @@ class ForwardedClient:
         self._receiver = receiver
         self._replica = receiver.context.replica
         self._forward: Forward | None = None  # None while idle
-        self._is_bundle = self._is_too_large = False
+        self._is_bundle = self._is_too_large = self._is_streaming = False
         self._parts: list[bytes] = []
-        self._size = self._answered_ms = self.reserved_bytes = 0
+        # The size of the replies since the last early ones, and how much of it answers long writes.
+        self._size = self._write_bytes = self._answered_ms = 0
         # The run whose reply is arriving in slices, and the number of parts before that reply.
         self._sliced: object = None
         self._whole = 0
@@ -355,40 +355,51 @@ class ForwardedClient:
         return self.origin.encode()
 
     def send(self, parts: Sequence[bytes]) -> None:
-        """Collect replies, or discard them if they exceed their limit."""
-        self._size += sum(map(len, parts))
-        if self._size > REPLIES_BYTES_MAX and (self._is_too_large or not self._reserves_more()):
+        """Collect replies, send long ones ahead, or discard them if they exceed their limit."""
+        size, replies = sum(map(len, parts)), self._pipeline.replies
+        self._size += size
+        if replies.queue and replies.is_amid_write:
+            self._write_bytes += size
+        if self._size > REPLIES_BYTES_MAX and (self._is_too_large or not self._may_stream()):
             self._parts, self._whole, self._is_too_large = [], 0, True
-            self.reserve(0)
             return
         self._parts += parts
         if self._answered_ms:
-            replies = self._pipeline.replies
             if not replies.is_amid_reply:
                 self._sliced, self._whole = None, len(self._parts)
             elif replies.queue[0] is not self._sliced:
                 self._sliced, self._whole = replies.queue[0], len(self._parts) - len(parts)
             self._send_early()
+        if self._size > REPLIES_BYTES_MAX and self.writable:
+            self._stream()
 
-    def _reserves_more(self) -> bool:
-        """Reserve room for long replies; return False if they get none."""
+    def _may_stream(self) -> bool:
+        """Whether the collected replies may be sent, although they are long."""
         receiver, forward = self._receiver, self._forward
-        buffer_bytes = receiver.context.config.limits.output_buffer_bytes_max
-        if forward is None:
-            return False
-        if not receiver.pops(forward) and (
-            self._size > REPLIES_BYTES_MAX + buffer_bytes
-            or not (self.reserved_bytes or receiver.writes(forward))
-            or not receiver.long_replies.has_room(self._size - self.reserved_bytes)
+        limits = receiver.context.config.limits
+        if (
+            forward is None
+            or self._size - self._write_bytes > REPLIES_BYTES_MAX + limits.output_buffer_bytes_max
         ):
             return False
-        self.reserve(self._size)
-        return True
+        if receiver.pops(forward):
+            return True
+        # A transaction can repeat one value without end.
+        return self._write_bytes <= limits.command_memory_bytes_max and (
+            self._is_streaming
+            or (receiver.writes(forward) and receiver.long_replies.has_room(self._size))
+        )
 
-    def reserve(self, size: int) -> None:
-        """Let the collected replies count with this size among the long ones."""
-        self._receiver.long_replies.size_bytes += size - self.reserved_bytes
-        self.reserved_bytes = size
+    def _stream(self) -> None:
+        """Send the collected bytes without an outcome, and pause until they have left."""
+        forward, long_replies = self._forward, self._receiver.long_replies
+        assert forward is not None
+        data = b"".join(self._parts)
+        # One byte stays, so that there is always something to send with the next outcome.
+        self._parts, self._whole, self._is_streaming = [data[-1:]], 0, True
+        long_replies.add(self.origin, (forward.number, ANSWERED, data[:-1]), has_more=True)
+        if long_replies.holds(self.origin, forward.number):
+            self._receiver.stalled[self], self.writable = 0, False
 
     def _send_early(self) -> None:
         """Send the collected replies of an unfinished forward, if they are large or late."""
@@ -408,10 +419,15 @@ class ForwardedClient:
         elif receiver.send_early(self, forward, self._parts[:whole], is_urgent=is_late):
             del self._parts[:whole]
             self._size, self._whole, self._answered_ms = sum(map(len, self._parts)), 0, now_ms
+            self._write_bytes, self._is_streaming = self._size * replies.is_amid_write, False
         self.writable = self not in receiver.stalled
 
     def resume(self) -> None:
         """Try again to send early replies, and go on if they have left."""
+        if self._is_streaming and self._receiver.long_replies.holds(
+            self.origin, self.forward_number
+        ):
+            return
         self._send_early()
         if self.writable:
             self._pipeline.flush()
@@ -438,8 +454,6 @@ class ForwardedClient:
             return
         receiver, pipeline = self._receiver, self._pipeline
         data = b"".join(self._parts)
-        if self.reserved_bytes:
-            self.reserve(0)
         if self._is_too_large:
             outcome = TOO_LARGE
         elif data and self._parts[-1] is NOT_LEADER_REPLY and self._refuse_rest(forward):
@@ -449,7 +463,9 @@ class ForwardedClient:
             outcome = ANSWERED_UNKNOWN if pipeline.replies.has_unknown else ANSWERED
         node, is_bundle = self.origin, self._is_bundle
         self._forward, self._parts, self._size = None, [], 0
-        if self._answered_ms:
+        self._write_bytes = 0
+        if self._answered_ms or self._is_streaming:
+            self._is_streaming = False
             receiver.stalled.pop(self, None)
             self.writable, self._sliced = True, None
         if receiver.waiting:
@@ -468,7 +484,6 @@ class ForwardedClient:
         """Send no reply, so that the sender times out: the outcome is unknown."""
         forward, self._forward = self._forward, None
         self._receiver.stalled.pop(self, None)
-        self.reserve(0)
         if forward is not None:
             self._receiver.waiting.pop((self.origin, forward.number), None)
         elif self in self._receiver.idle:

@@ -27,6 +27,7 @@ from typing import Final, Protocol
 
 from raftkv.errors import CommandError, format_traceback
 from raftkv.kv.acl.checker import DATABASE
+from raftkv.kv.apply.gateway_sessions import only_reads
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, ErrorReply
 from raftkv.resp.encoder import encode_error
@@ -435,6 +436,16 @@ class RequestPipeline:
                 # Replies that this node inserted would shift the positions.
                 if len(commands) == len(result):
                     self.count_errors(commands, result)
+
+    def is_write(self, request: list[bytes]) -> bool:
+        """Whether a request may change data, so that it cannot be repeated for its reply."""
+        table = self.context.table
+        if not table.may_write(request):
+            return False
+        try:
+            return not only_reads(table.resolve(request).parse(request, self.context.config.limits))
+        except CommandError:
+            return False
 
     def refresh_permissions(self) -> None:
         """Update the client's permissions to the ACL state that this node has applied."""

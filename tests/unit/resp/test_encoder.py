@@ -17,7 +17,6 @@ from raftkv.resp.encoder import (
     NULL_ARRAY,
     SLICE_ELEMENTS,
     Push,
-    ReplyTooLargeError,
     Verbatim,
     encode,
     encode_bulk,
@@ -89,12 +88,10 @@ def test_a_large_value_is_passed_on_without_a_copy() -> None:
 
 
 @pytest.mark.parametrize("value", [[b"x" * 1000] * 10 + [None, 7], [[b"x" * 1000] * 10]])
-def test_a_reply_may_copy_exactly_as_much_as_the_limit(value: list[object]) -> None:
+@pytest.mark.parametrize("bytes_max", [9_999, 10_000])
+def test_a_long_list_is_left_to_be_sent_in_pieces(value: list[object], bytes_max: int) -> None:
     parts: list[bytes] = []
-    # It is not refused, but left to be sent in pieces.
-    assert (encode_results([value], 2, parts, bytes_max=10_000)[0], parts) == (0, [])
-    with pytest.raises(ReplyTooLargeError):
-        encode_results([value], 2, [], bytes_max=9_999)
+    assert (encode_results([value], 2, parts, bytes_max=bytes_max)[0], parts) == (0, [])
 
 
 def test_a_type_without_encoding_is_a_defect() -> None:

@@ -34,6 +34,9 @@ class FakeAsker:
     def count_errors(self, requests, results):
         """Keep no statistics."""
 
+    def is_write(self, request: list[bytes]) -> bool:
+        return False
+
     def quit(self) -> None:
         self.quitting = True
 

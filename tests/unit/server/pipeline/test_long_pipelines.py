@@ -159,26 +159,6 @@ class TestWritesWithLongReplies:
         assert leader.long_replies.size_bytes == 0
 
 
-@pytest.mark.parametrize(
-    ("fill", "pop", "code"),
-    [
-        ("RPUSH q {}", "BLMPOP 0 1 q LEFT COUNT 300", "UNKNOWN"),
-        ("ZADD q 1 {}", "BZMPOP 0 1 q MIN COUNT 300", "UNKNOWN"),
-        ("XADD s * job {}", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "UNKNOWN"),
-        ("XADD s * job {}", "XREAD BLOCK 0 STREAMS s 0", "ERR"),
-    ],
-    ids=["BLMPOP", "BZMPOP", "XREADGROUP", "XREAD"],
-)
-@pytest.mark.parametrize("via", VIAS)
-def test_a_blocking_command_whose_reply_is_too_large_says_if_it_wrote(via, fill, pop, code):
-    cluster, client = connect(via, output_buffer_bytes_max=200_000, value_bytes_max=100_000)
-    fills = [fill.format(f"{number:01000}") for number in range(300)]
-    cluster.ask(client, "XGROUP CREATE s g 0 MKSTREAM", *fills)
-    error, pong = cluster.ask(client, pop, "PING")
-    assert (error.split()[0], pong) == (code, b"PONG")
-    assert "reply exceeds limits.output_buffer_bytes_max" in error
-
-
 def test_a_follower_keeps_the_replies_of_one_forward_until_its_client_reads(queue):
     cluster, client = queue
     cluster.send(client, *POPS)
