@@ -7,7 +7,6 @@ dict or a mirror.
 from __future__ import annotations
 
 import importlib
-import warnings
 import weakref
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 
@@ -122,7 +121,10 @@ class _Writable:
         """Remove all items."""
         await self._write(self._steps.clear())
 
-    async def modify(self, key: str, function: Callable[[Any], Any], default: Any = MISSING) -> Any:
+    async def modify(
+        self, key: str, function: Callable[[Any], Any], default: Any = MISSING,
+        *, allow_none: bool = False,
+    ) -> Any:  # fmt: skip
         """Replace a value with `function(value)` atomically, and return the result.
 
         Args:
@@ -131,9 +133,11 @@ class _Writable:
                 If it raises, nothing is stored.
                 It may be asynchronous.
             default: Passed to `function` if the key is missing.
+            allow_none: True to let None replace a list, a dict or another mutable value.
 
         Raises:
             KeyError: The key is missing, and there is no default.
+            TypeError: `function` returned None for a mutable value; nothing was stored.
             NotAppliedError: The value kept changing until the deadline.
             IndefiniteError: The value was stored once or not at all. It was stored if the
                 `result` of the client's `outcome` is true and no error.
@@ -148,11 +152,11 @@ class _Writable:
             while True:
                 old = await self._run(change.read(default))
                 value = await finished(function(old))
-                if value is None and is_mutable(old):
-                    warnings.warn(
-                        f"modify() stores None in place of the {type(old).__name__} at {key!r}: "
-                        "its function must return the new value, even if it changed the old one",
-                        stacklevel=2,
+                if value is None and is_mutable(old) and not allow_none:
+                    raise TypeError(
+                        f"modify() got None for the {type(old).__name__} at {key!r}: its function "
+                        "must return the new value, even if it changed the old one. To store None, "
+                        "pass allow_none=True"
                     )
                 if await drive(self._writer, change.write(value)):
                     break

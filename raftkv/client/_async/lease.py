@@ -10,14 +10,14 @@ neither renewed nor revoked.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import NamedTuple, NoReturn, Self
 
 from raftkv.client._async.driver import AsyncCallRunner, drive
-from raftkv.client._async.waiting import BackgroundJob, Event, Wakeup
+from raftkv.client._async.waiting import BackgroundJob, Event, Wakeup, finished
 from raftkv.client.commands import Text
 from raftkv.client.conversations import repeat
 from raftkv.client.environment import REAL_ENV, boot_s, new_lease_id
@@ -62,6 +62,7 @@ class AsyncLease:
         self._client = client
         self._tenure = tenure
         self._callbacks: dict[object, Callable[[AsyncLease], object]] = {}
+        self._callback_jobs: list[BackgroundJob] = []
         self.tell(self, on_lost)
         self._held: dict[Claim, _HeldKey] = {}
         self._verified_s = tenure.renewed_s
@@ -220,4 +221,13 @@ class AsyncLease:
             if not self._wakeup.is_stopping and not self._is_inherited:
                 self.lost.set()
                 for on_lost in tuple(self._callbacks.values()):
-                    on_lost(self)
+                    self._call_back(on_lost)
+
+    def _call_back(self, on_lost: Callable[[AsyncLease], object]) -> None:
+        """Call it; a coroutine gets its own task, because closing the lease cancels this one."""
+        if isinstance(result := on_lost(self), Coroutine):
+            self._callback_jobs.append(BackgroundJob(partial(_finish, result), "raftkv lost lease"))
+
+
+async def _finish(result: object) -> None:
+    await finished(result)

@@ -16,7 +16,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from raftkv.client._async.driver import AsyncCallRunner, drive
 from raftkv.client._async.lease import AsyncLease
-from raftkv.client._async.waiting import BackgroundJob, caller
+from raftkv.client._async.waiting import BackgroundJob, caller, finished
 from raftkv.client.collection_commands import build_llen, build_rpush
 from raftkv.client.commands import Text, build_delete, build_get, build_incrby, build_set
 from raftkv.client.conversations import Steps
@@ -556,7 +556,7 @@ async def _release_claim(client: AsyncCallRunner, claim: Claim) -> None:
 
 
 async def _notify(on_lost: OnLost, lease: AsyncLease) -> None:
-    on_lost(lease)
+    await finished(on_lost(lease))
 
 
 def _shown(key: Text) -> str:

@@ -8,7 +8,6 @@ dict or a mirror.
 from __future__ import annotations
 
 import importlib
-import warnings
 import weakref
 from collections.abc import (
     Callable,
@@ -129,7 +128,10 @@ class _Writable(MutableMapping[str, Any]):
         """Remove all items."""
         self._write(self._steps.clear())
 
-    def modify(self, key: str, function: Callable[[Any], Any], default: Any = MISSING) -> Any:
+    def modify(
+        self, key: str, function: Callable[[Any], Any], default: Any = MISSING,
+        *, allow_none: bool = False,
+    ) -> Any:  # fmt: skip
         """Replace a value with `function(value)` atomically, and return the result.
 
         Args:
@@ -137,9 +139,11 @@ class _Writable(MutableMapping[str, Any]):
             function: Returns the new value. Called again after each conflict with another writer.
                 If it raises, nothing is stored.
             default: Passed to `function` if the key is missing.
+            allow_none: True to let None replace a list, a dict or another mutable value.
 
         Raises:
             KeyError: The key is missing, and there is no default.
+            TypeError: `function` returned None for a mutable value; nothing was stored.
             NotAppliedError: The value kept changing until the deadline.
             IndefiniteError: The value was stored once or not at all. It was stored if the
                 `result` of the client's `outcome` is true and no error.
@@ -154,11 +158,11 @@ class _Writable(MutableMapping[str, Any]):
             while True:
                 old = self._run(change.read(default))
                 value = finished(function(old))
-                if value is None and is_mutable(old):
-                    warnings.warn(
-                        f"modify() stores None in place of the {type(old).__name__} at {key!r}: "
-                        "its function must return the new value, even if it changed the old one",
-                        stacklevel=2,
+                if value is None and is_mutable(old) and not allow_none:
+                    raise TypeError(
+                        f"modify() got None for the {type(old).__name__} at {key!r}: its function "
+                        "must return the new value, even if it changed the old one. To store None, "
+                        "pass allow_none=True"
                     )
                 if drive(self._writer, change.write(value)):
                     break

@@ -17,7 +17,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from raftkv.client._sync.driver import CallRunner, drive
 from raftkv.client._sync.lease import Lease
-from raftkv.client._sync.waiting import BackgroundJob, caller
+from raftkv.client._sync.waiting import BackgroundJob, caller, finished
 from raftkv.client.collection_commands import build_llen, build_rpush
 from raftkv.client.commands import Text, build_delete, build_get, build_incrby, build_set
 from raftkv.client.conversations import Steps
@@ -555,7 +555,7 @@ def _release_claim(client: CallRunner, claim: Claim) -> None:
 
 
 def _notify(on_lost: OnLost, lease: Lease) -> None:
-    on_lost(lease)
+    finished(on_lost(lease))
 
 
 def _shown(key: Text) -> str:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import _thread
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar, cast
@@ -96,7 +96,14 @@ def for_each(function: Callable[[S], T], items: Iterable[S]) -> list[T]:
 
 
 def finished(value: object) -> object:
-    """Return the result of a user callback, which is synchronous."""
+    """Return the result of a user callback.
+
+    Raises:
+        TypeError: The callback is asynchronous, so its body has not run.
+    """
+    if isinstance(value, Coroutine):
+        value.close()
+        raise TypeError("Client cannot run an asynchronous function; use AsyncClient")
     return value
 
 

@@ -140,8 +140,13 @@ class Claim:
         """
 
         def look() -> Steps[bool | None]:
-            key = yield from self._choose(env)
-            return None if key is None else (yield from self._try(key, env))
+            untried = list(self._keys)
+            # Another client may take the chosen key first, while others are still free.
+            while untried and (key := (yield from self._choose(untried, env))) is not None:
+                if (yield from self._try(key, env)):
+                    return True
+                untried.remove(key)
+            return None
 
         try:
             return (yield from poll(look, end_s=end_s, env=env)) is not None
@@ -159,12 +164,12 @@ class Claim:
             else:
                 yield Ask(build_lease_revoke(self._lease_id), _CLEANUP_S)
 
-    def _choose(self, env: Environment) -> Steps[Text | None]:
-        """Return a lock key to try to acquire, or None if all are held."""
-        if len(self._keys) == 1:
-            return self._keys[0]
-        revisions: list[int] = yield Ask(make_call(_to_integers, "KV", "REVISIONS", *self._keys))
-        free = [key for key, one in zip(self._keys, revisions, strict=True) if not one]
+    def _choose(self, keys: Sequence[Text], env: Environment) -> Steps[Text | None]:
+        """Return one of these lock keys to try to acquire, or None if all are held."""
+        if len(keys) == 1:
+            return keys[0]
+        revisions: list[int] = yield Ask(make_call(_to_integers, "KV", "REVISIONS", *keys))
+        free = [key for key, one in zip(keys, revisions, strict=True) if not one]
         return free[int(env.rand() * len(free)) % len(free)] if free else None
 
     def _try(self, key: Text, env: Environment) -> Steps[bool | None]:

@@ -30,8 +30,10 @@ from raftkv.client.recipes.locks import read_holding
 from raftkv.client.retry_policy import Pause
 from raftkv.errors import IndefiniteError, RequestError
 
-# Only this many items at the head are considered, so further workers have to wait.
-_CANDIDATES_MAX: Final = 64
+# The search for an unclaimed item reads pages of the list. They grow while they are small.
+_PAGE_ITEMS_FIRST: Final = 64
+_PAGE_ITEMS_MAX: Final = 1024
+_SMALL_PAGE_BYTES: Final = 256 * 1024
 ID_BYTES: Final = 16
 V = TypeVar("V")
 
@@ -80,17 +82,32 @@ class QueueSteps:
         Raises:
             RequestError: A request failed. Any claim it made is released when the lease ends.
         """
+        return poll(lambda: self._take_first_free(lease_id, mark), end_s=end_s, env=self._outside)
 
-        def look() -> Steps[Taken[bytes] | None]:
-            elements: list[bytes] = yield Ask(build_lrange(self._list_key, 0, _CANDIDATES_MAX - 1))
-            free = yield from self._free(elements)
-            for element in free:
+    def _take_first_free(self, lease_id: int, mark: bytes) -> Steps[Taken[bytes] | None]:
+        """Try each unclaimed item in order; return None only at the end of the list.
+
+        Finished items move the others forward. So a page counts only if it begins with an item that
+        was seen before, which proves that none lies between the pages.
+        """
+        seen: set[bytes] = set()
+        start, count = 0, _PAGE_ITEMS_FIRST
+        while True:
+            page: list[bytes] = yield Ask(build_lrange(self._list_key, start, start + count - 1))
+            if start and not (page and page[0][:ID_BYTES] in seen):
+                start = max(0, start - count // 2)
+                continue
+            new = [one for one in page if one[:ID_BYTES] not in seen]
+            for element in (yield from self._free(new)):
                 taken = yield from self._try(element, lease_id, mark)
                 if taken is not None:
                     return taken
-            return None
-
-        return (yield from poll(look, end_s=end_s, env=self._outside))
+            if len(page) < count:
+                return None
+            seen.update(one[:ID_BYTES] for one in new)
+            start += count - 1
+            is_small = sum(map(len, page)) <= _SMALL_PAGE_BYTES
+            count = min(2 * count, _PAGE_ITEMS_MAX) if is_small else _PAGE_ITEMS_FIRST
 
     def _free(self, elements: Sequence[bytes]) -> Steps[list[bytes]]:
         """Return the queue items that no worker has claimed."""

@@ -172,12 +172,18 @@ def test_modify_passes_a_copy_of_the_default(client):
     assert default == []
 
 
-def test_modify_warns_if_its_function_returns_nothing(client):
+def test_modify_stores_nothing_if_its_function_forgets_to_return_the_value(client):
     shared = client.dict("d")
     shared.update(list=[1], number=1)
-    with pytest.warns(UserWarning, match="must return the new value") as caught:
-        shared.modify("list", lambda items: items.append(2))
-    assert caught[0].filename == __file__
+    for key, function in [
+        ("list", lambda items: items.append(2)),
+        ("list", lambda items: items.sort()),
+        ("missing", lambda items: items.update(a=1)),
+    ]:
+        with pytest.raises(TypeError, match="must return the new value"):
+            shared.modify(key, function, default={})
+    assert shared == {"list": [1], "number": 1}
+    shared.modify("list", lambda _: None, allow_none=True)
     shared.modify("number", lambda _: None)
     assert shared == {"list": None, "number": None}
 

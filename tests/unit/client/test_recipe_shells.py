@@ -486,3 +486,23 @@ def test_a_lock_is_free_after_an_interruption(
             getattr(lock, action)()
     assert not lock.is_held
     assert client.lock("x", wait_s=WAIT_S).acquire()
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_an_asynchronous_callback_runs_when_a_lock_is_lost(address: str, is_shared: bool) -> None:
+    async def work() -> None:
+        told = asyncio.Event()
+
+        async def on_lost(_lease: object) -> None:
+            with contextlib.suppress(LeaseLostError):
+                await lock.release()
+            told.set()
+
+        async with AsyncClient(address) as client, await client.lease(TTL_S) as shared:
+            lease = shared if is_shared else None
+            lock = client.lock("l", ttl_s=TTL_S, lease=lease, on_lost=on_lost)
+            assert await lock.acquire()
+            await client.delete("l")
+            await asyncio.wait_for(told.wait(), WAIT_S)
+
+    asyncio.run(work())

@@ -286,3 +286,51 @@ def test_a_lost_item_cannot_be_reported_as_done() -> None:
     world.run(2)
     assert not world.drive(queue.done(taken))
     assert world.execute("LLEN", "q") == 1
+
+
+def queue_with_items_in_progress(world: World, count: int, in_progress: int) -> QueueSteps:
+    world.execute("KV", "LEASE", "GRANT", "600000", "ID", "7")
+    for number in range(count):
+        put(world, number)
+    for number in range(in_progress):
+        world.execute("SET", b"q/claim/%0*d" % (ID_BYTES, number), "other")
+    return QueueSteps("q", request_s_max=3.0, env=world.env)
+
+
+@pytest.mark.parametrize("in_progress", [63, 64, 65, 191, 700])
+def test_the_next_item_is_found_behind_any_number_in_progress(in_progress: int) -> None:
+    world = World()
+    queue = queue_with_items_in_progress(world, in_progress + 2, in_progress)
+    taken = [world.drive(queue.take(7, b"%d" % n, end_s=world.now_s)) for n in range(3)]
+    values = [b"%d" % in_progress, b"%d" % (in_progress + 1), None]
+    assert [one and one.value for one in taken] == values
+
+
+@pytest.mark.parametrize("finished", [1, 3, 40, 64])
+def test_no_item_is_skipped_when_earlier_ones_finish_during_the_search(finished: int) -> None:
+    world = World()
+    queue = queue_with_items_in_progress(world, 70, 64)
+
+    def finish_before_the_second_page(words: Any) -> str:
+        if words[0] == b"LRANGE" and int(words[2]) and world.execute("LLEN", "q") == 70:
+            world.execute("LTRIM", "q", str(finished), "-1")
+        return ""
+
+    world.lose = finish_before_the_second_page
+    taken = world.drive(queue.take(7, b"a", end_s=world.now_s))
+    assert (taken and taken.value, world.execute("LLEN", "q")) == (b"64", 70 - finished)
+
+
+def test_one_try_finds_a_free_permit_although_others_take_the_chosen_ones() -> None:
+    world = World()
+    keys = ["s/0", "s/1", "s/2"]
+
+    def take_it_first(words: Any) -> str:
+        if words[1] == b"TXN" and world.execute("EXISTS", *keys) < 2:
+            world.execute("SET", words[3], "other")
+        return ""
+
+    world.lose = take_it_first
+    claim = Claim(keys, b"mine", 7, own_ttl_ms=2000, request_s_max=3.0)
+    assert world.drive(claim.take(end_s=world.now_s, env=world.env))
+    assert sorted(world.execute("MGET", *keys)) == [b"mine", b"other", b"other"]

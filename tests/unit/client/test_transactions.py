@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftkv import AsyncClient
+from raftkv import AsyncClient, Client
 from raftkv.client.transactions import WATCHED_KEYS_CHANGED, Transaction
 from raftkv.errors import (
     CommandError,
@@ -152,3 +152,11 @@ def test_a_transaction_accepts_a_coroutine_function(cluster: FakeCluster) -> Non
             return await client.transaction(double, "n")
 
     assert asyncio.run(work()) == [True, b"10"]
+
+
+def test_the_blocking_client_refuses_a_coroutine_function(cluster: FakeCluster) -> None:
+    async def write(transaction: Transaction) -> None:
+        transaction.set("n", 1)
+
+    with Client(cluster.addresses) as client, pytest.raises(TypeError, match="AsyncClient"):
+        client.transaction(write)
