@@ -6,7 +6,7 @@ import pytest
 from packaging.specifiers import SpecifierSet
 
 from tests.support.repo import ROOT, project
-from tests.tools.wheels import PLATFORMS, python_versions, requirements
+from tests.tools.wheels import PLATFORMS, pins, python_versions, requirements
 
 
 def wanted(python: str, platform: str) -> dict[str, SpecifierSet]:
@@ -35,6 +35,18 @@ def test_only_intel_macs_stay_with_an_older_cryptography(platform: str) -> None:
     versions = wanted("3.13", platform)["cryptography"]
     assert "48.0.1" in versions
     assert ("49.0.0" in versions) == (platform != "macOS x86-64")
+
+
+def test_the_oldest_python_does_not_hold_back_numpy_for_the_newest() -> None:
+    """The last numpy for one Python has no wheels for those that came after it."""
+    oldest, *_, newest = python_versions()
+    versions = [
+        str(one.specifier)
+        for python in (oldest, newest)
+        for one in pins(python, PLATFORMS["glibc x86-64"])
+        if one.name == "numpy"
+    ]
+    assert len(versions) == len(set(versions)) == 2
 
 
 def test_wheels_are_compiled_for_every_supported_python() -> None:
