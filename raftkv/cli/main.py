@@ -226,9 +226,10 @@ def command(context: click.Context, /, **shared: Any) -> None:
     commands work too: `raftkv hset user:7 name ada`.
     """
     given = {name.replace("_", "-"): value for name, value in shared.items() if value}
-    if shared["cluster_id"] == "":
-        # An unset shell variable must not turn the check off.
-        raise click.UsageError("--cluster-id must not be empty.")
+    for option in ("cluster-id", "cacert", "cert", "key"):
+        if shared[option.replace("-", "_")] == "":
+            # An unset shell variable must not turn a check off.
+            raise click.UsageError(f"--{option} must not be empty.")
     if given and context.invoked_subcommand is not None:
         group = context.command
         assert isinstance(group, click.Group)

@@ -110,6 +110,7 @@ def _read_nodes(
     try:
         uses_tls_urls(value)
         credentials_in(value)
+        parse_parameters(value)
         context.meta[_URLS] = value
         addresses = parse_addresses(value, allows_database=allows_database)
         if allows_database:
@@ -126,6 +127,14 @@ def _read_cluster_id(
         return None if value is None else parse_cluster_id(value)
     except ValueError as error:
         raise click.BadParameter(str(error), context, parameter) from None
+
+
+def _tls_file(option: str, value: str | None) -> str | None:
+    path: str | None = _with_global_option(option, value)
+    if path == "":
+        # An unset shell variable must not turn TLS off.
+        raise click.UsageError(f"--{option} must not be empty.")
+    return path
 
 
 def _addresses(nodes: tuple[str, ...], host: str | None, port: int | None) -> tuple[str, ...]:
@@ -357,8 +366,8 @@ def target_options(
             meta[_URLS] = saved.nodes
         urls = meta[_URLS]
         files, ignored = parse_parameters(urls)
-        cert = _with_global_option("cert", cert) or files.get("cert")
-        key_file = _with_global_option("key", key_file) or files.get("key")
+        cert = _tls_file("cert", cert) or files.get("cert")
+        key_file = _tls_file("key", key_file) or files.get("key")
         for warning in ignored:
             terminal.echo_warning(warning)
         target = Target(
@@ -368,7 +377,7 @@ def target_options(
             deadline_s=_with_global_option("deadline", deadline),
             access=Access(
                 tls=_with_global_option("tls", tls) or uses_tls_urls(urls) or saved.tls,
-                cacert=_with_global_option("cacert", cacert) or files.get("cacert") or saved.cacert,
+                cacert=_tls_file("cacert", cacert) or files.get("cacert") or saved.cacert,
                 cert=cert or saved.cert,
                 key=key_file or (None if cert else saved.key),
             ),

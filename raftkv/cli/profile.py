@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from raftkv.client.protocol import credentials_in, parse_addresses, uses_tls_urls
+from raftkv.client.protocol import credentials_in, parse_addresses, parse_parameters, uses_tls_urls
 from raftkv.errors import ConfigError
 from raftkv.types.cluster_ids import parse_cluster_id
 
@@ -91,7 +91,8 @@ def read_profile(path: str | Path) -> Profile:
         document["cluster_id"] = parse_cluster_id(document["cluster_id"])
     nodes = _joined(document.pop("nodes"))
     tls = document.pop("tls", False) or uses_tls_urls(nodes)
-    return Profile(path=str(path), nodes=nodes, tls=tls, **document)
+    files, _ = parse_parameters(nodes)
+    return Profile(path=str(path), nodes=nodes, tls=tls, **(document | files))
 
 
 def is_pinned(path: str | Path) -> bool:
@@ -162,6 +163,7 @@ def _nodes_problem(value: object) -> str:
     try:
         parse_addresses(nodes)
         uses_tls_urls(nodes)
+        parse_parameters(nodes)
         user, password = credentials_in(nodes)
     except ValueError as error:
         return f"nodes: {error}"

@@ -10,7 +10,8 @@ in both directions, so a binary key survives being read and written back.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, unquote
 
@@ -34,6 +35,14 @@ NOT_READY: Any = object()
 URL_PORT_DEFAULT = 6379
 # Maps redis-py's URL parameters to the parameters of `Tls`.
 TLS_PARAMETERS = {"ssl_ca_certs": "cacert", "ssl_certfile": "cert", "ssl_keyfile": "key"}
+# The names under which any Redis client's URLs ask for TLS or for a check of the server.
+_SECURITY_PARAMETER = re.compile(
+    r"ssl|tls|cert|secure|encrypt|verif|trust|cipher|cluster.?id|^(ca|ca.?file|key|key.?file)$"
+)
+# Those that only ask for what TLS always does here, if their value is one of `_ON`.
+_TLS_SWITCHES = ("ssl", "tls", "ssl_cert_reqs", "ssl_check_hostname")
+_ON = ("1", "true", "yes", "on", "required", "cert_required")
+_OFF = ("0", "false", "no", "off", "none", "cert_none")
 LONE_WORD = (
     "a lone word before @ in a URL is a user name, and its password is missing; "
     "write redis://:PASSWORD@HOST or redis://USER:PASSWORD@HOST"
@@ -209,7 +218,8 @@ def _parse_node(text: str) -> _Node:
         raise ValueError(f"{scheme}://{shown} is neither host:port nor redis://host:port")
     if address.endswith("]") or (address and ":" not in address):
         address += f":{URL_PORT_DEFAULT}"
-    parameters = dict(parse_qsl(query, keep_blank_values=True, errors="surrogateescape"))
+    pairs = parse_qsl(query, keep_blank_values=True, errors="surrogateescape")
+    parameters = dict(_checked_parameters(pairs, is_tls=_SCHEMES[scheme.lower()]))
     named = parameters.pop("db", "")
     if named and database and named != database:
         raise ValueError(f"the URL of {address} selects both /{database} and db={named}")
@@ -222,6 +232,31 @@ def _parse_node(text: str) -> _Node:
         database or named,
         tuple(parameters.items()),
     )
+
+
+def _checked_parameters(pairs: list[tuple[str, str]], *, is_tls: bool) -> Iterator[tuple[str, str]]:
+    """Yield a URL's parameters, except those that its scheme already fulfils.
+
+    Raises:
+        ValueError: One asks for security that the connection would not have.
+    """
+    for name, value in pairs:
+        word = value.lower()
+        if is_tls and name in TLS_PARAMETERS:
+            if not value:
+                raise ValueError(f"URL parameter {name!r} must name a file")
+        elif is_tls and name.lower() in _TLS_SWITCHES and word in (*_ON, "optional"):
+            continue
+        elif _SECURITY_PARAMETER.search(name.lower()) and not _asks_for_less(name.lower(), word):
+            files = f"rediss:// takes only the files {', '.join(TLS_PARAMETERS)}"
+            advice = files if is_tls else "for TLS, write rediss:// in place of redis://"
+            raise ValueError(f"URL parameter {name!r} would have no effect; {advice}")
+        yield name, value
+
+
+def _asks_for_less(name: str, value: str) -> bool:
+    """Whether a security parameter turns a check off, so that ignoring it exposes nothing."""
+    return value in (_ON if "insecure" in name or "skip" in name else _OFF)
 
 
 def _parse_nodes(nodes: str | Iterable[str]) -> list[_Node]:
@@ -278,13 +313,18 @@ def uses_tls_urls(nodes: str | Iterable[str]) -> bool:
 
 
 def parse_parameters(nodes: str | Iterable[str]) -> tuple[dict[str, str], list[str]]:
-    """Return the TLS files that the node URLs name, and a warning for each unknown parameter."""
+    """Return the TLS files that the node URLs name, and a warning for each unknown parameter.
+
+    Raises:
+        ValueError: They name different files.
+    """
     files: dict[str, str] = {}
     ignored: dict[str, None] = {}
     for node in _parse_nodes(nodes):
         for name, value in node.parameters:
             if name in TLS_PARAMETERS and _SCHEMES[node.scheme]:
-                files[TLS_PARAMETERS[name]] = value
+                if files.setdefault(TLS_PARAMETERS[name], value) != value:
+                    raise ValueError(f"all node URLs must have the same {name}")
             else:
                 ignored[name] = None
     known = f"db, username, password and, with rediss://, {', '.join(TLS_PARAMETERS)}"

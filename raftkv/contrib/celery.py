@@ -9,6 +9,7 @@ tests/integration/gateway/test_one_url.py checks them.
 
 from __future__ import annotations
 
+import ssl
 import time
 from typing import Any, Final
 
@@ -16,6 +17,7 @@ from celery import states
 from celery.backends import redis as celery_redis
 from kombu.transport import redis as kombu_redis
 from kombu.utils.json import dumps
+from kombu.utils.url import parse_url
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
@@ -68,9 +70,27 @@ class _Channel(kombu_redis.Channel):  # type: ignore[misc]
 
 
 class Transport(kombu_redis.Transport):  # type: ignore[misc]
-    """The value of Celery's `broker_transport`."""
+    """The value of Celery's `broker_transport`.
+
+    It reads the broker's URL itself: for a transport of another name, kombu would drop the scheme,
+    and connect to a `rediss://` URL in plain text. kombu also ignores `broker_use_ssl = True`.
+    """
 
     Channel = _Channel
+    can_parse_url = True
+
+    def __init__(self, client: Any, **options: Any) -> None:
+        if "://" in (url := client.hostname or ""):
+            parts = parse_url(url)
+            wants_tls = parts.pop("transport") == "rediss"
+            given = {name: value for name, value in parts.items() if value is not None}
+            client._init_params(**client._initial_params | given | {"hostname": parts["hostname"]})
+            client.ssl = client.ssl or wants_tls
+        if client.ssl is True:
+            client.ssl = {"ssl_cert_reqs": ssl.CERT_REQUIRED}
+        # The connection now holds the URL's parts, from which kombu prints it.
+        self.can_parse_url = False
+        super().__init__(client, **options)
 
 
 class _ResultConsumer(celery_redis.ResultConsumer):  # type: ignore[misc]

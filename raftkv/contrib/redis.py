@@ -27,6 +27,7 @@ __all__ = ["AsyncRedis", "ConnectionPool", "Redis"]
 RETRY_S: Final = 30.0
 _BACKOFF: Final = FullJitterBackoff(cap=1.0, base=0.02)
 _UNLIMITED: Final = -1
+_TLS_OPTIONS: Final = ("ssl", "ssl_ca_certs", "ssl_ca_data", "ssl_ca_path", "ssl_certfile")
 # The reasons for NOTAPPLIED and UNKNOWN that pass once the cluster has a leader again.
 _FAILOVER_REASONS: Final = frozenset(
     (
@@ -175,6 +176,16 @@ def _adapt(pool: redis.ConnectionPool | redis.asyncio.ConnectionPool) -> None:
     pool.connection_class = _REPLACEMENTS.get(pool.connection_class, pool.connection_class)
 
 
+def _check_tls(pool: redis.ConnectionPool | redis.asyncio.ConnectionPool, options: Any) -> None:
+    """Raise `ValueError` for an option that redis-py would drop, and then connect without TLS."""
+    asked = next(filter(options.get, _TLS_OPTIONS), None)
+    if asked and pool.connection_class in (Connection, _AsyncConnection):
+        raise ValueError(
+            f"{asked} would have no effect; for TLS, use a rediss:// URL, or ssl=True without a "
+            "connection_pool"
+        )
+
+
 class ConnectionPool(redis.ConnectionPool):
     """A `redis.ConnectionPool` whose connections wait out a failover."""
 
@@ -189,6 +200,7 @@ class Redis(redis.Redis):
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         _adapt(self.connection_pool)
+        _check_tls(self.connection_pool, options)
 
 
 class AsyncRedis(redis.asyncio.Redis):
@@ -197,3 +209,4 @@ class AsyncRedis(redis.asyncio.Redis):
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         _adapt(self.connection_pool)
+        _check_tls(self.connection_pool, options)

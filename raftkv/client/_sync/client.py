@@ -176,6 +176,9 @@ class Client(Methods[V], Recipes[V]):
         files, ignored = parse_parameters(nodes)
         for warning in ignored:
             warnings.warn(warning, stacklevel=3)
+        if "" in (cacert, cert, key):
+            # An unset variable must not turn TLS off.
+            raise ValueError("cacert, cert and key must name a file or be None, got ''")
         trusted = None
         if tls or cacert or cert or key or uses_tls_urls(nodes):
             # Imported lazily: ssl is slow to load.
@@ -322,7 +325,11 @@ class Client(Methods[V], Recipes[V]):
 
     def node(self, address: str) -> Client[V]:
         """Return a client view pinned to one node; it raises on redirects and never retries."""
-        return self._view(route=self._route.pin(parse_addresses([address])[0]))
+        urls = [address]
+        lacks_tls = uses_tls_urls(urls) and self._tls is None
+        if lacks_tls or parse_login(urls) not in (None, self._route.login):
+            raise ValueError("a view has the TLS settings and the login of its client")
+        return self._view(route=self._route.pin(parse_addresses(urls)[0]))
 
     def reading(self, level: Level, *, bound_ms: int | None = None) -> Client[V]:
         """Return a view of this client with another read level; it shares the connections.

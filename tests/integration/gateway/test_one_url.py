@@ -147,3 +147,23 @@ def test_one_host_name_with_three_addresses_survives_every_node(manual, monkeypa
 
     monkeypatch.setattr(socket, "getaddrinfo", with_the_name)
     check_that_writes_survive(manual, manual.block("redis://app").strip())
+
+
+_BROKER_SETTINGS = """
+import celery
+for scheme, query, use_ssl in [
+    ("rediss", "", False), ("redis", "", True), ("rediss", "?ssl_cert_reqs=none", False),
+    ("redis", "", False),
+]:
+    app = celery.Celery(broker=f"{scheme}://app:p%40ss@broker:7/3{query}")
+    app.conf.update(broker_transport="raftkv.contrib.celery:Transport", broker_use_ssl=use_ssl)
+    one = app.connection().clone()
+    assert one.transport.Channel and one.as_uri().endswith("://app:**@broker:7/3"), one.as_uri()
+    assert (one.hostname, one.port, one.userid, one.password) == ("broker", 7, "app", "p@ss")
+    print(int(one.ssl["ssl_cert_reqs"]) if one.ssl else "plain")
+"""
+
+
+def test_celery_s_transport_uses_tls_wherever_it_is_asked_for(python_of_apps):
+    command = [python_of_apps[0], "-c", _BROKER_SETTINGS]
+    assert subprocess.check_output(command, text=True, cwd=ROOT).split() == ["2", "2", "0", "plain"]

@@ -163,9 +163,6 @@ def test_urls_as_redis_py_reads_them() -> None:
     assert protocol.parse_login("redis://a?username=ann&password=p%26@") == (b"ann", b"p&@")
     assert protocol.uses_tls_urls("valkeys://a,rediss://b")
     assert protocol.parse_parameters("rediss://a?ssl_ca_certs=/ca&db=1") == ({"cacert": "/ca"}, [])
-    files, (warning,) = protocol.parse_parameters("redis://a?ssl_ca_certs=/ca")
-    assert not files
-    assert "'ssl_ca_certs' is ignored" in warning
 
 
 def test_a_lone_word_in_a_url_is_a_user() -> None:

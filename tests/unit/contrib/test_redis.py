@@ -127,3 +127,13 @@ def test_a_long_outage_is_a_connection_error_with_its_reason(server, get, monkey
     server.replies = ["-UNKNOWN leadership lost", "+value"]
     with pytest.raises(redis.ConnectionError, match="UNKNOWN leadership lost"):
         get(server.url)
+
+
+@pytest.mark.parametrize("kind", [contrib.Redis, contrib.AsyncRedis])
+def test_options_for_tls_are_refused_on_plain_connections(kind):
+    with pytest.raises(ValueError, match="ssl_ca_certs"):
+        kind(ssl_ca_certs="ca.pem")
+    with pytest.raises(ValueError, match="rediss://"):
+        kind(connection_pool=kind.from_url("redis://a").connection_pool, ssl=True)
+    pool = kind(ssl=True, ssl_ca_certs="ca.pem").connection_pool
+    assert "SSL" in pool.connection_class.__name__
