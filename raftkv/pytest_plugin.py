@@ -37,8 +37,7 @@ sys.meta_path.insert(0, _PlainImporter())
 def _raftkv_node() -> Iterator[LocalCluster]:
     from raftkv.testing import LocalCluster
 
-    # Only a resuming gateway has a use for logged messages.
-    with LocalCluster(nodes=1, settings=["notifications.durable_pubsub=false"]) as node:
+    with LocalCluster(nodes=1) as node:
         yield node
 
 

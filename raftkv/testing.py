@@ -46,7 +46,6 @@ _SMALL_LOG = (
     "limits.snapshot_log_percent=100",
     "limits.snapshot_keep_log_bytes=262144",
 )
-_DURABLE_PUBSUB = "notifications.durable_pubsub=true"
 _NO_RESERVE = "limits.disk_reserve_bytes_max=0"
 # Even a single node waits out an election timeout before it leads. With these settings, it waits
 # only for the 300 ms in which a node that has just started refuses to vote.
@@ -274,7 +273,7 @@ class LocalCluster:
         watching.enter_context(_watchdog(lab.directory))
         self._await(lab.links.start())
         config = load_config(lab.nodes[0].config, overrides=self._settings).config
-        self._wants_durable_pubsub = config.notifications.durable_pubsub
+        self._wants_durable_pubsub = config.notifications.durable_pubsub is not False
         if self._password is not None:
             with create_file(lab.directory / PASSWORD_NAME) as file:
                 file.write(f"{self._password}\n".encode())
@@ -455,7 +454,7 @@ def _with_presets(nodes: int, settings: Sequence[str]) -> list[str]:
     def sets(*prefixes: str) -> bool:
         return any(one.lstrip().startswith(prefixes) for one in given)
 
-    presets = [_PROXY, _NO_RESERVE, _DURABLE_PUBSUB]
+    presets = [_PROXY, _NO_RESERVE]
     if not sets("limits.batch_bytes_max", "limits.snapshot_"):
         presets += _SMALL_LOG
     if nodes == 1 and not sets("timing.", "reads."):

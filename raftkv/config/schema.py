@@ -418,13 +418,14 @@ class NotificationsConfig:
         ),
     ] = ""
     durable_pubsub: Annotated[
-        bool,
+        bool | None,
         Switch(
-            "Whether messages go through the log, so that the subscribers of a resuming gateway "
-            "survive a failover. Once a leader has turned it on, only "
-            "`CONFIG SET durable-pubsub no` turns it off."
+            "Whether messages go through the log, so that subscribers miss none. If it is unset, "
+            "they do, unless an earlier leader had `false`. `CONFIG SET durable-pubsub` "
+            "overrides it.",
+            may_be_unset=True,
         ),
-    ] = False
+    ] = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

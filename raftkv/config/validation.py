@@ -49,7 +49,7 @@ def check_value(kind: SettingKind, value: object) -> str:
             return problem
         return "" if value[0] < value[1] else f"{_short_repr(value)} is not in ascending order"
     if isinstance(kind, Switch):
-        is_valid = isinstance(value, bool)
+        is_valid = isinstance(value, bool) or (kind.may_be_unset and value is None)
         return "" if is_valid else f"{_short_repr(value)} is {type_name(value)}, not a boolean"
     if not isinstance(value, str):
         return f"{_short_repr(value)} is {type_name(value)}, not a string"

@@ -59,9 +59,10 @@ class Choice:
 
 @dataclass(frozen=True, slots=True)
 class Switch:
-    """A boolean."""
+    """A boolean; with `may_be_unset`, None stands for a setting that nobody has given."""
 
     meaning: str
+    may_be_unset: bool = False
     unit: str = ""
 
     @property

@@ -157,7 +157,7 @@ def render_node_config(
     password_file: str = "",
     routing: str = "redirect",
     standalone: bool = False,
-    durable_pubsub: bool = False,
+    durable_pubsub: bool | None = None,
 ) -> str:
     """Render a config file with the per-node settings and the commonly changed ones.
 
@@ -176,9 +176,9 @@ def render_node_config(
         '[clients]\nredis_mode = "standalone"  # cluster | standalone\n\n' if standalone else ""
     )
     notifications = (
-        "[notifications]\ndurable_pubsub = true  # messages go through the log\n\n"
-        if durable_pubsub
-        else ""
+        ""
+        if durable_pubsub is None
+        else f"[notifications]\ndurable_pubsub = {str(durable_pubsub).lower()}\n\n"
     )
     return f"""\
 {FILE_HEADER}
@@ -227,7 +227,7 @@ def write_cluster(
     working_directory: str | Path = ".",
     routing: str = "redirect",
     standalone: bool = False,
-    durable_pubsub: bool = False,
+    durable_pubsub: bool | None = None,
     overwrite: bool = False,
     check: Callable[[Path, str], object] = lambda _path, _text: None,
 ) -> ClusterFiles:
@@ -243,7 +243,7 @@ def write_cluster(
             `data_directory`.
         routing: The value of `writes.on_follower`.
         standalone: Set `clients.redis_mode` to `standalone`.
-        durable_pubsub: Set `notifications.durable_pubsub`.
+        durable_pubsub: The value of `notifications.durable_pubsub`; None leaves it unset.
         overwrite: Replace existing config files. An existing secret is always kept, since running
             nodes may be using it.
         check: Called with each config's path and text before anything is written; may raise.
@@ -292,7 +292,7 @@ def write_for_hosts(
     base_port: int = BASE_PORT,
     routing: str = "redirect",
     standalone: bool = False,
-    durable_pubsub: bool = False,
+    durable_pubsub: bool | None = None,
     overwrite: bool = False,
 ) -> ClusterFiles:
     """Write the configs, secrets and profiles for a cluster with one node per host.
@@ -367,7 +367,7 @@ def render_host_config(
     *,
     routing: str,
     standalone: bool = False,
-    durable_pubsub: bool = False,
+    durable_pubsub: bool | None = None,
     tls: bool = False,
 ) -> str:
     """Render the config of a node on its own machine; with `tls`, it has no plain client port."""

@@ -29,7 +29,7 @@ def write_with_tls(
     base_port: int,
     routing: str,
     standalone: bool = False,
-    durable_pubsub: bool = False,
+    durable_pubsub: bool | None = None,
     overwrite: bool,
 ) -> ClusterFiles:
     """Like `cluster_files.write_for_hosts`, with certificates for `hosts` and `extra_hosts`.

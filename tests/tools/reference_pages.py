@@ -168,6 +168,8 @@ def shown(value: object) -> str:
         return f"`{str(value).lower()}`"
     if value is MISSING:
         return "required"
+    if value is None:
+        return "unset"
     if isinstance(value, str):
         return f'`"{value}"`'
     return f"`{list(value)}`" if isinstance(value, tuple) else f"`{value}`"

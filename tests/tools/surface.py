@@ -22,6 +22,8 @@ from raftkv.server.commands.registry import standard_commands
 
 # Group -> name -> description.
 Surface = dict[str, dict[str, Any]]
+# Settings whose released default was unsafe: that default, and the present one.
+_CHANGED_DEFAULTS = {"notifications.durable_pubsub": ("False", "None")}
 
 
 def surface() -> Surface:
@@ -116,6 +118,8 @@ def losses(then: Surface, now: Surface) -> Iterator[str]:
                 continue
             for key, before in facts.items():
                 after = now[group][name].get(key)
+                if _CHANGED_DEFAULTS.get(name) == (before, after):
+                    continue
                 if before != after and not _is_raised(name, before, after):
                     for problem in _CHANGES[group, key](before, after):
                         yield f"{group}: {name}: {problem}"

@@ -68,26 +68,29 @@ class SettingsProposal(LeaderProposal):
 
 
 class DurablePubSubProposal(LeaderProposal):
-    """Proposes the leader's `notifications.durable_pubsub`, unless that would turn it off.
+    """Proposes the leader's `notifications.durable_pubsub`.
 
-    Otherwise a failover to a node whose file lacks the setting would close every subscriber.
+    A file without the setting turns it on only if no file has decided yet. Otherwise each failover
+    to such a node would undo the operator's choice.
     """
 
     def __init__(self, config: Config) -> None:
         super().__init__()
-        self._value = b"yes" if config.notifications.durable_pubsub else b""
+        self._choice = config.notifications.durable_pubsub
 
     def _wanted(
         self, store: KvStore, _configuration: Configuration, _now_ms: int
     ) -> Command | None:
         setting = store.settings.get(DURABLE_PUBSUB, UNSET)
-        if (
-            setting.configured == self._value
-            or not (self._value or setting.override == b"no")
-            or store.cluster_version < cluster_version.DURABLE_PUBSUB
-        ):
+        value = b"no" if self._choice is False else b"yes"
+        if setting.configured:
+            is_due = self._choice is not None and setting.configured != value
+        else:
+            # Under that override, a leader of 0.7.0 whose file lacks `true` clears the value.
+            is_due = self._choice is True or setting.override != b"no"
+        if not is_due or store.cluster_version < cluster_version.DURABLE_PUBSUB:
             return None
-        return (int(Opcode.CONFIGURE), int(SettingOrigin.FILE), DURABLE_PUBSUB, self._value)
+        return (int(Opcode.CONFIGURE), int(SettingOrigin.FILE), DURABLE_PUBSUB, value)
 
 
 class BaselineProposal(LeaderProposal):
@@ -117,6 +120,8 @@ def settings_warning(settings: Settings, config: Config) -> str:
     """Return a warning about file values that CONFIG SET overrides, but was not meant to."""
     texts = []
     for name, (_, override, baseline) in sorted(settings.items()):
+        if name == DURABLE_PUBSUB and config.notifications.durable_pubsub is None:
+            continue
         value, parameter = _file_value(config, name), name.decode()
         if override is not None and baseline is not None and value not in (override, baseline):
             ignored, in_force = [one.decode() or '""' for one in (value, override)]
@@ -134,6 +139,7 @@ def settings_warning(settings: Settings, config: Config) -> str:
 def _file_value(config: Config, name: bytes) -> bytes:
     """Return a cluster-wide setting of the config as the log would hold it."""
     if name == DURABLE_PUBSUB:
+        # With `yes` as the baseline of a file without the setting, nodes of 0.7.0 would warn.
         return b"yes" if config.notifications.durable_pubsub else b"no"
     text = str(attrgetter(CHANGEABLE[name.decode()].key)(config))
     return (normalize_event_flags(text) if name == KEYSPACE_EVENTS else text).encode()

@@ -88,6 +88,8 @@ class ConfigParameters:
             name in self._changed and self.get(name) != self.configured(name)
         ):
             return "run time"
+        if name.encode() == DURABLE_PUBSUB and not shared.configured:
+            return "default"  # no leader has logged a value yet
         return "config" if CHANGEABLE[name].key else "default"
 
     def check_unlogged(self, name: str, value: str) -> None:

@@ -57,7 +57,7 @@ class PushDelivery:
         self.events = EventDelivery(context, self.subscriptions)
         self._queue, self._table = self.events.queue, context.table
         self.absent = AbsentSubscribers()
-        self._expects_setting = context.config.notifications.durable_pubsub
+        self._expects_setting = context.config.notifications.durable_pubsub is not False
         self.follow_setting()
         addresses = context.leader_tracker.addresses
         self.sentinel_events = SentinelEvents(replica, addresses, self.subscriptions)
@@ -80,7 +80,8 @@ class PushDelivery:
     def follow_setting(self) -> None:
         """Make messages writes or local commands, as `durable-pubsub` says.
 
-        Until a node that starts has caught up with a leader, it also believes its config file.
+        Until a node that starts has caught up with a leader, it expects the setting to be on,
+        unless its config file or its log says otherwise.
         """
         is_on = self._queue.recent is not None
         if self._expects_setting:

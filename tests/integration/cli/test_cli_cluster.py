@@ -272,7 +272,7 @@ def test_the_default_gateway_resumes_subscribers_and_its_death_is_no_failure(sta
     password = tmp_path / "password"
     password.write_text("secret\n")
     password.chmod(0o600)
-    up = start("--durable-pubsub", "--set", "security.password_file=../password", gateway=True)
+    up = start("--set", "security.password_file=../password", gateway=True)
     url = up.wait_for("URL:").split()[1]
     with redis.from_url(url, password="secret", socket_timeout=WAIT_S) as store:
         assert store.config_get("durable-pubsub") == {"durable-pubsub": "yes"}
@@ -335,21 +335,26 @@ def test_up_goes_on_without_a_default_gateway_that_cannot_bind_or_log_in(detache
     detached.kill_the_node()
     monkeypatch.delenv("RAFTKV_PASSWORD")
     monkeypatch.setenv("RAFTKV_USER", "gateway")
-    output = detached.up("--durable-pubsub")
+    output = detached.up()
     assert "gateway ended (exit code 2" in output
     assert "cannot check that durable Pub/Sub is in force" in output
     assert "URL:" not in output
 
 
-def test_durable_pubsub_is_off_until_it_is_chosen_and_then_in_force(detached):
+def test_durable_pubsub_is_in_force_until_it_is_turned_off(detached):
     question = (detached.node, "CONFIG GET", "durable-pubsub")
     assert detached.url_line in detached.up()
-    assert plain_reply(*question) == {"durable-pubsub": "no"}
+    assert plain_reply(*question) == {"durable-pubsub": "yes"}
     wait_until(lambda: plain_reply(detached.node, "CONFIG SET", "durable-pubsub", "no") is True)
     assert detached.run("down") == "n1 stopped\n"
     assert "undoes an earlier `CONFIG SET" in detached.up("--durable-pubsub", "--no-gateway")
     assert plain_reply(*question) == {"durable-pubsub": "yes"}
     assert are_free([detached.port])
+    detached.run("down")
+    detached.up("--no-durable-pubsub", "--no-gateway")
+    assert plain_reply(*question) == {"durable-pubsub": "no"}
+    detached.run("down")
+    assert "was turned off earlier" in detached.up("--no-gateway")
     assert "durable_pubsub" not in (detached.directory / "node1.toml").read_text()
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Container, Iterable, Sequence
 
-from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig
+from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig, NotificationsConfig
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
@@ -52,7 +52,11 @@ def members(ports: Sequence[int], host: str = "127.0.0.1") -> tuple[Member, ...]
 
 
 def config_for(member: Member, others: tuple[Member, ...], **sections: object) -> Config:
-    """A config with defaults; `sections` replace whole sections."""
+    """A config with defaults; `sections` replace whole sections.
+
+    Durable Pub/Sub is off, because a fake leader does not log its settings.
+    """
+    sections.setdefault("notifications", NotificationsConfig(durable_pubsub=False))
     return Config(
         node=NodeConfig(id=member.id, data_dir="data"),
         listen=ListenConfig(client=member.client, peer=member.peer, admin="127.0.0.1:1"),

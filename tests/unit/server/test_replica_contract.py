@@ -10,7 +10,8 @@ import inspect
 import pytest
 
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import ErrorReply
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.commands.settings import SettingOrigin
 from raftkv.seams import NOT_LEADER
 from raftkv.server import ports
 from raftkv.types import Configuration, Role
@@ -178,6 +179,8 @@ def test_an_awaited_key_is_ready_once(replicas):
 
 
 def test_the_messages_of_a_script_reach_the_listener_before_the_turn_ends(replicas):
+    turn_off = (int(Opcode.CONFIGURE), int(SettingOrigin.RUN_TIME), b"durable-pubsub", b"no")
+    replicas.ask(replicas.leader.writes.propose, [turn_off])
     replicas.leader.listener = listener = Listener()
     replicas.write("EVAL 'redis.call(unpack(ARGV))' 0 PUBLISH c m")
     position = listener.calls.index(("publish", [[b"PUBLISH", b"c", b"m"]]))

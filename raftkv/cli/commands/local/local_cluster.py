@@ -112,7 +112,7 @@ class LocalMember(LocalProcess):
     def __init__(
         self, node_id: str, config: Path, client: str, addresses: tuple[str, ...],
         role: MemberRole = MemberRole.VOTER, password_file: str = "",
-        *, client_tls: str = "", durable_pubsub: bool = False,
+        *, client_tls: str = "", durable_pubsub: bool | None = None,
     ) -> None:  # fmt: skip
         super().__init__(node_id, config.parent, Path(config.name))
         self.client = client
@@ -477,7 +477,7 @@ def make_cluster(
     witnesses: int | None = None,
     routing: str = "proxy",
     standalone: bool = False,
-    durable_pubsub: bool = False,
+    durable_pubsub: bool | None = None,
     overrides: Sequence[str] = (),
 ) -> ClusterDirectory:
     """Return the cluster in a directory, creating it if necessary.
@@ -490,7 +490,7 @@ def make_cluster(
         witnesses: The same for witnesses.
         routing: `writes.on_follower` in the files of a new cluster.
         standalone: Set `clients.redis_mode` to `standalone` in those files.
-        durable_pubsub: Set `notifications.durable_pubsub` in those files.
+        durable_pubsub: `notifications.durable_pubsub` in those files; None leaves it unset.
         overrides: Arguments for `--set` to check against the files; they are not written.
 
     Raises:

@@ -112,11 +112,12 @@ class GatewayCheck:
 
 
 class DurablePubSubCheck:
-    """Waits until durable Pub/Sub is in force on all data nodes, if their configs ask for it.
+    """Waits until all data nodes have durable Pub/Sub on or off, if the voters' configs agree.
 
     Args:
         cluster: The cluster that is starting.
-        is_chosen: `--durable-pubsub` was given, which undoes an earlier `CONFIG SET`.
+        is_chosen: `--durable-pubsub` or its opposite was given, which undoes an earlier
+            `CONFIG SET`.
 
     Attributes:
         problem: Empty once there is nothing to wait for.
@@ -125,9 +126,12 @@ class DurablePubSubCheck:
     def __init__(self, cluster: ClusterDirectory, *, is_chosen: bool) -> None:
         self._cluster = cluster
         self._is_chosen = is_chosen
-        voters = [node for node in cluster.nodes if node.role is MemberRole.VOTER]
-        is_wanted = bool(voters) and all(node.durable_pubsub for node in voters)
-        self.problem = "durable Pub/Sub is not in force yet" if is_wanted else ""
+        choices = {node.durable_pubsub for node in cluster.nodes if node.role is MemberRole.VOTER}
+        self._is_explicit = None not in choices
+        self._is_wanted = False not in choices
+        self._goal = "in force" if self._is_wanted else "off"
+        agree = self._is_wanted or choices == {False}
+        self.problem = f"durable Pub/Sub is not {self._goal} yet" if choices and agree else ""
         self._due_s: float | None = None
         self._has_reset = False
         self._log_ends: dict[str, int] = {}
@@ -142,14 +146,14 @@ class DurablePubSubCheck:
         except (RequestError, ConfigError) as error:
             reason = str(error).rstrip(".")
             if isinstance(error, ConfigError) or _is_login_error(error):
-                text = f"`up` cannot check that durable Pub/Sub is in force: {reason}"
+                text = f"`up` cannot check that durable Pub/Sub is {self._goal}: {reason}"
                 say(click.style(text, fg="yellow"))
                 say(_LOGIN_ADVICE.format("up"))
                 reason = ""
         for status in statuses:
             if reason and (members := status.fields.get("upgrade_waits_for")):
                 reason = f"the cluster's upgrade waits for {members}"
-        self.problem = reason and f"durable Pub/Sub is not in force: {reason}"
+        self.problem = reason and f"durable Pub/Sub is not {self._goal}: {reason}"
         self._due_s = self._due_s or time.monotonic() + _REPORT_S
         if self.problem and time.monotonic() > self._due_s:
             self._due_s = float("inf")
@@ -167,15 +171,20 @@ class DurablePubSubCheck:
             if status.applied_index < min(end, self._log_ends.setdefault(node.id, end)):
                 return f"{node.id} has not applied its log"
             rows: Any = view.execute("RAFT", "SETTINGS", _DURABLE_PUBSUB)
-            if rows[0][b"value"] == b"yes":
+            value, source = rows[0][b"value"].decode(), rows[0][b"source"]
+            if (value == "yes") == self._is_wanted:
                 continue
-            if rows[0][b"source"] == b"run time" and not self._has_reset:
-                earlier = f"an earlier `CONFIG SET {_DURABLE_PUBSUB} no`"
+            if source == b"config" and not self._is_explicit:
+                say("Durable Pub/Sub was turned off earlier; --durable-pubsub turns it on")
+                return ""
+            if source == b"run time" and not self._has_reset:
+                earlier = f"an earlier `CONFIG SET {_DURABLE_PUBSUB} {value}`"
                 if not self._is_chosen:
-                    say(f"Durable Pub/Sub is off because of {earlier}")
+                    state = "off" if self._is_wanted else "on"
+                    say(f"Durable Pub/Sub is {state} because of {earlier}")
                     return ""
                 client.execute("RAFT", "CONFIG", "RESET", _DURABLE_PUBSUB)
                 self._has_reset = True
-                say(f"--durable-pubsub undoes {earlier}")
+                say(f"--{'' if self._is_wanted else 'no-'}{_DURABLE_PUBSUB} undoes {earlier}")
             return f"{node.id} has not applied the setting"
         return ""

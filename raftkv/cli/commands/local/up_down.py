@@ -110,9 +110,9 @@ def _exit_label(code: int) -> str:
 @click.option("--standalone", is_flag=True,
               help=f"{STANDALONE_HELP} Written to new files; overrides existing ones for this "
                    "run.")  # fmt: skip
-@click.option("--durable-pubsub", is_flag=True,
-              help=f"{DURABLE_PUBSUB_HELP} Written to new files; overrides existing ones for this "
-                   "run.")  # fmt: skip
+@click.option("--durable-pubsub/--no-durable-pubsub", default=None,
+              help=f"{DURABLE_PUBSUB_HELP} Written to new files; overrides existing ones. "
+                   "[default: on]")  # fmt: skip
 @click.option("--gateway", type=click.IntRange(1, 65535), metavar="PORT",
               help="Port of the gateway, whose clients notice no failover. If given, the gateway "
                    f"must start. [default: the base port + {GATEWAY_PORT_STEP}]")  # fmt: skip
@@ -132,7 +132,7 @@ def up(
     base_port: int | None,
     routing: str | None,
     standalone: bool,
-    durable_pubsub: bool,
+    durable_pubsub: bool | None,
     gateway: int | None,
     no_gateway: bool,
     overrides: tuple[str, ...],
@@ -146,7 +146,7 @@ def up(
     """
     if restart:
         layout = (nodes, observers, witnesses, base_port, gateway, no_gateway)
-        if any((*layout, routing, standalone, durable_pubsub, overrides)):
+        if any((*layout, routing, standalone, durable_pubsub is not None, overrides)):
             raise click.UsageError(
                 "--restart keeps the settings of the running cluster, and takes only --dir"
             )
@@ -155,8 +155,8 @@ def up(
     check_routing(routing, standalone=standalone)
     if gateway and no_gateway:
         raise click.UsageError("Give either --gateway or --no-gateway.")
-    if durable_pubsub:
-        overrides = ("notifications.durable_pubsub=true", *overrides)
+    if durable_pubsub is not None:
+        overrides = (f"notifications.durable_pubsub={str(durable_pubsub).lower()}", *overrides)
     if standalone:
         overrides = ("clients.redis_mode=standalone", *overrides)
     if routing is not None:
@@ -349,7 +349,7 @@ def _report_left_alone(cluster: ClusterDirectory) -> None:
 class _ClusterWatch:
     """Polls the state of the node processes and reports changes."""
 
-    def __init__(self, cluster: ClusterDirectory, *, durable_pubsub: bool = False) -> None:
+    def __init__(self, cluster: ClusterDirectory, *, durable_pubsub: bool | None = None) -> None:
         self.cluster = cluster
         self.statuses: list[NodeStatus] = []
         self._client = Client(cluster.clients, deadline_s=1.0)
@@ -357,7 +357,7 @@ class _ClusterWatch:
         self._reported: set[str] = set()
         self._leader = ""
         self.gateway = GatewayCheck(cluster)
-        self._durable_pubsub = DurablePubSubCheck(cluster, is_chosen=durable_pubsub)
+        self._durable_pubsub = DurablePubSubCheck(cluster, is_chosen=durable_pubsub is not None)
 
     def close(self) -> None:
         self._threads.shutdown(cancel_futures=True)

@@ -27,7 +27,7 @@ OVERRIDES = click.option(
 ROUTINGS = click.Choice(["proxy", "redirect"])
 ROUTING_HELP = "Whether a follower forwards requests to the leader, or replies MOVED."
 STANDALONE_HELP = "Make every node look like a single Redis server, not a Redis Cluster."
-DURABLE_PUBSUB_HELP = "Log Pub/Sub messages, so that a resuming gateway's subscribers miss none."
+DURABLE_PUBSUB_HELP = "Whether messages go through the log, so that subscribers miss none."
 OBSERVERS = click.option(
     "--observers", type=click.IntRange(0, 14), metavar="N",
     help="How many of the nodes are observers, which hold the data but never vote.",
@@ -206,14 +206,15 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
               help="Client port of the first node; with --hosts, of each node.")  # fmt: skip
 @click.option("--routing", type=ROUTINGS, default="proxy", show_default=True, help=ROUTING_HELP)
 @click.option("--standalone", is_flag=True, help=STANDALONE_HELP)
-@click.option("--durable-pubsub", is_flag=True, help=DURABLE_PUBSUB_HELP)
+@click.option("--durable-pubsub/--no-durable-pubsub", default=None,
+              help=f"{DURABLE_PUBSUB_HELP} [default: on]")  # fmt: skip
 @click.option("--force", is_flag=True, help="Replace existing config files; keep secrets and pins.")
 @click.option("--adopt", "adopts", is_flag=True,
               help="Complete the DIR of a cluster that 0.4.0 or earlier deployed.")  # fmt: skip
 def init(
     nodes: int, observers: int | None, witnesses: int | None, hosts: str | None, directory: Path,
     base_port: int, routing: str, standalone: bool, force: bool, tls: bool, cluster: str | None,
-    extra_hosts: tuple[str, ...], days: int, durable_pubsub: bool, adopts: bool,
+    extra_hosts: tuple[str, ...], days: int, durable_pubsub: bool | None, adopts: bool,
 ) -> None:  # fmt: skip
     """Write a config file for each node, and the secret that the nodes share.
 
@@ -428,8 +429,8 @@ def _show_settings(json_output: bool) -> None:
         })  # fmt: skip
         return
     rows: list[list[terminal.Cell]] = [
-        [one.key, "(required)" if default is None else _shown(default), one.kind.allowed]
-        for one, default in zip(settings, defaults, strict=True)
+        [one.key, "(required)" if one.default is MISSING else _shown(one.default), one.kind.allowed]
+        for one in settings
     ]
     terminal.echo_table(("setting", "default", "allowed"), rows)
 
@@ -450,6 +451,8 @@ def _plain(value: Any) -> Any:
 
 def _shown(value: Any) -> str:
     """Format a setting's value for display."""
+    if value is None:
+        return "(unset)"
     if type(value) is tuple:
         return ", ".join(_shown(item) for item in value)
     if hasattr(value, "peer"):

@@ -173,19 +173,45 @@ def warning_of_leader(store, name, value):
     return settings_warning(reload(store).settings, config)
 
 
-def test_a_leaders_file_turns_durable_pubsub_on_from_version_6_and_never_off():
-    def lead(store, value):
-        propose(store, DurablePubSubProposal(config_with("durable-pubsub", value)))
-        return logs_messages(reload(store).settings)
+def lead_with_durable(store, value):
+    """Return whether messages are logged once a leader with this file has had its say."""
+    config = config_with("durable-pubsub", value)
+    propose(store, DurablePubSubProposal(config))
+    assert propose(store, DurablePubSubProposal(config)) is None
+    return logs_messages(reload(store).settings)
 
+
+def test_pubsub_is_durable_from_version_6_unless_a_file_has_turned_it_off():
     store = store_at(5)
-    assert not lead(store, True)
+    assert not lead_with_durable(store, None)
     apply(store, [(int(Opcode.SET_LEVEL), 6)])
-    assert [lead(store, value) for value in (False, True, False)] == [False, True, True]
+    files = (None, False, None, True, None)
+    assert [lead_with_durable(store, one) for one in files] == [True, False, False, True, True]
+
+
+@pytest.mark.parametrize("file", [None, True, False])
+def test_config_set_turns_durable_pubsub_off_until_it_is_reset(file):
+    store = store_at(6)
     set_limits(store, DURABLE_PUBSUB, b"no")
-    assert [lead(store, value) for value in (True, False)] == [False, False]
+    assert not lead_with_durable(store, file)
     set_limits(store, DURABLE_PUBSUB, None)
-    assert store.settings == {}
+    assert lead_with_durable(store, file) is (file is not False)
+
+
+@pytest.mark.parametrize("file", [None, False])
+def test_no_leader_contradicts_one_of_0_7_0_that_has_cleared_the_file_value(file):
+    store = store_at(6)
+    set_limits(store, DURABLE_PUBSUB, b"no")
+    assert propose(store, DurablePubSubProposal(config_with("durable-pubsub", file))) is None
+
+
+@pytest.mark.parametrize("value", [b"yes", b"no"])
+@pytest.mark.parametrize("earlier_file", [True, False])
+def test_a_file_without_durable_pubsub_earns_no_warning(value, earlier_file):
+    store = store_at(6)
+    set_limits(store, DURABLE_PUBSUB, value)
+    assert warning_of_leader(store, "durable-pubsub", earlier_file) == ""
+    assert warning_of_leader(store, "durable-pubsub", None) == ""
 
 
 # A switch has no third value.

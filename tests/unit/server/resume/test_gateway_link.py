@@ -448,7 +448,7 @@ class TestPermissions:
 
     def test_only_an_allowed_command_turns_the_connection_into_a_relay(self, cluster, client):
         cluster.set_user("app", "~* &* +@all -@admin")
-        replies = client.ask("AUTH app any", "MONITOR", "INCR n", "SUBSCRIBE news")
+        replies = client.ask("AUTH app any", "MONITOR", "INCR n", "SUBSCRIBE +sdown")
         assert (replies[1][:6], replies[2:], client.ended) == ("NOPERM", [1], frames.RELAY)
 
     @pytest.mark.parametrize("request_", ["KV WATCH KEY k", "KV ONCE 2 1 1 INCR n"])

@@ -361,6 +361,7 @@ class TestEndsThatStayOnTheirNode:
         assert target.conversation.link_lost(0) == "unprotected"
 
     def test_a_relayed_target_closes_when_its_node_stops_leading(self, cluster):
+        direct(cluster, "CONFIG SET durable-pubsub no")
         target, reader = pair(cluster)
         target.ask("SUBSCRIBE other")
         late, bystander = ResumedClient(cluster), ResumedClient(cluster)

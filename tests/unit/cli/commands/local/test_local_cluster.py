@@ -213,6 +213,7 @@ def test_up_says_what_is_in_the_way(run: Run, cluster_here: ClusterDirectory, po
         (["--set", "listen.client=127.0.0.1:1"], "listen.client: differs between nodes"),
         (["--restart", "--set", "limits.maxmemory=1"], "takes only --dir"),
         (["--restart", "--durable-pubsub"], "takes only --dir"),
+        (["--restart", "--no-durable-pubsub"], "takes only --dir"),
         (["--restart", "--no-gateway"], "takes only --dir"),
         (["--gateway", "1", "--no-gateway"], "either --gateway or --no-gateway"),
     ],

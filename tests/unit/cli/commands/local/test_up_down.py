@@ -30,6 +30,8 @@ def view(cluster: FakeCluster, tmp_path: Path) -> Iterator[_ClusterWatch]:
             config=tmp_path / f"node{number}.toml",
             client=node.address,
             addresses=(node.address,),
+            # The fakes know no settings, and `up` checks none on which the configs disagree.
+            durable_pubsub=number == 1,
         )
         for number, node in enumerate(cluster.nodes, 1)
     ]

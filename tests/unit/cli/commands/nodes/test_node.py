@@ -50,6 +50,8 @@ def test_init_writes_standalone_mode_and_durable_pubsub_on_request(run, place, p
     assert "durable_pubsub" not in Path("made", path).read_text()
     assert run("init", "--dir", "made", "--force", "--durable-pubsub", *place).exit_code == 0
     assert load_config(f"made/{path}").config.notifications.durable_pubsub
+    assert run("init", "--dir", "made", "--force", "--no-durable-pubsub", *place).exit_code == 0
+    assert load_config(f"made/{path}").config.notifications.durable_pubsub is False
 
 
 @pytest.mark.parametrize("tls", [[], ["--tls"]])
