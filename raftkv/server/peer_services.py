@@ -59,6 +59,7 @@ class PeerServices:
         self._context.holding.retry()
         self.forwarder.peer_up(node)
         self.remote_subscriptions.peer_up(node)
+        self.publications.link_changed(node)
 
     def peer_down(self, node: NodeId) -> None:
         self._context.leader_tracker.peer_down(node)
@@ -67,6 +68,7 @@ class PeerServices:
         self.receiver.peer_down(node)
         self._context.flush_queue.end_turn()
         self.remote_subscriptions.peer_down(node)
+        self.publications.link_changed(node)
         self.remote_clients.peer_down(node)
         self.remote_calls.peer_down(node)
         self.long_commands.peer_down(node)
@@ -74,6 +76,7 @@ class PeerServices:
     def tick(self, now_ms: int) -> None:
         """Send changed subscriber counts, and give up on queries that peers have not answered."""
         self.remote_subscriptions.flush()
+        self.publications.report_gaps()
         self.remote_clients.tick(now_ms)
         self.remote_calls.tick(now_ms)
         self.long_commands.tick(now_ms)

@@ -7,6 +7,7 @@ PUBSUB waits for the subscribers that gateways restore after an election.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Final
 
@@ -19,11 +20,11 @@ from raftkv.server.pipeline.router import RequestRoute
 SUBSCRIBING: Final = frozenset(("subscribe", "psubscribe", "ssubscribe"))
 UNSUBSCRIBING: Final = frozenset(("unsubscribe", "punsubscribe", "sunsubscribe"))
 # How the channels and patterns begin that Sentinel clients subscribe to.
-_SENTINEL_CHANNELS: Final = (b"+", b"-", b"[-+]", b"switch-master")
+_SENTINEL_CHANNEL: Final = re.compile(rb"([-+]|\[-\+\])[a-z*]|switch-master")
 
 
 def is_for_sentinel(names: list[bytes]) -> bool:
-    return bool(names) and all(name.startswith(_SENTINEL_CHANNELS) for name in names)
+    return bool(names) and all(map(_SENTINEL_CHANNEL.match, names))
 
 
 class PubSubWaits:

@@ -5,8 +5,8 @@ on `__keyspace@0__:<key>`, `__keyevent@0__:<event>` or both. Every node records 
 commands that it applies (`kv.commands.events`), so they are never sent to peers. They go to the
 subscribers that may read the key.
 
-Invariant: while `durable-pubsub` is on, a subscriber has got everything up to `position`, or its
-connection is closing.
+Invariant: a subscriber has got everything in the log up to `position`, or its connection is
+closing.
 """
 
 from __future__ import annotations
@@ -28,8 +28,9 @@ from raftkv.kv.state.local.recent_messages import (
     end_of_entry,
 )
 from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.push import gaps
 from raftkv.server.push.mailbox import Mailbox
-from raftkv.server.push.pubsub import KINDS, PATTERNS, Subscriptions
+from raftkv.server.push.pubsub import KINDS, Subscriptions
 
 # Limits: events delivered per call of `turn`. Within them, each call takes a quarter of the queue,
 # so that delivery keeps up with a steady load, and one large command does not stall the node.
@@ -39,7 +40,6 @@ _TURN_EVENTS_MAX: Final = 16 * 1024
 _TURN_BYTES_MIN: Final = 1024 * 1024
 _INDEX_KEPT_MS: Final = 2000
 _SKIPPED: Final = "this node has installed a snapshot, or could not queue all events"
-_UNMATCHED: Final = "matching the patterns took too long"
 
 
 class EventDelivery:
@@ -88,6 +88,8 @@ class EventDelivery:
         if self.queue.recent is not None:
             self._context.accounts.follow()
             self._deliver(len(self.queue.events))
+        else:
+            self._close_after_gap()
 
     def _deliver(self, count_max: int, left_bytes: int = 0) -> None:
         context, queue, subscriptions = self._context, self.queue, self._subscriptions
@@ -96,8 +98,8 @@ class EventDelivery:
         for _ in range(min(count_max, len(queue.events))):
             event = queue.take()
             messages += event[2] <= SHARD_CHANNEL
-            if has_subscribers and not _publish(event, subscriptions) and queue.recent is not None:
-                self._close((PATTERNS,), _UNMATCHED)
+            if has_subscribers and not _publish(event, subscriptions):
+                self._close(gaps.is_pattern, gaps.UNMATCHED)
             if queue.queued_bytes <= left_bytes:
                 break
         if context.replica.is_leader:
@@ -123,20 +125,19 @@ class EventDelivery:
             channels += filter(own.has_pattern_for, self._index.by_channel)
         events = self._index.after(position, channels)
         if own.matcher.dropped != dropped or not all(_publish(event, own) for event in events):
-            mailbox.end_after_gap(_UNMATCHED)
+            mailbox.end_after_gap(gaps.UNMATCHED)
 
     def _close_after_gap(self) -> None:
         if self.queue.has_gap:
             self.queue.has_gap = False
-            self._close(tuple(range(len(KINDS))), _SKIPPED)
+            self._close(gaps.any_subscription, _SKIPPED)
+        if self.queue.lacks_events:
+            self.queue.lacks_events = False
+            if self.setting:
+                self._close(gaps.may_get_events, _SKIPPED)
 
-    def _close(self, kinds: tuple[int, ...], reason: str) -> None:
-        by_kind = self._subscriptions.by_kind
-        closed = {one: None for kind in kinds for of in by_kind[kind].values() for one in of}
-        for subscriber in closed:
-            subscriber.end_after_gap(reason)
-        if closed:
-            self._context.observer.event("subscribers_closed", count=len(closed), reason=reason)
+    def _close(self, concerns: gaps.Concerns, reason: str) -> None:
+        gaps.close_after_gap(self._subscriptions, self._context.observer, concerns, reason)
 
     def tick(self) -> None:
         """Report the events that were lost since the last call."""

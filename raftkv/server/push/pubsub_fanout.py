@@ -2,13 +2,15 @@
 
 A message is delivered to local subscribers immediately, and sent to every other member over the
 peer link, once and over one hop. It is not logged and never resent; if a link is down or full, it
-is dropped and counted (docs/adr: messages are not logged). The messages of one event loop iteration
-share one frame per peer.
+is dropped and counted (ADR 25). The messages of one event loop iteration share one frame per peer.
 
 Invariants:
 * Each subscriber receives one connection's messages in the order published, because both this queue
   and the links preserve order.
 * Messages never fill more than a quarter of a peer's queue, which also carries the log.
+* A subscriber that may have missed a message is closed before it gets a later one. A node sees for
+  itself that a link has broken or returned. A peer that has dropped messages tells it so with a
+  frame that has no messages.
 
 Runs only on the event loop thread.
 """
@@ -20,6 +22,7 @@ import struct
 from raftkv.kv.state.local.recent_messages import end_of_entry
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
+from raftkv.server.push import gaps
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_PUBLISH
@@ -47,6 +50,7 @@ class PubSubFanout:
         self._size = 0
         self._count = 0
         self._scheduled = False
+        self._untold: set[NodeId] = set()  # peers that do not know of their gap yet
 
     def publish(self, channel: bytes, text: bytes, *, sharded: bool = False) -> int:
         """Publish a message from a local client to the subscribers of all nodes.
@@ -68,8 +72,42 @@ class PubSubFanout:
             elif not self._scheduled:
                 self._scheduled = True
                 context.flush_queue.call_soon(self.flush)
-        count = self._subscriptions.deliver(channel, text, sharded=sharded)
+        count = self._deliver(channel, text, sharded=sharded)
         return count + self._subscriptions.remote_receivers(channel, sharded=sharded)
+
+    def _deliver(self, channel: bytes, text: bytes, *, sharded: bool) -> int:
+        subscriptions = self._subscriptions
+        dropped = subscriptions.matcher.dropped
+        count = subscriptions.deliver(channel, text, sharded=sharded)
+        if subscriptions.matcher.dropped != dropped:
+            self._close(gaps.is_pattern, gaps.UNMATCHED)
+        return count
+
+    def _close(self, concerns: gaps.Concerns, reason: str) -> None:
+        gaps.close_after_gap(self._subscriptions, self._context.observer, concerns, reason)
+
+    def link_changed(self, node: NodeId) -> None:
+        """Close the subscribers: a link that breaks loses messages, and so does one that is down.
+
+        That peer cannot be relied on to report them, because it may have crashed.
+        """
+        context = self._context
+        if not context.table.logs_messages and context.replica.configuration.member(node):
+            self._close(gaps.may_get_messages, f"the link to {node} was down")
+        self.report_gaps()
+
+    def report_gaps(self) -> None:
+        """Tell the peers whose messages were dropped, once their links have room again."""
+        context, network = self._context, self._network
+        for node in sorted(self._untold):
+            is_linked = node in context.leader_tracker.linked
+            if is_linked and network.queued_bytes(node) < context.link_share_bytes:
+                self._report_gap(node)
+                network.flush()
+
+    def _report_gap(self, node: NodeId) -> None:
+        self._untold.remove(node)
+        self._network.send(node, PEER_PUBLISH, _HEADER.pack(_VERSION))
 
     def _note_unlogged(self) -> None:
         """Resume nobody across a message that was accepted before `durable-pubsub` was known."""
@@ -100,8 +138,11 @@ class PubSubFanout:
             fits = not queued or queued + len(body) <= room
             is_linked = member.id in context.leader_tracker.linked
             if is_linked and fits and len(body) <= limits.peer_frame_bytes_max:
+                if member.id in self._untold:
+                    self._report_gap(member.id)
                 network.send(member.id, PEER_PUBLISH, body)
             else:
+                self._untold.add(member.id)
                 context.statistics.messages_dropped += count
         network.flush()
 
@@ -111,11 +152,13 @@ class PubSubFanout:
             messages = _decode(bytes(body))
         except (struct.error, ValueError) as error:
             self._context.observer.event("publication_malformed", peer=node, error=str(error))
-            return
+            messages = []
+        if not messages:
+            self._close(gaps.may_get_messages, f"{node} could not send them")
         self._context.statistics.messages_received += len(messages)
         self._note_unlogged()
         for sharded, channel, text in messages:
-            self._subscriptions.deliver(channel, text, sharded=sharded)
+            self._deliver(channel, text, sharded=sharded)
 
 
 def _decode(body: bytes) -> list[tuple[bool, bytes, bytes]]:

@@ -46,6 +46,7 @@ class EventQueue:
         recent: Those that were taken; None unless `durable-pubsub` is on.
         settings: The settings that `recent` follows.
         has_gap: Subscribers have missed something while that was on; the server resets it.
+        lacks_events: The same while it was off, when only keyspace events are queued.
         dropped: Events that did not fit; the server resets it.
         failure: An unexpected exception that lost a command's events; the server resets it.
     """
@@ -62,6 +63,7 @@ class EventQueue:
         self.recent: RecentMessages | None = None
         self.settings: Settings = {}
         self.has_gap = False
+        self.lacks_events = False
         self.dropped = 0
         self.failure: Exception | None = None
         self._has_subscribers = has_subscribers
@@ -122,6 +124,8 @@ class EventQueue:
         if self.recent is not None:
             self.has_gap = True
             self.recent.note_missing(end_of_entry(self._position // POSITIONS_PER_ENTRY))
+        else:
+            self.lacks_events = True
 
     def fail(self, error: Exception) -> None:
         """Record that a command's events are lost."""

@@ -124,7 +124,7 @@ def test_a_witness_calls_itself_neither_master_nor_replica():
 
 def test_sentinel_events_never_name_a_witness():
     cluster = FrontEnds(roles=WITNESS)
-    client = cluster["n1"].client_after("PSUBSCRIBE *")
+    client = cluster["n1"].client_after("PSUBSCRIBE +*")
     cluster["n1"].listener.peer_down(NodeId("n3"))
     cluster.lead("n2")
     cluster.turn()

@@ -379,8 +379,8 @@ class TestBetweenNodes:
         node = Node()
         client = listening(node, "PSUBSCRIBE *")
         node.listener.received(N2, PEER_PUBLISH, body)
-        assert heard(client) == []
-        assert node.observer.events[-1][0] == "publication_malformed"
+        assert heard(client) == ["ERR messages were lost: n2 could not send them"]
+        assert node.observer.events[-2][0] == "publication_malformed"
 
     def test_a_link_that_is_down_or_full_loses_messages_and_counts_them(self) -> None:
         cluster = FrontEnds(limits=Limits(peer_queue_bytes_max=64 * 1024 * 1024))
