@@ -18,10 +18,6 @@ data:
     # The Service sends a client to any node.
     on_follower = "proxy"
 
-    [notifications]
-    # Subscribers behind a resuming gateway miss no message. Messages are written to the log.
-    durable_pubsub = true
-
     [timing]
     # Pods share their processors, so they pause for longer than a process on its own machine.
     heartbeat_ms = 100

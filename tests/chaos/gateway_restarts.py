@@ -144,7 +144,7 @@ def run(script: Script) -> str:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     with contextlib.ExitStack() as stack:
         cluster = ProductionCluster(
-            script.directory, size=options.nodes, durable_pubsub=True,
+            script.directory, size=options.nodes,
             overrides=(*resumed_subscribers.SETTINGS, *PATIENT),
         )  # fmt: skip
         stack.enter_context(cluster).start()

@@ -46,9 +46,7 @@ def start_caches(clients: DefaultClients, urls: dict[str, str]) -> list[str]:
 def run(script: Script) -> str:
     options, faults = script.arguments, 0
     profile = script.profile or UNSHAPED
-    with ProductionCluster(
-        script.directory, profile, size=options.nodes, durable_pubsub=True
-    ) as cluster:
+    with ProductionCluster(script.directory, profile, size=options.nodes) as cluster:
         cluster.start_upgraded()
         with (
             ClusterGateway(cluster) as gateway,

@@ -58,7 +58,7 @@ class Soak(contextlib.ExitStack):
     def start(self, script: Script) -> None:
         self._script = script
         self.cluster = cluster = leader_faults.ClusterWithLinks(
-            script.directory, script.profile, size=script.arguments.nodes, durable_pubsub=True
+            script.directory, script.profile, size=script.arguments.nodes
         )
         self.enter_context(cluster).start_upgraded()
         for user, rules in USERS.items():

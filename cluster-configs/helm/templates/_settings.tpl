@@ -9,7 +9,6 @@ listen:
   peer: 0.0.0.0:7101
   admin: 0.0.0.0:7201
 writes: {on_follower: proxy}
-notifications: {durable_pubsub: true}
 timing: {heartbeat_ms: 100, election_timeout_ms: [1000, 2000], leader_wait_ms: 3000}
 limits: {maxmemory: {{ quote .Values.maxmemory }}}
 security:

@@ -173,7 +173,7 @@ def config_of(name, directory):
 def test_the_config_loads_and_tls_leaves_no_plain_port(name, tmp_path):
     config, has_tls = config_of(name, tmp_path), "tls" in COMBINATIONS[name]
     assert len(config.members) == rendered(name)["StatefulSet", "raftkv"]["spec"]["replicas"]
-    assert config.notifications.durable_pubsub
+    assert config.notifications.durable_pubsub is None
     assert bool(config.listen.client) != has_tls
     assert config.tls.peers == config.tls.admin == ("required" if has_tls else "off")
 

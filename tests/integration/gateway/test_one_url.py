@@ -33,14 +33,8 @@ def python_of_apps():
 
 
 @pytest.fixture
-def way():
-    return "contrib"
-
-
-@pytest.fixture
-def manual(tmp_path, way):
-    overrides = ["notifications.durable_pubsub=true"] if way == "resuming" else []
-    with Manual(tmp_path, *overrides) as manual:
+def manual(tmp_path):
+    with Manual(tmp_path) as manual:
         yield manual
 
 

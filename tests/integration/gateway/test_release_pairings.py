@@ -83,8 +83,8 @@ def test_both_gateways_serve_their_clients_through_a_failover(tmp_path, release,
         for node in cluster.nodes:
             if node.id in OLD_NODES[nodes]:
                 node.environment = {"PYTHONPATH": str(source)}
-            if has_pushes or node.id not in OLD_NODES[nodes]:
-                node.overrides = ("notifications.durable_pubsub=true",)
+                if has_pushes:
+                    node.overrides = ("notifications.durable_pubsub=true",)
         cluster.start()
         leader = cluster["n1"]
         cluster.make_leader(leader)
@@ -114,7 +114,7 @@ def test_a_gateway_of_0_6_0_and_this_one_hand_their_clients_over_to_each_other(t
     old, installed = require_release("0.6.0", tmp_path / "old"), tmp_path / "installed"
     installed.symlink_to(old)
     with (
-        ProductionCluster(tmp_path, size=1, durable_pubsub=True) as cluster,
+        ProductionCluster(tmp_path, size=1) as cluster,
         contextlib.ExitStack() as stack,
     ):
         cluster.start_upgraded()

@@ -30,7 +30,7 @@ pytestmark = [
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with ProductionCluster(tmp_path_factory.mktemp("r"), size=1, durable_pubsub=True) as cluster:
+    with ProductionCluster(tmp_path_factory.mktemp("r"), size=1) as cluster:
         cluster.start_upgraded()
         yield cluster
 

@@ -35,7 +35,7 @@ LOGIN = Login(b"gateway", b"GATEWAY_PASSWORD")
 def cluster(tmp_path_factory):
     # Syncs of 60 MiB would make every client wait, also without a gateway.
     with ProductionCluster(
-        tmp_path_factory.mktemp("t"), size=1, durable_pubsub=True,
+        tmp_path_factory.mktemp("t"), size=1,
         overrides=("durability.sync=never",),
     ) as cluster:  # fmt: skip
         cluster.start_upgraded()

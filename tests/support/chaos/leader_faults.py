@@ -27,7 +27,7 @@ def add_options(script: Script, *, faults: int) -> None:
     add = script.parser.add_argument
     add("--only", nargs="+", choices=FAULTS, default=FAULTS, help="the kinds of faults")
     add("--no-durable-pubsub", dest="durable_pubsub", action="store_false",
-        help="leave the setting off; the run must fail")  # fmt: skip
+        help="turn the setting off; the run must fail")  # fmt: skip
 
 
 def schedule(script: Script, kinds: Sequence[str]) -> Iterator[str]:

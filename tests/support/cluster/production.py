@@ -119,13 +119,14 @@ class ProductionCluster(RealCluster):
 
     def __init__(
         self, directory: Path, profile: Profile = UNSHAPED, *, size: int = 3,
-        overrides: Sequence[str] = (), durable_pubsub: bool = False,
+        overrides: Sequence[str] = (), durable_pubsub: bool = True,
     ) -> None:  # fmt: skip
         self.directory = directory
         self.profile = profile
         self.overrides = tuple(overrides)
-        if durable_pubsub:
-            self.overrides += ("notifications.durable_pubsub=true",)
+        if not durable_pubsub or profile.released:
+            # A node of 0.7.0 has another default.
+            self.overrides += (f"notifications.durable_pubsub={str(durable_pubsub).lower()}",)
         self.files = directory / "new-cluster"
         self.peer_secret = self.files / "peer.secret"
         self.app = Access(self.files / "ca.pem", "app", "APP_PASSWORD")

@@ -25,8 +25,6 @@ from tests.support.differential.replies import Failed
 
 # Parts of the ids of tests that cannot use a gateway.
 LEFT_OUT = (
-    # Without durable-pubsub, subscribers are not resumed.
-    "test_keyspace_events.py",
     # The sweep starts its own nodes.
     "sweep/",
     # These call our modules, and send no requests.

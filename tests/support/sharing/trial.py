@@ -48,7 +48,7 @@ class SharedCluster(contextlib.ExitStack):
 
     def __enter__(self):
         with contextlib.ExitStack() as stack:
-            self.cluster = ProductionCluster(self._directory, durable_pubsub=True)
+            self.cluster = ProductionCluster(self._directory)
             stack.enter_context(self.cluster).start_upgraded()
             self.gateway = stack.enter_context(ClusterGateway(self.cluster))
             self.gateway.wait_until_ready()

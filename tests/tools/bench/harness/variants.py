@@ -113,7 +113,7 @@ def all_variants() -> list[Variant]:
         Encryption("encryption"),
         Gateway("gateway"),
         Scripts("scripts"),
-        Variant("durable-pubsub", "notifications.durable_pubsub=true"),
+        Variant("no-durable-pubsub", "notifications.durable_pubsub=false"),
         Variant(LEASE, *LEASE_SETTINGS),
         Variant("five-nodes", nodes=5),
     ]
