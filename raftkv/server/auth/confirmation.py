@@ -59,10 +59,7 @@ class LoginConfirmation(Generic[C]):
                 address = client.client_address.rpartition(":")[0]
                 answer = partial(self._checked, client, unconfirmed)
                 user, password = client.session.user, unconfirmed.password
-                # A password that passed for `default` may name a user whom this node did not know.
-                self._logins.begin(
-                    LoginAttempt(address, user, password, answer, needs_leader=True, may_split=True)
-                )
+                self._logins.begin(LoginAttempt(address, user, password, answer, needs_leader=True))
 
     def _checked(
         self, client: C, unconfirmed: UnconfirmedLogin, outcome: int | CommandError

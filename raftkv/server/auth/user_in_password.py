@@ -18,9 +18,9 @@ def may_name_user(text: bytes) -> bool:
 def meanings(name: bytes, text: bytes, users: Mapping[bytes, User]) -> tuple[Credentials, ...]:
     """Return what a login may stand for; the first that is valid counts.
 
-    While `default` accepts any password, a text that names a user is never tried for `default`:
-    a mistyped password would log in the administrator. Otherwise the result does not depend on
-    which users exist, so that a refusal reveals none.
+    While `default` accepts any password, a text with a colon is never tried for `default`: a
+    mistyped name or password would log in the administrator. The result does not depend on which
+    users exist, so that a refusal reveals none.
     """
     whole = (name, text)
     if name != DEFAULT or not may_name_user(text):
@@ -28,5 +28,5 @@ def meanings(name: bytes, text: bytes, users: Mapping[bytes, User]) -> tuple[Cre
     user, _, password = text.partition(b":")
     default = users[DEFAULT]
     if default.is_on and default.needs_no_password:
-        return ((user, password),) if user in users else (whole,)
+        return ((user, password),)
     return whole, (user, password)

@@ -262,11 +262,8 @@ def test_a_password_that_names_its_user_is_confirmed_for_that_user(node):
     assert client.ask_all("ACL WHOAMI", "GET secret") == [b"ann", b"value"]
 
 
-@pytest.mark.parametrize(("text", "is_closed"), [("new:pw", True), ("nobody:pw", False)])
-def test_a_password_that_names_a_user_whom_the_node_missed_is_not_confirmed(text, is_closed):
+def test_a_password_that_names_a_user_whom_the_node_missed_does_not_log_in_default():
     node = Node()
     cut_off(node)
-    client = provisional(node, f"AUTH default {text}")
-    change(node, b"new", b"on", password(b"pw"))
-    reconnect(node)
-    assert client.transport.closed == is_closed
+    (reply,) = answers(node.client(), "AUTH default new:pw")
+    assert reply.startswith("CLUSTERDOWN invalid username-password pair")

@@ -80,13 +80,19 @@ def test_the_password_of_another_user_is_never_split(node):
     assert outcome(node, "shop shop:secret") == WRONG_PASSWORD
 
 
-@pytest.mark.parametrize("text", ["secret", "nobody:secret", ":secret", "SHOP:secret"])
-def test_an_open_default_answers_a_text_without_a_user_as_redis_does(node, text):
+def test_an_open_default_answers_a_text_without_a_colon_as_redis_does(node):
     with_users(node, "nopass")
-    assert [outcome(node, text, form) for form in FORMS] == [NO_PASSWORD_SET, *[b"default"] * 2]
+    assert [outcome(node, "secret", form) for form in FORMS] == [NO_PASSWORD_SET, *[b"default"] * 2]
 
 
-@pytest.mark.parametrize("default", [">root", "off"])
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("text", ["shpo:secret", ":secret", "SHOP:secret"])
+def test_a_mistyped_name_does_not_log_in_an_open_default(node, form, text):
+    with_users(node, "nopass")
+    assert [outcome(node, text, form) for _ in range(2)] == [WRONG_PASSWORD] * 2
+
+
+@pytest.mark.parametrize("default", [">root", "nopass", "off"])
 def test_a_refusal_does_not_reveal_whether_the_user_exists(node, default):
     with_users(node, default)
     assert outcome(node, "nobody:typo") == outcome(node, "shop:typo") == WRONG_PASSWORD

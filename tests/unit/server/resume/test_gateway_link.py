@@ -389,10 +389,13 @@ class TestState:
         assert client.ask("ACL WHOAMI") == [b"app"]
 
     def test_a_login_of_default_is_restored_after_its_password_came_to_name_a_user(
-        self, client, direct
+        self, cluster, direct
     ):
+        cluster.set_user("gateway", "+raft")
+        client = ResumedClient(cluster, "gateway")
+        direct("ACL SETUSER default >app:secret")
         assert client.ask("AUTH default app:secret") == [OK]
-        direct("ACL SETUSER app on >secret ~* +@all")
+        direct("AUTH app:secret", "ACL SETUSER app on >secret +@all", "ACL SETUSER default nopass")
         client.lose()
         assert client.ask("ACL WHOAMI") == [b"default"]
 

@@ -128,9 +128,9 @@ def test_the_leader_continues_a_setup_whose_password_names_its_user(outage):
 def test_a_password_that_names_a_user_whom_the_node_missed_is_not_admitted_as_default(outage):
     outage.begin()
     outage.direct("ACL SETUSER new on nopass")
-    assert outage.set_up("AUTH default new:any", "INCR n") == [OK]
-    assert (outage.client.replies(), outage.client.ended) == ([], frames.CLOSE)
-    assert outage.direct("GET n") == [None]
+    assert outage.set_up("AUTH default new:any", "INCR n") == []
+    logged_in, denial = outage.client.replies()
+    assert (logged_in, denial[:6]) == (OK, "NOPERM")
 
 
 def test_a_client_without_a_login_finds_the_default_user_as_the_leader_has_it(outage):
