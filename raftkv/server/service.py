@@ -54,6 +54,7 @@ from raftkv.server.pipeline.leader_wait import LeaderWait
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.pipeline.run_builder import RunBuilder
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
+from raftkv.server.push.acl_recheck import end_forbidden_wait
 from raftkv.server.push.delivery import PushDelivery
 from raftkv.server.remote.acl_reset import PasswordResets
 from raftkv.server.remote.internal_requests import InternalRequests
@@ -241,6 +242,10 @@ class Service(Generic[C]):
     def _users_changed(self) -> None:
         self._warn_if_open()
         self.client_services.recheck_clients()
+        # Their own nodes may lag, or be cut off.
+        for pipeline in self.peers.receiver.unfinished():
+            self.accounts.admit(pipeline.session)
+            end_forbidden_wait(pipeline, self.blocked)
 
     def _named_clients(self) -> Iterator[Row]:
         return self.client_services.named_clients()

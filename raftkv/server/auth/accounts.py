@@ -111,12 +111,13 @@ class Accounts:
         self.admit(session)
 
     def admit(self, session: ConnectionSession) -> bool:
-        """Update a session's permissions; return False if its user was deleted."""
+        """Update a session's permissions; return False if its user is deleted or turned off."""
         number = session.user_number
         if number == OPERATOR:
             return True
         if session.is_logged_in:
-            is_there = self.name_of(number) == session.user
+            user = self.find(session.user)
+            is_there = user is not None and user.number == number and user.is_on
         else:
             number, is_there = self.users.by_name[DEFAULT].number, self.is_open
         acl_checker = self._checkers.find(number) if is_there else UNAUTHENTICATED

@@ -146,6 +146,10 @@ class ForwardReceiver:
                 client.drop()
         self.long_replies.forget(node)
 
+    def unfinished(self) -> list[RequestPipeline]:
+        """Return the pipelines of the forwards that may still start a request or take a job."""
+        return [client.pipeline for client in (*self.waiting.values(), *self.stalled)]
+
     def tick(self) -> None:
         """Continue the forwards that wait for room on their link."""
         self.long_replies.send()
@@ -279,6 +283,10 @@ class ForwardedClient:
         self._pipeline.propose = self._propose
         # It then reports each time that every request has its reply.
         self._pipeline.ending = True
+
+    @property
+    def pipeline(self) -> RequestPipeline:
+        return self._pipeline
 
     @property
     def forward_number(self) -> int:

@@ -1,7 +1,7 @@
 """Rechecks a connection's subscriptions, watches, MONITOR and tracking after an ACL change.
 
 A connection that would receive something its user may no longer see is closed, as Redis closes
-subscribers.
+subscribers. A blocking command that is now forbidden fails.
 """
 
 from __future__ import annotations
@@ -9,8 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Protocol
 
+from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AclRefusal
+from raftkv.server.blocking.blocked_clients import BlockedClients
 from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.push.tracked_client import TrackedClient
 
@@ -45,6 +48,14 @@ def first_refusal(
         prefixes = [arg for prefix in tracked.prefixes for arg in (b"PREFIX", prefix)]
         return acl_checker.refusal([b"CLIENT", b"TRACKING", b"ON", b"BCAST", *prefixes])
     return None
+
+
+def end_forbidden_wait(pipeline: RequestPipeline, blocked: BlockedClients) -> None:
+    """Fail a pipeline's blocking command if its user may no longer send it."""
+    run, acl_checker = pipeline.backlog.blocked, pipeline.session.acl_checker
+    if run is not None and acl_checker is not None:
+        if (refusal := acl_checker.refusal(run.requests[run.first])) is not None:
+            blocked.end(run, CommandError(refusal.message))
 
 
 def _requests_of(mailbox: Mailbox) -> Iterator[list[bytes]]:

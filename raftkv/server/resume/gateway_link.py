@@ -39,7 +39,7 @@ from raftkv.resp.parser import Request, RequestParser
 from raftkv.seams import SHUTTING_DOWN, Completion, Failure
 from raftkv.server.auth.accounts import UNAUTHENTICATED
 from raftkv.server.auth.logins import NO_LEADER, LoginAttempt
-from raftkv.server.client_control import ClientServices, ManagedConnection
+from raftkv.server.client_control import ClientServices, ManagedConnection, close_after_replies
 from raftkv.server.clients.select_db import SelectedDatabase
 from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.command_table import Kind
@@ -486,7 +486,7 @@ class GatewayLink:
         gateway = self._gateway
         self._services.accounts.admit(gateway)
         if gateway.acl_checker is not None and gateway.acl_checker.refusal(_PERMISSION) is not None:
-            self._connection.abort()
+            close_after_replies(self._connection)
 
     def _refuse(self, reason: str) -> None:
         client = self._connection.client_address

@@ -517,10 +517,10 @@ class TestPasswords:
         assert pauses[-1] == logins_module._PAUSE_S_MAX
         logged_in(node)
 
-    def test_disabled_user_stays_connected_but_cannot_log_in(self, node: Node) -> None:
+    def test_disabled_user_is_disconnected_and_cannot_log_in(self, node: Node) -> None:
         ann = logged_in(node)
         assert node.client().ask("ACL SETUSER ann off") == b"OK"
-        assert ann.ask("SET a 1") == b"OK"
+        assert ann.transport.closed
         assert node.client().ask("AUTH ann pw") == WRONG_PASSWORD
 
 
