@@ -258,12 +258,23 @@ def _check_secret(values: Mapping[str, Any]) -> list[str]:
     addresses = [values["listen.peer"]] if "listen.peer" in values else []
     addresses += [member.peer for member in values.get(MEMBERS, ())]
     outside = [address for address in addresses if not is_loopback(address)]
-    if not outside:
+    if outside:
+        reason = f"the peer address {outside[0]} is not a loopback address"
+    elif values.get("security.password_file"):
+        reason = "of security.password_file"
+    elif (
+        values.get("tls.client_certificates") == "required"
+        and values.get("tls.peers") != "required"
+    ):
+        reason = 'of tls.client_certificates = "required"'
+    else:
         return []
-    return [
-        "security.peer_secret_file: is missing; it is required because the peer address "
-        f"{outside[0]} is not a loopback address (`raftkv init` writes such a file)"
-    ]
+    advice = (
+        "`raftkv init` writes such a file"
+        if outside
+        else 'see "Add a secret" in docs/reference/security.md'
+    )
+    return [f"security.peer_secret_file: is missing; it is required because {reason} ({advice})"]
 
 
 def _check_users_file(values: Mapping[str, Any]) -> list[str]:

@@ -352,6 +352,8 @@ class Node:
             write_times=timings.write,
             tls=self._credentials.context_for("clients"),
         )
+        if not config.security.peer_secret_file:
+            self.listener.forbid_passwords()
         self.listener.service.log_level.on_change = observer.set_level
         self.listener.service.leader_tracker.addresses.learn(
             config.node.id, client_tls, is_plain=bool(config.listen.client)

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from raftkv.config.addresses import bound_host
 from raftkv.config.schema import Config
 from raftkv.seams import Clock, Observer
+from raftkv.server.auth.peer_secret_rule import check_stored_users
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.diagnostics.long_commands import STOP_WAIT_MS
@@ -115,6 +116,16 @@ class ClientListener:
             encrypted=lambda: [] if self.encrypted is None else self.encrypted.descriptors,
             observer=observer,
         )
+
+    def forbid_passwords(self) -> None:
+        """Keep the cluster from getting a password, because this node has no peer secret.
+
+        Raises:
+            ConfigError: It already has one.
+        """
+        accounts = self.service.accounts
+        check_stored_users(accounts.users)
+        accounts.may_have_passwords = False
 
     @property
     def statistics(self) -> ServerStatistics:

@@ -21,7 +21,7 @@ from raftkv.errors import ConfigError
 from raftkv.seams import Observer
 from raftkv.transport.mesh import PeerMesh
 from raftkv.transport.mesh_options import TlsContexts
-from raftkv.transport.peer_secret import load_secrets
+from raftkv.transport.peer_secret import load_node_secrets
 from raftkv.transport.tls_certificates import (
     Certificates,
     FileStates,
@@ -66,7 +66,7 @@ class CredentialReloader:
         self._warned_s = -_WARNING_INTERVAL_S
         self._mesh: PeerMesh | None = None
         self.refusal = ""
-        self.secrets = load_secrets(config.security.peer_secret_file)
+        self.secrets = load_node_secrets(config)
         # Whatever its dates: a node that exited would not notice the renewal, or the clock's step.
         self.certificates = (
             read_certificates(config, checks_dates=False) if uses_tls(config) else None
@@ -106,9 +106,12 @@ class CredentialReloader:
 
     @property
     def warning(self) -> str:
-        """A warning about rejected files or an expiring certificate or CA; otherwise empty."""
+        """A warning about the secret, rejected files or an expiring certificate or CA, or ""."""
         if self.refusal:
             return f"changed files are not in use: {self.refusal}"
+        return self._expiry_warning() or self.secrets.reminder
+
+    def _expiry_warning(self) -> str:
         if self.certificates is None:
             return ""
         return expiry_warning(self.certificates.chain, self._wall_ms() // 1000)
@@ -160,7 +163,7 @@ class CredentialReloader:
     def _reload(self, seen: FileStates) -> None:
         """Read all files, and switch to them only if all are valid."""
         config = self._config
-        secrets = load_secrets(config.security.peer_secret_file)
+        secrets = load_node_secrets(config)
         certificates = read_certificates(config) if uses_tls(config) else None
         if self.certificates is not None and certificates is not None:
             check_successor(config, self.certificates, certificates)
@@ -185,7 +188,7 @@ class CredentialReloader:
         if (
             not self.refusal
             and now_s - self._warned_s >= _WARNING_INTERVAL_S
-            and (text := self.warning)
+            and (text := self._expiry_warning())
         ):
             self._warned_s = now_s
             self._observer.event("certificate_expires", reason=text)

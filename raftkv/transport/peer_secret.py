@@ -1,7 +1,8 @@
 """Loads the peer secret, and signs messages with it.
 
-Each line of the file is a secret; there are several during a rotation. `deploy.cluster_files`
-creates the file. Secrets never appear in messages or logs.
+Each line of the file is a secret; there are several during a rotation. The line `accept-no-secret`
+stands for the empty secret, so that a cluster on one machine can get its first secret node by node.
+`deploy.cluster_files` creates the file. Secrets never appear in messages or logs.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ import hmac
 from dataclasses import dataclass, field
 from typing import Final
 
+from raftkv.config.peer_secret_file import is_local_cluster
+from raftkv.config.schema import Config
 from raftkv.kv.catalog import cluster_version as levels
 from raftkv.system.secret_files import is_comment, read_node_file
 
@@ -17,6 +20,7 @@ from raftkv.system.secret_files import is_comment, read_node_file
 SECRET_BYTES_MIN: Final = 32
 SECRET_BYTES_MAX: Final = 4096
 _SETTING: Final = "security.peer_secret_file"
+_NO_SECRET: Final = b"accept-no-secret"
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,11 +31,13 @@ class PeerSecrets:
         known: The secrets; never empty. The first is used for dialing.
         comments: Comment lines that version 0.2.0 treated as secrets.
         warnings: Problems in the file that the operator should fix.
+        reminder: Asks for the removal of the line `accept-no-secret`; empty without that line.
     """
 
     known: tuple[bytes, ...] = field(repr=False)
     comments: tuple[bytes, ...] = field(default=(), repr=False)
     warnings: tuple[str, ...] = ()
+    reminder: str = ""
 
     def accepted_at(self, cluster_version: int) -> tuple[bytes, ...]:
         """Return the secrets that are accepted at the given cluster version.
@@ -45,8 +51,12 @@ class PeerSecrets:
         )
 
 
-def load_secrets(path: str) -> PeerSecrets:
+def load_secrets(path: str, *, is_local: bool = False) -> PeerSecrets:
     """Read the peer secrets. An empty `path` gives the empty secret.
+
+    Args:
+        path: The value of the setting.
+        is_local: All peer addresses are loopback addresses, so the empty secret may be listed.
 
     Raises:
         ConfigError: `read_node_file` rejects the file, or the secret is too short or too long.
@@ -54,7 +64,11 @@ def load_secrets(path: str) -> PeerSecrets:
     if not path:
         return PeerSecrets((b"",))
     file = read_node_file(_SETTING, path)
-    known = _secrets_in(b"\n".join(file.lines()))
+    lines = [line for line in file.lines() if line.strip() != _NO_SECRET]
+    accepts_none = len(lines) < len(file.lines())
+    if accepts_none and not is_local:
+        raise file.error("has the line accept-no-secret, which needs loopback peer addresses")
+    known = _secrets_in(b"\n".join(lines))
     if len(known[-1]) < SECRET_BYTES_MIN:
         raise file.error(
             f"has a secret of {len(known[-1])} bytes; it must have at least {SECRET_BYTES_MIN}"
@@ -73,7 +87,18 @@ def load_secrets(path: str) -> PeerSecrets:
                 "on every node"
             )
         )
-    return PeerSecrets(tuple(dict.fromkeys((*known, whole))), comments, tuple(warnings))
+    if not accepts_none:
+        return PeerSecrets(tuple(dict.fromkeys((*known, whole))), comments, tuple(warnings))
+    reminder = file.message(
+        "has the line accept-no-secret, so any process on this machine can join: delete that line "
+        "once every node runs with the file"
+    )
+    return PeerSecrets((*known, b""), comments, (*warnings, reminder), reminder)
+
+
+def load_node_secrets(config: Config) -> PeerSecrets:
+    """Read the peer secrets of a node; raises as `load_secrets` does."""
+    return load_secrets(config.security.peer_secret_file, is_local=is_local_cluster(config))
 
 
 def _secrets_in(text: bytes) -> list[bytes]:

@@ -43,6 +43,7 @@ class Accounts:
     Attributes:
         on_change: Called when the users change, to update the permissions of all clients.
         has_provisional: A provisional login may be waiting for its second check.
+        may_have_passwords: False on a node without a peer secret; see `peer_secret_rule`.
     """
 
     def __init__(self, replica: Replica, first_password: InitialPassword) -> None:
@@ -52,6 +53,7 @@ class Accounts:
         self.first_password = first_password
         self._checkers = CheckerCache()
         self.has_provisional = False
+        self.may_have_passwords = True
         self._logged = replica.logged_users()
         self._is_new = True
         self.follow()

@@ -22,6 +22,7 @@ from raftkv.kv.commands.acl import PreparedRequest
 from raftkv.seams import NOT_LEADER
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.logins import Logins
+from raftkv.server.auth.peer_secret_rule import check_user_change
 from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.clients.runs import Run
 from raftkv.server.pipeline.audit import AuditedRun, note_for
@@ -61,6 +62,11 @@ class UserChanges:
             self._finish(run, job())
 
     def _finish(self, run: Run, outcome: list[bytes] | CommandError | BaseException) -> None:
+        if isinstance(outcome, list) and not self._accounts.may_have_passwords:
+            try:
+                check_user_change(self._accounts.users, run.requests[0][2], outcome)
+            except CommandError as error:
+                outcome = CommandError(error.message)
         if isinstance(outcome, CommandError):
             run.resolve([outcome])
         elif isinstance(outcome, BaseException):

@@ -137,6 +137,11 @@ BROKEN_RELATIONS = [
         "security.peer_secret_file",
         {"listen__client": "0.0.0.0:7001"},
     ),
+    (
+        {"security__password_file": "p"},
+        "security.peer_secret_file",
+        {"security__password_file": "p", "security__peer_secret_file": "s"},
+    ),
 ]
 
 
@@ -169,7 +174,7 @@ def test_tls_needs_certificates() -> None:
         valid_values(listen__client_tls="127.0.0.1:1", tls__client_certificates="required")
     )
     assert sorted(problem.partition(":")[0] for problem in problems) == [
-        "tls.ca_file", "tls.cert_file", "tls.key_file",
+        "security.peer_secret_file", "tls.ca_file", "tls.cert_file", "tls.key_file",
     ]  # fmt: skip
 
 

@@ -91,3 +91,16 @@ def test_several_lines_are_several_secrets_or_one_of_an_earlier_version(tmp_path
     wrapped = first + b"\n" + b"c" * 24
     assert load_secrets(write(tmp_path / "wrapped", wrapped)).known == (wrapped,)
     assert load_secrets("").known == (b"",)
+
+
+def test_the_empty_secret_can_be_listed_only_beside_another_and_on_one_machine(tmp_path):
+    path = tmp_path / "peer.secret"
+    path.touch(0o600)
+    path.write_text(f"accept-no-secret\r\n{'s' * 32}\r\n")
+    found = load_secrets(str(path), is_local=True)
+    assert (found.known, found.warnings) == ((b"s" * 32, b""), (found.reminder,))
+    with pytest.raises(ConfigError, match="needs loopback peer addresses"):
+        load_secrets(str(path))
+    path.write_text("accept-no-secret\n")
+    with pytest.raises(ConfigError, match="has a secret of 0 bytes"):
+        load_secrets(str(path), is_local=True)

@@ -51,11 +51,11 @@ def reset(user: str, path: str, password_file: str | None, overrides: tuple[str,
     and the cluster needs a leader. USER defaults to `default`, and is created if necessary. The
     node logs the reset.
     """
-    from raftkv.transport.peer_secret import load_secrets
+    from raftkv.transport.peer_secret import load_node_secrets
 
     config = load_file(path, overrides).config
     try:
-        known = load_secrets(config.security.peer_secret_file).known
+        known = load_node_secrets(config).known
     except ConfigError as error:
         refuse(error)
     if not any(known):
