@@ -22,15 +22,19 @@ from typing import Final, Protocol
 
 from aiohttp import WSCloseCode, web
 
-from raftkv.admin.origin_check import is_acting_origin, is_from_browser, is_here, is_own_host
+from raftkv.admin.origin_check import (
+    is_acting_origin,
+    is_by_proxy,
+    is_from_browser,
+    is_here,
+    is_own_host,
+)
 from raftkv.admin.socket_transport import FRAME_BYTES_MAX, SocketClosing, SocketTransport
 from raftkv.seams import Observer
 
 # Limit: concurrent channels. An unauthenticated one is evicted to make room.
 CHANNELS_MAX: Final = 32
 _HANDSHAKE_S: Final = 1.0
-# Headers which show that a request came through a proxy.
-_PROXY_HEADERS: Final = frozenset(("forwarded", "via", "x-forwarded-for", "x-real-ip"))
 
 OPEN_CLUSTER: Final = "The cluster has no password, so commands are accepted only from localhost."
 NO_CERTIFICATE: Final = "This cluster requires a client certificate, which a page cannot send."
@@ -120,7 +124,7 @@ class Channels:
         )  # fmt: skip
         await socket.prepare(request)
         host = request.headers.get("Host", "")
-        is_local = is_here(request.remote or "", host) and not _is_by_proxy(request)
+        is_local = is_here(request.remote or "", host) and not is_by_proxy(request.headers)
         try:
             self._check_user(is_local=is_local)
             await self._make_room()
@@ -216,8 +220,3 @@ class Channels:
         for transport in list(self._open):
             with contextlib.suppress(ConnectionError):
                 await transport.close_with(SocketClosing(WSCloseCode.GOING_AWAY, STOPPING))
-
-
-def _is_by_proxy(request: web.Request) -> bool:
-    """Whether a request has a proxy header."""
-    return not _PROXY_HEADERS.isdisjoint(map(str.lower, request.headers))

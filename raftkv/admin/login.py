@@ -1,7 +1,7 @@
 """Logins on the admin port, by HTTP Basic authentication or in the first WebSocket frames.
 
 This module implements both forms and their errors. The server decides by the cluster's ACL users
-who may view the status; while there are no passwords, anyone may.
+who may view the status; while there are no passwords, anyone may whom protected mode lets in.
 
     Authorization: Basic ...                  for `/api/status`
     {"login": "needed"}                       from the node, as the first frame of `/api/live`
@@ -21,7 +21,9 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 from aiohttp import WSCloseCode, WSMsgType, web
 
+from raftkv.admin.origin_check import is_by_proxy
 from raftkv.errors import CommandError
+from raftkv.types.protected_mode import DENIED, is_from_other_machine
 
 # Limit: failed attempts per WebSocket connection.
 ATTEMPTS_MAX: Final = 5
@@ -49,6 +51,7 @@ _WRONG: Final = _Rejection(web.HTTPUnauthorized, "Wrong user or password.")
 # Keyed by the code of the server's error.
 _REJECTIONS: Final = {
     "WRONGPASS": _WRONG,
+    "DENIED": _Rejection(web.HTTPForbidden, DENIED.removeprefix("DENIED ")),
     # The password was revoked during the check.
     "NOAUTH": _WRONG,
     "NOPERM": _Rejection(
@@ -72,6 +75,11 @@ class AdminAccess(Protocol):
 class AdminAuthenticator(Protocol):
     """Authenticates admin port users; implemented by the server."""
 
+    @property
+    def is_protected(self) -> bool:
+        """Whether other machines are refused, because the cluster has no password."""
+        ...
+
     def without_login(self) -> AdminAccess:
         """Return the `AdminAccess` of a user who has not logged in."""
         ...
@@ -94,6 +102,35 @@ class AdminAuthenticator(Protocol):
         ...
 
 
+class _Visitor:
+    """The sender of one request. Protected mode overrides whatever access it has."""
+
+    def __init__(self, request: web.Request, authenticator: AdminAuthenticator) -> None:
+        self._authenticator = authenticator
+        self._access = authenticator.without_login()
+        peer, own = request.get_extra_info("peername"), request.get_extra_info("sockname")
+        self._is_outside = (
+            own is None or is_from_other_machine(peer, own) or is_by_proxy(request.headers)
+        )
+
+    @property
+    def is_kept_out(self) -> bool:
+        return self._is_outside and self._authenticator.is_protected
+
+    @property
+    def may_see(self) -> bool:
+        return not self.is_kept_out and self._access.may_see
+
+    async def log_in(self, request: web.Request, name: str, password: str) -> None:
+        """Take a user's access; raises as `AdminAuthenticator.log_in` does."""
+        self._access = await self._authenticator.log_in(
+            name, password, client=_client(request), path=request.path,
+            is_abandoned=lambda: request.transport is None,
+        )  # fmt: skip
+        if self.is_kept_out:
+            raise CommandError(DENIED)
+
+
 class _Login(msgspec.Struct):
     """The login message that the browser sends over the WebSocket."""
 
@@ -109,16 +146,19 @@ async def check_request(request: web.Request, authenticator: AdminAuthenticator)
 
     Raises:
         web.HTTPUnauthorized: Credentials are missing or wrong.
-        web.HTTPForbidden: The user lacks permission.
+        web.HTTPForbidden: The user lacks permission, or protected mode refuses the sender.
         web.HTTPServiceUnavailable: Logins cannot be checked at the moment.
     """
-    if authenticator.without_login().may_see:
+    visitor = _Visitor(request, authenticator)
+    if visitor.may_see:
         return
+    if visitor.is_kept_out:
+        raise web.HTTPForbidden(reason=_REJECTIONS["DENIED"].reason)
     login = _basic_login(request.headers.get("Authorization", ""))
     if login is None:
         raise web.HTTPUnauthorized(reason=NO_LOGIN, headers={"WWW-Authenticate": _CHALLENGE})
     try:
-        await _log_in(request, authenticator, *login)
+        await visitor.log_in(request, *login)
     except CommandError as error:
         failure, reason = _rejection_for(error)
         headers = {"WWW-Authenticate": _CHALLENGE} if failure is web.HTTPUnauthorized else None
@@ -129,10 +169,11 @@ async def let_in(
     request: web.Request, socket: web.WebSocketResponse, authenticator: AdminAuthenticator
 ) -> AdminAccess | None:
     """Authenticate a browser's WebSocket if a login is required; return None if that fails."""
-    visit = authenticator.without_login()
-    if visit.may_see:
-        return visit
-    await socket.send_str(_NEEDED)
+    visitor = _Visitor(request, authenticator)
+    if visitor.may_see:
+        return visitor
+    denial = json.dumps({"login": "refused", "reason": _REJECTIONS["DENIED"].reason})
+    await socket.send_str(denial if visitor.is_kept_out else _NEEDED)
     for _ in range(ATTEMPTS_MAX):
         message = await socket.receive()
         if message.type is not WSMsgType.TEXT:
@@ -143,7 +184,8 @@ async def let_in(
             await _end(socket, NOT_UNDERSTOOD)
             return None
         try:
-            return await _log_in(request, authenticator, login.user or DEFAULT_USER, login.password)
+            await visitor.log_in(request, login.user or DEFAULT_USER, login.password)
+            return visitor
         except CommandError as error:
             rejection = _rejection_for(error)
             response: dict[str, object] = {"login": "refused", "reason": rejection.reason}
@@ -153,15 +195,6 @@ async def let_in(
             await socket.send_str(json.dumps(response))
     await _end(socket, TOO_OFTEN)
     return None
-
-
-async def _log_in(
-    request: web.Request, authenticator: AdminAuthenticator, name: str, password: str
-) -> AdminAccess:
-    return await authenticator.log_in(
-        name, password, client=_client(request), path=request.path,
-        is_abandoned=lambda: request.transport is None,
-    )  # fmt: skip
 
 
 async def _end(socket: web.WebSocketResponse, reason: str) -> None:

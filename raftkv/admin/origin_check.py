@@ -18,6 +18,8 @@ CONTENT_POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; "
     "connect-src 'self' ws: wss:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 )
+# Headers which show that a request came through a proxy.
+_PROXY_HEADERS: Final = frozenset(("forwarded", "via", "x-forwarded-for", "x-real-ip"))
 _AUTHORITY: Final = re.compile(r"(?:\[([0-9a-f:.]+)\]|([0-9a-z._-]+))(?::[0-9]{1,5})?")
 
 
@@ -37,6 +39,11 @@ def is_from_browser(headers: Iterable[str]) -> bool:
     return any(
         name in ("origin", "accept-language") or name.startswith("sec-fetch-") for name in names
     )
+
+
+def is_by_proxy(headers: Iterable[str]) -> bool:
+    """Whether the names of a request's headers include one that proxies add."""
+    return not _PROXY_HEADERS.isdisjoint(map(str.lower, headers))
 
 
 def is_own_host(authority: str, names: Iterable[str]) -> bool:

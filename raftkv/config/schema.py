@@ -308,7 +308,7 @@ class SecurityConfig:
         str,
         FilePath(
             "File with the secret shared by all members; must not be world-readable. Required "
-            "unless every peer address is a loopback address.",
+            "unless every peer address is a loopback address and the cluster has no password.",
             may_be_empty=True,
         ),
     ] = ""
@@ -330,6 +330,14 @@ class SecurityConfig:
             may_be_empty=True,
         ),
     ] = ""
+    protected_mode: Annotated[
+        bool,
+        Switch(
+            "Whether this node and the gateways refuse clients from other machines while the "
+            "`default` user has no password. If false, everybody who can reach the cluster then "
+            "has full access."
+        ),
+    ] = True
     data_key_file: Annotated[
         str,
         FilePath(

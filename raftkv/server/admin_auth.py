@@ -87,6 +87,10 @@ class AdminLogins:
         self._key = secrets.token_bytes(32)
         self._cache: OrderedDict[bytes, AdminLogin] = OrderedDict()
 
+    @property
+    def is_protected(self) -> bool:
+        return self._service.accounts.is_protected
+
     def without_login(self) -> AdminLogin:
         """Return the `AdminLogin` for a request without credentials."""
         return AdminLogin(self._service.accounts, ConnectionSession(self._service.config))

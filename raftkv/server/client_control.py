@@ -42,12 +42,13 @@ from raftkv.server.diagnostics.listings import Listings
 from raftkv.server.diagnostics.remote_clients import Row
 from raftkv.server.diagnostics.traces import Trace, TraceStep
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.push.acl_recheck import first_refusal
+from raftkv.server.push.acl_recheck import end_forbidden_wait, first_refusal
 from raftkv.server.push.delivery import PushDelivery
 from raftkv.server.push.monitor import Monitors
 from raftkv.server.push.redirect_targets import NO_TARGET
 from raftkv.server.push.tracked_client import Modes, TrackedClient
 from raftkv.types import MemberRole
+from raftkv.types.protected_mode import DENIED, is_other_machine
 
 NO_PASSWORD_SET: Final = (
     "ERR AUTH <password> called without any password configured for the default user. "
@@ -138,6 +139,8 @@ class ClientServices:
             self.assign_initial_user(client)
         else:
             self._lend_login(client.carrier.session, client)
+        if self.accounts.keeps_out(client.session):
+            self._dismiss(client)
         own = self.context.replica.configuration.member(self.context.replica.node_id)
         if own is not None and own.role is MemberRole.OBSERVER:
             client.session.is_on_observer = client.session.proxied = True
@@ -177,18 +180,21 @@ class ClientServices:
         for client in self.clients.all():
             client.recheck_gateway()
             if not self.accounts.admit(client.session):
-                close_after_replies(client)
+                self._dismiss(client)
                 continue
             self.quotas.recheck(client)
             tracked = self.tracking.of(client)
             refusal = first_refusal(client, monitors=client in self.monitors, tracked=tracked)
-            run, acl_checker = client.pipeline.backlog.blocked, client.session.acl_checker
             if refusal is not None:
                 close_after_replies(client)
-            elif run is not None and acl_checker is not None:
-                refusal = acl_checker.refusal(run.requests[run.first])
-                if refusal is not None:
-                    self.blocked.end(run, CommandError(refusal.message))
+            else:
+                end_forbidden_wait(client.pipeline, self.blocked)
+
+    def _dismiss(self, client: ManagedConnection) -> None:
+        """Close a client that `Accounts` does not admit; say why if protected mode is the cause."""
+        if self.accounts.keeps_out(client.session) and not client.session.gateway:
+            client.pipeline.farewell = encode_error(DENIED)
+        close_after_replies(client)
 
     def hand_back_to_gateways(self) -> None:
         """Close the links of resumable clients, because this node no longer serves as leader."""
@@ -320,10 +326,16 @@ class ClientHandle:
         """Give a gateway's connection to its client, who starts without a login.
 
         Raises:
-            CommandError: A new client exceeds a connection limit.
+            CommandError: Protected mode refuses the client, or it is new and exceeds a limit.
         """
         connection, services, session = self._connection, self._services, self.session
         gateway = copy(session)
+        # If this port requires certificates, so does the gateway.
+        hosts = client_address.rpartition(":")[0], gateway_address.rpartition(":")[0]
+        is_outside = is_other_machine(*hosts) and not session.needs_certificate
+        if is_outside and services.accounts.is_protected:
+            raise CommandError(DENIED)
+        session.is_outside |= is_outside
         session.gateway, session.is_standalone = gateway_address, True
         self._clear()
         services.accounts.admit(session)
@@ -581,6 +593,11 @@ class ClientControl:
     def default_needs_password(self) -> bool:
         """Whether the `default` user needs a password, according to this node's applied state."""
         return not self._services.accounts.users.by_name[DEFAULT].needs_no_password
+
+    @property
+    def looks_protected(self) -> bool:
+        """Whether protected mode applies, as far as this node knows the users."""
+        return self._services.accounts.looks_protected
 
     def pause(self, until_ms: int, *, all_requests: bool) -> None:
         """Delay all requests, or only writes, until the clock time `until_ms`."""

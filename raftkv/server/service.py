@@ -118,7 +118,9 @@ class Service(Generic[C]):
         self.redirected_clients = RedirectedClients(clock)
         self.memory_budget = MemoryBudget(limits.uncommitted_bytes_max)
         first_password = InitialPassword(config.security, replica, observer)
-        self.accounts = Accounts(replica, first_password)
+        self.accounts = Accounts(
+            replica, first_password, protected_mode=config.security.protected_mode
+        )
         self.accounts.on_change = self._users_changed
         self.clients: ClientRegistry[C] = ClientRegistry(
             limits,
@@ -230,12 +232,14 @@ class Service(Generic[C]):
         )
 
     def _warn_if_open(self) -> None:
-        """Warn if other machines can connect without a password."""
+        """Warn if other machines can connect, and the cluster has no password."""
         address = open_address(self.config) if self.accounts.is_open else ""
-        warning = address and (
-            f"anyone who can reach {address} can read and write everything: set a password with "
-            "ACL SETUSER default"
+        effect = (
+            f"{address} refuses clients from other machines"
+            if self.config.security.protected_mode
+            else f"anyone who can reach {address} can read and write everything"
         )
+        warning = address and f"{effect}: set a password with `raftkv acl reset`"
         if self.replica.warnings.report("password", warning):
             self.context.observer.event("no_password", address=address)
 

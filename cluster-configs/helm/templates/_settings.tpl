@@ -35,7 +35,7 @@ backup:
 
 {{/* A table's lines. Switches and pairs may be texts, as in variables: "yes", or "500,900". */}}
 {{- define "raftkv.tomlLines" -}}
-{{- $switches := list "durable_pubsub" "memory_guard" "warn_if_none" "keep" }}
+{{- $switches := list "durable_pubsub" "memory_guard" "warn_if_none" "protected_mode" "keep" }}
 {{- $booleans := dict "true" true "yes" true "1" true "false" false "no" false "0" false }}
 {{- range $key, $value := . }}
 {{- if has $key $switches }}

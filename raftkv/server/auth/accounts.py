@@ -13,6 +13,9 @@ Until it knows, logins are checked against those newer users, and none of them i
 A node that began with an empty directory replays users that may be long gone. Until it has caught
 up, every client is provisional, whether it has logged in or not.
 
+In protected mode, a client from another machine has no permissions while `default` needs no
+password, whoever it has logged in as.
+
 Runs only on the event loop thread.
 """
 
@@ -46,10 +49,13 @@ class Accounts:
         may_have_passwords: False on a node without a peer secret; see `peer_secret_rule`.
     """
 
-    def __init__(self, replica: Replica, first_password: InitialPassword) -> None:
+    def __init__(
+        self, replica: Replica, first_password: InitialPassword, *, protected_mode: bool = True
+    ) -> None:
         """Load the users from the store, with the initial password applied."""
         self.on_change: Callable[[], None] = _nothing
         self._replica = replica
+        self._protected_mode = protected_mode
         self.first_password = first_password
         self._checkers = CheckerCache()
         self.has_provisional = False
@@ -89,6 +95,22 @@ class Accounts:
         return _is_open(self.users) and (self.are_committed or _is_open(self._applied))
 
     @property
+    def looks_protected(self) -> bool:
+        """Whether protected mode applies, judging by users that may still be incomplete."""
+        return self._protected_mode and self.is_open
+
+    @property
+    def is_protected(self) -> bool:
+        """Whether clients from other machines are refused.
+
+        A node that began empty may yet find a password in the log. It shows only its status.
+        """
+        return self.looks_protected and not self._is_new
+
+    def keeps_out(self, session: ConnectionSession) -> bool:
+        return session.is_outside and self.is_protected
+
+    @property
     def _applied(self) -> Users:
         return self.first_password.applied_to(self._replica.store.users)
 
@@ -113,10 +135,16 @@ class Accounts:
         self.admit(session)
 
     def admit(self, session: ConnectionSession) -> bool:
-        """Update a session's permissions; return False if its user is deleted or turned off."""
+        """Update a session's permissions; return False if its connection must close.
+
+        That is so if its user is deleted or turned off, or if protected mode keeps it out.
+        """
         number = session.user_number
         if number == OPERATOR:
             return True
+        if self.keeps_out(session):
+            session.acl_checker = UNAUTHENTICATED
+            return False
         if session.is_logged_in:
             user = self.find(session.user)
             is_there = user is not None and user.number == number and user.is_on

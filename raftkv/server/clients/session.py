@@ -62,6 +62,7 @@ class ConnectionSession:
         unconfirmed: The login, as long as it is provisional.
         acl_checker: The user's ACL checker, set by `accounts`; None if everything is allowed.
         is_tls: The client connected over TLS, so it can use only TLS addresses.
+        is_outside: The client is on another machine, and its port requires no certificate.
         is_page: The client is a browser page, which cannot follow redirects.
         is_standalone: The client sees a single Redis master, so the default routing is `proxy`.
         gateway: Address of the resuming gateway that the client comes through, or empty.
@@ -86,6 +87,7 @@ class ConnectionSession:
         "is_forwarded",
         "is_logged_in",
         "is_on_observer",
+        "is_outside",
         "is_page",
         "is_pinned_target",
         "is_redirect_target",
@@ -122,7 +124,7 @@ class ConnectionSession:
         self.gateway = ""
         self.gateway_protocol = self.gateway_deadline_ms = 0
         self.gateway_id = b""
-        self.is_absent = self.is_setting_up = self.is_pinned_target = False
+        self.is_absent = self.is_setting_up = self.is_pinned_target = self.is_outside = False
         self.selected: SelectedDatabase | None = None
         self.acl_checker: AclChecker | None = None
         self.reset()
@@ -158,6 +160,11 @@ class ConnectionSession:
         self.stale_reads = level in ("stale", "bounded")
         self.lease_reads = level == "lease"
         self.bound_ms = bound_ms if level == "bounded" else None
+
+    @property
+    def needs_certificate(self) -> bool:
+        """Whether the port of this connection admits only clients with a certificate."""
+        return self.is_tls and self._config.tls.client_certificates == "required"
 
     @property
     def is_restricted(self) -> bool:

@@ -103,7 +103,10 @@ def handle_auth(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def handle_hello(context: CommandContext, arguments: list[bytes]) -> object:
-    """HELLO [protover [AUTH username password] [SETNAME clientname]] | HELLO CLUSTERID | SLOTS"""
+    """HELLO [protover [AUTH username password] [SETNAME name]] | CLUSTERID | PROTECTED | SLOTS"""
+    if len(arguments) == 2 and arguments[1].upper() == b"PROTECTED":
+        is_exempt = context.client.session.needs_certificate
+        return int(context.node.clients.looks_protected and not is_exempt)
     if len(arguments) == 2 and arguments[1].upper() == b"CLUSTERID":
         return context.node.replica.configuration.cluster_id.encode()
     if len(arguments) == 2 and arguments[1].upper() == b"SLOTS":

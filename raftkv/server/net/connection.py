@@ -39,6 +39,7 @@ from raftkv.transport.fd_limit import Port, is_reserved
 from raftkv.transport.keepalive import keep_alive
 from raftkv.transport.output_stall import DEADLOCKED_MS, STALLED_MS, OutputStall, close_or_reset
 from raftkv.transport.unread_input import has_unread_input
+from raftkv.types.protected_mode import is_from_other_machine
 
 CLIENTS_MAX_REPLY: Final = encode_error("ERR max number of clients reached")
 _EVICTED: Final = (
@@ -152,8 +153,10 @@ class ClientConnection(asyncio.Protocol):
             self._transport = None
             return
         clients.add(self, is_stream=is_stream)
-        self.client_address = _address(transport.get_extra_info("peername"))
-        self.local_address = _address(transport.get_extra_info("sockname"))
+        peer, own = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
+        self.client_address, self.local_address = _address(peer), _address(own)
+        session = self.session
+        session.is_outside = is_from_other_machine(peer, own) and not session.needs_certificate
         if opened is not None:
             keep_alive(opened, clients.keepalive_seconds)
         self._transport.set_write_buffer_limits(high=_HIGH_WATER_BYTES)

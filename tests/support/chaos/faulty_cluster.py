@@ -58,6 +58,9 @@ class FaultyNode(ClusterNode):
         )  # fmt: skip
 
     def _new_fork_server(self, tree: Path) -> ForkServer:
+        # Clients come from the hub, often without a password. Older trees lack the setting.
+        is_known = "protected_mode" in (tree / "raftkv/config/schema.py").read_text()
+        self._opening = ("--set", "security.protected_mode=false") if is_known else ()
         log = self.cluster.directory / "fork-server.log"
         return ForkServer(self.number, log, PacketLinks.inside(self.number), tree)
 
@@ -68,7 +71,7 @@ class FaultyNode(ClusterNode):
 
     def _launch(self, arguments: Sequence[str]) -> Process:
         return self._fork_server.start(
-            arguments, directory=self.directory, log=self.log,
+            [*arguments, *self._opening], directory=self.directory, log=self.log,
             plant=("tests.support.chaos.synced_state", str(self.fault_flags_path),
             str(self.platter)),
         )  # fmt: skip

@@ -195,7 +195,8 @@ class Node:
             clients=ClientsConfig(redis_mode=redis_mode),
             limits=limits or Limits(),
             timing=timing or TimingConfig(),
-            security=security or SecurityConfig(),
+            # Tests give their clients the addresses of other machines.
+            security=security or SecurityConfig(protected_mode=False),
             durability=durability or DurabilityConfig(),
         )
         self.listener = ClientListener(

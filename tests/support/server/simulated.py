@@ -54,6 +54,8 @@ class Server:
         self.read_rounds = 0
         self.observer = FakeObserver()
         config = replace(node.config, writes=WritesConfig(on_follower="proxy"))
+        # The clients of its gateways are on other machines.
+        config = replace(config, security=replace(config.security, protected_mode=False))
         links = _Links(node.cluster.network, node)
         self.listener = ClientListener(node.replica, links, config, node.clock, self.observer)
         self.service = self.listener.service

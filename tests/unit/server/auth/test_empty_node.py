@@ -63,6 +63,19 @@ def test_a_request_waits_for_the_current_users(node, later, reply):
     assert replies_after(client, 50) == [reply]
 
 
+@pytest.mark.parametrize(("later", "code"), [([], "DENIED"), ([CLOSE], "NOAUTH")])
+def test_another_machine_is_refused_only_once_the_log_has_shown_no_password(later, code):
+    shared = SharedStore()
+    shared.is_new = True
+    client = Node(shared=shared, leader="n2", security=SecurityConfig()).client("10.0.0.9")
+    client.send("CONFIG SET slowlog-max-len 1")
+    assert replies_after(client, 50) == []
+    shared.apply(later)
+    shared.is_new = False
+    assert [reply.split()[0] for reply in replies_after(client, 50)] == [code]
+    assert client.transport.closed is (code == "DENIED")
+
+
 def test_a_user_of_the_early_log_gets_only_status(node):
     node.shared.apply([(int(Opcode.ACL_SETUSER), b"ann", b"on", b"nopass", b"+@all")])
     client, wait_ms = node.client(), node.config.timing.leader_wait_ms
