@@ -61,7 +61,7 @@ class Changes(NamedTuple):
 
     keeps_ttls: bool
     passwords: Mapping[bytes, bytes]
-    waits_for_all: bool = False
+    waits_for_all: bool = True
 
     def described(self, state: PastState) -> bytes:
         """Return the options of a token. A token is no secret, so they omit the passwords."""

@@ -154,7 +154,7 @@ def _difference(token: Token, store: KvStore, members: Sequence[Member], options
     if in_options:
         return (
             "other --keep-ttl or --new-password options, --keep-ttl from another moment, or "
-            "--wait-for-all on only one of the two"
+            "--no-wait-for-all on only one of the two"
         )
     return f"another backup or --at. This one gives revision {store.revision}"
 

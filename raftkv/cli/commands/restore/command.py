@@ -60,7 +60,7 @@ _FIRST_START_ONLY: Final = (
 )
 _STARTS_WITH_A_MAJORITY: Final = (
     "The cluster starts with a majority of the voters. If one is restored a second time before all "
-    "have run, acknowledged writes may be lost; --wait-for-all prevents that."
+    "have run, acknowledged writes may be lost."
 )
 _WAITS_FOR_ALL: Final = "The first election waits until every voter has started."
 
@@ -117,8 +117,9 @@ class _RestoreCommand(click.Command):
               help="Write the data directory of one node of a new cluster.")  # fmt: skip
 @OVERRIDES
 @click.option("--token", metavar="TOKEN", help="The token that was printed for the first node.")
-@click.option("--wait-for-all", is_flag=True,
-              help="Elect no leader until every voter has started.")  # fmt: skip
+@click.option("--wait-for-all/--no-wait-for-all", default=True,
+              help="Elect no leader until every voter has started. Otherwise, a node that is "
+                   "restored twice can lose writes. [default: wait]")  # fmt: skip
 @click.option("--new-password", "new_passwords", multiple=True, metavar="USER=FILE",
               help="Replace a user's passwords with the one in FILE; may be repeated.")  # fmt: skip
 @click.option("--keys", "patterns", multiple=True, metavar="PATTERN",

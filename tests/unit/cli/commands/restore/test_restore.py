@@ -19,6 +19,8 @@ from raftkv.kv.acl.passwords import derive, redis_hash
 from raftkv.kv.acl.setuser import find_password
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
+from raftkv.storage.identity import read_identity
+from raftkv.storage.read_only import ReadOnlyDisk
 from tests.support.backups import sample
 from tests.support.cli.runner import run_command
 from tests.support.kv.commands import parsed
@@ -87,12 +89,25 @@ def test_nodes_with_one_token_get_the_same_state_with_the_new_password(tmp_path)
     assert ada.passwords == (find_password(ada, redis_hash(b"new")),)
     assert one.execute(parsed("EXISTS soon")) == 1
     assert "made for others" in run(f"file --config node3.toml --token {first['token']}", 1)
-    assert "only for a node's first start" in run(
+    assert "waits until every voter has started" in run(
         f"{line.replace('--json', '')} node3.toml --token {first['token']}"
     )
     shutil.rmtree("data/n3")
     assert "no 'eve'" in run("file --config node3.toml --new-password eve=secret", 1)
     assert os.listdir("data/n3") == ["lock"]
+
+
+@pytest.mark.parametrize(
+    ("option", "votes"), [("", False), ("--wait-for-all", False), ("--no-wait-for-all", True)]
+)
+def test_a_restored_node_votes_before_it_has_met_all_voters_only_on_request(option, votes):
+    write_cluster(".")
+    token = json.loads(run(f"file --config node1.toml --json {option}"))["token"]
+    output = run(f"file --config node2.toml --token {token} {option}")
+    assert read_identity(ReadOnlyDisk("data/n2")).admitted == votes
+    assert ("only for a node's first start" in output) == votes
+    other = "" if votes else "--no-wait-for-all"
+    assert "--no-wait-for-all" in run(f"file --config node3.toml --token {token} {other}", 1)
 
 
 def test_the_printed_command_starts_the_directory_that_was_restored():
