@@ -65,6 +65,8 @@ restore:
   from: ""
   # A time, or a revision; by default the newest state.
   at: ""
+  # Take the users of that moment, not the newest. Passwords that were revoked since work again.
+  oldUsers: false
 
 sidecar:
   # Each sidecar in a pod needs its own. Its metrics are on the port that is 900 higher.

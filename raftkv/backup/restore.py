@@ -23,9 +23,10 @@ from raftkv.backup.verification import is_short, verify_history
 from raftkv.encoding.text import printable
 from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
+from raftkv.kv.acl.users import pack_user
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.kv.store import KvStore
 from raftkv.types import Member
 
@@ -39,6 +40,7 @@ class PastState(NamedTuple):
         header: That of the backup from which the state was rebuilt.
         warnings: What the user should know before relying on it.
         unverified_from: The first revision that no state hash of the cluster confirms, if any.
+        users_ms: The time from which the users come, if that is not the moment.
     """
 
     store: KvStore
@@ -47,6 +49,7 @@ class PastState(NamedTuple):
     header: BackupHeader
     warnings: tuple[str, ...] = ()
     unverified_from: int | None = None
+    users_ms: int | None = None
 
 
 class Changes(NamedTuple):
@@ -64,10 +67,16 @@ class Changes(NamedTuple):
     waits_for_all: bool = True
 
     def described(self, state: PastState) -> bytes:
-        """Return the options of a token. A token is no secret, so they omit the passwords."""
+        """Return the options of a token. A token is no secret, so they omit the new passwords.
+
+        They cover the users, which the state hash does not if they come from a later moment.
+        """
+        users = state.store.users
+        packed = [pack_user(name, users.by_name[name]) for name in sorted(users.by_name)]
         since_ms = state.time_ms if self.keeps_ttls else None
-        waiting = [True] * self.waits_for_all
-        return msgspec.msgpack.encode((since_ms, sorted(self.passwords), *waiting))
+        return msgspec.msgpack.encode(
+            (since_ms, sorted(self.passwords), self.waits_for_all, packed, users.last_number)
+        )
 
 
 def state_at(backups: Sequence[Backup], moment: Moment = NEWEST) -> PastState:
@@ -253,7 +262,12 @@ def set_user(store: KvStore, name: bytes, rules: Sequence[bytes]) -> None:
             f"users need cluster version 3, but the backup has {store.cluster_version}; "
             "set security.password_file instead"
         )
-    payload = encode_batch(0, 0, 0, [(int(Opcode.ACL_SETUSER), name, *rules)])
-    (result,) = store.apply(store.applied_index + 1, payload)
+    result = apply_command(store, (int(Opcode.ACL_SETUSER), name, *rules))
     if isinstance(result, ErrorReply):
         raise BackupError(f"cannot change the user {printable(name)}: {result.message}")
+
+
+def apply_command(store: KvStore, command: Command) -> object:
+    """Apply one more entry to a past state, without advancing its time; return the result."""
+    (result,) = store.apply(store.applied_index + 1, encode_batch(0, 0, 0, [command]))
+    return result

@@ -25,6 +25,11 @@ CLUSTER_ID = "0123456789abcdef" * 2
 START_MS = 1_700_000_000_000
 KEY = make_key(bytes(range(32)))
 _MEMBER = Member(id=NodeId("n1"), client="127.0.0.1:7001", peer="127.0.0.1:7101", disk_id="a" * 32)
+# The smallest WAL segments, since each restored directory gets one.
+SMALL_SEGMENTS = {
+    "RAFTKV_LIMITS_VALUE_BYTES_MAX": "65536", "RAFTKV_LIMITS_REQUEST_BYTES_MAX": "196608",
+    "RAFTKV_LIMITS_BATCH_BYTES_MAX": "131072", "RAFTKV_LIMITS_WAL_SEGMENT_BYTES": "589824",
+}  # fmt: skip
 
 
 def sample_keys() -> KeyRing:

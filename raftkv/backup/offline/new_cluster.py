@@ -153,8 +153,9 @@ def _difference(token: Token, store: KvStore, members: Sequence[Member], options
         return f"other [[members]]. This node's config has:{lines}"
     if in_options:
         return (
-            "other --keep-ttl or --new-password options, --keep-ttl from another moment, or "
-            "--no-wait-for-all on only one of the two"
+            "other --keep-ttl or --new-password options, --keep-ttl from another moment, "
+            "--no-wait-for-all on only one of the two, or other users. If the archive's users have "
+            "changed since, stop `backup follow`, and restore all nodes with a new token"
         )
     return f"another backup or --at. This one gives revision {store.revision}"
 

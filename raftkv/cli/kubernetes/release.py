@@ -38,6 +38,7 @@ class Release(NamedTuple):
     key_file: str
     restore_from: str
     restore_at: str
+    restores_old_users: bool = False
 
     @classmethod
     def of(cls, variables: Mapping[str, str]) -> Release:
@@ -49,6 +50,7 @@ class Release(NamedTuple):
             key_file=variables.get("KEY_FILE", ""),
             restore_from=variables.get("RESTORE_FROM", ""),
             restore_at=variables.get("RESTORE_AT", ""),
+            restores_old_users=variables.get("RESTORE_OLD_USERS") == "true",
         )
 
     @property

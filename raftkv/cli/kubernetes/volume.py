@@ -20,6 +20,7 @@ from raftkv import __version__
 from raftkv.backup.backup_file import Origin, write_backup
 from raftkv.backup.moment_parser import parse_moment
 from raftkv.backup.moments import format_time
+from raftkv.backup.newest_users import state_with_newest_users
 from raftkv.backup.offline.new_cluster import NewCluster, new_token
 from raftkv.backup.offline.replay import NEWEST
 from raftkv.backup.records import BackupError
@@ -153,7 +154,11 @@ def _new_start(release: Release, config: Config) -> NewCluster:
     except ValueError as error:
         raise RaftKvError(f"restore.at: {error}") from None
     source, keys = release.restore_from, release.backup_keys()
-    state = state_at(open_backups(source, keys, deadline_s=STORE_DEADLINE_S), moment)
+    backups = open_backups(source, keys, deadline_s=STORE_DEADLINE_S)
+    if release.restores_old_users:
+        state = state_at(backups, moment)
+    else:
+        state = state_with_newest_users(backups, moment, backups)
     for warning in (*state.warnings, *key_file_warnings(source, state.header.key_id, keys)):
         terminal.echo_warning(warning)
     click.echo(f"Read revision {state.revision} ({format_time(state.time_ms)}).")

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.backup.archive_writer import ArchiveWriter
+from raftkv.backup.offline.data_dir_reader import read_data_dir
 from raftkv.backup.s3.bucket import OutageError, Prefix
 from raftkv.backup.source import open_backups
 from raftkv.cli.kubernetes import jobs, preflight
@@ -16,6 +18,7 @@ from raftkv.cli.kubernetes.volume import other_data, prepare_volume
 from raftkv.config.loader import load_config
 from raftkv.deploy.machine_directories import user_passwords
 from raftkv.errors import ConfigError, RaftKvError
+from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.storage.encryption_keys import NO_KEYS
 from raftkv.storage.replacement import RESTORE_MARKER
 from raftkv.system.file_writing import replace_file
@@ -190,6 +193,20 @@ def test_all_nodes_get_the_first_ones_state_although_the_source_grows(pods):
         pods.prepare(1, restore_at="2")
     pods.prepare(1)
     assert pods.restored(0) == pods.restored(1)
+
+
+@pytest.mark.parametrize("old_users", [False, True])
+def test_a_user_that_was_deleted_after_the_moment_returns_only_on_request(pods, old_users):
+    logged = sample()
+    logged.write((int(Opcode.ACL_SETUSER), b"left", b"on", b"nopass"))
+    with contextlib.closing(ArchiveWriter(Path("archive"), sample_keys())) as writer:
+        logged.start_span(writer)
+        logged.write("FLUSHALL", (int(Opcode.ACL_DELUSER), b"left"))
+        logged.append_to(writer)
+    for number in range(2):
+        pods.prepare(number, restore_from="archive", restore_at="5", restores_old_users=old_users)
+        store = read_data_dir(str(pods.volumes[number])).store
+        assert (store.status.key_count, b"left" in store.users.by_name) == (4, old_users)
 
 
 def test_a_volume_with_data_is_kept_and_stops_the_restore_of_others(pods):

@@ -42,8 +42,9 @@ _OPTIONS_OF: Final = {
         "--base-port",
         "--data-key-file",
         "--new-password",
+        "--old-users",
     ),
-    "--config": ("--token", "--wait-for-all", "--set", "--new-password"),
+    "--config": ("--token", "--wait-for-all", "--set", "--new-password", "--old-users"),
     "--keys": ("--replace", "--db", "--into", "--prefix", "--nodes", "--host", "--port"),
     "--in-place": ("--db", "--undo-dir", "--other-cluster", "--yes", "--nodes", "--host", "--port"),
 }
@@ -122,6 +123,9 @@ class _RestoreCommand(click.Command):
                    "restored twice can lose writes. [default: wait]")  # fmt: skip
 @click.option("--new-password", "new_passwords", multiple=True, metavar="USER=FILE",
               help="Replace a user's passwords with the one in FILE; may be repeated.")  # fmt: skip
+@click.option("--old-users", is_flag=True,
+              help="Take the users of the moment, not the newest of SOURCE. Passwords that "
+                   "were revoked since then work again.")  # fmt: skip
 @click.option("--keys", "patterns", multiple=True, metavar="PATTERN",
               help="Copy the keys that match; may be repeated.")  # fmt: skip
 @click.option("--db", "database", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
@@ -138,7 +142,7 @@ def restore(
     patterns: tuple[str, ...], database: int | None, replace: bool, observers: int | None,
     witnesses: int | None, history: int | None, dry_run: bool, into: int | None, prefix: str,
     in_place: bool, undo_dir: Path | None, other_cluster: bool, yes: bool, wait_for_all: bool,
-    target: Target,
+    old_users: bool, target: Target,
 ) -> None:  # fmt: skip
     """Restore SOURCE: a backup, an archive, a stopped node's data directory, or - for a pipe.
 
@@ -155,7 +159,8 @@ def restore(
     _check_options()
     if patterns and not dry_run:
         target.announce_writes()
-    load = state_loader(source, at, keys, history)
+    is_new_cluster = not (in_place or patterns)
+    load = state_loader(source, at, keys, history, newest_users=is_new_cluster and not old_users)
     if in_place:
         from raftkv.cli.commands.restore.in_place import InPlaceOptions, restore_in_place
 
@@ -233,10 +238,11 @@ def _password_of(argument: str) -> tuple[bytes, bytes]:
 
 
 def state_loader(
-    source: str, at: str | None, keys: DataKeys, history: int | None
+    source: str, at: str | None, keys: DataKeys, history: int | None, *, newest_users: bool = False
 ) -> Callable[[], PastState]:
     """Check the moment now, and return a function that reads the state, which may take long."""
     from raftkv.backup.moment_parser import other_meaning, parse_moment
+    from raftkv.backup.newest_users import state_with_newest_users
     from raftkv.backup.offline.replay import NEWEST
     from raftkv.backup.records import BackupError
     from raftkv.backup.restore import state_at
@@ -248,10 +254,15 @@ def state_loader(
         raise click.BadParameter(str(error), param_hint="--at") from None
 
     def load() -> PastState:
-        backups = open_backups(source, keys, history, deadline_s=deadline_s())
+        open_source = partial(open_backups, source, keys, deadline_s=deadline_s())
+        backups = open_source(history)
         hint = other_meaning(moment)
         try:
-            state = state_at(backups, moment)
+            if newest_users:
+                whole = backups if history is None else open_source()
+                state = state_with_newest_users(backups, moment, whole)
+            else:
+                state = state_at(backups, moment)
         except BackupError as error:
             raise BackupError(f"{error}\n{hint}".rstrip()) from error
         warnings = [*filter(None, [hint]), *state.warnings]
@@ -406,6 +417,7 @@ def _begin(
     state: PastState, members: Sequence[Member], changes: Changes, given_token: str | None
 ) -> tuple[NewCluster, Token, dict[str, Any]]:
     """Make the new cluster; also return its token, and the facts to report."""
+    from raftkv.backup.moments import format_time
     from raftkv.backup.offline.new_cluster import new_token, parse_token
     from raftkv.backup.restore import restored_cluster
 
@@ -424,6 +436,7 @@ def _begin(
         "leases": store.status.lease_count,
         "cluster_id": cluster.configuration.cluster_id,
         "first_revision": store.revision,
+        "users_time": format_time(state.users_ms or state.time_ms),
         "old_passwords": [
             name for name, user in users if user.passwords and name not in changes.passwords
         ],
@@ -458,7 +471,9 @@ def _report(facts: dict[str, Any], place: str, steps: list[str], target: Target)
         lines.append(
             f"Leases: {facts['leases']}. Each ends after the time it had left, or is renewed."
         )
-    lines.append("Users are as they were: a password or permission revoked since then works again.")
+    lines.append(
+        f"Users are as of {facts['users_time']}: whatever was revoked after that works again."
+    )
     for title, names in (("Old passwords", "old_passwords"), ("No password", "no_password")):
         if facts[names]:
             shown = ", ".join(map(printable, facts[names][:_USERS_SHOWN]))

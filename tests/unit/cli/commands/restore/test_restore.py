@@ -21,16 +21,10 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from raftkv.storage.identity import read_identity
 from raftkv.storage.read_only import ReadOnlyDisk
-from tests.support.backups import sample
+from tests.support.backups import SMALL_SEGMENTS, sample
 from tests.support.cli.runner import run_command
 from tests.support.kv.commands import parsed
 from tests.support.kv.driver import snapshot_bytes
-
-# The smallest WAL segments, since each directory gets one.
-SMALL = {
-    "RAFTKV_LIMITS_VALUE_BYTES_MAX": "65536", "RAFTKV_LIMITS_REQUEST_BYTES_MAX": "196608",
-    "RAFTKV_LIMITS_BATCH_BYTES_MAX": "131072", "RAFTKV_LIMITS_WAL_SEGMENT_BYTES": "589824",
-}  # fmt: skip
 
 
 @pytest.fixture(autouse=True)
@@ -40,7 +34,9 @@ def _with_a_backup(tmp_path, monkeypatch):
 
 
 def run(line, code=0, stdin=None):
-    result = run_command(["restore", *line.split()], input=stdin, env=SMALL, catch_exceptions=False)
+    result = run_command(
+        ["restore", *line.split()], input=stdin, env=SMALL_SEGMENTS, catch_exceptions=False
+    )
     assert result.exit_code == code, result.stderr
     return result.stderr if code else result.stdout
 
@@ -62,7 +58,7 @@ def test_a_piped_and_encrypted_backup_becomes_an_encrypted_cluster(tmp_path):
     output = run(line, stdin=data)
     assert "Restored 4 keys of revision 5 (2023-11-14T22:13:23.000Z) into new." in output
     assert "Expired since then: 1" in output
-    assert "revoked since then works again" in output
+    assert "revoked after that works again" in output
     assert "No password: default" in output
     config = load_config("new/node1.toml", environment={}).config
     assert config.listen.client == "127.0.0.1:9001"
@@ -122,7 +118,9 @@ def test_a_summary_that_cannot_be_printed_does_not_deny_the_restore(monkeypatch)
 
     write_cluster(".")
     monkeypatch.setattr(terminal, "echo_json", fail)
-    result = run_command(["restore", "file", "--config", "node1.toml", "--json"], env=SMALL)
+    result = run_command(
+        ["restore", "file", "--config", "node1.toml", "--json"], env=SMALL_SEGMENTS
+    )
     assert read_data_dir("data/n1").store.status.key_count == 4
     assert result.exit_code == 1
     assert "nothing was restored" not in result.stderr
@@ -132,7 +130,7 @@ def test_a_backup_that_the_given_key_does_not_protect_is_named():
     add_data_key("backup.keys")
     write_cluster(".")
     words = ["restore", "file", "--config", "node1.toml", "--key-file", "backup.keys"]
-    assert "file is not encrypted" in run_command(words, env=SMALL).stderr
+    assert "file is not encrypted" in run_command(words, env=SMALL_SEGMENTS).stderr
 
 
 @pytest.mark.parametrize("destination", ["--dir used", "--config node1.toml"])
@@ -170,7 +168,9 @@ def test_an_unfinished_restore_does_not_start_and_a_failed_one_is_removed(
     tmp_path, monkeypatch, place, error
 ):
     def fail_afterwards(*arguments, **_options):
-        write_node(*arguments, limits=load_config("node1.toml", environment=SMALL).config.limits)
+        write_node(
+            *arguments, limits=load_config("node1.toml", environment=SMALL_SEGMENTS).config.limits
+        )
         if place == "new":
             # This is what a process that is killed now leaves behind.
             assert not list((tmp_path / place).glob("*.toml"))

@@ -1,0 +1,112 @@
+"""Which users a cluster gets that is restored to an earlier moment."""
+
+import contextlib
+import json
+from pathlib import Path
+
+import pytest
+
+from raftkv.backup.archive_writer import ArchiveWriter
+from raftkv.backup.offline.data_dir_reader import read_data_dir
+from raftkv.deploy.cluster_files import write_cluster
+from raftkv.kv.acl.passwords import derive, redis_hash
+from raftkv.kv.catalog.cluster_version import BOUND_USERS
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.storage.encryption_keys import NO_KEYS
+from tests.support.backups import SMALL_SEGMENTS, flip_bit, sample
+from tests.support.cli.runner import run_command
+from tests.support.kv.commands import parsed
+from tests.support.kv.driver import snapshot_bytes
+
+LEAKED, FRESH = (b"$" + derive(redis_hash(one), bytes(16)) for one in (b"leaked", b"fresh"))
+REVOKE = (int(Opcode.ACL_SETUSER), b"ada", b"resetpass", FRESH)
+DELETE = (int(Opcode.ACL_DELUSER), b"bob")
+
+
+@pytest.fixture
+def logged(tmp_path, monkeypatch):
+    """An archive in which revision 5 has `greeting`, and two users with a leaked password."""
+    monkeypatch.chdir(tmp_path)
+    write_cluster(".")
+    logged = sample()
+    logged.write(*((int(Opcode.ACL_SETUSER), name, b"on", LEAKED) for name in (b"ada", b"bob")))
+    with writing() as writer:
+        logged.start_span(writer)
+    archive(logged, "FLUSHALL")
+    return logged
+
+
+def writing():
+    return contextlib.closing(ArchiveWriter(Path("archive"), NO_KEYS))
+
+
+def archive(logged, *commands):
+    logged.write(*commands)
+    with writing() as writer:
+        logged.append_to(writer)
+
+
+def restore(number, options="", code=0):
+    line = f"restore archive --at 5 --config node{number}.toml {options}"
+    result = run_command(line.split(), env=SMALL_SEGMENTS, catch_exceptions=False)
+    assert result.exit_code == code, result.stderr
+    return result
+
+
+def passwords(number=1):
+    store = read_data_dir(f"data/n{number}").store
+    assert store.execute(parsed("GET greeting")) == b"hello"
+    return {name: one.passwords for name, one in store.users.by_name.items() if one.passwords}
+
+
+@pytest.mark.parametrize("place", ["log", "after a gap", "later history"])
+def test_a_password_that_was_revoked_after_the_moment_stays_revoked(logged, place):
+    if place == "log":
+        archive(logged, REVOKE, DELETE)
+    else:
+        logged.write(REVOKE, DELETE)
+        with writing() as writer:
+            if place == "later history":
+                writer.start_history()
+            logged.start_span(writer)
+    output = restore(1, "--history 1").stdout
+    assert passwords() == {b"ada": (FRESH[1:],)}
+    assert "Users are as of 2023-11-14T22:13:26.000Z" in output
+    restore(2)
+    assert passwords(2) == passwords(1)
+
+
+def test_the_users_of_the_moment_come_back_on_request(logged):
+    archive(logged, REVOKE, DELETE)
+    facts = json.loads(restore(1, "--old-users --json").stdout)
+    assert passwords() == {b"ada": (LEAKED[1:],), b"bob": (LEAKED[1:],)}
+    assert facts["users_time"] == facts["time"]
+
+
+def test_nodes_get_the_same_state_from_a_growing_archive_or_none(logged):
+    archive(logged, REVOKE)
+    first = json.loads(restore(1, "--json").stdout)
+    archive(logged, "SET later 1", (int(Opcode.SET_LEVEL), BOUND_USERS))
+    token = f"--token {first['token']}"
+    assert json.loads(restore(2, f"{token} --json").stdout)["cluster_id"] == first["cluster_id"]
+    one, two = (snapshot_bytes(read_data_dir(f"data/{name}").store) for name in ("n1", "n2"))
+    assert one == two
+    assert "other users" in restore(3, f"{token} --old-users", code=1).stderr
+    archive(logged, DELETE)
+    assert "other users" in restore(3, token, code=1).stderr
+
+
+def test_a_user_stays_bound_to_its_database_at_a_moment_before_the_upgrade(logged):
+    archive(logged, (int(Opcode.SET_LEVEL), BOUND_USERS))
+    archive(logged, (int(Opcode.ACL_SETUSER), b"ada", b"db=3"))
+    restore(1)
+    store = read_data_dir("data/n1").store
+    assert (store.users.by_name[b"ada"].is_bound, store.cluster_version) == (True, BOUND_USERS)
+
+
+def test_a_damaged_end_gives_the_newest_users_that_can_be_read(logged):
+    archive(logged, REVOKE)
+    archive(logged, DELETE)
+    flip_bit(max(Path("archive").glob("log-*")))
+    assert "later changes of users cannot be read" in restore(1).stderr
+    assert passwords() == {b"ada": (FRESH[1:],), b"bob": (LEAKED[1:],)}
