@@ -67,6 +67,8 @@ restore:
   at: ""
   # Take the users of that moment, not the newest. Passwords that were revoked since work again.
   oldUsers: false
+  # Restore encrypted backups although the nodes have no config.security.data_key_file.
+  allowUnencrypted: false
 
 sidecar:
   # Each sidecar in a pod needs its own. Its metrics are on the port that is 900 higher.

@@ -12,6 +12,7 @@ import msgspec
 
 from raftkv.backup.archive import Block
 from raftkv.backup.backup_file import Origin
+from raftkv.backup.destination import Destination
 from raftkv.backup.records import BackupError, NodeFailedError, NotPermittedError
 from raftkv.client._sync.connection import Connection, open_connection
 from raftkv.client.cluster_check import ASK_CLUSTER_ID, cluster_in, several_clusters
@@ -23,6 +24,7 @@ from raftkv.errors import CommandError, ProtocolError, RequestError
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
+    from raftkv.seams import DataKeys
 
 CONNECT_S_MAX: Final = 2.0
 # A request that takes longer continues only while the node answers on another connection.
@@ -92,12 +94,14 @@ class Nodes:
     Requests raise:
         NodeFailedError: The node is unreachable, cut off, too old, or holds no data.
         BackupError: The login or the permission was denied, or most nodes are of another cluster.
+        UnencryptedCopyError: The node encrypts its data, and the destination does not.
 
     Args:
         addresses: Some nodes of the cluster.
         login: Returns the present credentials, for each new connection.
         tls: TLS settings, which reload their own files.
         cluster_id: The cluster that the nodes must belong to, if it is pinned.
+        destination: Where the data will go, unless that is a temporary and encrypted file.
 
     Attributes:
         addresses: The given nodes and the members that they listed; the current one is first.
@@ -110,6 +114,7 @@ class Nodes:
         login: Callable[[], Login | None] = lambda: None,
         tls: Tls | None = None,
         cluster_id: str | None = None,
+        destination: Destination | None = None,
     ) -> None:
         self.addresses = list(addresses)
         self._given = frozenset(addresses)
@@ -118,6 +123,7 @@ class Nodes:
         self._connection: Connection | None = None
         self._refused_login: set[str] = set()
         self._cluster_id = cluster_id
+        self._destination = destination
         self._strangers: set[str] = set()
         self._reply_s = REPLY_S
         self._log_reply_s = LOG_REPLY_S_MIN
@@ -165,6 +171,19 @@ class Nodes:
     def rotate(self) -> None:
         self.close()
         self.addresses.append(self.addresses.pop(0))
+
+    def use_keys(self, keys: DataKeys) -> None:
+        """Note that the destination has other keys from now on."""
+        if self._destination is not None:
+            self._destination = self._destination._replace(keys=keys)
+            if self._destination.refuses_encrypted:
+                self.close()
+
+    def check_destination(self) -> None:
+        """Raise `UnencryptedCopyError` for any node that answers, as `compare_clusters` does."""
+        if self._destination is not None and self._destination.refuses_encrypted:
+            with contextlib.suppress(BackupError):
+                self.compare_clusters()
 
     def compare_clusters(self, *, is_urgent: bool = False) -> str:
         """Ask the nodes and their members for their clusters; describe them if they differ.
@@ -283,7 +302,15 @@ class Nodes:
             self._check_cluster(named.encode())
         if login := self._login():
             self._log_in(login)
+        self._check_encryption()
         self.learn_members()
+
+    def _check_encryption(self) -> None:
+        """Ask once per connection: a node reads its keys at its start. 0.7.0 answers an error."""
+        wanted = self._destination
+        if wanted and wanted.refuses_encrypted and self._call("RAFT", "BACKUP", "ENCRYPTED") == 1:
+            self.close()
+            raise wanted.refusal(f"{self.addresses[0]} encrypts its data")
 
     def _log_in(self, login: Login) -> None:
         """Log in. Only a majority's refusal is final: a node with an empty disk knows no users."""

@@ -103,6 +103,11 @@ class SnapshotStore:
             for name in parts:
                 disk.remove(name)
 
+    @property
+    def encrypts(self) -> bool:
+        """Whether new files are encrypted."""
+        return not self._disk.keys.is_newest(b"")
+
     def _remove_outdated(self) -> None:
         """Delete leftover files that are not encrypted with the current key setting."""
         keys = self._disk.keys

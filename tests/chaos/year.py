@@ -206,6 +206,7 @@ class Year:
         for node in self.cluster.nodes:
             node.wipe()
             words = ("--at", revision, "--history", history, "--config", node.config, *token)
+            words += ("--allow-unencrypted",)
             output = raftkv("restore", vault.archive, *vault.key_option, *words, "--json")
             token = ("--token", json.loads(output)["token"])
         self.begin_cluster(vault.models[vault.archive][history - 1].state(revision))

@@ -10,6 +10,7 @@ data:
   RESTORE_FROM: {{ .Values.restore.from | default "" | trimSuffix "/" | quote }}
   RESTORE_AT: {{ if kindIs "invalid" $at }}""{{ else }}{{ kindIs "string" $at | ternary $at (int64 $at) | quote }}{{ end }}
   RESTORE_OLD_USERS: {{ .Values.restore.oldUsers | default false | quote }}
+  RESTORE_UNENCRYPTED: {{ .Values.restore.allowUnencrypted | default false | quote }}
 ---
 # Waits for `kubectl exec`, with the login of `default`. Its volume keeps the undo backups.
 apiVersion: apps/v1

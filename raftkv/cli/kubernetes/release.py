@@ -39,6 +39,7 @@ class Release(NamedTuple):
     restore_from: str
     restore_at: str
     restores_old_users: bool = False
+    restores_unencrypted: bool = False
 
     @classmethod
     def of(cls, variables: Mapping[str, str]) -> Release:
@@ -51,6 +52,7 @@ class Release(NamedTuple):
             restore_from=variables.get("RESTORE_FROM", ""),
             restore_at=variables.get("RESTORE_AT", ""),
             restores_old_users=variables.get("RESTORE_OLD_USERS") == "true",
+            restores_unencrypted=variables.get("RESTORE_UNENCRYPTED") == "true",
         )
 
     @property

@@ -18,6 +18,7 @@ import click
 
 from raftkv import __version__
 from raftkv.backup.backup_file import Origin, write_backup
+from raftkv.backup.destination import Destination
 from raftkv.backup.moment_parser import parse_moment
 from raftkv.backup.moments import format_time
 from raftkv.backup.newest_users import state_with_newest_users
@@ -135,7 +136,9 @@ def _restore(release: Release, config: Config, prefix: Prefix, *, is_first: bool
     Path(config.node.data_dir, RESTORE_MARKER).touch()
     with writing_member(config, disk.keys, waits_for_all=True) as write:
         cluster = (
-            _new_start(release, config) if is_first else _stored_start(release, config, prefix)
+            _new_start(release, config, disk.keys)
+            if is_first
+            else _stored_start(release, config, prefix)
         )
         write(cluster)
         if is_first:
@@ -147,13 +150,15 @@ def _restore(release: Release, config: Config, prefix: Prefix, *, is_first: bool
     click.echo(f"Restored {keys} of {release.restore_source} as the new cluster {cluster_id}.")
 
 
-def _new_start(release: Release, config: Config) -> NewCluster:
+def _new_start(release: Release, config: Config, data_keys: DataKeys) -> NewCluster:
     """Read the source, and give the chart's users the passwords in the Secret."""
     try:
         moment = parse_moment(release.restore_at) if release.restore_at else NEWEST
     except ValueError as error:
         raise RaftKvError(f"restore.at: {error}") from None
-    source, keys = release.restore_from, release.backup_keys()
+    remedy = "set config.security.data_key_file, or restore.allowUnencrypted=true"
+    volumes = Destination("the volumes", data_keys, remedy, release.restores_unencrypted)
+    source, keys = release.restore_from, volumes.reading(release.backup_keys())
     backups = open_backups(source, keys, deadline_s=STORE_DEADLINE_S)
     if release.restores_old_users:
         state = state_at(backups, moment)

@@ -125,6 +125,7 @@ class Backups:
         """Connect to the replica; `catch_up` completes once a linearizable read is allowed."""
         self._core = core
         self._wal = wal
+        self._snapshots = snapshots
         self._files = _OpenFiles(snapshots)
         self._background = background
         self._observer = observer
@@ -139,6 +140,11 @@ class Backups:
         self._check_files = check_files
         self._readers: dict[str, _Reader] = {}
         self._now_ms = 0
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether this node encrypts what it writes. Readers get the data decrypted."""
+        return self._snapshots.encrypts
 
     def begin(self, reader: str, completion: Completion, *, keeps_log: bool = False) -> None:
         """Take a snapshot, and complete with its description.

@@ -50,8 +50,21 @@ def client(cluster):
         yield opened
 
 
+def waiver(command, environment):
+    """The shared cluster encrypts its data. Old releases write readable files unasked."""
+    return ["--allow-unencrypted"] * (command != "record" and "PYTHONPATH" not in environment)
+
+
 def backup(*words, nodes, **environment):
-    words = ["backup", *map(str, words), "--nodes", nodes, "--deadline", str(WAIT_S)]
+    words = [
+        "backup",
+        *map(str, words),
+        *waiver(words[0], environment),
+        "--nodes",
+        nodes,
+        "--deadline",
+        str(WAIT_S),
+    ]
     result = run_command(words, env=environment)
     assert isinstance(result.exception, SystemExit | None), result.exception
     return result
@@ -60,6 +73,7 @@ def backup(*words, nodes, **environment):
 @contextlib.contextmanager
 def following(directory, nodes, *words, **environment):
     command = ["backup", "follow", directory, *words, "--nodes", nodes, "--interval", "0.02"]
+    command += waiver("follow", environment)
     options = {"env": node_environment() | environment, "cwd": directory.parent}
     with (
         directory.with_suffix(".log").open("ab") as log,

@@ -609,7 +609,7 @@ class TestCommands:
         )
         assert "is an object" in raftkv("backup", "follow", url, "--once", *self.user, code=1)
         assert f"{url}: intact and recorded" in raftkv("backup", "record", url, *self.user)
-        raftkv("restore", url, "--dir", tmp_path / "new", *self.key)
+        raftkv("restore", url, "--dir", tmp_path / "new", "--allow-unencrypted", *self.key)
         self.check_restores(url, b"saved")
 
     def test_each_request_is_repeated_until_the_deadline(self, prefix, proxy, tmp_path):
@@ -617,7 +617,9 @@ class TestCommands:
         raftkv("backup", "create", url, *self.user)
         raftkv("backup", "verify", url, *self.key)
         raftkv("backup", "record", url, *self.user)
-        raftkv("restore", url, "--dir", tmp_path / "new", "--size", 1, *self.key)
+        raftkv(
+            "restore", url, "--dir", tmp_path / "new", "--size", 1, "--allow-unencrypted", *self.key
+        )
         proxy.requests.clear()
         raftkv("backup", "prune", prefix.url, "--keep", 1, *self.key)
         assert len(proxy.requests) == 6, "a listing and the header; `record` has read the rest"

@@ -106,7 +106,9 @@ def test_a_copy_of_a_live_archive_outlasts_its_damaged_emptied_and_replaced_sour
     assert copied().items() > good.items()
 
     vault.type(fetch, {"CLUSTER_ID/2031-05": str(month)})
-    store = read_data_dir(str(vault.root / "rehearsal/data/n1")).store
+    store = read_data_dir(str(vault.root / "rehearsal/data/n1"), keys).store
     assert int(store.execute(parsed("GET count"))) > archived
     earlier = f"raftkv restore fetched --key-file /etc/raftkv/backup.keys --at {archived} --dir x"
-    assert "1 key" in vault.type(f"rm fetched/archive.manifest; {earlier} --dry-run")
+    assert "1 key" in vault.type(
+        f"rm fetched/archive.manifest; {earlier} --allow-unencrypted --dry-run"
+    )

@@ -115,7 +115,9 @@ def test_back_up_and_restore_to_the_moment_before_a_flush(machines):
 
         found = vault.type(find)
         assert printed("--db", found) == "3"
-        moment = {"48211": printed("--at", found)}
+        # The step that the changelog asks for, because these nodes do not encrypt their data.
+        waiver = {"raftkv restore": "raftkv restore --allow-unencrypted"}
+        moment = {"48211": printed("--at", found)} | waiver
         for name in FOUNDERS:
             machines[name].type(fetch)
         assert "Would copy 1 key" in machines["r2"].type(keys, moment)

@@ -48,7 +48,7 @@ class Pods:
         replace_file(directory / "keys", f"{KEY.id.hex()} {KEY.secret.hex()}\n".encode())
         self.release = Release(
             tuple(cluster.addresses), "", directory, f"s3://backups/{uuid.uuid4()}",
-            str(directory / "keys"), SOURCE, "",
+            str(directory / "keys"), SOURCE, "", restores_unencrypted=True,
         )  # fmt: skip
         self.prefix = self.release.open_prefix()
         self.configs = [load_config(node.config).config for node in cluster.nodes]
@@ -226,6 +226,7 @@ def test_a_volume_with_data_is_kept_and_stops_the_restore_of_others(pods):
     ({"restore_from": "s3://backups/typo"}, "typo"),
     ({"restore_at": "yesterday"}, "restore.at"),
     ({"key_file": "missing"}, "s3.secret"),
+    ({"restores_unencrypted": False}, "restore.allowUnencrypted"),
 ])  # fmt: skip
 def test_a_wrong_value_leaves_the_prefix_unused_and_can_be_corrected(pods, values, reason):
     with pytest.raises(RaftKvError, match=reason):

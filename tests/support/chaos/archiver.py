@@ -65,7 +65,9 @@ class Archiver(contextlib.ExitStack):
         (directory := self._cluster.directory / "restored").mkdir()
         with RealCluster(directory, size=1) as restored, contextlib.chdir(directory):
             (node,) = restored.nodes
-            raftkv("restore", self._archive, *self._key, "--config", node.config)
+            raftkv(
+                "restore", self._archive, *self._key, "--config", node.config, "--allow-unencrypted"
+            )
             node.spawn()
             restored.wait_until(lambda: _serves(node.client, login), "the restored node serves")
             found, wanted = (_contents(one.client, login, requests) for one in (node, leader))

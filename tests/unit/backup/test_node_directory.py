@@ -87,11 +87,11 @@ def test_an_encrypted_directory_is_restored_without_its_identity_and_newest_snap
     harm()
     flip("snapshots/*.snapshot", 300)
     assert "--key-file" in restore(code=1)
-    keys, warnings = restore("--key-file=keys")
+    keys, warnings = restore("--key-file=keys", "--allow-unencrypted")
     assert keys == 11
     assert all(word in warnings for word in ("identity", "wal skip", ".snapshot"))
     flip("snapshots/*4-*.snapshot", 300)
-    assert "no intact snapshot" in restore("--key-file=keys", code=1)
+    assert "no intact snapshot" in restore("--key-file=keys", "--allow-unencrypted", code=1)
 
 
 def test_the_log_ends_at_its_damage():

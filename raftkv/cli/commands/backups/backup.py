@@ -18,7 +18,9 @@ import click
 from raftkv.cli import profile as profiles
 from raftkv.cli import terminal
 from raftkv.cli.commands.backups.reading import (
+    ALLOW_UNENCRYPTED,
     KEY_FILE,
+    KEY_FILE_REMEDY,
     PathOrUrl,
     header_fields,
     inspect,
@@ -31,6 +33,7 @@ from raftkv.cli.options import Target, target_options
 from raftkv.errors import ConfigError, RaftKvError
 
 if TYPE_CHECKING:
+    from raftkv.backup.destination import Destination
     from raftkv.backup.nodes import Nodes
     from raftkv.client.protocol import Login
     from raftkv.seams import DataKeys
@@ -48,7 +51,13 @@ def backup() -> None:
     """
 
 
-def _nodes(target: Target) -> contextlib.closing[Nodes]:
+def _destination(name: str, keys: DataKeys, *, may_be_unencrypted: bool) -> Destination:
+    from raftkv.backup.destination import Destination
+
+    return Destination(name, keys, KEY_FILE_REMEDY, may_be_unencrypted)
+
+
+def _nodes(target: Target, destination: Destination | None = None) -> contextlib.closing[Nodes]:
     from raftkv.backup.nodes import Nodes
 
     if target.bypassed_profile and (directory := profiles.running_local_cluster()):
@@ -63,6 +72,7 @@ def _nodes(target: Target) -> contextlib.closing[Nodes]:
                 login=_login_of(target),
                 tls=target.tls(),
                 cluster_id=target.cluster_id,
+                destination=destination,
             )
         )
     except ValueError as error:
@@ -127,10 +137,19 @@ def _interrupt_on_sigterm() -> None:
 @backup.command()
 @click.argument("file", type=PathOrUrl(dir_okay=False, allow_dash=True, readable=False))
 @key_file_option("Encrypt with the first key of this file; see `raftkv data-key add`.")
+@ALLOW_UNENCRYPTED
 @click.option("--force", is_flag=True, help="Replace FILE once the new backup is complete.")
 @click.option("--no-record", is_flag=True, help="Count it as fresh only after `backup record`.")
 @target_options
-def create(file: str, keys: DataKeys, target: Target, *, force: bool, no_record: bool) -> None:
+def create(
+    file: str,
+    keys: DataKeys,
+    target: Target,
+    *,
+    force: bool,
+    no_record: bool,
+    allow_unencrypted: bool,
+) -> None:
     """Write a backup to FILE, or to standard output if FILE is -.
 
     It has every write that was acknowledged before the command started. The first node that can
@@ -142,9 +161,10 @@ def create(file: str, keys: DataKeys, target: Target, *, force: bool, no_record:
     is_piped, started_ms = file == "-", _wall_ms()
     if is_piped and terminal.is_terminal():
         raise click.UsageError("A backup is binary: name a file, or redirect standard output.")
+    destination = _destination("the backup", keys, may_be_unencrypted=allow_unencrypted)
     _interrupt_on_sigterm()
     try:
-        with _nodes(target) as nodes:
+        with _nodes(target, destination) as nodes:
             if conflict := nodes.compare_clusters():
                 terminal.echo_warning(conflict)
             if is_piped:
@@ -199,6 +219,7 @@ def record(file: str, keys: DataKeys, target: Target) -> None:
 @backup.command()
 @click.argument("directory", type=PathOrUrl(file_okay=False, path_type=Path))
 @key_file_option("Encrypt with the first key of this file; see `raftkv data-key add`.")
+@ALLOW_UNENCRYPTED
 @click.option(
     "--interval",
     type=click.FloatRange(0.01, 30),
@@ -215,7 +236,7 @@ def record(file: str, keys: DataKeys, target: Target) -> None:
 @target_options
 def follow(
     directory: Path | str, keys: DataKeys, interval: float, keep_ms: int, base_after: int,
-    target: Target, *, once: bool,
+    target: Target, *, once: bool, allow_unencrypted: bool,
 ) -> None:  # fmt: skip
     """Keep backups and the committed log after them in DIRECTORY, until interrupted.
 
@@ -228,9 +249,10 @@ def follow(
     from raftkv.cli.commands.backups.uploading import Uploading
 
     key_file = click.get_current_context().meta[KEY_FILE]
+    destination = _destination("the archive", keys, may_be_unencrypted=allow_unencrypted)
     _interrupt_on_sigterm()
     try:
-        with _nodes(target) as nodes:
+        with _nodes(target, destination) as nodes:
             policy = Policy(keep_ms, base_after)
             kind = Following if isinstance(directory, Path) else Uploading
             following = kind(nodes, str(directory), policy, target, key_file, wall_ms=_wall_ms)

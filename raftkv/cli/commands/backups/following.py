@@ -45,6 +45,7 @@ class Following:
     def run(self, keys: DataKeys | None, interval_s: float, *, once: bool) -> None:
         """Follow until interrupted, or `once` until up to date. Raises as the follower does."""
         while keys is not None:
+            self._nodes.use_keys(keys)
             with contextlib.closing(self._open(keys)) as writer:
                 keys = self._follow(writer, interval_s, once=once)
 

@@ -55,6 +55,10 @@ _JSON = click.option("--json", "json_output", is_flag=True, help="Write JSON, on
 # Context key under which `key_file_option` stores the path.
 KEY_FILE = "raftkv.key_file"
 _KEY_HELP = "Key file, if the backup is encrypted."
+ALLOW_UNENCRYPTED = click.option(
+    "--allow-unencrypted", is_flag=True, help="Write readable files although the data is encrypted."
+)
+KEY_FILE_REMEDY = "give --key-file with a file from `raftkv data-key add`, or --allow-unencrypted"
 
 
 def key_file_option(text: str) -> Callable[[Any], Any]:

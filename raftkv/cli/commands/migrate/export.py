@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import stat
 import sys
 import tempfile
 from functools import partial
@@ -21,7 +22,12 @@ import click
 import msgspec
 
 from raftkv.cli import terminal
-from raftkv.cli.commands.backups.reading import KEY_FILE, PathOrUrl, key_file_option
+from raftkv.cli.commands.backups.reading import (
+    ALLOW_UNENCRYPTED,
+    KEY_FILE,
+    PathOrUrl,
+    key_file_option,
+)
 from raftkv.cli.options import Target, offline_if
 from raftkv.cli.transfers import (
     STDIO,
@@ -37,6 +43,7 @@ from raftkv.migrate.rdb_server import RdbServer
 from raftkv.system.file_writing import PRIVATE, create_file, full_sync, link_target
 
 if TYPE_CHECKING:
+    from raftkv.backup.destination import Destination
     from raftkv.migrate.exporter import ExportReport, Scan, State
     from raftkv.seams import DataKeys
 
@@ -161,6 +168,19 @@ def _regular_file(name: str) -> Path | None:
     return link_target(name)
 
 
+def _destination(name: str, *, may_be_unencrypted: bool) -> Destination:
+    """Describe the output. A pipe may lead to a program that encrypts, or to another server."""
+    from raftkv.backup.destination import Destination
+    from raftkv.storage.encryption_keys import NO_KEYS
+
+    is_file = _regular_file(name) is not None
+    if name == STDIO:
+        with contextlib.suppress(OSError):
+            is_file = stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode)
+    remedy = "pipe it into a program that encrypts it, or give --allow-unencrypted"
+    return Destination("the export", NO_KEYS, remedy, may_be_unencrypted or not is_file)
+
+
 def _temporary_file(name: str) -> BinaryIO:
     """Open a file without a name, beside the output if possible: /tmp may be small."""
     path = _regular_file(name)
@@ -202,11 +222,13 @@ def _rdb_server(text: str) -> RdbServer:
               help="Read the data directory of a stopped node instead of the cluster.")  # fmt: skip
 @click.option("--data-key-file", default="", metavar="KEYS",
               help="Encryption key file, if the data directory is encrypted.")  # fmt: skip
+@ALLOW_UNENCRYPTED
 @offline_if("data_dir", "backup")
 def export(
     file: str, format_: str | None, rdb_for: RdbServer | None, match: str | None, kind: str | None,
     consistency: str | None, force: bool, restart: bool, backup: str | None, at: str | None,
-    history: int | None, keys: DataKeys, data_dir: str | None, data_key_file: str, target: Target,
+    history: int | None, keys: DataKeys, data_dir: str | None, data_key_file: str,
+    allow_unencrypted: bool, target: Target,
 ) -> None:  # fmt: skip
     """Write all keys, function libraries and search indexes to FILE, or to standard output.
 
@@ -240,15 +262,16 @@ def export(
         )
 
         source: State | Scan
+        destination = _destination(file, may_be_unencrypted=allow_unencrypted)
         if backup:
-            source = open_backup(backup, at, history, keys, stack)
+            source = open_backup(backup, at, history, destination.reading(keys), stack)
         elif data_dir:
-            source = open_data_dir(data_dir, data_key_file)
+            source = open_data_dir(data_dir, data_key_file, destination)
         else:
             # A snapshot costs time and temporary space for the whole store.
             default = "key" if kind or match not in (None, "*") else None
             source = open_cluster(
-                target, consistency or default, partial(_temporary_file, file), stack
+                target, consistency or default, partial(_temporary_file, file), destination, stack
             )
         request = {"format": format_, "match": match, "type": kind}
         report = _write(source, file, request, rdb_for, target, restart=restart)

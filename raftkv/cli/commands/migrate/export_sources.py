@@ -13,6 +13,7 @@ import click
 from raftkv.backup.archive import open_file
 from raftkv.backup.backup_file import BackupReader
 from raftkv.backup.create import create_in
+from raftkv.backup.destination import Destination
 from raftkv.backup.nodes import Nodes
 from raftkv.backup.offline.data_dir_reader import read_data_dir
 from raftkv.backup.records import BackupError, NotPermittedError
@@ -28,11 +29,13 @@ from raftkv.storage.encryption_keys import load_data_keys, option_problem
 
 def open_cluster(
     target: Target, consistency: str | None, temporary: Callable[[], BinaryIO],
-    stack: contextlib.ExitStack,
+    destination: Destination, stack: contextlib.ExitStack,
 ) -> State | Scan:  # fmt: skip
     """Fetch a snapshot into a temporary file; or scan, if `consistency` allows or demands that."""
     clients = open_clients(target, stack, exactly_once=False)
     if consistency == "key":
+        with _open_nodes(target, destination) as nodes:
+            nodes.check_destination()
         return Scan(clients)
     problem = ""
     # An election may fail the first attempt. The client waits for its end, and explains an outage.
@@ -41,7 +44,7 @@ def open_cluster(
             clients(0).dbsize()
         try:
             with contextlib.ExitStack() as attempt:
-                state = _fetch(target, attempt.enter_context(temporary()))
+                state = _fetch(target, destination, attempt.enter_context(temporary()))
                 stack.push(attempt.pop_all())
                 return state
         except NotPermittedError:
@@ -59,12 +62,17 @@ def open_cluster(
     return Scan(clients)
 
 
-def _fetch(target: Target, file: BinaryIO) -> State:
-    keys = temporary_keys()
+def _open_nodes(target: Target, destination: Destination) -> contextlib.closing[Nodes]:
     nodes = Nodes(
-        target.addresses, login=target.login, tls=target.tls(), cluster_id=target.cluster_id
-    )
-    with contextlib.closing(nodes):
+        target.addresses, login=target.login, tls=target.tls(), cluster_id=target.cluster_id,
+        destination=destination,
+    )  # fmt: skip
+    return contextlib.closing(nodes)
+
+
+def _fetch(target: Target, destination: Destination, file: BinaryIO) -> State:
+    keys = temporary_keys()
+    with _open_nodes(target, destination) as nodes:
         nodes.compare_clusters()
         header = create_in(nodes, file, keys)
     return _state_in(file, "a temporary file", keys, header.time_ms)
@@ -88,14 +96,14 @@ def open_backup(
         for warning in key_file_warnings(source, header.key_id, keys):
             echo_warning(warning)
         return _state_in(file, source, keys, header.time_ms)
-    past = state_loader(source, at, keys, history)()
+    past = state_loader(source, at, history)(keys)
     return State.of_store(past.store, past.time_ms)
 
 
-def open_data_dir(directory: str, key_file: str) -> State:
+def open_data_dir(directory: str, key_file: str, destination: Destination) -> State:
     """Load everything in the log of a stopped node."""
     try:
-        found = read_data_dir(directory, load_data_keys(key_file))
+        found = read_data_dir(directory, destination.reading(load_data_keys(key_file)))
     except ConfigError as error:
         raise click.UsageError(option_problem(error)) from error
     if found.damage:

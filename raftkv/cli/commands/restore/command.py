@@ -16,7 +16,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.commands.backups.reading import KEY_FILE, PathOrUrl, deadline_s, key_file_option
+from raftkv.cli.commands.backups.reading import (
+    ALLOW_UNENCRYPTED,
+    KEY_FILE,
+    PathOrUrl,
+    deadline_s,
+    key_file_option,
+)
 from raftkv.cli.commands.nodes.node import OBSERVERS, OVERRIDES, WITNESSES, load_file
 from raftkv.cli.options import Target, offline_if
 from raftkv.cli.target import open_clients
@@ -97,6 +103,7 @@ class _RestoreCommand(click.Command):
 @click.option("--keep-ttl", is_flag=True,
               help="Give keys the time that they had left, not their deadlines.")  # fmt: skip
 @key_file_option("Key file, if SOURCE is encrypted; it also encrypts the undo backup.")
+@ALLOW_UNENCRYPTED
 @click.option("--in-place", is_flag=True, help="Make its keys equal to those of the moment.")
 @click.option("--undo-dir", metavar="DIR",
               type=click.Path(exists=True, file_okay=False, path_type=Path),
@@ -142,7 +149,7 @@ def restore(
     patterns: tuple[str, ...], database: int | None, replace: bool, observers: int | None,
     witnesses: int | None, history: int | None, dry_run: bool, into: int | None, prefix: str,
     in_place: bool, undo_dir: Path | None, other_cluster: bool, yes: bool, wait_for_all: bool,
-    old_users: bool, target: Target,
+    old_users: bool, allow_unencrypted: bool, target: Target,
 ) -> None:  # fmt: skip
     """Restore SOURCE: a backup, an archive, a stopped node's data directory, or - for a pipe.
 
@@ -154,38 +161,54 @@ def restore(
     one's; the directory must be empty. With --keys, some keys are copied into a running cluster.
     `raftkv backup inspect` shows the value of --at that precedes each FLUSHALL.
     """
+    from raftkv.backup.destination import Destination
     from raftkv.backup.restore import Changes
 
     _check_options()
     if patterns and not dry_run:
         target.announce_writes()
-    is_new_cluster = not (in_place or patterns)
-    load = state_loader(source, at, keys, history, newest_users=is_new_cluster and not old_users)
+    load = state_loader(source, at, history, newest_users=not (in_place or patterns or old_users))
     if in_place:
         from raftkv.cli.commands.restore.in_place import InPlaceOptions, restore_in_place
 
         options = InPlaceOptions(
             database, keys, click.get_current_context().meta[KEY_FILE], undo_dir or Path(),
             keeps_ttls=keep_ttl, allows_other_cluster=other_cluster, dry_run=dry_run, yes=yes,
+            allows_unencrypted=allow_unencrypted,
         )  # fmt: skip
         if source == "-" and not (yes or dry_run):
             raise click.UsageError("With SOURCE on standard input, --in-place needs --yes.")
-        restore_in_place(load, _moment_of, options, target)
+        restore_in_place(partial(load, keys), _moment_of, options, target)
         return
     if patterns:
         selection = _selection(patterns, database, into, prefix)
-        _copy_keys(load, selection, target, keeps_ttls=keep_ttl, replaces=replace, dry_run=dry_run)
+        _copy_keys(
+            partial(load, keys),
+            selection,
+            target,
+            keeps_ttls=keep_ttl,
+            replaces=replace,
+            dry_run=dry_run,
+        )
         return
+
+    def load_for(data_keys: DataKeys, setting: str) -> PastState:
+        remedy = f"name a key file in {setting}, or give --allow-unencrypted"
+        destination = Destination("the restored data", data_keys, remedy, allow_unencrypted)
+        return load(destination.reading(keys))
+
     changes = Changes(keep_ttl, dict(map(_password_of, new_passwords)), wait_for_all)
     with _nothing_restored():
         if directory is not None:
             members = _local_members(size, observers, witnesses, base_port)
             restored = _restore_cluster(
-                load, changes, directory, members, data_key_file, dry_run=dry_run
+                load_for, changes, directory, members, data_key_file, dry_run=dry_run
             )
         else:
             assert config_path is not None
-            restored = _restore_node(load, changes, config_path, overrides, token, dry_run=dry_run)
+            restored = _restore_node(
+                load_for, changes, config_path, overrides, token, dry_run=dry_run
+            )
     _report(restored.facts | {"dry_run": dry_run}, restored.place, restored.steps, target)
 
 
@@ -238,9 +261,9 @@ def _password_of(argument: str) -> tuple[bytes, bytes]:
 
 
 def state_loader(
-    source: str, at: str | None, keys: DataKeys, history: int | None, *, newest_users: bool = False
-) -> Callable[[], PastState]:
-    """Check the moment now, and return a function that reads the state, which may take long."""
+    source: str, at: str | None, history: int | None, *, newest_users: bool = False
+) -> Callable[[DataKeys], PastState]:
+    """Check the moment now; return a function that reads the state with keys, which is slow."""
     from raftkv.backup.moment_parser import other_meaning, parse_moment
     from raftkv.backup.newest_users import state_with_newest_users
     from raftkv.backup.offline.replay import NEWEST
@@ -253,7 +276,7 @@ def state_loader(
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--at") from None
 
-    def load() -> PastState:
+    def load(keys: DataKeys) -> PastState:
         open_source = partial(open_backups, source, keys, deadline_s=deadline_s())
         backups = open_source(history)
         hint = other_meaning(moment)
@@ -300,6 +323,10 @@ def _nothing_restored() -> Iterator[None]:
 # ------------------------------------------------------------ a new cluster
 
 
+# Reads the state for directories with these keys, which come from the named option or setting.
+_LoadFor = Callable[["DataKeys", str], "PastState"]
+
+
 class _Restored(NamedTuple):
     """What to report about a new cluster: its facts, its directory, and what to do next."""
 
@@ -325,26 +352,25 @@ def _local_members(
 
 
 def _restore_cluster(
-    load: Callable[[], PastState], changes: Changes, directory: Path, members: Sequence[Member],
+    load: _LoadFor, changes: Changes, directory: Path, members: Sequence[Member],
     key_file: str, *, dry_run: bool,
 ) -> _Restored:  # fmt: skip
     from raftkv.backup.restored_files import check_empty, write_local_cluster
 
     keys = _keys_of("--data-key-file", key_file)
     check_empty(directory)
-    state = load()
+    state = load(keys, "--data-key-file")
     cluster, _, facts = _begin(state, members, changes, None)
     if dry_run:
         return _Restored(facts, str(directory), [])
     base_port = split_address(members[0].client)[1]
     write_local_cluster(directory, cluster, base_port=base_port, keys=keys, key_file=key_file)
-    _warn_if_plain(state, keys, "--data-key-file")
     start = f"Start it with: raftkv up --dir {shlex.quote(str(directory))}"
     return _Restored(facts, str(directory), [start])
 
 
 def _restore_node(
-    load: Callable[[], PastState], changes: Changes, path: str, overrides: tuple[str, ...],
+    load: _LoadFor, changes: Changes, path: str, overrides: tuple[str, ...],
     given_token: str | None, *, dry_run: bool,
 ) -> _Restored:  # fmt: skip
     from raftkv.backup.restored_files import check_first_restore, writing_member
@@ -355,13 +381,12 @@ def _restore_node(
     keys = _keys_of("security.data_key_file", config.security.data_key_file)
     writing = partial(writing_member, config, keys, waits_for_all=changes.waits_for_all)
     with contextlib.nullcontext() if dry_run else writing() as write:
-        state = load()
+        state = load(keys, "security.data_key_file")
         has_password = state.store.users.is_decided
         cluster, token, facts = _begin(state, config.members, changes, given_token)
         if write:
             check_first_restore(config, facts["cluster_id"])
             write(cluster)
-    _warn_if_plain(state, keys, "security.data_key_file")
     if config.security.password_file and has_password and b"default" not in changes.passwords:
         terminal.echo_warning(
             "security.password_file has no effect: `default` has the passwords of the backup"
@@ -443,15 +468,6 @@ def _begin(
         "no_password": [name for name, user in users if user.is_on and user.needs_no_password],
     }
     return cluster, token, facts
-
-
-def _warn_if_plain(state: PastState, keys: DataKeys, setting: str) -> None:
-    from raftkv.storage.encryption_keys import PLAIN
-
-    if state.header.key_id != PLAIN and keys.newest_id == PLAIN:
-        terminal.echo_warning(
-            f"the backup is encrypted, but the restored data is not: see {setting}"
-        )
 
 
 def _report(facts: dict[str, Any], place: str, steps: list[str], target: Target) -> None:

@@ -17,9 +17,10 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raftkv.backup.create import create_file, create_in
+from raftkv.backup.destination import Destination
 from raftkv.backup.nodes import Nodes
 from raftkv.backup.restore import PastState
-from raftkv.cli.commands.backups.reading import header_fields, summary
+from raftkv.cli.commands.backups.reading import KEY_FILE_REMEDY, header_fields, summary
 from raftkv.cli.commands.restore.in_place_report import InPlaceReport
 from raftkv.cli.commands.restore.undo import new_backup_path, undo_command
 from raftkv.cli.target import Target, open_clients
@@ -48,6 +49,7 @@ class InPlaceOptions(NamedTuple):
     undo_dir: Path
     keeps_ttls: bool
     allows_other_cluster: bool
+    allows_unencrypted: bool
     dry_run: bool
     yes: bool
 
@@ -64,6 +66,8 @@ def restore_in_place(
         _time_ms(open_clients(target, stack, exactly_once=False))
         with _failing_with(_UNCHANGED):
             _check_paths(options)
+            with _open_nodes(target, options) as nodes:
+                nodes.check_destination()
             state = load()
             facts = facts_of(state) | {"db": options.database, "dry_run": options.dry_run}
             run = _InPlaceRun(
@@ -235,15 +239,21 @@ class _InPlaceRun:
     @contextlib.contextmanager
     def _nodes(self) -> Iterator[Nodes]:
         target = self._target
-        nodes = Nodes(
-            target.addresses, login=target.login, tls=target.tls(), cluster_id=target.cluster_id
-        )
-        with contextlib.closing(nodes):
+        with _open_nodes(target, self._options) as nodes:
             if target.cluster_id is None:
                 nodes.compare_clusters()
             yield nodes
         # The only node that the user named may die.
         self._target = replace(target, addresses=tuple(nodes.addresses))
+
+
+def _open_nodes(target: Target, options: InPlaceOptions) -> contextlib.closing[Nodes]:
+    undo = Destination("the undo backup", options.keys, KEY_FILE_REMEDY, options.allows_unencrypted)
+    nodes = Nodes(
+        target.addresses, login=target.login, tls=target.tls(), cluster_id=target.cluster_id,
+        destination=undo,
+    )  # fmt: skip
+    return contextlib.closing(nodes)
 
 
 def _check_paths(options: InPlaceOptions) -> None:

@@ -36,7 +36,10 @@ def undo_command(marker: Marker, target: Target) -> str:
         words += ["--db", str(marker.database)]
     if marker.key_file:
         words += ["--key-file", marker.key_file]
-    if (directory := click.get_current_context().params["undo_dir"]) is not None:
+    given = click.get_current_context().params
+    if given["allow_unencrypted"]:
+        words += ["--allow-unencrypted"]
+    if (directory := given["undo_dir"]) is not None:
         words += ["--undo-dir", str(directory.absolute())]
     return shlex.join([*words, *_connection_options(target)])
 

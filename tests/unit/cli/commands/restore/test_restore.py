@@ -1,5 +1,6 @@
 """`raftkv restore` into directories: what it writes, and what it refuses."""
 
+import contextlib
 import errno
 import json
 import os
@@ -8,6 +9,7 @@ import shutil
 import pytest
 
 from raftkv.backup import restored_files
+from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.offline.data_dir_reader import read_data_dir
 from raftkv.backup.offline.new_cluster import write_node
 from raftkv.cli import terminal
@@ -18,7 +20,7 @@ from raftkv.errors import ConfigError, DiskFullError
 from raftkv.kv.acl.passwords import derive, redis_hash
 from raftkv.kv.acl.setuser import find_password
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.storage.encryption_keys import add_data_key, load_data_keys
+from raftkv.storage.encryption_keys import NO_KEYS, add_data_key, load_data_keys
 from raftkv.storage.identity import read_identity
 from raftkv.storage.read_only import ReadOnlyDisk
 from tests.support.backups import SMALL_SEGMENTS, sample
@@ -66,6 +68,35 @@ def test_a_piped_and_encrypted_backup_becomes_an_encrypted_cluster(tmp_path):
     assert read_data_dir("new/data/n1", keys).store.execute(parsed("GET greeting")) == b"hello"
     with pytest.raises(ConfigError, match="is encrypted with"):
         read_data_dir("new/data/n1")
+
+
+@pytest.mark.parametrize("source", ["sealed", "archive", "old/data/n1"])
+def test_encrypted_data_is_restored_or_exported_without_a_key_only_on_request(tmp_path, source):
+    add_data_key("keys")
+    keys = load_data_keys("keys")
+    (tmp_path / "sealed").write_bytes((logged := sample()).backup(keys))
+    # Only the log of this archive is encrypted.
+    with contextlib.closing(ArchiveWriter(tmp_path / "archive", NO_KEYS)) as writer:
+        logged.start_span(writer)
+    logged.write("SET later 1")
+    with contextlib.closing(ArchiveWriter(tmp_path / "archive", keys)) as writer:
+        logged.append_to(writer)
+    if source == "old/data/n1":
+        write_cluster("old")
+        place = "--set node.data_dir=old/data/n1 --set security.data_key_file=keys"
+        run(f"file --config old/node1.toml {place}")
+        export = ["export", "out", "--data-dir", source, "--data-key-file", "keys"]
+        assert "--allow-unencrypted" in run_command(export).stderr
+    write_cluster(".")
+    line = f"{source} --key-file keys"
+    assert "--data-key-file" in run(f"{line} --dir new", 1)
+    for options in ("", "--dry-run"):
+        assert "security.data_key_file" in run(f"{line} --config node1.toml {options}", 1)
+    assert not {"new", "out"} & set(os.listdir())
+    assert os.listdir("data/n1") == ["lock"]
+    run(f"{line} --config node1.toml --allow-unencrypted")
+    assert read_data_dir("data/n1").store.execute(parsed("GET greeting")) == b"hello"
+    run(f"{line} --config node2.toml --set security.data_key_file=keys")
 
 
 @pytest.mark.slow
@@ -149,7 +180,7 @@ def test_damaged_truncated_and_wrongly_keyed_backups_are_refused_by_name(tmp_pat
     add_data_key("wrong.keys")
     plain, sealed = sample().backup(), sample().backup(load_data_keys("right.keys"))
     cases = [(sealed, "--key-file wrong.keys", "is encrypted with key"), (sealed, "", "key file")]
-    for data, option in ((plain, ""), (sealed, "--key-file right.keys")):
+    for data, option in ((plain, ""), (sealed, "--key-file right.keys --allow-unencrypted")):
         for at in (0, 30, len(data) // 2, len(data) - 1):
             cases.append((data[:at], option, "truncated"))
             cases.append((data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :], option, ", byte "))
