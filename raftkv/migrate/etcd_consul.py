@@ -34,6 +34,7 @@ Maker = Literal["etcd", "Consul"]
 _ETCD_START: Final = re.compile(r'\{\s*"(header|kvs|count)"')
 # Maximum number of keys whose flags are listed.
 _FLAGS_SHOWN: Final = 10
+_LEASED: Final = "attached to a lease, and would never expire; --values-only imports such keys"
 _STRING: Final = bytes((STRING,))
 _EMPTY: Final = _STRING + write_string(b"")
 
@@ -51,26 +52,33 @@ class DumpLeftOut(LeftOut):
     """Metadata in a dump that raftkv cannot import.
 
     Attributes:
-        leases: Number of keys that had a lease.
+        values_only: The user accepts its loss. Otherwise, keys with a lease are skipped.
+        leases: Number of keys that had a lease or a Consul session.
         leased: The first such key.
         flags: Number of keys per Consul flags value.
         flagged: The first such keys, formatted for display.
     """
 
+    values_only: bool = False
     leases: int = 0
     leased: bytes = b""
     flags: Counter[int] = field(default_factory=Counter)
     flagged: list[str] = field(default_factory=list)
 
+    @property
+    def is_incomplete(self) -> bool:
+        return super().is_incomplete or bool(self.flags and not self.values_only)
+
     def lines(self) -> Iterator[str]:
         yield from super().lines()
-        if self.leases:
+        if self.leases and self.values_only:
             example = f"{count_of(self.leases, 'key')}, such as {_shown(self.leased)}"
             yield f"the leases of {example}: these keys will not expire"
         if self.flags:
             count = self.flags.total()
             named = ", ".join(self.flagged) + (", ..." if count > len(self.flagged) else "")
-            yield f"the flags of {count_of(count, 'key')}: {named}"
+            remedy = "" if self.values_only else "; --values-only accepts that"
+            yield f"the flags of {count_of(count, 'key')}: {named}{remedy}"
 
     def as_json(self) -> dict[str, Any]:
         flags = {str(number): count for number, count in sorted(self.flags.items())}
@@ -85,7 +93,14 @@ class DumpFile:
     """A `redis_records.ImportSource` that reads an etcd or Consul dump."""
 
     def __init__(
-        self, stream: BinaryIO, *, maker: Maker, encoding: str, offset: int, is_inside: bool
+        self,
+        stream: BinaryIO,
+        *,
+        maker: Maker,
+        encoding: str,
+        offset: int,
+        is_inside: bool,
+        values_only: bool = False,
     ) -> None:
         """Prepare to read a dump.
 
@@ -95,8 +110,9 @@ class DumpFile:
             encoding: Text encoding.
             offset: Start of the text, or a resume offset from an earlier run.
             is_inside: `offset` is a resume offset, and so lies inside the key list.
+            values_only: Read keys with a lease too, and accept the loss of leases and flags.
         """
-        self._lost = DumpLeftOut()
+        self._lost = DumpLeftOut(values_only=values_only)
         self.left_out: LeftOut = self._lost
         self.libraries: list[bytes] = []
         self.indexes: Indexes | None = None
@@ -138,16 +154,18 @@ class DumpFile:
                     held.seek(0)
                     for line in held:
                         yield self._resume_offset, Record(b64decode(line), _EMPTY, 0)
-                    yield self._json.offset, record
+                    if record is not None:
+                        yield self._json.offset, record
                     break
-                held.write(b64encode(record.key) + b"\n")
+                if record is not None:
+                    held.write(b64encode(record.key) + b"\n")
             else:
                 if held.tell():
                     self._lost.leases = 0
                     self.left_out.refused.append(
                         "all keys: the dump has no values, as with --keys-only"
                     )
-        for record in records:
+        for record in filter(None, records):
             yield self._json.offset, record
 
     def _consul_items(self) -> Iterator[Any]:
@@ -191,19 +209,18 @@ class DumpFile:
             yield json.value()
         json.take("]")
 
-    def _record(self, item: Any) -> Record:
+    def _record(self, item: Any) -> Record | None:
+        """Return the key in an entry, or None if it is skipped."""
         try:
             # Consul's HTTP API capitalizes field names.
             fields = {name.lower(): value for name, value in item.items()}
             if self._maker == "etcd":
                 key = b64decode(fields["key"], validate=True)
-                if int(fields.get("lease") or 0):
-                    self._lost.leases += 1
-                    self._lost.leased = self._lost.leased or key
+                is_leased = bool(int(fields.get("lease") or 0))
             else:
                 if "type" in fields:
                     raise ValueError("raftkv's format is one key per line; convert with jq -c .[]")
-                key = fields["key"].encode()
+                key, is_leased = fields["key"].encode(), bool(fields.get("session"))
                 self._note_flags(key, int(fields["flags"] or 0))
             value = b64decode(fields.get("value") or "", validate=True)
         except (AttributeError, KeyError, TypeError, ValueError, OverflowError) as error:
@@ -212,6 +229,12 @@ class DumpFile:
                 f"byte {self._json.offset}: invalid {self._maker} entry: {reason}"
             ) from None
         self._has_values = self._has_values or "value" in fields
+        if is_leased:
+            self._lost.leases += 1
+            self._lost.leased = self._lost.leased or key
+            if not self._lost.values_only:
+                self._lost.skip(0, key, _LEASED)
+                return None
         return Record(key, _STRING + write_string(value), 0)
 
     def _note_flags(self, key: bytes, flags: int) -> None:

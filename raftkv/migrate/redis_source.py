@@ -320,7 +320,7 @@ class RedisSource:
             for name in indexes:
                 synonyms = send((b"FT.SYNDUMP", name))
                 if _is_forbidden(synonyms):
-                    self.left_out.notes.append(about(name, f"its synonyms, if any: {synonyms}"))
+                    self.left_out.refused.append(about(name, f"its synonyms, if any: {synonyms}"))
                 elif synonyms and not isinstance(synonyms, RequestError):
                     indexes[name] = SYNONYMS
         return indexes

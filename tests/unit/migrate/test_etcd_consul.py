@@ -54,23 +54,41 @@ def test_existing_keys_are_replaced_unless_keep_existing_is_given(
     assert client.get("/a") == b"1"
 
 
-def test_dropped_leases_and_flags_are_reported(address: str, client: Client[bytes], tmp_path: Path):
-    file = tmp_path / "dump.json"
-    dump = of_etcd(KEYS)
-    dump["kvs"][0]["lease"] = 7587862072907233802
-    dump["kvs"][3]["lease"] = "5"
-    file.write_text(json.dumps(dump))
-    result = run_command(["import", str(file), "-n", address])
-    assert (result.exit_code, client.dbsize()) == (0, 4)
-    assert "the leases of 2 keys, such as /a: these keys will not expire" in result.stderr
+@pytest.mark.parametrize(
+    ("dump", "field", "value"),
+    [
+        (of_etcd(TEXTS), "lease", 7587862072907233802),
+        (of_etcd(TEXTS), "lease", "5"),
+        (of_consul(TEXTS), "Session", "adf4238a"),
+    ],
+)
+def test_a_lock_that_would_never_expire_is_imported_only_on_request(
+    address, client, dump, field, value
+):
+    (dump["kvs"] if isinstance(dump, dict) else dump)[0][field] = value
+    words, text = ["import", "-n", address], json.dumps(dump)
+    result = run_command(words, input=text)
+    assert (result.exit_code, client.dbsize(), client.get("/a")) == (1, 2, None)
+    assert "1 key, such as /a: attached to a lease" in result.stderr
+    compared = run_command([*words, "--compare"], input=text)
+    assert (compared.exit_code, "unchecked" in compared.stdout) == (1, True)
+    result = run_command([*words, "--values-only"], input=text)
+    assert (result.exit_code, whole(client)) == (0, TEXTS)
+    assert "the leases of 1 key, such as /a: these keys will not expire" in result.stderr
+
+
+def test_dropped_flags_fail_an_import_unless_they_are_waived(address, client):
     keys = {b"%d" % number: b"v" for number in range(12)}
-    file.write_text(json.dumps([*of_consul(TEXTS), *of_consul(keys, flags=42)]))
-    result = run_command(["import", str(file), "-n", address])
-    assert result.exit_code == 0
+    words = ["import", "-n", address]
+    text = json.dumps([*of_consul(TEXTS), *of_consul(keys, flags=42)])
+    result = run_command(words, input=text)
+    assert (result.exit_code, client.dbsize()) == (1, 15)
     assert "the flags of 12 keys: 0 has 42, 1 has 42, " in result.stderr
-    assert "9 has 42, ...\n" in result.stderr
-    counts = json.loads(run_command(["import", str(file), "-n", address, "--json"]).stdout)
+    assert "9 has 42, ...; --values-only accepts that\n" in result.stderr
+    result = run_command([*words, "--values-only", "--json"], input=text)
+    counts = json.loads(result.stdout)
     assert (counts["done"], counts["flags"], counts["leases"]) == (15, {"42": 12}, 0)
+    assert result.exit_code == 0
 
 
 def test_a_partial_dump_is_reported_and_exits_1(
@@ -101,6 +119,13 @@ def test_empty_values_before_the_first_value_are_imported(address, client):
     keys = {b"\n": b"", b"b": b"", b"c": b"v", b"d": b""}
     assert run_command(["import", "-n", address], input=json.dumps(of_etcd(keys))).exit_code == 0
     assert whole(client) == keys
+
+
+def test_the_value_of_a_skipped_lock_shows_that_the_dump_has_values(address, client):
+    dump = of_etcd({b"empty": b"", b"lock": b"owner"})
+    dump["kvs"][1]["lease"] = 5
+    assert run_command(["import", "-n", address], input=json.dumps(dump)).exit_code == 1
+    assert whole(client) == {b"empty": b""}
 
 
 def test_the_import_of_a_truncated_dump_can_be_resumed(

@@ -28,6 +28,9 @@ _TOLERANCE_MS = 2000
 @click.option("--aof", "is_log", is_flag=True,
               help="Treat FILE as a complete Redis append-only file.")  # fmt: skip
 @click.option("--keep-existing", is_flag=True, help="Skip keys that already exist.")
+@click.option("--values-only", is_flag=True,
+              help="From etcd or Consul: drop leases and flags, although locks then never "
+                   "expire.")  # fmt: skip
 @click.option("--offset", type=click.IntRange(min=0), default=0, metavar="BYTES",
               help="Resume at this offset, as printed by a failed import.")  # fmt: skip
 @click.option("--db", "database", type=click.IntRange(min=0), metavar="NUMBER",
@@ -45,7 +48,7 @@ _TOLERANCE_MS = 2000
 @target_options
 def import_(
     file: str, keep_existing: bool, offset: int, database: int | None, into: int | None,
-    is_log: bool, compare: bool, tolerance_ms: int | None, target: Target,
+    is_log: bool, values_only: bool, compare: bool, tolerance_ms: int | None, target: Target,
 ) -> None:  # fmt: skip
     """Load keys from a file, standard input or a running Redis server.
 
@@ -63,7 +66,7 @@ def import_(
     with on_interrupt("nothing was imported"):
         from raftkv.cli.commands.migrate.import_sources import ImportOptions, open_source
 
-    choices = ImportOptions(offset, database, into, keep_existing, is_log)
+    choices = ImportOptions(offset, database, into, keep_existing, is_log, values_only)
     if compare:
         if offset:
             raise click.UsageError("--compare reads the whole source: omit --offset.")

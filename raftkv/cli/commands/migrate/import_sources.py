@@ -55,6 +55,7 @@ class ImportOptions(NamedTuple):
         into: Target database; None for the same number.
         keep_existing: Skip keys that already exist.
         is_log: The file is a whole append-only file.
+        values_only: Import the keys of etcd or Consul without their leases and flags.
     """
 
     offset: int
@@ -62,6 +63,7 @@ class ImportOptions(NamedTuple):
     into: int | None
     keep_existing: bool
     is_log: bool = False
+    values_only: bool = False
 
 
 class Opened(NamedTuple):
@@ -347,8 +349,9 @@ def _source_in(stream: BinaryIO, choices: ImportOptions, size: int | None) -> Im
     if not is_inside:
         stream.read(len(mark) - offset)
     return DumpFile(
-        stream, maker=maker, encoding=encoding, offset=max(offset, len(mark)), is_inside=is_inside
-    )
+        stream, maker=maker, encoding=encoding, offset=max(offset, len(mark)), is_inside=is_inside,
+        values_only=choices.values_only,
+    )  # fmt: skip
 
 
 class _Rejoined(io.RawIOBase):
