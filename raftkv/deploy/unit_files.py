@@ -141,7 +141,7 @@ def for_backups(program: str, place: str, retention: Mapping[str, str] = {}) -> 
             "exit $$status",
         )
         nightly = _instead(f"/bin/sh -ec '{'; '.join(script)}'")
-        verify = _instead(patient(f"verify {place}/archive --strict --replay"))
+        verify = _instead(patient(f"verify {place}/archive --replay"))
     else:
         shared.append(f"WorkingDirectory={place}")
         nightly, verify = [f"ReadWritePaths={place}"], []

@@ -34,7 +34,7 @@ spec:
 
 {{- $jobs := dict "backup" (concat $run (list "backup" "--keep" (toJson .Values.s3.keep))) }}
 {{- if .Values.s3.archive }}
-{{- $_ := set $jobs "verify" (splitList " " "raftkv --deadline 60 backup verify $(S3_URL)/archive --strict --replay --key-file $(KEY_FILE)") }}
+{{- $_ := set $jobs "verify" (splitList " " "raftkv --deadline 60 backup verify $(S3_URL)/archive --replay --key-file $(KEY_FILE)") }}
 ---
 apiVersion: apps/v1
 kind: Deployment

@@ -147,7 +147,8 @@ def _reporting(source: str, *, as_json: bool) -> Iterator[None]:
 @_SOURCE
 @key_file_option(_KEY_HELP)
 @click.option("--replay", is_flag=True, help="Also load the data and replay the log, in memory.")
-@click.option("--strict", is_flag=True, help="Also fail if the newest history has a gap.")
+@click.option("--strict/--no-strict", default=True,
+              help="Fail if the newest history has a gap. [default: strict]")  # fmt: skip
 @_HISTORY
 @_JSON
 def verify(
@@ -161,8 +162,8 @@ def verify(
 ) -> None:
     """Check every byte of SOURCE: a backup, a directory of `backup follow`, or - for a pipe.
 
-    Exits with 1 and names the file if anything is damaged, truncated or missing. For a directory,
-    it lists the revisions that can be restored all the same.
+    Exits with 1 and names the file if anything is damaged, truncated or missing, also if the log
+    has a gap. For a directory, it lists the revisions that can be restored all the same.
     """
     from raftkv.backup.s3.cache import Receipt
     from raftkv.backup.source import BackupFile, open_backups

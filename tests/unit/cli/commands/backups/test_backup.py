@@ -52,7 +52,7 @@ def test_verify_accepts_files_pipes_and_archives(key_file, options):
         "standard input: intact; revision 5 at 2023-11-14T22:13:23.000Z, 5 keys, from n1, "
         f"encrypted with key {KEY.id.hex()}\n"
     )
-    result = backup("verify", FILES / "encrypted", "--key-file", key_file, *options)
+    result = backup("verify", FILES / "encrypted", "--key-file", key_file, "--no-strict", *options)
     assert (result.exit_code, result.stdout.count("intact")) == (0, 2)
     assert "After a gap, can restore revisions 11 to 12" in result.stdout
 
@@ -111,15 +111,16 @@ def test_a_stalled_follow_reports_the_age_of_the_archive(tmp_path, dead_node):
     assert report["lag_s"] > 365 * 24 * 3600
 
 
-def test_only_a_strict_verify_fails_on_a_gap_or_a_deleted_backup(tmp_path):
+@pytest.mark.parametrize("options", [(), ("--strict",)])
+def test_verify_fails_on_a_gap_or_a_deleted_backup(tmp_path, options):
     archive = shutil.copytree(FILES / "plain", tmp_path / "archive")
-    result = backup("verify", archive, "--strict")
+    result = backup("verify", archive, *options)
     assert result.exit_code == 1
     assert "gap after revision 9 and before revision 11" in result.stderr
     oldest = min(archive.glob("backup-*"))
     oldest.unlink()
-    assert backup("verify", archive).exit_code == 0
-    assert f"{oldest} is missing" in backup("verify", archive, "--strict").stderr
+    assert backup("verify", archive, "--no-strict").exit_code == 0
+    assert f"{oldest} is missing" in backup("verify", archive, *options).stderr
 
 
 @pytest.mark.parametrize("words", [["verify"], ["inspect"], ["inspect", "--header"]])
