@@ -10,6 +10,7 @@ from typing import Final
 from raftkv.cli.diagnosis import findings
 from raftkv.cli.diagnosis.probe import ProbeResult
 from raftkv.cli.diagnosis.survey import Survey
+from raftkv.encoding.text import count_of
 from raftkv.types.disk_speed import UNREPORTED_MS, is_much_slower
 
 # A write may wait for two syncs, and by default times out after 4 s.
@@ -60,6 +61,29 @@ def _why_slower_without_one(survey: Survey) -> str:
     if reported.get(node_id) is None or not is_worse:
         return ""
     return f"{node_id}: its disk is slow, and writes would wait {next_ms} ms for each of its syncs"
+
+
+def why_too_small(survey: Survey, *, counts_learners: bool = False) -> str:
+    """Return why stopping some voter would stop the cluster even if all were well, or "".
+
+    A cluster of one node passes: it has no rolling restart, and nobody expects one.
+    """
+    fields = survey.leader.status.fields if survey.leader and not survey.conflict else {}
+    if not fields or fields.get("members") == 1:
+        return ""
+    voters = [
+        member
+        for member in survey.members
+        if member.get("voter") or (counts_learners and member.get("role") == "learner")
+    ]
+    count = len(voters)
+    if not survey.members:
+        # The user may not list them.
+        count = 2 if fields.get("voters_warning") else 1 if fields.get("quorum") == 1 else 3
+    if count < 3:
+        return f"with {count_of(count, 'voter')}, stopping one stops the cluster"
+    with_data = [member["id"] for member in voters if member.get("role") != "witness"]
+    return f"{with_data[0]} is the only voter with data" if len(with_data) == 1 else ""
 
 
 def why_not_whole(survey: Survey, goal_index: int, synced_index: int = 0) -> str:

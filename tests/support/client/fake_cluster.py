@@ -287,6 +287,7 @@ class FakeCluster:
         self.hanging = threading.Event()
         self.released = threading.Event()
         self.announces_members = True
+        self.member_fields: dict[str, dict[bytes, Reply]] = {}
         self.proxies = False
 
     def __enter__(self) -> FakeCluster:
@@ -330,6 +331,8 @@ class FakeCluster:
             return [[0, 16383, *listed]]
         if name == b"KV" and list(request[1:3]) == [b"LEASE", b"LIST"]:
             return []
+        if name == b"KV" and second == b"LEASED":
+            return None
         if name == b"RAFT" and second == b"STATUS":
             return self.status_of(node) | node.status
         if name == b"RAFT" and second == b"STALENESS":
@@ -337,7 +340,7 @@ class FakeCluster:
         if name == b"RAFT" and second == b"MEMBERS":
             return [
                 {b"id": each.name.encode(), b"client": each.address.encode(),
-                 b"peer": b"127.0.0.1:1", b"voter": 1}
+                 b"peer": b"127.0.0.1:1", b"voter": 1} | self.member_fields.get(each.name, {})
                 for each in self.nodes
             ]  # fmt: skip
         return NotImplemented

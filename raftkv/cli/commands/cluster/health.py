@@ -14,7 +14,7 @@ import click
 from raftkv.cli import terminal
 from raftkv.cli.diagnosis import findings
 from raftkv.cli.diagnosis.causes import Cause
-from raftkv.cli.diagnosis.redundancy import why_not_whole
+from raftkv.cli.diagnosis.redundancy import why_not_whole, why_too_small
 from raftkv.cli.diagnosis.survey import Survey, survey
 from raftkv.cli.options import Target, target_options
 from raftkv.cli.terminal import Note
@@ -34,12 +34,14 @@ class HealthVerdict:
         problem: Why the cluster takes no writes; empty if it does.
         is_tested: Whether a test write was allowed.
         awaited: What `--wait` was still waiting for when its time was up.
+        too_small: Why `--wait` did not wait: the cluster can never spare a voter.
     """
 
     survey: Survey
     problem: str
     is_tested: bool
     awaited: str = ""
+    too_small: str = ""
 
 
 def check(target: Target) -> HealthVerdict:
@@ -87,7 +89,9 @@ def _problem(error: RequestError | None, found: Survey) -> str:
     return f"a test write {outcome}: {error}"
 
 
-def _check_until_whole(target: Target, timeout_s: float, *, strict: bool) -> HealthVerdict:
+def _check_until_whole(
+    target: Target, timeout_s: float, *, strict: bool, allows_outage: bool
+) -> HealthVerdict:
     """Repeat the check until the cluster could lose any node, or the time is up."""
     verdicts: list[HealthVerdict] = []
     goal_index = 0
@@ -96,13 +100,17 @@ def _check_until_whole(target: Target, timeout_s: float, *, strict: bool) -> Hea
         nonlocal goal_index
         verdicts[:] = [check(target)]
         found = verdicts[0].survey
+        too_small = "" if allows_outage else why_too_small(found)
+        if too_small and why_too_small(found, counts_learners=True):
+            verdicts[0] = replace(verdicts[0], too_small=too_small)
+            return ""
         # Fixed while all nodes answer, because under load every follower lags a little.
         if found.leader is None or any(node.failure for node in found.nodes):
             goal_index = 0
         elif not goal_index:
             goal_index = found.leader.status.commit_index
         notes = findings.notes(found, target) if strict else []
-        why = verdicts[0].problem or why_not_whole(found, goal_index)
+        why = verdicts[0].problem or why_not_whole(found, goal_index) or too_small
         if not why and verdicts[0].is_tested:
             # Only the test write shows how fast the disks of an idle cluster are now.
             after = survey(target, longest_s=target.deadline_s * 0.4)
@@ -116,18 +124,24 @@ def _check_until_whole(target: Target, timeout_s: float, *, strict: bool) -> Hea
 @click.command()
 @click.option("--strict", is_flag=True, help="Also exit with 1 if there is a warning.")
 @click.option("--wait", is_flag=True, help="Wait until any one node could be stopped.")
+@click.option("--allow-outage", is_flag=True,
+              help="With --wait: accept fewer than three voters.")  # fmt: skip
 @click.option("--timeout", type=click.FloatRange(min=0.001), default=600.0, metavar="SECONDS",
               show_default=True, help="With --wait: exit with 1 after this time.")  # fmt: skip
 @target_options
-def health(strict: bool, wait: bool, timeout: float, target: Target) -> None:
+def health(strict: bool, wait: bool, allow_outage: bool, timeout: float, target: Target) -> None:
     """Check that the cluster takes writes: exit with 0 if it does, and with 1 if not.
 
     Commits an empty transaction, which changes no key, and lists whatever needs attention, such as
     a node that is down. Fails if the nodes belong to different clusters. Ends by --deadline.
-    In a rolling restart, run it with --wait before you stop the next node.
+    In a rolling restart, run it with --wait before you stop the next node. That needs three voters;
+    for a cluster of one node, it only waits until the node is ready.
     """
     try:
-        verdict = _check_until_whole(target, timeout, strict=strict) if wait else check(target)
+        if wait:
+            verdict = _check_until_whole(target, timeout, strict=strict, allows_outage=allow_outage)
+        else:
+            verdict = check(target)
     except KeyboardInterrupt:
         raise click.Abort from None
     notes = findings.notes(verdict.survey, target)
@@ -135,7 +149,9 @@ def health(strict: bool, wait: bool, timeout: float, target: Target) -> None:
         notes.insert(
             0, Note(f"gave up after {timeout:g} s: {verdict.awaited}", "Stop no other node.")
         )
-    is_healthy = not (verdict.problem or verdict.awaited) and not (strict and notes)
+    if verdict.too_small:
+        notes.insert(0, Note(verdict.too_small, "Add a voter, or give --allow-outage."))
+    is_healthy = not (verdict.problem or verdict.awaited or verdict.too_small or (strict and notes))
     if target.json:
         terminal.echo_json(_as_json(verdict, notes, is_healthy=is_healthy))
     else:

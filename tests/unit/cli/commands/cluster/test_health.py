@@ -152,3 +152,37 @@ def test_only_waiting_fails_while_a_node_builds_an_index(run, cluster):
     assert result.exit_code == 1
     assert "n3: building 2 of its search indexes" in result.stdout
     assert run("health", "--strict").exit_code == 0
+
+
+OBSERVER, LEARNER = ({b"voter": 0, b"role": role} for role in (b"observer", b"learner"))
+WITNESS = {b"role": b"witness"}
+
+
+@pytest.mark.parametrize(
+    ("second", "third", "why"),
+    [
+        ({}, OBSERVER, "with 2 voters, stopping one stops the cluster"),
+        (OBSERVER, LEARNER, "with 1 voter, stopping one stops the cluster"),
+        (WITNESS, WITNESS, "n1 is the only voter with data"),
+    ],
+)
+def test_waiting_fails_at_once_if_the_cluster_cannot_spare_a_voter(
+    run, cluster, second, third, why
+):
+    for node in cluster.nodes:
+        node.status = {b"raft_commit_index": 9, b"raft_applied_index": 9}
+    cluster.member_fields = {"n2": second, "n3": third}
+    result = run("health", "--wait")
+    assert (result.exit_code, why in result.stdout, "gave up" in result.stdout) == (1, True, False)
+    assert run("health", "--wait", "--allow-outage").exit_code == 0
+    assert run("health").exit_code == 0
+
+
+def test_waiting_goes_on_while_a_learner_may_become_the_third_voter(run, cluster):
+    for node in cluster.nodes:
+        node.status = {b"raft_commit_index": 9, b"raft_applied_index": 9}
+    cluster.member_fields = {"n3": LEARNER}
+    result = run("health", "--wait", "--timeout", "0.001")
+    assert (result.exit_code, "gave up after 0.001 s: with 2 voters" in result.stdout) == (1, True)
+    cluster.member_fields = {"n3": WITNESS}
+    assert run("health", "--wait", "--timeout", "0.001").exit_code == 0
