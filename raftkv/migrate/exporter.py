@@ -25,13 +25,13 @@ from raftkv.migrate.indexes import UNNAMED, Named, about, named_in, read_indexes
 from raftkv.migrate.jsonl import staging_key
 from raftkv.migrate.redis_records import Clients, LeftOut, denies_database
 from raftkv.migrate.staging import sender
-from raftkv.migrate.whole_values import WholeKey, at_leader, read_keys
+from raftkv.migrate.whole_values import NO_DEADLINES, WholeKey, at_leader, read_keys
 
 # An export cursor is database * _DATABASE + SCAN cursor.
 _DATABASE = 1 << 64
 # Prefix of the keys that an unfinished import has left.
 _STAGED = staging_key(b"")
-_LEASES_TOGETHER = 500
+_ONLY_KEYS = "--match '*' exports only the keys"
 _READ_STALE = "disk full: some keys have expired, so they and others were read at the level stale"
 
 
@@ -67,6 +67,11 @@ class ExportReport:
         if text not in self.warnings:
             self.warnings.append(text)
 
+    def lose(self, text: str) -> None:
+        """Note something that is or may be missing, so that the export fails."""
+        if text not in self.left_out.refused:
+            self.left_out.refused.append(text)
+
 
 class State(NamedTuple):
     """The whole store at one moment.
@@ -75,6 +80,7 @@ class State(NamedTuple):
         sizes: The number of keys in each database that has any.
         leased: The stored names of leased keys.
         entries: Reads the keys whose stored names a function accepts.
+        damage: Why later writes of the source cannot be read; empty if nothing is wrong.
     """
 
     revision: int
@@ -84,6 +90,7 @@ class State(NamedTuple):
     scripts: ScriptCache
     definitions: Definitions
     entries: Callable[[Callable[[bytes], bool]], Iterator[tuple[bytes, Entry]]]
+    damage: str = ""
 
     @classmethod
     def of_store(cls, store: KvStore, time_ms: int) -> State:
@@ -126,6 +133,8 @@ class State(NamedTuple):
 
     def keys(self, wanted: Filter, report: ExportReport) -> Iterator[WholeKey]:
         """Yield the keys that had not expired at this moment."""
+        if self.damage:
+            report.lose(f"the newest writes, if there are any: {self.damage}")
         for database in sorted(self.sizes):
             yield from self._keys_in(database, wanted, report)
 
@@ -170,10 +179,8 @@ class Scan(NamedTuple):
         try:
             listed = self.clients(0).execute("FUNCTION", "LIST", "WITHCODE")
         except CommandError as error:
-            if error.code == "NOPERM":
-                report.warn("this user may not run FUNCTION LIST: no function library is exported")
-            elif "unknown command" not in str(error):
-                report.left_out.refused.append(f"function libraries: {error}")
+            if "unknown command" not in str(error):
+                report.lose(f"function libraries, if there are any: {error}; {_ONLY_KEYS}")
             return {}
         return {one[b"library_name"]: one[b"library_code"] for one in listed}
 
@@ -184,10 +191,11 @@ class Scan(NamedTuple):
         except (CommandError, NotAppliedError) as error:
             found = {UNNAMED: str(error)}
         for name, one in found.items():
-            if isinstance(one, str) and one.startswith("NOPERM"):
+            # An index of other users' keys is as little a part of the export as those keys.
+            if isinstance(one, str) and one.startswith("NOPERM") and "to run the" not in one:
                 report.warn(about(name, f"not exported: {one}"))
             elif isinstance(one, str):
-                report.left_out.refused.append(about(name, one))
+                report.lose(about(name, one))
         return {name: one for name, one in found.items() if not isinstance(one, str)}
 
     def pages(
@@ -227,8 +235,11 @@ class Scan(NamedTuple):
         client, before = self.clients(database), len(leased.left_out)
         unread = {name: None for name in names if not name.startswith(_STAGED)}
 
+        def warn(text: str) -> None:
+            (report.lose if text == NO_DEADLINES else report.warn)(text)
+
         def read_from(source: Client[bytes]) -> Iterator[WholeKey]:
-            for batch in read_keys(source, [*unread], report.left_out, report.warn):
+            for batch in read_keys(source, [*unread], report.left_out, warn):
                 skipped = leased.find_leased(source, (one.key for one in batch))
                 for one in batch:
                     del unread[one.key]
@@ -245,9 +256,7 @@ class Scan(NamedTuple):
             yield from read_from(at_leader(client).reading("stale"))
         report.leased += len(leased.left_out) - before
         if leased.unknown:
-            report.warn(
-                f"{leased.unknown}: the export may contain leased keys that will never expire"
-            )
+            report.lose(f"leases, if there are any, so their keys never expire: {leased.unknown}")
 
 
 def _databases_to_scan(client: Client[bytes]) -> list[int]:
@@ -273,7 +282,7 @@ class LeasedKeys:
 
     Attributes:
         left_out: The skipped keys, each with the client of its database.
-        unknown: Why the leases cannot be listed; empty if they can.
+        unknown: Why the leases cannot be seen; empty if they can.
     """
 
     def __init__(self) -> None:
@@ -292,15 +301,11 @@ class LeasedKeys:
         bound: set[bytes] = set()
         if not self.unknown:
             try:
-                bound = _bound(client) & set(asked)
-            except NotAppliedError as error:
-                # Lease queries go through the log, so they fail on a full disk, which is when an
-                # export may be needed most.
-                self.unknown = str(error)
+                bound = _bound(client, asked)
             except CommandError as error:
-                if error.code != "NOPERM":
+                if error.code != "NOPERM" and "unknown" not in error.message:
                     raise
-                self.unknown = "this user may not list leases"
+                self.unknown = str(error)
         self.left_out.update((client, key) for key in bound)
         pipeline = client.pipeline()
         for key in asked:
@@ -309,17 +314,9 @@ class LeasedKeys:
         return bound | {key for key, is_there in zip(asked, there, strict=True) if not is_there}
 
 
-def _bound(client: Client[bytes]) -> set[bytes]:
-    """Return the currently leased keys of the client's database."""
-    bound: set[bytes] = set()
-    ids: list[int] = []
-    while page := client.lease_list(after=ids[-1] if ids else None):
-        ids += page
-    for first in range(0, len(ids), _LEASES_TOGETHER):
-        pipeline = client.pipeline()
-        for lease_id in ids[first : first + _LEASES_TOGETHER]:
-            pipeline.lease_ttl(lease_id, keys=True)
-        for lease in pipeline.execute():
-            # None means that the lease has ended meanwhile and its keys are gone.
-            bound.update(lease["keys"] if lease else ())
-    return bound
+def _bound(client: Client[bytes], keys: list[bytes]) -> set[bytes]:
+    """Return those of the keys that are attached to a lease now."""
+    pipeline = client.pipeline()
+    for key in keys:
+        pipeline.command(b"KV", b"LEASED", key)
+    return {key for key, lease in zip(keys, pipeline.execute(), strict=True) if lease}

@@ -33,7 +33,7 @@ KEEPS_CHANGING: Final = (
     "store"
 )
 _UNPROVEN: Final = "without KV REVISIONS, a large value that changes may mix several moments"
-_NO_DEADLINES: Final = "this user may not run HPEXPIRETIME: deadlines of hash fields may be missing"
+NO_DEADLINES: Final = "deadlines of hash fields, if there are any: this user lacks +hpexpiretime"
 # Estimated size limit for one batch of small keys.
 _BATCH_BYTES: Final = 4 * 1024 * 1024
 # The same for one page of a large key.
@@ -316,7 +316,7 @@ def _with_deadlines(
             if not _is_unavailable(times):
                 raise times
             if str(times).startswith("NOPERM"):
-                warn(_NO_DEADLINES)
+                warn(NO_DEADLINES)
             times = [0] * (len(items) // 2)
         triples = zip(items[::2], items[1::2], times, strict=True)
         timed[key] = [(field, value, max(ms, 0)) for field, value, ms in triples if ms != _GONE]

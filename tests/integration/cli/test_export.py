@@ -36,7 +36,7 @@ USERS = {
     "reader": "+@read +select +function|list",
     "narrow": "+@read +select +function|list -dump -kv|revisions",
     "pages": f"{KEY_COMMANDS} +hscan +sscan +zscan",
-    "hashes": f"{KEY_COMMANDS} +hgetall +hpexpiretime",
+    "hashes": f"{KEY_COMMANDS} +hgetall +hpexpiretime +kv|leased +function|list +ft._list",
 }
 SERVERS = {
     "redis-7.0": lambda: require_tool("redis-server"),
@@ -296,11 +296,11 @@ def test_a_user_who_may_only_scan_collections_is_served_and_warned(client, run):
     client.hset("hash", dict.fromkeys(range(1100), "v"))
     client.execute("SADD", "set", *range(1100))
     client.execute("ZADD", "zset", *range(2200))
-    result = run("export", user="pages")
+    result = run("export", user="pages", code=1)
     found = values_in(result.stdout)
     for key, elements in values_in(run("export").stdout).items():
         assert sorted(found[key]) == sorted(elements)
-    assert "may not run HPEXPIRETIME" in result.stderr
+    assert "left out: deadlines of hash fields" in result.stderr
     assert "may mix" in result.stderr
 
 

@@ -99,6 +99,7 @@ def test_a_snapshot_a_scan_and_a_backup_export_the_same(node):
 def test_selections_and_restricted_users_name_what_they_omit_and_succeed(node):
     assert "omit the search indexes: i" in node.run("export some --match a:*")
     node.send("FT.CREATE own PREFIX 1 a: SCHEMA t TAG; ACL SETUSER ann on >pw ~a:* +@read +select")
+    node.send("ACL SETUSER ann +function|list")
     told = node.run("export --user ann", env={"RAFTKV_PASSWORD": "pw"})
     assert "search index i: not exported" in told
     assert '{"key": "own", "type": "index"' in told

@@ -93,9 +93,12 @@ def test_a_damaged_log_is_exported_up_to_its_damage(tmp_path: Path) -> None:
         segment.write_bytes(data)
         assert node.run_to_exit()[0] == 3
         saved = run_raftkv("export", "-", "--data-dir", str(node.data_dir), directory=tmp_path)
-        assert saved.returncode == 0
+        assert saved.returncode == 1
         assert saved.stdout.count("key:") == 40
-        assert "is damaged, so the newest writes may be missing" in saved.stderr
+        assert (
+            "left out: the newest writes, if there are any: the directory is damaged"
+            in saved.stderr
+        )
         assert segment.read_bytes() == data
 
 

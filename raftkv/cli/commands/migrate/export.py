@@ -66,6 +66,7 @@ class _ScanPosition(msgspec.Struct):
     leased: int = 0
     warnings: list[str] = []
     left_out: dict[str, tuple[int, bytes]] | None = None
+    refused: list[str] = []
 
 
 class _Output:
@@ -111,6 +112,7 @@ class _Output:
             return
         self.cursor, report = saved.cursor, self.report
         report.keys, report.leased, report.warnings = saved.keys, saved.leased, saved.warnings
+        report.left_out.refused = saved.refused
         for reason, (count, example) in saved.left_out.items():
             report.left_out.keys[reason], report.left_out.examples[reason] = count, example
         self._stream = self._partial.open("r+b")
@@ -137,6 +139,7 @@ class _Output:
         position = _ScanPosition(
             self._request, cursor, report.keys, self._stream.tell(), report.leased, report.warnings,
             {reason: (count, lost.examples[reason]) for reason, count in lost.keys.items()},
+            lost.refused,
         )  # fmt: skip
         fresh = self._state.with_name(self._state.name + ".new")
         fresh.unlink(missing_ok=True)

@@ -106,8 +106,5 @@ def open_data_dir(directory: str, key_file: str, destination: Destination) -> St
         found = read_data_dir(directory, destination.reading(load_data_keys(key_file)))
     except ConfigError as error:
         raise click.UsageError(option_problem(error)) from error
-    if found.damage:
-        echo_warning(
-            f"the directory is damaged, so the newest writes may be missing: {found.damage}"
-        )
-    return State.of_store(found.store, found.store.log_time_ms)
+    damage = f"the directory is damaged: {found.damage}" if found.damage else ""
+    return State.of_store(found.store, found.store.log_time_ms)._replace(damage=damage)

@@ -113,4 +113,29 @@ def test_a_user_exports_the_keys_that_the_rules_allow(clients, run):
     result = run("export", "--user", "app", env={"RAFTKV_PASSWORD": "pw"})
     lines = map(json.loads, result.stdout.splitlines())
     assert [(line["key"], line.get("db", 0)) for line in lines] == [("app:1", 0), ("app:1", 3)]
-    assert "may not list leases" in result.stderr
+    assert (result.exit_code, "left out" in result.stderr) == (0, False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("denied", "reason"),
+    [
+        ("-function|list", "function libraries, if there are any"),
+        ("-ft._list", "search index"),
+        ("-kv|leased", "leases, if there are any"),
+    ],
+)
+def test_an_export_fails_if_its_user_cannot_see_all_that_belongs_in_it(
+    clients, run, denied, reason
+):
+    rules = ("reset", "on", ">pw", "~*", "+@read", "+select", "+function|list")
+    clients[0].execute("ACL", "SETUSER", "app", *rules)
+    clients[0].set("k", "v")
+    words, variables = ("export", "--user", "app"), {"RAFTKV_PASSWORD": "pw"}
+    with clients[0].lock("lock"):
+        whole = run(*words, env=variables)
+    assert (whole.exit_code, whole.stdout.count("\n")) == (0, 1)
+    clients[0].execute("ACL", "SETUSER", "app", denied)
+    result = run(*words, env=variables)
+    assert (result.exit_code, result.stdout) == (1, whole.stdout)
+    assert f"left out: {reason}" in result.stderr
