@@ -1732,7 +1732,8 @@ RAFT|TRACE NEXT|LAST
 RAFT|SNAPSHOT
     Write a snapshot of this node and return its index
     v1 raft 0.1.0 O(N); admin loading stale; own audited
-RAFT|BACKUP (BEGIN [KEEPLOG] | READ index offset | LOG index | DONE BACKUP|ARCHIVE time-ms)
+RAFT|BACKUP (BEGIN [KEEPLOG] | READ index offset | LOG index | ENCRYPTED \
+    | DONE BACKUP|ARCHIVE time-ms)
     Fetch this node's snapshot and committed log, or record a backup; used by `raftkv backup`
     v4 raft 0.3.0 O(N); admin noscript loading stale
 RAFT|CONFIG SET|RESET name [argument ...]

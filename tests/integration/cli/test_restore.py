@@ -347,8 +347,8 @@ def test_clients_from_before_a_restore_detect_their_stale_state(tmp_path):
         for node in cluster.nodes:
             node.kill()
         first, second, third = cluster.nodes
-        token = restore_node(first, file)["token"]
-        restore_node(second, file, "--token", token)
+        token = restore_node(first, file, "--no-wait-for-all")["token"]
+        restore_node(second, file, "--no-wait-for-all", "--token", token)
         shutil.rmtree(third.data_dir)
         first.start()
         second.start()
@@ -383,7 +383,7 @@ def test_clients_from_before_a_restore_detect_their_stale_state(tmp_path):
             assert old_token < float(metric[1]) < lock.token
 
 
-@pytest.mark.parametrize("options", [(), ("--wait-for-all",)])
+@pytest.mark.parametrize("options", [(), ("--no-wait-for-all",)])
 def test_a_directory_that_is_restored_again_counts_as_a_replaced_disk(tmp_path, options):
     file = tmp_path / "backup"
     file.write_bytes(sample().backup())
@@ -394,7 +394,7 @@ def test_a_directory_that_is_restored_again_counts_as_a_replaced_disk(tmp_path, 
             restore_node(node, file, "--token", token, *options)
         n1.start()
         n2.start()
-        if options:
+        if not options:
             cluster.wait_until(
                 lambda: [one.status(WAIT_S)["waiting_for"] for one in (n1, n2)] == ["n3", "n3"],
                 "the first election waits",

@@ -183,7 +183,7 @@ def test_a_leader_without_space_refuses_definitely_and_goes_on_reading(
     exported = run_raftkv("export", *options, directory=cluster.directory)
     assert exported.returncode == 0, exported.stderr
     assert exported.stdout.count("\n") == leader.call("DBSIZE")
-    assert "disk full: the export may contain leased keys" in exported.stderr
+    assert "lease" not in exported.stderr
     # What was refused is nowhere, what was acknowledged is everywhere.
     cluster.wait_until_converged()
     for node in cluster.nodes:

@@ -118,7 +118,7 @@ WRITTEN = {
     "RAFT|ROUTING": ["", "proxy", "redirect"],
     "RAFT|CACHE": ["REMOVE 14 page:"],
     "RAFT|CONFIG": ["SET notify-keyspace-events A", "RESET notify-keyspace-events"],
-    "RAFT|BACKUP": ["READ 0 0", "LOG 0", "DONE ARCHIVE 1"],
+    "RAFT|BACKUP": ["READ 0 0", "LOG 0", "ENCRYPTED", "DONE ARCHIVE 1"],
     "RAFT|AFTER": ["1/1"],
     # No such member and no such address: the cluster keeps its members and its leader.
     "RAFT|MEMBER": ["REMOVE n9", "PROMOTE n9", "DEMOTE n9", "ADD n9 : :", "MOVE n9 : :"],
