@@ -109,6 +109,11 @@ class Store(Protocol):
 class Backups(Protocol):
     """Serves this node's snapshots and log to `reader`; see `replica.snapshots.backups`."""
 
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether this node encrypts what it writes."""
+        ...
+
     def begin(self, reader: str, completion: Completion, /, *, keeps_log: bool = False) -> None:
         """Take a snapshot of everything committed, and complete with its description."""
         ...
