@@ -1,5 +1,6 @@
 """Index definitions in Redis' files and replies. The samples follow RediSearch's source code."""
 
+import contextlib
 from io import BufferedReader, BytesIO
 
 import pytest
@@ -8,7 +9,9 @@ from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.commands.index_schema import parse_schema
 from raftkv.migrate.aof_files import AppendOnlyLog
 from raftkv.migrate.indexes import Alias, are_equivalent, create_index, read_index, read_indexes
+from raftkv.migrate.redis_source import RedisSource, parse_address
 from tests.support.cli.rdb import SCHEMA, file_of, log_of, search_data, text
+from tests.support.client.fake_cluster import Failing, FakeCluster
 
 NUMBER = ("n", 0, 2, 0, -1)
 
@@ -160,3 +163,18 @@ def test_only_what_changes_results_makes_schemas_differ():
     assert are_equivalent(schema(SCHEMA), schema(other))
     assert not are_equivalent(schema(SCHEMA), schema(SCHEMA.replace("DIM 4", "DIM 5")))
     assert not are_equivalent(PLAIN, schema("STOPWORDS 0 SCHEMA n NUMERIC"))
+
+
+def test_an_import_is_incomplete_if_redis_hides_the_synonyms():
+    with FakeCluster() as redis:
+        redis.canned |= {
+            b"INFO": b"redis_version:8.0.0\r\nrole:master\r\n",
+            b"SELECT": b"OK",
+            b"FT._LIST": [b"i"],
+            b"FT.INFO": Failing("ERR no definition"),
+            b"FT.SYNDUMP": Failing("NOPERM this user has no permissions to run the 'x' command"),
+        }
+        address = parse_address(f"redis://{redis.addresses[0]}", pytest.fail)
+        with contextlib.closing(RedisSource(address, offset=0, database=0)) as source:
+            list(source.groups())
+    assert any("its synonyms, if any: NOPERM" in one for one in source.left_out.refused)
