@@ -105,6 +105,10 @@ class Store(Protocol):
         """Return the store's ACL denials since the last call, each with its username."""
         ...
 
+    def take_disabled(self) -> set[int]:
+        """Return the numbers of the users that were turned off since the last call."""
+        ...
+
 
 class Backups(Protocol):
     """Serves this node's snapshots and log to `reader`; see `replica.snapshots.backups`."""

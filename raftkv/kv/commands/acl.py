@@ -49,7 +49,9 @@ class UnpreparedError(CommandError):
 
 def set_user(keyspace: Keyspace, command: Command) -> object:
     """Execute ACL SETUSER. Operands: name, rule, ..."""
-    keyspace.system.users = keyspace.system.users.with_rules(command[1], command[2:])
+    users = keyspace.system.users = keyspace.system.users.with_rules(command[1], command[2:])
+    if not (user := users.by_name[command[1]]).is_on:
+        keyspace.local.disabled.add(user.number)
     return "OK"
 
 

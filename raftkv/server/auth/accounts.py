@@ -62,11 +62,13 @@ class Accounts:
         self.may_have_passwords = True
         self._logged = replica.logged_users()
         self._is_new = True
+        self._disabled: set[int] = set()
         self.follow()
 
     def follow(self) -> None:
         """Reload the ACL users from the store if they have changed."""
         replica, logged = self._replica, self._logged
+        is_replaying = logged is not None or self._is_new
         if logged is not None and (
             replica.store.applied_index >= logged.entry_index
             or replica.applied_term > logged.entry_term
@@ -78,7 +80,11 @@ class Accounts:
         if has_caught_up:
             self._is_new = False
         if self._checkers.follow(self.first_password.applied_to(users)) or has_caught_up:
+            # A user may have been turned off and on again since the last call.
+            disabled = replica.store.take_disabled()
+            self._disabled = set() if is_replaying else disabled
             self.on_change()
+            self._disabled = set()
 
     @property
     def are_committed(self) -> bool:
@@ -148,6 +154,7 @@ class Accounts:
         if session.is_logged_in:
             user = self.find(session.user)
             is_there = user is not None and user.number == number and user.is_on
+            is_there = is_there and number not in self._disabled
         else:
             number, is_there = self.users.by_name[DEFAULT].number, self.is_open
         acl_checker = self._checkers.find(number) if is_there else UNAUTHENTICATED

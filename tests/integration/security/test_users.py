@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
 from typing import Any
 
@@ -9,9 +10,10 @@ import pytest
 
 from raftkv import Client
 from raftkv.errors import CommandError
+from tests.support.cluster.gateways import serving
 from tests.support.cluster.processes import ClusterNode, RealCluster, run_raftkv
 from tests.support.cluster.stalls import STEADY
-from tests.support.cluster.wire import ReplyError, Wire
+from tests.support.cluster.wire import ReplyError, Wire, encode
 
 ROUNDS = 12
 KILLS = 3
@@ -184,3 +186,32 @@ def test_a_flushall_by_a_script_is_logged_by_the_leader(tmp_path: Path) -> None:
         assert node.call("EVAL", "return redis.call('FLUSHALL')", 0) == b"OK"
         line = f'user=default client={node.id} name="" action="FLUSHALL (by a script)" result=OK'
         cluster.wait_until(lambda: line in leader.log_text(), "a line for the script")
+
+
+@pytest.mark.slow
+def test_a_disabled_user_is_disconnected_on_every_node_and_gateway(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(
+            RealCluster(tmp_path, overrides=("writes.on_follower=proxy",))
+        )
+        cluster.start_upgraded()
+        leader = cluster.wait_for_leader()
+        assert leader.call("ACL", "SETUSER", "ann", "on", ">pw", "~*", "&*", "+@all") == b"OK"
+        gateways = [
+            stack.enter_context(serving(cluster.addresses, resume=one)) for one in (False, True)
+        ]
+        wires = []
+        for address in (*cluster.addresses, *(gateway.address for gateway, _ in gateways)):
+            idle, worker, subscriber = (stack.enter_context(Wire(address)) for _ in "123")
+            wires += [idle, worker, subscriber]
+            assert [wire.call("AUTH", "ann", "pw") for wire in wires[-3:]] == [b"OK"] * 3
+            worker.send(encode("BLPOP", "jobs", 0))
+            assert subscriber.call("SUBSCRIBE", "news")[0] == b"subscribe"
+        # The sender is a client of the resuming gateway.
+        assert wires[-3].call("ACL", "SETUSER", "ann", "off") == b"OK"
+        assert leader.call("RPUSH", "jobs", "job") == 1
+        for wire in wires:
+            with contextlib.suppress(ConnectionError):
+                while True:
+                    assert isinstance(wire.read(), ReplyError)
+        assert leader.call("LLEN", "jobs") == 1

@@ -43,6 +43,7 @@ class NodeLocal:
         leader_time: Set during a read that must not return what has expired by this time.
         met_overdue: That read has met something that has, but is still live by the log.
         denied: ACL denials from scripts, sessions and leases, as (user name, reason).
+        disabled: Numbers of the users that were turned off since the last `take_disabled`.
         events: Receives keyspace events; set only during a batch whose events are recorded.
         published: The current command's messages as (channel, text, kind), without `events`.
         forward_markers: Markers of the forwarded requests in the last batch.
@@ -54,6 +55,7 @@ class NodeLocal:
         "awaited",
         "cache_reads",
         "denied",
+        "disabled",
         "estimate_present_ms",
         "events",
         "expired_count",
@@ -83,6 +85,7 @@ class NodeLocal:
         self.leader_time: LeaderTime | None = None
         self.met_overdue = False
         self.denied: list[tuple[bytes, AclRefusal]] = []
+        self.disabled: set[int] = set()
         self.events: EventQueue | None = None
         self.published: list[tuple[bytes, bytes, int]] = []
         self.forward_markers: list[bytes] = []
@@ -107,6 +110,10 @@ class NodeLocal:
         if denied:
             self.denied = []
         return denied
+
+    def take_disabled(self) -> set[int]:
+        disabled, self.disabled = self.disabled, set()
+        return disabled
 
     def take_ready(self) -> Iterable[bytes]:
         if self.was_flushed:

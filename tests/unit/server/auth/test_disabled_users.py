@@ -1,12 +1,14 @@
 """A user that is turned off loses its open connections, wherever they are."""
 
+import aiohttp
 import pytest
 
 from raftkv.resp import gateway_frames as frames
+from tests.support.cluster.wire import encode
+from tests.support.server.admin_port import run
 from tests.support.server.harness import Node
 from tests.support.server.resumed import ResumedClient
 from tests.support.server.simulated import ServedCluster
-from tests.support.sim.faults.stalls import stall
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 
@@ -67,11 +69,17 @@ def test_the_sender_gets_its_reply_and_nothing_after_it_runs(cluster, via, rule)
     assert operate(cluster, "GET k") == [b"before"]
 
 
+@pytest.mark.pure
 def test_a_node_that_applies_off_and_on_together_closes_them_too(cluster):
     client = cluster.client("follower", "shop")
-    stall(client.node.node, 200)
+    accounts = client.node.service.accounts
+    # As if both entries had arrived in one turn.
+    accounts.follow = lambda: None
     assert operate(cluster, OFF, "ACL SETUSER shop resetpass >new on") == [OK, OK]
-    cluster.sim.run(500)
+    cluster.sim.run_until(cluster.sim.converged)
+    del accounts.follow
+    cluster.sim.run(200)
+    client.node.service.turn_ended()
     assert client.transport.closed
     later = cluster.client("follower")
     assert cluster.ask(later, "AUTH shop new", "ACL SETUSER shop ~more", "PING")[2] == b"PONG"
@@ -111,3 +119,17 @@ def test_a_sender_behind_a_gateway_gets_its_reply_first(cluster, user):
         cluster.send(link, f"ACL SETUSER {user} off")
     cluster.sim.run_until(lambda: link.transport.closed)
     assert (b"+OK" in link.transport.written, link.transport.aborted) == (True, False)
+
+
+def test_the_console_of_the_live_page_closes():
+    node = Node()
+    admin = node.client_after("ACL SETUSER shop on >pw ~* +@all")
+
+    async def scenario(port):
+        async with port.connect("/api/client") as socket:
+            await socket.send_bytes(encode("AUTH", "shop", "pw"))
+            assert await socket.receive_bytes(timeout=10) == b"+OK\r\n"
+            admin.send(OFF)
+            assert (await socket.receive(timeout=10)).type is aiohttp.WSMsgType.CLOSE
+
+    run(node, scenario)
