@@ -64,7 +64,7 @@ COMPILED: Final = _names("""
     server.commands: kv multi
     server.diagnostics: slowlog slowlog_sampler
     server.forwarding: follower_routes forward_frames forward_groups forward_recovery forwarder
-    server.forwarding: receiver
+    server.forwarding: last_ids receiver
     server.net: connection intake tls_connection trunks websocket_connection
     server.pipeline: acl_check audit backlog index_run multi_exec numbering ownership
     server.pipeline: request_pipeline router run_builder search_commands

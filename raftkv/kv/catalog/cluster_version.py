@@ -61,6 +61,7 @@ DATABASE_ISOLATION: Final = VERSION_4  # SORT and SWAPDB form no names in other 
 DRYRUN_KEY_CHECKS: Final = VERSION_4  # ACL DRYRUN finds keys as the check of a request does
 FORWARD_BUNDLES: Final = VERSION_4  # several forwards share a frame
 HISTORY_EDITS: Final = VERSION_4  # the history keeps edits in place of whole values
+LAST_ENTRY_READS: Final = VERSION_4  # XREAD accepts the id +
 LEX_SEARCH_BY_RANK: Final = VERSION_4  # results do not depend on a sorted set's tree shape
 LONG_FORWARDS: Final = VERSION_4  # a forwarded request may have more arguments
 LONG_SCRIPTS: Final = VERSION_4  # the lower time limit of older members ends

@@ -78,6 +78,15 @@ def _reading(arguments: list[bytes], command: Command) -> BlockingPop | None:
     return BlockingPop(command, keys, "stream", timeout_ms, timeout_at, group, min_idle_ms)
 
 
+def keys_read_from_end(arguments: list[bytes], command: Command) -> list[bytes]:
+    """Return the keys whose id is `$` in an XREAD; none for any other request."""
+    if command[0] not in (Opcode.XREAD, Opcode.XREAD_LAST):
+        return []
+    count = command[_KEYS_AT[command[0]] - 1]
+    keys, ids = arguments[-2 * count : -count], arguments[-count:]
+    return list({key: None for key, id_ in zip(keys, ids, strict=True) if id_ == b"$"})
+
+
 def with_last_ids(
     arguments: list[bytes], command: Command, last_id: Callable[[bytes], bytes]
 ) -> list[bytes]:

@@ -11,12 +11,14 @@ from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.hash_slots import key_slot
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import client_name
 from raftkv.kv.catalog.key_specs import key_positions
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import NOT_LEADER
 from raftkv.server.blocking.blocked_clients import BlockedClients
+from raftkv.server.blocking.requests import keys_read_from_end
 from raftkv.server.clients.leader_refusals import NOT_LEADER_REPLY
 from raftkv.server.clients.memory_budget import OVERLOADED
 from raftkv.server.clients.multi import publishes
@@ -26,6 +28,7 @@ from raftkv.server.cluster.topology import redis_address
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.server.forwarding.forward_groups import ForwardGroup, user_of
 from raftkv.server.forwarding.forwarder import Forwarder
+from raftkv.server.forwarding.last_ids import LastIdsRun
 from raftkv.server.pipeline.acl_check import changes_users
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.index_run import IndexRun
@@ -163,9 +166,7 @@ class FollowerRoutes:
             if pipeline.awaits_answers:
                 pipeline.wait(requests, position)
                 return 0
-        blocked = None
-        if spec.kind == _BLOCKING:
-            blocked = blocked_run(pipeline, requests[position], command, self._blocked)
+        blocked = self._blocking_run(pipeline, single) if spec.kind == _BLOCKING else None
         run = blocked or run_of(pipeline, single)
         pipeline.replies.expect(run)
         if self._forwards.forward(run, leader.id, user_of(pipeline.session)):
@@ -184,6 +185,18 @@ class FollowerRoutes:
             return refuse(pipeline, requests[position], OVERLOADED_REPLY)
         pipeline.hold(requests, position)
         return 0
+
+    def _blocking_run(self, pipeline: RequestPipeline, single: Single) -> Run | None:
+        """Return what to forward first for a request that may wait; None if it does not."""
+        requests, position, spec, command = single
+        request = requests[position]
+        if (
+            keys_read_from_end(request, command)
+            and spec.may_block(request)
+            and self._replica.store.cluster_version >= cluster_version.LAST_ENTRY_READS
+        ):
+            return LastIdsRun(pipeline, request, command)
+        return blocked_run(pipeline, request, command, self._blocked)
 
     def _join_forward(self, pipeline: RequestPipeline, single: Single, node: NodeId) -> int:
         """Add consecutive requests to the pipeline's unsent forward; return how many."""

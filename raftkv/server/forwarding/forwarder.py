@@ -14,8 +14,8 @@ The first replies of a long forward may come early. The rest ends in exactly one
 * It is lost with the link, is too large, or times out. Unless the log shows the outcome
   (`forward_recovery`), writes get `UNKNOWN`, and reads `NOTAPPLIED`.
 
-A forward is never resent once its outcome is uncertain. WATCH has no effect on the leader, so it is
-rerouted if its link is lost.
+A forward is never resent once its outcome is uncertain. WATCH and a blocking XREAD have no effect
+on the leader, so they are rerouted if their link is lost.
 
 Runs only on the event loop thread.
 """
@@ -54,6 +54,7 @@ from raftkv.server.forwarding.forward_frames import (
 )
 from raftkv.server.forwarding.forward_groups import MALFORMED, JoinedRun, forward_bytes
 from raftkv.server.forwarding.forward_recovery import LostForwards, Sent
+from raftkv.server.forwarding.last_ids import LastIdsRun
 from raftkv.server.forwarding.long_replies import OUTPUT_BUFFERS
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.drop_wait import WAIT_MS_MAX
@@ -243,13 +244,13 @@ class Forwarder:
         """Handle forwarded requests whose replies will not arrive."""
         sent = self._finish(number)
         run = sent.run
-        if isinstance(run, BlockedRun):
+        if reason == LINK_LOST and _has_no_effect(run):
+            run.fail(NOT_LEADER)
+        elif isinstance(run, BlockedRun):
             # Disconnect, as if a single Redis server had crashed: the client may have lost an
             # element, and its library reconnects. An error reply would terminate most workers.
             run.drop()
             run.asker.quit()
-        elif reason == LINK_LOST and isinstance(run, WatchRun):
-            run.fail(NOT_LEADER)
         elif reason != LINK_LOST or not self.lost.lose(number, sent, reason):
             self._give_up(run, reason)
 
@@ -257,7 +258,7 @@ class Forwarder:
         """Reply UNKNOWN to the forwarded writes and NOTAPPLIED to the reads."""
         replies: list[bytes] = []
         for request in run.requests[run.first : run.end]:
-            if not isinstance(run, SearchRun) and self._may_write(request):
+            if not isinstance(run, (SearchRun, LastIdsRun)) and self._may_write(request):
                 run.asker.mark_unknown()
                 replies.append(encode_error(f"UNKNOWN {reason}"))
             else:
@@ -316,7 +317,7 @@ class Forwarder:
                 writes = any(map(self._may_write, run.requests[run.first : run.end]))
                 if not (writes and self.lost.lose(number, sent, _TOO_LARGE_REASON)):
                     self._give_up(run, _TOO_LARGE_REASON)
-            elif outcome == REFUSED:
+            elif outcome == REFUSED or (outcome == ANSWERED_UNKNOWN and _has_no_effect(run)):
                 run.fail(NOT_LEADER)
             # A deposed leader does not know the outcome, but the log will show it.
             elif not (
@@ -346,6 +347,13 @@ class Forwarder:
             self._lose(number, _TOO_LARGE_REASON)
         else:
             run.resolve_first_encoded(replies)
+
+
+def _has_no_effect(run: Run) -> bool:
+    """Whether a request that was forwarded alone may be sent again, whatever became of it."""
+    if isinstance(run, BlockedRun):
+        return not run.may_write
+    return isinstance(run, (WatchRun, LastIdsRun))
 
 
 def _complete(run: Run, replies: list[bytes]) -> None:
