@@ -60,8 +60,7 @@ def _parse(context: CommandContext, args: list[bytes]) -> tuple[Modes, list[byte
         else:
             raise CommandError(SYNTAX_ERROR)
         position += 1
-    # Redirecting to the client itself means no redirect.
-    return Modes(redirect * (redirect != context.client.id), **options), prefixes
+    return Modes(redirect, **options), prefixes
 
 
 def _check(tracked: TrackedClient | None, modes: Modes, prefixes: list[bytes]) -> None:

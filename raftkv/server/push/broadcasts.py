@@ -1,5 +1,7 @@
 """The prefixes of CLIENT TRACKING ON BCAST, and the changed keys that match them.
 
+A prefix covers every database, as in Redis. A client is told only of keys that its user may read.
+
 Nothing here runs under the guard. So a client's prefixes are limited before any work is done, and a
 change is noted once for each prefix, however many clients track that prefix.
 
@@ -8,10 +10,11 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from raftkv.errors import CommandError
+from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.catalog.databases import client_name
 from raftkv.server.clients.memory_budget import MemoryBudget
 from raftkv.server.push.invalidations import Invalidation
@@ -68,14 +71,25 @@ class Broadcasts:
             self._changed.setdefault(id(clients), (clients, []))[1].append(key)
 
     def take(self) -> Iterator[tuple[TrackedClient, Invalidation]]:
-        """Yield what each client must drop. Clients that see the same keys share the work."""
+        """Yield what each client must drop. The clients of one user share the work."""
         changed, self._changed = self._changed, {}
         for clients, keys in changed.values():
-            by_view: dict[Hashable, Invalidation] = {}
+            by_checker: dict[AclChecker | None, Invalidation] = {}
             for client in clients:
-                if (view := client.view) not in by_view:
-                    by_view[view] = client.invalidation_of(keys)
-                yield client, by_view[view]
+                acl_checker = client.connection.session.acl_checker
+                if acl_checker not in by_checker:
+                    by_checker[acl_checker] = _invalidation_of(keys, acl_checker)
+                yield client, by_checker[acl_checker]
+
+
+def _invalidation_of(keys: list[bytes], acl_checker: AclChecker | None) -> Invalidation:
+    due = Invalidation()
+    for key in keys:
+        if acl_checker is None or acl_checker.may_read(key):
+            due.add(client_name(key))
+            if due.keys is None:
+                break
+    return due
 
 
 def _held_bytes(prefixes: Sequence[bytes]) -> int:

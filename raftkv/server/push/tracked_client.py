@@ -6,11 +6,11 @@ holds the CLIENT TRACKING modes. The table of registered keys is in `client_trac
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
 from raftkv.errors import CommandError
-from raftkv.kv.catalog.databases import client_name, parse_database, prefix_in, prefix_of
+from raftkv.kv.catalog.databases import client_name, parse_database, prefix_of
 from raftkv.kv.catalog.key_specs import CONDITION_ARGS, key_positions, name_of, transaction_parts
 from raftkv.kv.catalog.request_keys import SCRIPTS_IN_DATABASE
 from raftkv.kv.scripts.eval import SCRIPT_COMMANDS
@@ -18,7 +18,6 @@ from raftkv.resp.parser import Request
 from raftkv.server.clients.client_reply import MutedReplies
 from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.request_hooks import HookOrder, RequestHook
-from raftkv.server.clients.select_db import database_chosen_by
 from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.command_table import CommandTable
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
@@ -48,8 +47,8 @@ class Modes(NamedTuple):
     """The options of CLIENT TRACKING ON.
 
     Attributes:
-        redirect: CLIENT ID of the connection that receives the invalidations; 0 for this one.
-        broadcasts: BCAST: track all keys with one of the prefixes, read or not.
+        redirect: CLIENT ID of the connection that receives the invalidations; 0 for none.
+        broadcasts: BCAST: track all keys with one of the prefixes, read or not, in every database.
         opts_in: OPTIN: track only reads that follow CLIENT CACHING YES.
         opts_out: OPTOUT: do not track reads that follow CLIENT CACHING NO.
         skips_own: NOLOOP. It has no effect, because the history does not record a change's author.
@@ -97,7 +96,6 @@ class TrackedClient:
         self.connection = connection
         self.modes = Modes()
         self.prefixes: tuple[bytes, ...] = ()
-        self._database_prefixes = {prefix_of(connection.session.database)}
         self.caching = False
         self.has_read = True
         self.is_redirect_broken = self.has_ended = False
@@ -113,11 +111,9 @@ class TrackedClient:
         """Register the keys that these requests are about to read."""
         self.has_read = True
         self._scripts.settle(self)
-        for args in requests:
-            if not self.modes.broadcasts:
+        if not self.modes.broadcasts:
+            for args in requests:
                 self._see(args)
-            elif (database := database_chosen_by(args)) is not None:
-                self._database_prefixes.add(prefix_of(database))
         return requests
 
     def _see(self, args: Request) -> None:
@@ -182,23 +178,6 @@ class TrackedClient:
         if acl_checker is None or acl_checker.may_read(key):
             self._due.add(client_name(key))
 
-    @property
-    def view(self) -> Hashable:
-        """Equal for clients that get the same result from `invalidation_of`."""
-        return self.connection.session.acl_checker, frozenset(self._database_prefixes)
-
-    def invalidation_of(self, keys: list[bytes]) -> Invalidation:
-        """Return what a broadcast tells this client about changed keys."""
-        acl_checker, due = self.connection.session.acl_checker, Invalidation()
-        for key in keys:
-            if prefix_in(key) in self._database_prefixes and (
-                acl_checker is None or acl_checker.may_read(key)
-            ):
-                due.add(client_name(key))
-                if due.keys is None:
-                    break
-        return due
-
     def note_some(self, invalidation: Invalidation) -> None:
         """Add keys that the user may read to the next invalidation."""
         self._due.include(invalidation)
@@ -210,7 +189,8 @@ class TrackedClient:
     def take_due(self) -> Invalidation:
         """Return the pending invalidation, and start a new one."""
         due, self._due = self._due, Invalidation()
-        if due.keys is None and self.is_settled:
+        # With BCAST, other connections may fill the cache.
+        if due.keys is None and self.is_settled and not self.modes.broadcasts:
             self.has_read = False
         return due
 

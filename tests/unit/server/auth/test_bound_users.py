@@ -123,6 +123,16 @@ class TestNamesOfOtherDatabases:
         self.write_everywhere(cluster)
         assert told(cluster, client) == [[b"invalidate", [b"own"]]]
 
+    def test_broadcast_tracking_covers_what_each_selector_may_read(self, cluster):
+        cluster.set_user("two", "db=0,3 ~k* +@all (db=5 ~k5 +get) (db=7 %W~k* +set)")
+        two, admin = cluster.client("follower", "two"), cluster.client("follower")
+        for client in (two, admin):
+            assert cluster.ask(client, "HELLO 3", "CLIENT TRACKING ON BCAST PREFIX k")[1] == b"OK"
+        writes = [(3, "k3"), (5, "k5"), (5, "k-secret"), (7, "k7"), (9, "k9")]
+        as_admin(cluster, *[one for n, key in writes for one in (f"SELECT {n}", f"SET {key} 1")])
+        names = [[key for _, keys in told(cluster, one) for key in keys] for one in (two, admin)]
+        assert names == [[b"k3", b"k5"], [key.encode() for _, key in writes]]
+
     def test_the_channels_that_others_subscribe_to_are_filtered(self, cluster):
         subscriber = cluster.client("leader")
         cluster.ask(subscriber, "SUBSCRIBE __keyspace@3__:third __keyspace@5__:own news")

@@ -250,16 +250,16 @@ class TestTracking:
         return [key for push in session.told() for key in push[1]]
 
     @pytest.mark.parametrize("order", [1, -1])
-    def test_a_broadcast_is_of_the_selected_database(self, cluster, order):
+    def test_a_broadcast_covers_every_database(self, cluster, order):
         lines = ["SELECT 2", "CLIENT TRACKING ON BCAST PREFIX k"][::order]
         cache = Session(cluster, "HELLO 3", *lines)
         Session(cluster, "SELECT 2", "SET k2 v", "SET other v", "SELECT 3", "SET k3 v")
-        assert self.invalidated(cache) == [b"k2"]
+        assert self.invalidated(cache) == [b"k2", b"k3"]
 
-    def test_database_0_is_not_told_of_the_others(self, cluster):
+    def test_database_0_is_told_of_the_others(self, cluster):
         cache = Session(cluster, "HELLO 3", "CLIENT TRACKING ON BCAST")
         Session(cluster, "SET k0 v", "SELECT 2", "SET k2 v")
-        assert self.invalidated(cache) == [b"k0"]
+        assert self.invalidated(cache) == [b"k0", b"k2"]
 
     @pytest.mark.parametrize(
         "read", ["GET k", "EVAL_RO 'return 1' 1 k", "KV EXEC 0 1 2 GET k", "KV GET k"]

@@ -169,6 +169,33 @@ class TestModes:
         other.ask("SET a 1")
         assert b"broken_redirect" in client.ask("CLIENT TRACKINGINFO")[1]
 
+    @pytest.mark.parametrize("mode", ["", "BCAST"])
+    def test_a_resp2_connection_may_be_its_own_target(self, mode: str) -> None:
+        node = Node()
+        client = node.client()
+        number = client.ask("CLIENT ID")
+        client.ask(f"CLIENT TRACKING ON REDIRECT {number} {mode}")
+        assert client.ask("CLIENT GETREDIR") == number
+        client.ask("GET a")
+        client.ask("SUBSCRIBE __redis__:invalidate")
+        node.client().ask("SET a 1")
+        node.service.flush_queue.end_turn()
+        assert client.replies() == [[b"message", b"__redis__:invalidate", [b"a"]]]
+
+    def test_a_resp3_connection_that_is_its_own_target_is_told_after_its_replies(self) -> None:
+        client = Node().client_after("HELLO 3")
+        client.ask(f"CLIENT TRACKING ON REDIRECT {client.ask('CLIENT ID')}")
+        assert client.ask_all("GET a", "SET a 1") == [None, b"OK", [b"invalidate", [b"a"]]]
+
+    def test_a_broadcast_tells_of_every_flush_although_its_client_reads_nothing(self) -> None:
+        node = Node()
+        client, other = tracked(node, "BCAST"), node.client()
+        for _ in range(2):
+            other.ask("SET a 1")
+            assert told(client) == [[b"a"]]
+            other.ask("FLUSHALL")
+            assert told(client) == [None]
+
 
 class TestWhenChangesMayBeMissing:
     def test_everything_is_forgotten_without_a_leader(self) -> None:

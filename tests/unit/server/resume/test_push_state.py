@@ -559,6 +559,18 @@ class TestCaches:
         direct(cluster, "SELECT 2", "MSET other 1 k 1")
         assert client.listen() == [[b"invalidate", [b"k"]]]
 
+    @pytest.mark.parametrize(
+        ("protocol", "head"), [(2, [b"message", b"__redis__:invalidate"]), (3, [b"invalidate"])]
+    )
+    def test_a_connection_stays_its_own_target(self, cluster, protocol, head):
+        client = subscribed(cluster, f"HELLO {protocol}")
+        (number,) = client.ask("CLIENT ID")
+        client.ask(f"CLIENT TRACKING ON BCAST REDIRECT {number}", "SUBSCRIBE __redis__:invalidate")
+        fail_over(cluster, client)
+        assert client.listen()[-1] == [*head, None]
+        direct(cluster, "SELECT 2", "SET k 1")
+        assert (client.listen(), client.ended) == ([[*head, [b"k"]]], None)
+
     def test_a_kept_result_is_invalidated_after_its_replay(self, cluster):
         client = subscribed(cluster, "HELLO 3", "CLIENT TRACKING ON", "SET k old")
         client.lose_answer("GET k", "INCR n")

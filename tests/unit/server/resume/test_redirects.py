@@ -208,7 +208,7 @@ class TestModes:
         reader.ask(*after)
         assert set(target.invalidated()) == {ALL}
         direct(cluster, "SET k 0")
-        assert target.invalidated() == []
+        assert target.invalidated() == [[b"k"]] * ("BCAST" in modes)
         direct(cluster, "SELECT 2", "MSET other 1 k 1")
         assert target.invalidated() == [[b"k"]]
 
