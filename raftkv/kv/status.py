@@ -24,6 +24,11 @@ class StoreStatus:
         return self._keyspace.expiring_count()
 
     @property
+    def dataset_bytes(self) -> int:
+        """The size that `maxmemory` limits."""
+        return self._keyspace.dataset.used
+
+    @property
     def average_ttl_ms(self) -> int:
         """Estimated average TTL of the keys that have one."""
         return self._keyspace.average_ttl_ms()

@@ -405,6 +405,7 @@ class Service(Generic[C]):
             self.turn_ended()
         if now_ms // 1000 != self.clients.seconds:
             self.info.rates.note(now_ms, self.context.table.total_calls, self.statistics)
+            self.info.note_dataset(self.replica.store.status.dataset_bytes)
             self.clients.second_passed(now_ms)
             self.client_services.quotas.second_passed(now_ms)
 

@@ -37,12 +37,10 @@ from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.guard import GUARD
 from raftkv.kv.state.buckets import BUCKET_COUNT, SLOT_SHIFT
 from raftkv.kv.state.database_counts import (
-    expiring_count,
-    expiring_hash_count,
     has_other_databases,
     key_count,
-    key_counts,
     stored_count,
+    summaries,
 )
 from raftkv.kv.state.entries import DEADLINE, VALUE, Bucket
 from raftkv.kv.state.flushing import drop_indexes, flush_all, flush_database, leave_tombstones
@@ -328,20 +326,10 @@ def _parse_no_arguments(opcode: Opcode) -> Parser:
 def dbsize(keyspace: Keyspace, command: Command) -> object:
     """Execute DBSIZE. Operands: optionally the database (default 0).
 
-    With nil, which is never logged, returns [database, keys, expiring keys, hashes with expiring
-    fields] for every non-empty database.
+    With nil, which is never logged, returns the `summaries` of all databases.
     """
     if len(command) > 1 and command[1] is None:
-        return [
-            [
-                database,
-                count,
-                expiring_count(keyspace, database),
-                expiring_hash_count(keyspace, database),
-            ]
-            for database, count in sorted(key_counts(keyspace).items())
-            if count
-        ]
+        return summaries(keyspace)
     return key_count(keyspace, command[1] if len(command) > 1 else 0)
 
 

@@ -142,6 +142,13 @@ class DatabaseIndex:
         else:
             del self._names[database][number]
 
+    def known_names(self, database: int) -> list[tuple[int, bytes]] | None:
+        """Return a small database's keys with their buckets; None if that would need a search."""
+        names = self._names.get(database)
+        if names is None or self.counts[database] > NAMED_MAX or None in names.values():
+            return None
+        return [(number, key) for number, keys in names.items() for key in keys or ()]
+
     def keys_of(self, database: int, buckets: list[Bucket]) -> list[bytes]:
         """Return a database's keys in no particular order."""
         numbers = self.buckets_of(database, range(BUCKET_COUNT))

@@ -21,7 +21,7 @@ from raftkv.server.commands.connection import REDIS_VERSION
 from raftkv.server.commands.context import CommandContext
 from raftkv.server.commands.modules import usable_modules
 from raftkv.server.commands.raft import status_of
-from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, peak_bytes, resident_bytes
+from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, resident_bytes
 from raftkv.server.push.sentinel_events import MASTER_NAME
 from raftkv.types import Member
 from raftkv.types.build import BUILD
@@ -74,11 +74,12 @@ def _clients(context: CommandContext) -> Fields:
 
 def _memory(context: CommandContext) -> Fields:
     node = context.node
-    resident, peak = resident_bytes(), peak_bytes()
-    status = node.replica.status()
+    resident, status = resident_bytes(), node.replica.status()
+    peak = node.info.note_dataset(status.dataset_bytes)
     return {
-        "used_memory": resident,
-        "used_memory_human": _human(resident),
+        # Applications compare these with `maxmemory`, which limits only the dataset.
+        "used_memory": status.dataset_bytes,
+        "used_memory_human": _human(status.dataset_bytes),
         "used_memory_rss": resident,
         "used_memory_rss_human": _human(resident),
         "used_memory_peak": peak,
@@ -93,7 +94,7 @@ def _memory(context: CommandContext) -> Fields:
         "memory_node_capacity": status.node_capacity_bytes,
         "total_system_memory": SYSTEM_BYTES,
         "total_system_memory_human": _human(SYSTEM_BYTES),
-        # Used and resident memory both come from the OS; Python does not report its allocations.
+        # Python does not report its allocations, so fragmentation cannot be measured.
         "mem_fragmentation_ratio": "1.00",
         "mem_clients_normal": node.info.client_gauges().buffer_bytes,
     }
@@ -232,11 +233,9 @@ def _keyspace(context: CommandContext) -> Fields:
     node = context.node
     if context.is_witness:
         return {}
-    status = node.replica.status()
     fields: Fields = {}
     counts = node.replica.reads.read_stale((int(Opcode.DBSIZE), None))
-    for database, keys, expiring, hashes in counts if isinstance(counts, list) else ():
-        average = status.ttl_ms_average if expiring else 0
+    for database, keys, expiring, average, hashes in counts if isinstance(counts, list) else ():
         fields[f"db{database}"] = (
             f"keys={keys},expires={expiring},avg_ttl={average},subexpiry={hashes}"
         )

@@ -18,7 +18,7 @@ class ClientGauges(NamedTuple):
         limit: The effective `maxclients`.
         blocked: Clients waiting for a key.
         held: Clients waiting for a leader.
-        queued_bytes: Memory charged for MULTI queues, watched keys and subscriptions.
+        queued_bytes: Memory charged for MULTI queues, watched keys, subscriptions and prefixes.
         buffer_bytes: Memory of incomplete requests and unread replies.
     """
 
@@ -52,6 +52,12 @@ class NodeInfo:
     rates: Rates = field(default_factory=Rates)
     # The replica's counters cannot be reset, so `reset` records them as a baseline.
     _key_counts_before: tuple[int, int, int, int] = (0, 0, 0, 0)
+    _dataset_bytes_peak: int = 0
+
+    def note_dataset(self, size: int) -> int:
+        """Record the dataset's size; return the largest since the last reset."""
+        self._dataset_bytes_peak = max(self._dataset_bytes_peak, size)
+        return self._dataset_bytes_peak
 
     def key_counts(self, status: Status) -> tuple[int, int, int, int]:
         """Return the hits, misses, expired keys and evicted keys since the last reset."""
@@ -68,4 +74,4 @@ class NodeInfo:
         counts = (status.keyspace_hits, status.keyspace_misses, status.expired_keys)
         self._key_counts_before = (*counts, status.evicted_keys)
         self.statistics.reset()
-        self.rates = Rates()
+        self.rates, self._dataset_bytes_peak = Rates(), 0

@@ -29,6 +29,8 @@ BIN_ITEMS_MAX: Final = 4096
 _FINAL_ITEMS: Final = 1024
 # Fewer items say too little about how many will follow in their range.
 _SAMPLE_ITEMS_MIN: Final = 8
+# The fractions of its multiples spread evenly, and never repeat.
+_GOLDEN_RATIO: Final = 0.6180339887498949
 
 
 class DeadlineIndex:
@@ -170,6 +172,16 @@ class DeadlineIndex:
             if first < len(times):
                 yield from zip(times[first::step], keys[first::step], strict=True)
             first = (first - len(times)) % step
+
+    def sample(self, step: int) -> Iterator[tuple[int, bytes]]:
+        """Yield one of every `step` items, at varying offsets, so that no pattern biases them."""
+        start = count = chosen = 0
+        for times, keys in zip(self._times, self._keys, strict=True):
+            while chosen < start + len(times):
+                yield times[chosen - start], keys[chosen - start]
+                count += 1
+                chosen = count * step + int(count * _GOLDEN_RATIO % 1.0 * step)
+            start += len(times)
 
 
 class FieldDeadlines(DeadlineIndex):

@@ -124,7 +124,14 @@ def test_a_small_database_does_not_walk_the_store(small, large, count):
     in_transaction = (EXEC, 0, 2, 3, SET, prefix_of(large) + b"new", b"v", 2, DBSIZE, small)
     swap = (int(Opcode.SWAPDB), small, 2)
     commands = [(DBSIZE, small), in_transaction, swap, swap, (FLUSH, small), (DBSIZE, None)]
-    assert apply(store, commands) == [count, ["OK", count], "OK", "OK", "OK", [[large, 101, 0, 0]]]
+    assert apply(store, commands) == [
+        count,
+        ["OK", count],
+        "OK",
+        "OK",
+        "OK",
+        [[large, 101, 0, 0, 0]],
+    ]
     # A flush of too many keys to record truncates the history.
     assert (store.history.compacted == store.revision) == (count > SINGLY)
 
@@ -148,7 +155,7 @@ def test_a_database_that_has_been_large_is_flushed_whole():
     fill(store, 0, 1)
     fill(store, 1, NAMED + 1)
     apply(store, [(int(Opcode.DEL), prefix_of(1) + b"0", prefix_of(1) + b"1"), (FLUSH, 1)])
-    assert store.execute((DBSIZE, None)) == [[0, 1, 0, 0]]
+    assert store.execute((DBSIZE, None)) == [[0, 1, 0, 0, 0]]
     check_invariants(store)
 
 
@@ -255,7 +262,7 @@ def test_a_flush_beside_a_database_of_another_size_walks_nothing(small, large, f
     check_invariants(store)
     count = len(store.execute((Opcode.KEYS, prefix_of(stays) + b"*")))
     forbid_walks(store)
-    assert apply(store, [(FLUSH, goes), (DBSIZE, None)]) == ["OK", [[stays, count, 1, 1]]]
+    assert apply(store, [(FLUSH, goes), (DBSIZE, None)]) == ["OK", [[stays, count, 1, 9000, 1]]]
     keyspace = store._keyspace
     keyspace.buckets = [dict(dict.items(bucket)) for bucket in keyspace.buckets]
     while keyspace.free_slice():

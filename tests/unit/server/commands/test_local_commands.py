@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from raftkv.kv.catalog.databases import prefix_of
 from raftkv.seams import LEADERSHIP_LOST
 from raftkv.server.cluster.topology import cluster_node_id, split_host_port
 from raftkv.server.command_table import ErrorCounts
@@ -249,6 +250,43 @@ class TestInfo:
             == "keys=3,expires=1,avg_ttl=100000,subexpiry=0"
         )
 
+    def test_each_database_has_its_own_average_ttl(self, client) -> None:
+        for command in ("SET a 1 EX 100", "SET b 1 EX 300", "SELECT 2", "SET c 1 EX 9", "SET d 1"):
+            client.ask(command)
+        fields = lines(client.ask("INFO keyspace"))
+        assert fields["db0"] == "keys=2,expires=2,avg_ttl=200000,subexpiry=0"
+        assert fields["db2"] == "keys=2,expires=1,avg_ttl=9000,subexpiry=0"
+
+    @pytest.mark.slow
+    def test_many_deadlines_are_counted_for_the_right_database(self, node, client) -> None:
+        # The deadlines of databases 0 and 1 alternate, which must not mislead a sample.
+        node.shared.apply([
+            node.service.context.table.by_command[b"set"].parse(
+                [b"SET", prefix_of(number % 2) + b"%d" % number, b"v", b"EX", b"%d" % (1 + number)],
+                node.config.limits,
+            )
+            for number in range(36_000)
+        ])  # fmt: skip
+        for command in ("SELECT 2", "SET a 1 EX 7", "HSET h f 1 g 1", "HEXPIRE h 9 FIELDS 1 f"):
+            client.ask(command)
+        fields = lines(client.ask("INFO keyspace"))
+        assert fields["db2"] == "keys=2,expires=1,avg_ttl=7000,subexpiry=1"
+        for name in ("db0", "db1"):
+            keys, expires, ttl_ms, _ = (int(one.split("=")[1]) for one in fields[name].split(","))
+            assert 17_500 < expires <= keys == 18_000
+            assert ttl_ms == pytest.approx(18_000_000, rel=0.03)
+
+    def test_used_memory_is_what_maxmemory_limits(self, node, client) -> None:
+        client.ask("SETRANGE k 99999 x")
+        node.wait(1000)
+        client.ask("SET k small")
+        fields = lines(client.ask("INFO memory"))
+        assert fields["used_memory"] == fields["used_memory_dataset"]
+        assert fields["used_memory_human"] == fields["used_memory_dataset_human"]
+        assert int(fields["used_memory"]) < 1000
+        assert 100_000 < int(fields["used_memory_peak"]) < 101_000
+        assert int(fields["used_memory_rss"]) > 1_000_000
+
     def test_keyspace_hits_and_misses(self, node, client):
         for line in ("SET a 1", "HSET h f v"):
             client.ask(line)
@@ -310,7 +348,7 @@ class TestInfo:
         assert fields["slave0"].startswith("ip=127.0.0.1,port=7002,state=online,offset=1,lag=0")
         assert fields["db0"].startswith("keys=1,")
         assert fields["connected_clients"] == "1"
-        assert int(fields["used_memory"]) > 1_000_000
+        assert int(fields["used_memory"]) > 0
         assert fields["total_commands_processed"] == "2"
         for name in ("raft_node_id", "raft_role", "raft_term", "raft_leader_id"):
             assert name in fields
