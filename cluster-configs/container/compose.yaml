@@ -54,7 +54,7 @@ services:
       - -c
       - >-
         test -e /etc/raftkv/node3.toml ||
-        raftkv init --hosts n1,n2,n3 --dir /etc/raftkv --force
+        raftkv init --hosts n1,n2,n3 --no-tls --dir /etc/raftkv --force
     volumes: ["config:/etc/raftkv"]
   n1:
     <<: *node

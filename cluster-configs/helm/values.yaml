@@ -35,8 +35,9 @@ config: {}
 existingSecret: ""
 
 tls:
-  # Each node needs a Secret POD-tls, with tls.crt, tls.key and ca.crt.
-  enabled: false
+  # A first install must set it. With true, each node needs a Secret POD-tls, with tls.crt, tls.key
+  # and ca.crt. With false, passwords and data cross the network in plain text.
+  # enabled: true
   # Has cert-manager issue them, such as {name: my-ca, kind: ClusterIssuer}.
   issuerRef: {}
   # Other names for them, such as {raftkv-0: first, raftkv-gateway: front}.

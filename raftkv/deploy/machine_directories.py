@@ -17,7 +17,7 @@ from typing import Final
 from urllib.parse import quote
 
 from raftkv.config.peer_secret_file import ensure_peer_secret
-from raftkv.config.pins import first_pin, keeping_pin
+from raftkv.config.pins import first_pin, keeping_pin, read_pin_file
 from raftkv.config.schema import Config, split_address
 from raftkv.config.writer import quoted, render_config
 from raftkv.deploy import CERTIFICATE_DAYS
@@ -48,6 +48,17 @@ USER_RULES: Final = {
     names.GATEWAY_USER: names.GATEWAY_RULES,
     BACKUP_USER: "%R~* +raft|backup +acl|list +raft|members",
 }
+
+
+def earlier_tls(directory: Path) -> bool | None:
+    """Return whether the cluster of an earlier `init --hosts` uses TLS; None if no file tells."""
+    found = []
+    # Not `node1.toml`, which a local cluster has too.
+    for name in (names.PROFILE_NAME, f"n1/{names.PROFILE_NAME}", f"n1/{CONFIG_NAME}"):
+        with contextlib.suppress(ConfigError):
+            document = read_pin_file(directory / name).document
+            found.append(bool(document.get("tls") or document.get("cacert")))
+    return any(found) if found else None
 
 
 def secrets_to_be_made(directory: Path, *, tls: bool) -> list[Path]:

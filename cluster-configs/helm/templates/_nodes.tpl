@@ -30,7 +30,7 @@
 {{- $usersFile := include "raftkv.givenSetting" (list . "security" "users_file") }}
 {{- $settings := dict
       "security_users_file" ($usersFile | default "/run/raftkv/users.acl")
-      (ternary "listen_client_tls" "listen_client" .Values.tls.enabled) "*:7001"
+      (ternary "listen_client_tls" "listen_client" (default false .Values.tls.enabled)) "*:7001"
       "listen_peer" "*:7101" "listen_admin" "*:7201" }}
 {{- if .Values.tls.enabled }}
 {{- $own := "/etc/raftkv/tls/$(RAFTKV_NODE_ID)" }}
@@ -146,7 +146,7 @@ initContainers:
 
 {{- define "raftkv.fixedValues" -}}
 # Kubernetes refuses a change of these values, also from tools that only render.
-annotations: {raftkv/nodes: {{ quote .Values.nodes }}, raftkv/tls: {{ quote .Values.tls.enabled }}}
+annotations: {raftkv/nodes: {{ quote .Values.nodes }}, raftkv/tls: {{ default false .Values.tls.enabled | quote }}}
 {{- end }}
 
 {{- define "raftkv.owner" -}}

@@ -34,7 +34,7 @@ cluster, because the StatefulSet is absent while the volumes grow.
 {{- end }}
 
 {{- with lookup "v1" "ConfigMap" .Release.Namespace $name }}
-{{- if ne (contains "client_tls" (dig "data" "node.toml" "" .)) $.Values.tls.enabled }}
+{{- if ne (contains "client_tls" (dig "data" "node.toml" "" .)) (default false $.Values.tls.enabled) }}
 {{- fail "tls.enabled cannot change in a rolling update. If you meant to change it, see docs/reference/kubernetes.md#stop-all-nodes" }}
 {{- end }}
 {{- $keyFile := include "raftkv.givenSetting" (list $ "security" "data_key_file") }}
@@ -72,6 +72,11 @@ cluster, because the StatefulSet is absent while the volumes grow.
 {{- end }}
 {{- if and (or .Values.tls.issuerRef .Values.tls.secrets) (not .Values.tls.enabled) }}
 {{- fail "tls.issuerRef and tls.secrets need tls.enabled=true." }}
+{{- end }}
+{{- /* A release of 0.7.0 may have no TLS without saying so. An upgrade may also add this subchart. */}}
+{{- $isNew := or .Release.IsInstall (and (include "raftkv.isLive" .) (not (lookup "v1" "ConfigMap" .Release.Namespace $name))) }}
+{{- if and $isNew (not (kindIs "bool" .Values.tls.enabled)) }}
+{{- fail "Set tls.enabled to true, or to false if passwords and data may cross the network in plain text. A cluster that already runs without TLS needs false. See docs/howto/containers.md#install-with-tls-and-s3" }}
 {{- end }}
 
 {{- with .Values.restore.from }}

@@ -62,7 +62,7 @@ data:
 {{- $login := urlquery $password | replace "+" "%20" | printf "app:%s" }}
 {{- $urls := dict "url" (printf "redis://%s@127.0.0.1:%d" $login (include "raftkv.sidecarPort" $ | int)) }}
 {{- if $.Values.gateway.enabled }}
-{{- $scheme := ternary "rediss" "redis" $.Values.tls.enabled }}
+{{- $scheme := ternary "rediss" "redis" (default false $.Values.tls.enabled) }}
 {{- $_ := printf "%s://%s@%s-gateway.%s.svc:6379" $scheme $login $name $.Release.Namespace | set $urls "gateway-url" }}
 {{- end }}
 {{- range $suffix, $url := $urls }}

@@ -1,4 +1,4 @@
-{{- $scheme := ternary ", scheme: HTTPS" "" .Values.tls.enabled -}}
+{{- $scheme := ternary ", scheme: HTTPS" "" (default false .Values.tls.enabled) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

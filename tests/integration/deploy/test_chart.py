@@ -272,7 +272,9 @@ def test_two_subcharts_need_a_name_override_and_then_share_nothing(tmp_path):
 
 def test_a_parent_chart_can_leave_the_ids_to_the_platform(tmp_path):
     parent = parent_chart(tmp_path, "cache")
-    (parent / "values.yaml").write_text("cache: {podSecurityContext: {enabled: false}}")
+    (parent / "values.yaml").write_text(
+        "cache: {podSecurityContext: {enabled: false}, tls: {enabled: false}}"
+    )
     text = str(render({}, chart=parent))
     assert "runAsNonRoot" in text
     assert not any(word in text for word in ("runAsUser", "runAsGroup", "'fsGroup'"))

@@ -12,20 +12,22 @@ from tests.support.repo import ROOT
 
 pytestmark = pytest.mark.long
 
-CHART, OLD_CHART = "cluster-configs/helm", "0.6.0/cluster-configs/helm"
-VALUES = {
+CHART, OLD_CHART = "cluster-configs/helm", "0.7.0/cluster-configs/helm"
+# Those of 0.7.0, which needed no choice about TLS.
+OLD_VALUES = {
     "image": {"repository": "registry.example.net/raftkv"},
     "antiAffinity": "preferred",
     "resources": {"requests": {"cpu": "10m"}},
 }
+VALUES = OLD_VALUES | {"tls": {"enabled": False}}
 BUILD_OLD_IMAGE = """
-mkdir -p 0.6.0/tests
-tar -x -C 0.6.0
-cp tests/constraints.txt 0.6.0/tests
-cd 0.6.0
+mkdir -p 0.7.0/tests
+tar -x -C 0.7.0
+cp tests/constraints.txt 0.7.0/tests
+cd 0.7.0
 docker build --network none --provenance=false --output type=image,compression=uncompressed \
     -f cluster-configs/container/Containerfile --build-arg RAFTKV_COMPILE=0 \
-    -t registry.example.net/raftkv:0.6.0 .
+    -t registry.example.net/raftkv:0.7.0 .
 """
 PARENTS_SECRET = """
 apiVersion: v1
@@ -43,7 +45,7 @@ def machine():
     if reason := why_impossible():
         pytest.skip(reason)
     paths = ("raftkv", "cluster-configs", "pyproject.toml", "README.md", "LICENSE")
-    old = subprocess.check_output(["git", "archive", RELEASES["0.6.0"].commit, *paths], cwd=ROOT)
+    old = subprocess.check_output(["git", "archive", RELEASES["0.7.0"].commit, *paths], cwd=ROOT)
     with real_kubernetes() as machine:
         machine.run(BUILD_OLD_IMAGE, stdin=old)
         yield machine
@@ -58,7 +60,7 @@ def operator(machine):
 
 def parent_of(operator, chart, *aliases):
     """Write a chart that has the given one as a subchart, and return its path."""
-    dependencies = [{"name": "raftkv", "version": ">=0.6.0", "alias": one} for one in aliases]
+    dependencies = [{"name": "raftkv", "version": ">=0.7.0", "alias": one} for one in aliases]
     head = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": dependencies}
     operator.run(
         f"rm -rf shop; mkdir -p shop/charts shop/templates; cp -r {chart} shop/charts/raftkv;"
@@ -89,9 +91,9 @@ def setting(operator, pod, key):
 
 @pytest.mark.parametrize("alias", ["", "cache"])
 @pytest.mark.parametrize("helm", ["helm3", "helm"])
-def test_a_release_of_0_6_0_upgrades_and_survives_a_typo(operator, helm, alias):
+def test_a_release_of_0_7_0_upgrades_and_survives_a_typo(operator, helm, alias):
     def command(chart, limits):
-        values = VALUES | {"config": {"limits": limits}}
+        values = OLD_VALUES | {"config": {"limits": limits}}
         if alias:
             return upgrade(helm, parent_of(operator, chart, alias), {alias: values})
         return upgrade(helm, chart, values)
@@ -116,6 +118,21 @@ def test_a_release_of_0_6_0_upgrades_and_survives_a_typo(operator, helm, alias):
     operator.run("kubectl delete pod raftkv-0")
     operator.await_pod("raftkv-0")
     assert "3000" in setting(operator, "raftkv-0", "limits.clients_max")
+    operator.counts_on()
+    operator.stop_worker()
+
+
+@pytest.mark.parametrize("helm", ["helm3", "helm"])
+def test_a_release_of_0_7_0_with_tls_upgrades_and_keeps_it(operator, helm):
+    files, secrets, _, _ = blocks("Install with TLS and S3")
+    operator.run(
+        files + secrets + upgrade(helm, OLD_CHART, OLD_VALUES | {"tls": {"enabled": True}})
+    )
+    operator.connect()
+    before = kept_objects(operator)
+    operator.restart_nodes_with(f"{upgrade(helm, CHART, {})} --reuse-values")
+    assert kept_objects(operator) == before
+    assert "required" in setting(operator, "raftkv-0", "tls.peers")
     operator.counts_on()
     operator.stop_worker()
 

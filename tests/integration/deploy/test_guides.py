@@ -49,7 +49,7 @@ def deploy_by_hand(hosts):
     _, _, start, check, pin_node, pin_copies, *_, init = released_blocks("", "deploy.md")
     for node in hosts.nodes[:3]:
         prepare_by_hand(node)
-    hosts.admin.type(init)
+    hosts.admin.type(init, {"--dir": "--no-tls --dir"})
     for node in hosts.nodes[:3]:
         node.type(start)
     wait_until_healthy(hosts, hosts.nodes[0])

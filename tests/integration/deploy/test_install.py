@@ -61,7 +61,7 @@ def across(commands):
 def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
     with Hosts(nodes=1) as hosts:
         (host,) = hosts.nodes
-        host.type("raftkv init --hosts r1.example.net --dir new")
+        host.type("raftkv init --hosts r1.example.net --no-tls --dir new")
         host.type("sed -i s,/var/lib/raftkv,/var/disk/kv, new/n1/node.toml")
         host.type("mkdir -p /var/disk/kv; touch /var/disk/kv/{lock,foreign}")
         assert "chown" not in host.type("raftkv install new/n1 --dry-run")
@@ -108,7 +108,9 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
         assert "was not restarted" in host.type("raftkv install new/n1 --force")
         assert "= 60" in host.file("/etc/raftkv/node.toml.~1~").read_text()
 
-        host.type("systemctl stop raftkv; raftkv init --hosts r1.example.net,localhost --dir two")
+        host.type(
+            "systemctl stop raftkv; raftkv init --hosts r1.example.net,localhost --no-tls --dir two"
+        )
         assert "has its data in /var/disk/kv" in refused(host, "raftkv install two/n2 --force")
         host.type("sed -i s,/var/lib/raftkv,/var/disk/kv, two/n2/node.toml")
         assert "belongs to the node n1" in refused(host, "raftkv install two/n2 --force")
@@ -126,7 +128,7 @@ def test_clients_of_the_gateway_close_unless_its_next_process_starts(tmp_path):
     old_units = require_release("0.5.0", tmp_path / "old") / UNITS.relative_to(ROOT)
     with Hosts(nodes=1) as hosts:
         (host,) = hosts.nodes
-        host.type("raftkv init --hosts r1.example.net --dir new")
+        host.type("raftkv init --hosts r1.example.net --no-tls --dir new")
         host.type("raftkv install new/n1; raftkv install new/gateway")
 
         def outcome(commands):
@@ -190,7 +192,7 @@ def test_mistakes_are_named_and_enable_nothing_and_a_late_mount_is_awaited():
     with Hosts(nodes=1) as hosts:
         admin, (host,) = hosts.admin, hosts.nodes
         # The administrator's machine is n2, under a name that nobody else resolves.
-        admin.type("raftkv init --hosts r1.example.net,r2.exmaple.net --dir new")
+        admin.type("raftkv init --hosts r1.example.net,r2.exmaple.net --no-tls --dir new")
         admin.type("scp -r new/n1 new/gateway r1.example.net:")
         host.type("sed -i s,/var/lib/raftkv,/var/disks/kv, n1/node.toml")
         host.type("umask 077; mkdir -p /var/disks/kv /var/device; chmod 700 /opt/raftkv")
@@ -287,7 +289,7 @@ def test_a_cluster_that_0_4_0_deployed_is_adopted():
 def test_a_store_without_conditional_writes_gets_the_nightly_backups(tmp_path):
     with Hosts(nodes=1) as hosts:
         (host,) = hosts.nodes
-        host.type("raftkv init --hosts r1.example.net --tls --dir new; raftkv install new/n1")
+        host.type("raftkv init --hosts r1.example.net --dir new; raftkv install new/n1")
         host.type("raftkv install new/backup")
         with (
             object_store(tmp_path, inside=host.network) as store,

@@ -45,8 +45,8 @@ def test_changes_that_cannot_roll_out_are_refused(operator):
     operator.run(blocks("Secrets")[0])
     assert "must equal" in operator.refused(f"{UPGRADE} --set existingSecret=my-raftkv")
     apply = (
-        "helm template raftkv cluster-configs/helm --set {} -s templates/statefulset.yaml"
-        " | kubectl apply --dry-run=server -f -"
+        "helm template raftkv cluster-configs/helm --set tls.enabled=false --set {}"
+        " -s templates/statefulset.yaml | kubectl apply --dry-run=server -f -"
     )
     operator.run(apply.format("nodes=3"))
     for change in ("nodes=5", "tls.enabled=true"):

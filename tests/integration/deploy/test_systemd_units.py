@@ -203,7 +203,7 @@ def test_the_runbooks_of_0_4_0_work_with_unprivileged_services_and_a_mount_point
 
         for host in (vault, node):
             prepare_by_hand(host)
-        vault.type(f"raftkv init --hosts {node.name} --tls --dir new")
+        vault.type(f"raftkv init --hosts {node.name} --dir new")
         vault.type(f"scp new/n1/* {node.name}:/etc/raftkv/")
         node.type(f"mkdir /var/lib/raftkv; mount -t tmpfs none /var/lib/raftkv\n{start}{make_user}")
         vault.type(prepare + services)

@@ -1,6 +1,6 @@
 """The production profile: a cluster as the manual deploys it, for tests, chaos and benchmarks.
 
-The nodes run the files of `raftkv init --hosts --tls`. Only their directories and listen addresses
+The nodes run the files of `raftkv init --hosts`. Only their directories and listen addresses
 are changed, so that they fit on one machine. The users are those of docs/howto/one-url.md.
 
 Addresses carry their login (`wire.Endpoint`): `node.client` is for the operator, as `default`, and
@@ -85,7 +85,7 @@ def add_profile_options(parser: argparse.ArgumentParser, *, delay_ms: float = 0.
     """Add the options that `profile_of` reads."""
     add = parser.add_argument_group("production profile", "Each option selects it.").add_argument
     add("--production", action="store_true",
-        help="the files of `init --hosts --tls`, and clients that log in as `app`")  # fmt: skip
+        help="the files of `init --hosts`, and clients that log in as `app`")  # fmt: skip
     add("--delay-ms", type=_amount, default=delay_ms, metavar="MS",
         help=f"round-trip time between nodes ({delay_ms:g})")  # fmt: skip
     add("--mbit", type=_amount, default=0.0, metavar="N",
@@ -145,7 +145,7 @@ class ProductionCluster(RealCluster):
         hosts = [node_address(n) if self._is_private else f"127.0.0.{n + 1}" for n in numbers]
         self.base_port, self._claim = claim_ports()
         self._stack.enter_context(self._claim)
-        with self._spawn("init", "--hosts", ",".join(hosts), "--tls", "--dir", self.files,
+        with self._spawn("init", "--hosts", ",".join(hosts), "--dir", self.files,
                          "--base-port", self.base_port) as init:  # fmt: skip
             init.communicate(timeout=WAIT_S)
         assert init.returncode == 0, (directory / "init.log").read_text()

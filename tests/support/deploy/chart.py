@@ -19,6 +19,9 @@ class RefusedError(Exception):
 
 
 def helm(*arguments, values=None):
+    """Run Helm. Values for our chart that say nothing about TLS turn it off."""
+    if values is not None and CHART in arguments:
+        values = values | {"tls": {"enabled": False} | values.get("tls", {})}
     done = subprocess.run(
         [require_helm(), *arguments, "--namespace", NAMESPACE, "--values", "-"],
         input=json.dumps(values or {}), capture_output=True, text=True, timeout=60, check=False,
@@ -64,6 +67,8 @@ def parent_chart(directory, *aliases, chart=CHART):
     shutil.copytree(chart, directory / "charts/raftkv")
     head = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": dependencies}
     (directory / "Chart.yaml").write_text(json.dumps(head))
+    plain = {one: {"tls": {"enabled": False}} for one in aliases}
+    (directory / "values.yaml").write_text(json.dumps(plain))
     return directory
 
 

@@ -306,7 +306,11 @@ def test_init_again_replaces_nothing_and_with_force_keeps_the_secrets():
 
 @pytest.mark.parametrize(
     "words",
-    [["--tls"], ["--hosts", "a", "--cluster", "x"], ["--hosts", "a", "--tls", "--cluster", "a b"]],
+    [
+        ["--tls"],
+        ["--hosts", "a", "--no-tls", "--cluster", "x"],
+        ["--hosts", "a", "--tls", "--cluster", "a b"],
+    ],
 )
 def test_init_with_bad_options_writes_nothing(words):
     assert run_command(["init", *words]).exit_code == 2
@@ -340,7 +344,7 @@ def test_init_issues_certificates_for_the_given_days():
     assert run_command([*INIT, "--days", "30"]).exit_code == 0
     (own,) = parse_certificates(Path("new/n1/node.pem").read_bytes())
     assert (own.not_valid_after_utc - own.not_valid_before_utc).days == 30
-    assert "need --tls" in run_command(["init", "--days", "365"]).stderr
+    assert "need --hosts" in run_command(["init", "--days", "365"]).stderr
 
 
 def seen_by_git():

@@ -21,7 +21,8 @@ SOURCE, INSTALLED = Path("new/n1/node.toml"), Path("root/etc/raftkv/node.toml")
 @pytest.fixture(autouse=True)
 def new_cluster(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    assert run_command(["init", "--hosts", "a.example,b.example", "--dir", "new"]).exit_code == 0
+    init = ["init", "--hosts", "a.example,b.example", "--no-tls", "--dir", "new"]
+    assert run_command(init).exit_code == 0
 
 
 def planner(name="n1"):

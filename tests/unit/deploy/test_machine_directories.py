@@ -10,7 +10,7 @@ from tests.support.cli.runner import run_command
 
 ID = "a" * 32
 HOSTS = ["--hosts", "a.example,b.example"]
-TLS = [*HOSTS, "--tls"]
+TLS, PLAIN = [*HOSTS, "--tls"], [*HOSTS, "--no-tls"]
 
 
 @pytest.fixture(autouse=True)
@@ -31,7 +31,7 @@ def files():
     return {path: path.read_bytes() for path in Path("new").rglob("*") if path.is_file()}
 
 
-@pytest.mark.parametrize("words", [[], HOSTS, TLS], ids=" ".join)
+@pytest.mark.parametrize("words", [[], PLAIN, TLS], ids=" ".join)
 def test_pins_and_address_tokens_stay_and_new_files_get_them(words):
     init(*words)
     pin_all()
@@ -78,10 +78,34 @@ def test_the_machines_secrets_stay_if_only_their_directories_are_left():
     assert files() == before
 
 
+def uses_tls():
+    listen = read_pin_file("new/n1/node.toml").document["listen"]
+    assert ("cacert" in read_pin_file("new/gateway/gateway.toml").document) == (
+        "client" not in listen
+    )
+    return "client" not in listen
+
+
+@pytest.mark.parametrize("earlier", [None, []], ids=["new directory", "that of a local cluster"])
+def test_a_cluster_on_several_machines_gets_tls(earlier):
+    if earlier is not None:
+        init(*earlier)
+    assert (init(*HOSTS, "--force", "--days", "30").exit_code, uses_tls()) == (0, True)
+
+
+@pytest.mark.parametrize("choices", [[PLAIN], [TLS], [PLAIN, TLS], [TLS, PLAIN]], ids=str)
+def test_forcing_keeps_the_last_choice_about_tls(choices):
+    for words in choices:
+        assert init(*words, "--force").exit_code == 0
+    again = init(*HOSTS, "--force")
+    assert (again.exit_code, uses_tls()) == (0, choices[-1] is TLS)
+    assert ("plain text" in again.stderr) == (choices[-1] is PLAIN)
+
+
 def test_dropping_tls_is_named():
-    init(*TLS)
-    assert "without --tls" in init(*HOSTS, "--force").stderr
-    assert "without --tls" not in init(*TLS, "--force").stderr
+    assert init(*PLAIN).stderr == ""
+    assert init(*TLS, "--force").stderr == ""
+    assert "plain text" in init(*PLAIN, "--force").stderr
 
 
 def test_certs_says_that_a_ca_is_new():

@@ -195,7 +195,9 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
 @OBSERVERS
 @WITNESSES
 @click.option("--hosts", metavar="HOST,...", help="Configure one node on each of these machines.")
-@click.option("--tls", is_flag=True, help="With --hosts: TLS on all ports.")
+@click.option("--tls/--no-tls", default=None,
+              help="With --hosts: whether all ports use TLS. [default: yes, or as in the files "
+                   "that --force replaces]")  # fmt: skip
 @CLUSTER
 @EXTRA_HOSTS
 @DAYS
@@ -213,8 +215,9 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
               help="Complete the DIR of a cluster that 0.4.0 or earlier deployed.")  # fmt: skip
 def init(
     nodes: int, observers: int | None, witnesses: int | None, hosts: str | None, directory: Path,
-    base_port: int, routing: str, standalone: bool, force: bool, tls: bool, cluster: str | None,
-    extra_hosts: tuple[str, ...], days: int, durable_pubsub: bool | None, adopts: bool,
+    base_port: int, routing: str, standalone: bool, force: bool, tls: bool | None,
+    cluster: str | None, extra_hosts: tuple[str, ...], days: int, durable_pubsub: bool | None,
+    adopts: bool,
 ) -> None:  # fmt: skip
     """Write a config file for each node, and the secret that the nodes share.
 
@@ -224,7 +227,11 @@ def init(
     """
     from raftkv.config.pins import first_pin
     from raftkv.deploy.cluster_files import RoleCounts, write_cluster, write_for_hosts
-    from raftkv.deploy.machine_directories import CA_NAME, secrets_to_be_made, write_for_new_cluster
+    from raftkv.deploy.machine_directories import (
+        earlier_tls,
+        secrets_to_be_made,
+        write_for_new_cluster,
+    )
 
     if adopts:
         _adopt(directory)
@@ -232,10 +239,13 @@ def init(
     check_routing(routing, standalone=standalone)
     if tls and hosts is None:
         raise click.UsageError("--tls needs --hosts; for a local cluster, see `raftkv certs`.")
+    had_tls, is_chosen = earlier_tls(directory), tls is not None
+    if tls is None:
+        tls = hosts is not None and had_tls is not False
     source = click.get_current_context().get_parameter_source("days")
     has_days = source is not click.core.ParameterSource.DEFAULT
     if not tls and (cluster is not None or extra_hosts or has_days):
-        raise click.UsageError("--cluster, --extra-host and --days need --tls.")
+        raise click.UsageError("--cluster, --extra-host and --days need --hosts, and TLS.")
     names = [host.strip() for host in (hosts or "").split(",") if host.strip()]
     roles = RoleCounts(observers or 0, witnesses or 0)
     try:
@@ -276,8 +286,11 @@ def init(
         refuse(error)
     for path in new:
         terminal.echo_warning(f"{path} is new; a cluster that already runs does not know it")
-    if hosts is not None and not tls and (directory / CA_NAME).exists():
-        terminal.echo_warning(f"{directory} has a CA, but without --tls the new files use no TLS")
+    if hosts is not None and not tls and (had_tls or not is_chosen):
+        terminal.echo_warning(
+            f"{'unlike' if had_tls else 'like'} the earlier files, these use no TLS, so passwords "
+            "and data cross the network in plain text"
+        )
     if pin := first_pin(files.configs):
         terminal.echo_warning(
             f"the files stay pinned to cluster {pin}, and so found no other. For a restored "

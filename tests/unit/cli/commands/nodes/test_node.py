@@ -27,7 +27,7 @@ def test_init_writes_configs_that_load(run: Run) -> None:
     assert Path("data/peer.secret").stat().st_mode & 0o077 == 0
 
 
-@pytest.mark.parametrize("place", [[], ["--hosts", "a.example,b.example"]])
+@pytest.mark.parametrize("place", [[], ["--hosts", "a.example,b.example", "--no-tls"]])
 @pytest.mark.parametrize(
     ("words", "routing"), [([], "proxy"), (["--routing", "redirect"], "redirect")]
 )
@@ -40,7 +40,7 @@ def test_init_writes_proxy_routing_unless_asked_otherwise(run, place, words, rou
     ("place", "path"),
     [
         ([], "node2.toml"),
-        (["--hosts", "a.example,b.example"], "node2.toml"),
+        (["--hosts", "a.example,b.example", "--no-tls"], "node2.toml"),
         (["--hosts", "a.example,b.example", "--tls"], "n2/node.toml"),
     ],
 )
@@ -54,7 +54,7 @@ def test_init_writes_standalone_mode_and_durable_pubsub_on_request(run, place, p
     assert load_config(f"made/{path}").config.notifications.durable_pubsub is False
 
 
-@pytest.mark.parametrize("tls", [[], ["--tls"]])
+@pytest.mark.parametrize("tls", [[], ["--no-tls"]])
 def test_init_gives_gateways_a_profile_and_a_password_of_their_own(run, tls):
     init = ("init", "--hosts", "a.example,b.example", "--dir", "new-cluster", *tls)
     assert "new-cluster/gateway on each application machine" in run(*init).stdout
@@ -203,7 +203,7 @@ def test_show_without_a_file_is_the_table_of_settings(run: Run) -> None:
 
 
 def test_files_for_several_machines_say_where_they_belong(run: Run) -> None:
-    told = run("init", "--hosts", "a.example,b.example", "--dir", "new")
+    told = run("init", "--hosts", "a.example,b.example", "--no-tls", "--dir", "new")
     assert "new/n2 on b.example" in told.stdout
     checked = run("config", "check", "new/node1.toml")
     assert checked.exit_code == 0
