@@ -24,7 +24,9 @@ def start_defective(cluster):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with RealCluster(tmp_path_factory.mktemp("defects"), overrides=PATIENT) as cluster:
+    # One of the defects is in the delivery of messages that bypass the log.
+    overrides = (*PATIENT, "notifications.durable_pubsub=false")
+    with RealCluster(tmp_path_factory.mktemp("defects"), overrides=overrides) as cluster:
         start_defective(cluster)
         yield cluster
         assert len(cluster.running) == 3
