@@ -41,6 +41,7 @@ BOUNDED = {
     "Logins._verified": "_VERIFIED_MAX",
     "RaftLog._entries": "snapshots",
     "RaftLog._sequences": "snapshots",
+    "RecentMessages._events": "RECENT_BYTES_MAX",
     "RedirectTargets._closed": "RETURN_MS_MAX",
     "RedirectTargets._lost": "_LOST_MAX",
     "_Hashes.reports": "REPORTS_MAX",
