@@ -25,6 +25,8 @@ from tests.support.differential.replies import Failed
 
 # Parts of the ids of tests that cannot use a gateway.
 LEFT_OUT = (
+    # These read the events from the store's queue.
+    "test_keyspace_events.py",
     # The sweep starts its own nodes.
     "sweep/",
     # These call our modules, and send no requests.
