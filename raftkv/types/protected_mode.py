@@ -1,11 +1,12 @@
 """Protected mode: while `default` needs no password, clients from other machines are refused.
 
-Nodes and gateways share the meaning of "another machine", and the refusal.
+Nodes, gateways and clients share the meaning of "another machine", and the refusal.
 """
 
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Sequence
 from typing import Final
 
 DENIED: Final = (
@@ -15,6 +16,12 @@ DENIED: Final = (
 )
 # Needs no login. The reply is 1 if the port would refuse a client from another machine.
 ASK_PROTECTED: Final = (b"HELLO", b"PROTECTED")
+
+
+def denial_in(replies: Sequence[object]) -> str:
+    """Return the refusal if it is among these parsed replies; otherwise ""."""
+    errors = (str(reply) for reply in replies if isinstance(reply, Exception))
+    return next((error for error in errors if error.startswith("DENIED ")), "")
 
 
 def is_other_machine(peer: str, own: str) -> bool:

@@ -137,6 +137,12 @@ class Cause(enum.Enum):
         "a password is required",
         "Give --password-file FILE, with --user NAME unless the user is `default`.",
     )
+    PROTECTED_MODE = (
+        "unknown",
+        "the cluster has no password, so it refuses other machines",
+        "Set one with `raftkv acl reset` on a node's machine. To let everybody in, set "
+        "security.protected_mode = false on every node.",
+    )
     WRONG_PASSWORD = (
         "unknown",
         "the password is wrong, or the user is unknown or disabled",
@@ -240,6 +246,8 @@ def of_error_reply(text: str) -> ProbeFailure:
     code, _, rest = text.partition(" ")
     if code == "NOAUTH":
         return ProbeFailure(Cause.NO_PASSWORD)
+    if code == "DENIED":
+        return ProbeFailure(Cause.PROTECTED_MODE)
     if code == "WRONGPASS":
         return ProbeFailure(Cause.WRONG_PASSWORD)
     if "invalid username-password pair" in text:

@@ -107,7 +107,8 @@ def examine(
         if failure := causes.of_first_bytes(reply):
             return failed(address, failure)
         said = reply[1:].decode("utf-8", "replace").strip()
-        if (failure := causes.of_error_reply(said)).cause is Cause.TOO_MANY_CLIENTS:
+        failure = causes.of_error_reply(said)
+        if failure.cause in (Cause.TOO_MANY_CLIENTS, Cause.PROTECTED_MODE):
             return failed(address, failure, said)
         return _identify(Connection(address, channel), login, cluster_id, end_s)
 

@@ -26,6 +26,7 @@ from raftkv.client.tls import Tls, explained, server_name
 from raftkv.errors import ProtocolError
 from raftkv.system.resolver import HOST_CACHE
 from raftkv.system.threads import ProcessIdentity, current_process
+from raftkv.types.protected_mode import denial_in
 
 _RECEIVE_BYTES = 256 * 1024
 
@@ -178,6 +179,7 @@ class AsyncConnection(asyncio.Protocol):
             self.close()
             return
         if self._done is None:
+            self._detail = denial_in(self._replies) or self._detail
             self.close()  # Unsolicited reply: the connection is out of sync.
         elif len(self._replies) >= self._reply_count:
             self._finish(ExchangeStatus.COMPLETE)

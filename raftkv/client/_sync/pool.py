@@ -31,6 +31,7 @@ from raftkv.client.protocol import unreachable
 from raftkv.client.retry_policy import Conversation, Exchange, ExchangeResult, ExchangeStatus, Pause
 from raftkv.client.topology import Route
 from raftkv.errors import CommandError, ConnectFailedError, ConnectionLostError
+from raftkv.types.protected_mode import denial_in
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
@@ -300,6 +301,8 @@ class Pool:
             )
             if is_alive and exchanged.fate is ExchangeStatus.TIMED_OUT:
                 raise ConnectionError(retry_policy.SLOW_LOGIN)
+            if denial := denial_in(exchanged.replies):
+                raise ConnectionError(denial)
             if exchanged.fate is not ExchangeStatus.COMPLETE:
                 raise ConnectionError(exchanged.detail)
             return exchanged.replies

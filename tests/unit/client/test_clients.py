@@ -384,9 +384,12 @@ def test_a_silent_node_raises_connect_failed_error(connect: Connect) -> None:
 
 
 @pytest.mark.usefixtures("paused_time")
-def test_a_node_that_is_full_is_passed_over(cluster: FakeCluster, connect: Connect) -> None:
-    cluster.canned[b"HELLO"] = Failing("ERR max number of clients reached")
-    with pytest.raises(ConnectFailedError, match="max number of clients"):
+@pytest.mark.parametrize("refusal", ["ERR max number of clients", "DENIED no password"])
+def test_a_node_that_refuses_the_connection_is_passed_over(
+    cluster: FakeCluster, connect: Connect, refusal: str
+) -> None:
+    cluster.canned[b"HELLO"] = Failing(refusal)
+    with pytest.raises(ConnectFailedError, match=refusal):
         connect(cluster.addresses, deadline_s=0.5).incr("n")
     assert cluster.executed == []
 

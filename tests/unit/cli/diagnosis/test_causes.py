@@ -43,6 +43,7 @@ def test_the_admin_port_of_a_recovering_node_is_recognized() -> None:
         (b"HELLO", "CLUSTERDOWN this node takes no new logins", "login_needs_leader"),
         (b"HELLO", "CLUSTERDOWN invalid username-password pair or user", "wrong_password"),
         (b"PING", "ERR max number of clients reached", "too_many_clients"),
+        (b"PING", "DENIED The cluster has no password", "protected_mode"),
         (b"RAFT", "ERR unknown command 'RAFT'", "other_server"),
         (b"RAFT", "LOADING the dataset", "recovering"),
         (b"RAFT", "ERR something else", "other"),
