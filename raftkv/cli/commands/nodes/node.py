@@ -357,11 +357,11 @@ def config() -> None:
 @click.argument("files", nargs=-1, required=True, metavar="FILE...")
 @OVERRIDES
 @click.option("--strict", is_flag=True,
-              help="Also fail for a missing secret or certificate, or new addresses.")  # fmt: skip
+              help="Also fail for missing credentials, or new addresses.")  # fmt: skip
 def check(files: tuple[str, ...], overrides: tuple[str, ...], strict: bool) -> None:
     """Check config FILES and list every problem; the exit code is 2 if there is one."""
     from raftkv.backup.offline.readdress import address_problem
-    from raftkv.cli.commands.nodes.secret_checks import check_secret_files
+    from raftkv.cli.commands.nodes.secret_checks import check_secret_files, password_problem
     from raftkv.config.loader import load_config
 
     problems = []
@@ -378,6 +378,9 @@ def check(files: tuple[str, ...], overrides: tuple[str, ...], strict: bool) -> N
         warnings, unavailable, broken = check_secret_files(loaded.config)
         if moved := address_problem(loaded.config):
             (broken if strict else warnings).append(moved)
+        unprotected, is_certain = password_problem(loaded.config)
+        if unprotected:
+            (broken if strict and is_certain else warnings).append(unprotected)
         if strict:
             broken += unavailable
         else:

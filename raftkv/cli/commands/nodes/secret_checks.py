@@ -15,7 +15,11 @@ from typing import NamedTuple
 from raftkv.config.peer_secret_file import is_local_cluster
 from raftkv.config.schema import Config
 from raftkv.errors import ConfigError
-from raftkv.server.auth.initial_password import initial_password_warnings, read_password_file
+from raftkv.server.auth.initial_password import (
+    initial_password_warnings,
+    open_address,
+    read_password_file,
+)
 from raftkv.server.auth.initial_users import read_users_file
 from raftkv.storage.encryption_keys import load_data_keys
 from raftkv.transport.peer_secret import load_node_secrets
@@ -66,6 +70,23 @@ def check_secret_files(config: Config) -> FileFindings:
         except ConfigError as error:
             problems.extend(error.problems)
     return findings
+
+
+def password_problem(config: Config) -> tuple[str, bool]:
+    """Say why other machines may be refused, or "", and whether the node would found a cluster.
+
+    An existing cluster may have a password in its log.
+    """
+    address, security = open_address(config), config.security
+    if not address or security.password_file or not security.protected_mode:
+        return "", False
+    has_data = os.path.exists(os.path.join(config.node.data_dir, "identity"))
+    is_new = not (has_data or config.node.cluster_id)
+    condition = "" if is_new else " unless the cluster has a password"
+    return (
+        f"security.password_file: is missing, so {address} refuses clients from other machines"
+        f"{condition}; to let everybody in, set security.protected_mode = false"
+    ), is_new
 
 
 def _users_warnings(path: str) -> Sequence[str]:

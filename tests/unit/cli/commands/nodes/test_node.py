@@ -227,3 +227,16 @@ def test_check_reads_the_certificates_that_are_here(run: Run) -> None:
     other = run(*words, "tls.key_file=certs/node2-key.pem")
     assert other.exit_code == 2
     assert "certs/node2-key.pem is not the key of the certificate in" in other.stderr
+
+
+def test_check_says_that_other_machines_need_a_password(run: Run) -> None:
+    assert run("init", "--nodes", "1", "--dir", ".").exit_code == 0
+    exposed = ("config", "check", "node1.toml", "--set", "listen.client=0.0.0.0:7001")
+    lenient, strict = run(*exposed), run(*exposed, "--strict")
+    assert (lenient.exit_code, strict.exit_code, strict.stdout) == (0, 2, "")
+    assert all("refuses clients from other machines" in one.stderr for one in (lenient, strict))
+    # The cluster that it joins may have a password in its log.
+    pinned = run(*exposed, "--strict", "--set", f"node.cluster_id={'c' * 32}")
+    assert (pinned.exit_code, "unless the cluster has a password" in pinned.stderr) == (0, True)
+    opened = run(*exposed, "--strict", "--set", "security.protected_mode=false")
+    assert (opened.exit_code, opened.stderr) == (0, "")
