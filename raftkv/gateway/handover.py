@@ -22,6 +22,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftkv.errors import ProtocolError
+from raftkv.gateway.resume.dismissal import dismiss_saved
 from raftkv.gateway.resume.saved_state import SavedClient, decode_state, encode_state
 
 IS_SUPPORTED: Final = sys.platform == "linux"
@@ -47,8 +48,9 @@ class Handover:
     clients: list[tuple[socket.socket, SavedClient]] = field(default_factory=list)
 
     def close(self) -> None:
-        for connection, _ in self.clients:
-            connection.close()
+        """Give up the clients, after an error for each of their unanswered requests."""
+        for connection, saved in self.clients:
+            dismiss_saved(connection, saved)
         self.clients.clear()
 
 
@@ -73,6 +75,8 @@ def pack(handover: Handover) -> socket.socket:
             for first in range(0, len(descriptors), _DESCRIPTORS_MAX):
                 socket.send_fds(sender, [_CLIENTS], descriptors[first : first + _DESCRIPTORS_MAX])
         on_failure.pop_all()
+        while handover.clients:
+            handover.clients.pop()[0].close()
     return parcel
 
 

@@ -1,8 +1,7 @@
 """A client connection that outlives its links to the nodes.
 
-It sends its `Conversation` over one link at a time. Where that cannot continue safely, it closes
-without a reply, which tells the client no more than a lost node would. `client_state` has its
-states.
+It sends its `Conversation` over one link at a time. Where that cannot continue safely, it closes,
+after the errors of `dismissal`. `client_state` has its states.
 
 Like a node, it reads ahead for a client that reads no reply until it has sent its whole pipeline.
 """
@@ -27,6 +26,7 @@ from raftkv.gateway.resume.client_state import (
 )
 from raftkv.gateway.resume.command_names import logged_name, may_block
 from raftkv.gateway.resume.conversation import Conversation
+from raftkv.gateway.resume.dismissal import Dismissal, errors_for
 from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
 from raftkv.gateway.resume.linker import Linker, addresses_of
 from raftkv.gateway.resume.memory_limit import MemoryLimit
@@ -35,7 +35,7 @@ from raftkv.gateway.resume.notices import Notices
 from raftkv.gateway.resume.outage_setup import PendingSetup, pending_in, take_answer
 from raftkv.gateway.resume.saved_state import SavedClient
 from raftkv.gateway.resume.session_pool import NO_SESSION
-from raftkv.gateway.statistics import Counters
+from raftkv.gateway.statistics import CLOSE_REASONS, Counters
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp.encoder import encode_error
 from raftkv.resp.gateway_frames import encode_frame
@@ -51,6 +51,7 @@ _OVERDUE_S: Final = 2.0
 # A search that waits for its index is sent again after this share of its wait, up to a limit.
 _PAUSE_SHARE: Final = 0.1
 _PAUSE_S_MAX: Final = 0.5
+STOPPING: Final = "it is stopping or restarting"
 # How a TLS handshake begins, and no request.
 _TLS_HELLO: Final = b"\x16\x03"
 _NO_TLS: Final = (
@@ -123,6 +124,7 @@ class ResumedClient(asyncio.Protocol):
         self._inherited_cluster_id: str | None = None
         self._is_unblocking = False  # see `leave`
         self._inherited_output: list[bytes] | None = None
+        self._dismissal: Dismissal | None = None
         self._has_sent_nothing = saved is None
         if saved is not None:
             self._conversation.take_over(saved.conversation)
@@ -151,10 +153,17 @@ class ResumedClient(asyncio.Protocol):
     def is_resumable_subscriber(self) -> bool:
         return bool(self._conversation.subscriptions) and not self.is_relayed
 
+    @property
+    def is_dismissed(self) -> bool:
+        """Whether its socket is open only for its last errors."""
+        return self._dismissal is not None and self._socket.is_open
+
     def held_bytes(self) -> int:
         held = self._conversation.held_bytes() + self._socket.unsent_bytes
         if (link := self._link) is not None:
             held += link.held_bytes()
+        if (dismissal := self._dismissal) is not None:
+            held += dismissal.held_bytes()
         return held
 
     # ------------------------------------------------------------ the client's socket
@@ -182,6 +191,10 @@ class ResumedClient(asyncio.Protocol):
         queue = self._conversation.queue
         must_wait = self._awaits_node or self._state is not SERVING or not self._socket.is_writable
         if self._link is None or self.is_relayed or must_wait:
+            if (dismissal := self._dismissal) is not None:
+                dismissal.receive(data)
+                self._memory.note_growth(len(data))
+                return
             queue.ahead.add(data)
         else:
             queue.add_due(data)
@@ -191,6 +204,7 @@ class ResumedClient(asyncio.Protocol):
         self._memory.note_growth(len(data))
 
     def eof_received(self) -> bool:
+        self._socket.has_ended = True
         self._end_input()
         return self._socket.transport.can_write_eof()
 
@@ -232,7 +246,7 @@ class ResumedClient(asyncio.Protocol):
         if idle_ms > DEADLOCKED_MS and not self._socket.is_reading and stall.may_wait_to_send:
             why = self._read_ahead_obstacle()
             self._host.note_closing("stuck", f"it sends without reading its replies, and {why}")
-            self.abort()
+            self.abort(CLOSE_REASONS["stuck"])
             # Others may be stuck only for lack of the memory that this has freed.
             self._memory.measure()
 
@@ -313,6 +327,8 @@ class ResumedClient(asyncio.Protocol):
     def advance(self) -> None:
         """Send what can be sent, and read from the client if there is room."""
         if self._state is CLOSED:
+            if (dismissal := self._dismissal) is not None:
+                dismissal.advance()
             return
         link, queue = self._link, self._conversation.queue
         if link is None:
@@ -351,8 +367,9 @@ class ResumedClient(asyncio.Protocol):
         if kind == frames.CLOSE and self._is_unblocking:
             self._unblocked(body, has_ended=count > 0)
         elif kind == frames.CLOSE:
-            self.write(conversation.last_replies(body, has_ended=count > 0))
-            self.close("" if self._input_has_ended else "by_node")
+            is_over = self._input_has_ended
+            self.write(conversation.last_replies(body, has_ended=count > 0, has_no_input=is_over))
+            self.close("" if is_over else "by_node")
         elif kind == frames.RELAY:
             conversation.receive(frames.ANSWER, 0, b"")
             self._note_relayed(conversation.queue.requests[0])
@@ -629,7 +646,7 @@ class ResumedClient(asyncio.Protocol):
             self._end_input()
 
     def close(self, reason: str = "", error: str = "") -> None:
-        """Close after the replies so far. `error` is sent only if no request can have run."""
+        """Close after the replies so far. `error` is sent only if no request is in doubt."""
         if self._state is CLOSED:
             return
         if reason:
@@ -638,15 +655,33 @@ class ResumedClient(asyncio.Protocol):
             if reason != "by_node" or self._restores:
                 is_subscriber = self._is_relayed_subscriber or self._conversation.subscriptions
                 self._host.counters.subscribers_closed += bool(is_subscriber)
+        why = CLOSE_REASONS.get(reason, "")
+        if self._dismiss(why, error):
+            return
         if error and self._conversation.batch is None and not self.is_relayed:
             self.write(encode_error(error))
         self._release()
         self._socket.close()
 
-    def abort(self) -> None:
-        """Close at once, and discard the unread replies."""
+    def abort(self, why: str = "") -> None:
+        """Close without waiting for a client that reads no replies, or at once if it is closing."""
+        may_read = self._socket.unsent_bytes <= max(self.held_bytes() // 2, _BUFFER_BYTES)
+        if self._state is CLOSED or not (may_read and self._dismiss(why, "")):
+            self._release()
+            self._socket.abort()
+
+    def _dismiss(self, why: str, error: str) -> bool:
+        """Close after an error for each unanswered request; return False if there can be none."""
+        if self.is_relayed or not self._socket.is_open:
+            return False
+        in_doubt, queue = self._conversation.give_up(), self._conversation.queue
+        if in_doubt is None or not (in_doubt or queue.has_request()):
+            return False
         self._release()
-        self._socket.abort()
+        unknown, refusal = errors_for(in_doubt, why, error)
+        self._socket.write(self._notices.failed_over() + unknown)
+        self._dismissal = Dismissal(self._socket, queue, refusal)
+        return True
 
     def _release(self) -> None:
         self._state = state_after(self._state, ClientEvent.CLOSE)
@@ -662,4 +697,5 @@ class ResumedClient(asyncio.Protocol):
         if self._leader is not None:
             self._leader.node.clients.discard(self)
         if self._socket.is_gone:
+            self._dismissal = None
             self._host.closed(self)

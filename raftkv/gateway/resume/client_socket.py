@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import socket
 from typing import Final
@@ -19,6 +20,7 @@ class ClientSocket:
 
     Attributes:
         is_gone: The socket has closed.
+        has_ended: The client sends no more.
         is_reading: The gateway reads the client's requests.
         is_writable: The client reads its replies fast enough to get more.
         stall: Watches the output while the socket is not writable.
@@ -27,7 +29,7 @@ class ClientSocket:
     transport: asyncio.Transport
 
     def __init__(self) -> None:
-        self.is_gone = False
+        self.is_gone = self.has_ended = False
         self.is_reading = self.is_writable = True
         self.stall: OutputStall | None = None
         self._has_read_ahead = self._is_tls = False
@@ -119,6 +121,12 @@ class ClientSocket:
         if left is not None and unsent is not None:
             left += unsent.last(self._dropped_bytes + self.unsent_bytes)
         self.is_gone, self._left, self._unsent = True, None, None
+
+    def end_output(self) -> None:
+        """Half-close after the output so far, which TLS cannot."""
+        if self.is_open and self.transport.can_write_eof():
+            with contextlib.suppress(OSError):
+                self.transport.write_eof()
 
     def close(self) -> None:
         """Close after the output so far."""

@@ -16,6 +16,11 @@ def may_block(request: Sequence[bytes]) -> bool:
     return request[0].upper() in BLOCKING
 
 
+def may_close(request: Sequence[bytes]) -> bool:
+    """Whether a node may close the connection after this request, which it executes alone."""
+    return request[0].upper() in (b"QUIT", b"SELECT", b"POST", b"HOST:")
+
+
 def logged_name(request: Sequence[bytes]) -> str:
     """Return the name of a request's command. An unknown name could be a secret, and is hidden."""
     from raftkv.kv.catalog.key_specs import name_of

@@ -13,6 +13,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.errors import ProtocolError
+from raftkv.gateway.resume.command_names import may_block, may_close
+from raftkv.gateway.resume.reply_counter import ReplyCounter
 from raftkv.gateway.resume.request_queue import RequestQueue
 from raftkv.gateway.resume.saved_state import SavedBatch, SavedConversation
 from raftkv.gateway.resume.session_pool import NO_SESSION, Session, SessionPool
@@ -39,15 +41,24 @@ class RequestBatch:
     Attributes:
         is_in_doubt: Its link was lost, so it may have been executed.
         is_passed_on: The client has got a part of its answer.
+        passed: Counts the replies in that part, if the answer may still break off.
     """
 
-    __slots__ = ("body", "count", "is_in_doubt", "is_passed_on", "session")
+    __slots__ = ("body", "count", "is_in_doubt", "is_passed_on", "passed", "session")
 
     def __init__(self, session: Session, count: int, body: bytes) -> None:
         self.session = session
         self.count = count
         self.body = body
         self.is_in_doubt = self.is_passed_on = False
+        self.passed: ReplyCounter | None = None
+
+    def pass_on(self, part: bytes) -> bytes:
+        """Record that the client gets this part of an incomplete answer, and return it."""
+        passed = self.passed = self.passed or ReplyCounter()
+        passed.add(part)
+        self.is_passed_on = True
+        return part
 
 
 class Conversation:
@@ -65,6 +76,8 @@ class Conversation:
     def __init__(self, pool: SessionPool) -> None:
         self.queue = RequestQueue()
         self.batch: RequestBatch | None = None
+        self._ended: RequestBatch | None = None  # by the node's close, with some replies or none
+        self._is_settled = False
         self.losses = 0
         self.has_logged_in = False
         self._pool = pool
@@ -120,7 +133,8 @@ class Conversation:
         if kind == frames.PUSHES:
             self._save_changes()
             if batch is not None:
-                batch.is_passed_on = False  # It blocks, so only messages were passed on.
+                # It blocks, so only messages were passed on.
+                batch.is_passed_on, batch.passed = False, None
             return self._take_replies(body) if self._replies else body
         if batch is None or count > batch.count:
             raise ProtocolError("the node answered requests that were not sent")
@@ -132,8 +146,7 @@ class Conversation:
         if kind == frames.REPLIES:
             is_large = batch.is_passed_on or self._reply_bytes + len(body) > ANSWER_BYTES_MAX
             if is_large and not batch.is_in_doubt:
-                batch.is_passed_on = True
-                return self._take_replies(body)
+                return batch.pass_on(self._take_replies(body))
             if body:
                 self._replies.append(body)
                 self._reply_bytes += len(body)
@@ -149,10 +162,11 @@ class Conversation:
         batch = self.batch
         if self._reply_bytes <= _JOINED_BYTES_MAX or batch is None or batch.is_in_doubt:
             return ()
-        is_large = self._reply_bytes + len(body) > ANSWER_BYTES_MAX
-        if kind == frames.ANSWER or (kind == frames.REPLIES and is_large):
+        if kind == frames.ANSWER:
             batch.is_passed_on = True
             return self._take_parts()
+        if kind == frames.REPLIES and self._reply_bytes + len(body) > ANSWER_BYTES_MAX:
+            return [batch.pass_on(part) for part in self._take_parts()]
         return ()
 
     def _take_parts(self) -> list[bytes]:
@@ -218,17 +232,45 @@ class Conversation:
         self.losses = 0
         self._terms.clear()
 
-    def last_replies(self, rest: bytes, *, has_ended: bool) -> bytes:
-        """Return what the client gets when the node closes it.
+    def last_replies(self, rest: bytes, *, has_ended: bool, has_no_input: bool = False) -> bytes:
+        """Return the replies that the client gets when the node closes it.
 
-        That is nothing for a batch in doubt: an error could deny a write that was executed.
+        There are none for a batch in doubt: an error could deny a write that was executed.
+        `has_no_input` says that the node was told of the end of the client's input.
         """
         batch = self.batch
-        if batch is not None and batch.is_in_doubt:
+        if batch is None:
+            return self._take_replies(rest)
+        if batch.is_in_doubt:
             return b""
         replies = self._take_replies(rest)
-        # Otherwise each QUIT would cost a session.
-        return self._complete(batch, 0, replies) if batch is not None and has_ended else replies
+        if has_ended:
+            # Otherwise each QUIT would cost a session.
+            self._complete(batch, 0, replies)
+            first = self.queue.requests[0]
+            if (replies and may_close(first)) or (has_no_input and may_block(first)):
+                # The node has done as it was asked, and nothing is in doubt.
+                self._is_settled = True
+                return replies
+            self._ended = batch
+        return batch.pass_on(replies)
+
+    def give_up(self) -> int | None:
+        """Drop the batch's requests from the queue, and return how many of them lack a reply.
+
+        Returns None if no error may follow: the client may have got only a part of a reply, or
+        the node has closed it in order.
+        """
+        if self._is_settled:
+            return None
+        batch = self.batch or self._ended
+        if batch is None:
+            return 0
+        self.queue.remove(batch.count, batch.count)
+        passed = batch.passed
+        if passed is None:
+            return batch.count
+        return max(batch.count - passed.count, 0) if passed.is_between_replies else None
 
     @property
     def is_protected(self) -> bool:

@@ -16,6 +16,8 @@ _PIECE_BYTES: Final = 32 * 1024
 _BATCH_BYTES: Final = 256 * 1024
 _WINDOW_MIN: Final = 16
 _ARGUMENT_OVERHEAD_BYTES: Final = 64
+# On a request's bytes and arguments, if no leader has named its own.
+_FALLBACK_LIMITS: Final = (64 * 1024 * 1024, 1024 * 1024)
 # Makes the node report a protocol error, in its place among the replies.
 _INVALID: Final = b"*x\r\n"
 
@@ -50,6 +52,10 @@ class RequestQueue:
     def error(self) -> str | None:
         """The protocol error that follows the requests, if any."""
         return None if self._parser is None else self._parser.error
+
+    @property
+    def has_partial_request(self) -> bool:
+        return self._parser is not None and self._parser.carried and not self._parser.error
 
     @property
     def unparsed_bytes(self) -> int:
@@ -123,6 +129,17 @@ class RequestQueue:
             self._window = min(self._window, max(self._window // 2, 2 * answered, _WINDOW_MIN))
         elif self._window < BATCH_REQUESTS_MAX:
             self._window = min(2 * self._window, BATCH_REQUESTS_MAX)
+
+    def has_request(self) -> bool:
+        """Like `fill`, for a client that is being closed, and may never have had a leader."""
+        self.set_limits(*_FALLBACK_LIMITS)
+        return self.fill()
+
+    def discard_some(self) -> int:
+        """Drop about a batch of requests, and return their number; 0 if none is complete."""
+        count = len(self.requests) if self.has_request() else 0
+        self.remove(count, count)
+        return count
 
     def take_relayed(self) -> bytes:
         """Remove and return the next bytes to relay; a partly parsed request is completed first."""

@@ -14,7 +14,8 @@ from typing import Final
 from raftkv.config.defaults import READ_AHEAD_BYTES_MAX
 from raftkv.errors import ProtocolError
 from raftkv.gateway.discovery import Discovery, WatchedNode
-from raftkv.gateway.resume.client import ResumedClient
+from raftkv.gateway.resume.client import STOPPING, ResumedClient
+from raftkv.gateway.resume.dismissal import dismiss_saved
 from raftkv.gateway.resume.leader_watch import UPGRADE_FIRST, Leader, LeaderWatch
 from raftkv.gateway.resume.link_check import LinkCheck
 from raftkv.gateway.resume.linker import Linker
@@ -31,7 +32,8 @@ _SWEEP_S: Final = 0.25
 _IDLE_LINKS_PER_SWEEP: Final = 32
 # Without a trunk, many more TLS handshakes at once can all time out, again and again.
 _LINKS_OPENING_MAX: Final = 256
-# How long a gateway that stops waits for answers in flight, and then for its sessions to close.
+# How long a gateway that stops waits for answers in flight, and then for its sessions to close
+# and for its last errors to be read.
 _DRAIN_S: Final = 1.0
 # The latter while clients wait for the next process. Sessions also expire.
 _HURRIED_S: Final = 0.2
@@ -127,7 +129,7 @@ class Resumer:
             try:
                 connecting.append(connect(connection, ResumedClient(self, saved)))
             except ProtocolError:
-                connection.close()
+                dismiss_saved(connection, saved)
             if (free := saved.session) is not None:
                 session = Session(free.id, free.renewed_s, free.first)
                 self.watch.pool.take_over(session, is_free=True)
@@ -161,11 +163,17 @@ class Resumer:
         if hands_over:
             _log.info("handing over %d of %d clients", len(kept), count)
         for client in tuple(self.clients):
-            client.abort()
+            if not client.is_dismissed:
+                client.abort(STOPPING)
         self.watch.finish()
-        if self.watch.leader is not None:
-            limit_s = _HURRIED_S if kept else _DRAIN_S
-            await asyncio.wait(tasks, timeout=limit_s, return_when=asyncio.FIRST_COMPLETED)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_HURRIED_S if kept else _DRAIN_S):
+                if self.watch.leader is not None:
+                    await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                while any(client.is_dismissed for client in self.clients):
+                    await asyncio.sleep(_POLL_MS / 1000)
+        for client in tuple(self.clients):
+            client.abort()
         self.link_check.stop()
         self.linker.trunks.close()
         for task in tasks:
@@ -182,7 +190,7 @@ class Resumer:
 
     def opened(self, client: ResumedClient) -> None:
         if not self._tasks:
-            client.abort()
+            client.abort(STOPPING)
         elif len(self.clients) >= self._clients_max:
             client.close("clients_max", "ERR max number of clients reached")
         else:

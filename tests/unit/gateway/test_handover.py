@@ -113,6 +113,19 @@ def test_a_client_that_reads_during_a_handover_gets_each_byte_once(make_loop):
     assert received + b"".join(saved.unsent) == output
 
 
+def test_clients_that_no_process_takes_get_their_output_and_then_their_errors():
+    conversation, (near, far) = conversation_of(), socket.socketpair()
+    conversation.queue.ahead.add(encode("INCR", "n") * 2)
+    conversation.queue.fill()
+    conversation.begin(Session(1, 0.0))
+    conversation.queue.ahead.add(b"PING\r\nPI")
+    with far, far.makefile("rb") as output:
+        far.sendall(b"NG\r\n")
+        Handover([], [(near, SavedClient("c", conversation.hand_over(), [b"1\r\n"], 0))]).close()
+        codes = [line.split()[0] for line in output]
+    assert codes == [b"1", *[b"-UNKNOWN"] * 2, *[b"-NOTAPPLIED"] * 2]
+
+
 def test_an_open_notice_is_ended_by_the_next_process():
     notices = Notices()
     notices.failing_over(0)

@@ -341,7 +341,9 @@ async def test_a_restart_closes_the_clients_that_are_out_of_place(runner, cluste
     gateway = Gateway(cluster.addresses, resume=change != "--no-resume", listen_tls=tls)
     with far:
         await gateway.start(lambda: handover)
-        assert await asyncio.get_running_loop().sock_recv(far, 1) == b""
+        receive = asyncio.get_running_loop().sock_recv
+        assert (await receive(far, 1000)).startswith(b"-UNKNOWN")
+        assert await receive(far, 1) == b""
         await until(lambda: not gateway.unready_reason)
         await gateway.close()
     assert not [one for one in cluster.nodes[1].session_requests if b"17" in one]
