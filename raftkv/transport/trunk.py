@@ -197,6 +197,11 @@ class Stream:
     def is_peer_gone(self) -> bool:
         return self._flow.is_peer_gone
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether no output can reach the peer any more. The protocol may be told much later."""
+        return self._flow.is_peer_gone or self._trunk.transport.is_closing()
+
     def get_write_buffer_size(self) -> int:
         return self._flow.unsent_bytes
 

@@ -351,12 +351,19 @@ class ResumedClient(asyncio.Protocol):
             if error or self._input_has_ended:
                 self.close(error=f"ERR {error}" if error else "")
             return
+        if link.is_cut_off:
+            # A batch would be in doubt, although it cannot leave the gateway.
+            return
         now_s = time.monotonic()
         if batch is None:
             session = self._pool.lend(now_s, self.advance)
             if session is None:
                 return
             if session is NO_SESSION:
+                if self._host.watch.leader is None:
+                    # It would be lost with a node that has probably failed.
+                    self._pool.waiting[self.advance] = None
+                    return
                 self._host.note_unprotected()
             batch = conversation.begin(session)
         self._awaits_node = True

@@ -68,6 +68,12 @@ class NodeLink(asyncio.Protocol):
     def is_lost(self) -> bool:
         return self._is_lost or self.transport.is_closing()
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether nothing can be sent any more. Its client will be told, after the unread input."""
+        stream: object = self.transport
+        return (isinstance(stream, Stream) and stream.is_cut_off) or self.transport.is_closing()
+
     def take_early_input(self) -> bytes:
         """Return the input that has followed the replies of `exchange`."""
         early, self._early = self._early, b""

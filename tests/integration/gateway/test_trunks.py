@@ -17,6 +17,8 @@ import pytest
 from raftkv.client.protocol import Login
 from raftkv.client.tls import Tls
 from raftkv.deploy.ca import write_certificates
+from raftkv.gateway.resume.session_pool import NO_SESSION, SessionPool
+from raftkv.transport.trunk import Trunk
 from tests.support.cluster.gateways import ClusterGateway, serving
 from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.production import ProductionCluster
@@ -360,3 +362,29 @@ def test_a_trunk_to_a_node_that_does_not_lead_is_replaced(threaded, connect):
     trunk.open = open_at_follower
     assert connect(threaded).call("PING") == b"PONG"
     assert newest_trunk(threaded) is not trunk
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize("count", [400, pytest.param(8000, marks=pytest.mark.long)])
+def test_requests_that_arrive_just_after_the_trunk_has_closed_wait(
+    cluster, node, stack, connect, monkeypatch, count
+):
+    """Without a session, a request that had been put into a dead stream could not be resent."""
+    tls = Tls(str(cluster.app.cacert))
+    gateway, statistics = stack.enter_context(serving(cluster.addresses, login=LOGIN, tls=tls))
+    wires = [connect(gateway) for _ in range(count)]
+    monkeypatch.setattr(SessionPool, "lend", lambda *_: NO_SESSION)
+    lose = Trunk.connection_lost
+
+    def lose_and_send(trunk, error):
+        lose(trunk, error)
+        monkeypatch.setattr(Trunk, "connection_lost", lose)
+        for wire in wires:
+            wire.send(encode("INCR", "n"))
+
+    monkeypatch.setattr(Trunk, "connection_lost", lose_and_send)
+    node.kill()
+    wait_until(lambda: statistics().waiting + statistics().closed_total["unprotected"] == count)
+    assert statistics().closed_total["unprotected"] == 0
+    node.start()
+    assert sorted(wire.read() for wire in wires) == list(range(1, count + 1))
