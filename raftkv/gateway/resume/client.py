@@ -24,8 +24,9 @@ from raftkv.gateway.resume.client_state import (
     ClientState,
     state_after,
 )
-from raftkv.gateway.resume.command_names import logged_name, may_block
+from raftkv.gateway.resume.command_names import is_blocking_pop, logged_name, may_block
 from raftkv.gateway.resume.conversation import Conversation
+from raftkv.gateway.resume.departure import has_departed
 from raftkv.gateway.resume.dismissal import Dismissal, errors_for
 from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
 from raftkv.gateway.resume.linker import Linker, addresses_of
@@ -51,6 +52,8 @@ _OVERDUE_S: Final = 2.0
 # A search that waits for its index is sent again after this share of its wait, up to a limit.
 _PAUSE_SHARE: Final = 0.1
 _PAUSE_S_MAX: Final = 0.5
+# An input that ends after so long a wait probably belongs to a client that has timed out.
+_PROMPT_S: Final = 0.25
 STOPPING: Final = "it is stopping or restarting"
 # How a TLS handshake begins, and no request.
 _TLS_HELLO: Final = b"\x16\x03"
@@ -121,6 +124,7 @@ class ResumedClient(asyncio.Protocol):
         self._restores = 0  # attempts since the last that succeeded
         self._lost_s = 0.0
         self._awaits_node = self._input_has_ended = False
+        self._has_ended_late = self._has_ended_in_outage = False
         self._inherited_cluster_id: str | None = None
         self._is_unblocking = False  # see `leave`
         self._inherited_output: list[bytes] | None = None
@@ -209,15 +213,46 @@ class ResumedClient(asyncio.Protocol):
         return self._socket.transport.can_write_eof()
 
     def _end_input(self) -> None:
-        """Answer what has arrived. As on a node, requests that wait for a leader are dropped."""
-        self._input_has_ended = True
+        """Answer what has arrived."""
+        if not self._input_has_ended:
+            self._input_has_ended, self._has_ended_late = True, self._has_waited()
         batch = self._conversation.batch
         if not self.is_relayed:
             if self._host.watch.leader is None or (batch is not None and batch.is_in_doubt):
-                self.close()
-            elif self._link is not None:
+                self._close_unless_waiting()
+            if self._link is not None:
                 self._link.send(encode_frame(frames.END_OF_INPUT))
         self.advance()
+
+    def _has_waited(self) -> bool:
+        """Whether its requests may have waited for a while, also in the previous process."""
+        now_s = time.monotonic()
+        since_s = min(self.stalled_since_s or now_s, self._conversation.sent_s or now_s)
+        is_inherited = self._leader is None and self._inherited_cluster_id is not None
+        return is_inherited or now_s - since_s >= _PROMPT_S
+
+    @property
+    def _waits_for_replies(self) -> bool:
+        """Whether a client whose input has ended is to be served after an outage.
+
+        One that has timed out may send its requests again, so these must not run as well. And an
+        element must not be popped for a worker that may be gone.
+        """
+        queue = self._conversation.queue
+        if self._state is not SERVING or self._socket.is_gone:
+            return False
+        if is_blocking_pop(queue.requests[0]) if queue.requests else not queue.unparsed:
+            return False
+        is_gone = has_departed(self._socket.transport.get_extra_info("socket"))
+        return not (self._has_ended_late if is_gone is None else is_gone)
+
+    def _close_unless_waiting(self) -> None:
+        self._has_ended_in_outage = True
+        if self._leader is not None and self._leader.limits is not None:
+            self._conversation.queue.set_limits(*self._leader.limits)
+            self._conversation.queue.fill()
+        if not self._waits_for_replies:
+            self.close()
 
     def pause_writing(self) -> None:
         self._socket.set_writable(is_writable=False)
@@ -485,6 +520,10 @@ class ResumedClient(asyncio.Protocol):
             self.close("refused", link)
             return
         self._link, self._leader = link, leader
+        if self._has_ended_in_outage or self._has_ended_late:
+            self._close_unless_waiting()
+            if self._state is CLOSED:
+                return
         if leader.limits is None:
             self._relay("old_leader")
         else:
@@ -534,7 +573,7 @@ class ResumedClient(asyncio.Protocol):
     @property
     def needs_this_link(self) -> bool:
         is_resumable = self._conversation.is_protected and not (
-            self.is_relayed or self._input_has_ended
+            self.is_relayed or (self._input_has_ended and not self._waits_for_replies)
         )
         return not (is_resumable or self._socket.is_gone)
 
@@ -542,10 +581,12 @@ class ResumedClient(asyncio.Protocol):
         assert self._leader is not None
         self._drop_link()
         self._lost_s = time.monotonic()
-        if self._input_has_ended:
-            self.close()
-        elif self.is_relayed:
-            self.close("relay_lost")
+        if self._input_has_ended and not self.is_relayed:
+            self._close_unless_waiting()
+        if self._state is CLOSED:
+            return
+        if self.is_relayed:
+            self.close("" if self._input_has_ended else "relay_lost")
         elif reason := self._conversation.link_lost(self._leader.term):
             self.close(reason)
         else:

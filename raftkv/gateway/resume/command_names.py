@@ -16,6 +16,10 @@ def may_block(request: Sequence[bytes]) -> bool:
     return request[0].upper() in BLOCKING
 
 
+def is_blocking_pop(request: Sequence[bytes]) -> bool:
+    return may_block(request) and not request[0].upper().startswith(b"XREAD")
+
+
 def may_close(request: Sequence[bytes]) -> bool:
     """Whether a node may close the connection after this request, which it executes alone."""
     return request[0].upper() in (b"QUIT", b"SELECT", b"POST", b"HOST:")

@@ -326,15 +326,12 @@ def test_a_malformed_frame_from_the_node_is_logged_and_its_clients_resume(
 
 
 @on_linux
-def test_a_half_closed_client_waits_on_a_silent_trunk_for_its_reply(node, threaded, connect):
-    half_closed, resumable = connect(threaded), connect(threaded)
-    transport, detach_filter = newest_trunk(threaded).transport, 27
-    drop_input(transport)
+def test_a_half_closed_client_leaves_a_silent_trunk_for_its_reply(node, threaded, connect):
+    half_closed = connect(threaded)
+    drop_input(newest_trunk(threaded).transport)
     half_closed.send(encode("INCR", "half"))
     half_closed.socket.shutdown(socket.SHUT_WR)
-    assert resumable.call("INCR", "n") == 1
-    transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, detach_filter, 0)
-    assert half_closed.read() == 1
+    assert half_closed.read_to_end() == b":1\r\n"
 
 
 def test_a_relay_with_tls_delivers_the_requests_that_its_client_sent_before_it_closed(

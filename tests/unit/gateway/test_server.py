@@ -358,12 +358,11 @@ async def test_a_request_is_dropped_if_its_client_closes_during_a_restart(runner
     gateway = Gateway(cluster.addresses, resume=True)
     with far:
         far.sendall(encode("INCR", "n"))
-        far.shutdown(socket.SHUT_WR)
-        await gateway.start(lambda: Handover([], [(near, SavedClient("c" * 32, idle, [], 0))]))
-        await until(lambda: not gateway.unready_reason)
-        statistics = gateway.statistics()
-        await gateway.close()
-        assert (statistics.resumable, statistics.resumed_total, far.recv(1)) == (0, 0, b"")
+    await gateway.start(lambda: Handover([], [(near, SavedClient("c" * 32, idle, [], 0))]))
+    await until(lambda: not gateway.unready_reason)
+    statistics = gateway.statistics()
+    await gateway.close()
+    assert (statistics.resumable, statistics.resumed_total) == (0, 0)
 
 
 @pytest.mark.parametrize("reply", [b"", b"*2\r\n$1\r\nq\r\n$1\r\na\r\n"], ids=["none", "job"])
