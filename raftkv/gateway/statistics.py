@@ -19,7 +19,7 @@ CLOSE_REASONS: Final = {
     "by_node": "the node ended it, as after `QUIT`, `CLIENT KILL` or a revoked password",
     "relay_lost": "it had become a relay, and its node closed it or was lost",
     "unprotected": (
-        "its node was lost during a request without a session or a very large answer, or while "
+        "its node was lost during a request that cannot be resent or a very large answer, or while "
         "it received the invalidations of a client that cannot be resumed"
     ),
     "resends": "a request was resent too often",

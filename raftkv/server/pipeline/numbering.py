@@ -56,6 +56,7 @@ class Numbering:
         admitted: Number of its requests that have reached the pipeline.
         owed: In a replay, the positions whose kept results have not been requested yet.
         last_ids: The stream ids that `$` stands for, by key.
+        is_exposed: The gateway has been told not to resend the next request, or the current one.
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class Numbering:
         self.source = source
         self._propose = propose
         self.last_ids: dict[bytes, bytes] | None = None
+        self.is_exposed = False
         self._requests: list[Request] = []  # by position
         # By id(request), and only if needed. The requests are kept, so no id is reused.
         self._positions: dict[int, tuple[int, Request]] = {}
@@ -154,7 +156,8 @@ class Numbering:
 
     def may_report(self, failure: Failure) -> bool:
         """Whether the client may learn of a failure."""
-        return self.owed is None and failure.definite and failure.reason in _REFUSALS
+        is_refusal = self.owed is None and failure.definite and failure.reason in _REFUSALS
+        return is_refusal or (self.is_exposed and self.lacks_session)
 
     def last_id(self, look_up: Callable[[bytes], bytes], key: bytes) -> bytes:
         """Return a stream's last id as of the time when the request first blocked."""

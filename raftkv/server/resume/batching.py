@@ -1,7 +1,7 @@
 """Decides which requests of a gateway's batch can be executed, and replayed, together.
 
 A local command that is not listed here ends the resumption of its connection. Watchers and
-monitors must notice a gap, and a command that acts on others must not be repeated.
+monitors must notice a gap, and a change of the leader or the members may end the link.
 """
 
 from __future__ import annotations
@@ -40,6 +40,14 @@ _ALONE: Final = """
 _REPEATABLE: Final = """
     config|set config|resetstat slowlog|reset latency|reset acl|log memory|purge save bgsave
 """
+# They act on others and cannot be numbered, so the gateway must not resend them.
+_UNREPEATABLE: Final = frozenset(
+    """
+    client|kill client|unblock client|pause client|unpause script|kill function|kill
+    acl|setuser acl|deluser acl|save acl|load
+    raft|kill raft|on raft|top raft|snapshot raft|config raft|cache
+    """.split()  # noqa: SIM905
+)
 # These are safe only on a link that saves `push_state`.
 _WITH_PUSHES: Final = frozenset(("client|id", "client|caching"))
 # Their messages are never logged.
@@ -78,6 +86,11 @@ def handling_of(spec: CommandSpec, request: Request) -> Handling:
     if spec.kind in (Kind.BLOCKING, Kind.WATCH):
         return Handling.ALONE
     return Handling.JOINS if spec.kind == Kind.READ and "|" not in spec.name else Handling.UNLOGGED
+
+
+def is_unrepeatable(table: CommandTable, request: Request) -> bool:
+    """Whether a request that `cut_batch` has not taken leaves its connection resumable."""
+    return table.resolve(request).name in _UNREPEATABLE
 
 
 def _handling_with_pushes(

@@ -7,6 +7,7 @@ Invariants:
 * A resent batch is fenced, and then replayed up to its last executed request. It is answered only
   if every executed request got its kept result.
 * A batch ends before a search whose index is not ready, which then waits at the gateway.
+* A request that must not be repeated runs only after an answer has told the gateway so.
 * Only the leader answers. A connection that just closes is resumed; CLOSE ends the client's too.
 * Push messages are part of the answer while a batch runs, and have their own frames otherwise.
 
@@ -44,7 +45,7 @@ from raftkv.server.clients.select_db import SelectedDatabase
 from raftkv.server.clients.session import ConnectionSession
 from raftkv.server.command_table import Kind
 from raftkv.server.pipeline.numbering import Numbering
-from raftkv.server.resume.batching import cut_batch
+from raftkv.server.resume.batching import cut_batch, is_unrepeatable
 from raftkv.server.resume.connection_state import ConnectionState, SavedLogin
 from raftkv.server.resume.push_state import Obstacle, PushState
 
@@ -221,9 +222,17 @@ class GatewayLink:
             # A late copy. Its fence stops only the receipt of a setting.
             self.hand_back()
             return []
+        acts_on_others = not taken and self._may_expose(requests[0])
+        self._changes_state = self._changes_state or acts_on_others or numbering.is_exposed
+        if acts_on_others and numbering.is_exposed:
+            taken, session_id, self.is_resuming = 1, 0, False
         numbering.begin(session_id, first, waited_ms, last_write)
         self._taken = taken
-        if not taken:
+        if acts_on_others and not taken:
+            # The gateway sends the request again, and so shows that it has got this answer.
+            numbering.is_exposed = True
+            self._answer(numbering)
+        elif not taken:
             self._connection.write([encode_frame(frames.RELAY)])
             self.detach()
         elif changes_state and self._choose_notices(requests[0]):
@@ -237,6 +246,12 @@ class GatewayLink:
             )
             self.returned_bytes = max(frames.BATCH_HEAD_BYTES + len(encoded) - size, 0)
         return requests
+
+    def _may_expose(self, request: Request) -> bool:
+        """Whether a request needs no relay. In a transaction, its EXEC could be repeated."""
+        is_in_multi = self._connection.transaction.queue is not None
+        has_options = self._pushes is not None
+        return has_options and not is_in_multi and is_unrepeatable(self._table, request)
 
     def _choose_notices(self, request: Request) -> bool:
         """Execute CLIENT MAINT_NOTIFICATIONS ON | OFF [option ...]; False for any other request.
@@ -449,9 +464,15 @@ class GatewayLink:
         if pushes is not None and (
             self._replies or self._has_sent_part or is_last or pushes.has_news
         ):
-            parts = pushes.option_changes() if pushes.has_new_role else []
+            parts = self._option_changes(pushes) if pushes.has_new_role else []
             parts += self._take_messages(pushes)
             self._connection.write(parts + self._frame_of_replies(frames.PUSHES))
+
+    def _option_changes(self, pushes: PushState) -> list[bytes]:
+        parts, numbering = pushes.option_changes(), self._pipeline.numbering
+        if numbering is not None and numbering.is_exposed:
+            parts.append(pushes.suspend())
+        return parts
 
     def _take_messages(self, pushes: PushState) -> list[bytes]:
         """Collect the messages that the pipeline still holds; return the state after them."""
@@ -470,7 +491,8 @@ class GatewayLink:
             or session.is_redirect_target
             or self._pipeline.ending
         ):
-            parts += pushes.option_changes() + self._take_messages(pushes)
+            numbering.is_exposed = numbering.is_exposed and not self._taken
+            parts += self._option_changes(pushes) + self._take_messages(pushes)
             if numbering.owed is not None and (message := pushes.invalidation_after_replay()):
                 self._append([message])
         answer = self._frame_of_replies(frames.ANSWER, self._taken)

@@ -127,6 +127,11 @@ class PushState:
         body = msgspec.msgpack.encode(fields if options.is_redirect_target else fields[:-1])
         return [encode_frame(frames.OPTIONS, flags, body)]
 
+    def suspend(self) -> bytes:
+        """Return a frame that forbids resuming until the next `option_changes`; call that first."""
+        self._flags |= frames.NOT_RESUMABLE
+        return encode_frame(frames.OPTIONS, self._flags)
+
     def _flags_for(self, tracking: Modes | None) -> int:
         connection, session = self._connection, self._connection.session
         flags = frames.NOT_RESUMABLE * session.is_pinned_target

@@ -126,6 +126,15 @@ def test_a_request_without_a_session_is_unknown_when_its_node_dies(node, monkeyp
         assert last_replies(wire) == ["UNKNOWN", "UNKNOWN", "NOTAPPLIED"]
 
 
+def test_only_the_request_that_acts_on_others_is_unprotected(node):
+    with connected(node) as (wire, _):
+        replies = wire.pipeline([("ACL", "SETUSER", "other", ">pw"), ("CLIENT", "KILL", "ID", 7)])
+        assert replies == [b"OK", 0]
+        node.kill()
+        node.start()
+        assert wire.call("INCR", "n") == 1
+
+
 def test_a_client_that_the_node_kills_is_told_what_is_in_doubt(node):
     with connected(node) as (wire, _):
         client_id = wire.call("CLIENT", "ID")

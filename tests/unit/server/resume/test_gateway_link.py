@@ -217,6 +217,50 @@ class TestAdministration:
         cluster.kill_leader()
         assert client.ask(f"CONFIG GET {EVENTS}") == [1, [EVENTS.encode(), b"xE"]]
 
+    @pytest.mark.parametrize(
+        ("request_", "reply"),
+        [
+            ("CLIENT KILL ID 999999", 0),
+            ("CLIENT UNBLOCK 999999", 0),
+            ("CLIENT PAUSE 1 WRITE", OK),
+            ("ACL SETUSER other on >secret", OK),
+            ("ACL DELUSER nobody", 0),
+            (f"RAFT CONFIG RESET {EVENTS}", OK),
+        ],
+    )
+    def test_a_connection_is_resumable_again_after_it_has_acted_on_others(
+        self, cluster, client, request_, reply
+    ):
+        client_id = client.ask("SELECT 2", "CLIENT ID")[1]
+        assert client.ask("INCR n", request_, request_, "INCR n") == [1, reply, reply, 2]
+        client.lose_answer("INCR n")
+        cluster.kill_leader()
+        assert client.ask("CLIENT ID") == [3, client_id]
+
+    def test_a_request_that_acts_on_others_runs_only_once_the_gateway_would_not_resend_it(
+        self, cluster, client, direct
+    ):
+        client.lose_answer("ACL SETUSER other on")
+        while client.conversation.is_protected:
+            assert b"other" not in direct("ACL USERS")[0]
+            client.start()
+            cluster.sim.run_until(client.receive)
+        client.start()
+        cluster.sim.run(100)
+        assert b"other" in direct("ACL USERS")[0]
+        assert client.conversation.link_lost(0) == "unprotected"
+
+    def test_the_failure_of_a_request_that_acts_on_others_is_passed_on(self, cluster, client):
+        follower = cluster.server("follower").node
+        follower.crash(power_cut=False)
+        cluster.sim.run(1000)
+        error, count = client.ask(f"RAFT ON {follower.name} CLIENT KILL ID 7", "INCR n")
+        assert (error.split()[:2], count) == (["NOTAPPLIED", follower.name], 1)
+
+    def test_a_transaction_that_acts_on_others_is_relayed(self, client):
+        assert client.ask("MULTI", "CLIENT KILL ID 999999") == [OK]
+        assert client.ended == frames.RELAY
+
     def test_a_resent_setting_does_not_undo_a_later_one(self, cluster, client, direct):
         client.lose_answer(f"CONFIG SET {EVENTS} Ex timeout 77")
         direct(f"CONFIG SET {EVENTS} Kg")
