@@ -563,6 +563,10 @@ class ClientControl:
         services = self._services
         return [ClientHandle(connection, services) for connection in services.clients.all()]
 
+    @property
+    def keepalive_seconds(self) -> int:
+        return self._services.clients.keepalive_seconds
+
     def ids(self) -> list[int]:
         return list(self._services.clients.by_number)
 

@@ -9,7 +9,6 @@ Like a node, it reads ahead for a client that reads no reply until it has sent i
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 import time
 from typing import Final, Protocol, cast
@@ -40,7 +39,6 @@ from raftkv.gateway.statistics import CLOSE_REASONS, Counters
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp.encoder import encode_error
 from raftkv.resp.gateway_frames import encode_frame
-from raftkv.transport.keepalive import keep_alive
 from raftkv.transport.output_stall import DEADLOCKED_MS
 
 # Reading pauses beyond this much unparsed input; no batch starts beyond this much unread output.
@@ -174,8 +172,7 @@ class ResumedClient(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket.attach(cast(asyncio.Transport, transport), _BUFFER_BYTES)
-        with contextlib.suppress(OSError):
-            keep_alive(transport.get_extra_info("socket"))
+        self._socket.keep_alive(self._host.watch.keepalive_seconds)
         self.issuer = (transport.get_extra_info("peercert") or {}).get("issuer")
         self._verified_by = transport.get_extra_info("sslcontext")
         self._addresses = addresses_of(transport)
@@ -266,8 +263,9 @@ class ResumedClient(asyncio.Protocol):
         self.advance()
 
     def check_output(self, elapsed_ms: int) -> None:
-        """Read ahead if the client reads nothing; close it if that cannot end its wait."""
+        """Look after the socket. Read ahead if the client reads nothing, or else close it."""
         self._socket.forget_sent_output()
+        self._socket.keep_alive(self._host.watch.keepalive_seconds)
         stall = self._socket.stall
         if stall is None or self._state is CLOSED:
             return

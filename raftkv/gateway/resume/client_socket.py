@@ -9,6 +9,7 @@ import socket
 from typing import Final
 
 from raftkv.gateway.resume.unsent_output import UnsentOutput
+from raftkv.transport.keepalive import keep_alive
 from raftkv.transport.output_stall import OutputStall, close_or_reset
 
 # A client that has taken no output for this long does not hold up a restart.
@@ -37,12 +38,20 @@ class ClientSocket:
         self._unsent: UnsentOutput | None = None
         self._left: list[bytes] | None = None  # see `detach`
         self._dropped_bytes = 0
+        self._keepalive_seconds = -1
 
     def attach(self, transport: asyncio.Transport, buffer_bytes: int) -> None:
         """Use this transport, which stays writable until it holds `buffer_bytes` of output."""
         self.transport = transport
         self._is_tls = transport.get_extra_info("sslcontext") is not None
         transport.set_write_buffer_limits(high=buffer_bytes)
+
+    def keep_alive(self, idle_seconds: int) -> None:
+        """Have the client's machine probed after this much silence; never if it is 0."""
+        if idle_seconds != self._keepalive_seconds and self.is_open:
+            self._keepalive_seconds = idle_seconds
+            with contextlib.suppress(OSError):
+                keep_alive(self.transport.get_extra_info("socket"), idle_seconds)
 
     @property
     def is_open(self) -> bool:

@@ -23,6 +23,7 @@ from raftkv.gateway.resume.restore_report import RestoreReport
 from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.gateway.routing import ProbeAnswer
 from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX, COUNTS_PROTOCOL, FIRST_PROTOCOL
+from raftkv.transport.keepalive import KEEPALIVE_SECONDS
 
 UPGRADE_FIRST: Final = "the cluster's version is below 5: upgrade every node to 0.4.0 or later"
 MAY_NOT_RESUME: Final = "its user must be allowed +raft|gateway, or it must run with --no-resume"
@@ -128,12 +129,14 @@ class LeaderWatch:
     Attributes:
         leader: None while none is confirmed.
         problem: Why the last connection to a leader failed.
+        keepalive_seconds: The latest leader's `tcp-keepalive`. Release 0.7.0 does not name it.
     """
 
     def __init__(self, discovery: Discovery, on_leader: Callable[[Leader], None]) -> None:
         """Prepare to watch; `on_leader` is called when another leader is confirmed."""
         self.leader: Leader | None = None
         self.problem = ""
+        self.keepalive_seconds = KEEPALIVE_SECONDS
         self._wake = asyncio.Event()
         self.pool = SessionPool(self._wake.set)
         self.restore_report = RestoreReport(self._wake.set)
@@ -192,7 +195,9 @@ class LeaderWatch:
             while report.status is None or report.status.is_leader:
                 self._wake.clear()
                 asked_s = time.monotonic()
-                leader = _leader_in(await _ask(probe, b"INFO", *own_id), node, report)
+                reply = await _ask(probe, b"INFO", *own_id)
+                leader = _leader_in(reply, node, report)
+                self.keepalive_seconds = _keepalive_in(reply)
                 if leader.protocol > FIRST_PROTOCOL and not own_id:
                     # Only now is it known that the node takes one.
                     own_id = (self._id,)
@@ -271,6 +276,10 @@ def _results(reply: Any) -> list[object]:
     if isinstance(reply, Exception):
         raise ConnectionError(str(reply))
     return reply or []
+
+
+def _keepalive_in(reply: Any) -> int:
+    return int(reply[6]) if isinstance(reply, list) and len(reply) > 6 else KEEPALIVE_SECONDS
 
 
 def _leader_in(reply: Any, node: WatchedNode, report: ProbeAnswer) -> Leader:

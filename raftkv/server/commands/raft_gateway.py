@@ -81,6 +81,7 @@ def _describe(context: CommandContext) -> list[object]:
         config.limits.request_arguments_max,
         node.gateway_sessions.trusted_cas() if needs_certificates else None,
         PROTOCOL,
+        node.clients.keepalive_seconds,
     ]
 
 
