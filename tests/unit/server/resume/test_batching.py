@@ -57,6 +57,7 @@ def test_every_setting_of_a_connection_is_accounted_for():
     restored += " is_subscribed is_tracking wants_notices is_redirect_target"
     derived = "_config acl_checker selected unconfirmed gateway is_standalone is_tls is_on_observer"
     derived += " gateway_id gateway_protocol gateway_deadline_ms is_absent is_setting_up"
+    derived += " is_outside"
     never_set = "is_page is_forwarded is_remote is_pinned_target password_record"
     assert set(ConnectionSession.__slots__) == {
         *COPIED,
