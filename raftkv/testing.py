@@ -18,6 +18,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from pathlib import Path
+from random import SystemRandom
 from typing import Any, Self, TypeVar
 from urllib.parse import quote
 
@@ -253,6 +254,7 @@ class LocalCluster:
         for node in lab.nodes:
             node.kill()
             node.wipe()
+        self._write_empty_restore()
         self._call(lab.links.restore)
         self._start_empty_nodes()
         if (gateway := self._resuming) is not None:
@@ -287,6 +289,26 @@ class LocalCluster:
         self._pristine = self._wait_for("the nodes did not serve requests", self._try_to_inspect)
         if gateway is not None:
             self._gateway_address = self._await_gateway(gateway, gateway.bound_address)
+
+    def _write_empty_restore(self) -> None:
+        """Give the wiped nodes a cluster that gateways and clients follow, unlike a fresh one."""
+        # Imported lazily: most tests never get here, and the store is slow to load.
+        from raftkv.backup.offline import new_cluster
+        from raftkv.kv.store import KvStore
+        from raftkv.storage.disk import RealDisk
+        from raftkv.storage.encryption_keys import load_data_keys
+
+        lab, store = self._lab, KvStore()
+        config = load_config(lab.nodes[0].config, overrides=self._settings).config
+        # Not `time.time`, which a test may have frozen.
+        now_ms = int(time.clock_gettime(time.CLOCK_REALTIME) * 1000)
+        token = new_cluster.new_token(store, config.members, wall_ms=now_ms, random=SystemRandom())
+        empty = new_cluster.with_disk_ids(new_cluster.begin_cluster(store, config.members, token))
+        key_file = config.security.data_key_file
+        for node in lab.nodes:
+            disk = RealDisk(str(node.data_dir))
+            disk.keys = load_data_keys(key_file and str(lab.directory / key_file))
+            new_cluster.write_node(disk, empty, node.id, limits=config.limits)
 
     def _start_empty_nodes(self) -> None:
         self.restart()

@@ -1,26 +1,34 @@
-"""Checks that a new connection leads to the pinned cluster, before anything else is sent. No I/O.
+"""Checks that a new connection leads to the right cluster, before anything else is sent. No I/O.
 
 A node names its cluster without a login, so no password goes to another one. Nodes up to 0.3.0
 give only a digest of the id, and only after a login.
 
-Invariant: a node that does not prove the pinned id is refused, whatever the reason.
+Invariant: a node that does not prove the pinned id is refused, whatever the reason. Without a pin,
+`served_cluster` decides.
 """
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Generator
-from typing import Final
+from typing import Any, Final
 
 from raftkv.client.protocol import Login, encode_request
+from raftkv.client.replies import to_mapping
+from raftkv.client.served_cluster import ServedCluster
+from raftkv.errors import ProtocolError
 from raftkv.types.cluster_ids import redis_id
 
 ASK_CLUSTER_ID: Final = (b"HELLO", b"CLUSTERID")
+ASK_STATUS: Final = (b"RAFT", b"STATUS")
+_REMEDY: Final = "restore the lost data, or create a new client to use the other cluster"
+_Steps = Generator[tuple[bytes, ...], object, None]
 _DIGEST = re.compile(rb"(?:^|master_replid:)([0-9a-f]{40})")
 
 
 class WrongClusterError(ConnectionError):
-    """A node has not proved that it belongs to the pinned cluster.
+    """A node has not proved that it belongs to the right cluster.
 
     Attributes:
         found: What it said instead, as returned by `cluster_in`.
@@ -34,14 +42,39 @@ class WrongClusterError(ConnectionError):
 class ClusterCheck:
     """The check of one connection: while there is a `request`, send it and `receive` the reply.
 
-    With `needs_reply`, it asks even without a pin, to show that the node runs.
+    Args:
+        pin: The only cluster to accept.
+        login: For questions that need one.
+        served: Without a pin, the cluster so far; a successor that passes the check replaces it.
+        needs_reply: Ask even if any cluster will do, to show that the node runs.
+
+    Attributes:
+        found: The node's cluster, as returned by `cluster_in`.
     """
 
-    def __init__(self, pin: str | None, login: Login | None, *, needs_reply: bool = False) -> None:
+    def __init__(
+        self, pin: str | None, login: Login | None, *, served: ServedCluster | None = None,
+        needs_reply: bool = False,
+    ) -> None:  # fmt: skip
         self.request = b""
-        if pin is not None or needs_reply:
-            self._steps = _steps(pin, login)
+        self.found: str | None = None
+        self._served = served if pin is None else None
+        if pin is not None or served is not None or needs_reply:
+            self._steps = self._check(pin, login)
             self.receive(None)
+
+    @property
+    def is_first_contact(self) -> bool:
+        """Whether to send `ASK_STATUS` after the login, and give the reply to `remember`."""
+        return bool(self.found) and self._served is not None and not self._served.cluster_id
+
+    def remember(self, reply: object) -> None:
+        """Make the node's cluster the served one, even if the user may not ask for the status."""
+        assert self._served is not None
+        status = _fields(reply)
+        # A witness does not know the revision.
+        if status.get("raft_member_role") != "witness":
+            self._served.use(self.found or "", status.get("raft_revision", 0))
 
     def receive(self, reply: object) -> None:
         """Take the reply to `request`.
@@ -55,14 +88,49 @@ class ClusterCheck:
         except StopIteration:
             self.request = b""
 
+    def _check(self, pin: str | None, login: Login | None) -> _Steps:
+        reply = yield ASK_CLUSTER_ID
+        found = self.found = cluster_in(reply)
+        if found is None and "max number of clients" in str(reply):
+            raise ConnectionError(str(reply))
+        if pin is not None:
+            yield from _check_pin(found, pin, login)
+        elif self._served and found is not None and self._served.obstacle(found, None):
+            yield from _check_successor(found, self._served, login)
 
-def _steps(pin: str | None, login: Login | None) -> Generator[tuple[bytes, ...], object, None]:
-    reply = yield ASK_CLUSTER_ID
-    found = cluster_in(reply)
-    if found is None and "max number of clients" in str(reply):
-        raise ConnectionError(str(reply))
-    if pin is None:
-        return
+
+def _check_successor(found: str, served: ServedCluster, login: Login | None) -> _Steps:
+    """Follow a cluster other than the served one if it may replace that, and has a leader."""
+    if not found:
+        raise WrongClusterError(served.obstacle(found, None), found)
+    reply = None if login is None else (yield (b"AUTH", *login))
+    revision = None
+    if not isinstance(reply, Exception):
+        reply = yield ASK_STATUS
+        status = _fields(reply)
+        if status and not status.get("raft_leader_id"):
+            raise WrongClusterError(f"it belongs to another cluster, {found}, without a leader")
+        revision = status.get("raft_revision")
+    # A restricted user may still read, or open a session, whose ids begin where the revisions do.
+    if str(reply).startswith("NOPERM"):
+        reply = yield (b"KV", b"HISTORY")
+        revision = _fields(reply).get("newest")
+    if str(reply).startswith("NOPERM"):
+        reply = yield (b"KV", b"SESSION", b"OPEN", b"TTL", b"1000")
+        revision = reply if isinstance(reply, int) else None
+    if obstacle := served.obstacle(found, revision):
+        said = f" ({reply!s:.200})" if revision is None else ""
+        raise WrongClusterError(f"{obstacle}{said}; {_REMEDY}", found)
+    served.use(found, revision or 0)
+
+
+def _fields(reply: object) -> dict[str, Any]:
+    with contextlib.suppress(ProtocolError):
+        return to_mapping(reply)
+    return {}
+
+
+def _check_pin(found: str | None, pin: str, login: Login | None) -> _Steps:
     if found is None and login is not None:
         reply = yield (b"AUTH", *login)
         if isinstance(reply, Exception):

@@ -10,6 +10,7 @@ from collections.abc import Container, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.client.protocol import Login, split_address
+from raftkv.client.served_cluster import ServedCluster
 
 # Maximum number of remembered addresses, which accumulate as members change.
 ADDRESSES_MAX: Final = 64
@@ -46,10 +47,11 @@ class Route:
             their deadline.
         database: Database that each new connection selects.
         login: Credentials for each new connection, or None.
-        cluster_id: The cluster that each new connection must lead to, or None for any.
+        cluster_id: The cluster that each new connection must lead to, or None.
 
     Attributes:
         addresses: Configured and discovered nodes, in the order they are tried.
+        served: The cluster that is in use without a `cluster_id`; None if any will do.
         leader: Address of the presumed leader, or None.
         pinned: Only one address is used, and redirects are not followed.
         members: Cluster members with data, as last reported by a node.
@@ -70,6 +72,7 @@ class Route:
         cluster_id: str | None = None,
     ) -> None:
         self.cluster_id = cluster_id
+        self.served = ServedCluster() if cluster_id is None else None
         self.database = database
         self.login = self._first_login = login
         self.addresses: tuple[str, ...] = tuple(addresses)
@@ -90,12 +93,15 @@ class Route:
         self._parent: Route | None = None
 
     def pin(self, address: str) -> Route:
-        """Return a route pinned to one node; members that it discovers are added to this route."""
+        """Return a route pinned to one node; members that it discovers are added to this route.
+
+        Without a `cluster_id`, it reaches that node in any cluster, so that tools can report it.
+        """
         route = Route(
             (address,), database=self.database, login=self.login, cluster_id=self.cluster_id
         )
         route.pinned, route.is_standalone = True, self.is_standalone
-        route._parent = self
+        route._parent, route.served = self, None
         route._failures = self._failures
         return route
 
@@ -112,6 +118,11 @@ class Route:
         before its deadline must not mistake that for a frozen node.
         """
         return self.login is not None and self.unpinned._patience_s < math.inf
+
+    def may_reuse(self, cluster_id: str | None) -> bool:
+        """Whether a connection that found this cluster, or None, needs no new check."""
+        served = self.served
+        return cluster_id is None or served is None or "" != cluster_id == served.cluster_id
 
     def __getstate__(self) -> object:
         # The times mean nothing on another machine's clock.

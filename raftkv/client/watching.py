@@ -21,7 +21,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
 import hiredis
 
 from raftkv.client import retry_policy
-from raftkv.client.cluster_check import ClusterCheck
+from raftkv.client.cluster_check import ASK_STATUS, ClusterCheck
 from raftkv.client.protocol import (
     NOT_READY,
     Argument,
@@ -182,7 +182,8 @@ class WatchState(Generic[V]):
         self._has_probed = False
         self._received_s = now_s
         self._unsent = b""
-        self._check = ClusterCheck(self._route.cluster_id, self._route.login)
+        route = self._route
+        self._check = ClusterCheck(route.cluster_id, route.login, served=route.served)
         return self._opening_requests()
 
     def _opening_requests(self) -> bytes:
@@ -195,7 +196,11 @@ class WatchState(Generic[V]):
         if self._received is not None:
             args += (b"FROM", b"%d" % (self._reached() + 1))
         handshake, _ = retry_policy.handshake(self._route)
-        return handshake + encode_request((*args, *self._options))
+        requests = handshake + encode_request((*args, *self._options))
+        if self._check.is_first_contact:
+            self._replies_due.append(self._check.remember)
+            requests += encode_request(ASK_STATUS)
+        return requests
 
     def failed(self, error: Exception, now_s: float) -> float:
         """Handle a lost connection or a failed attempt to connect.

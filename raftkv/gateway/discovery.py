@@ -21,6 +21,7 @@ from typing import Any, Final, Protocol
 
 from raftkv.client.cluster_check import several_clusters
 from raftkv.client.protocol import Login, unreachable
+from raftkv.client.served_cluster import ServedCluster
 from raftkv.client.tls import Tls
 from raftkv.client.topology import ADDRESSES_MAX
 from raftkv.errors import ProtocolError
@@ -35,6 +36,9 @@ _URGENT_S: Final = 0.05
 _SILENT_S: Final = 2.0
 # At the start, the fastest node must not decide between two clusters.
 _FIRST_ANSWERS_S: Final = 0.5
+_REMEDY: Final = (
+    "restore the lost data, or stop the gateway and start it again to serve the other cluster"
+)
 
 _log = logging.getLogger("raftkv.gateway")
 
@@ -97,8 +101,8 @@ class Discovery:
 
     Attributes:
         leader: Address of the leader; None if no node that answers is the leader.
-        expected_cluster: The pin, or the cluster of the inherited clients. At the start, its leader
-            is followed without waiting for the other nodes.
+        served: The cluster that it stays with. If that is known at the start, its leader is
+            followed without waiting for the other nodes.
         on_leader: Called with the address of each new leader.
         companions: Each runs for every node while that is probed. Add them before `start`.
     """
@@ -114,7 +118,7 @@ class Discovery:
         needs_proxying: bool = True,
     ) -> None:
         self.leader: str | None = None
-        self.expected_cluster = pin
+        self.served = ServedCluster(pin or "")
         self.on_leader: Callable[[str], None] = lambda _address: None
         self.companions: list[Callable[[WatchedNode], Coroutine[Any, Any, None]]] = []
         self._configured = tuple(addresses)
@@ -122,7 +126,7 @@ class Discovery:
         self._probes: weakref.WeakSet[Probe] = weakref.WeakSet()
         self._tls = tls
         self._pin = pin
-        self._served = ""
+        self._refusal = ""
         self._conflict = ""
         self._started_s = 0.0
         self._is_exposed = is_exposed
@@ -136,6 +140,11 @@ class Discovery:
         self._urgent_until_s = 0.0
         self._retried_term = 0
 
+    def inherit(self, saved: str) -> None:
+        """Stay with the cluster of the previous process, unless one is pinned or known."""
+        if not self.served.cluster_id:
+            self.served = ServedCluster(saved)
+
     def start(self) -> None:
         self._leaderless_since_s = self._started_s = time.monotonic()
         self._watch_new_nodes()
@@ -148,7 +157,7 @@ class Discovery:
 
     def problems(self) -> str:
         """Describe the nodes whose last probe failed or was rejected."""
-        problems = (self._conflict, *(node.problem for node in self._nodes.values()))
+        problems = (self._refusal, self._conflict, *(node.problem for node in self._nodes.values()))
         return "; ".join(filter(None, problems))
 
     def answers_since(self, since_s: float) -> list[ProbeAnswer]:
@@ -205,15 +214,15 @@ class Discovery:
             waited_s = 0.0 if since_s is None else now_s - since_s
             reports = self._reports()
             if self._awaits_first_answers(now_s):
-                expected = self.expected_cluster if leader_only else None
-                reports = [one for one in reports if one.cluster_id == expected]
+                expected = self.served.cluster_id if leader_only else ""
+                reports = [one for one in reports if expected and one.cluster_id == expected]
             report = (
                 find_leader(reports) if leader_only else choose_node(reports, leaderless_s=waited_s)
             )
             if report is not None:
                 node = self._nodes[report.address]
                 if report.asked_s >= arrived_s:
-                    self._served = report.cluster_id or self._served
+                    self.served.use(report.cluster_id, report.revision)
                     return node, report
                 node.wake.set()
             if report is None or now_s - arrived_s >= _URGENT_S:
@@ -239,7 +248,7 @@ class Discovery:
         )
 
     def _reports(self) -> list[ProbeAnswer]:
-        return of_one_cluster(self._all_reports(), self._served)
+        return of_one_cluster(self._all_reports(), self.served)
 
     def _all_reports(self) -> list[ProbeAnswer]:
         return [node.report for node in self._nodes.values() if node.report is not None]
@@ -303,7 +312,10 @@ class Discovery:
         self._conflict = conflict
         now_s = time.monotonic()
         leader = find_leader(self._reports())
+        self._note_refusal()
         if leader is not None:
+            if not self._awaits_first_answers(now_s):
+                self.served.use(leader.cluster_id, leader.revision)
             if leader.address != self.leader:
                 _log.info("the leader is %s", leader.address)
                 self.on_leader(leader.address)
@@ -322,6 +334,19 @@ class Discovery:
         self._close_if_stranded(node, now_s)
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
+
+    def _note_refusal(self) -> None:
+        """Explain it if the only nodes that answer are those of a cluster that must not be used."""
+        foreign = [] if self._reports() else self._all_reports()
+        # A node that has joined a cluster explains more than one that is still empty.
+        foreign.sort(key=lambda one: not one.cluster_id)
+        obstacles = (
+            f"{one.address}: {why}" for one in foreign if (why := one.obstacle(self.served))
+        )
+        refusal = next((f"{one}; {_REMEDY}" for one in obstacles), "")
+        if refusal and refusal != self._refusal:
+            _log.error("not serving %s", refusal)
+        self._refusal = refusal
 
     def _retry_logins(self, report: ProbeAnswer) -> None:
         """Repeat refused logins once in each term whose leader only the other nodes know.

@@ -50,6 +50,7 @@ class Probe:
         self._needs_login = False
         self._login_due_s = 0.0
         self._login_error = ""
+        self._cluster_id = ""
 
     def close(self) -> None:
         if self._streams is not None:
@@ -141,13 +142,17 @@ class Probe:
         if status is not None and status.error:
             raise ProtocolError(status.error)
         named = None if status else cluster_in(*await self.exchange([ASK_CLUSTER_ID]))
+        if cluster_id := status.cluster_id if status else named:
+            if self._cluster_id not in ("", cluster_id):
+                self._login_due_s = 0.0  # It was another cluster that refused the login.
+            self._cluster_id = cluster_id
         return ProbeAnswer(
             address=self.address,
             endpoint=self._endpoint,
             asked_s=asked_s,
             connected_s=self._connected_s,
             status=status,
-            named_cluster=named or "",
+            named_cluster=named,
             refusal="" if refusal is None else self._login_error or _text(refusal),
             members=() if refusal else _client_addresses(members),
             redirects=routing == b"redirect",

@@ -21,6 +21,8 @@ from raftkv.gateway.resume.saved_state import VERSION
 CHECK_OPTION: Final = "--check-restart"
 # Tells the check whether the old process has a leader. Release 0.6.0 would refuse an option.
 _LEADER_VARIABLE: Final = "_RAFTKV_HAS_LEADER"
+# Tells the next program which cluster this one has served, even if no client is handed over.
+CLUSTER_VARIABLE: Final = "_RAFTKV_SERVED_CLUSTER"
 _CHECK_S: Final = 60.0
 _POLL_S: Final = 0.02
 _STORE_S: Final = 5.0
@@ -97,7 +99,7 @@ async def _try_program(options: Sequence[str], *, has_leader: bool) -> str:
 
 def exec_again(
     options: Sequence[str], listening: Sequence[socket.socket], parcel: socket.socket | None,
-    *, owns_sockets: bool,
+    *, owns_sockets: bool, served_cluster: str,
 ) -> NoReturn:  # fmt: skip
     """Replace this process by the installed program, which gets `options` in addition.
 
@@ -109,6 +111,7 @@ def exec_again(
     sockets = [*listening, *([parcel] if parcel else [])]
     names = [OWN_NAME if owns_sockets else "unknown"] * len(listening) + [PARCEL_NAME]
     environment = os.environ | {
+        CLUSTER_VARIABLE: served_cluster,
         "LISTEN_PID": str(os.getpid()),
         "LISTEN_FDS": str(len(sockets)),
         "LISTEN_FDNAMES": ":".join(names[: len(sockets)]),

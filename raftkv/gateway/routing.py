@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from raftkv.client.served_cluster import ServedCluster
 from raftkv.client.status import NodeStatus
-from raftkv.types.cluster_ids import RESTORED_REVISION_MIN
 
 # As in `kv.catalog.cluster_version`, which would load the command table at the start.
 GATEWAY_SESSIONS: Final = 5
@@ -32,7 +32,7 @@ class ProbeAnswer:
         connected_s: When the connection on which it was sent was opened.
         status: None if the node rejected the query.
         refusal: The error that it replied with instead.
-        named_cluster: The cluster id that it gave all the same.
+        named_cluster: The cluster id that it gave all the same; empty if it has joined none.
         members: Client addresses of all members.
         redirects: As a follower, the node replies MOVED instead of proxying.
         is_open: The node serves clients that have not logged in.
@@ -44,7 +44,7 @@ class ProbeAnswer:
     connected_s: float = 0.0
     status: NodeStatus | None = None
     refusal: str = ""
-    named_cluster: str = ""
+    named_cluster: str | None = None
     members: tuple[str, ...] = ()
     redirects: bool = False
     is_open: bool = False
@@ -52,7 +52,14 @@ class ProbeAnswer:
     @property
     def cluster_id(self) -> str:
         """Empty if the node has not named its cluster."""
-        return self.status.cluster_id if self.status else self.named_cluster
+        return self.status.cluster_id if self.status else self.named_cluster or ""
+
+    def obstacle(self, served: ServedCluster) -> str:
+        """Return why its cluster cannot take the place of the served one, or ""."""
+        named = self.status.fields.get("cluster_id") if self.status else self.named_cluster
+        if named is None:
+            return ""
+        return served.obstacle(self.cluster_id, self.revision if self.status else None)
 
     @property
     def revision(self) -> int:
@@ -72,23 +79,20 @@ class ProbeAnswer:
         return not self.status.leader_id
 
 
-def of_one_cluster(reports: Sequence[ProbeAnswer], served: str) -> list[ProbeAnswer]:
+def of_one_cluster(reports: Sequence[ProbeAnswer], served: ServedCluster) -> list[ProbeAnswer]:
     """Return the reports of the cluster to use; none if that would be a guess.
 
-    Among several, the one that got the last connection (`served`) is kept, also during an
-    election. It yields only to a cluster that was restored since, and that alone has a leader.
+    The served cluster is kept, also during an election and while it is silent. It yields only to
+    one that may replace it, and that alone has a leader.
     """
-    if len({one.cluster_id for one in reports} - {""}) < 2:
+    clusters = {one.cluster_id for one in reports} - {""}
+    if not served.cluster_id and len(clusters) < 2:
         return list(reports)
-    led = {one.cluster_id for one in reports if not one.is_leaderless} - {""}
-    chosen = led.pop() if len(led) == 1 else served
-    revisions = {one.cluster_id: one.revision for one in reports}
-    if (
-        served
-        and served in revisions
-        and revisions[chosen] < max(RESTORED_REVISION_MIN, revisions[served])
-    ):
-        chosen = served
+    led = {one.cluster_id for one in reports if not (one.is_leaderless or one.obstacle(served))}
+    led.discard("")
+    chosen = led.pop() if len(led) == 1 else served.cluster_id
+    if clusters <= {chosen}:
+        return [one for one in reports if one.cluster_id or not one.obstacle(served)]
     return [one for one in reports if chosen and one.cluster_id == chosen]
 
 

@@ -162,6 +162,15 @@ class Gateway:
     def login(self) -> Login | None:
         return self._discovery.login
 
+    @property
+    def served_cluster(self) -> str:
+        """What the next process needs for `stay_with`."""
+        return str(self._discovery.served)
+
+    def stay_with(self, served_cluster: str) -> None:
+        """Serve only the cluster of the previous process, or a later restore, unless pinned."""
+        self._discovery.inherit(served_cluster)
+
     async def change_login(self, login: Login) -> str:
         """Use these credentials from now on if a node accepts them; otherwise return why not."""
         refusal = await self._discovery.change_login(login)
@@ -250,6 +259,9 @@ class Gateway:
     async def _take_over(self, handover: Handover) -> None:
         if not handover.clients:
             return
+        # Release 0.7.0 saves only each client's cluster id.
+        states = [saved for _, saved in handover.clients]
+        self.stay_with(next(filter(None, (one.served or one.cluster_id for one in states)), ""))
         # They must not get around what would now keep them out.
         is_moved = not set(handover.addresses) <= set(self._bound_addresses())
         if self._resumer is None or self._listen_tls is not None or is_moved:
@@ -257,9 +269,6 @@ class Gateway:
             handover.close()
         else:
             _log.info("taking over %d clients", len(handover.clients))
-            clusters = (saved.cluster_id for _, saved in handover.clients if saved.cluster_id)
-            if self._discovery.expected_cluster is None:
-                self._discovery.expected_cluster = next(clusters, None)
             await self._resumer.take_over(handover.clients)
 
     def copy_sockets(self) -> list[socket.socket]:
@@ -313,6 +322,8 @@ class Gateway:
         await asyncio.gather(*self._waiting.values(), return_exceptions=True)
         if self._resumer is not None:
             handover.clients = await self._resumer.close(hands_over=keeps_clients)
+            for _, saved in handover.clients[:1]:
+                saved.served = self.served_cluster
         await self._discovery.close()
         await asyncio.sleep(0)  # Aborted transports close their sockets in the next iteration.
         return handover

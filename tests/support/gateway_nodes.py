@@ -104,7 +104,8 @@ class FakeNode:
                 self.probe_count += 1
                 role = "leader" if leader == self.id else "follower"
                 status = {"raft_role": role, "raft_term": cluster.term, "raft_leader_id": leader}
-                return _encode(status | {"raft_cluster_id": self.cluster_id})
+                status |= {"raft_revision": cluster.revision, "raft_cluster_id": self.cluster_id}
+                return _encode(status)
             case [b"RAFT", b"MEMBERS"]:
                 return _encode([{"client": node.address} for node in cluster.members])
             case [b"RAFT", b"ROUTING"]:
@@ -133,6 +134,7 @@ class FakeNodes:
     def __init__(self):
         self.nodes = [FakeNode(self, f"n{number}") for number in (1, 2, 3)]
         self.members = list(self.nodes)
+        self.revision = 0
         self.leader, self.term = "n2", 1
         self.routing = "proxy"
         self.password = b""

@@ -296,6 +296,7 @@ class _GatewayService:
                 with self._listening_on(metrics):
                     await port.start()
                 stack.callback(port.close)
+            server.stay_with(os.environ.get(restart.CLUSTER_VARIABLE, ""))
             with self._listening_on(server.address):
                 await server.start(lambda: _inherited(parcels))
             stack.push_async_callback(server.close)
@@ -333,8 +334,9 @@ class _GatewayService:
                 return
             try:
                 restart.exec_again(
-                    self._next_options, listening, parcel, owns_sockets=server.owns_sockets
-                )
+                    self._next_options, listening, parcel,
+                    owns_sockets=server.owns_sockets, served_cluster=server.served_cluster,
+                )  # fmt: skip
             except OSError as error:
                 _log.error("the restart has failed: %s", error)
                 os._exit(terminal.EXIT_FAILED)

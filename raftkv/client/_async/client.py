@@ -131,7 +131,8 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         user: User name, which can also be given as `redis://user:password@host:port`. Defaults to
             the user `default`.
         password: Password for `user`.
-        cluster_id: Use only nodes of the cluster with this id; others count as unreachable.
+        cluster_id: Use only nodes of the cluster with this id; others count as unreachable. By
+            default, the client stays with the first cluster that it finds, or a later restore.
 
     Every method raises `DefiniteError` if the command was certainly not executed, and
     `IndefiniteError` if it may have been; see `outcome`.

@@ -150,12 +150,14 @@ class AsyncConnection(asyncio.Protocol):
 
     Attributes:
         address: `host:port` of the node.
+        cluster: The id of the node's cluster when it was opened; None if the node did not say.
         closed: Future that completes when the connection has closed.
         is_leaving: The connection closes once its write buffer is flushed.
     """
 
     def __init__(self, address: str) -> None:
         self.address = address
+        self.cluster: str | None = None
         self.is_leaving = False
         self.closed = asyncio.get_running_loop().create_future()
         self._reader = ReplyReader()

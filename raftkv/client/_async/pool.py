@@ -24,9 +24,9 @@ from raftkv.client._async.waiting import (
     has_ended,
     sleep,
 )
-from raftkv.client.cluster_check import ClusterCheck
+from raftkv.client.cluster_check import ASK_STATUS, ClusterCheck
 from raftkv.client.pool import ConnectPermits, IdleConnections, Permits, WeakRegistry
-from raftkv.client.protocol import unreachable
+from raftkv.client.protocol import encode_request, unreachable
 from raftkv.client.retry_policy import Conversation, Exchange, ExchangeResult, ExchangeStatus, Pause
 from raftkv.client.topology import Route
 from raftkv.errors import CommandError, ConnectFailedError, ConnectionLostError
@@ -225,7 +225,7 @@ class AsyncPool:
     ) -> ExchangeResult:
         end_s = now_s + effect.reply_s_max
         try:
-            connection = self._idle.take(effect.address)
+            connection = self._take_idle(effect.address, route)
             if connection is None:
                 connection = await self._connect_in_turn(effect, route, caller, end_s)
         except CommandError as error:
@@ -253,6 +253,15 @@ class AsyncPool:
                 connection.close()
             self._close_late()
 
+    def _take_idle(self, address: str, route: Route) -> AsyncConnection | None:
+        """Return an idle connection that leads to the route's cluster, or None."""
+        while (connection := self._idle.take(address)) and not route.may_reuse(connection.cluster):
+            # One from before the first election must keep its state, or a MULTI would fall apart.
+            if self._keep_state and not connection.cluster:
+                break
+            connection.close()
+        return connection
+
     def _close_late(self) -> None:
         """Close connections that were returned after the client was closed."""
         if self.lifetime.is_closed:
@@ -274,7 +283,7 @@ class AsyncPool:
                 raise TimeoutError
             if self.lifetime.is_closed:
                 raise ConnectionLostError(retry_policy.CLOSED_DURING_CALL)
-            if connection := self._idle.take(effect.address):
+            if connection := self._take_idle(effect.address, route):
                 return connection
             failures, reason = permits.failure
             if failures != failures_before:
@@ -311,7 +320,10 @@ class AsyncPool:
         try:
             self._open.add(connection)
             self.opened += 1
-            check = ClusterCheck(route.cluster_id, route.login, needs_reply=route.waits_for_login)
+            # Other routes may reuse the connection, so its cluster is always asked for.
+            check = ClusterCheck(
+                route.cluster_id, route.login, served=route.served, needs_reply=True
+            )
             while check.request:
                 replies = await ask(check.request, 1)
                 check.receive(replies[0])
@@ -324,6 +336,10 @@ class AsyncPool:
                 replies = [*replies[:-1], *slots]
             if refusal := retry_policy.accept_handshake(route, effect.address, replies):
                 raise ConnectionError(refusal)
+            connection.cluster = check.found
+            if check.is_first_contact:
+                replies = await ask(encode_request(ASK_STATUS), 1)
+                check.remember(replies[0])
         except ConnectionError as error:
             connection.close()
             raise retry_policy.refused_login(str(error)) or error from None

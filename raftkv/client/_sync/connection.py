@@ -167,10 +167,12 @@ class Connection:
 
     Attributes:
         address: `host:port` of the node.
+        cluster: The id of the node's cluster when it was opened; None if the node did not say.
     """
 
     def __init__(self, address: str, channel: Channel) -> None:
         self.address = address
+        self.cluster: str | None = None
         self._channel = channel
         self._reader = ReplyReader()
 

@@ -25,9 +25,9 @@ from raftkv.client._sync.waiting import (
     has_ended,
     sleep,
 )
-from raftkv.client.cluster_check import ClusterCheck
+from raftkv.client.cluster_check import ASK_STATUS, ClusterCheck
 from raftkv.client.pool import ConnectPermits, IdleConnections, Permits, WeakRegistry
-from raftkv.client.protocol import unreachable
+from raftkv.client.protocol import encode_request, unreachable
 from raftkv.client.retry_policy import Conversation, Exchange, ExchangeResult, ExchangeStatus, Pause
 from raftkv.client.topology import Route
 from raftkv.errors import CommandError, ConnectFailedError, ConnectionLostError
@@ -224,7 +224,7 @@ class Pool:
     ) -> ExchangeResult:
         end_s = now_s + effect.reply_s_max
         try:
-            connection = self._idle.take(effect.address)
+            connection = self._take_idle(effect.address, route)
             if connection is None:
                 connection = self._connect_in_turn(effect, route, caller, end_s)
         except CommandError as error:
@@ -252,6 +252,15 @@ class Pool:
                 connection.close()
             self._close_late()
 
+    def _take_idle(self, address: str, route: Route) -> Connection | None:
+        """Return an idle connection that leads to the route's cluster, or None."""
+        while (connection := self._idle.take(address)) and not route.may_reuse(connection.cluster):
+            # One from before the first election must keep its state, or a MULTI would fall apart.
+            if self._keep_state and not connection.cluster:
+                break
+            connection.close()
+        return connection
+
     def _close_late(self) -> None:
         """Close connections that were returned after the client was closed."""
         if self.lifetime.is_closed:
@@ -273,7 +282,7 @@ class Pool:
                 raise TimeoutError
             if self.lifetime.is_closed:
                 raise ConnectionLostError(retry_policy.CLOSED_DURING_CALL)
-            if connection := self._idle.take(effect.address):
+            if connection := self._take_idle(effect.address, route):
                 return connection
             failures, reason = permits.failure
             if failures != failures_before:
@@ -310,7 +319,10 @@ class Pool:
         try:
             self._open.add(connection)
             self.opened += 1
-            check = ClusterCheck(route.cluster_id, route.login, needs_reply=route.waits_for_login)
+            # Other routes may reuse the connection, so its cluster is always asked for.
+            check = ClusterCheck(
+                route.cluster_id, route.login, served=route.served, needs_reply=True
+            )
             while check.request:
                 replies = ask(check.request, 1)
                 check.receive(replies[0])
@@ -323,6 +335,10 @@ class Pool:
                 replies = [*replies[:-1], *slots]
             if refusal := retry_policy.accept_handshake(route, effect.address, replies):
                 raise ConnectionError(refusal)
+            connection.cluster = check.found
+            if check.is_first_contact:
+                replies = ask(encode_request(ASK_STATUS), 1)
+                check.remember(replies[0])
         except ConnectionError as error:
             connection.close()
             raise retry_policy.refused_login(str(error)) or error from None

@@ -79,6 +79,7 @@ class SavedClient(msgspec.Struct, omit_defaults=True):
         unsent: Output that its socket has not taken yet.
         notices: The number of maintenance notices so far.
         session: One client has it if any subscribes, so that a new leader knows of the gateway.
+        served: The first client has the gateway's `ServedCluster`.
     """
 
     cluster_id: str | None
@@ -86,6 +87,7 @@ class SavedClient(msgspec.Struct, omit_defaults=True):
     unsent: list[bytes]
     notices: Annotated[int, msgspec.Meta(ge=0)]
     session: SavedSession | None = None
+    served: str = ""
 
     def __repr__(self) -> str:
         return "SavedClient(...)"

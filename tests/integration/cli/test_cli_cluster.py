@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -318,6 +319,16 @@ def detached(tmp_path):
     yield (cluster := Detached(tmp_path))
     cluster.run("down")
     assert are_free([cluster.port])
+
+
+def test_up_serves_a_new_cluster_after_a_wipe_that_the_gateway_has_outlived(detached):
+    detached.up()
+    for start in (detached.up, lambda: detached.run("up", "--restart"), None):
+        assert plain_reply(f"127.0.0.1:{detached.port}", "INCR", "n") == 1
+        if start:
+            detached.kill_the_node()
+            shutil.rmtree(detached.directory / "data" / "n1")
+            assert detached.url_line in start()
 
 
 def test_up_goes_on_without_a_default_gateway_that_cannot_bind_or_log_in(detached, monkeypatch):

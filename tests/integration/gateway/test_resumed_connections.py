@@ -17,7 +17,7 @@ from raftkv.gateway.tls import ListenerTls
 from raftkv.resp import gateway_frames as frames
 from raftkv.transport import output_stall
 from tests.support.cluster.gateways import serving
-from tests.support.cluster.processes import RealCluster
+from tests.support.cluster.processes import RealCluster, run_raftkv
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.tls import CLIENT, address_of, client_context, encrypt, make_certificates
 from tests.support.cluster.wire import Wire, encode
@@ -348,11 +348,15 @@ def test_a_request_is_held_for_a_bounded_time_and_another_cluster_gets_none(node
         Wire(gateway.address) as idle,
     ):
         wait_until(lambda: not gateway.unready_reason)
+        backup = ("backup", "create", "saved", "--nodes", node.client)
+        assert run_raftkv(*backup, directory=node.directory).returncode == 0
         assert idle.call("INCR", "n") == 1
         node.kill()
         wait_until(lambda: gateway.leader is None)
         assert str(busy.call("INCR", "n")).startswith("CLUSTERDOWN")
         shutil.rmtree(node.cluster.directory / "data" / node.id)
+        restore = ("restore", "saved", "--config", str(node.config))
+        assert run_raftkv(*restore, directory=node.directory).returncode == 0
         node.start()
         assert idle.read_to_end() == b""
         assert statistics().closed_total["cluster_changed"] == 1

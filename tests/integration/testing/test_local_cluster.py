@@ -13,6 +13,7 @@ import redis
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
+from raftkv import Client
 from raftkv.deploy.processes import load_record
 from raftkv.errors import ConfigError
 from raftkv.testing import LocalCluster, LocalClusterError
@@ -151,6 +152,15 @@ def test_the_resuming_url_of_one_node_survives_a_reset_and_a_restart(monkeypatch
             assert store.incr("visits") == 1
             cluster.restart("n1")
             assert (store.incr("visits"), store.client_getname()) == (2, "kept")
+
+
+def test_the_gateway_and_a_python_client_go_on_after_a_reset_that_empties_the_nodes():
+    with LocalCluster(witnesses=1) as cluster, Client(cluster.url, deadline_s=WAIT_S) as client:
+        for _ in range(2):
+            assert client.incr("visits") == 1
+            cluster.kill_leader()
+            cluster.reset()
+        assert client.incr("visits") == 1
 
 
 def test_reset_removes_whatever_a_test_left():

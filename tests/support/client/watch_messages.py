@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from raftkv.client.served_cluster import ServedCluster
 from raftkv.client.topology import Route
 from raftkv.client.watching import WatchState
 
@@ -11,13 +12,18 @@ HELLO = b"%1\r\n+proto\r\n:3\r\n"
 
 SLOTS = b"*0\r\n"
 
+# The reply to the question that begins each connection.
+CLUSTER_ID = b"$32\r\n" + b"ab" * 16 + b"\r\n"
+
 NODES = ("a:1", "b:2", "c:3")
 
 
 def watching(*, decode: bool = False, **wish: Any) -> WatchState[Any]:
     wish = {"key": None, "prefix": "", "from_revision": None, "prev": False} | wish
+    route = Route(NODES)
+    route.served = ServedCluster("ab" * 16)
     core: WatchState[Any] = WatchState(
-        Route(NODES), **wish, decode=decode, reach_s_max=10.0, rand=lambda: 0.0
+        route, **wish, decode=decode, reach_s_max=10.0, rand=lambda: 0.0
     )
     core.begin(0.0)
     return core

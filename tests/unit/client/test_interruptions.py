@@ -20,7 +20,7 @@ import raftkv.client
 from raftkv import Client, Watch
 from raftkv.client._sync.connection import Channel
 from tests.support.client.interrupted import Interrupted
-from tests.support.client.watch_messages import accepted, events, progress, watching
+from tests.support.client.watch_messages import CLUSTER_ID, accepted, events, progress, watching
 from tests.support.server.serving import serving
 from tests.support.waiting import wait_until
 
@@ -71,7 +71,9 @@ class Node:
         self.messages: Iterator[bytes] = iter(())
 
     def send(self, request: bytes, *, longest_s: float) -> None:
-        if b"FROM" in request:
+        if b"CLUSTERID" in request:
+            self.messages = iter([CLUSTER_ID])
+        elif b"FROM" in request:
             first = int(request.split()[-1])
             changes = [events(revision, b"k") for revision in REVISIONS if revision >= first]
             self.messages = iter([accepted(first - 1), *changes, progress(9)])

@@ -9,6 +9,7 @@ import pytest
 from raftkv.client.watching import ANSWER_S_MAX, SILENCE_S_MAX, WatchState
 from raftkv.errors import CommandError, CompactedError, ConnectFailedError
 from tests.support.client.watch_messages import (
+    CLUSTER_ID,
     HELLO,
     NODES,
     SLOTS,
@@ -27,7 +28,9 @@ def compacted(oldest: int, reached: int) -> bytes:
 def connect(core: WatchState[Any], now_s: float = 0.0) -> str:
     """Connect to the node it chooses; return the words of its watch."""
     core.choose()
-    words = core.connected(now_s).split(b"\r\n")
+    core.connected(now_s)
+    core.received(CLUSTER_ID, now_s)
+    words = core.due(now_s).split(b"\r\n")
     start = len(words) - 1 - words[::-1].index(b"KV")
     return b" ".join(words[start::2]).decode()
 

@@ -131,7 +131,7 @@ async def restarted(cluster, inherited, **options):
 
 @pytest.mark.parametrize(
     ("inherited", "pin", "waits"),
-    [(CLUSTER_ID, None, False), (None, CLUSTER_ID, False), ("d" * 32, None, True)],
+    [(CLUSTER_ID, None, False), (None, CLUSTER_ID, False), (None, None, True)],
     ids=["inherited", "pinned", "unknown"],
 )
 async def test_a_start_waits_for_a_silent_node_only_if_the_cluster_is_unknown(

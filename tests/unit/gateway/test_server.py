@@ -4,6 +4,7 @@ import asyncio
 import functools
 import socket
 import ssl
+import time
 
 import pytest
 import uvloop
@@ -334,6 +335,7 @@ def inherited(cluster_id, addresses=()):
 async def test_a_restart_closes_the_clients_that_are_out_of_place(runner, cluster, change):
     for node in cluster.nodes:
         node.cluster_id = "c" * 32
+    cluster.revision = time.time_ns() // 1000  # As after a restore.
     handover, far = inherited(
         ("d" if change == "cluster" else "c") * 32, ["0.0.0.0:1"] * (change == "address")
     )

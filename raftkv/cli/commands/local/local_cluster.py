@@ -37,6 +37,7 @@ from raftkv.deploy.ports import is_free
 from raftkv.deploy.processes import ProcessRecord, identity_of, load_record
 from raftkv.encoding.text import count_of
 from raftkv.errors import ConfigError, RaftKvError
+from raftkv.storage.identity import IDENTITY_NAME
 from raftkv.system.secret_files import password_of, read_option_file
 from raftkv.types import MemberRole
 
@@ -112,15 +113,19 @@ class LocalMember(LocalProcess):
     def __init__(
         self, node_id: str, config: Path, client: str, addresses: tuple[str, ...],
         role: MemberRole = MemberRole.VOTER, password_file: str = "",
-        *, client_tls: str = "", durable_pubsub: bool | None = None,
+        *, data_dir: str = "", client_tls: str = "", durable_pubsub: bool | None = None,
     ) -> None:  # fmt: skip
         super().__init__(node_id, config.parent, Path(config.name))
+        self._data_dir = config.parent / data_dir
         self.client = client
         self.client_tls = client_tls
         self.addresses = addresses
         self.role = role
         self.password_file = password_file
         self.durable_pubsub = durable_pubsub
+
+    def has_data(self) -> bool:
+        return (self._data_dir / IDENTITY_NAME).exists()
 
 
 def _login_variables(nodes: Sequence[LocalMember]) -> dict[str, str]:
@@ -327,6 +332,8 @@ class ClusterDirectory:
             InUseError: A port of such a node is taken; no node was started.
             ClusterDirectoryError: The overrides cannot be read.
         """
+        if not any(node.record() or node.has_data() for node in self.nodes):
+            self._stop_gateway()  # It would refuse the new cluster that these nodes found.
         stopped = [one for one in self.processes if one.record() is None]
         _check_addresses(
             [one for one in stopped if one in self.required],
@@ -367,13 +374,10 @@ class ClusterDirectory:
         records = {node.id: node.record() or node.unrecorded() for node in self.processes}
         stopping = [node for node in self.processes if records[node.id] is not None]
         try:
-            if self.gateway and (record := records[self.gateway.id]) and record.terminate():
-                end_s = time.monotonic() + _GATEWAY_STOP_S_MAX
-                while _is_running(self.gateway, record) and time.monotonic() < end_s:
-                    time.sleep(_POLL_S)
+            self._stop_gateway()
         finally:  # Also after a second Ctrl-C.
-            for record in filter(None, (records[node.id] for node in self.nodes)):
-                record.terminate()
+            for running in filter(None, (records[node.id] for node in self.nodes)):
+                running.terminate()
         end_s = time.monotonic() + stop_s_max
         for node in stopping:
             record = records[node.id]
@@ -388,6 +392,13 @@ class ClusterDirectory:
         (self.directory / _OVERRIDES_FILE).unlink(missing_ok=True)
         self._forget_gateway()
         return stopping
+
+    def _stop_gateway(self) -> None:
+        gateway = self.gateway
+        if gateway and (record := gateway.record() or gateway.unrecorded()) and record.terminate():
+            end_s = time.monotonic() + _GATEWAY_STOP_S_MAX
+            while _is_running(gateway, record) and time.monotonic() < end_s:
+                time.sleep(_POLL_S)
 
 
 def _check_addresses(nodes: Sequence[LocalProcess], advice: str) -> None:
@@ -442,6 +453,7 @@ def open_cluster(directory: Path, overrides: Sequence[str] = ()) -> ClusterDirec
                 addresses=(config.listen.client, config.listen.peer, config.listen.admin),
                 role=config.own_member.role,
                 password_file=config.security.password_file,
+                data_dir=config.node.data_dir,
                 client_tls=config.listen.client_tls,
                 durable_pubsub=config.notifications.durable_pubsub,
             )
