@@ -131,6 +131,30 @@ def test_a_gateway_of_0_6_0_and_this_one_hand_their_clients_over_to_each_other(t
         application.check_worker()
 
 
+@pytest.mark.long_except("gateway")
+@pytest.mark.parametrize("older", ["gateway", "node"])
+def test_administration_works_beside_release_0_7_0(tmp_path, older):
+    source = require_release("0.7.0", tmp_path / "source")
+    with RealCluster(tmp_path / "cluster", size=1) as cluster:
+        (node,) = cluster.nodes
+        if older == "node":
+            node.environment = {"PYTHONPATH": str(source)}
+        cluster.start()
+        cluster.wait_for_leader().call("ACL", "SETUSER", "gateway", "on", "nopass", "+raft")
+        with ClusterGateway(cluster, source=source if older == "gateway" else None) as gateway:
+            gateway.wait_until_ready()
+            with Wire(gateway.address) as wire:
+                requests = ["CONFIG SET tcp-keepalive 20", "ACL SETUSER other", "INCR n"]
+                assert wire.pipeline([one.split() for one in requests]) == [b"OK", b"OK", 1]
+                node.kill()
+                node.start()
+                if older == "gateway":
+                    assert wire.call("INCR", "n") == 2
+                else:
+                    assert wire.read_to_end() == b""
+            assert "Traceback" not in gateway.log.read_text()
+
+
 @pytest.mark.long  # the node decides what is a write, as the default tests of `batching` show
 def test_a_gateway_older_than_json_does_not_repeat_a_json_write(tmp_path):
     source = require_release("0.5.0", tmp_path / "source")
