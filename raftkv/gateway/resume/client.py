@@ -69,7 +69,6 @@ class ClientHost(Protocol):
     counters: Counters
     memory: MemoryLimit
     read_ahead_bytes_max: int
-    hold_s: float
     link_turns: asyncio.Semaphore
 
     def refusal(self, leader: Leader) -> str: ...
@@ -332,8 +331,7 @@ class ResumedClient(asyncio.Protocol):
     def _is_overdue(self, now_s: float) -> bool:
         conversation = self._conversation
         waited_s = now_s - (conversation.sent_s or now_s)
-        is_late = _OVERDUE_S <= waited_s < self._host.hold_s
-        return is_late and not may_block(conversation.queue.requests[0])
+        return waited_s >= _OVERDUE_S and not may_block(conversation.queue.requests[0])
 
     def _empty_cache(self) -> None:
         if not self._is_cache_empty:

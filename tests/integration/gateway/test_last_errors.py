@@ -217,3 +217,16 @@ def test_libraries_at_their_defaults_do_not_resend_a_write_in_doubt(cluster, nod
     # Up to three more may have shared the first batch.
     assert counted <= busy <= counted + 3
     print(f"ioredis: {first}; redis-py: {errors}; counters: {counts}; busy: {busy} for {counted}")
+
+
+def test_notices_outlast_the_deadline_while_a_leader_has_the_request(node):
+    """Without them, redis-py would time out and resend the write."""
+    with connected(node, hold_s=1) as (wire, _):
+        wire.pipeline([("HELLO", 3), ("CLIENT", "MAINT_NOTIFICATIONS", "ON")])
+        node.call("CLIENT", "PAUSE", 60_000, "WRITE")
+        try:
+            wire.send(INCR)
+            assert [wire.read()[0] for _ in range(3)].count(b"FAILING_OVER") == 2
+        finally:
+            node.call("CLIENT", "UNPAUSE")
+        assert next(one for one in iter(wire.read, None) if not isinstance(one, list)) == 1
