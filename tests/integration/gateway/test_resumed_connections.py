@@ -42,6 +42,13 @@ def node(shared):
 
 
 @pytest.fixture
+def config_set(node):
+    """Return a function that turns durable Pub/Sub on or off until the test ends."""
+    yield lambda value: node.call("CONFIG", "SET", "durable-pubsub", value)
+    node.call("RAFT", "CONFIG", "RESET", "durable-pubsub")
+
+
+@pytest.fixture
 def served(node):
     with serving([node.client]) as (gateway, statistics), Wire(gateway.address) as wire:
         assert wire.call("PING") == b"PONG"
@@ -65,7 +72,8 @@ def lose_answers(monkeypatch):
     monkeypatch.setattr(conversation, "LOSSES_MAX", 2)
 
 
-def test_a_restart_keeps_a_blocked_client_and_closes_a_subscriber(node, served):
+def test_a_restart_keeps_a_blocked_client_and_closes_a_relayed_one(config_set, node, served):
+    config_set("no")
     wire, statistics = served
     with Wire(wire.address) as subscriber:
         subscriber.send(b"INCR n\r\nSUBSCRIBE a\r\nSUBSC")
@@ -100,14 +108,8 @@ def test_a_half_closed_connection_gets_its_replies(served, end, last):
     assert wire.read_to_end() == b"".join(b":%d\r\n" % n for n in range(1, 2001)) + last
 
 
-@pytest.fixture
-def durable(node):
-    node.call("CONFIG", "SET", "durable-pubsub", "yes")
-    yield
-    node.call("RAFT", "CONFIG", "RESET", "durable-pubsub")
-
-
-def test_subscribers_are_counted_as_resumed_or_closed(durable, node, served):
+def test_subscribers_are_counted_as_resumed_or_closed(config_set, node, served):
+    config_set("yes")
     wire, statistics = served
     wire.call("SUBSCRIBE", "a")
     node.kill()
@@ -116,7 +118,7 @@ def test_subscribers_are_counted_as_resumed_or_closed(durable, node, served):
     node.call("SET", "elected", "1")
     node.call("PUBLISH", "a", "m")
     assert wire.read() == [b"message", b"a", b"m"]
-    node.call("CONFIG", "SET", "durable-pubsub", "no")
+    config_set("no")
     node.kill()
     node.start()
     assert wire.read_to_end() == b""
@@ -151,7 +153,7 @@ def test_a_relayed_subscriber_is_closed_once_its_silent_node_has_a_successor(
     tmp_path, monkeypatch, caplog
 ):
     monkeypatch.setattr(discovery, "STRANDED_S", 3600)
-    with RealCluster(tmp_path) as cluster:
+    with RealCluster(tmp_path, overrides=["notifications.durable_pubsub=false"]) as cluster:
         cluster.start_upgraded()
         leader = cluster.wait_for_leader()
         with serving([leader.client]) as (gateway, statistics), Wire(gateway.address) as wire:
