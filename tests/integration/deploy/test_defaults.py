@@ -69,7 +69,7 @@ def test_a_gateway_that_gets_only_its_profile_hides_ten_leader_faults():
         for name, node in nodes.items():
             admin.type(f"scp -r new/{name} {node.name}:")
             node.type(f"raftkv install {name}")
-        admin.type(f"scp -r new/gateway {web.name}:; export RAFTKV_PROFILE=/root/new/profile.toml")
+        admin.type(f"scp -r new/gateway {web.name}:; export RAFTKV_PROFILE=~/new/profile.toml")
         web.type("systemd-run --unit raftkv-own raftkv gateway --profile ~/gateway/gateway.toml")
         hosts.wait_until(lambda: "info ready" in web.log("raftkv-own"), "the gateway")
         url = web.type('. gateway/app.env; printf %s "$REDIS_URL"')
@@ -127,7 +127,7 @@ def test_a_deployment_of_0_7_0_is_upgraded_under_load_with_no_further_step(tmp_p
         vault.type(f"{upgrade}raftkv install backup --force; systemctl restart raftkv-archive")
         vault.type("systemctl start raftkv-backup raftkv-verify")
 
-        admin.type(f"{upgrade}export RAFTKV_PROFILE=/root/new-cluster/profile.toml")
+        admin.type(f"{upgrade}export RAFTKV_PROFILE=~/new-cluster/profile.toml")
         assert admin.type("raftkv status").count(raftkv.__version__) == 3
         leader = hosts.nodes[int(health(admin, "--strict")["leader"][1:]) - 1]
         leader.type("systemctl kill --signal=KILL raftkv")
