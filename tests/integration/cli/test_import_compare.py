@@ -257,11 +257,12 @@ def test_invalid_compare_options_exit_2(pair: Pair, words: str) -> None:
     assert pair.run("import", *words.split()).exit_code == 2
 
 
-def test_a_comparison_of_the_cluster_with_itself_warns(pair: Pair) -> None:
+def test_a_comparison_of_the_cluster_with_itself_is_refused(pair: Pair) -> None:
     itself = f"redis://{pair.address.replace('127.0.0.1', 'localhost')}"
-    for words, warns in (
+    for words, is_itself in (
         ([itself], True), ([f"{itself}/1", "--into", "1"], True),
         ([f"{itself}/1", "--into", "2"], False), ([pair.url], False),
     ):  # fmt: skip
         result = pair.run("import", "--compare", *words)
-        assert (result.exit_code, "compared with itself" in result.stderr) == (0, warns)
+        assert result.exit_code == (2 if is_itself else 0)
+        assert ("with itself" in result.stderr) == is_itself

@@ -39,7 +39,7 @@ def compare_with(file: str, choices: ImportOptions, target: Target, *, tolerance
             and choices.into in (None, source.database)
             and source.is_reached_by(clients(0), target.addresses)
         ):
-            terminal.echo_warning("the source is this cluster, so it is compared with itself")
+            raise click.UsageError("This would compare the cluster with itself.")
         try:
             with shown_progress("compare", total, as_bytes=False) as show:
                 comparison.run(source, show)
