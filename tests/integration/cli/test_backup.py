@@ -413,7 +413,7 @@ def test_a_backup_can_count_only_once_it_is_stored(cluster, client):
 
     client.set("key", "value")
     nodes, before_ms = ",".join(cluster.addresses), recorded_ms()
-    created = backup("create", "-", "--no-record", nodes=nodes)
+    created = backup("create", "-", nodes=nodes)
     assert created.exit_code == 0
     for wrong in (b"", created.stdout_bytes[:-1], sample().backup(NO_KEYS)):
         result = record(wrong)
@@ -424,3 +424,6 @@ def test_a_backup_can_count_only_once_it_is_stored(cluster, client):
     assert taken_ms > before_ms
     assert record(created.stdout_bytes).exit_code == 0
     assert recorded_ms() == taken_ms
+    client.set("key", "later")
+    assert backup("create", "-", "--record", nodes=nodes).exit_code == 0
+    assert recorded_ms() > taken_ms

@@ -139,7 +139,11 @@ def _interrupt_on_sigterm() -> None:
 @key_file_option("Encrypt with the first key of this file; see `raftkv data-key add`.")
 @ALLOW_UNENCRYPTED
 @click.option("--force", is_flag=True, help="Replace FILE once the new backup is complete.")
-@click.option("--no-record", is_flag=True, help="Count it as fresh only after `backup record`.")
+@click.option(
+    "--record/--no-record", "is_recorded", default=None,
+    help="Count it as fresh at once, or only after `backup record`.  [default: at once, unless "
+    "FILE is -]",
+)  # fmt: skip
 @target_options
 def create(
     file: str,
@@ -147,7 +151,7 @@ def create(
     target: Target,
     *,
     force: bool,
-    no_record: bool,
+    is_recorded: bool | None,
     allow_unencrypted: bool,
 ) -> None:
     """Write a backup to FILE, or to standard output if FILE is -.
@@ -161,6 +165,9 @@ def create(
     is_piped, started_ms = file == "-", _wall_ms()
     if is_piped and terminal.is_terminal():
         raise click.UsageError("A backup is binary: name a file, or redirect standard output.")
+    if is_recorded is None:
+        # The reader of a pipe may still fail to store it.
+        is_recorded = not is_piped
     destination = _destination("the backup", keys, may_be_unencrypted=allow_unencrypted)
     _interrupt_on_sigterm()
     try:
@@ -173,7 +180,7 @@ def create(
                 header = create_file(nodes, file, keys, replace=force, deadline_s=target.deadline_s)
             with contextlib.suppress(KeyboardInterrupt):
                 # A node with a new disk does not know the cluster's time until the next write.
-                if not no_record:
+                if is_recorded:
                     nodes.report("BACKUP", header.origin.taken_ms or started_ms)
     except KeyboardInterrupt:
         raise RaftKvError("interrupted; no complete backup was written") from None
@@ -194,8 +201,8 @@ def create(
 def record(file: str, keys: DataKeys, target: Target) -> None:
     """Check a stored backup in FILE, or - for a pipe, and report it to its cluster.
 
-    It follows `backup create --no-record` and an upload. The backup's age counts from when it was
-    taken. Exits with 1 if it is incomplete, damaged or of another cluster.
+    It follows `backup create -` or `--no-record`, and an upload. The backup's age counts from when
+    it was taken. Exits with 1 if it is incomplete, damaged or of another cluster.
     """
     from raftkv.backup.create import record_stored
     from raftkv.backup.retention import verify_with_receipt
