@@ -50,6 +50,7 @@ from raftkv.config.schema import (
 from raftkv.config.units import parse_quantity
 from raftkv.config.validation import (
     MEMBERS,
+    check_plain_ports,
     check_relations,
     check_value,
     did_you_mean,
@@ -233,6 +234,7 @@ def parse_config(
     reader.fill_defaults()
     reader.fit_limits()
     reader.problems += check_relations(reader.values)
+    reader.problems += check_plain_ports(reader.values, reader.given)
     if reader.problems:
         raise ConfigError([one_line(problem) for problem in reader.problems])
     return reader.finish()
@@ -315,10 +317,14 @@ class _Reader:
         if MEMBERS not in self.origins:
             self.problems.append(f"{MEMBERS}: is missing; allowed: one [[members]] table per node")
 
+    @property
+    def given(self) -> set[str]:
+        """The keys that were set explicitly."""
+        return {key for key, origin in self.origins.items() if origin not in (DEFAULT, FITTED)}
+
     def fit_limits(self) -> None:
         """Adjust default limits so that they are consistent with the explicitly set ones."""
-        given = {key for key, origin in self.origins.items() if origin != DEFAULT}
-        for key, value in fit_limits(self.values, given).items():
+        for key, value in fit_limits(self.values, self.given).items():
             self.values[key] = value
             self.origins[key] = FITTED
 
@@ -338,8 +344,7 @@ class _Reader:
             for key in (*SETTINGS, *_ARRAYS)
             if key in self.values
         )
-        given = {key for key, origin in self.origins.items() if origin not in (DEFAULT, FITTED)}
-        warnings = (*self.warnings, *find_warnings(self.values, given))
+        warnings = (*self.warnings, *find_warnings(self.values, self.given))
         return LoadedConfig(config, values, warnings)
 
     def _set_from_text(self, key: str, text: str, origin: str) -> None:

@@ -294,6 +294,31 @@ def _check_tls(values: Mapping[str, Any]) -> list[str]:
     ]
 
 
+def plain_ports(values: Mapping[str, Any]) -> dict[str, str]:
+    """Find the ports that would carry data or passwords in plain text, although clients may not.
+
+    Returns:
+        For the TLS setting of each such port, the setting of its address.
+    """
+    if values.get("listen.client", "unknown") or not values.get("listen.client_tls"):
+        return {}
+    return {
+        key: port
+        for key, port in (("tls.peers", "listen.peer"), ("tls.admin", "listen.admin"))
+        if values.get(key) == "off" and port in values and not is_loopback(values[port])
+    }
+
+
+def check_plain_ports(values: Mapping[str, Any], given: Container[str]) -> list[str]:
+    """Report the `plain_ports` that nobody has chosen; `given` has the keys that were set."""
+    return [
+        f'{key}: is missing; clients must use TLS, but {port} would not; allowed: "required", or '
+        '"off" for plain text'
+        for key, port in plain_ports(values).items()
+        if key not in given
+    ]
+
+
 def _uses_tls(values: Mapping[str, Any]) -> list[str]:
     users = ["listen.client_tls"] if values.get("listen.client_tls") else []
     return users + _enabled(values, "tls.peers", "tls.admin")

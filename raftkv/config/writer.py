@@ -8,10 +8,12 @@ better defaults from later versions.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from operator import attrgetter
 
 from raftkv.config.cache_tables import table_of
 from raftkv.config.loader import SECTIONS, SETTINGS
 from raftkv.config.schema import Config
+from raftkv.config.validation import plain_ports
 from raftkv.types import OBSERVER_AND_WITNESS, Member
 
 FILE_HEADER = """\
@@ -22,10 +24,11 @@ FILE_HEADER = """\
 def render_config(config: Config) -> str:
     """Return a config file with the members and every setting that differs from its default."""
     lines: dict[str, list[str]] = {section: [] for section in SECTIONS}
-    for key, setting in SETTINGS.items():
+    values = {key: attrgetter(key)(config) for key in SETTINGS}
+    must_be_given = plain_ports(values)
+    for key, value in values.items():
         section, _, name = key.partition(".")
-        value = getattr(getattr(config, section), name)
-        if value != setting.default:
+        if value != SETTINGS[key].default or key in must_be_given:
             lines[section].append(f"{name} = {_toml(value)}")
     tables = ["\n".join((f"[{section}]", *found)) for section, found in lines.items() if found]
     for rule in config.caches:

@@ -58,6 +58,7 @@ def test_a_node_with_tls_needs_its_own_certificate(on_hosts, plain, bound):
     config = joined(
         on_hosts, "h4:7101", "h4:7102", f"listen.client={plain}", "listen.client_tls=0.0.0.0:7301",
         "tls.cert_file=/c/node2.pem", "tls.key_file=/c/node2-key.pem", "tls.ca_file=/c/ca.pem",
+        "tls.peers=off",
     )  # fmt: skip
     assert (bool(config.listen.client), config.listen.client_tls) == (bool(plain), bound)
     assert files_to_provide(config)[-2:] == [
@@ -71,6 +72,7 @@ def test_a_node_advertises_the_tls_port_that_it_binds_after_the_plain_one_was_cl
     config = joined(
         on_hosts, "h4:7001", "h4:7101", "listen.client=", "listen.client_tls=0.0.0.0:7301",
         "tls.cert_file=/c/node.pem", "tls.key_file=/c/node-key.pem", "tls.client_address=h2:7301",
+        "tls.peers=off",
     )  # fmt: skip
     assert (config.listen.client_tls, config.tls.client_address) == ("0.0.0.0:7301", "h4:7301")
 
