@@ -104,6 +104,7 @@ class Discovery:
         served: The cluster that it stays with. If that is known at the start, its leader is
             followed without waiting for the other nodes.
         on_leader: Called with the address of each new leader.
+        on_protected: Called with a node that has begun to refuse clients from other machines.
         companions: Each runs for every node while that is probed. Add them before `start`.
     """
 
@@ -120,6 +121,7 @@ class Discovery:
         self.leader: str | None = None
         self.served = ServedCluster(pin or "")
         self.on_leader: Callable[[str], None] = lambda _address: None
+        self.on_protected: Callable[[WatchedNode], None] = lambda _node: None
         self.companions: list[Callable[[WatchedNode], Coroutine[Any, Any, None]]] = []
         self._configured = tuple(addresses)
         self.login = login
@@ -286,6 +288,7 @@ class Discovery:
     async def _probe(self, node: WatchedNode) -> None:
         address = node.address
         probe = self.take_probe(node) or self.probe_of(address)
+        probe.is_exposed = self._is_exposed
         silence = asyncio.create_task(self._record_silence(node))
         try:
             report = await probe.ask()
@@ -305,6 +308,9 @@ class Discovery:
 
     def _record(self, node: WatchedNode, report: ProbeAnswer | None, problem: str) -> None:
         self._log_changes(node, report, problem)
+        if report and report.is_protected and not (node.report and node.report.is_protected):
+            _log.warning("%s requires no password: refusing other machines", node.address)
+            self.on_protected(node)
         node.report, node.problem = report, problem
         conflict = several_clusters({one.address: one.cluster_id for one in self._all_reports()})
         if conflict and conflict != self._conflict:
@@ -391,7 +397,7 @@ class Discovery:
             )
         elif node.problem and not problem:
             _log.info("%s answers again", node.address)
-        if self._is_exposed and report.is_open and node.report is None:
+        if self._is_exposed and report.is_open and not report.is_protected and node.report is None:
             _log.warning(
                 "%s requires no password and the gateway does not listen on loopback: anyone who "
                 "reaches the gateway can read and write everything",

@@ -6,6 +6,7 @@ It uses the gateway's credentials; client traffic is never sent over it.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 import time
 from collections.abc import Sequence
@@ -26,6 +27,7 @@ from raftkv.client.tls import Tls
 from raftkv.errors import NoLeaderError, ProtocolError
 from raftkv.gateway.routing import ProbeAnswer
 from raftkv.system.resolver import SocketAddress
+from raftkv.types.protected_mode import ASK_PROTECTED
 
 CONNECT_S: Final = 1.0
 REPLY_S: Final = 10.0
@@ -36,7 +38,11 @@ _QUESTIONS: Final = [(b"RAFT", b"STATUS"), (b"RAFT", b"MEMBERS"), (b"RAFT", b"RO
 
 
 class Probe:
-    """Queries one node for its status and the members, reconnecting when necessary."""
+    """Queries one node for its status and the members, reconnecting when necessary.
+
+    Attributes:
+        is_exposed: Other machines can connect to the gateway, so it asks whether to refuse them.
+    """
 
     def __init__(self, address: str, login: Login | None, tls: Tls | None, pin: str | None) -> None:
         self._pin = pin
@@ -46,7 +52,7 @@ class Probe:
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._endpoint = ("", 0)
         self._connected_s = 0.0
-        self._is_open = False
+        self.is_exposed = self._is_open = False
         self._needs_login = False
         self._login_due_s = 0.0
         self._login_error = ""
@@ -84,8 +90,7 @@ class Probe:
                     self.close()  # The node may have closed only this connection.
             await self._connect()
             self._connected_s = time.monotonic()
-            (pong,) = await self.exchange([(b"PING",)])
-            self._is_open = not str(pong).startswith("NOAUTH")
+            self._is_open = await self._serves_anybody()
             await self._check_cluster()
             self._needs_login = True
             return await self._ask()
@@ -112,6 +117,26 @@ class Probe:
         finally:
             del failure  # Its traceback refers to this frame: a cycle.
 
+    async def _serves_anybody(self) -> bool:
+        """Ask on a new connection whether the node needs no login."""
+        (pong,) = await self.exchange([(b"PING",)])
+        if str(pong).startswith("DENIED"):
+            raise ConnectionError(str(pong))
+        return not str(pong).startswith("NOAUTH")
+
+    async def _is_protected(self, reply: object) -> bool:
+        """Read the reply to `ASK_PROTECTED`, which a node of release 0.7.0 refuses."""
+        if isinstance(reply, int):
+            return bool(reply)
+        if self._tls is not None and self._tls.has_certificate:
+            return False
+        if self._is_open:
+            # This connection may have logged in, and would not notice a new password.
+            with contextlib.closing(Probe(self.address, None, self._tls, None)) as other:
+                await other._connect()
+                self._is_open = await other._serves_anybody()
+        return self._is_open
+
     async def _check_cluster(self) -> None:
         login = self._login if time.monotonic() >= self._login_due_s else None
         check = ClusterCheck(self._pin, login)
@@ -136,7 +161,9 @@ class Probe:
     async def _ask(self) -> ProbeAnswer:
         await self._log_in()
         asked_s = time.monotonic()
-        reply, members, routing = await self.exchange(_QUESTIONS)
+        questions = [*_QUESTIONS, ASK_PROTECTED] if self.is_exposed else _QUESTIONS
+        reply, members, routing, *protection = await self.exchange(questions)
+        is_protected = bool(protection) and await self._is_protected(protection[0])
         refusal = next((one for one in (reply, members) if isinstance(one, Exception)), None)
         status = None if isinstance(reply, Exception) else status_from_reply(self.address, reply)
         if status is not None and status.error:
@@ -157,6 +184,8 @@ class Probe:
             members=() if refusal else _client_addresses(members),
             redirects=routing == b"redirect",
             is_open=self._is_open,
+            is_protected=is_protected,
+            lets_outsiders_in=any(isinstance(one, Exception) for one in protection),
         )
 
     async def exchange(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:

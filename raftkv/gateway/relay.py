@@ -14,6 +14,7 @@ from typing import cast
 
 from raftkv.transport.keepalive import keep_alive
 from raftkv.transport.output_stall import close_or_reset
+from raftkv.types.protected_mode import is_from_other_machine
 
 
 class _End(asyncio.Protocol):
@@ -66,6 +67,9 @@ class ClientEnd(_End):
     Args:
         on_open: Called when the client has connected.
         on_close: Called when its connection has closed.
+
+    Attributes:
+        is_outside: The client is on another machine.
     """
 
     def __init__(
@@ -75,6 +79,7 @@ class ClientEnd(_End):
         self._on_open = on_open
         self._on_close = on_close
         self._held = b""
+        self.is_outside = False
 
     @property
     def is_waiting(self) -> bool:
@@ -83,6 +88,9 @@ class ClientEnd(_End):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
+        self.is_outside = is_from_other_machine(
+            transport.get_extra_info("peername"), transport.get_extra_info("sockname")
+        )
         self._on_open(self)
 
     def data_received(self, data: bytes) -> None:

@@ -36,6 +36,8 @@ class ProbeAnswer:
         members: Client addresses of all members.
         redirects: As a follower, the node replies MOVED instead of proxying.
         is_open: The node serves clients that have not logged in.
+        is_protected: Clients from other machines must be refused. Only an exposed gateway asks.
+        lets_outsiders_in: The node runs release 0.7.0, which does not refuse them itself.
     """
 
     address: str
@@ -48,6 +50,8 @@ class ProbeAnswer:
     members: tuple[str, ...] = ()
     redirects: bool = False
     is_open: bool = False
+    is_protected: bool = False
+    lets_outsiders_in: bool = False
 
     @property
     def cluster_id(self) -> str:

@@ -23,7 +23,7 @@ from raftkv.client.tls import Tls
 from raftkv.config.addresses import bound_host, is_loopback
 from raftkv.config.defaults import READ_AHEAD_BYTES_MAX
 from raftkv.gateway.activation import address_of
-from raftkv.gateway.discovery import Discovery
+from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.handover import Handover
 from raftkv.gateway.login_check import login_problem
 from raftkv.gateway.probe import CONNECT_S
@@ -35,6 +35,7 @@ from raftkv.gateway.statistics import Counters, Statistics
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
 from raftkv.types.cluster_ids import parse_cluster_id
+from raftkv.types.protected_mode import DENIED
 
 HOLD_S_DEFAULT: Final = 10.0
 HOLD_S_RESUMING: Final = 30.0
@@ -136,6 +137,7 @@ class Gateway:
         self._waiting: dict[ClientEnd, asyncio.Task[None]] = {}
         self._server: asyncio.Server | SocketListener | None = None
         self._last_refusal = ""
+        self._discovery.on_protected = self._close_outsiders
 
     @property
     def url(self) -> str:
@@ -375,6 +377,9 @@ class Gateway:
             async with asyncio.timeout(self._hold_s):
                 while client.is_waiting:
                     node, report = await self._discovery.next_node()
+                    if client.is_outside and report.is_protected:
+                        self._refuse(client, "refused", DENIED)
+                        return
                     try:
                         async with asyncio.timeout(CONNECT_S):
                             await loop.create_connection(lambda: NodeEnd(client), *report.endpoint)
@@ -391,6 +396,11 @@ class Gateway:
             self._refuse(
                 client, "no_leader", f"CLUSTERDOWN the gateway found no node to connect to ({why})"
             )
+
+    def _close_outsiders(self, node: WatchedNode) -> None:
+        """Close the relayed clients from other machines, which look local to the node."""
+        for client in [one for one in self._clients if one.is_outside and one in node.clients]:
+            client.abort()
 
     def _refuse(self, client: ClientEnd, reason: str, error: str) -> None:
         self._counters.closed[reason] += 1

@@ -15,7 +15,7 @@ RELAY_REASONS: Final = {
 CLOSE_REASONS: Final = {
     "clients_max": "the gateway has too many connections",
     "no_leader": "no leader was found in time",
-    "refused": "the leader is full, or does not accept the gateway's login or CA",
+    "refused": "the leader is full, rejects the gateway's login or CA, or is in protected mode",
     "by_node": "the node ended it, as after `QUIT`, `CLIENT KILL` or a revoked password",
     "relay_lost": "it had become a relay, and its node closed it or was lost",
     "unprotected": (

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import ipaddress
 import ssl
 from collections.abc import Callable
 from typing import Final
@@ -18,6 +17,7 @@ from raftkv.gateway.resume.trunks import Endpoint, Trunks
 from raftkv.gateway.routing import ProbeAnswer
 from raftkv.resp.gateway_frames import DEADLINE_PROTOCOL, FIRST_PROTOCOL, PROTOCOL, TRUNK_PROTOCOL
 from raftkv.transport.trunk import Trunk
+from raftkv.types.protected_mode import DENIED, is_other_machine
 
 # For a client without an IP address; see `addresses_of`.
 OWN_ADDRESSES: Final = (b"0", b"", b"0")
@@ -69,6 +69,9 @@ class Linker:
         Raises:
             OSError: Another attempt may succeed.
         """
+        report = leader.node.report
+        if addresses[1] and report is not None and report.is_protected and report.lets_outsiders_in:
+            return DENIED
         try:
             link = await self._open(leader, addresses, is_resumed=is_resumed, may_share=may_share)
         except OSError:
@@ -167,7 +170,7 @@ def _connect_request(
 def _refusal_in(replies: list[bytes], expected: int, *, is_resumed: bool) -> str:
     """Return the error for a client that gets no link; raise `ConnectionError` if it may pass."""
     error = next((reply for reply in replies if reply != b"+OK"), b"")
-    if error.startswith(_FULL) and not is_resumed:
+    if error.startswith(b"-DENIED") or (error.startswith(_FULL) and not is_resumed):
         return decode_text(error[1:])
     is_temporary = any(reply.startswith((*_TEMPORARY, _FULL)) for reply in replies)
     if is_temporary or len(replies) < expected:
@@ -183,11 +186,13 @@ def addresses_of(client: asyncio.BaseTransport) -> tuple[bytes, bytes, bytes]:
     The node fills in the gateway's address for a local client, so that machines stay distinct.
     """
     own, peer = client.get_extra_info("sockname"), client.get_extra_info("peername")
-    if not isinstance(own, tuple) or not isinstance(peer, tuple):
+    if not isinstance(own, tuple):
         return OWN_ADDRESSES
+    # A connection that has been reset has no peer name, but may still have input.
+    peer = peer or ("0.0.0.0", 0)
     # A socket from systemd may serve IPv4 through IPv6.
     host = peer[0].removeprefix("::ffff:") if "." in peer[0] else peer[0]
-    ip = b"" if ipaddress.ip_address(host).is_loopback else host.encode()
+    ip = host.encode() if is_other_machine(host, own[0]) else b""
     return b"%d" % own[1], ip, b"%d" % peer[1]
 
 
