@@ -373,8 +373,10 @@ class _GatewayService:
                 try:
                     if restart.has_store(os.environ):
                         restart.store(parcel, os.environ)
+                        return
                 except OSError as error:
                     _log.error("closing the clients, which systemd has not taken: %s", error)
+                handover.unpack(parcel).close()
 
     @contextlib.contextmanager
     def _listening_on(self, address: str) -> Iterator[None]:

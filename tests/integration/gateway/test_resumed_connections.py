@@ -270,7 +270,7 @@ def test_a_batch_is_given_up_with_its_session_after_many_resends(node, served, m
     before = len(node.call("KV", "SESSION", "LIST"))
     lose_answers(monkeypatch)
     wire.send(b"INCR n\r\n")
-    assert wire.read_to_end() == b""
+    assert wire.read_to_end().startswith(b"-UNKNOWN")
     assert (node.call("GET", "n"), statistics().closed_total["resends"]) == (b"1", 1)
     wait_until(lambda: len(node.call("KV", "SESSION", "LIST")) == before - 1)
 
@@ -284,7 +284,7 @@ def test_beyond_the_pool_requests_run_but_are_not_resent(node, monkeypatch):
             assert wire.call("INCR", "n") == 1
             lose_answers(monkeypatch)
             wire.send(b"INCR n\r\n")
-            assert wire.read_to_end() == b""
+            assert wire.read_to_end().startswith(b"-UNKNOWN")
         assert (node.call("GET", "n"), statistics().unprotected_total) == (b"2", 2)
 
 
@@ -429,6 +429,7 @@ def send_until_closed(wire, request):
 
 def test_a_client_that_is_stuck_at_the_limit_is_closed(node, monkeypatch, caplog):
     monkeypatch.setattr("raftkv.gateway.resume.client.DEADLOCKED_MS", 750)
+    monkeypatch.setattr("raftkv.gateway.resume.dismissal.TICKS_MAX", 2)
     with serving([node.client], read_ahead_bytes_max=4 << 20) as (gateway, statistics):
         with Wire(gateway.address) as wire:
             send_until_closed(wire, encode("ECHO", bytes(100_000)))
@@ -438,6 +439,7 @@ def test_a_client_that_is_stuck_at_the_limit_is_closed(node, monkeypatch, caplog
 
 def test_a_client_that_got_only_errors_is_not_read_ahead(served, monkeypatch, caplog):
     monkeypatch.setattr("raftkv.gateway.resume.client.DEADLOCKED_MS", 750)
+    monkeypatch.setattr("raftkv.gateway.resume.dismissal.TICKS_MAX", 2)
     with Wire(served[0].address) as wire:
         send_until_closed(wire, encode("x" * 128, "y" * 128) * 100)
     assert "has not logged in" in caplog.text
