@@ -125,9 +125,7 @@ def test_subscribers_are_counted_as_resumed_or_closed(config_set, node, served):
     assert (statistics().subscribers_resumed_total, statistics().subscribers_closed_total) == (1, 1)
 
 
-def test_the_gateway_reports_its_sessions_once_its_subscribers_are_back(
-    durable, node, served, monkeypatch
-):
+def test_the_gateway_reports_its_sessions_once_its_subscribers_are_back(node, served, monkeypatch):
     wire, statistics = served
     wire.call("SUBSCRIBE", "a")
     order, ask, receive = [], leader_watch._ask, ResumedClient.frame_received
@@ -454,6 +452,29 @@ def test_a_client_that_waits_to_send_learns_that_its_node_is_gone(node, monkeypa
         wire.send(request * 600)
         node.kill()
         send_until_closed(wire, request)
+
+
+def test_the_clients_sockets_follow_the_leaders_tcp_keepalive(node):
+    option = getattr(socket, "TCP_KEEPIDLE", None) or socket.TCP_KEEPALIVE
+
+    def idle_seconds():
+        opened = [one._socket.transport.get_extra_info("socket") for one in [*clients]]
+        return [
+            one.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+            and one.getsockopt(socket.IPPROTO_TCP, option)
+            for one in opened
+        ]
+
+    with serving([node.client]) as (gateway, statistics), Wire(gateway.address) as wire:
+        clients = gateway._resumer.clients
+        assert wire.call("CONFIG", "SET", "tcp-keepalive", 20) == b"OK"
+        wait_until(lambda: idle_seconds() == [20])
+        with Wire(gateway.address) as later:
+            assert (later.call("PING"), idle_seconds()) == (b"PONG", [20, 20])
+            for seconds in (0, 300):
+                node.call("CONFIG", "SET", "tcp-keepalive", seconds)
+                wait_until(lambda expected=[seconds] * 2: idle_seconds() == expected)
+        assert statistics().resumed_total == 0
 
 
 def test_a_full_gateway_is_not_ready(node):

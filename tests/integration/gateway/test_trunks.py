@@ -198,10 +198,19 @@ def test_a_stopped_reader_a_huge_reply_and_a_flood_do_not_harm_other_clients(
     assert process.metric("resumed_total") == 0
 
 
-@pytest.mark.parametrize("rules", ["resetpass >other", "off"])
-def test_a_revoked_login_of_the_gateway_admits_no_new_client(node, process, connect, rules):
+def test_a_gateway_whose_user_is_off_serves_nobody(node, process, connect):
     earlier = connect(process)
-    node.call("ACL", "SETUSER", "gateway", *rules.split())
+    node.call("ACL", "SETUSER", "gateway", "off")
+    assert earlier.read_to_end() == b""
+    process.wait_until(lambda: "WRONGPASS" in process.unready_reason())
+    node.call("ACL", "SETUSER", "gateway", "on")
+    process.wait_until_ready()
+    assert connect(process).call("PING") == b"PONG"
+
+
+def test_a_revoked_login_of_the_gateway_admits_no_new_client(node, process, connect):
+    earlier = connect(process)
+    node.call("ACL", "SETUSER", "gateway", "resetpass", ">other")
     with Wire(process.address) as wire:
         assert "the leader refuses the gateway: WRONGPASS" in str(wire.read())
     assert earlier.call("PING") == b"PONG"
