@@ -99,13 +99,20 @@ def test_the_key_is_shown_only_to_its_readers(node, keys, shown, unconfirmed):
     assert REPORT.token not in row
 
 
-@pytest.mark.parametrize("revocation", ["", "off", "resetpass"])
+@pytest.mark.parametrize("revocation", ["", "resetpass"])
 def test_a_provisional_login_needs_the_leaders_users_and_a_valid_password(node, revocation):
     client = user(node, "+@all ~*", UnconfirmedLogin(b"any"))
     if revocation:
         set_user(node, revocation)
         report(node, users=digest_of_users(node.service.accounts.users))
     assert client.ask("RAFT BUSY") == client.ask(KILL) == UNCONFIRMED.message
+
+
+def test_a_provisional_login_of_a_disabled_user_is_closed(node):
+    client = user(node, "+@all ~*", UnconfirmedLogin(b"any"))
+    set_user(node, "off")
+    node.service.turn_ended()
+    assert client.transport.closed
 
 
 @pytest.mark.parametrize(
