@@ -30,6 +30,19 @@ def content(mirror):
         return None
 
 
+def copy_data(node):
+    """Found the node's cluster; return a function that gives the stopped node that empty state."""
+    node.cluster.start_upgraded()
+    node.kill()
+    copy = shutil.copytree(node.data_dir, node.directory / "copy")
+
+    def go_back():
+        shutil.rmtree(node.data_dir)
+        shutil.copytree(copy, node.data_dir)
+
+    return go_back
+
+
 def wait_for(mirror, wanted):
     wait_until(lambda: content(mirror) == wanted, limit_s=30, details=mirror.copy)
 
@@ -96,7 +109,7 @@ def test_a_mirror_raises_or_moves_when_its_node_is_cut_off(stale_by_default, rol
 
 
 @pytest.mark.parametrize("is_watch_late", [False, True], ids=["watched", "watch is late"])
-def test_a_mirror_follows_a_wiped_cluster_and_a_restored_one(tmp_path, monkeypatch, is_watch_late):
+def test_a_mirror_follows_old_and_restored_data_but_no_wipe(tmp_path, monkeypatch, is_watch_late):
     def fail_to_watch(*_arguments):
         raise CommandError("LOADING")
 
@@ -108,16 +121,22 @@ def test_a_mirror_follows_a_wiped_cluster_and_a_restored_one(tmp_path, monkeypat
         assert done.returncode == 0, done.stderr
 
     with RealCluster(tmp_path, size=1) as cluster, Client(cluster.addresses) as client:
-        cluster.start()
         (node,) = cluster.nodes
-        mirror = client.dict("d").mirror()
+        go_back = copy_data(node)
+        cluster.start()
+        mirror = client.within(3).dict("d").mirror()
         mirror["a"] = 1
         raftkv("backup", "create", "saved", "--nodes", node.client)
         node.kill()
-        shutil.rmtree(node.data_dir)
+        go_back()
         cluster.start()
         node.call("HSET", "d", "a", 2)  # at the same revision
         wait_for(mirror, {"a": 2})
+        node.kill()
+        shutil.rmtree(node.data_dir)
+        cluster.start()
+        with pytest.raises(StaleMirrorError):
+            mirror.refresh()
         node.kill()
         shutil.rmtree(node.data_dir)
         raftkv("restore", "saved", "--config", str(node.config))
@@ -231,12 +250,13 @@ def test_mirrors_without_a_watch_outlast_an_outage_and_notice_reused_revisions(t
 
     with RealCluster(tmp_path, size=1) as cluster, ExitStack() as stack:
         (node,) = cluster.nodes
+        go_back = copy_data(node)
         start_with(1)
         mirror = stack.enter_context(Client(node.client, user="u", password="p")).dict("d").mirror()
         early, late = (stack.enter_context(forked_reader(node)) for _ in range(2))
         node.kill()
         assert early.communicate("mirror.update({})", timeout=60)[0] == "1\n"
-        shutil.rmtree(node.data_dir)
+        go_back()
         start_with(2)
         assert late.communicate("mirror.refresh()", timeout=60)[0] == "2\n"
         mirror.refresh()
