@@ -137,8 +137,10 @@ def test_a_larger_pipeline_is_closed_and_the_log_names_the_setting(production, e
     with Wire(entry, timeout_s=60) as wire:
         assert wire.call("SET", "large", VALUE) == b"OK"
         wire.send(encode("GET", "large") * 2000 + encode("INCR", "n"))
-        with pytest.raises((ConnectionError, ssl.SSLEOFError)):
+        with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
             wire.send(filler(400))
+            # Only the resuming gateway takes the rest, and refuses it.
+            assert wire.read_to_end().splitlines()[-1].startswith(b"-NOTAPPLIED")
     production.wait_until(lambda: mentions() == before + 1, "the log names the setting")
     assert production.wait_for_leader().call("GET", "n") is None
 
