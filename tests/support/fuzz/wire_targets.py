@@ -365,7 +365,7 @@ _MESSAGE = struct.Struct("<BxxxII")
 
 
 def run_published(data: bytes) -> None:
-    """An arbitrary pub/sub frame must be dropped and reported, or deliver whole messages."""
+    """An arbitrary pub/sub frame must close the subscriber, or deliver whole messages."""
     node = FrontEnds()["n1"]
     client = node.client()
     client.send(encode("PSUBSCRIBE", "*") + encode("SSUBSCRIBE", "s"))
@@ -373,8 +373,10 @@ def run_published(data: bytes) -> None:
     node.listener.received(_N2, PEER_PUBLISH, data)
     node.service.turn_ended()
     heard = client.replies()
-    is_reported = bool(node.observer.events)
-    assert not (heard and is_reported)
+    if node.observer.events:
+        (error,) = heard
+        assert "messages were lost" in str(error)
+        return
     assert all(message[0] in (b"pmessage", b"smessage") for message in heard)
     assert sum(len(message[-1]) for message in heard) <= len(data)
 

@@ -84,7 +84,7 @@ BATCH_DERIVED = {
 LOCAL_DERIVED = {
     *("cache_reads", "lease_changes"),  # for the LRU order
     *("expired_count", "hits", "misses"),  # what happened on this node
-    *("awaited", "denied", "events", "ready"),  # for the server of this process
+    *("awaited", "denied", "disabled", "events", "ready"),  # for the server of this process
     *("estimate_present_ms", "present_ms", "was_flushed", "flush_count"),  # likewise
     *("at_checkpoint", "forward_markers", "published"),  # of the last batch
     *("leader_time", "met_overdue"),  # of the running read

@@ -111,14 +111,10 @@ def test_a_sender_behind_a_gateway_gets_its_reply_first(cluster, user):
     cluster.set_user("gateway", "+raft")
     client = ResumedClient(cluster, "gateway")
     assert client.ask("AUTH shop any") == [OK]
-    client.start(f"ACL SETUSER {user} off")
     link = client.link
-    cluster.sim.run(100)
-    if link.transport.written.startswith(frames.encode_frame(frames.RELAY)):
-        link.send(frames.encode_frame(frames.RELAY))
-        cluster.send(link, f"ACL SETUSER {user} off")
+    assert client.ask(f"ACL SETUSER {user} off") == [OK]
     cluster.sim.run_until(lambda: link.transport.closed)
-    assert (b"+OK" in link.transport.written, link.transport.aborted) == (True, False)
+    assert not link.transport.aborted
 
 
 def test_the_console_of_the_live_page_closes():
