@@ -4,7 +4,7 @@ revision may be one that has failed. A password in the Secret must not stop it, 
 */}}
 {{- $isSubchart := include "raftkv.isSubchart" . }}
 {{- $isRunning := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "raftkv.name" .) }}
-{{- $run := list "python" "-m" "raftkv.cli.kubernetes" "preflight" }}
+{{- $run := list "python" "-m" "raftkv.cli.kubernetes" "preflight" (print "--image-at-least=" .Chart.AppVersion) }}
 {{- $mayComeLater := or $isSubchart (not (include "raftkv.isLive" .)) }}
 {{- if or .Values.tls.issuerRef (and $mayComeLater (not $isRunning)) }}
 {{- $run = append $run "--certificates-may-follow" }}

@@ -14,7 +14,7 @@ import click
 from raftkv.cli import terminal
 from raftkv.cli.commands.nodes.node import load_file, refuse
 from raftkv.cli.kubernetes import jobs
-from raftkv.cli.kubernetes.preflight import check_values
+from raftkv.cli.kubernetes.preflight import check_image, check_values
 from raftkv.cli.kubernetes.release import ARCHIVE, Release
 from raftkv.cli.kubernetes.volume import DATA_VOLUME, other_data, prepare_volume
 from raftkv.cli.waiting import wait_while
@@ -41,9 +41,11 @@ def command(context: click.Context) -> None:
 @command.command()
 @click.option("--certificates-may-follow", is_flag=True)
 @click.option("--rollback", "is_rollback", is_flag=True)
-def preflight(certificates_may_follow: bool, is_rollback: bool) -> None:
+@click.option("--image-at-least", "needed", default="0")
+def preflight(certificates_may_follow: bool, is_rollback: bool, needed: str) -> None:
     """Check the new values before Helm applies them."""
     try:
+        check_image(needed)
         check_values(
             os.environ,
             certificates_may_follow=certificates_may_follow,

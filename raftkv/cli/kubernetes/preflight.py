@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Final
 
+import raftkv
 from raftkv.cli import terminal
 from raftkv.cli.commands.cluster.member_machine import cluster_id_of
 from raftkv.cli.commands.nodes.secret_checks import check_secret_files
@@ -26,6 +27,16 @@ from raftkv.errors import ConfigError, RaftKvError
 from raftkv.storage.encryption_keys import load_data_keys
 
 USERS_VOLUME: Final = PurePosixPath("/run/raftkv")
+
+
+def check_image(needed: str) -> None:
+    """Raise `ConfigError` if this program is older than the chart, which relies on its defaults."""
+
+    def numbers(version: str) -> list[int]:
+        return [int(part) for part in version.split(".") if part.isdecimal()]
+
+    if numbers(raftkv.__version__) < numbers(needed):
+        raise ConfigError([f"image.tag: has raftkv {raftkv.__version__}; the chart needs {needed}"])
 
 
 def check_values(

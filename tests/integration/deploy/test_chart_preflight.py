@@ -2,6 +2,8 @@
 
 import os
 import shutil
+import subprocess
+import sys
 from datetime import UTC, datetime
 
 import pytest
@@ -12,6 +14,7 @@ from raftkv.cli.kubernetes.__main__ import command
 from raftkv.deploy.ca import write_certificates
 from raftkv.storage.encryption_keys import add_data_key
 from tests.support.deploy.chart import NAMESPACE, container_of, render, variables_of, write_secret
+from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
 
@@ -51,6 +54,19 @@ def test_a_setting_that_a_node_would_refuse_fails(preflight, values, problem):
     result = preflight(values)
     assert result.exit_code == 2
     assert result.output.count(problem) == 1
+
+
+def test_an_image_that_is_older_than_the_chart_fails(preflight, tmp_path, monkeypatch):
+    container = container_of(render({})["Job", "raftkv-preflight"])
+    old = subprocess.run(
+        [sys.executable, *container["command"][1:]], cwd=require_release("0.7.0", tmp_path / "old"),
+        env=os.environ | variables_of(container, "raftkv-preflight-x7k2p"),
+        capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert (old.returncode, "--image-at-least" in old.stderr) == (2, True)
+    monkeypatch.setattr("raftkv.__version__", "0.7.9")
+    result = preflight({})
+    assert (result.exit_code, "image.tag" in result.output) == (2, True)
 
 
 def test_valid_settings_pass(preflight):
