@@ -272,7 +272,7 @@ def use_and_end(site: Site, node: ClusterNode, connect, use: str, *, as_app: boo
                 fields = dict(field.split("=") for field in info.decode().split())
                 # The gateway may have chosen another node.
                 host = {one.client: one for one in site.admins}.get(fields["laddr"], node)
-                assert site.call("CLIENT", "KILL", "ID", fields["id"], on=host) == 1
+                assert site.call("CLIENT", "KILL", "ID", fields["id"], on=host) == 1, use
             if node_closes and "&" not in use:
                 with contextlib.suppress(ConnectionError, ssl.SSLError):
                     while client.socket.recv(65536):
