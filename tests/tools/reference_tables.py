@@ -90,7 +90,8 @@ def _options(command: click.Command) -> list[tuple[str, str]]:
             value = "" if option.is_flag else f" {value or option.type.name.split()[0].upper()}"
             default = f" [default: {option.default}]" if option.show_default else ""
             default += " [required]" if option.required else ""
-            rows.append((f"`{', '.join(option.opts)}{value}`", f"{option.help}{default}"))
+            names = "/".join((", ".join(option.opts), *option.secondary_opts))
+            rows.append((f"`{names}{value}`", f"{option.help}{default}"))
     return rows
 
 
