@@ -17,7 +17,7 @@ from celery import states
 from celery.backends import redis as celery_redis
 from kombu.transport import redis as kombu_redis
 from kombu.utils.json import dumps
-from kombu.utils.url import parse_url
+from kombu.utils.url import as_url, parse_url
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
@@ -88,9 +88,17 @@ class Transport(kombu_redis.Transport):  # type: ignore[misc]
             client.ssl = client.ssl or wants_tls
         if client.ssl is True:
             client.ssl = {"ssl_cert_reqs": ssl.CERT_REQUIRED}
-        # The connection now holds the URL's parts, from which kombu prints it.
-        self.can_parse_url = False
         super().__init__(client, **options)
+
+    def as_uri(self, _uri: str, include_password: bool = False, mask: str = "**") -> str:
+        """Return the broker's URL, as kombu prints it in logs."""
+        client = self.client
+        url: str = as_url(
+            "rediss" if client.ssl else "redis", client.hostname or "localhost", client.port,
+            client.userid, client.password, client.virtual_host, sanitize=not include_password,
+            mask=mask,
+        )  # fmt: skip
+        return url
 
 
 class _ResultConsumer(celery_redis.ResultConsumer):  # type: ignore[misc]

@@ -152,7 +152,9 @@ for scheme, query, use_ssl in [
     app = celery.Celery(broker=f"{scheme}://app:p%40ss@broker:7/3{query}")
     app.conf.update(broker_transport="raftkv.contrib.celery:Transport", broker_use_ssl=use_ssl)
     one = app.connection().clone()
-    assert one.transport.Channel and one.as_uri().endswith("://app:**@broker:7/3"), one.as_uri()
+    for shown in (app.connection().as_uri(), one.as_uri()):  # The first has no transport yet.
+        assert shown.endswith("://app:**@broker:7/3"), shown
+    assert one.as_uri(include_password=True).endswith("://app:p%40ss@broker:7/3")
     assert (one.hostname, one.port, one.userid, one.password) == ("broker", 7, "app", "p@ss")
     print(int(one.ssl["ssl_cert_reqs"]) if one.ssl else "plain")
 """
