@@ -23,6 +23,8 @@ _QUESTION: Final = struct.Struct("=IHH8xBB2xI4s16s16s4xII")
 # The message's type, and the state and inode of inet_diag_msg.
 _ANSWER: Final = struct.Struct("=4xH10xxB66xI")
 _FIN_WAIT: Final = (4, 5)
+# The first attribute behind inet_diag_msg: INET_DIAG_SHUTDOWN, with both directions shut down.
+_SHUT_DOWN: Final = struct.pack("=HHB", 5, 8, 3)
 
 
 def has_departed(opened: Any) -> bool | None:
@@ -41,7 +43,10 @@ def has_departed(opened: Any) -> bool | None:
 
 
 def _is_orphan(opened: Any) -> bool | None:
-    """Whether no process holds the other end of a TCP connection; None if it is elsewhere."""
+    """Whether no process reads the other end of a TCP connection; None if it is elsewhere.
+
+    A forked child may still hold a socket that its parent has shut down and closed.
+    """
     peer, own = opened.getpeername(), opened.getsockname()
     source, target = _packed(peer[0]), _packed(own[0])
     family = socket.AF_INET if len(source) == 4 else socket.AF_INET6
@@ -51,8 +56,11 @@ def _is_orphan(opened: Any) -> bool | None:
     )  # fmt: skip
     with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
         kernel.send(question)
-        kind, state, inode = _ANSWER.unpack_from(kernel.recv(4096, socket.MSG_DONTWAIT))
-    return inode == 0 if kind == _SOCK_DIAG_BY_FAMILY and state in _FIN_WAIT else None
+        answer = kernel.recv(4096, socket.MSG_DONTWAIT)
+    kind, state, inode = _ANSWER.unpack_from(answer)
+    if kind != _SOCK_DIAG_BY_FAMILY or state not in _FIN_WAIT:
+        return None
+    return inode == 0 or answer.startswith(_SHUT_DOWN, _ANSWER.size)
 
 
 def _packed(host: str) -> bytes:

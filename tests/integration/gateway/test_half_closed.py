@@ -73,6 +73,20 @@ def test_a_half_closed_client_gets_its_replies_and_a_closed_one_is_dropped(node,
     assert node.call("GET", "n") is None
 
 
+@pytest.mark.parametrize("served", ["tcp", "unix"], indirect=True)
+def test_a_client_that_has_timed_out_is_dropped_although_a_fork_holds_its_socket(node, served):
+    gateway, statistics = served
+    with connect(gateway) as timed_out:
+        node.kill()
+        wait_until(lambda: gateway.leader is None)
+        timed_out.send(INCR)
+        wait_until(lambda: statistics().waiting == 1 and has_waited(gateway))
+        timed_out.socket.shutdown(socket.SHUT_RDWR)  # as redis-py does before it closes
+        node.start()
+        wait_until(lambda: statistics().resumable == 0)
+    assert node.call("GET", "n") is None
+
+
 @pytest.mark.pure
 def test_a_client_on_another_machine_has_timed_out_if_its_input_ends_late(
     node, served, monkeypatch
