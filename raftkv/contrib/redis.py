@@ -39,6 +39,7 @@ _FAILOVER_REASONS: Final = frozenset(
         "overloaded",
         "result too large for the log",
         "shutting down",
+        "the gateway closes the connection",
         "timeout",
     )
 )
@@ -47,7 +48,7 @@ _FAILOVER_REASONS: Final = frozenset(
 def _is_failover(error: redis.ResponseError) -> bool:
     code, _, reason = str(error).partition(" ")
     return isinstance(error, ClusterDownError) or (
-        code in ("NOTAPPLIED", "UNKNOWN") and reason in _FAILOVER_REASONS
+        code in ("NOTAPPLIED", "UNKNOWN") and reason.partition(":")[0] in _FAILOVER_REASONS
     )
 
 

@@ -78,6 +78,7 @@ class Conversation:
         self.batch: RequestBatch | None = None
         self._ended: RequestBatch | None = None  # by the node's close, with some replies or none
         self._is_settled = False
+        self._follows_others = False  # the first request arrived before the previous reply left
         self.losses = 0
         self.has_logged_in = False
         self._pool = pool
@@ -183,7 +184,10 @@ class Conversation:
         size = ANSWER_BYTES_MAX if batch.is_passed_on else len(replies)
         self._pool.give_back(batch.session, batch.count, size)
         if answered:
-            self.queue.remove(answered, batch.count)
+            queue = self.queue
+            queue.remove(answered, batch.count)
+            has_more = bool(queue.requests or queue.unparsed)
+            self._follows_others = has_more or queue.has_partial_request
             self.sent_s, self._blocked = None, b""
             if self.losses:
                 self._note_progress()
@@ -248,10 +252,15 @@ class Conversation:
             # Otherwise each QUIT would cost a session.
             self._complete(batch, 0, replies)
             first = self.queue.requests[0]
-            if (replies and may_close(first)) or (has_no_input and may_block(first)):
-                # The node has done as it was asked, and nothing is in doubt.
+            if replies and may_close(first):
                 self._is_settled = True
                 return replies
+            if not replies and may_block(first):
+                # Its wait has ended. An error would stop most workers, but a silent close would
+                # have a library resend the whole pipeline, with the writes before the wait.
+                self._is_settled = not self._follows_others and (has_no_input or batch.count == 1)
+                if self._is_settled or has_no_input:
+                    return replies
             self._ended = batch
         return batch.pass_on(replies)
 
@@ -304,7 +313,7 @@ class Conversation:
             saved = SavedBatch(session.id, session.renewed_s, session.first, batch.count)
         return SavedConversation(
             self.saved_state(), self.flags, self.has_logged_in, self.queue.requests,
-            self.queue.take_unparsed(), saved, self.sent_s, self._blocked,
+            self.queue.take_unparsed(), saved, self.sent_s, self._blocked, self._follows_others,
         )  # fmt: skip
 
     def take_over(self, saved: SavedConversation) -> None:
@@ -317,7 +326,7 @@ class Conversation:
         self._save_changes()
         self.flags, self.has_logged_in = saved.flags, saved.has_logged_in
         self.sent_s, self._blocked = saved.sent_s, saved.blocked
-        self.queue.requests = saved.requests
+        self.queue.requests, self._follows_others = saved.requests, saved.follows_others
         for block in saved.unparsed:
             self.queue.ahead.add(block)
         if (batch := saved.batch) is not None:

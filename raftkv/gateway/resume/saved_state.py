@@ -34,7 +34,7 @@ class SavedBatch(msgspec.Struct):
     count: Annotated[int, msgspec.Meta(gt=0, le=BATCH_REQUESTS_MAX)]
 
 
-class SavedConversation(msgspec.Struct):
+class SavedConversation(msgspec.Struct, omit_defaults=True):
     """A `conversation.Conversation` between two links.
 
     Attributes:
@@ -44,6 +44,7 @@ class SavedConversation(msgspec.Struct):
         unparsed: The input after them.
         sent_s: When the first request was first sent.
         blocked: Its BLOCKED frame.
+        follows_others: It arrived before the previous request was answered.
     """
 
     state: bytes
@@ -54,6 +55,7 @@ class SavedConversation(msgspec.Struct):
     batch: SavedBatch | None
     sent_s: float | None
     blocked: bytes
+    follows_others: bool = False
 
     def __post_init__(self) -> None:
         if self.batch is not None and self.batch.count > len(self.requests):

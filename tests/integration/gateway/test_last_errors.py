@@ -10,8 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 import hiredis
 import pytest
 import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 from raftkv.client.protocol import split_address
+from raftkv.contrib import redis as contrib
 from raftkv.gateway.resume import conversation, resumer, session_pool
 from tests.support.cluster.gateways import ClusterGateway, serving
 from tests.support.cluster.processes import WAIT_S, RealCluster
@@ -107,6 +110,35 @@ def test_a_gateway_that_stops_gives_no_error_to_a_worker_whose_wait_has_ended(no
             wire.send(encode("BRPOP", "jobs", 0))
             wait_until(lambda: int(node.info("clients")["blocked_clients"]))
         assert last_replies(wire) == []
+
+
+def test_a_gateway_that_stops_refuses_a_wait_behind_a_write_lest_both_be_resent(node):
+    with contextlib.ExitStack() as stack:
+        with serving([node.client]) as (gateway, _):
+            wire = stack.enter_context(Wire(gateway.address))
+            wire.send(INCR + encode("BRPOP", "jobs", 0))
+            wait_until(lambda: int(node.info("clients")["blocked_clients"]))
+        assert last_replies(wire) == [1, "NOTAPPLIED"]
+
+
+def test_a_waiting_worker_that_the_node_kills_gets_no_error(node):
+    with connected(node) as (wire, _):
+        client_id = wire.call("CLIENT", "ID")
+        wire.send(encode("BRPOP", "jobs", 0))
+        wait_until(lambda: int(node.info("clients")["blocked_clients"]))
+        node.call("CLIENT", "KILL", "ID", client_id)
+        assert last_replies(wire) == []
+
+
+def test_the_adapter_for_redis_py_takes_the_last_errors_for_a_lost_connection(node):
+    with serving([node.client], hold_s=0.5) as (gateway, _):
+        host, port = split_address(gateway.address)
+        pool = contrib.ConnectionPool(host=host, port=port, retry=Retry(NoBackoff(), 0))
+        with redis.Redis.from_pool(pool) as store, ThreadPoolExecutor() as threads:
+            popped = threads.submit(store.brpop, "jobs")
+            wait_until(lambda: int(node.info("clients")["blocked_clients"]))
+            node.kill()
+            assert isinstance(popped.exception(WAIT_S), redis.ConnectionError)
 
 
 def test_a_client_that_is_closed_for_its_memory_is_told_what_is_in_doubt(node, monkeypatch):

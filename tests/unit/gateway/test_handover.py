@@ -157,6 +157,11 @@ def test_a_free_session_in_the_state_keeps_its_format():
     assert client.session == saved_state.SavedSession(17, 5.0, 1000)
 
 
+def test_the_served_cluster_and_the_place_in_a_pipeline_keep_their_format():
+    (client,) = decode_state(io.BytesIO(golden("gateway-handover-v9.txt")))[1]
+    assert (client.served, client.conversation.follows_others) == ("c1:1799000000000000", True)
+
+
 def test_an_incomplete_state_is_refused_or_lacks_whole_clients():
     data, counts = golden("gateway-handover-v7.txt"), []
     for end in range(len(data)):
@@ -234,7 +239,7 @@ def test_a_conversation_has_no_field_that_a_handover_forgets():
     before.receive(frames.PUSHES, 0, b"")
     before.frames_of(before.begin(Session(17, 5.0)), 10.0)
     before.receive(frames.BLOCKED, 0, b"ids")
-    before.has_logged_in = True
+    before.has_logged_in = before._follows_others = True
     assert before.link_lost(1) == ""
     apart = {"queue", "batch", "_pool", "losses", "_terms"}
     after = conversation_of(before.hand_over())
