@@ -6,6 +6,7 @@ node that it connects to, and `Destination.reading` against each file that is op
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from raftkv.errors import RaftKvError
@@ -43,15 +44,21 @@ class Destination(NamedTuple):
 
     def reading(self, keys: DataKeys) -> DataKeys:
         """Return the keys of a source, which raise instead of decrypting what must not go here."""
-        return _RefusingKeys(keys, self) if self.refuses_encrypted and keys is not NO_KEYS else keys
+        return watched(keys, self._refuse_file) if self.refuses_encrypted else keys
+
+    def _refuse_file(self, path: str) -> None:
+        raise self.refusal(f"{path} is encrypted")
 
 
-class _RefusingKeys:
-    """`DataKeys` that open only unencrypted files; one source may have both kinds."""
+def watched(keys: DataKeys, on_encrypted: Callable[[str], None]) -> DataKeys:
+    """Return keys that report each encrypted file's path; a source may also have plain files."""
+    return keys if keys is NO_KEYS else _WatchedKeys(keys, on_encrypted)
 
-    def __init__(self, keys: DataKeys, destination: Destination) -> None:
+
+class _WatchedKeys:
+    def __init__(self, keys: DataKeys, on_encrypted: Callable[[str], None]) -> None:
         self._keys = keys
-        self._destination = destination
+        self._on_encrypted = on_encrypted
 
     @property
     def newest_id(self) -> str:
@@ -61,9 +68,9 @@ class _RefusingKeys:
         return self._keys.new_cipher()
 
     def cipher_of(self, label: bytes, path: str) -> Cipher | None:
-        if self._keys.cipher_of(label, path) is not None:
-            raise self._destination.refusal(f"{path} is encrypted")
-        return None
+        if (cipher := self._keys.cipher_of(label, path)) is not None:
+            self._on_encrypted(path)
+        return cipher
 
     def has(self, label: bytes) -> bool:
         return self._keys.has(label)

@@ -185,6 +185,23 @@ class Nodes:
             with contextlib.suppress(BackupError):
                 self.compare_clusters()
 
+    def unencrypted_outside(self, cluster_id: str) -> str | None:
+        """Return a node that stores data unencrypted, unless the nodes are of this cluster."""
+        with contextlib.closing(self.twin()) as twin:
+            twin._reply_s, twin._refused_login = CONNECT_S_MAX, set()
+            for address in twin.each():
+                with contextlib.suppress(BackupError):
+                    twin._connection = twin._connect()
+                    if cluster_in(twin._call(*ASK_CLUSTER_ID)) == cluster_id:
+                        return None
+                    twin._introduce()
+                    encrypts, may_list_members = twin._ask_encryption()
+                    if encrypts is False:
+                        return address
+                    if may_list_members:
+                        twin.learn_members()
+        return None
+
     def compare_clusters(self, *, is_urgent: bool = False) -> str:
         """Ask the nodes and their members for their clusters; describe them if they differ.
 
@@ -296,21 +313,32 @@ class Nodes:
             self._greet()
         return self._check(self._call("RAFT", "BACKUP", *arguments))
 
-    def _greet(self) -> None:
+    def _introduce(self) -> None:
         # No password goes to another cluster.
         if self._cluster_id and (named := cluster_in(self._call(*ASK_CLUSTER_ID))):
             self._check_cluster(named.encode())
         if login := self._login():
             self._log_in(login)
-        self._check_encryption()
-        self.learn_members()
 
-    def _check_encryption(self) -> None:
-        """Ask once per connection: a node reads its keys at its start. 0.7.0 answers an error."""
+    def _greet(self) -> None:
+        self._introduce()
         wanted = self._destination
-        if wanted and wanted.refuses_encrypted and self._call("RAFT", "BACKUP", "ENCRYPTED") == 1:
-            self.close()
-            raise wanted.refusal(f"{self.addresses[0]} encrypts its data")
+        may_list_members = True
+        # Once per connection is enough: a node reads its keys at its start.
+        if wanted and wanted.refuses_encrypted:
+            encrypts, may_list_members = self._ask_encryption()
+            if encrypts:
+                self.close()
+                raise wanted.refusal(f"{self.addresses[0]} encrypts its data")
+        if may_list_members:
+            self.learn_members()
+
+    def _ask_encryption(self) -> tuple[bool | None, bool]:
+        """Return whether the node encrypts, if it says so, and whether to ask for its members."""
+        match self._call("HELLO", "ENCRYPTED"):
+            case [encrypts, may_list_members]:
+                return None if encrypts is None else bool(encrypts), bool(may_list_members)
+        return None, True
 
     def _log_in(self, login: Login) -> None:
         """Log in. Only a majority's refusal is final: a node with an empty disk knows no users."""

@@ -92,7 +92,7 @@ def state_at(backups: Sequence[Backup], moment: Moment = NEWEST) -> PastState:
         DamagedDataError: A file that is needed is damaged.
     """
     newest = backups if isinstance(backups, BackupHistory) else BackupHistory(backups)
-    history = _history_of(newest, moment)
+    history = history_of(newest, moment)
     warnings = list(history.warnings)
     if history is not newest:
         warnings.append(f"this moment is in history {history.number}, which the cluster has left")
@@ -137,7 +137,8 @@ def _covers(backups: Sequence[Backup], moment: Moment) -> bool:
     return any(one.covers(moment) for one in ranges_of(backups))
 
 
-def _history_of(newest: BackupHistory, moment: Moment) -> BackupHistory:
+def history_of(newest: BackupHistory, moment: Moment) -> BackupHistory:
+    """Return the history that covers a moment, or else the newest; raise if several cover it."""
     if not newest.others:
         return newest
     found = [one for one in (*newest.others, newest) if _covers(one, moment)]

@@ -91,15 +91,13 @@ def _handle_done(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def handle_backup(context: CommandContext, arguments: list[bytes]) -> object:
-    """RAFT BACKUP BEGIN [KEEPLOG] | READ index offset | LOG index | ENCRYPTED | DONE ..."""
+    """RAFT BACKUP BEGIN [KEEPLOG] | READ index offset | LOG index | DONE BACKUP|ARCHIVE time_ms"""
     if arguments[2].upper() == b"DONE":
         return _handle_done(context, arguments)
     if error := _denial(context):
         raise error
-    client, backups = context.client, context.node.replica.snapshots.backups
-    if len(arguments) == 3 and arguments[2].upper() == b"ENCRYPTED":
-        return int(backups.is_encrypted)
     context.require_data()
+    client, backups = context.client, context.node.replica.snapshots.backups
     user = client.session.user.decode("utf-8", "backslashreplace")
     reader = f"{user} at {client.address}"
     start: Callable[[Completion], None]

@@ -103,14 +103,12 @@ def handle_auth(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def handle_hello(context: CommandContext, arguments: list[bytes]) -> object:
-    """HELLO [protover [AUTH username password] [SETNAME name]] | CLUSTERID | PROTECTED | SLOTS"""
-    if len(arguments) == 2 and arguments[1].upper() == b"PROTECTED":
-        is_exempt = context.client.session.needs_certificate
-        return int(context.node.clients.looks_protected and not is_exempt)
-    if len(arguments) == 2 and arguments[1].upper() == b"CLUSTERID":
-        return context.node.replica.configuration.cluster_id.encode()
-    if len(arguments) == 2 and arguments[1].upper() == b"SLOTS":
-        return _slots(context)
+    """HELLO [protover [AUTH username password] [SETNAME name]]
+
+    Also HELLO CLUSTERID | ENCRYPTED | PROTECTED | SLOTS, which change nothing.
+    """
+    if len(arguments) == 2 and (answer := _QUESTIONS.get(arguments[1].upper())):
+        return answer(context)
     protocol = context.client.session.protocol
     name: bytes | None = None
     login: list[bytes] = []
@@ -151,6 +149,24 @@ def handle_hello(context: CommandContext, arguments: list[bytes]) -> object:
     return begin()
 
 
+def _protection(context: CommandContext) -> int:
+    is_exempt = context.client.session.needs_certificate
+    return int(context.node.clients.looks_protected and not is_exempt)
+
+
+def _encryption(context: CommandContext) -> list[int | None]:
+    """Tell any user whether this node encrypts its data, and whether it may list the other nodes.
+
+    The second answer saves a tool that asks every node from a denial in the ACL log.
+    """
+    checker = context.client.session.acl_checker
+    if checker is UNAUTHENTICATED:
+        raise CommandError(_NOT_LOGGED_IN)
+    encrypts = context.node.replica.snapshots.backups.is_encrypted
+    may_list = checker is None or checker.refusal((b"RAFT", b"MEMBERS")) is None
+    return [None if context.is_witness and not encrypts else int(encrypts), int(may_list)]
+
+
 def _slots(context: CommandContext) -> list[object]:
     """Answer CLUSTER SLOTS in either mode, with its permission, so our client finds the nodes."""
     client, session = context.client, context.client.session
@@ -182,6 +198,12 @@ def _greeting(context: CommandContext) -> dict[bytes, object]:
     }
 
 
+_QUESTIONS: dict[bytes, Callable[[CommandContext], object]] = {
+    b"CLUSTERID": lambda context: context.node.replica.configuration.cluster_id.encode(),
+    b"ENCRYPTED": _encryption,
+    b"PROTECTED": _protection,
+    b"SLOTS": _slots,
+}
 HANDLERS = {
     "ping": handle_ping,
     "echo": handle_echo,

@@ -77,8 +77,6 @@ ON <id>|@leader|* <command> [<arg> ...]
     Run an administrative command, such as CLIENT LIST, on another member or on all.
 BACKUP BEGIN [KEEPLOG] | READ <index> <offset> | LOG <index>
     Fetch this node's snapshot and committed log. Used by `raftkv backup`.
-BACKUP ENCRYPTED
-    Return 1 if this node encrypts its files, so that its backups need a key too.
 BACKUP DONE BACKUP|ARCHIVE <time in ms>
     Record the cluster time up to which a backup or the archive is complete.
 RESETUSER [<username> <record> <proof>]

@@ -10,6 +10,7 @@ import pytest
 
 from raftkv.backup.source import open_backups
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys, write_plain
+from tests.support.backups import LoggedStore
 from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import (
     PATIENT,
@@ -64,7 +65,7 @@ def written():
 
 
 def test_each_node_says_whether_it_encrypts_new_files(cluster):
-    assert [node.call("RAFT", "BACKUP", "ENCRYPTED") for node in cluster.nodes] == [0, 0, 1]
+    assert [node.call("HELLO", "ENCRYPTED")[0] for node in cluster.nodes] == [0, 0, 1]
 
 
 @pytest.mark.parametrize("command", ["create {}", "follow {} --once"])
@@ -140,3 +141,41 @@ def test_redirected_output_is_a_file_too(cluster, tmp_path):
     with (tmp_path / "file").open("wb") as file:
         done = subprocess.run(command, stdout=file, env=node_environment(), check=False)
     assert (done.returncode, (tmp_path / "file").read_bytes()) == (1, b"")
+
+
+@pytest.mark.parametrize("options", ["", "--consistency key"])
+def test_a_user_who_may_not_take_backups_needs_the_waiver_too(cluster, run, options):
+    node = cluster.nodes[2]
+    rules = "reader on >secret ~* +@read +select +function|list"
+    assert cluster.wait_for_leader().call("ACL", "SETUSER", *rules.split()) == b"OK"
+    cluster.wait_until_converged()
+    node.call("ACL", "LOG", "RESET")
+    before = written()
+    line = f"export file --nodes {cluster.addresses[2]} --user reader {options}"
+    assert WAIVER in run(line, 1, RAFTKV_PASSWORD="secret").stderr
+    assert written() == before
+    # Every client asks for the status and the slots when it connects.
+    denied = {one[one.index(b"object") + 1] for one in node.call("ACL", "LOG")}
+    assert denied <= {b"raft|status", b"cluster|slots"}
+    run(line.replace(cluster.addresses[2], cluster.addresses[0]), RAFTKV_PASSWORD="secret")
+    assert b"raft|members" not in b"%r" % cluster.nodes[0].call("ACL", "LOG")
+
+
+@pytest.mark.parametrize("mode", ["--keys card --replace", "--in-place --other-cluster --yes"])
+def test_only_another_cluster_needs_a_waiver_for_an_encrypted_backup(cluster, run, mode):
+    other = LoggedStore()
+    other.write("SET card foreign")
+    Path("foreign").write_bytes(other.backup(load_data_keys("keys")))
+    Path("readable").write_bytes(other.backup())
+    run("backup create own --key-file keys")
+    leader = cluster.wait_for_leader()
+    card = leader.call("GET", "card")
+    # The node that is named encrypts, but the others get the data too.
+    options = f"{mode} --key-file keys --nodes {cluster.addresses[2]}"
+    assert WAIVER in run(f"restore foreign {options}", 1).stderr
+    assert leader.call("GET", "card") == card
+    for source in (f"foreign {WAIVER}", "readable"):
+        run(f"restore {source} {options}")
+        assert leader.call("GET", "card") == b"foreign"
+        run(f"restore own {options}")
+        assert leader.call("GET", "card") == card

@@ -49,8 +49,16 @@ _OPTIONS_OF: Final = {
         "--data-key-file",
         "--new-password",
         "--old-users",
+        "--users-from",
     ),
-    "--config": ("--token", "--wait-for-all", "--set", "--new-password", "--old-users"),
+    "--config": (
+        "--token",
+        "--wait-for-all",
+        "--set",
+        "--new-password",
+        "--old-users",
+        "--users-from",
+    ),
     "--keys": ("--replace", "--db", "--into", "--prefix", "--nodes", "--host", "--port"),
     "--in-place": ("--db", "--undo-dir", "--other-cluster", "--yes", "--nodes", "--host", "--port"),
 }
@@ -133,6 +141,8 @@ class _RestoreCommand(click.Command):
 @click.option("--old-users", is_flag=True,
               help="Take the users of the moment, not the newest of SOURCE. Passwords that "
                    "were revoked since then work again.")  # fmt: skip
+@click.option("--users-from", type=click.IntRange(1), metavar="N",
+              help="Take the newest users of this history, if histories disagree.")  # fmt: skip
 @click.option("--keys", "patterns", multiple=True, metavar="PATTERN",
               help="Copy the keys that match; may be repeated.")  # fmt: skip
 @click.option("--db", "database", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
@@ -149,7 +159,7 @@ def restore(
     patterns: tuple[str, ...], database: int | None, replace: bool, observers: int | None,
     witnesses: int | None, history: int | None, dry_run: bool, into: int | None, prefix: str,
     in_place: bool, undo_dir: Path | None, other_cluster: bool, yes: bool, wait_for_all: bool,
-    old_users: bool, allow_unencrypted: bool, target: Target,
+    old_users: bool, users_from: int | None, allow_unencrypted: bool, target: Target,
 ) -> None:  # fmt: skip
     """Restore SOURCE: a backup, an archive, a stopped node's data directory, or - for a pipe.
 
@@ -167,7 +177,12 @@ def restore(
     _check_options()
     if patterns and not dry_run:
         target.announce_writes()
-    load = state_loader(source, at, history, newest_users=not (in_place or patterns or old_users))
+    newest_users = not (in_place or patterns or old_users)
+    load = state_loader(source, at, history, newest_users=newest_users, users_from=users_from)
+    load_for_nodes = partial(load, keys)
+    # Without --other-cluster, --in-place refuses another cluster anyway.
+    if (patterns or other_cluster) and not allow_unencrypted:
+        load_for_nodes = partial(_load_unless_exposed, load, keys, target)
     if in_place:
         from raftkv.cli.commands.restore.in_place import InPlaceOptions, restore_in_place
 
@@ -178,12 +193,12 @@ def restore(
         )  # fmt: skip
         if source == "-" and not (yes or dry_run):
             raise click.UsageError("With SOURCE on standard input, --in-place needs --yes.")
-        restore_in_place(partial(load, keys), _moment_of, options, target)
+        restore_in_place(load_for_nodes, _moment_of, options, target)
         return
     if patterns:
         selection = _selection(patterns, database, into, prefix)
         _copy_keys(
-            partial(load, keys),
+            load_for_nodes,
             selection,
             target,
             keeps_ttls=keep_ttl,
@@ -227,6 +242,8 @@ def _check_options() -> None:
     if "--data-key-file" in given and not context.params["data_key_file"]:
         # An unset shell variable must not turn encryption off.
         raise click.UsageError("--data-key-file must name a file, got ''.")
+    if "--old-users" in given and "--users-from" in given:
+        raise click.UsageError("Give only one of --old-users and --users-from.")
     for option in given:
         owners = [one for one, options in _OPTIONS_OF.items() if option in options]
         if owners and chosen[0] not in owners:
@@ -261,8 +278,9 @@ def _password_of(argument: str) -> tuple[bytes, bytes]:
 
 
 def state_loader(
-    source: str, at: str | None, history: int | None, *, newest_users: bool = False
-) -> Callable[[DataKeys], PastState]:
+    source: str, at: str | None, history: int | None, *, newest_users: bool = False,
+    users_from: int | None = None,
+) -> Callable[[DataKeys], PastState]:  # fmt: skip
     """Check the moment now; return a function that reads the state with keys, which is slow."""
     from raftkv.backup.moment_parser import other_meaning, parse_moment
     from raftkv.backup.newest_users import state_with_newest_users
@@ -283,7 +301,7 @@ def state_loader(
         try:
             if newest_users:
                 whole = backups if history is None else open_source()
-                state = state_with_newest_users(backups, moment, whole)
+                state = state_with_newest_users(backups, moment, whole, users_from)
             else:
                 state = state_at(backups, moment)
         except BackupError as error:
@@ -516,6 +534,26 @@ def _moment_of(state: PastState) -> dict[str, Any]:
 
 
 # ------------------------------------------------------------ keys into a running cluster
+
+
+def _load_unless_exposed(
+    load: Callable[[DataKeys], PastState], keys: DataKeys, target: Target
+) -> PastState:
+    """Read the state; raise if it is encrypted, and another cluster would store it unencrypted."""
+    from raftkv.backup.destination import UnencryptedCopyError, watched
+    from raftkv.backup.nodes import Nodes
+
+    encrypted: set[str] = set()
+    state = load(watched(keys, encrypted.add))
+    nodes = Nodes(
+        target.addresses, login=target.login, tls=target.tls(), cluster_id=target.cluster_id
+    )
+    if encrypted and (address := nodes.unencrypted_outside(state.header.cluster_id)):
+        raise UnencryptedCopyError(
+            f"the source is encrypted, but {address} belongs to another cluster and does not "
+            "encrypt its data; set security.data_key_file on its nodes, or give --allow-unencrypted"
+        )
+    return state
 
 
 def _selection(
