@@ -169,7 +169,8 @@ def test_a_user_who_is_switched_off_gets_nothing_more(cluster, client):
         assert "NOPERM" not in str(wire.call("RAFT", "BACKUP", "LOG", 1))
         client.execute("ACL", "SETUSER", "leaver", "off")
         cluster.wait_until_converged()
-        assert "NOPERM" in str(wire.call("RAFT", "BACKUP", "LOG", 1))
+        with pytest.raises(ConnectionError):
+            wire.call("RAFT", "BACKUP", "LOG", 1)
 
 
 def test_a_node_that_does_not_know_the_users_yet_is_passed_over(cluster, client, tmp_path):

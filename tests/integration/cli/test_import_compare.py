@@ -185,9 +185,10 @@ def test_keys_that_the_source_acl_hides_are_not_reported_as_extra(pair: Pair) ->
         send(server, "MSET a 1 b 1; ACL SETUSER ann reset on >pw ~a +@read +info")
         server.call(b"FUNCTION", b"LOAD", rdb.LIBRARY)
     assert pair.compare(pair.url.replace("//", "//ann:pw@"))[0] == {"b": "unchecked"}
-    found, summary = pair.compare(f"redis://ann:pw@{pair.address}/0")
+    send(pair.ours, "SELECT 2; MSET a 1 b 1")
+    found, summary = pair.compare(f"redis://ann:pw@{pair.address}/0", "--into", "2")
     assert (found, summary["complete"]) == ({}, False)
-    send(pair.ours, "SELECT 1; SET c 1")
+    send(pair.ours, "FLUSHDB; SELECT 1; SET c 1")
     send(pair.redis, "SELECT 1; SET c 1; ACL SETUSER ann -info ~*")
     found, summary = pair.compare(pair.url.replace("//", "//ann:pw@"))
     assert (found, summary["complete"]) == ({}, False)

@@ -142,13 +142,13 @@ def test_a_failure_in_following_forwards_stops_no_follower(cluster):
     assert cluster.wait_for_leader().call("GET", "defect:carried_out:") == b"v"
 
 
-def test_a_reply_that_would_be_copied_without_limit_is_refused(cluster):
+def test_a_reply_beyond_the_output_limit_is_refused_unless_it_follows_a_write(cluster):
     request = ("MGET", *["kilobyte"] * 40_000)
     with Wire(cluster.wait_for_leader().client) as wire:
         wire.call("SET", "kilobyte", "x" * 2000)
         assert str(wire.call(*request)).startswith("ERR the reply exceeds limits.output_buffer")
-        *_, error = wire.pipeline([("MULTI",), ("INCR", "executed"), request, ("EXEC",)])
-        assert str(error).startswith("UNKNOWN the command was executed")
+        *_, (count, values) = wire.pipeline([("MULTI",), ("INCR", "executed"), request, ("EXEC",)])
+        assert (count, len(values), set(values)) == (1, 40_000, {b"x" * 2000})
         assert wire.call("GET", "executed") == b"1"
 
 

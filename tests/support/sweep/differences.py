@@ -180,6 +180,12 @@ ACCEPTED = (
     Difference("Redis compresses the payload", "FUNCTION DUMP"),
     Difference("help texts are our own", ".* HELP|[A-Z]+", when=_with(b"HELP")),
     Difference(
+        "While `default` needs no password, one with a colon is only tried as user:password.",
+        "AUTH|HELLO",
+        "WRONGPASS",
+        when=lambda case, _context: b":" in (case.odd or b""),
+    ),
+    Difference(
         "they describe the server or the connection",
         "INFO|ROLE|TIME|LASTSAVE|LOLWUT|HELLO|WAIT|MODULE LIST|CLIENT (ID|INFO|LIST)|MEMORY .*"
         "|SLOWLOG (GET|LEN)|LATENCY (DOCTOR|HISTOGRAM)|COMMAND( INFO| DOCS| COUNT| LIST)?"
