@@ -140,7 +140,7 @@ def test_redis_cli_says_that_hot_keys_are_not_counted(
 
 
 def test_redis_cli_shows_statistics_of_any_node(cluster: RealCluster, redis_cli: str) -> None:
-    row = r"\n\d+ +[\d.]+M +\d+ +0 +\d+ \(\+\d+\) +\d+ +\r"
+    row = r"\n\d+ +[\d.]+[BKM] +\d+ +0 +\d+ \(\+\d+\) +\d+ +\r"
     for node in cluster.nodes:
         shown = watch_tool(
             redis_cli, "-p", port(node), "--stat", "-i", "0.05", until=f"{row}[^$]*{row}"

@@ -116,14 +116,16 @@ class Site:
         )  # fmt: skip
         stack.callback(gateway.wait)
         stack.callback(gateway.kill)
+        self.wait_for_gateway(address)
+        self.gateways[name], self.pids[name] = address, gateway.pid
 
+    def wait_for_gateway(self, address: str) -> None:
         def relays() -> bool:
             with contextlib.suppress(OSError), Wire(address) as wire:
                 return wire.call("PING") == b"PONG"
             return False
 
-        cluster.wait_until(relays, "the gateway relays")
-        self.gateways[name], self.pids[name] = address, gateway.pid
+        self.cluster.wait_until(relays, "the gateway relays")
 
     def find_leader(self) -> None:
         self.leader = self.cluster.wait_until_settled()
@@ -447,6 +449,9 @@ def test_the_admin_port_leaves_nothing(site: Site) -> None:
         site.check(action)
     finally:
         site.call("ACL", "SETUSER", "default", "nopass")
+        # The gateways have no password, and were refused meanwhile.
+        for address in site.gateways.values():
+            site.wait_for_gateway(address)
 
 
 def test_the_census_finds_a_table_that_grows(site: Site, monkeypatch) -> None:

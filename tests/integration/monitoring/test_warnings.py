@@ -86,6 +86,9 @@ def test_a_changed_setting_that_config_set_overrides_warns_until_it_is_reset(tmp
         node = cluster["n1"]
         cluster.start_upgraded()
         cluster.wait_until(lambda: node.info("memory")["maxmemory"] == "1000000", "the limit")
+        cluster.wait_until(
+            lambda: b"yes" in node.call("CONFIG", "GET", "durable-pubsub"), "Pub/Sub"
+        )
         index = node.status(WAIT_S)["last_index"]
         assert node.call("CONFIG", "SET", "maxmemory", "2000000") == b"OK"
         cluster.wait_until(lambda: node.status(WAIT_S)["applied_index"] > index + 1, "a baseline")

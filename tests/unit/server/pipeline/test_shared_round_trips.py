@@ -233,7 +233,9 @@ def test_a_leader_change_in_mid_pipeline_keeps_order_and_outcomes(via, fault, se
             assert isinstance(read, str) or int(read) == number
         elif not written.startswith("UNKNOWN"):
             assert number not in stored
-        announced += [number] * (published == 1)
+        # A new leader does not count the former leader's subscribers at once.
+        announced += [number] * (published in (0, 1))
+    sim.run(1000)  # until the subscriber's node has applied the log
     assert [*map(int, messages(subscriber))] == announced
     assert set(announced) <= set(stored)
     if fault != "partition":
