@@ -14,7 +14,7 @@ from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
 
-SETTINGS = ("timing.election_timeout_ms=[1000, 1500]",)
+SETTINGS = ("timing.election_timeout_ms=[1000, 1500]", "notifications.durable_pubsub=true")
 LOST = "UNKNOWN the command was executed, but its result is lost"
 # The sockets do not hold so much for a gateway that is stopped.
 JOBS = [b"j" * 1_200_000] * 8
