@@ -193,6 +193,11 @@ def test_the_runbooks_of_0_4_0_work_with_unprivileged_services_and_a_mount_point
     (start,) = released_blocks("3. Start", "deploy.md")
     make_user, prepare, services = released_blocks("Back up")
     find, fetch, _, first, *_, stop, restore, new_archive = released_blocks("Restore to a moment")
+    # The step that the changelog asks for, because this node does not encrypt its data.
+    first, restore = (
+        one.replace("raftkv restore", "raftkv restore --allow-unencrypted")
+        for one in (first, restore)
+    )
     (skip,) = blocks("Skip an entry that stops every node")
     with Hosts(nodes=1) as hosts:
         vault, (node,) = hosts.admin, hosts.nodes
