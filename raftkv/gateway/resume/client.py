@@ -406,7 +406,11 @@ class ResumedClient(asyncio.Protocol):
             self._unblocked(body, has_ended=count > 0)
         elif kind == frames.CLOSE:
             is_over = self._input_has_ended
-            self.write(conversation.last_replies(body, has_ended=count > 0, has_no_input=is_over))
+            last = conversation.last_replies(
+                body, has_ended=count > 0, has_no_input=is_over,
+                may_resend=not self._socket.has_ended,
+            )  # fmt: skip
+            self.write(last)
             self.close("" if is_over else "by_node")
         elif kind == frames.RELAY:
             conversation.receive(frames.ANSWER, 0, b"")

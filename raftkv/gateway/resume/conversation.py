@@ -236,11 +236,14 @@ class Conversation:
         self.losses = 0
         self._terms.clear()
 
-    def last_replies(self, rest: bytes, *, has_ended: bool, has_no_input: bool = False) -> bytes:
+    def last_replies(
+        self, rest: bytes, *, has_ended: bool, has_no_input: bool = False, may_resend: bool = True
+    ) -> bytes:
         """Return the replies that the client gets when the node closes it.
 
         There are none for a batch in doubt: an error could deny a write that was executed.
-        `has_no_input` says that the node was told of the end of the client's input.
+        `has_no_input` says that the node was told of the end of the client's input, and
+        `may_resend` is false if the client has ended it by itself.
         """
         batch = self.batch
         if batch is None:
@@ -258,7 +261,8 @@ class Conversation:
             if not replies and may_block(first):
                 # Its wait has ended. An error would stop most workers, but a silent close would
                 # have a library resend the whole pipeline, with the writes before the wait.
-                self._is_settled = not self._follows_others and (has_no_input or batch.count == 1)
+                is_harmless = not (may_resend and self._follows_others)
+                self._is_settled = is_harmless and (has_no_input or batch.count == 1)
                 if self._is_settled or has_no_input:
                     return replies
             self._ended = batch

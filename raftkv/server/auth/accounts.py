@@ -14,7 +14,7 @@ A node that began with an empty directory replays users that may be long gone. U
 up, every client is provisional, whether it has logged in or not.
 
 In protected mode, a client from another machine has no permissions while `default` needs no
-password, whoever it has logged in as.
+password, even after a login as another user.
 
 Runs only on the event loop thread.
 """
