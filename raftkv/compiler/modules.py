@@ -43,14 +43,14 @@ COMPILED: Final = _names("""
     observe: latencies
     replica: applier context event_loop group_commit housekeeping incremental_work peer_input replay
     replica: replica tracing
-    replica.caches: cache_manager seed
+    replica.caches: eviction seed
     replica.clock: batch_clock time_keeper
-    replica.cluster: catch_up cluster_manager membership
+    replica.cluster: catch_up changes membership
     replica.log: admission disk_space durability durable_log inbox outbox
-    replica.memory: memory_manager
+    replica.memory: dataset_limit
     replica.reads: follower_reads linearizable read_path read_turns
     replica.runtime: stalls
-    replica.snapshots: checkpoints corruption_check schedule snapshot_manager snapshotter
+    replica.snapshots: checkpoints corruption_check lifecycle schedule snapshotter
     replica.writes: chunked_proposals delivery headroom history_compaction in_flight
     replica.writes: leader_proposals proposals script_barrier settings version_upgrade witness_store
     replica.writes: write_path write_turns

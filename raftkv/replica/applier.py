@@ -11,13 +11,13 @@ from typing import Final
 from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION, CommittedEntry, Ready
 from raftkv.errors import StorageError
 from raftkv.kv.store import KvStore
-from raftkv.replica.cluster.cluster_manager import ClusterManager
+from raftkv.replica.cluster.changes import ClusterChanges
 from raftkv.replica.cluster.membership import PendingChange
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.admission import Admission
 from raftkv.replica.ports import Collector, ReplicaListener, Stopwatches
 from raftkv.replica.replay import EntryFailedError
-from raftkv.replica.snapshots.snapshot_manager import SnapshotManager
+from raftkv.replica.snapshots.lifecycle import SnapshotLifecycle
 from raftkv.replica.writes.in_flight import Batch, InFlight
 from raftkv.storage.apply_marker import APPLYING
 from raftkv.types import Term
@@ -38,8 +38,8 @@ class Applier:
         context: ReplicaContext,
         *,
         in_flight: InFlight,
-        snapshots: SnapshotManager,
-        cluster: ClusterManager,
+        snapshots: SnapshotLifecycle,
+        cluster: ClusterChanges,
         admission: Admission,
         collector: Collector | None,
         stopwatches: Stopwatches,

@@ -5,17 +5,17 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.engine.ready import Ready
-from raftkv.replica.caches.cache_manager import CacheManager
+from raftkv.replica.caches.eviction import CacheEviction
 from raftkv.replica.caches.seed import SeedProposal
-from raftkv.replica.cluster.cluster_manager import ClusterManager
+from raftkv.replica.cluster.changes import ClusterChanges
 from raftkv.replica.cluster.slow_disk import SlowDisk
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.files.repair import FileRepair
 from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.log.durable_log import DurableLog
-from raftkv.replica.memory.memory_manager import MemoryManager
-from raftkv.replica.search_manager import SearchManager
-from raftkv.replica.snapshots.snapshot_manager import SnapshotManager
+from raftkv.replica.memory.dataset_limit import DatasetLimit
+from raftkv.replica.search_runner import SearchRunner
+from raftkv.replica.snapshots.lifecycle import SnapshotLifecycle
 from raftkv.replica.writes.history_compaction import HistoryCompaction
 from raftkv.replica.writes.settings import (
     BaselineProposal,
@@ -41,12 +41,12 @@ class Housekeeping:
         context: ReplicaContext,
         *,
         log: DurableLog,
-        cluster: ClusterManager,
-        snapshots: SnapshotManager,
+        cluster: ClusterChanges,
+        snapshots: SnapshotLifecycle,
         files: FileRepair,
         writes: WritePath,
         incremental: IncrementalWork,
-        search: SearchManager,
+        search: SearchRunner,
     ) -> None:
         config, limits = context.config, context.config.limits
         self._context = context
@@ -60,8 +60,8 @@ class Housekeeping:
         self._search = search
         self._upkeep_ms = 0
         self.is_freeing = False
-        self.caches = CacheManager(context, writes)
-        self.memory = MemoryManager(context, writes, search.memory)
+        self.caches = CacheEviction(context, writes)
+        self.memory = DatasetLimit(context, writes, search.memory)
         self.slow_disk = SlowDisk(context, log.durability, cluster.fitness)
         self._leader_proposals = (
             self._snapshots.checkpoints,

@@ -14,14 +14,14 @@ from raftkv.engine.ready import (
 )
 from raftkv.errors import IdentityRefusedError, ProtocolError, StorageError
 from raftkv.replica.cluster import belonging
-from raftkv.replica.cluster.cluster_manager import ClusterManager
+from raftkv.replica.cluster.changes import ClusterChanges
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.housekeeping import Housekeeping
 from raftkv.replica.log.durable_log import DurableLog
 from raftkv.replica.runtime.slow_links import SlowLinks
 from raftkv.replica.runtime.stalls import decode_busy
 from raftkv.replica.snapshots import transfer
-from raftkv.replica.snapshots.snapshot_manager import SnapshotManager
+from raftkv.replica.snapshots.lifecycle import SnapshotLifecycle
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import NodeId
 from raftkv.types.cluster_ids import is_cluster_id
@@ -43,8 +43,8 @@ class PeerInput:
         self,
         context: ReplicaContext,
         log: DurableLog,
-        cluster: ClusterManager,
-        snapshots: SnapshotManager,
+        cluster: ClusterChanges,
+        snapshots: SnapshotLifecycle,
         housekeeping: Housekeeping,
     ) -> None:
         self._context = context

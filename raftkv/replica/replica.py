@@ -23,7 +23,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.history.history import History
 from raftkv.replica.applier import Applier
-from raftkv.replica.cluster.cluster_manager import ClusterManager
+from raftkv.replica.cluster.changes import ClusterChanges
 from raftkv.replica.cluster.membership import PendingChange
 from raftkv.replica.context import GuardedWorker, ReplicaContext
 from raftkv.replica.files.repair import FileRepair
@@ -39,9 +39,9 @@ from raftkv.replica.peer_input import PeerInput
 from raftkv.replica.ports import Collector, RandomSource, ReplicaListener, Stopped, Stopwatches
 from raftkv.replica.reads.read_path import ReadPath
 from raftkv.replica.recovery import Recovered
-from raftkv.replica.search_manager import SearchManager
+from raftkv.replica.search_runner import SearchRunner
+from raftkv.replica.snapshots.lifecycle import SnapshotLifecycle
 from raftkv.replica.snapshots.schedule import SnapshotSchedule
-from raftkv.replica.snapshots.snapshot_manager import SnapshotManager
 from raftkv.replica.status import build_status
 from raftkv.replica.writes.in_flight import Batch
 from raftkv.replica.writes.logged_users import LoggedUsers, logged_users
@@ -139,14 +139,14 @@ class Replica:
         self.warnings = Warnings()
         self._incremental = incremental = IncrementalWork()
         self.log = log = DurableLog(context, recovered.identity, syncer, inbox_bytes_max)
-        self.cluster = cluster = ClusterManager(
+        self.cluster = cluster = ClusterChanges(
             context, log.admission, newest_cluster_version, on_configuration
         )
         self.writes = WritePath(
             context, cluster.version_upgrade, random, group_commit_clients_min, stopwatches.write
         )
         checker = GuardedWorker(checker, context.fail)
-        self.search = SearchManager(context, self.writes.propose, checker, random.getrandbits)
+        self.search = SearchRunner(context, self.writes.propose, checker, random.getrandbits)
         self.reads = ReadPath(
             context,
             self.writes.clock,
@@ -164,7 +164,7 @@ class Replica:
             snapshot_revision=recovered.snapshot_revision,
             wall_ms=clock.wall_ms,
         )
-        self.snapshots = snapshots = SnapshotManager(
+        self.snapshots = snapshots = SnapshotLifecycle(
             context,
             files=recovered.snapshots,
             schedule=schedule,

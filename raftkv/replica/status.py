@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from raftkv.replica.caches.cache_manager import CacheManager
+from raftkv.replica.caches.eviction import CacheEviction
 from raftkv.replica.caches.seed import rules_warning
 from raftkv.replica.cluster import belonging
-from raftkv.replica.cluster.cluster_manager import ClusterManager
+from raftkv.replica.cluster.changes import ClusterChanges
 from raftkv.replica.cluster.slow_disk import SlowDisk
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.disk_space import DiskSpaceGuard
-from raftkv.replica.memory.memory_manager import MemoryManager
+from raftkv.replica.memory.dataset_limit import DatasetLimit
 from raftkv.replica.node_warnings import (
     Warnings,
     age_ms,
@@ -18,8 +18,8 @@ from raftkv.replica.node_warnings import (
     restore_warning,
     search_warning,
 )
-from raftkv.replica.search_manager import SearchManager
-from raftkv.replica.snapshots.snapshot_manager import SnapshotManager
+from raftkv.replica.search_runner import SearchRunner
+from raftkv.replica.snapshots.lifecycle import SnapshotLifecycle
 from raftkv.replica.writes.settings import settings_warning
 from raftkv.types import FileStats, Index, Status
 
@@ -31,15 +31,15 @@ _TWO_VOTERS = (
 
 def build_status(
     context: ReplicaContext,
-    cluster: ClusterManager,
-    snapshots: SnapshotManager,
+    cluster: ClusterChanges,
+    snapshots: SnapshotLifecycle,
     space: DiskSpaceGuard,
     files: FileStats,
     warnings: Warnings,
-    caches: CacheManager,
-    memory: MemoryManager,
+    caches: CacheEviction,
+    memory: DatasetLimit,
     slow_disk: SlowDisk,
-    search: SearchManager,
+    search: SearchRunner,
 ) -> Status:
     """Return what this node currently knows about itself and its peers."""
     config, core, store, clock = context.config, context.core, context.store, context.clock

@@ -224,7 +224,7 @@ class Writes(Protocol):
 
 
 class Snapshots(Protocol):
-    """Takes snapshots and backups; see `replica.snapshots.snapshot_manager`."""
+    """Takes snapshots and backups; see `replica.snapshots.lifecycle`."""
 
     limits: Limits
 
@@ -239,7 +239,7 @@ class Snapshots(Protocol):
 
 
 class ClusterControl(Protocol):
-    """Changes members and leaders; see `replica.cluster.cluster_manager`."""
+    """Changes members and leaders; see `replica.cluster.changes`."""
 
     @property
     def address_token(self) -> str:

@@ -7,7 +7,7 @@ import pytest
 from raftkv.kv.apply import growth
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.replica.memory.memory_manager import MemoryManager
+from raftkv.replica.memory.dataset_limit import DatasetLimit
 from tests.support.sim.run import run_seed
 
 pytestmark = [pytest.mark.slow, pytest.mark.pure]
@@ -32,7 +32,7 @@ def test_a_command_that_the_ceiling_undoes_has_no_effect(monkeypatch, seed):
 
     abort = growth.AbortError
     monkeypatch.setattr(growth, "AbortError", counted)
-    monkeypatch.setattr(MemoryManager, "_wanted", wanted)
-    monkeypatch.setattr(MemoryManager, "gap_ms", 500)
+    monkeypatch.setattr(DatasetLimit, "_wanted", wanted)
+    monkeypatch.setattr(DatasetLimit, "gap_ms", 500)
     run_seed(seed, duration_ms=15_000)
     assert undone or seed != FIRST_SEED

@@ -7,7 +7,7 @@ import pytest
 from raftkv.kv.state.changed_keys import ChangedKeys
 from raftkv.kv.store import KvStore
 from raftkv.replica.reads.read_path import ReadPath
-from raftkv.replica.search_manager import SearchManager
+from raftkv.replica.search_runner import SearchRunner
 from raftkv.search import deletion
 from raftkv.search.contents.index import Index
 from tests.support.sim.cluster import Violation
@@ -29,7 +29,7 @@ DEFECTS = {
     "leases": (KvStore, "lost_keys", lambda _: (), "equal_a_scan"),
     "overdue": (KvStore, "sliced_meets_overdue", lambda *_: False, "do_not_see_expired"),
     "barrier": (ReadPath, "read_sliced", _without_barrier, "are_linearizable|do_not_see_expired"),
-    "invalid": (SearchManager, "_is_indexed", lambda *_: True, "drops_delete_only"),
+    "invalid": (SearchRunner, "_is_indexed", lambda *_: True, "drops_delete_only"),
     "incomplete": (deletion, "BUCKET_COUNT", 512, "drops_delete_all"),
 }
 

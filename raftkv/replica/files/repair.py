@@ -20,7 +20,7 @@ from raftkv.errors import DamagedDataError, DiskFullError, FileLostError
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.files.scrubber import Scrubber
 from raftkv.replica.log.durable_log import DurableLog
-from raftkv.replica.snapshots.snapshot_manager import SnapshotManager
+from raftkv.replica.snapshots.lifecycle import SnapshotLifecycle
 from raftkv.seams import DISK_FULL, STATES_DIFFER, Failure
 from raftkv.storage import damaged_files
 from raftkv.storage.damage import StrayBytesError, damaged
@@ -49,7 +49,7 @@ class FileRepair:
         self,
         context: ReplicaContext,
         log: DurableLog,
-        snapshots: SnapshotManager,
+        snapshots: SnapshotLifecycle,
         scrubber: Scrubber,
         report_unfit: Callable[[str], None],
     ) -> None:

@@ -33,7 +33,7 @@ _KEEPS_UP_MS: Final = 1000
 
 
 class IndexReads(Protocol):
-    """Serves the reads of search indexes; `replica.search_manager` implements it."""
+    """Serves the reads of search indexes; `replica.search_runner` implements it."""
 
     def read(
         self,

@@ -29,7 +29,7 @@ from raftkv.seams import READ_TIMEOUT, Completion, Failure
 USERS_CHANGED: Final = ErrorReply("NOTAPPLIED the ACL changed while the read waited")
 _CLIENT_GONE: Final = Failure("the client has disconnected", definite=True)
 _GET: Final = int(Opcode.GET)
-# See `SearchManager.read`.
+# See `SearchRunner.read`.
 Search: TypeAlias = Callable[
     [Command, Completion, Callable[[KvStore], bool], Callable[[Command, KvStore], object]], None
 ]

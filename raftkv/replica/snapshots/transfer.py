@@ -6,7 +6,7 @@ stopped, even under a new leader, and a newer snapshot on the leader does not di
 receiver verifies the whole file, makes it durable and loads it into a new store before it notifies
 the engine.
 
-`replica.snapshots.snapshot_manager` checks the term of every message before it gets here.
+`replica.snapshots.lifecycle` checks the term of every message before it gets here.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ they disagree, for example after an election or a restart with a new config. Sub
 to propose, and this class limits how often.
 
 The subclasses are in `settings`, `history_compaction` and `version_upgrade`, and in
-`replica.caches.seed`, `replica.memory.memory_manager` and `replica.snapshots.checkpoints`.
+`replica.caches.seed`, `replica.memory.dataset_limit` and `replica.snapshots.checkpoints`.
 """
 
 from __future__ import annotations

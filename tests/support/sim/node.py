@@ -289,7 +289,7 @@ class SimNode:
     def _watch(self) -> None:
         """Hook the invariant checks into this replica."""
         invariants, replica = self.cluster.invariants, self.replica
-        manager, batch_clock = replica.cluster, replica.writes.clock
+        changes, batch_clock = replica.cluster, replica.writes.clock
         told_index = replica.store.applied_index
 
         def watched_turn() -> None:
@@ -352,13 +352,13 @@ class SimNode:
 
         turn = replace_method(replica, "_turn", watched_turn)
         notify = replace_method(replica, "_notify_listener", watched_notify)
-        hand_over = replace_method(manager.leader_transfer, "begin", watched_handover)
-        switch = replace_method(manager.version_upgrade, "take", watched_switch)
+        hand_over = replace_method(changes.leader_transfer, "begin", watched_handover)
+        switch = replace_method(changes.version_upgrade, "take", watched_switch)
         step = replace_method(replica._core, "step", watched_step)
         append = replace_method(replica.context.wal, "append", watched_append)
         stamp = replace_method(batch_clock, "stamp", watched_stamp)
         note_applied = replace_method(
-            manager.corruption_check, "note_applied", watched_note_applied
+            changes.corruption_check, "note_applied", watched_note_applied
         )
         watch_reads(replica.reads._turns)
         invariants.restarted(self)

@@ -7,7 +7,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.registry import SLICED_HANDLERS
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.replica.search_manager import SearchManager
+from raftkv.replica.search_runner import SearchRunner
 from raftkv.seams import Failure
 from raftkv.search.requests import Reader
 from tests.support.kv.commands import command
@@ -61,7 +61,7 @@ def test_a_search_omits_a_key_that_became_overdue_while_it_waited_for_its_index(
     call(cluster, replica.writes.propose, [command("HSET", "doc", "color", "red")])
     expiring = submit(replica.writes.propose, [command("PEXPIRE", "doc", 1)])
     cluster.run(20)
-    with patched(SearchManager, _work=lambda _: None):
+    with patched(SearchRunner, _work=lambda _: None):
         search = (int(Opcode.FT_SEARCH), *SLICED[Opcode.FT_SEARCH])
         replica.reads.read_sliced(search, slot, linearizable=True)
         cluster.run_until(lambda: bool(expiring))

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from raftkv.kv import store
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.replica import search_manager
+from raftkv.replica import search_runner
 from raftkv.search import deletion, engine, indexer
 from raftkv.search.transaction import Transaction
 from tests.support.sim.cluster import SimCluster
@@ -47,7 +47,7 @@ def _scaled_down(dice: random.Random) -> Iterator[None]:
     expired_keys = 1 if RandomGuard.patches_compiled_code else store.EXPIRE_SLICE_KEYS
     with (
         patched(engine, SLICE_COST=slice_cost),
-        patched(search_manager, SLICE_COST=slice_cost, _WORK_MS_MAX=1, _SLICES_PER_MS=1),
+        patched(search_runner, SLICE_COST=slice_cost, _WORK_MS_MAX=1, _SLICES_PER_MS=1),
         patched(indexer, _TURN_COST=turn_cost),
         patched(deletion, _KEYS_MAX=dice.choice([1, deletion._KEYS_MAX])),
         patched(store, EXPIRE_SLICE_KEYS=expired_keys),

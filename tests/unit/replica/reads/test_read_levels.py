@@ -13,7 +13,7 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.group_commit import GROUP_COMMIT_CLIENTS_MIN
 from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.reads.read_path import ReadPath
-from raftkv.replica.search_manager import SearchManager
+from raftkv.replica.search_runner import SearchRunner
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN
 from raftkv.types import Index, LeaderTime, Term, WriteSequence
 from tests.support.fakes import FakeClock
@@ -75,7 +75,7 @@ def read_path() -> ReadPath:
         time_keeper=SimpleNamespace(present_ms=int),
     )
     batch_clock = SimpleNamespace(read=lambda now_ms, store: LeaderTime(now_ms, now_ms))
-    search = SearchManager(context, print, None, int)
+    search = SearchRunner(context, print, None, int)
     return ReadPath(context, batch_clock, IncrementalWork(), search, GROUP_COMMIT_CLIENTS_MIN, None)
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.cluster_version import SEARCH_INDEXES
-from raftkv.replica.search_manager import SearchManager
+from raftkv.replica.search_runner import SearchRunner
 from raftkv.server.commands import kv
 from tests.support.server.resumed import ResumedClient
 from tests.support.server.simulated import ServedCluster
@@ -117,7 +117,7 @@ def test_a_search_that_waits_fails_if_the_user_loses_the_prefix(cluster, admin, 
     cluster.set_user("u", "reset on nopass +@all ~*")
     client = cluster.client(via.replace("stale", "follower"), "u")
     with monkeypatch.context() as patch:
-        patch.setattr(SearchManager, "_is_prepared", lambda _: False)
+        patch.setattr(SearchRunner, "_is_prepared", lambda _: False)
         cluster.send(client, "READONLY", SEARCH)
         cluster.sim.run(20)
         cluster.set_user("u", "resetkeys ~a:*")
@@ -235,13 +235,13 @@ def test_aggregations_wait_for_an_upgrade_that_searches_do_not_need():
 
 @pytest.mark.usefixtures("admin")
 def test_a_forwarded_search_may_outlast_the_request_timeout(cluster, monkeypatch):
-    def work_once(manager):
-        manager.engine.work()
-        monkeypatch.setattr(SearchManager, "_work", lambda _: None)
+    def work_once(runner):
+        runner.engine.work()
+        monkeypatch.setattr(SearchRunner, "_work", lambda _: None)
 
     client = cluster.client("follower")
     cluster.sim.run(200)
-    monkeypatch.setattr(SearchManager, "_work", work_once)
+    monkeypatch.setattr(SearchRunner, "_work", work_once)
     cluster.send(client, f"{SEARCH}{'|@t:{x}' * 50} TIMEOUT 0")
     cluster.sim.run(client.node.service.config.timing.request_timeout_ms + 200)
     assert client.replies() == []
@@ -296,7 +296,7 @@ def test_a_waiting_search_follows_its_alias(cluster, admin, monkeypatch):
     admin("FT.CREATE j PREFIX 1 c: SCHEMA t TAG", "FT.ALIASADD books j")
     client = cluster.client("leader")
     with monkeypatch.context() as patch:
-        patch.setattr(SearchManager, "_work", lambda _: None)
+        patch.setattr(SearchRunner, "_work", lambda _: None)
         cluster.send(client, "FT.SEARCH books *")
         cluster.sim.run(20)
         admin("FT.ALIASUPDATE books i")
@@ -334,7 +334,7 @@ def test_a_transaction_sees_one_revision_of_all_its_indexes_and_keys(cluster, ad
     admin("FT.CREATE j PREFIX 1 b: SCHEMA t TAG", "FT.SEARCH j *")
     client = cluster.client("leader")
     with monkeypatch.context() as patch:
-        patch.setattr(SearchManager, "_work", lambda _: None)
+        patch.setattr(SearchRunner, "_work", lambda _: None)
         admin("HSET b:1 t before")
         cluster.send(client, "MULTI", "FT.SEARCH i *", "HGET b:1 t", "FT.SEARCH j *", "EXEC")
         cluster.sim.run(50)
@@ -359,12 +359,12 @@ def test_the_replies_of_a_transaction_count_towards_the_limit_and_so_do_its_sear
 
 
 def test_the_searches_of_a_transaction_share_the_time_of_one(cluster, admin, monkeypatch):
-    def work_slowly(manager):
-        manager.engine.work()
-        manager.postpone(-50)
+    def work_slowly(runner):
+        runner.engine.work()
+        runner.postpone(-50)
 
     slow = f"{SEARCH}{'|@t:{x}' * 50}"
-    monkeypatch.setattr(SearchManager, "_work", work_slowly)
+    monkeypatch.setattr(SearchRunner, "_work", work_slowly)
     assert admin(slow) == [FOUND]
     first, *_, last = admin("MULTI", slow + " LIMIT 0 1", *[slow] * 40, "EXEC")[-1]
     assert (first, last[:17]) == (FOUND, "ERR Timeout limit")
@@ -387,7 +387,7 @@ def ask_while_stalled(cluster, client, duration_ms, *requests):
     world = cluster.sim.world
     ends_ms = world.now_ms + duration_ms
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(SearchManager, "_is_prepared", lambda _: False)
+        patch.setattr(SearchRunner, "_is_prepared", lambda _: False)
         client.start(*requests)
         while client.conversation.queue.requests and world.now_ms < ends_ms:
             cluster.sim.run_until(client.receive)

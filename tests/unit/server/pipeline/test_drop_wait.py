@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.replica import search_manager
+from raftkv.replica import search_runner
 from raftkv.server.pipeline import drop_wait
 from tests.support.server.resumed import ResumedClient
 from tests.support.server.simulated import ServedCluster
@@ -23,7 +23,7 @@ def cluster():
 @pytest.fixture
 def resume(monkeypatch):
     """Keep leaders from deleting documents until the returned function is called."""
-    monkeypatch.setattr(search_manager.SearchManager, "_delete", lambda *_: None)
+    monkeypatch.setattr(search_runner.SearchRunner, "_delete", lambda *_: None)
     return monkeypatch.undo
 
 

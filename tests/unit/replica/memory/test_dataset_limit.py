@@ -5,7 +5,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply, Opcode
-from raftkv.replica.memory import capacity, memory_manager
+from raftkv.replica.memory import capacity, dataset_limit
 from tests.support.sim.healthy_cluster import call, healthy, leader_of, submit
 
 pytestmark = pytest.mark.slow
@@ -18,7 +18,7 @@ VALUE = bytes(10_000)
 @pytest.fixture(autouse=True)
 def small_sizes(monkeypatch):
     monkeypatch.setattr(capacity, "CAPACITY_BYTES_MIN", 1000)
-    monkeypatch.setattr(memory_manager, "_STEP_BYTES_MIN", 1000)
+    monkeypatch.setattr(dataset_limit, "_STEP_BYTES_MIN", 1000)
 
 
 class Memory:

@@ -50,7 +50,7 @@ _SPIKE_MS: Final = 500
 _STEP_BYTES_MIN: Final = 1024 * 1024
 
 
-class MemoryManager(LeaderProposal):
+class DatasetLimit(LeaderProposal):
     """Measures this node, and on the leader proposes the cluster's capacity.
 
     Attributes:

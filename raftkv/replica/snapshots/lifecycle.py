@@ -30,7 +30,7 @@ from raftkv.storage.snapshots import SnapshotStore
 from raftkv.types import Index, NodeId, SnapshotMeta
 
 
-class SnapshotManager:
+class SnapshotLifecycle:
     """Coordinates snapshots, and holds a received one until the engine accepts or rejects it."""
 
     def __init__(

@@ -25,7 +25,7 @@ _PAUSE_INTERVAL_MS: Final = 500
 _PAUSE_MS_MAX: Final = 1000
 
 
-class CacheManager:
+class CacheEviction:
     """Owns all that a node knows about caches besides the replicated state.
 
     Attributes:

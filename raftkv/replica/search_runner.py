@@ -83,7 +83,7 @@ class _Deletion:
         self.has_failed = True
 
 
-class SearchManager:
+class SearchRunner:
     """Owns all that a node knows about indexes besides their definitions.
 
     Attributes:

@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.admin.server import unready_reasons
 from raftkv.kv.catalog.cluster_version import NEWEST
-from raftkv.replica.memory import capacity, index_memory, memory_manager
+from raftkv.replica.memory import capacity, dataset_limit, index_memory
 from tests.support.kv.commands import command
 from tests.support.sim.healthy_cluster import call, followers_of, healthy, leader_of
 
@@ -16,7 +16,7 @@ CREATE = ("FT.CREATE", "idx", "SCHEMA", "t", "TEXT")
 @pytest.fixture
 def cluster(monkeypatch):
     monkeypatch.setattr(capacity, "CAPACITY_BYTES_MIN", 1000)
-    monkeypatch.setattr(memory_manager, "_STEP_BYTES_MIN", 1000)
+    monkeypatch.setattr(dataset_limit, "_STEP_BYTES_MIN", 1000)
     monkeypatch.setattr(index_memory, "_LIBRARY_RESIDENT_BYTES", 0)
     monkeypatch.setattr(index_memory, "RETRY_MS", 100)
     cluster = healthy(2)

@@ -22,7 +22,7 @@ from raftkv.transport.handshake import RefusalReason
 from raftkv.types import Configuration, Member, MembershipChange, NodeId
 
 
-class ClusterManager:
+class ClusterChanges:
     """Changes members and leaders on request, and compares this node with its peers.
 
     Attributes:
