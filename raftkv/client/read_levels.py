@@ -1,13 +1,13 @@
-"""Client-selected read levels and read-your-writes sessions.
+"""Client-selected read levels and read-your-writes views.
 
-`ReadOptions` holds the level and the session. A lease read goes to the last known leader; bounded
+`ReadOptions` holds the level and the token. A lease read goes to the last known leader; bounded
 and stale reads go round-robin to the first reachable node. If that node cannot serve the read, the
 client falls back to a linearizable read, whatever the nodes' default level. So a read is never
 weaker than requested, and a lagging node only adds latency.
 
-A session passes a token from each reply to the next request, so reads from any node are monotonic
-and see the session's writes. A token covers a write only if both replies came on the same
-connection; otherwise the next read goes to the leader.
+The view of `Client.session` passes a token from each reply to the next request, so reads from any
+node are monotonic and see the view's writes. A token covers a write only if both replies came on
+the same connection; otherwise the next read goes to the leader.
 
 No I/O. The fallback path is client.retry_policy.
 """
@@ -44,8 +44,8 @@ _TOO_EARLY = NotAppliedError("the previous command was not executed")
 _TRY_S_MAX = 0.5
 
 
-class ReadSession:
-    """The log position that a read-your-writes session must see.
+class SeenPosition:
+    """The log position that a read-your-writes view must see.
 
     Attributes:
         uncertain: A reply came without a token, so the next read must go to the leader.
@@ -57,7 +57,7 @@ class ReadSession:
 
     @property
     def token(self) -> bytes | None:
-        """The highest log position token that this session has received, or None."""
+        """The highest log position token that the view has received, or None."""
         return max(tuple(self._tokens.items()), default=(0, None))[1]
 
     def note(self, reply: object) -> bool:
@@ -79,11 +79,11 @@ class ReadOptions:
     Attributes:
         level: The read level to try first.
         args: The RAFT READS request that selects the level.
-        session: Holds the session token, or None.
+        seen: The position that reads must see, or None.
     """
 
     def __init__(
-        self, level: Level, *, bound_ms: int | None = None, session: ReadSession | None = None
+        self, level: Level, *, bound_ms: int | None = None, seen: SeenPosition | None = None
     ) -> None:
         """Validate the options; `bound_ms` is only for `bounded`.
 
@@ -102,15 +102,15 @@ class ReadOptions:
         self.args: tuple[bytes, ...] = (b"RAFT", b"READS", level.encode())
         if bound_ms is not None:
             self.args += (b"%d" % bound_ms,)
-        self.session = session
+        self.seen = seen
         self._turns = itertools.count()
 
     def __getstate__(self) -> object:
         # From Python 3.14 on, a counter cannot be pickled.
-        return self.level, self.args, self.session
+        return self.level, self.args, self.seen
 
     def __setstate__(self, state: Any) -> None:
-        self.level, self.args, self.session = state
+        self.level, self.args, self.seen = state
         self._turns = itertools.count()
 
     def addresses(self, route: Route, now_s: float) -> Sequence[str]:
@@ -142,17 +142,17 @@ def converse(
 
     if reading is None:
         return (yield from ordinary(requests))
-    session = reading.session
-    tries = reading.level != "linearizable" and not (session and session.uncertain)
+    seen = reading.seen
+    tries = reading.level != "linearizable" and not (seen and seen.uncertain)
     if tries and all(request.reads for request in requests):
         replies = yield from _try(reading, route, requests, end_s, clock)
         if replies is not None:
             return replies
     reads = any(request.reads for request in requests)
     around = _linearizable if reads else _unchanged
-    if session is None:
+    if seen is None:
         return (yield from around(ordinary(requests)))
-    return (yield from around(_with_token(session, ordinary([*requests, _TOKEN]))))
+    return (yield from around(_with_token(seen, ordinary([*requests, _TOKEN]))))
 
 
 def _unchanged(conversation: Conversation) -> Conversation:
@@ -188,11 +188,11 @@ def _try(
     clock: Callable[[], float],
 ) -> Generator[Exchange | Pause, ExchangeResult, list[object] | None]:
     """Read from the first reachable node; return None unless it serves all requests."""
-    session = reading.session
+    seen = reading.seen
     before: list[tuple[bytes, ...]] = [reading.args]
-    if session is not None and session.token is not None:
-        before.append((b"RAFT", b"AFTER", session.token))
-    after = [_DEFAULT] if session is None else [_TOKEN.arguments, _DEFAULT]
+    if seen is not None and seen.token is not None:
+        before.append((b"RAFT", b"AFTER", seen.token))
+    after = [_DEFAULT] if seen is None else [_TOKEN.arguments, _DEFAULT]
     args = [*before, *(request.arguments for request in requests), *after]
     payload = b"".join([encode_request(one) for one in args])
     reusable = not any(request.stateful for request in requests)
@@ -200,7 +200,7 @@ def _try(
     for address in reading.addresses(route, clock()):
         reply_s_max = max(0.0, min(end_s - clock(), _TRY_S_MAX))
         exchanged = yield Exchange(address, payload, len(args), reply_s_max, reusable)
-        if exchanged.fate is ExchangeStatus.TIMED_OUT and session is not None:
+        if exchanged.fate is ExchangeStatus.TIMED_OUT and seen is not None:
             break  # The node may still be catching up to the token.
         retry_policy.note_liveness(route, address, exchanged, len(requests), clock())
         if exchanged.fate is ExchangeStatus.COMPLETE or clock() >= end_s:
@@ -214,15 +214,15 @@ def _try(
     results = replies[first:end]
     if any(retry_policy.is_retryable(reply) for reply in results):
         return None
-    if session is not None and not session.note(replies[end]):
+    if seen is not None and not seen.note(replies[end]):
         return None
     return results
 
 
-def _with_token(session: ReadSession, conversation: Conversation) -> Conversation:
-    """Send requests followed by RAFT TOKEN, and store a valid token in the session."""
-    session.uncertain = True
-    asked_last, known = 0, session.token
+def _with_token(seen: SeenPosition, conversation: Conversation) -> Conversation:
+    """Send requests followed by RAFT TOKEN, and store a valid token in `seen`."""
+    seen.uncertain = True
+    asked_last, known = 0, seen.token
     replies: list[object]
     try:
         effect = next(conversation)
@@ -235,10 +235,10 @@ def _with_token(session: ReadSession, conversation: Conversation) -> Conversatio
     except StopIteration as stop:
         *replies, token = stop.value
     # A token requested on its own may come from another connection or node than the writes.
-    is_noted = asked_last > 1 and session.note(token)
+    is_noted = asked_last > 1 and seen.note(token)
     # A cluster that was restored to an earlier moment may not reach the known token for a long
     # time, and each read that waited for it would time out.
-    session.uncertain = not is_noted or _index_of(token) < _index_of(known)
+    seen.uncertain = not is_noted or _index_of(token) < _index_of(known)
     return list(replies)
 
 

@@ -59,7 +59,7 @@ COMPILED: Final = _names("""
     server.auth: accounts initial_password provisional
     server.blocking: blocked_clients requests wait_queues
     server.clients: client_reply flush_queue leader_refusals memory_budget multi redaction
-    server.clients: reply_queue runs session throttle usage
+    server.clients: reply_queue runs settings throttle usage
     server.cluster: leader_tracker
     server.commands: kv multi
     server.diagnostics: slowlog slowlog_sampler
@@ -91,7 +91,7 @@ NEVER_COMPILED: Final = {
 # Classes whose instances are also made without `__init__`, as `copy.copy` does.
 COPIED: Final = _names("""
     kv: algorithms.persistent_list.Branch
-    server: clients.runs.Run clients.session.ConnectionSession command_table.CommandSpec
+    server: clients.runs.Run clients.settings.ConnectionSettings command_table.CommandSpec
 """)
 
 # Classes with interpreted subclasses.

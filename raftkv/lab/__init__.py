@@ -9,7 +9,7 @@
 * `faults`: one context manager per fault.
 
 `cluster`, `load`, `scenarios`, `run`, `explanations` and `checker` make up a run of `raftkv lab`.
-With `--web`, `web_session` and `manual_faults` execute the user's actions; `reports`, `narration`
+With `--web`, `web_control` and `manual_faults` execute the user's actions; `reports`, `narration`
 and `page_state` feed the page; `http` serves it; `replay_file` records the run.
 
 The lab only touches clusters that it started itself.

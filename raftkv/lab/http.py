@@ -24,7 +24,7 @@ from raftkv.admin.pages import NODE_PAGE, Bundle, ClusterView, LivePages
 from raftkv.deploy.cluster_files import LOCAL_HOST
 from raftkv.lab.manual_faults import RefusedError
 from raftkv.lab.replay_file import Recording, saved_run
-from raftkv.lab.web_session import WebSession
+from raftkv.lab.web_control import WebControl
 
 LAB_PAGE: Final = Bundle("lab.html", NODE_PAGE.parts | {"lab.js", "lab.css"})
 _BODY_BYTES_MAX: Final = 1024
@@ -85,16 +85,16 @@ class LabHttpServer:
     Args:
         port: Port to listen on, on loopback.
         picture: State shown on the page.
-        session: Executes the user's actions.
+        control: Executes the user's actions.
         recording: Recording of the run, for download.
     """
 
     def __init__(
-        self, port: int, picture: ClusterView, session: WebSession, recording: Recording
+        self, port: int, picture: ClusterView, control: WebControl, recording: Recording
     ) -> None:
         self.url = f"http://{LOCAL_HOST}:{port}/"
         self._port = port
-        self._session = session
+        self._control = control
         self._recording = recording
         self._pages = LivePages(picture, names=tuple, origins=tuple, bundle=LAB_PAGE)
 
@@ -137,20 +137,20 @@ class LabHttpServer:
         return web.Response(status=204)
 
     def _execute(self, action: Action) -> None:
-        session = self._session
+        control = self._control
         match action:
             case LinkAction(between=(one, other), broken=broken):
-                manual_faults = session.require_manual_faults()
+                manual_faults = control.require_manual_faults()
                 (manual_faults.cut if broken else manual_faults.restore)(one, other)
             case NodeAction(kind=kind, node=node, broken=broken):
-                manual_faults = session.require_manual_faults()
+                manual_faults = control.require_manual_faults()
                 (manual_faults.inject if broken else manual_faults.revert)(kind, node)
             case RevertAllAction():
-                session.require_manual_faults().revert_all()
+                control.require_manual_faults().revert_all()
             case NextAction(scenario=scenario):
-                session.advance(scenario)
+                control.advance(scenario)
             case CheckAction():
-                session.run_checks()
+                control.run_checks()
 
     async def _handle_run(self, request: web.Request) -> web.Response:
         packed = self._recording.packed()

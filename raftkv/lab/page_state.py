@@ -24,7 +24,7 @@ from raftkv.lab.manual_faults import CLOCK_AHEAD_MS
 from raftkv.lab.narration import Narration
 from raftkv.lab.replay_file import Recording
 from raftkv.lab.reports import Reports
-from raftkv.lab.web_session import WebSession
+from raftkv.lab.web_control import WebControl
 
 # The history and the store keep growing, so the clients are throttled once no page has been open
 # for this long.
@@ -49,7 +49,7 @@ class LabPageState:
         load: The lab's clients.
         reports: The nodes' reports.
         narration: The narration.
-        session: Decides which actions are allowed.
+        control: Decides which actions are allowed.
         recording: Receives every change message.
 
     Attributes:
@@ -59,7 +59,7 @@ class LabPageState:
 
     def __init__(
         self, cluster: LabCluster, load: LabLoad, reports: Reports, narration: Narration,
-        session: WebSession, recording: Recording,
+        control: WebControl, recording: Recording,
     ) -> None:  # fmt: skip
         self.beat = 0
         self.change = b""
@@ -67,7 +67,7 @@ class LabPageState:
         self._load = load
         self._reports = reports
         self._narration = narration
-        self._session = session
+        self._control = control
         self._recording = recording
         self._nodes: dict[str, dict[str, Any]] = {}
         self._lab: dict[str, Any] = {}
@@ -147,30 +147,30 @@ class LabPageState:
 
     def _state(self) -> dict[str, Any]:
         """Return the `lab` field of a message to the page."""
-        session, links, load = self._session, self._cluster.links, self._load
-        following = session.following
+        control, links, load = self._control, self._cluster.links, self._load
+        following = control.following
         silent_us = now_us() - load.last_acknowledged_us if load.last_acknowledged_us else 0
         return {
-            "mode": session.mode.value,
-            "failure": session.failure,
+            "mode": control.mode.value,
+            "failure": control.failure,
             "cut": [list(one) for one in links.directions if links.is_cut(one)],
             "slow": [list(one) for one in links.directions if links.is_slow(one)],
             "states": {node.id: self._state_of(node) for node in self._cluster.nodes},
             "full": [node.id for node in self._cluster.nodes if node.fault_flags.disk_full],
             "wrong": [node.id for node in self._cluster.nodes if node.fault_flags.wall_offset_ms],
-            "held": [list(one) for one in session.manual_faults.held],
+            "held": [list(one) for one in control.manual_faults.held],
             "acknowledged": load.counts[WriteOutcome.ACKNOWLEDGED],
             "refused": load.counts[WriteOutcome.REFUSED],
             "unknown": load.counts[WriteOutcome.UNKNOWN],
             "recorded": self._recording.is_open,
             "pulse": load.rates(_PULSE_SLICES, _PULSE_SLICE_US, now_us()),
             "silent_ms": silent_us // 100_000 * 100 if silent_us > _PULSE_SLICE_US else 0,
-            "scenarios": [[one.name, one.title] for one in session.scenarios],
-            "scenario": session.scenario.name if session.scenario is not None else "",
+            "scenarios": [[one.name, one.title] for one in control.scenarios],
+            "scenario": control.scenario.name if control.scenario is not None else "",
             "following": following.name if following is not None else "",
             "verdict": [
                 {"promise": check.promise, "problems": list(check.problems)}
-                for check in session.checks
+                for check in control.checks
             ],
         }
 

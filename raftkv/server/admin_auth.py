@@ -22,7 +22,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AUTH, AclRefusal
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.logins import UNKNOWN_PASSWORD, WRONG_PASSWORD, LoginAttempt
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.service import Service
 
 # The command that reveals the same information on the client port.
@@ -40,27 +40,27 @@ class AdminLogin:
         used_ms: Clock time of the last use.
     """
 
-    __slots__ = ("_accounts", "_record", "_session", "used_ms")
+    __slots__ = ("_accounts", "_record", "_settings", "used_ms")
 
     def __init__(
-        self, accounts: Accounts, session: ConnectionSession, record: bytes | None = None
+        self, accounts: Accounts, settings: ConnectionSettings, record: bytes | None = None
     ) -> None:
         """Create a login; `record` is the hash of the password used, or None if none was needed."""
         self._accounts = accounts
-        self._session = session
+        self._settings = settings
         self._record = record
         self.used_ms = 0
 
     @property
     def refusal(self) -> AclRefusal | None:
         """The reason why this user is currently denied access, or None."""
-        session = self._session
-        if not self._accounts.admit(session) or not self._has_valid_password():
-            return AclRefusal(AUTH, session.user)
+        settings = self._settings
+        if not self._accounts.admit(settings) or not self._has_valid_password():
+            return AclRefusal(AUTH, settings.user)
         return (
             None
-            if session.acl_checker is None
-            else session.acl_checker.refusal(_EQUIVALENT_COMMAND)
+            if settings.acl_checker is None
+            else settings.acl_checker.refusal(_EQUIVALENT_COMMAND)
         )
 
     @property
@@ -69,9 +69,9 @@ class AdminLogin:
 
     def _has_valid_password(self) -> bool:
         """Whether the user is still enabled and the password still valid."""
-        if not self._session.is_logged_in:
+        if not self._settings.is_logged_in:
             return True
-        user = self._accounts.find(self._session.user)
+        user = self._accounts.find(self._settings.user)
         return (
             user is not None
             and user.is_on
@@ -93,7 +93,7 @@ class AdminLogins:
 
     def without_login(self) -> AdminLogin:
         """Return the `AdminLogin` for a request without credentials."""
-        return AdminLogin(self._service.accounts, ConnectionSession(self._service.config))
+        return AdminLogin(self._service.accounts, ConnectionSettings(self._service.config))
 
     async def log_in(
         self, name: str, password: str, *, client: str, path: str, is_abandoned: Callable[[], bool]
@@ -147,10 +147,10 @@ class AdminLogins:
         if isinstance(outcome, CommandError):
             # A copy: the traceback of `outcome` would refer to this frame, a cycle (ADR 22).
             raise CommandError(outcome.message)
-        session = ConnectionSession(service.config)
-        service.accounts.log_in(session, user, outcome)
+        settings = ConnectionSettings(service.config)
+        service.accounts.log_in(settings, user, outcome)
         access = AdminLogin(
-            service.accounts, session, service.client_services.logins.record_of(user, password)
+            service.accounts, settings, service.client_services.logins.record_of(user, password)
         )
         refusal = access.refusal
         if refusal is not None:

@@ -45,7 +45,7 @@ from raftkv.client.protocol import (
     parse_parameters,
     uses_tls_urls,
 )
-from raftkv.client.read_levels import Level, ReadOptions, ReadSession
+from raftkv.client.read_levels import Level, ReadOptions, SeenPosition
 from raftkv.client.recipes.dict_values import Codec, StrictJson
 from raftkv.client.recipes.dicts import DictSteps
 from raftkv.client.redis_py import client_options, explained
@@ -350,7 +350,7 @@ class Client(Methods[V], Recipes[V]):
 
         Its reads are monotonic, but may miss recent writes of other callers.
         """
-        return self._view(reading=ReadOptions("stale", session=ReadSession()))
+        return self._view(reading=ReadOptions("stale", seen=SeenPosition()))
 
     def pipeline(self, transaction: bool = False) -> Pipeline[V]:
         """Return an empty pipeline, which is atomic only with `transaction=True`."""
@@ -583,8 +583,8 @@ class Client(Methods[V], Recipes[V]):
             name: Key of the hash.
             codec: An object or module with `dumps` and `loads` for the values; JSON by default.
         """
-        session = self._reading.session if self._reading else None
-        writer = self._view(reading=ReadOptions("linearizable", session=session))
+        seen = self._reading.seen if self._reading else None
+        writer = self._view(reading=ReadOptions("linearizable", seen=seen))
         background = self.reading("linearizable").in_background()
         steps = DictSteps(name, codec or StrictJson())
         new_refresher = partial(Refresher, background, self._pools)

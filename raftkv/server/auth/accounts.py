@@ -28,7 +28,7 @@ from raftkv.kv.acl.checker import CheckerCache, UnauthenticatedChecker
 from raftkv.kv.acl.users import DEFAULT, User, Users
 from raftkv.server.auth.initial_password import InitialPassword
 from raftkv.server.auth.provisional import ProvisionalChecker
-from raftkv.server.clients.session import ConnectionSession, UnconfirmedLogin
+from raftkv.server.clients.settings import ConnectionSettings, UnconfirmedLogin
 from raftkv.server.ports import Replica
 
 UNAUTHENTICATED: Final = UnauthenticatedChecker()
@@ -113,8 +113,8 @@ class Accounts:
         """
         return self.looks_protected and not self._is_new
 
-    def keeps_out(self, session: ConnectionSession) -> bool:
-        return session.is_outside and self.is_protected
+    def keeps_out(self, settings: ConnectionSettings) -> bool:
+        return settings.is_outside and self.is_protected
 
     @property
     def _applied(self) -> Users:
@@ -129,54 +129,54 @@ class Accounts:
 
     def log_in(
         self,
-        session: ConnectionSession,
+        settings: ConnectionSettings,
         name: bytes,
         number: int,
         unconfirmed: UnconfirmedLogin | None = None,
     ) -> None:
-        """Switch a session to an authenticated user; provisionally if `unconfirmed` is given."""
-        session.user, session.user_number, session.is_logged_in = name, number, True
-        session.unconfirmed = unconfirmed
+        """Switch a client to an authenticated user; provisionally if `unconfirmed` is given."""
+        settings.user, settings.user_number, settings.is_logged_in = name, number, True
+        settings.unconfirmed = unconfirmed
         self.has_provisional |= unconfirmed is not None
-        self.admit(session)
+        self.admit(settings)
 
-    def admit(self, session: ConnectionSession) -> bool:
-        """Update a session's permissions; return False if its connection must close.
+    def admit(self, settings: ConnectionSettings) -> bool:
+        """Update a client's permissions; return False if its connection must close.
 
         That is so if its user is deleted or turned off, or if protected mode keeps it out.
         """
-        number = session.user_number
+        number = settings.user_number
         if number == OPERATOR:
             return True
-        if self.keeps_out(session):
-            session.acl_checker = UNAUTHENTICATED
+        if self.keeps_out(settings):
+            settings.acl_checker = UNAUTHENTICATED
             return False
-        if session.is_logged_in:
-            user = self.find(session.user)
+        if settings.is_logged_in:
+            user = self.find(settings.user)
             is_there = user is not None and user.number == number and user.is_on
             is_there = is_there and number not in self._disabled
         else:
             number, is_there = self.users.by_name[DEFAULT].number, self.is_open
         acl_checker = self._checkers.find(number) if is_there else UNAUTHENTICATED
-        if is_there and acl_checker is not None and self._is_provisional(session):
+        if is_there and acl_checker is not None and self._is_provisional(settings):
             acl_checker = ProvisionalChecker(acl_checker)
-        session.acl_checker = None if acl_checker is None or acl_checker.is_free else acl_checker
-        return is_there or not session.is_logged_in
+        settings.acl_checker = None if acl_checker is None or acl_checker.is_free else acl_checker
+        return is_there or not settings.is_logged_in
 
-    def would_admit_again(self, session: ConnectionSession) -> bool:
-        """Whether the password or certificate of a session would still log in as its user."""
-        if not session.is_logged_in:
+    def would_admit_again(self, settings: ConnectionSettings) -> bool:
+        """Whether the password or certificate of a client would still log in as its user."""
+        if not settings.is_logged_in:
             return self.is_open
-        user, record = self.find(session.user), session.password_record
-        if user is None or user.number != session.user_number or not user.is_on:
+        user, record = self.find(settings.user), settings.password_record
+        if user is None or user.number != settings.user_number or not user.is_on:
             return False
         return record is None or user.needs_no_password or record in user.passwords
 
-    def _is_provisional(self, session: ConnectionSession) -> bool:
+    def _is_provisional(self, settings: ConnectionSettings) -> bool:
         if self._is_new:
             return True
-        if session.is_logged_in or self.are_committed:
-            return session.unconfirmed is not None
+        if settings.is_logged_in or self.are_committed:
+            return settings.unconfirmed is not None
         return self.users.by_name[DEFAULT] != self._applied.by_name[DEFAULT]
 
 

@@ -15,13 +15,13 @@ from typing import Generic, Protocol, TypeVar
 from raftkv.errors import CommandError
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.logins import WRONG_PASSWORD, LoginAttempt, Logins
-from raftkv.server.clients.session import ConnectionSession, UnconfirmedLogin
+from raftkv.server.clients.settings import ConnectionSettings, UnconfirmedLogin
 
 
 class ConfirmedClient(Protocol):
     """What the confirmation needs from a client connection."""
 
-    session: ConnectionSession
+    settings: ConnectionSettings
 
     @property
     def client_address(self) -> str: ...
@@ -53,22 +53,22 @@ class LoginConfirmation(Generic[C]):
             return
         self._accounts.has_provisional = False
         for client in [*self._clients()]:
-            unconfirmed = client.session.unconfirmed
+            unconfirmed = client.settings.unconfirmed
             if unconfirmed is not None and not unconfirmed.is_being_checked:
                 unconfirmed.is_being_checked = True
                 address = client.client_address.rpartition(":")[0]
                 answer = partial(self._checked, client, unconfirmed)
-                user, password = client.session.user, unconfirmed.password
+                user, password = client.settings.user, unconfirmed.password
                 self._logins.begin(LoginAttempt(address, user, password, answer, needs_leader=True))
 
     def _checked(
         self, client: C, unconfirmed: UnconfirmedLogin, outcome: int | CommandError
     ) -> None:
-        session = client.session
-        if session.unconfirmed is not unconfirmed:
+        settings = client.settings
+        if settings.unconfirmed is not unconfirmed:
             return  # The client has logged in again, or sent RESET.
-        if outcome == session.user_number:
-            self._accounts.log_in(session, session.user, session.user_number)
+        if outcome == settings.user_number:
+            self._accounts.log_in(settings, settings.user, settings.user_number)
         elif isinstance(outcome, CommandError) and outcome.message != WRONG_PASSWORD:
             # The leader was lost again.
             unconfirmed.is_being_checked = False

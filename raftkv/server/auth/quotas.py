@@ -150,10 +150,10 @@ class Quotas:
 
     def _quotas_of(self, client: Limited) -> Iterator[Quota]:
         """Yield a client's quotas; an unauthenticated client has only the per-address quota."""
-        session = client.session
+        settings = client.settings
         owners = {"address": client.client_address.rpartition(":")[0]}
-        if session.acl_checker is not UNAUTHENTICATED:
-            owners["user"] = session.user.decode("utf-8", "backslashreplace")
+        if settings.acl_checker is not UNAUTHENTICATED:
+            owners["user"] = settings.user.decode("utf-8", "backslashreplace")
         now_ms = self._clock.now_ms()
         for owner, name in owners.items():
             caps = self.of_all[owner]

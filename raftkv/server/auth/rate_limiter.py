@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Final, Protocol
 
 from raftkv.config.limits import QuotaLimits
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 
 # The burst allowed after an idle period, as time at the full rate.
 BURST_MS: Final = 1000
@@ -112,12 +112,12 @@ class Limited(Protocol):
     """The connection interface that quotas need.
 
     Attributes:
-        session: Identifies the user.
+        settings: Identifies the user.
         client_address: The client's `host:port`.
         quotas: The quotas that the connection counts against.
     """
 
-    session: ConnectionSession
+    settings: ConnectionSettings
     client_address: str
     quotas: tuple[Quota, ...]
 

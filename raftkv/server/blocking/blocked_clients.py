@@ -70,7 +70,7 @@ class BlockedRun(Run):
 
     @property
     def is_absent(self) -> bool:
-        return self.asker.session.is_absent
+        return self.asker.settings.is_absent
 
     @property
     def may_write(self) -> bool:

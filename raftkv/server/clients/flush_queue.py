@@ -13,7 +13,7 @@ from typing import Protocol
 
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.reply_sink import ReplySink
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 
 
 class Flushable(Protocol):
@@ -21,12 +21,12 @@ class Flushable(Protocol):
 
     Attributes:
         client: Receives the replies.
-        session: The client's connection settings.
+        settings: The client's connection settings.
         replies: The reply queue.
     """
 
     client: ReplySink
-    session: ConnectionSession
+    settings: ConnectionSettings
     replies: ReplyQueue
 
     def flush(self) -> None:

@@ -50,7 +50,7 @@ HELP
 
 def handle_whoami(context: CommandContext, arguments: list[bytes]) -> object:
     """ACL WHOAMI"""
-    return context.client.session.user
+    return context.client.settings.user
 
 
 def handle_cat(context: CommandContext, arguments: list[bytes]) -> object:

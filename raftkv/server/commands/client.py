@@ -107,7 +107,7 @@ def _of_type(clients: list[ClientHandle], arg: bytes) -> list[ClientHandle]:
     if kind not in (b"normal", b"pubsub"):
         return []
     subscribed = kind == b"pubsub"
-    return [other for other in clients if other.session.is_subscribed == subscribed]
+    return [other for other in clients if other.settings.is_subscribed == subscribed]
 
 
 def handle_id(context: CommandContext, arguments: list[bytes]) -> object:
@@ -117,7 +117,7 @@ def handle_id(context: CommandContext, arguments: list[bytes]) -> object:
 
 def handle_getname(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT GETNAME"""
-    return context.client.session.name or None
+    return context.client.settings.name or None
 
 
 def handle_setname(context: CommandContext, arguments: list[bytes]) -> object:
@@ -136,10 +136,10 @@ def handle_setinfo(context: CommandContext, arguments: list[bytes]) -> object:
     if not _is_plain(arguments[3]):
         raise CommandError(_INFO_ERROR.format(shown))
     if attribute == b"lib-name":
-        context.client.session.library_name = arguments[3]
+        context.client.settings.library_name = arguments[3]
     else:
-        context.client.session.library_version = arguments[3]
-    context.client.set_name(context.client.session.name)
+        context.client.settings.library_version = arguments[3]
+    context.client.set_name(context.client.settings.name)
     return "OK"
 
 
@@ -174,7 +174,7 @@ def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
     def start(completion: Completion, rows: list[Row]) -> None:
         clients.start_listing(listing(cast(Run, completion), rows))
 
-    if not ids and not context.client.session.is_remote and remote.is_available:
+    if not ids and not context.client.settings.is_remote and remote.is_available:
         return DeferredResult(lambda completion: remote.ask(partial(start, completion)))
     if len(ids or clients.ids()) > SLICE_CLIENTS:
         return DeferredResult(lambda completion: start(completion, []))
@@ -188,7 +188,7 @@ def _lines(
     clients = context.node.clients
     is_wanted = {False: kind in (None, b"normal"), True: kind in (None, b"pubsub")}
     for one in map(clients.find, ids or clients.ids()):
-        if one is not None and is_wanted[one.session.is_subscribed]:
+        if one is not None and is_wanted[one.settings.is_subscribed]:
             yield one.describe(b"client|list" * (one.id == context.client.id))
         else:
             yield b""
@@ -240,14 +240,16 @@ def handle_kill(context: CommandContext, arguments: list[bytes]) -> object:
             clients = [other for other in clients if other.address == text]
         elif option == b"laddr":
             clients = [
-                other for other in clients if (other.session.gateway or other.local_address) == text
+                other
+                for other in clients
+                if (other.settings.gateway or other.local_address) == text
             ]
         elif option == b"type":
             clients = _of_type(clients, value)
         elif option == b"user":
             if not context.node.clients.user_exists(value):
                 raise CommandError(f"ERR No such user '{text}'")
-            clients = [other for other in clients if other.session.user == value]
+            clients = [other for other in clients if other.settings.user == value]
         elif option == b"maxage":
             age = _parse_age(value)
             clients = [other for other in clients if other.age_seconds >= age]

@@ -139,13 +139,13 @@ def handle_countkeysinslot(context: CommandContext, arguments: list[bytes]) -> o
 
 def handle_readonly(context: CommandContext, arguments: list[bytes]) -> object:
     """READONLY"""
-    context.client.session.readonly = True
+    context.client.settings.readonly = True
     return "OK"
 
 
 def handle_readwrite(context: CommandContext, arguments: list[bytes]) -> object:
     """READWRITE"""
-    context.client.session.readonly = False
+    context.client.settings.readonly = False
     return "OK"
 
 

@@ -114,7 +114,7 @@ class CommandContext:
     @property
     def is_standalone(self) -> bool:
         """Whether the caller is to see a single Redis server instead of a cluster."""
-        return self.client.session.is_standalone
+        return self.client.settings.is_standalone
 
     @property
     def redis_mode(self) -> str:
@@ -131,7 +131,7 @@ class CommandContext:
 
     def shown_clients(self, lines: bytes) -> bytes:
         """Return lines of CLIENT LIST with the fields that the caller is to see."""
-        is_strict = self.is_standalone and not self.client.session.is_remote
+        is_strict = self.is_standalone and not self.client.settings.is_remote
         return without_extra_fields(lines) if is_strict else lines
 
     def require_data(self) -> None:
@@ -148,11 +148,11 @@ class CommandContext:
 
     def shard_nodes(self) -> list[ShardNode]:
         """Return the members that the caller can reach, master first."""
-        return shard_nodes(self.node.leader_tracker, tls=self.client.session.is_tls)
+        return shard_nodes(self.node.leader_tracker, tls=self.client.settings.is_tls)
 
     def address_of(self, member: Member) -> str:
         """Return the member's TLS or plain address, whichever the caller uses; empty if none."""
-        return self.node.leader_tracker.addresses.of(member, tls=self.client.session.is_tls)
+        return self.node.leader_tracker.addresses.of(member, tls=self.client.settings.is_tls)
 
 
 def help_handler(text: str) -> Handler:

@@ -55,7 +55,7 @@ def handle_slowlog_get(context: CommandContext, arguments: list[bytes]) -> objec
         if count is None or count < -1:
             raise CommandError(_COUNT_WRONG)
     log = context.node.slow_requests.log
-    entries = log.newest(None if count == -1 else count, context.client.session.acl_checker)
+    entries = log.newest(None if count == -1 else count, context.client.settings.acl_checker)
     return [list(entry) for entry in entries]
 
 

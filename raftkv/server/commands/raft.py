@@ -10,7 +10,7 @@ from typing import cast
 
 from raftkv.errors import CommandError
 from raftkv.server.clients.runs import DeferredResult, Run
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.command_table import printable
 from raftkv.server.commands.context import CommandContext, help_handler
 from raftkv.server.commands.raft_member import NO_LEADER
@@ -139,7 +139,7 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
     # Clients take this address for the node to use, and a witness leads only to hand over.
     address = "" if leader is None or leader.is_witness else context.address_of(leader)
     witnesses = status.configuration.witnesses
-    if context.client.session.gateway:
+    if context.client.settings.gateway:
         # Clients log in at these addresses, which those of a gateway must not.
         address, witnesses = "", ()
     return _status_fields(status, address) | {
@@ -191,12 +191,12 @@ def handle_routing(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT ROUTING [redirect | proxy]"""
     choice = _choice(arguments)
     if choice is None:
-        return b"proxy" if context.client.session.proxied else b"redirect"
+        return b"proxy" if context.client.settings.proxied else b"redirect"
     if choice not in (b"redirect", b"proxy"):
         raise CommandError(
             f"ERR routing must be REDIRECT or PROXY, got '{printable(arguments[2])}'"
         )
-    context.client.session.proxied = choice == b"proxy"
+    context.client.settings.proxied = choice == b"proxy"
     return "OK"
 
 
@@ -205,11 +205,11 @@ def handle_reads(context: CommandContext, arguments: list[bytes]) -> object:
     reads = context.node.config.reads
     args = [arg.lower() for arg in arguments[2:]]
     if not args:
-        return _read_level(context.client.session, leads=context.node.leader_tracker.leads)
+        return _read_level(context.client.settings, leads=context.node.leader_tracker.leads)
     if len(args) > (2 if args[0] == b"bounded" else 1):
         raise CommandError("ERR wrong number of arguments for 'raft|reads' command")
     if args[0] == b"default":
-        context.client.session.choose_default_reads()
+        context.client.settings.choose_default_reads()
         return "OK"
     if args[0] not in READ_LEVELS:
         known = ", ".join(map(bytes.decode, READ_LEVELS))
@@ -217,16 +217,16 @@ def handle_reads(context: CommandContext, arguments: list[bytes]) -> object:
             f"ERR read level must be {known} or default, got '{printable(arguments[2])}'"
         )
     bound_ms = _bound_ms(args[1]) if len(args) == 2 else reads.staleness_ms_max
-    context.client.session.choose_reads(args[0].decode(), bound_ms)
+    context.client.settings.choose_reads(args[0].decode(), bound_ms)
     return "OK"
 
 
-def _read_level(session: ConnectionSession, *, leads: bool) -> bytes:
-    if session.bound_ms is not None:
-        return b"bounded %d" % session.bound_ms
-    if session.stale_reads or (session.readonly and not leads):
+def _read_level(settings: ConnectionSettings, *, leads: bool) -> bytes:
+    if settings.bound_ms is not None:
+        return b"bounded %d" % settings.bound_ms
+    if settings.stale_reads or (settings.readonly and not leads):
         return b"stale"
-    return b"lease" if session.lease_reads else b"linearizable"
+    return b"lease" if settings.lease_reads else b"linearizable"
 
 
 def _bound_ms(arg: bytes) -> int:
@@ -275,8 +275,8 @@ def handle_after(context: CommandContext, arguments: list[bytes]) -> object:
             f"ERR token must be a reply of RAFT TOKEN, got '{printable(arguments[2])}'"
         )
     position = Index(int(index))
-    session = context.client.session
-    session.floor_index = max(session.floor_index, position)
+    settings = context.client.settings
+    settings.floor_index = max(settings.floor_index, position)
     replica = context.node.replica
     return DeferredResult(
         lambda completion: replica.reads.await_token(Term(int(term)), position, completion)

@@ -23,7 +23,7 @@ def _confirmed_checker(context: CommandContext) -> AclChecker | None:
     Raises:
         CommandError: The login may have been revoked.
     """
-    checker = context.client.session.acl_checker
+    checker = context.client.settings.acl_checker
     if not isinstance(checker, ProvisionalChecker):
         return checker
     if not (context.node.long_commands.has_leaders_users() and context.client.has_valid_login):

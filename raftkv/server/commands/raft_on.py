@@ -43,7 +43,7 @@ def handle_on(context: CommandContext, arguments: list[bytes]) -> object:
             f"ERR the command of RAFT ON must have at most {COMMAND_BYTES_MAX} bytes, got {size}"
         )
     client = context.client
-    caller = Caller(client.session, client.address, client.id, client.quit)
+    caller = Caller(client.settings, client.address, client.id, client.quit)
     if target == _ALL:
         if not changes_nothing(args):
             raise CommandError("ERR RAFT ON * runs only commands that change nothing; name a node")

@@ -36,7 +36,7 @@ def handle_top(context: CommandContext, arguments: list[bytes]) -> object:
         for number, traffic in report.clients
         if (client := node.clients.find(number)) is not None
     )
-    acl_checker = context.client.session.acl_checker
+    acl_checker = context.client.settings.acl_checker
     return {
         b"span_ms": report.span_ms,
         **_traffic(report.total),
@@ -67,10 +67,10 @@ def _client(client: ClientHandle, traffic: Traffic) -> Fields:
     return {
         b"id": client.id,
         b"addr": client.address.encode(),
-        b"name": client.session.name[:NAME_BYTES_MAX],
-        b"user": client.session.user[:NAME_BYTES_MAX],
+        b"name": client.settings.name[:NAME_BYTES_MAX],
+        b"user": client.settings.user[:NAME_BYTES_MAX],
         b"cmd": client.last_command,
-        b"gateway": client.session.gateway.encode(),
+        b"gateway": client.settings.gateway.encode(),
         **_traffic(traffic),
     }
 

@@ -8,7 +8,7 @@ from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.lua.host import CallListener
 from raftkv.seams import Observer
 from raftkv.server.client_control import ClientHandle
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.commands.context import CommandContext, NodeContext
 from raftkv.server.push.client_tracking import Tracking
 from raftkv.server.push.monitor import Monitors
@@ -20,7 +20,7 @@ _EVENTS: Final = ("script_debug", "script_debug", "script_notice", "script_warni
 class _ScriptClient(NamedTuple):
     """A stand-in client with default settings, for node-local commands that a script calls."""
 
-    session: ConnectionSession
+    settings: ConnectionSettings
 
 
 class NodeScriptHost:
@@ -29,7 +29,7 @@ class NodeScriptHost:
     def __init__(
         self, node: NodeContext, observer: Observer, monitors: Monitors, tracking: Tracking
     ) -> None:
-        client = cast(ClientHandle, _ScriptClient(ConnectionSession(node.config)))
+        client = cast(ClientHandle, _ScriptClient(ConnectionSettings(node.config)))
         self._context = CommandContext(client, node)
         self._observer = observer
         self._monitors = monitors

@@ -129,11 +129,11 @@ class _Tap:
 
     def _next_database(self) -> int:
         """Return the database of the next request; the client's first SELECT may still wait."""
-        session = self._client.session
-        if session.selected is not None:
-            return session.selected.database
+        settings = self._client.settings
+        if settings.selected is not None:
+            return settings.selected.database
         return _database_after(
-            self._client.pipeline.backlog.requests[:_BACKLOG_MAX], session.database
+            self._client.pipeline.backlog.requests[:_BACKLOG_MAX], settings.database
         )
 
     def take(self) -> Traffic | None:
@@ -223,10 +223,10 @@ class Activity:
 
     def _count(self, client: Measured, traffic: Traffic) -> Traffic:
         """Add a connection's traffic to the interval; return the sum of its source."""
-        session, interval = client.session, self._current
+        settings, interval = client.settings, self._current
         host = client.client_address.rpartition(":")[0]
         source = Source(
-            host, session.name[:NAME_BYTES_MAX], session.user[:NAME_BYTES_MAX], session.gateway
+            host, settings.name[:NAME_BYTES_MAX], settings.user[:NAME_BYTES_MAX], settings.gateway
         )
         found = interval.sources.get(source)
         if found is None:

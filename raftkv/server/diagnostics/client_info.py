@@ -6,7 +6,7 @@ import re
 from typing import Final, NamedTuple, Protocol
 
 from raftkv.server.clients.multi import MultiState
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.clients.usage import ClientUsage
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
@@ -38,7 +38,7 @@ class Buffers(NamedTuple):
 class ListedConnection(Protocol):
     """The part of a connection that CLIENT LIST shows."""
 
-    session: ConnectionSession
+    settings: ConnectionSettings
     transaction: MultiState
     pipeline: RequestPipeline
     mailbox: Mailbox
@@ -60,11 +60,11 @@ def _flags(
     connection: ListedConnection, tracked: TrackedClient | None, *, is_monitor: bool
 ) -> bytes:
     """Return Redis' flag letters for the client's state."""
-    session = connection.session
+    settings = connection.settings
     states = {
         b"O": is_monitor,
-        b"P": session.is_subscribed,
-        b"r": session.readonly,
+        b"P": settings.is_subscribed,
+        b"r": settings.readonly,
         b"x": connection.transaction.queue is not None,
         b"b": connection.pipeline.backlog.blocked is not None,
         b"c": connection.pipeline.ending,
@@ -76,10 +76,10 @@ def _flags(
 
 
 def _is_resumable(connection: ListedConnection) -> bool:
-    session, pipeline = connection.session, connection.pipeline
-    if pipeline.numbering is None or session.is_pinned_target:
+    settings, pipeline = connection.settings, connection.pipeline
+    if pipeline.numbering is None or settings.is_pinned_target:
         return False
-    needs_replay = session.is_subscribed and not has_only_cache_channel(connection.mailbox)
+    needs_replay = settings.is_subscribed and not has_only_cache_channel(connection.mailbox)
     return not needs_replay or pipeline.context.table.logs_messages
 
 
@@ -93,9 +93,9 @@ def describe(
     is_trunk: bool,
 ) -> bytes:
     """Return the CLIENT LIST line of a connection at the clock second `seconds`."""
-    session, mailbox, usage = connection.session, connection.mailbox, connection.usage
+    settings, mailbox, usage = connection.settings, connection.mailbox, connection.usage
     transaction, queue = connection.transaction, connection.transaction.queue
-    local_address = (session.gateway or connection.local_address).encode()
+    local_address = (settings.gateway or connection.local_address).encode()
     buffers = connection.buffers()
     events = b"r" * buffers.is_read + b"w" * (buffers.unsent_bytes > 0)
     line = (
@@ -111,17 +111,17 @@ def describe(
         b"tot-net-in=%d tot-net-out=%d tot-cmds=%d"
     ) % (
         connection.number, connection.client_address.encode(), local_address, buffers.descriptor,
-        session.name, seconds - usage.opened_second, seconds - usage.active_second,
-        _flags(connection, tracked, is_monitor=is_monitor), session.database,
+        settings.name, seconds - usage.opened_second, seconds - usage.active_second,
+        _flags(connection, tracked, is_monitor=is_monitor), settings.database,
         len(mailbox.channels), len(mailbox.patterns), len(mailbox.shard_channels),
         -1 if queue is None else len(queue), len(transaction.watched), buffers.request_bytes,
         transaction.queued_bytes, buffers.reply_bytes, buffers.unsent_bytes,
-        connection.held_bytes() + transaction.queued_bytes, events, command, session.user,
-        -1 if tracked is None else tracked.modes.redirect, session.protocol,
-        session.library_name, session.library_version,
+        connection.held_bytes() + transaction.queued_bytes, events, command, settings.user,
+        -1 if tracked is None else tracked.modes.redirect, settings.protocol,
+        settings.library_name, settings.library_version,
         usage.bytes_received, usage.bytes_sent, usage.request_count,
     )  # fmt: skip
-    if session.gateway:
+    if settings.gateway:
         line += b" resumable=%d gateway=%b" % (_is_resumable(connection), local_address)
     return line + (b" trunk=1\n" if is_trunk else b"\n")
 

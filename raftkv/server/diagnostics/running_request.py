@@ -74,7 +74,7 @@ def running_request() -> RunningRequest | None:
     origin: Any = GUARD.origin
     if isinstance(origin, tuple):
         asker, arguments = origin
-        return RunningRequest(arguments, asker.session.database, sender_of(asker))
+        return RunningRequest(arguments, asker.settings.database, sender_of(asker))
     while origin is not None and not isinstance(origin, Run):
         origin = getattr(origin, "completion", None)
     if origin is None:
@@ -85,7 +85,7 @@ def running_request() -> RunningRequest | None:
 
 def sender_of(asker: Any) -> Sender:
     """Return the client of a pipeline or of a `ClientHandle`."""
-    user, name = cut([asker.session.user, asker.session.name])
+    user, name = cut([asker.settings.user, asker.settings.name])
     if not isinstance(asker, RequestPipeline):
         return Sender(user, asker.address, name)
     client = asker.client

@@ -113,8 +113,8 @@ class SlowlogSampler:
                 break
 
     def _note_slow(self, writer: Flushable, before_ms: int) -> None:
-        session = writer.session
-        if session.is_forwarded:
+        settings = writer.settings
+        if settings.is_forwarded:
             return  # The client's own node measures it.
         for run in writer.replies.queue:
             if type(run) is bytes:
@@ -127,8 +127,8 @@ class SlowlogSampler:
 
     def note_immediate(self, writer: Flushable, arguments: list[bytes]) -> None:
         """Log a request that this node answered at once."""
-        if not writer.session.is_forwarded:
-            self._add(writer, [arguments], writer.session.database, 0)
+        if not writer.settings.is_forwarded:
+            self._add(writer, [arguments], writer.settings.database, 0)
 
     def _note(self, run: Run, writer: Flushable) -> None:
         taken_ms = 0 if isinstance(run, BlockedRun) else self._clock.now_ms() - run.arrived_ms
@@ -160,7 +160,7 @@ class SlowlogSampler:
         if database:
             requests = [without_prefixes(requests[0], database), *requests[1:]]
         wall_seconds, address = self._clock.wall_ms() // 1000, writer.client.origin
-        self.log.add(wall_seconds, taken_ms * 1000, requests, address, writer.session.name)
+        self.log.add(wall_seconds, taken_ms * 1000, requests, address, writer.settings.name)
 
 
 def _is_rerouted(run: Run) -> bool:

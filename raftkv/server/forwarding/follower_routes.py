@@ -94,10 +94,10 @@ class FollowerRoutes:
     ) -> None:
         positions = key_positions(arguments)
         slot = key_slot(client_name(arguments[positions[0]])) if positions else 0
-        address = self._leader_tracker.addresses.of(leader, tls=pipeline.session.is_tls)
+        address = self._leader_tracker.addresses.of(leader, tls=pipeline.settings.is_tls)
         reply = encode_error(f"MOVED {slot} {redis_address(address)}")
         refuse(pipeline, arguments, reply)
-        if self._leader_tracker.is_settling and not pipeline.session.readonly:
+        if self._leader_tracker.is_settling and not pipeline.settings.readonly:
             self._redirected_clients.redirected(pipeline)
 
     def refusal_behind(
@@ -114,10 +114,10 @@ class FollowerRoutes:
         refusal = pipeline.refusal
         if refusal.startswith(_MOVED):
             # The client resends only what was redirected, or asks this node to forward it.
-            if spec.kind == _LOCAL or spec.is_message or pipeline.session.proxied:
+            if spec.kind == _LOCAL or spec.is_message or pipeline.settings.proxied:
                 return b""
             refusal = NOT_LEADER_REPLY
-        if spec.kind == _LOCAL and publishes(arguments) and not pipeline.session.is_forwarded:
+        if spec.kind == _LOCAL and publishes(arguments) and not pipeline.settings.is_forwarded:
             return refusal
         if (
             spec.kind == _LOCAL
@@ -169,10 +169,10 @@ class FollowerRoutes:
         blocked = self._blocking_run(pipeline, single) if spec.kind == _BLOCKING else None
         run = blocked or run_of(pipeline, single)
         pipeline.replies.expect(run)
-        if self._forwards.forward(run, leader.id, user_of(pipeline.session)):
+        if self._forwards.forward(run, leader.id, user_of(pipeline.settings)):
             pipeline.was_forwarded = True
             if changes_users(command):
-                pipeline.has_stale_user = pipeline.session.user in requests[position]
+                pipeline.has_stale_user = pipeline.settings.user in requests[position]
             elif spec.kind not in _FORWARDED_ALONE and not isinstance(run, IndexRun):
                 return 1
             # The result of a WATCH decides a later EXEC, and no request may overtake a blocked one.
@@ -201,14 +201,14 @@ class FollowerRoutes:
     def _join_forward(self, pipeline: RequestPipeline, single: Single, node: NodeId) -> int:
         """Add consecutive requests to the pipeline's unsent forward; return how many."""
         requests, first, spec, command = single
-        group, session = self._unsent[pipeline], pipeline.session
+        group, settings = self._unsent[pipeline], pipeline.settings
         if group is None:
             version, room = self._replica.store.cluster_version, self._forwards.room_bytes(node)
-            group = ForwardGroup(node, session, self._limits, version, room)
-        elif not group.accepts(session):
+            group = ForwardGroup(node, settings, self._limits, version, room)
+        elif not group.accepts(settings):
             return 0
         end, end_max = first, min(len(requests), first + pipeline.replies.room)
-        only_messages = spec.is_message and not session.proxied
+        only_messages = spec.is_message and not settings.proxied
         while not (
             spec.kind in _NEVER_APPENDED
             or (only_messages and not spec.is_message)

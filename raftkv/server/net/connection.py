@@ -24,7 +24,7 @@ from raftkv.server.client_control import ManagedConnection
 from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.request_hooks import HookOrder, Hooks, RequestHook, with_hook
 from raftkv.server.clients.select_db import SEAM_BYTES, SelectedDatabase, may_hold_prefix
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.clients.throttle import SINGLE_REQUESTS_MAX
 from raftkv.server.clients.usage import ClientUsage
 from raftkv.server.diagnostics.client_info import Buffers
@@ -66,7 +66,7 @@ class ClientConnection(asyncio.Protocol):
 
     Attributes:
         service: State shared by this node's clients.
-        session: The client's settings.
+        settings: The client's settings.
         transaction: Its MULTI queue and watched keys.
         pipeline: Its request pipeline.
         mailbox: Its subscriptions and watches.
@@ -100,7 +100,7 @@ class ClientConnection(asyncio.Protocol):
         "pipeline",
         "quotas",
         "service",
-        "session",
+        "settings",
         "trace",
         "transaction",
         "usage",
@@ -111,9 +111,9 @@ class ClientConnection(asyncio.Protocol):
         self.service = service
         config = service.config
         limits = config.limits
-        self.session = ConnectionSession(config)
+        self.settings = ConnectionSettings(config)
         self.transaction = MultiState(limits, service.memory_budget)
-        self.pipeline = service.open_pipeline(self, self.session, self.transaction)
+        self.pipeline = service.open_pipeline(self, self.settings, self.transaction)
         self.mailbox = Mailbox(service.push.senders, self.pipeline)
         self._link: GatewayLink | None = None
         self._hooks: Hooks | None = None
@@ -155,8 +155,8 @@ class ClientConnection(asyncio.Protocol):
         clients.add(self, is_stream=is_stream)
         peer, own = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
         self.client_address, self.local_address = _address(peer), _address(own)
-        session = self.session
-        session.is_outside = is_from_other_machine(peer, own) and not session.needs_certificate
+        settings = self.settings
+        settings.is_outside = is_from_other_machine(peer, own) and not settings.needs_certificate
         if opened is not None:
             keep_alive(opened, clients.keepalive_seconds)
         self._transport.set_write_buffer_limits(high=_HIGH_WATER_BYTES)
@@ -273,7 +273,7 @@ class ClientConnection(asyncio.Protocol):
 
     def _look_for_prefix(self, data: bytes) -> None:
         """Start checking key names once the input may contain the reserved database prefix."""
-        if self.session.selected is not None:
+        if self.settings.selected is not None:
             return
         tail = self._previous_tail if self._parser.carried else b""
         if may_hold_prefix(data) or (tail and may_hold_prefix(tail + data[:SEAM_BYTES])):
@@ -316,7 +316,7 @@ class ClientConnection(asyncio.Protocol):
             self._link.given_up()
             return False
         is_early = not (self.writable or pipeline.ending or pipeline.backlog.waits_long)
-        if is_early and (self.carrier is not None or not self.session.is_tls):
+        if is_early and (self.carrier is not None or not self.settings.is_tls):
             # It was read ahead. The transport reports it again when reading resumes.
             self._intake.has_ended = True
             self.update_reading()
@@ -424,7 +424,7 @@ class ClientConnection(asyncio.Protocol):
     @property
     def _receives_pushes(self) -> bool:
         """Whether the client is a subscriber, watcher or monitor."""
-        return self.session.is_subscribed or self in self.service.client_services.monitors
+        return self.settings.is_subscribed or self in self.service.client_services.monitors
 
     @property
     def is_unused(self) -> bool:
@@ -436,8 +436,8 @@ class ClientConnection(asyncio.Protocol):
 
         Subscribers stay: any node serves them, and they would miss messages while reconnecting.
         """
-        session = self.session
-        if not session.proxied and not session.readonly and not self._receives_pushes:
+        settings = self.settings
+        if not settings.proxied and not settings.readonly and not self._receives_pushes:
             self.pipeline.finish()
 
     # ------------------------------------------------------------ output
@@ -493,27 +493,27 @@ class ClientConnection(asyncio.Protocol):
 
     def select(self, database: int) -> None:
         """Select the database for subsequent requests."""
-        self.session.database = database
+        self.settings.database = database
         if database:
             self.translate_keys()
 
     def restore_database(self, database: int) -> None:
         """Select a database without a SELECT, which the key translator would have seen."""
-        self.session.selected = None
+        self.settings.selected = None
         self.set_hook(HookOrder.DATABASE, None)
         self.select(database)
 
     def translate_keys(self) -> SelectedDatabase:
         """Add the database prefix to the keys of all requests that are read from now on."""
-        session = self.session
-        if session.selected is None:
-            session.selected = SelectedDatabase(session.database)
-            self.set_hook(HookOrder.DATABASE, session.selected.rename)
-        return session.selected
+        settings = self.settings
+        if settings.selected is None:
+            settings.selected = SelectedDatabase(settings.database)
+            self.set_hook(HookOrder.DATABASE, settings.selected.rename)
+        return settings.selected
 
     def rename(self, name: bytes) -> None:
         """Set the client name, and track its memory: it can be as long as a request."""
-        self.session.name = name
+        self.settings.name = name
         self.service.clients.memory.holders.add(self)
 
     def buffers(self) -> Buffers:
@@ -539,23 +539,23 @@ class ClientConnection(asyncio.Protocol):
         transport = self._transport
         if transport is None:
             return 0
-        session, pipeline = self.session, self.pipeline
+        settings, pipeline = self.settings, self.pipeline
         held = self._parser.held_bytes + pipeline.replies.waiting_bytes
         held += self._intake.kept_bytes + self._intake.held_bytes
         if not self.writable:
             held += pipeline.replies.results_bytes()
-        held += len(session.name) + len(session.library_name) + len(session.library_version)
+        held += len(settings.name) + len(settings.library_name) + len(settings.library_version)
         if pipeline.backlog.blocked is not None:
             held += pipeline.backlog.blocked.size
         return held + transport.get_write_buffer_size()
 
     # ------------------------------------------------------------ behind a gateway
 
-    def serve_gateway(self, client_address: str, gateway: ConnectionSession) -> None:
+    def serve_gateway(self, client_address: str, gateway: ConnectionSettings) -> None:
         """Read the frames of a resuming gateway from now on, and stand for its client."""
         self.client_address = client_address
         self.restore_database(0)
-        link_type = SetupLink if self.session.is_setting_up else GatewayLink
+        link_type = SetupLink if self.settings.is_setting_up else GatewayLink
         self._parser = self._link = link_type(self, self.service.client_services, gateway)
 
     def release_transport(self) -> asyncio.Transport | None:

@@ -77,7 +77,7 @@ class Intake:
 
     def read_ahead_obstacle(self, client: ManagedConnection) -> str:
         """Return why no more input may be read ahead, or ""."""
-        if client.session.acl_checker is UNAUTHENTICATED:
+        if client.settings.acl_checker is UNAUTHENTICATED:
             return "not logged in"
         if self.kept_bytes >= self._service.config.limits.read_ahead_bytes_max:
             return "limits.read_ahead_bytes_max"

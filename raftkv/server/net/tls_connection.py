@@ -18,7 +18,7 @@ class TlsConnection(ClientConnection):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Record the certificate's common name, then register the client as usual."""
-        self.session.is_tls = True
+        self.settings.is_tls = True
         self.certificate_name = common_name(transport.get_extra_info("peercert"))
         super().connection_made(transport)
 

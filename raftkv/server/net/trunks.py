@@ -39,7 +39,7 @@ class StreamConnection(ClientConnection):
         self._end = end
         self._stream = stream
         self.carrier = carrier = end.connection
-        self.session.is_tls = carrier.session.is_tls
+        self.settings.is_tls = carrier.settings.is_tls
         self.mailbox.measure_unread = self._unread_output_bytes
         self._port = end.ports.take()
         host = carrier.client_address.rpartition(":")[0].strip("[]")
@@ -158,7 +158,7 @@ class TrunkEnd:
 
     def _why_refused(self) -> str:
         service, tls, expiry_s = self.service, self._trunks.tls, self._expiry_s
-        if not service.accounts.would_admit_again(self.connection.session):
+        if not service.accounts.would_admit_again(self.connection.settings):
             return "its login is no longer valid"
         if expiry_s is not None and service.context.clock.wall_ms() > 1000 * expiry_s:
             return "its certificate has expired"

@@ -31,7 +31,7 @@ class WebSocketConnection(ClientConnection):
 
     def __init__(self, service: ClientService) -> None:
         super().__init__(service)
-        self.session.is_page = self.session.proxied = True
+        self.settings.is_page = self.settings.proxied = True
         self.close_reason = ""
 
     def evict_for(self, limit: str) -> None:
@@ -61,7 +61,7 @@ class WebSocketAcceptor:
         """Whether the client must log in before it can run commands."""
         return (
             isinstance(client, WebSocketConnection)
-            and client.session.acl_checker is UNAUTHENTICATED
+            and client.settings.acl_checker is UNAUTHENTICATED
         )
 
     def reason(self, client: asyncio.Protocol) -> str:

@@ -23,7 +23,7 @@ from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.auth.provisional import UNCONFIRMED
 from raftkv.server.clients.multi import is_allowed_by
 from raftkv.server.clients.runs import Run
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 
@@ -67,13 +67,13 @@ class AclCheck:
     def __init__(self, context: PipelineContext) -> None:
         self._context = context
 
-    def check(self, session: ConnectionSession, arguments: list[bytes]) -> None:
-        """Check a request against the permissions of the session's user.
+    def check(self, settings: ConnectionSettings, arguments: list[bytes]) -> None:
+        """Check a request against the permissions of the client's user.
 
         Raises:
             DeniedError: The request is not allowed.
         """
-        acl_checker = session.acl_checker
+        acl_checker = settings.acl_checker
         if acl_checker is None or is_allowed_by(acl_checker, arguments):
             return
         if (refusal := acl_checker.refusal(arguments)) is not None:
@@ -99,7 +99,7 @@ class AclCheck:
         if (
             not isinstance(error, DeniedError)
             or error.refusal.reason == AUTH
-            or pipeline.session.is_forwarded
+            or pipeline.settings.is_forwarded
             or replica.is_leader
             or not replica.reads.can_read_by_index
             or pipeline.rechecked_request is arguments
@@ -133,10 +133,13 @@ class AclCheck:
 
         Missing authentication is not recorded: every client starts that way, and some probe.
         """
-        session = pipeline.session
-        if not isinstance(error, DeniedError) or session.is_forwarded:
+        settings = pipeline.settings
+        if not isinstance(error, DeniedError) or settings.is_forwarded:
             return
         if error.refusal.reason != AUTH and error.refusal is not UNCONFIRMED:
             self._context.denials.add(
-                error.refusal, user=session.user, context=context, describe=pipeline.client.describe
+                error.refusal,
+                user=settings.user,
+                context=context,
+                describe=pipeline.client.describe,
             )

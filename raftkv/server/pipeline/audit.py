@@ -57,7 +57,7 @@ def shown(args: Sequence[bytes]) -> str:
 
 def note_for(observer: Observer, pipeline: RequestPipeline, args: Request) -> Note:
     """Return a callback that logs a request once its result is known."""
-    session = pipeline.session
+    settings = pipeline.settings
     if isinstance(args, AuditedRequest):
         acts = [NestedAuditedCommand(inner, None) for inner in args.noted]
     else:
@@ -66,7 +66,7 @@ def note_for(observer: Observer, pipeline: RequestPipeline, args: Request) -> No
     client_fields = _client_fields(pipeline)
 
     def note(result: object) -> None:
-        if session.is_forwarded:
+        if settings.is_forwarded:
             return  # The client's own node logs it.
         for action, branch in actions:
             is_taken = branch is None or _branch_of(result) in (None, branch)
@@ -85,11 +85,11 @@ def note_script(observer: Observer, act: AuditedScriptCommand) -> None:
 
 
 def _client_fields(pipeline: RequestPipeline) -> dict[str, str]:
-    session = pipeline.session
+    settings = pipeline.settings
     return {
-        "user": session.user.decode("utf-8", "backslashreplace"),
+        "user": settings.user.decode("utf-8", "backslashreplace"),
         "client": pipeline.client.origin,
-        "name": session.name.decode("utf-8", "backslashreplace"),
+        "name": settings.name.decode("utf-8", "backslashreplace"),
     }
 
 

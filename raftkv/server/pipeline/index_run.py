@@ -54,6 +54,6 @@ class IndexRun(AuditedRun):
 
 def _waits_here(pipeline: RequestPipeline) -> bool:
     context = pipeline.context
-    if not pipeline.session.is_forwarded:
+    if not pipeline.settings.is_forwarded:
         return not context.leader_tracker.is_witness
     return pipeline.client.origin in [one.id for one in context.replica.configuration.witnesses]

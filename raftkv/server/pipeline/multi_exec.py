@@ -80,7 +80,7 @@ class MultiExec:
             return count
         try:
             spec = self._table.resolve(arguments)
-            self._acl_check.check(pipeline.session, arguments)
+            self._acl_check.check(pipeline.settings, arguments)
             if spec.name == "exec":
                 return self._execute(pipeline, transaction, requests, position)
             if spec.name not in _NOT_QUEUED:
@@ -121,7 +121,7 @@ class MultiExec:
         ):
             return 0
         specs, replies = self._table.plain, pipeline.replies
-        acl_checker = pipeline.session.acl_checker
+        acl_checker = pipeline.settings.acl_checker
         key_prefixes = {} if acl_checker is None else acl_checker.key_prefixes
         end = position + min(_QUEUED_TOGETHER_MAX, transaction.room, replies.room)
         commands = []
@@ -155,7 +155,7 @@ class MultiExec:
             CommandError: The command is not allowed in a transaction, or exceeds a limit.
         """
         transaction.check(spec)
-        if spec.name == "select" and arguments[1] != b"%d" % pipeline.session.database:
+        if spec.name == "select" and arguments[1] != b"%d" % pipeline.settings.database:
             # EXEC may or may not run, so the database of later requests would be unknown.
             pipeline.quit()
             raise CommandError(_SELECT_INSIDE)
@@ -167,7 +167,7 @@ class MultiExec:
             transaction.has_failed = True
             self._reply_moved(pipeline, arguments, leader)
             return
-        transaction.enqueue([arguments], pipeline.session.acl_checker, are_plain=False)
+        transaction.enqueue([arguments], pipeline.settings.acl_checker, are_plain=False)
         pipeline.replies.add(QUEUED)
 
     def _execute(
@@ -192,7 +192,7 @@ class MultiExec:
         local = [] if has_failed or is_plain else [one for one in queue if is_local(one, is_logged)]
         for args in local:
             # If the user has changed, the others are checked again in the combined request.
-            self._acl_check.check(pipeline.session, args)
+            self._acl_check.check(pipeline.settings, args)
         bytes_max = self._context.config.limits.output_buffer_bytes_max
         if has_failed:
             self._table.count_failure(requests[position])
@@ -202,12 +202,12 @@ class MultiExec:
             pipeline.refuse_rest(refusal)
             pipeline.replies.add(refusal)
         elif has_lost_watch:
-            pipeline.replies.add(encode(NullArray(), pipeline.session.protocol))
+            pipeline.replies.add(encode(NullArray(), pipeline.settings.protocol))
         elif len(local) == len(queue) and not watched and not any(map(publishes, local)):
             # No command needs the leader or has to wait for the client's earlier writes.
             self._table.count(queue)
             results = [*map(with_report_limit(self._executor_for(pipeline), bytes_max), queue)]
-            pipeline.replies.add(encode(results, pipeline.session.protocol))
+            pipeline.replies.add(encode(results, pipeline.settings.protocol))
         elif (leader := self._redirects_to(pipeline)) is not None:
             first = queue[0] if queue else [b"WATCH", *watched]
             self._reply_moved(pipeline, first, leader)
@@ -263,4 +263,4 @@ class MultiExec:
     def _redirects_to(self, pipeline: RequestPipeline) -> Member | None:
         """Return the leader that a request would be redirected to, if any."""
         leader_tracker = self._leader_tracker
-        return None if pipeline.session.proxied or leader_tracker.leads else leader_tracker.leader
+        return None if pipeline.settings.proxied or leader_tracker.leads else leader_tracker.leader

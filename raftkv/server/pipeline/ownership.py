@@ -17,7 +17,7 @@ from raftkv.kv.catalog.opcodes import INDEX_OPCODES, Command, Opcode
 from raftkv.kv.commands.exec_reads import LISTING_OPCODES
 from raftkv.kv.commands.leases import lease_in_databases
 from raftkv.kv.lua.dry_run import SCRIPTING_OPCODES, as_user, has_script
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 
 _ONCE: Final = int(Opcode.ONCE)
 _OUTCOME: Final = int(Opcode.OUTCOME)
@@ -45,26 +45,26 @@ def restrict_scripts(commands: list[Command], user: int) -> None:
             commands[position] = as_user(command, user)
 
 
-def on_behalf_of(session: ConnectionSession, command: Command) -> Command:
+def on_behalf_of(settings: ConnectionSettings, command: Command) -> Command:
     """Return a command as it is logged, with the client's user added where the store needs it."""
-    opcode, user = command[0], session.user_number
+    opcode, user = command[0], settings.user_number
     if opcode == _OPEN:
         return (*command, user)
-    if opcode == _OUTCOME and session.database:
-        command = (*command, session.database)
+    if opcode == _OUTCOME and settings.database:
+        command = (*command, settings.database)
     if opcode in _FOR_THE_OWNER and user:
         command = (opcode, session_of_user(command[1], user), *command[2:])
-    if session.acl_checker is None:
+    if settings.acl_checker is None:
         # A user with all permissions sees every session, and may revoke every lease.
         return command
     if opcode == _INFO:
         return (opcode, session_of_user(command[1], user))
     if opcode == _LIST:
         return (opcode, user)
-    databases = session.acl_checker.databases
+    databases = settings.acl_checker.databases
     if opcode == _ONCE:
-        return command[:ONCE_HEAD] + _restricted(command[ONCE_HEAD:], session.user, databases)
-    return _restricted(command, session.user, databases)
+        return command[:ONCE_HEAD] + _restricted(command[ONCE_HEAD:], settings.user, databases)
+    return _restricted(command, settings.user, databases)
 
 
 def _has_restricted(transaction: Command, position: int) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import enum
 from typing import Final, Protocol
 
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.types import Member
 
@@ -84,7 +84,7 @@ class PipelineState(Protocol):
     """The pipeline state that routing depends on."""
 
     @property
-    def session(self) -> ConnectionSession:
+    def settings(self) -> ConnectionSettings:
         """The client's connection settings."""
         ...
 
@@ -121,14 +121,14 @@ class PipelineState(Protocol):
 
 def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> RequestRoute:
     """Choose the route of a request."""
-    kind, session = spec.kind, pipeline.session
+    kind, settings = spec.kind, pipeline.settings
     if kind == _LOCAL:
-        if session.is_forwarded:
+        if settings.is_forwarded:
             return RequestRoute.REFUSE_LOCAL
         if spec.ordered and pipeline.awaits_answers:
             return RequestRoute.DEFER if spec.is_message else RequestRoute.WAIT
         return RequestRoute.HERE
-    if (session.stale_reads or session.readonly) and reads_locally(spec, pipeline, node):
+    if (settings.stale_reads or settings.readonly) and reads_locally(spec, pipeline, node):
         return RequestRoute.WAIT if pipeline.awaits_answers else RequestRoute.READ_LOCAL
     if not node.leads:
         return _route_to_leader(spec, pipeline, node)
@@ -141,10 +141,10 @@ def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Reques
 
 def reads_locally(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> bool:
     """Whether a request is served directly from the local, possibly stale, store."""
-    session = pipeline.session
+    settings = pipeline.settings
     return (
         spec.kind in _READS
-        and (session.stale_reads or (session.readonly and not node.leads))
+        and (settings.stale_reads or (settings.readonly and not node.leads))
         and spec.name != "kv|exec"
         and not pipeline.has_watched
         and not node.is_witness
@@ -153,20 +153,20 @@ def reads_locally(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -
 
 def _route_to_leader(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> RequestRoute:
     """Route a request that needs the leader, on a node that is not the leader."""
-    session = pipeline.session
-    if session.is_forwarded:
+    settings = pipeline.settings
+    if settings.is_forwarded:
         return RequestRoute.REFUSE_FORWARDED
     if node.leader is None:
         if node.draining:
             return RequestRoute.REFUSE_DRAINING
         return RequestRoute.AWAIT_LEADER if pipeline.is_patient else RequestRoute.REFUSE_LEADERLESS
     # Any Redis node takes messages, so clients expect no redirect.
-    if not (session.proxied or spec.is_message) and node.leader_address(tls=session.is_tls):
+    if not (settings.proxied or spec.is_message) and node.leader_address(tls=settings.is_tls):
         return RequestRoute.REDIRECT
     if pipeline.is_late:
         return RequestRoute.REFUSE_LEADERLESS
     # Only the node that runs a script learns which keys it reads.
-    may_run_here = spec.kind == _READ or (session.is_tracking and spec.name in _READ_ONLY_SCRIPTS)
+    may_run_here = spec.kind == _READ or (settings.is_tracking and spec.name in _READ_ONLY_SCRIPTS)
     own = (
         RequestRoute.READ_BY_INDEX
         if may_run_here and node.can_read_by_index

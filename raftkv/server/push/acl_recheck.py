@@ -12,7 +12,7 @@ from typing import Protocol
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AclRefusal
 from raftkv.server.blocking.blocked_clients import BlockedClients
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.push.tracked_client import TrackedClient
@@ -21,7 +21,7 @@ from raftkv.server.push.tracked_client import TrackedClient
 class Listening(Protocol):
     """The connection interface that the recheck needs."""
 
-    session: ConnectionSession
+    settings: ConnectionSettings
     mailbox: Mailbox
 
 
@@ -35,7 +35,7 @@ def first_refusal(
         monitors: Whether the connection is in MONITOR mode.
         tracked: Its CLIENT TRACKING state; None if tracking is off.
     """
-    acl_checker = client.session.acl_checker
+    acl_checker = client.settings.acl_checker
     if acl_checker is None:
         return None
     requests = _requests_of(client.mailbox)
@@ -52,7 +52,7 @@ def first_refusal(
 
 def end_forbidden_wait(pipeline: RequestPipeline, blocked: BlockedClients) -> None:
     """Fail a pipeline's blocking command if its user may no longer send it."""
-    run, acl_checker = pipeline.backlog.blocked, pipeline.session.acl_checker
+    run, acl_checker = pipeline.backlog.blocked, pipeline.settings.acl_checker
     if run is not None and acl_checker is not None:
         if (refusal := acl_checker.refusal(run.requests[run.first])) is not None:
             blocked.end(run, CommandError(refusal.message))

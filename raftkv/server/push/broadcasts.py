@@ -76,7 +76,7 @@ class Broadcasts:
         for clients, keys in changed.values():
             by_checker: dict[AclChecker | None, Invalidation] = {}
             for client in clients:
-                acl_checker = client.connection.session.acl_checker
+                acl_checker = client.connection.settings.acl_checker
                 if acl_checker not in by_checker:
                     by_checker[acl_checker] = _invalidation_of(keys, acl_checker)
                 yield client, by_checker[acl_checker]

@@ -131,7 +131,7 @@ class Tracking:
             self._broadcasts.check(known, prefixes)
         if client is None:
             client = TrackedClient(connection, self._table, self._register, self._scripts)
-            connection.session.is_tracking = True
+            connection.settings.is_tracking = True
             self.clients[connection] = client
             connection.set_hook(HookOrder.TRACKING, client.see)
             self._used()
@@ -152,7 +152,7 @@ class Tracking:
         self._broadcasts.remove(client)
         client.leave()
         self._is_sweep_due = True
-        connection.session.is_tracking = False
+        connection.settings.is_tracking = False
         connection.set_hook(HookOrder.TRACKING, None)
         self._used()
 

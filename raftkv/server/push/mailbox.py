@@ -117,12 +117,12 @@ class Mailbox:
     @property
     def is_tls(self) -> bool:
         """Whether the client connected over TLS."""
-        return self._pipeline.session.is_tls
+        return self._pipeline.settings.is_tls
 
     def _changed(self, size: int) -> None:
         """Account for an added or removed subscription; `size` is the change in bytes."""
         self._senders.memory_budget.used_bytes += size
-        self._pipeline.session.is_subscribed = bool(
+        self._pipeline.settings.is_subscribed = bool(
             self.channels or self.patterns or self.shard_channels or self.watches
         )
         self._pipeline.update_run_commands()
@@ -228,7 +228,7 @@ class Mailbox:
     @property
     def protocol(self) -> int:
         """RESP version of the messages."""
-        return self._pipeline.session.protocol
+        return self._pipeline.settings.protocol
 
     @property
     def values_bytes_max(self) -> int:
@@ -247,7 +247,7 @@ class Mailbox:
 
     def may_read_key(self, key: bytes) -> bool:
         """Whether the user may read a key."""
-        acl_checker = self._pipeline.session.acl_checker
+        acl_checker = self._pipeline.settings.acl_checker
         return acl_checker is None or acl_checker.may_read(key)
 
     def push(self, message: PushMessage) -> None:

@@ -19,7 +19,7 @@ from raftkv.seams import Clock
 from raftkv.server.clients.redaction import cut, inside, without_secrets
 from raftkv.server.clients.request_hooks import HookOrder, RequestHook
 from raftkv.server.clients.select_db import database_chosen_by
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.clients.visibility import may_see
 from raftkv.server.command_table import CommandTable
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
@@ -46,13 +46,13 @@ class Monitored(Protocol):
     Attributes:
         client_address: Shown with the client's requests.
         mailbox: Receives the output if the client is itself a monitor.
-        session: Determines what it may see as a monitor.
+        settings: Determines what it may see as a monitor.
         pipeline: Holds requests that were read but have not started.
     """
 
     client_address: str
     mailbox: Mailbox
-    session: ConnectionSession
+    settings: ConnectionSettings
     pipeline: RequestPipeline
 
     def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:
@@ -124,15 +124,15 @@ class Monitors:
         fields = (seconds, milliseconds, database, origin, _quoted(args))
         line = MonitorLine(b"+%d.%03d000 [%d %b] %b\r\n" % fields)
         for reader in list(self._readers):
-            if may_see(reader.session.acl_checker, args):
+            if may_see(reader.settings.acl_checker, args):
                 reader.mailbox.push(line)
 
 
 def _next_database(client: Monitored) -> int:
     """Return the database of a client's next request; an earlier SELECT may still be waiting."""
-    if client.session.selected is not None:
-        return client.session.selected.database
-    database = client.session.database
+    if client.settings.selected is not None:
+        return client.settings.selected.database
+    database = client.settings.database
     for request in client.pipeline.backlog.requests:
         database = _database_after(request, database)
     return database

@@ -18,7 +18,7 @@ from raftkv.resp.parser import Request
 from raftkv.server.clients.client_reply import MutedReplies
 from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.request_hooks import HookOrder, RequestHook
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.command_table import CommandTable
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.invalidations import Invalidation, QueuedInvalidation
@@ -33,7 +33,7 @@ class TrackedConnection(Protocol):
     """The connection interface that tracking needs."""
 
     number: int
-    session: ConnectionSession
+    settings: ConnectionSettings
     pipeline: RequestPipeline
     transaction: MultiState
     mailbox: Mailbox
@@ -174,7 +174,7 @@ class TrackedClient:
 
         Keys that the user may not read are skipped: they cannot be cached and must not be revealed.
         """
-        acl_checker = self.connection.session.acl_checker
+        acl_checker = self.connection.settings.acl_checker
         if acl_checker is None or acl_checker.may_read(key):
             self._due.add(client_name(key))
 
@@ -197,7 +197,7 @@ class TrackedClient:
     def invalidate(self, due: Invalidation) -> None:
         """Send an invalidation after the replies to all pending requests."""
         connection = self.connection
-        protocol = connection.session.protocol
+        protocol = connection.settings.protocol
         replies = connection.pipeline.replies
         if protocol != 3:
             return  # RESP2 has no push type; Redis sends nothing either.

@@ -14,7 +14,7 @@ from raftkv.config.schema import Config
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.seams import Completion
 from raftkv.server.auth.accounts import OPERATOR
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.forwarding.receiver import OpenPipeline
 from raftkv.server.remote.remote_execution import RemoteCaller
 
@@ -52,10 +52,10 @@ class InternalRequests:
             on_reply([data])
             self._answered()
 
-        session = ConnectionSession(self._config)
-        session.proxied = session.is_logged_in = True
-        session.user, session.user_number = user, OPERATOR
-        pipeline = self._open_pipeline(RemoteCaller(session, origin, reply), session)
+        settings = ConnectionSettings(self._config)
+        settings.proxied = settings.is_logged_in = True
+        settings.user, settings.user_number = user, OPERATOR
+        pipeline = self._open_pipeline(RemoteCaller(settings, origin, reply), settings)
         pipeline.ending, pipeline.propose = True, propose or pipeline.propose
         pipeline.take([request])
         pipeline.flush()

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 
 from raftkv.kv.catalog.remote_commands import is_remote_command
 from raftkv.resp.encoder import encode_error
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.forwarding.forward_frames import ANONYMOUS
 from raftkv.server.forwarding.receiver import OpenPipeline
 from raftkv.server.pipeline.context import PipelineContext
@@ -35,9 +35,9 @@ class RemoteCaller:
     """
 
     def __init__(
-        self, session: ConnectionSession, origin: str, on_reply: Callable[[bytes], None]
+        self, settings: ConnectionSettings, origin: str, on_reply: Callable[[bytes], None]
     ) -> None:
-        self.session = session
+        self.settings = settings
         self.origin = origin
         self.writable = True
         self.id = 0
@@ -51,8 +51,8 @@ class RemoteCaller:
     def describe(self) -> bytes:
         """Return the fields of a CLIENT LIST line that are known here, for ACL LOG."""
         address, _, node = self.origin.encode().partition(b" via ")
-        session = self.session
-        line = b"addr=%b name=%b user=%b" % (address, session.name, session.user)
+        settings = self.settings
+        line = b"addr=%b name=%b user=%b" % (address, settings.name, settings.user)
         return line + b" node=%b" % node if node else line
 
     def send(self, parts: Sequence[bytes]) -> None:
@@ -100,10 +100,10 @@ class RemoteExecution:
             on_reply: May be called before this method returns.
             local: The `RemoteCaller.id` and `RemoteCaller.quit` of a client of this node.
         """
-        session = ConnectionSession(self._context.config)
-        session.protocol, session.is_tls = command.protocol, command.is_tls
-        session.name, session.is_remote = command.name, True
-        if refusal := self._refusal(command) or self._log_in(session, command.user):
+        settings = ConnectionSettings(self._context.config)
+        settings.protocol, settings.is_tls = command.protocol, command.is_tls
+        settings.name, settings.is_remote = command.name, True
+        if refusal := self._refusal(command) or self._log_in(settings, command.user):
             on_reply(encode_error(refusal))
             return
 
@@ -112,10 +112,10 @@ class RemoteExecution:
             pipeline.detach()
             on_reply(reply)
 
-        caller = RemoteCaller(session, origin, finish)
+        caller = RemoteCaller(settings, origin, finish)
         if local is not None:
             caller.id, caller.quit = local
-        pipeline = self._open_pipeline(caller, session)
+        pipeline = self._open_pipeline(caller, settings)
         pipeline.ending = True
         self._running += 1
         try:
@@ -134,8 +134,8 @@ class RemoteExecution:
             return f"NOTAPPLIED {node} is already running {PENDING_MAX} commands of RAFT ON"
         return ""
 
-    def _log_in(self, session: ConnectionSession, user: int) -> str:
-        """Give the session a user's current permissions; return the error if there are none."""
+    def _log_in(self, settings: ConnectionSettings, user: int) -> str:
+        """Give the caller a user's current permissions; return the error if there are none."""
         accounts = self._context.accounts
         node = self._context.replica.node_id
         accounts.follow()
@@ -143,9 +143,9 @@ class RemoteExecution:
             return f"NOTAPPLIED {node} has not yet confirmed its users with a leader"
         if user == ANONYMOUS:
             if accounts.is_open:
-                accounts.admit(session)
+                accounts.admit(settings)
                 return ""
         elif (name := accounts.name_of(user)) is not None:
-            accounts.log_in(session, name, user)
+            accounts.log_in(settings, name, user)
             return ""
         return f"NOTAPPLIED {node} does not accept this user; one of the two nodes is behind"

@@ -15,7 +15,7 @@ import msgspec
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp.gateway_frames import encode_frame
 from raftkv.server.clients.multi import MultiState
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.command_table import CommandTable
 from raftkv.types import Index
 
@@ -52,7 +52,7 @@ class Settings(msgspec.Struct, array_like=True):
     is_provisional: bool = False
 
 
-# The fields that are plain attributes of `ConnectionSession`.
+# The fields that are plain attributes of `ConnectionSettings`.
 COPIED: Final = Settings.__struct_fields__[5:-1]
 _copied_of: Final = attrgetter(*COPIED)
 _ENCODER: Final = msgspec.msgpack.Encoder()
@@ -63,10 +63,10 @@ _TRANSACTION: Final = msgspec.msgpack.Decoder(tuple[dict[bytes, int], list[list[
 class ConnectionState:
     """Tracks how much of one connection's state its gateway has."""
 
-    def __init__(self, session: ConnectionSession, transaction: MultiState) -> None:
-        self._session = session
+    def __init__(self, settings: ConnectionSettings, transaction: MultiState) -> None:
+        self._settings = settings
         self._transaction = transaction
-        self._settings: Settings | None = None
+        self._saved: Settings | None = None
         # Each transaction has a dict of its own.
         self._watched = transaction.watched
         self._counts = (0, 0)
@@ -74,12 +74,12 @@ class ConnectionState:
     @property
     def needs_admission(self) -> bool:
         """Whether the gateway's state is provisional, and this link is one to the leader."""
-        is_provisional = self._settings is not None and self._settings.is_provisional
-        return is_provisional and not self._session.is_setting_up
+        is_provisional = self._saved is not None and self._saved.is_provisional
+        return is_provisional and not self._settings.is_setting_up
 
     def changes(self) -> list[bytes]:
         """Return the frames for what has changed since the last call."""
-        session, transaction = self._session, self._transaction
+        settings, transaction = self._settings, self._transaction
         changes = []
         watched, queue = transaction.watched, transaction.queue or []
         counts = len(watched), len(queue)
@@ -89,20 +89,20 @@ class ConnectionState:
             part = dict(islice(reversed(watched.items()), len(watched) - keys)), queue[commands:]
             changes.append(encode_frame(frames.TRANSACTION, follows, _ENCODER.encode(part)))
         self._watched, self._counts = watched, counts
-        login = SavedLogin(session.user, session.user_number, session.password)
-        settings = Settings(
-            login if session.is_logged_in else None,
-            session.database,
-            session.name,
+        login = SavedLogin(settings.user, settings.user_number, settings.password)
+        saved = Settings(
+            login if settings.is_logged_in else None,
+            settings.database,
+            settings.name,
             transaction.queue is not None,
             transaction.has_failed,
-            *_copied_of(session),
+            *_copied_of(settings),
         )
-        settings.is_provisional = session.is_setting_up
-        if settings != self._settings:
-            self._settings = settings
-            fields = msgspec.structs.astuple(settings)
-            body = _ENCODER.encode(fields if settings.is_provisional else fields[:-1])
+        saved.is_provisional = settings.is_setting_up
+        if saved != self._saved:
+            self._saved = saved
+            fields = msgspec.structs.astuple(saved)
+            body = _ENCODER.encode(fields if saved.is_provisional else fields[:-1])
             changes.append(encode_frame(frames.SETTINGS, 0, body))
         return changes
 
@@ -129,10 +129,10 @@ class ConnectionState:
         Raises:
             msgspec.DecodeError: The body is malformed.
         """
-        settings = self._settings = _SETTINGS.decode(body)
+        saved = self._saved = _SETTINGS.decode(body)
         for name in COPIED:
-            setattr(self._session, name, getattr(settings, name))
-        if settings.is_in_multi and self._transaction.queue is None:
+            setattr(self._settings, name, getattr(saved, name))
+        if saved.is_in_multi and self._transaction.queue is None:
             self._transaction.begin()
-        self._transaction.has_failed = settings.has_failed
-        return settings
+        self._transaction.has_failed = saved.has_failed
+        return saved

@@ -62,7 +62,7 @@ class GatewayLiveness:
             trunk = connection.carrier
             if trunk is not None and trunk not in gateways:
                 gateways[trunk].append(trunk)
-            gateways[connection.session.gateway_id if trunk is None else trunk].append(connection)
+            gateways[connection.settings.gateway_id if trunk is None else trunk].append(connection)
         for link in gateways.pop(b"", ()):
             self._choose_keepalive(link)
         self._silences = {
@@ -82,9 +82,9 @@ class GatewayLiveness:
             return before
         looks = before.looks + 1
         if looks >= _SILENT_LOOKS:
-            links = [one for one in connections if one.session.gateway]
+            links = [one for one in connections if one.settings.gateway]
             if links and looks == _SILENT_LOOKS:
-                gateway = links[0].session.gateway
+                gateway = links[0].settings.gateway
                 context.observer.event("gateway_silent", gateway=gateway, clients=len(links))
             for link in links:
                 _give_up(link)
@@ -92,13 +92,13 @@ class GatewayLiveness:
 
     def _keeps_waiting(self, connections: list[ManagedConnection]) -> bool:
         """Whether this node holds up a gateway's heartbeat, or the connection that it needs."""
-        if own := [one for one in connections if not one.session.gateway]:
+        if own := [one for one in connections if not one.settings.gateway]:
             return any(not one.pipeline.is_idle or one.has_unread_input() for one in own)
         return bool(self._services.pauses) or not self._services.context.replica.accepting
 
     def _serve_again(self, connections: list[ManagedConnection]) -> None:
         for connection in connections:
-            connection.session.is_absent = False
+            connection.settings.is_absent = False
             if (run := connection.pipeline.backlog.blocked) is not None:
                 for key in run.keys:
                     self._services.blocked.look_later(key)
@@ -114,14 +114,14 @@ class GatewayLiveness:
 
 def _can_be_resumed(link: ManagedConnection) -> bool:
     numbering = link.pipeline.numbering
-    if numbering is None or numbering.lacks_session or link.session.is_pinned_target:
+    if numbering is None or numbering.lacks_session or link.settings.is_pinned_target:
         return False
     # An answer that fills the buffers may be too large to repeat.
     return link.writable
 
 
 def _give_up(link: ManagedConnection) -> None:
-    link.session.is_absent = True
+    link.settings.is_absent = True
     numbering = link.pipeline.numbering
     if numbering is not None and _can_be_resumed(link):
         if opened := link.opened_socket():

@@ -83,7 +83,7 @@ class PushState:
         self._term = context.replica.term
         # No other leader issues this id, so the client can keep it.
         client_id = self._term * IDS_PER_TERM + connection.number % IDS_PER_TERM
-        if connection.session.is_setting_up:
+        if connection.settings.is_setting_up:
             client_id = 1 << RANDOM_ID_BITS | secrets.randbits(RANDOM_ID_BITS)
         services.clients.renumber(connection, client_id)
         self._changed: dict[tuple[str, bytes], None] = {}
@@ -100,25 +100,25 @@ class PushState:
     @property
     def has_news(self) -> bool:
         """Whether the gateway is due a frame, although there is no message."""
-        is_subscribed = self._connection.session.is_subscribed
+        is_subscribed = self._connection.settings.is_subscribed
         is_position_due = is_subscribed and self._context.clock.now_ms() >= self._position_due_ms
         return is_position_due or self.has_new_role
 
     @property
     def has_new_role(self) -> bool:
         """Whether another client's REDIRECT has changed this one's options."""
-        session = self._connection.session
-        return session.is_redirect_target and self._known_role != (True, session.is_pinned_target)
+        settings = self._connection.settings
+        return settings.is_redirect_target and self._known_role != (True, settings.is_pinned_target)
 
     def option_changes(self) -> list[bytes]:
         """Return an OPTIONS frame, unless the gateway has it."""
-        connection, session = self._connection, self._connection.session
-        options = Options(connection.number, session.wants_notices)
+        connection, settings = self._connection, self._connection.settings
+        options = Options(connection.number, settings.wants_notices)
         if (tracked := self._services.tracking.of(connection)) is not None:
             options.tracking, options.caching = tracked.modes, tracked.caching
             options.prefixes = tracked.prefixes
-        self._known_role = (session.is_redirect_target, session.is_pinned_target)
-        options.is_redirect_target = session.is_redirect_target and not session.is_pinned_target
+        self._known_role = (settings.is_redirect_target, settings.is_pinned_target)
+        options.is_redirect_target = settings.is_redirect_target and not settings.is_pinned_target
         flags = self._flags_for(options.tracking)
         if (options, flags) == (self._options, self._flags):
             return []
@@ -133,25 +133,25 @@ class PushState:
         return encode_frame(frames.OPTIONS, self._flags)
 
     def _flags_for(self, tracking: Modes | None) -> int:
-        connection, session = self._connection, self._connection.session
-        flags = frames.NOT_RESUMABLE * session.is_pinned_target
-        if session.protocol == 3:
-            flags |= frames.WANTS_NOTICES * session.wants_notices
+        connection, settings = self._connection, self._connection.settings
+        flags = frames.NOT_RESUMABLE * settings.is_pinned_target
+        if settings.protocol == 3:
+            flags |= frames.WANTS_NOTICES * settings.wants_notices
         if tracking is not None and tracking.redirect:
             flags |= frames.REDIRECTS
-        elif tracking is not None and session.protocol == 3:
+        elif tracking is not None and settings.protocol == 3:
             flags |= frames.HAS_CACHE
         if awaits_invalidations(connection) and self._targets.is_supported(connection):
-            if session.protocol == 3:
+            if settings.protocol == 3:
                 flags |= frames.HAS_CACHE
-            elif session.is_subscribed:
+            elif settings.is_subscribed:
                 flags |= frames.HAS_CACHE_CHANNEL
         return flags
 
     def subscription_changes(self) -> list[bytes]:
         """Return the changed subscriptions and the position; all messages so far must go along."""
         connection, replica = self._connection, self._context.replica
-        if not (self._changed or connection.session.is_subscribed):
+        if not (self._changed or connection.settings.is_subscribed):
             return []
         index, number = divmod(self._push.events.position(), POSITIONS_PER_ENTRY)
         if connection.pipeline.ending:
@@ -250,7 +250,7 @@ class PushState:
         """Empty the caches that depend on this client, now that it misses no more changes."""
         connection, tracking = self._connection, self._services.tracking
         # A gateway that knows its client as a target empties that cache itself.
-        is_known = connection.session.is_redirect_target
+        is_known = connection.settings.is_redirect_target
         if self._targets.note_returned(connection.number) and not is_known:
             self._targets.empty_cache(connection.number)
         if (tracked := tracking.of(connection)) is not None and tracked.modes.redirect:
@@ -264,7 +264,7 @@ class PushState:
         if tracked.modes.redirect:
             tracking.invalidate_all(tracked)
             return b""
-        return frames.INVALIDATE_ALL if connection.session.protocol == 3 else b""
+        return frames.INVALIDATE_ALL if connection.settings.protocol == 3 else b""
 
     def _restore_options(self, options: Options) -> None:
         connection, services = self._connection, self._services
@@ -272,8 +272,8 @@ class PushState:
         if previous is not None and previous.pipeline.numbering is not None:
             # The node has not noticed the loss of that link.
             previous.pipeline.numbering.source.hand_back()
-        connection.session.wants_notices = options.wants_notices
-        connection.session.is_redirect_target = options.is_redirect_target
+        connection.settings.wants_notices = options.wants_notices
+        connection.settings.is_redirect_target = options.is_redirect_target
         if options.tracking is not None:
             # The keys that it has read are not restored, so its whole cache is invalidated.
             connection.translate_keys()
@@ -331,7 +331,7 @@ class PositionTimer:
     def tick(self, now_ms: int, *, is_on: bool) -> None:
         if is_on and now_ms >= self._next_ms and not self._due:
             self._next_ms = now_ms + _POSITION_INTERVAL_MS
-            self._due = [one for one in self._clients.all() if one.session.is_subscribed]
+            self._due = [one for one in self._clients.all() if one.settings.is_subscribed]
             self._per_tick = len(self._due) // _TICKS_PER_INTERVAL + 1
         for _ in range(min(self._per_tick, len(self._due))):
             pipeline = self._due.pop().pipeline

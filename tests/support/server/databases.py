@@ -18,7 +18,7 @@ def request(line):
     return [w.replace(b"<1>", P1).replace(b"<3>", P3).replace(b"<M>", MARK) for w in words]
 
 
-class Session:
+class LineClient:
     """A client of a node of a cluster."""
 
     def __init__(self, cluster, *lines, node="n1"):

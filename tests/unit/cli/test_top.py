@@ -17,7 +17,7 @@ def answer(name, span_ms, *keys, protocol=2, gateway=""):
     """Return what a node reports after the client `web` has read these keys."""
     node = Node(name)
     viewer, client = node.client(), node.client("10.0.0.7")
-    client.connection.session.gateway = gateway
+    client.connection.settings.gateway = gateway
     viewer.ask(f"HELLO {protocol}")
     client.ask("CLIENT SETNAME web")
     viewer.ask("RAFT TOP")

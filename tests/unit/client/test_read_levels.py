@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.client.calls import request_of
 from raftkv.client.protocol import encode_request
-from raftkv.client.read_levels import ReadOptions, ReadSession, converse
+from raftkv.client.read_levels import ReadOptions, SeenPosition, converse
 from raftkv.client.retry_policy import Exchange, ExchangeResult, ExchangeStatus, Pause
 from raftkv.client.topology import Route
 from raftkv.errors import ConnectionLostError, NotAppliedError, NotLeaderError, OutcomeUnknownError
@@ -161,12 +161,12 @@ def test_writes_ignore_the_read_level() -> None:
 
 
 class TestSession:
-    def reading(self) -> tuple[ReadOptions, ReadSession]:
-        session = ReadSession()
-        return ReadOptions("stale", session=session), session
+    def reading(self) -> tuple[ReadOptions, SeenPosition]:
+        seen = SeenPosition()
+        return ReadOptions("stale", seen=seen), seen
 
     def test_a_write_brings_a_token_and_the_next_read_waits_for_it(self) -> None:
-        reading, session = self.reading()
+        reading, seen = self.reading()
         replies, sent = play(reading, led_by(), [SET], [complete(b"OK", b"1/7")])
         assert replies == [b"OK"]
         assert sent == [("n1:1", ["SET k v", "RAFT TOKEN"])]
@@ -181,11 +181,11 @@ class TestSession:
             "RAFT TOKEN",
             "RAFT READS DEFAULT",
         ]
-        assert session.token == b"1/9"
+        assert seen.token == b"1/9"
 
     def test_after_a_restore_reads_do_not_wait_for_a_token_of_the_old_cluster(self) -> None:
-        reading, session = self.reading()
-        session.note(b"5/900")
+        reading, seen = self.reading()
+        seen.note(b"5/900")
         play(reading, led_by(), [SET], [complete(b"OK", b"2/7")])
         for _ in range(2):
             replies, sent = play(reading, led_by(), [GET], [complete(b"OK", b"v", b"2/7", b"OK")])
@@ -193,27 +193,27 @@ class TestSession:
             assert sent[0][1][0] == "RAFT READS LINEARIZABLE"
 
     def test_a_token_never_goes_back(self) -> None:
-        session = ReadSession()
-        assert session.note(b"2/10")
-        assert session.note(b"3/9")
-        assert session.token == b"2/10"
-        assert not session.note(b"QUEUED")
-        assert not session.note(None)
+        seen = SeenPosition()
+        assert seen.note(b"2/10")
+        assert seen.note(b"3/9")
+        assert seen.token == b"2/10"
+        assert not seen.note(b"QUEUED")
+        assert not seen.note(None)
 
     def test_a_write_that_was_redirected_brings_the_token_of_the_leader(self) -> None:
-        reading, session = self.reading()
+        reading, seen = self.reading()
         moved = NotLeaderError("n2:2")
         replies, sent = play(
             reading, led_by(), [SET], [complete(moved, b"1/3"), complete(b"OK", b"1/7")]
         )
         assert replies == [b"OK"]
         assert sent[1] == ("n2:2", ["SET k v", "RAFT TOKEN"])
-        assert session.token == b"1/7"
-        assert not session.uncertain
+        assert seen.token == b"1/7"
+        assert not seen.uncertain
 
     def test_a_read_on_a_lagging_node_falls_back_to_the_leader(self) -> None:
-        reading, session = self.reading()
-        session.note(b"1/7")
+        reading, seen = self.reading()
+        seen.note(b"1/7")
         late = NotAppliedError("behind the token")
         replies, sent = play(
             reading,
@@ -226,10 +226,10 @@ class TestSession:
         )
         assert replies == [b"v"]
         assert sent[1] == ("n2:2", linearizable("GET k", "RAFT TOKEN"))
-        assert session.token == b"1/8"
+        assert seen.token == b"1/8"
 
     def test_a_token_of_another_connection_than_the_write_counts_for_nothing(self) -> None:
-        reading, session = self.reading()
+        reading, seen = self.reading()
         answers = [
             complete(b"OK", NotAppliedError("shutting down")),
             complete(b"1/3"),
@@ -237,14 +237,14 @@ class TestSession:
         replies, sent = play(reading, led_by(), [SET], answers)
         assert replies == [b"OK"]
         assert [words for _, words in sent] == [["SET k v", "RAFT TOKEN"], ["RAFT TOKEN"]]
-        assert session.uncertain
-        assert session.token is None
+        assert seen.uncertain
+        assert seen.token is None
         _, sent = play(reading, led_by(), [GET], [complete(b"OK", b"v", b"1/8", b"OK")])
         assert sent == [("n1:1", linearizable("GET k", "RAFT TOKEN"))]
-        assert not session.uncertain
+        assert not seen.uncertain
 
     def test_an_unknown_outcome_sends_the_next_read_to_the_leader(self) -> None:
-        reading, session = self.reading()
+        reading, seen = self.reading()
         unknown = OutcomeUnknownError("timeout")
         play(
             reading,
@@ -252,7 +252,7 @@ class TestSession:
             [SET],
             [complete(unknown, NotAppliedError("earlier command unknown"))],
         )
-        assert session.uncertain
+        assert seen.uncertain
 
 
 @pytest.mark.parametrize(

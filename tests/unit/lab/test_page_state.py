@@ -20,7 +20,7 @@ from raftkv.lab.page_state import FORGOTTEN_S, LabPageState
 from raftkv.lab.replay_file import Recording
 from raftkv.lab.reports import Reports
 from raftkv.lab.scenarios import SCENARIOS
-from raftkv.lab.web_session import WebSession
+from raftkv.lab.web_control import WebControl
 from tests.support.lab.fakes import FakeLinks, FaultyNode
 
 
@@ -41,11 +41,11 @@ class Watched:
         narration = Narration(JsonView())
         self.manual_faults = ManualFaults(cluster, narration, lambda: None)
         run: Any = SimpleNamespace(is_held=False)
-        session = WebSession(run, self.manual_faults, narration, [SCENARIOS["partition"]])
+        control = WebControl(run, self.manual_faults, narration, [SCENARIOS["partition"]])
         self.load = LabLoad(["127.0.0.1:1"], clients=1, source=random.Random(1), think_s=0.0)
         self.recording = Recording()
         self.picture = LabPageState(
-            cluster, self.load, self.reports, narration, session, self.recording
+            cluster, self.load, self.reports, narration, control, self.recording
         )
 
     def say(self, node: str, events: Any = (), **fields: object) -> None:

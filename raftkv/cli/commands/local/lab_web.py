@@ -24,7 +24,7 @@ from raftkv.lab.page_state import LabPageState
 from raftkv.lab.replay_file import Recording, saved_run
 from raftkv.lab.reports import Reports
 from raftkv.lab.scenarios import Scenario
-from raftkv.lab.web_session import InteractiveRun, WebSession
+from raftkv.lab.web_control import InteractiveRun, WebControl
 
 
 class WebLab:
@@ -50,15 +50,15 @@ class WebLab:
         self.run = InteractiveRun(cluster, load, self._narration, source=source, hold_s=0.0)
         self._saved = saved
         self._manual_faults = ManualFaults(cluster, self._narration, load.fill_logs)
-        self._session = WebSession(self.run, self._manual_faults, self._narration, scenarios)
+        self._control = WebControl(self.run, self._manual_faults, self._narration, scenarios)
         self._truncations = TruncationTracker()
         self._reports = Reports(cluster.nodes)
         self._reports.heard = self._on_report
         self._recording = Recording()
         picture = LabPageState(
-            cluster, load, self._reports, self._narration, self._session, self._recording
+            cluster, load, self._reports, self._narration, self._control, self._recording
         )
-        self._site = LabHttpServer(cluster.page_port, picture, self._session, self._recording)
+        self._site = LabHttpServer(cluster.page_port, picture, self._control, self._recording)
 
     def _on_report(self, node: str, report: dict[str, Any]) -> None:
         given_up = self._truncations.see(node, report)
@@ -77,7 +77,7 @@ class WebLab:
             async with self._site.serve():
                 self._narration.report_event("page", f"open {self._site.url} in a browser")
                 try:
-                    return await self._session.lead(clients)
+                    return await self._control.lead(clients)
                 finally:
                     # Let the final events reach open pages and the recording.
                     await asyncio.sleep(2 * BEAT_S)

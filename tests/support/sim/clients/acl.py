@@ -20,7 +20,7 @@ from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.seams import Failure
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.initial_password import InitialPassword
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.cluster.leader_tracker import LeaderTracker
 from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 
@@ -46,7 +46,7 @@ class _FrontEnd:
         self._accounts = Accounts(
             replica, InitialPassword(config.security, replica, replica.context.observer)
         )
-        self._session = ConnectionSession(config)
+        self._settings = ConnectionSettings(config)
         self._rests_until_ms = 0.0
 
     def leader_changed(self) -> None:
@@ -69,8 +69,8 @@ class _FrontEnd:
         user = self._accounts.find(USER)
         if user is None:
             return False
-        self._accounts.log_in(self._session, USER, user.number)
-        acl_checker = self._session.acl_checker
+        self._accounts.log_in(self._settings, USER, user.number)
+        acl_checker = self._settings.acl_checker
         return acl_checker is None or acl_checker.refusal(REQUEST) is None
 
     def accepting_changed(self) -> None:

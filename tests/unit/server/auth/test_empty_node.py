@@ -13,7 +13,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.initial_password import InitialPassword
 from raftkv.server.auth.provisional import ALLOWED, UNCONFIRMED
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from tests.support.cluster.wire import encode
 from tests.support.server.command_table import TABLE, request_for
 from tests.support.server.fake_replica import SharedStore
@@ -107,13 +107,13 @@ def test_anonymous_reads_are_refused_throughout_log_replay(restarts):
 
     def try_to_read(turned):
         if turned is node:
-            replica, session = node.replica, ConnectionSession(node.config)
+            replica, settings = node.replica, ConnectionSettings(node.config)
             Accounts(
                 replica, InitialPassword(SecurityConfig(), replica, replica.context.observer)
-            ).admit(session)
-            assert session.acl_checker is not None
+            ).admit(settings)
+            assert settings.acl_checker is not None
             if replica.store.status.key_count:
-                refusals.append(session.acl_checker.refusal([b"GET", b"key"]))
+                refusals.append(settings.acl_checker.refusal([b"GET", b"key"]))
             if restarts and len(refusals) == 5:
                 cluster.network.stall(around(cluster, {node.name}))
 

@@ -184,7 +184,7 @@ def test_wrong_passwords(words: list[bytes], name: str, closed: FrontEnds) -> No
     assert ask(closed, client, [b"PING"]) == [NOAUTH]
     assert counted(node)[0] == before[0] + 1
     assert newest(node)[:2] == ("auth", "toplevel")
-    assert client.connection.session.name == b""
+    assert client.connection.settings.name == b""
     client.lose()
 
 

@@ -202,7 +202,7 @@ def test_a_monitor_cannot_become_provisional(node):
     assert client.ask("MONITOR") == b"OK"
     cut_off(node)
     assert NO_LEADER in answers(client, "AUTH bob pw")
-    assert client.connection.session.user == b"ann"
+    assert client.connection.settings.user == b"ann"
 
 
 class TestAfterRestart:

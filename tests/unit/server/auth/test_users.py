@@ -18,7 +18,7 @@ from raftkv.server.net.connection import ClientConnection
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FORWARD
 from tests.support.cluster.wire import encode
-from tests.support.server.databases import Session, cluster_at
+from tests.support.server.databases import LineClient, cluster_at
 from tests.support.server.fake_replica import SharedStore
 from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 from tests.support.server.requests import logged_in
@@ -578,7 +578,7 @@ def test_requests_in_one_piece_keep_their_order(node: Node) -> None:
 
 
 def test_rules_may_name_commands_of_redis_that_raftkv_lacks():
-    client = Session(cluster_at(), node="n2")
+    client = LineClient(cluster_at(), node="n2")
     rules = "+@all -debug -shutdown -cluster|meet +debug|sleep -hotkeys|get"
     assert client.ask(f"ACL SETUSER u on nopass ~* {rules}") == b"OK"
     assert client.ask("ACL LIST")[-1].endswith(rules.encode())
@@ -599,7 +599,7 @@ def test_rules_may_name_commands_of_redis_that_raftkv_lacks():
     ],
 )
 def test_rules_on_command_and_wait_are_enforced(rules, allowed, denied, name):
-    client = Session(cluster_at(), node="n1")
+    client = LineClient(cluster_at(), node="n1")
     assert client.ask(f"ACL SETUSER u on >pw ~* {rules}") == b"OK"
     assert client.ask("AUTH u pw") == b"OK"
     assert "NOPERM" not in str(client.ask(allowed))

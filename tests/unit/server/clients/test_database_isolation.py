@@ -9,7 +9,7 @@ from raftkv.kv.catalog.databases import MARK, RESERVED_NAME, prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.resp.encoder import SLICE_ELEMENTS
 from tests.support.cluster.wire import encode
-from tests.support.server.databases import P1, P3, Session, cluster_at, request
+from tests.support.server.databases import P1, P3, LineClient, cluster_at, request
 from tests.support.server.harness import Node
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
@@ -53,7 +53,9 @@ OUTSIDE = [
 class TestReplies:
     @pytest.mark.parametrize(("node", "level"), ROUTES)
     def test_any_bytes_of_a_value_come_back_unchanged(self, node, level):
-        one = Session(cluster_at(level), "SELECT 1", "SET k head<1>tail", "SET p <1>v", node=node)
+        one = LineClient(
+            cluster_at(level), "SELECT 1", "SET k head<1>tail", "SET p <1>v", node=node
+        )
         assert one.all("GET k", "GET p") == [b"head" + P1 + b"tail", P1 + b"v"]
 
     @pytest.mark.parametrize("protocol", [pytest.param(2, marks=pytest.mark.slow), 3])
@@ -64,57 +66,57 @@ class TestReplies:
         stand_in = P3.replace(b"db", b"dc")
 
         def replies(database, prefix):
-            session = Session(
+            user = LineClient(
                 cluster_at(level), f"HELLO {protocol}", f"SELECT {database}", node=node
             )
             for line in SETUP + lines:
-                session.client.send(encode(*(w.replace(P3, prefix) for w in request(line))))
-                session.cluster.turn()
-                session.cluster.turn()
-            return bytes(session.client.transport.written)
+                user.client.send(encode(*(w.replace(P3, prefix) for w in request(line))))
+                user.cluster.turn()
+                user.cluster.turn()
+            return bytes(user.client.transport.written)
 
         expected = replies(0, stand_in).replace(stand_in, P3)
         assert b"-ERR" not in expected
         assert replies(3, P3) == expected
 
     def test_messages_come_back_unchanged(self, cluster):
-        listener = Session(cluster, "SELECT 1", "SUBSCRIBE <1>c")
-        Session(cluster, "PUBLISH <1>c a<1>b")
+        listener = LineClient(cluster, "SELECT 1", "SUBSCRIBE <1>c")
+        LineClient(cluster, "PUBLISH <1>c a<1>b")
         assert listener.told() == [[b"message", P1 + b"c", b"a" + P1 + b"b"]]
 
     @pytest.mark.slow
     def test_a_stale_read_and_a_long_list_of_keys_have_no_prefix(self, cluster):
         names = [f"k{number}" for number in range(SLICE_ELEMENTS + 1)]
-        three = Session(cluster, "SELECT 3", "MSET " + " v ".join(names) + " v")
+        three = LineClient(cluster, "SELECT 3", "MSET " + " v ".join(names) + " v")
         three.client.send("KEYS *")
         for _ in range(4):
             cluster.turn()
             three.client.connection.pipeline.flush()
         assert sorted(three.told()[0]) == sorted(name.encode() for name in names)
-        stale = Session(cluster, "SELECT 3", "READONLY", node="n2")
+        stale = LineClient(cluster, "SELECT 3", "READONLY", node="n2")
         assert stale.ask("RANDOMKEY").decode() in names
 
     def test_a_client_that_waited_gets_its_own_key(self, cluster):
-        waiting = Session(cluster, "SELECT 3", "BLPOP l 0", node="n2")
-        Session(cluster, "SELECT 3", "RPUSH l <3>x")
+        waiting = LineClient(cluster, "SELECT 3", "BLPOP l 0", node="n2")
+        LineClient(cluster, "SELECT 3", "RPUSH l <3>x")
         cluster.turn()
         assert waiting.told() == [[b"l", P3 + b"x"]]
 
     def test_a_reply_is_converted_for_the_database_of_its_request(self, cluster):
-        session = Session(cluster, "SELECT 1", "KV LEASE GRANT 9000 ID 7", "KV SET one v LEASE 7")
-        session.all("SELECT 3", "KV SET three v LEASE 7")
-        replies = session.all("KV LEASE TTL 7 KEYS", "SELECT 1", "KV LEASE TTL 7 KEYS")
+        user = LineClient(cluster, "SELECT 1", "KV LEASE GRANT 9000 ID 7", "KV SET one v LEASE 7")
+        user.all("SELECT 3", "KV SET three v LEASE 7")
+        replies = user.all("KV LEASE TTL 7 KEYS", "SELECT 1", "KV LEASE TTL 7 KEYS")
         assert [replies[0][7:], replies[2][7:]] == [
             [2, b"keys", [b"three"]],
             [2, b"keys", [b"one"]],
         ]
 
     def test_the_slow_log_shows_keys_as_they_were_sent(self, cluster):
-        three = Session(cluster, "SELECT 3")
+        three = LineClient(cluster, "SELECT 3")
         three.client.send(encode(*request("SET k <3>v")))
         cluster["n1"].wait(500)
         cluster.turn()
-        assert Session(cluster).ask("SLOWLOG GET")[0][3] == [b"SET", b"k", P3 + b"v"]
+        assert LineClient(cluster).ask("SLOWLOG GET")[0][3] == [b"SET", b"k", P3 + b"v"]
 
 
 class TestReservedNames:
@@ -127,15 +129,15 @@ class TestReservedNames:
         "EVAL \"return redis.pcall('DEL', KEYS[1])\" 1 <1>k",
     ])  # fmt: skip
     def test_database_0_cannot_change_a_key_of_another(self, cluster, line, node):
-        one = Session(cluster, "SET a 0", "SELECT 1", "SET k v")
-        assert Session(cluster, node=node).all(line, "GET a") == [RESERVED_NAME, b"0"]
+        one = LineClient(cluster, "SET a 0", "SELECT 1", "SET k v")
+        assert LineClient(cluster, node=node).all(line, "GET a") == [RESERVED_NAME, b"0"]
         assert one.all("GET k", "DBSIZE") == [b"v", 1]
 
     @pytest.mark.parametrize(("node", "level"), ROUTES)
     def test_the_export_of_0_2_0_reads_other_databases_by_stored_names(self, node, level):
         cluster = cluster_at(level)
-        Session(cluster, "SELECT 1", "SET k v", "KV LEASE GRANT 9000 ID 7", "KV SET l v LEASE 7")
-        replies = Session(cluster, "KV DBSIZE 1", node=node).all(
+        LineClient(cluster, "SELECT 1", "SET k v", "KV LEASE GRANT 9000 ID 7", "KV SET l v LEASE 7")
+        replies = LineClient(cluster, "KV DBSIZE 1", node=node).all(
             "SCAN 0 MATCH <1>k* COUNT 99", "TYPE <1>k", "GET <1>k", "KV LEASE TTL 7 KEYS"
         )
         assert replies[:3] == [[b"0", [P1 + b"k"]], b"string", b"v"]
@@ -143,10 +145,10 @@ class TestReservedNames:
 
     @pytest.mark.parametrize("line", ["GET <1>app:k", "SCAN 0 MATCH <1>*", "KEYS <1>*"])
     def test_reading_stored_names_needs_read_access_to_all_keys(self, cluster, line):
-        admin = Session(cluster, "SELECT 1", "SET app:k v", "SELECT 0")
+        admin = LineClient(cluster, "SELECT 1", "SET app:k v", "SELECT 0")
         admin.all("ACL SETUSER app on >pw ~app:* +@all", "ACL SETUSER all on >pw %R~* +@read")
-        assert Session(cluster).all("AUTH app pw", line)[1] == NO_KEY
-        assert Session(cluster).all("AUTH all pw", line)[1] == admin.ask(line)
+        assert LineClient(cluster).all("AUTH app pw", line)[1] == NO_KEY
+        assert LineClient(cluster).all("AUTH all pw", line)[1] == admin.ask(line)
 
     @pytest.mark.parametrize("data", [
         encode("SET", P1 + b"k", "v"),
@@ -164,49 +166,51 @@ class TestReservedNames:
             assert client.replies() == [RESERVED_NAME]
 
     def test_a_select_that_waits_counts_for_what_is_read_after_it(self, cluster):
-        session = Session(cluster)
-        session.client.send(encode("KEYS", "*") + encode("SELECT", "3") + encode("SET", "a", "1"))
-        assert session.all("SET <1>k v", "DBSIZE", "DBSIZE")[-3:] == [b"OK", 2, 2]
+        user = LineClient(cluster)
+        user.client.send(encode("KEYS", "*") + encode("SELECT", "3") + encode("SET", "a", "1"))
+        assert user.all("SET <1>k v", "DBSIZE", "DBSIZE")[-3:] == [b"OK", 2, 2]
 
     def test_reserved_name_aborts_a_transaction(self, cluster):
-        replies = Session(cluster).all("MULTI", "SET a 1", "SET <1>k v", "EXEC", "GET a")
+        replies = LineClient(cluster).all("MULTI", "SET a 1", "SET <1>k v", "EXEC", "GET a")
         assert (replies[2], replies[3][:9], replies[4]) == (RESERVED_NAME, "EXECABORT", None)
 
     @pytest.mark.parametrize("line", ["MOVE <1>k 0", "COPY <1>k <1>k DB 0 REPLACE", "SWAPDB 0 3"])
     def test_key_with_a_reserved_name_cannot_move_to_database_0(self, cluster, line):
-        one = Session(cluster, "SELECT 1", "SET k mine")
-        three = Session(cluster, "SELECT 3", "SET <1>k v")
+        one = LineClient(cluster, "SELECT 1", "SET k mine")
+        three = LineClient(cluster, "SELECT 3", "SET <1>k v")
         assert three.all(line, "GET <1>k") == [RESERVED_NAME, b"v"]
         assert one.ask("GET k") == b"mine"
 
     def test_reserved_name_stored_by_an_earlier_release_stays_accessible(self, cluster):
         for name in (MARK + b"xa", MARK + b"\x80b"):
             cluster["n1"].shared.apply([(int(Opcode.SET), name, b"v")])
-        zero = Session(cluster, "SELECT 1", "SET k v", "SELECT 0")
+        zero = LineClient(cluster, "SELECT 1", "SET k v", "SELECT 0")
         assert sorted(zero.ask("KEYS <M>*")) == [MARK + b"xa", MARK + b"\x80b"]
         assert zero.all("GET <M>xa", "RENAME <M>xa a", "GET a") == [b"v", b"OK", b"v"]
         assert zero.client.ask(encode("DEL", MARK + b"\x80b")) == 1
 
     def test_a_select_that_the_user_may_not_send_does_not_count(self, cluster):
-        Session(cluster, "ACL SETUSER ann on >pw ~* +@all -select", "SELECT 1", "SET k v")
-        ann = Session(cluster, "AUTH ann pw", "ECHO <M>")
+        LineClient(cluster, "ACL SETUSER ann on >pw ~* +@all -select", "SELECT 1", "SET k v")
+        ann = LineClient(cluster, "AUTH ann pw", "ECHO <M>")
         assert [reply[:6] for reply in ann.all("SELECT 1", "GET k")] == ["NOPERM"]
         assert ann.client.transport.closed
 
     def test_a_reset_that_is_refused_does_not_count(self, cluster):
-        assert Session(cluster, "SELECT 1", "SET k v", "RESET now").ask("GET k") == b"v"
+        assert LineClient(cluster, "SELECT 1", "SET k v", "RESET now").ask("GET k") == b"v"
 
 
 class TestRanges:
     @pytest.fixture
     def zero(self, cluster):
-        zero = Session(cluster, "MSET app:1 a pay:1 secret", "SELECT 1", "SET app:2 b", "SELECT 15")
+        zero = LineClient(
+            cluster, "MSET app:1 a pay:1 secret", "SELECT 1", "SET app:2 b", "SELECT 15"
+        )
         zero.all("SET app:3 c", "SELECT 0", "ACL SETUSER app on >pw ~app:* +@all")
         zero.client.ask(encode("SET", b"\xff", "last"))
         return zero
 
     def test_a_user_gets_no_keys_beyond_the_rules(self, cluster, zero):
-        app = Session(cluster, "AUTH app pw")
+        app = LineClient(cluster, "AUTH app pw")
         assert app.ask("KV RANGE app: <1>app;") == NO_KEY
         assert app.ask("KV RANGE app: app; KEYSONLY")[7] == [b"app:1"]
         assert app.all("SELECT 15", "KV RANGE app: ''")[1] == NO_KEY
@@ -234,40 +238,42 @@ class TestRanges:
 
     @pytest.mark.parametrize("start", ["", "FROM 1"])
     def test_kv_watch_stays_in_the_selected_database(self, cluster, start):
-        watchers = [Session(cluster, f"SELECT {n}", f"KV WATCH PREFIX '' {start}") for n in (0, 1)]
-        Session(cluster, "SET zero v", "SELECT 1", "SET one <1>v", "SELECT 3", "SET three v")
+        watchers = [
+            LineClient(cluster, f"SELECT {n}", f"KV WATCH PREFIX '' {start}") for n in (0, 1)
+        ]
+        LineClient(cluster, "SET zero v", "SELECT 1", "SET one <1>v", "SELECT 3", "SET three v")
         events = [[one[2][2][0][1:4:2] for one in watcher.told()] for watcher in watchers]
         assert events == [[[b"zero", b"v"]], [[b"one", P1 + b"v"]]]
 
     def test_a_name_in_a_script_is_judged_as_it_is_written(self, cluster, zero):
-        app = Session(cluster, "AUTH app pw", "SELECT 3")
+        app = LineClient(cluster, "AUTH app pw", "SELECT 3")
         assert "can't access" in app.ask("EVAL \"return redis.call('SET', ARGV[1], 1)\" 0 <1>app:")
 
 
 class TestTracking:
-    def invalidated(self, session):
-        session.cluster.turn()
-        return [key for push in session.told() for key in push[1]]
+    def invalidated(self, user):
+        user.cluster.turn()
+        return [key for push in user.told() for key in push[1]]
 
     @pytest.mark.parametrize("order", [1, -1])
     def test_a_broadcast_covers_every_database(self, cluster, order):
         lines = ["SELECT 2", "CLIENT TRACKING ON BCAST PREFIX k"][::order]
-        cache = Session(cluster, "HELLO 3", *lines)
-        Session(cluster, "SELECT 2", "SET k2 v", "SET other v", "SELECT 3", "SET k3 v")
+        cache = LineClient(cluster, "HELLO 3", *lines)
+        LineClient(cluster, "SELECT 2", "SET k2 v", "SET other v", "SELECT 3", "SET k3 v")
         assert self.invalidated(cache) == [b"k2", b"k3"]
 
     def test_database_0_is_told_of_the_others(self, cluster):
-        cache = Session(cluster, "HELLO 3", "CLIENT TRACKING ON BCAST")
-        Session(cluster, "SET k0 v", "SELECT 2", "SET k2 v")
+        cache = LineClient(cluster, "HELLO 3", "CLIENT TRACKING ON BCAST")
+        LineClient(cluster, "SET k0 v", "SELECT 2", "SET k2 v")
         assert self.invalidated(cache) == [b"k0", b"k2"]
 
     @pytest.mark.parametrize(
         "read", ["GET k", "EVAL_RO 'return 1' 1 k", "KV EXEC 0 1 2 GET k", "KV GET k"]
     )
     def test_a_read_that_arrives_with_select_is_tracked(self, cluster, read):
-        cache = Session(cluster, "HELLO 3", "CLIENT TRACKING ON")
+        cache = LineClient(cluster, "HELLO 3", "CLIENT TRACKING ON")
         cache.all("SELECT 2", read)
-        Session(cluster, "SELECT 2", "SET k v")
+        LineClient(cluster, "SELECT 2", "SET k v")
         assert self.invalidated(cache) == [b"k"]
 
 

@@ -11,7 +11,7 @@ from raftkv.kv.commands import exec_reads
 from raftkv.server.clients.multi import ABORTED, REPORTS_MAX
 from tests.support.kv.commands import multi, parsed
 from tests.support.kv.driver import apply, reload, scripting, store_at
-from tests.support.server.databases import Session, cluster_at
+from tests.support.server.databases import LineClient, cluster_at
 from tests.support.server.harness import FrontEnds, Node, pipeline
 
 PAGE = (int(Opcode.EXEC_SCAN), 0, None, 10_000, None)
@@ -31,8 +31,8 @@ def store_with(count):
 @pytest.mark.parametrize(("node", "database"), [("n1", 0), ("n2", 3)])
 def test_results_are_in_the_order_of_the_queue(node, database):
     cluster = cluster_at()
-    Session(cluster, "SELECT 1", "SET other 1")
-    client = Session(cluster, f"SELECT {database}", node=node)
+    LineClient(cluster, "SELECT 1", "SET other 1")
+    client = LineClient(cluster, f"SELECT {database}", node=node)
     lines = ("TIME", "MSET b 1 a 1", "INFO replication", "KEYS *", "CONFIG GET databases")
     lines += ("DEL b", "SCAN 0 COUNT 99", "PUBSUB NUMSUB c", "SCAN x", "PUBSUB CHANNELS a b")
     time, _, info, *others = executed(client, *lines)
@@ -48,9 +48,9 @@ def test_results_are_in_the_order_of_the_queue(node, database):
 
 def test_a_user_sees_only_readable_keys_also_in_a_session():
     cluster = cluster_at()
-    Session(cluster, "SELECT 3", "MSET a:1 1 b:1 1", "ACL SETUSER default resetkeys ~a:* -info")
+    LineClient(cluster, "SELECT 3", "MSET a:1 1 b:1 1", "ACL SETUSER default resetkeys ~a:* -info")
     for node in ("n1", "n2"):
-        client = Session(cluster, "SELECT 3", node=node)
+        client = LineClient(cluster, "SELECT 3", node=node)
         seen = [[b"a:1"], [b"0", [b"a:1"]]]
         assert executed(client, "KEYS *", "SCAN 0") == seen
         assert client.ask("KV TXN 0 2 2 KEYS * 2 SCAN 0 0")[1] == seen
@@ -139,7 +139,7 @@ def test_no_script_follows_a_listing_in_its_entry(is_refused):
 def test_the_size_of_reports_is_limited(node, writes):
     cluster = FrontEnds(on_follower="proxy", limits=Limits(output_buffer_bytes_max=25_000))
     cluster["n1"].client().ask("SUBSCRIBE " + "c" * 10_000)
-    client = Session(cluster, node=node)
+    client = LineClient(cluster, node=node)
     results = executed(client, *writes, *["PUBSUB CHANNELS"] * 9)[len(writes) :]
     assert results[0] == [b"c" * 10_000]
     assert "limits.output_buffer_bytes_max" in results[-1]

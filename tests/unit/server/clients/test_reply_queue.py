@@ -9,7 +9,7 @@ from raftkv.resp.encoder import BULKY_ELEMENTS, SLICE_ELEMENTS, encode
 from raftkv.seams import DISK_FULL, LEADERSHIP_LOST, NO_LEADER, NOT_LEADER
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.runs import Run, SlicedRun
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.types import PairList, Pairs, Table
 from tests.support.fakes import FakeClock
 from tests.support.server.fake_replica import config_for, members
@@ -22,7 +22,7 @@ class FakeAsker:
     """A pipeline that only counts what is finished."""
 
     def __init__(self) -> None:
-        self.session = ConnectionSession(CONFIG)
+        self.settings = ConnectionSettings(CONFIG)
         self.clock = FakeClock(now=1_000_000)
         self.waiting_since_ms = 0
         self.quitting = False

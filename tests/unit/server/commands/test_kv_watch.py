@@ -165,7 +165,7 @@ class TestWatching:
     def test_bad_requests(self, line: str, error: str) -> None:
         client = Node().client_after("HELLO 3")
         assert client.ask(line) == error
-        assert not client.connection.session.is_subscribed
+        assert not client.connection.settings.is_subscribed
 
     def test_the_memory_of_all_watches_has_a_limit(self) -> None:
         node = Node(limits=Limits(uncommitted_bytes_max=2000))
@@ -228,7 +228,7 @@ class TestCompaction:
         node.shared.store.history.compact(150)
         client.transport.take_all()
         assert pushed(client) == [[b"kv-watch", 1, b"compacted", 151, behind]]
-        assert not client.connection.session.is_subscribed
+        assert not client.connection.settings.is_subscribed
         assert not client.transport.closed
 
     def test_a_slow_client_resumes_where_it_was(self) -> None:

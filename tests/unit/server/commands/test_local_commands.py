@@ -59,7 +59,7 @@ class TestConnection:
         assert client.ask("HELLO 3 SETNAME me AUTH who x").startswith("WRONGPASS")
         assert client.ask("HELLO 3 SETNAME") == "ERR Syntax error in HELLO option 'SETNAME'"
         assert client.ask("HELLO 5") == "NOPROTO unsupported protocol version"
-        assert client.connection.session.protocol == 2
+        assert client.connection.settings.protocol == 2
         assert client.ask("CLIENT GETNAME") is None
 
     def test_reset(self) -> None:
@@ -67,17 +67,17 @@ class TestConnection:
         client.send(pipeline("HELLO 3 SETNAME me", "READONLY", "RAFT READS stale", "RESET"))
         assert client.replies()[-1] == b"RESET"
         connection = client.connection
-        assert (connection.session.protocol, connection.session.name) == (2, b"")
-        assert not connection.session.readonly
-        assert not connection.session.stale_reads
+        assert (connection.settings.protocol, connection.settings.name) == (2, b"")
+        assert not connection.settings.readonly
+        assert not connection.settings.stale_reads
 
     @pytest.mark.parametrize("words", ["lease", "bounded 5", "stale"])
     def test_reset_clears_the_read_level_and_token(self, words: str) -> None:
         client = Node("n2").client()
         assert client.ask(f"RAFT READS {words}") == b"OK"
-        client.connection.session.floor_index = Index(5)
+        client.connection.settings.floor_index = Index(5)
         assert client.ask("RESET") == b"RESET"
-        assert client.connection.session.floor_index == 0
+        assert client.connection.settings.floor_index == 0
         assert client.ask("RAFT READS") == b"linearizable"
 
 

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.server.auth.provisional import UNCONFIRMED
-from raftkv.server.clients.session import UnconfirmedLogin
+from raftkv.server.clients.settings import UnconfirmedLogin
 from raftkv.server.diagnostics import long_commands
 from raftkv.server.diagnostics.long_commands import LongCommand, digest_of_users, encode_report
 from raftkv.server.diagnostics.running_request import Description, RunningRequest, Sender
@@ -42,7 +42,7 @@ def set_user(node, rules):
 def user(node, rules, unconfirmed=None):
     set_user(node, f"on nopass {rules}")
     client, accounts = node.client(), node.service.accounts
-    accounts.log_in(client.connection.session, b"ann", accounts.find(b"ann").number, unconfirmed)
+    accounts.log_in(client.connection.settings, b"ann", accounts.find(b"ann").number, unconfirmed)
     return client
 
 

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from raftkv.server.push import script_reads
-from tests.support.server.databases import Session, cluster_at
+from tests.support.server.databases import LineClient, cluster_at
 from tests.support.server.harness import pipeline
 
 CALL = "'return redis.call(unpack(ARGV))' 0"
@@ -23,13 +23,13 @@ def invalidated(client):
 
 
 def tracking(cluster, node="n1", options=""):
-    return Session(cluster, "HELLO 3", "SELECT 3", f"CLIENT TRACKING ON {options}", node=node)
+    return LineClient(cluster, "HELLO 3", "SELECT 3", f"CLIENT TRACKING ON {options}", node=node)
 
 
 def test_scripts_may_ask_about_their_node():
     cluster = cluster_at()
-    Session(cluster, "SUBSCRIBE c")
-    client = Session(cluster, "SELECT 3", node="n2")
+    LineClient(cluster, "SUBSCRIBE c")
+    client = LineClient(cluster, "SELECT 3", node="n2")
     assert client.ask(f"EVAL {CALL} PUBSUB NUMSUB c d") == [b"c", 1, b"d", 0]
     assert client.ask(f"EVAL_RO {CALL} PUBSUB CHANNELS") == [b"c"]
     assert client.ask(f"EVAL {CALL} WAIT 1 0") == 1
@@ -46,7 +46,7 @@ def test_log_messages_are_bounded_and_survive_a_failure_of_their_script():
     cluster = cluster_at()
     script = r"""redis.log(redis.LOG_WARNING, 'a', 1, {}, '\255') redis.log('2', ('x'):rep(9999))
         redis.log(redis.LOG_VERBOSE, 'v') error('late')""".replace("\\", "\\\\")
-    assert "late" in Session(cluster).ask(f'EVAL "{script}" 0')
+    assert "late" in LineClient(cluster).ask(f'EVAL "{script}" 0')
     assert cluster["n1"].observer.events[-3:] == [
         ("script_warning", {"message": r"a 1 \xff"}),
         ("script_notice", {"message": "x" * 1000}),
@@ -56,7 +56,7 @@ def test_log_messages_are_bounded_and_survive_a_failure_of_their_script():
 
 def test_monitor_shows_the_database_of_each_request():
     cluster = cluster_at()
-    early, monitor = Session(cluster, "SELECT 2"), Session(cluster, "MONITOR")
+    early, monitor = LineClient(cluster, "SELECT 2"), LineClient(cluster, "MONITOR")
     early.all("GET a", "SELECT 5", "GET b", "RESET", "GET c")
     assert shown(monitor) == [
         "[2 ] GET a",
@@ -73,7 +73,7 @@ def test_monitor_shows_the_database_of_each_request():
 
 def test_monitor_shows_the_commands_of_a_script_to_those_who_may_see_them():
     cluster = cluster_at()
-    client, monitor = Session(cluster, "SELECT 3"), Session(cluster, "MONITOR")
+    client, monitor = LineClient(cluster, "SELECT 3"), LineClient(cluster, "MONITOR")
     script = "redis.call('set', 'a', 1) redis.call('select', 1) redis.call('get', 'b')"
     client.ask(f'EVAL "{script}" 0')
     assert shown(monitor)[1:] == ["[3 lua] set a 1", "[1 lua] select 1", "[1 lua] get b"]
@@ -87,7 +87,7 @@ def test_undeclared_keys_that_a_script_reads_are_tracked(node, name):
     cluster = cluster_at()
     cluster["n2"].replica.can_read_by_index = True
     client, other = tracking(cluster, node), tracking(cluster, node)
-    writer = Session(cluster, "SELECT 3")
+    writer = LineClient(cluster, "SELECT 3")
     assert client.all(f"{name} {CALL} MGET a b", f"{name} {CALL} GET c") == [[None, None], None]
     writer.all(f"EVAL {CALL} GET d", "MSET a 1 c 1 d 1")
     assert invalidated(client) == [[b"a", b"c"]]
@@ -99,7 +99,7 @@ def test_a_script_is_tracked_only_if_the_client_opts_in():
     cluster = cluster_at()
     client = tracking(cluster, options="OPTIN")
     client.all(f"EVAL_RO {CALL} GET a", "CLIENT CACHING YES", f"EVAL_RO {CALL} GET b")
-    Session(cluster, "SELECT 3", "MSET a 1 b 1")
+    LineClient(cluster, "SELECT 3", "MSET a 1 b 1")
     assert invalidated(client) == [[b"b"]]
 
 

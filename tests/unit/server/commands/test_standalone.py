@@ -20,8 +20,8 @@ def standalone(node_id="n2", **options):
 
 def through_gateway(node, address="127.0.0.5"):
     client = node.client(address)
-    session = client.connection.session
-    session.is_standalone, session.gateway = True, GATEWAY
+    settings = client.connection.settings
+    settings.is_standalone, settings.gateway = True, GATEWAY
     return client
 
 

@@ -69,8 +69,8 @@ def test_long_replies_do_not_add_up_to_more_than_a_forward_may_return() -> None:
 
 @pytest.mark.parametrize(("version", "count"), [(VERSION_4, 64), (VERSION_5, 1024)])
 def test_an_older_leader_gets_forwards_of_the_size_that_it_sends(version, count) -> None:
-    session = proxied()["n2"].client().connection.session
-    group = ForwardGroup(N1, session, Limits(), version, 1 << 30)
+    settings = proxied()["n2"].client().connection.settings
+    group = ForwardGroup(N1, settings, Limits(), version, 1 << 30)
     request, command = [b"SET", b"k", b"v"], (int(Opcode.SET), b"k", b"v")
     assert sum(group.count(request, command) for _ in range(2000)) == count
 
@@ -81,7 +81,7 @@ def test_each_request_is_forwarded_as_the_user_who_sent_it() -> None:
     script = "EVAL return(redis.call('incr','n')) 0"
     client = cluster["n2"].client()
     accounts = cluster["n2"].service.accounts
-    accounts.log_in(client.connection.session, b"app", accounts.users.by_name[b"app"].number)
+    accounts.log_in(client.connection.settings, b"app", accounts.users.by_name[b"app"].number)
     denied, _, allowed = ask(cluster, client, script, "RESET", script)
     assert "access" in denied
     assert allowed == 1

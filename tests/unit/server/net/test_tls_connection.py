@@ -40,7 +40,7 @@ def test_reset_keeps_the_tls_state() -> None:
     connection, transport = connect(Node())
     connection.data_received(encode("RESET"))
     assert b"RESET" in transport.written
-    assert connection.session.is_tls
+    assert connection.settings.is_tls
 
 
 def test_a_client_that_cannot_reach_the_leader_is_proxied() -> None:

@@ -11,14 +11,14 @@ from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.leases import MAY_NOT_REVOKE
 from raftkv.types import NodeId
 from tests.support.kv.driver import check_invariants
-from tests.support.server.databases import Session, cluster_at
+from tests.support.server.databases import LineClient, cluster_at
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 
 
 def with_users(level=cluster_version.NEWEST):
     cluster = cluster_at(level)
-    Session(
+    LineClient(
         cluster,
         "ACL SETUSER app on nopass ~app:* %R~pay:* +@all",
         "ACL SETUSER pay on nopass ~pay:* +@all",
@@ -36,11 +36,11 @@ def user(cluster, name, *lines, node="n1"):
     """Log in, for which a follower has to ask the leader, and send requests."""
     replica = cluster[node].replica
     replica.can_read_by_index = True
-    session = Session(cluster, f"AUTH {name} any", node=node)
+    client = LineClient(cluster, f"AUTH {name} any", node=node)
     replica.can_read_by_index = False
     if lines:
-        session.all(*lines)
-    return session
+        client.all(*lines)
+    return client
 
 
 class TestSessions:
@@ -77,7 +77,7 @@ class TestSessions:
     def test_session_of_a_deleted_user_is_expired_for_the_recreated_user(self, cluster):
         """A client opens a new session after this error, and after no other."""
         user(cluster, "pay", "KV SESSION OPEN", "KV ONCE 1 1 1 INCR pay:n")
-        Session(cluster, "ACL DELUSER pay", "ACL SETUSER pay on nopass ~pay:* +@all")
+        LineClient(cluster, "ACL DELUSER pay", "ACL SETUSER pay on nopass ~pay:* +@all")
         replies = user(cluster, "pay").all("KV ONCE 1 1 1 INCR pay:n", "KV SESSION KEEPALIVE 1")
         assert replies == [EXPIRED, 0]
 
@@ -99,7 +99,7 @@ class TestSessions:
         "KV EXEC 0 2 3 EVAL 'return 1' 0 4",
     ])  # fmt: skip
     def test_a_retry_and_an_outcome_name_keys_as_the_first_reply(self, wrapper, level, node):
-        three = Session(cluster_at(level), "SELECT 3", "KV SESSION OPEN", "RPUSH l a", node=node)
+        three = LineClient(cluster_at(level), "SELECT 3", "KV SESSION OPEN", "RPUSH l a", node=node)
         write = f"KV ONCE 1 1 1 {wrapper} LMPOP 1 l LEFT"
         first, retry, outcome = three.all(write, write, "KV OUTCOME 1 1")
         assert repr([b"l", [b"a"]]) in repr(first)
@@ -109,7 +109,9 @@ class TestSessions:
         "pop", ["LMPOP 2 l <3>l LEFT", "XREADGROUP GROUP g c STREAMS s <3>s > >"]
     )
     def test_a_retry_removes_the_prefix_only_once(self, cluster, pop):
-        three = Session(cluster, "SELECT 3", "KV SESSION OPEN", "RPUSH <3>l a", "XADD <3>s 1 f v")
+        three = LineClient(
+            cluster, "SELECT 3", "KV SESSION OPEN", "RPUSH <3>l a", "XADD <3>s 1 f v"
+        )
         three.all("XGROUP CREATE s g 0 MKSTREAM", "XGROUP CREATE <3>s g 0")
         write = f"KV ONCE 1 1 1 KV EXEC 0 1 {len(pop.split())} {pop}"
         first, retry, outcome = three.all(write, write, "KV OUTCOME 1 1")
@@ -117,14 +119,14 @@ class TestSessions:
         assert (retry, outcome) == (first, [b"applied", first])
 
     def test_a_random_key_has_no_prefix_in_an_outcome(self, cluster):
-        three = Session(cluster, "SELECT 3", "KV SESSION OPEN", "SET k v")
+        three = LineClient(cluster, "SELECT 3", "KV SESSION OPEN", "SET k v")
         write = "KV ONCE 1 1 1 KV EXEC 0 1 1 RANDOMKEY"
         assert three.all(write, write, "KV OUTCOME 1 1") == [[b"k"], [b"k"], [b"applied", [b"k"]]]
 
     def test_a_result_from_before_the_upgrade_has_no_prefix_after_it(self):
         cluster = cluster_at(cluster_version.VERSION_3)
         write = "KV ONCE 1 1 1 LMPOP 1 l LEFT"
-        three = Session(cluster, "SELECT 3", "KV SESSION OPEN", "RPUSH l a", write)
+        three = LineClient(cluster, "SELECT 3", "KV SESSION OPEN", "RPUSH l a", write)
         cluster["n1"].shared.apply([(int(Opcode.SET_LEVEL), cluster_version.VERSION_4)])
         popped = [b"l", [b"a"]]
         assert three.all(write, "KV OUTCOME 1 1") == [popped, [b"applied", popped]]
@@ -133,12 +135,12 @@ class TestSessions:
         "other", ["KV EXEC 0 1 4 XREAD STREAMS s 0", "KV TXN 0 0 0", "LMPOP 1 l LEFT"]
     )
     def test_a_retry_with_another_command_gets_the_first_result(self, cluster, other):
-        three = Session(cluster, "SELECT 3", "KV SESSION OPEN")
+        three = LineClient(cluster, "SELECT 3", "KV SESSION OPEN")
         first = three.ask("KV ONCE 1 1 1 KV EXEC 0 1 3 EVAL 'return {{}, 1}' 0")
         assert three.ask(f"KV ONCE 1 1 1 {other}") == first == [[[], 1]]
 
     def test_an_outcome_leaves_values_alone(self, cluster):
-        three = Session(cluster, "SELECT 3", "KV SESSION OPEN", "RPUSH l <3>l b")
+        three = LineClient(cluster, "SELECT 3", "KV SESSION OPEN", "RPUSH l <3>l b")
         _, outcome = three.all("KV ONCE 1 1 1 LPOP l 2", "KV OUTCOME 1 1")
         assert outcome == [b"applied", [prefix_of(3) + b"l", b"b"]]
 
@@ -175,7 +177,7 @@ class TestLeases:
 def test_refused_sessions_and_leases_are_in_the_acl_log_of_the_leader(cluster):
     user(cluster, "pay", "KV SESSION OPEN", "KV LEASE GRANT 9000 ID 7", "KV SET pay:k v LEASE 7")
     user(cluster, "app", "KV OUTCOME 1 1", "KV SESSION CLOSE 1", "KV LEASE REVOKE 7", node="n2")
-    assert [entry[1:10:2] for entry in Session(cluster).ask("ACL LOG")] == [
+    assert [entry[1:10:2] for entry in LineClient(cluster).ask("ACL LOG")] == [
         [1, b"lease", b"toplevel", b"7", b"app"],
         [2, b"session", b"toplevel", b"1", b"app"],
     ]

@@ -23,7 +23,7 @@ from raftkv.seams import (
     Failure,
 )
 from raftkv.server.clients.registry import CLOSES_PER_ITERATION, LEFT_MAX
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.net.connection import ClientConnection
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
@@ -507,7 +507,7 @@ class TestFailures:
     def test_a_connection_that_is_gone_is_gone_from_memory_too(self) -> None:
         # The collector does not look at what has been there for long.
         node = Node()
-        parts = (ClientConnection, RequestPipeline, ConnectionSession, Mailbox)
+        parts = (ClientConnection, RequestPipeline, ConnectionSettings, Mailbox)
         gc.collect()
         # Of nodes that other tests have left.
         others = {id(one): one for one in gc.get_objects() if isinstance(one, parts)}

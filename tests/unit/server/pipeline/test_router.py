@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from raftkv.config.schema import Config
-from raftkv.server.clients.session import ConnectionSession, forwarded_session
+from raftkv.server.clients.settings import ConnectionSettings, forwarded_settings
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.pipeline.router import RequestRoute, route
 from raftkv.types import Member
@@ -38,7 +38,7 @@ class FakeNode:
 class FakePipeline:
     """What a pipeline waits for."""
 
-    session: ConnectionSession = field(default_factory=lambda: ConnectionSession(CONFIG))
+    settings: ConnectionSettings = field(default_factory=lambda: ConnectionSettings(CONFIG))
     has_watched: bool = False
     awaits_answers: bool = False
     awaits_writes: bool = False
@@ -108,17 +108,17 @@ DECISIONS: list[tuple[str, dict[str, object], str, dict[str, bool], RequestRoute
 ]
 
 
-def session_of(setting: str) -> ConnectionSession:
-    """Return the session of a client that has set one thing."""
+def settings_of(setting: str) -> ConnectionSettings:
+    """Return the settings of a client that has set one thing."""
     if setting == "forwarded":
-        return forwarded_session(CONFIG)
-    session = ConnectionSession(CONFIG)
-    session.readonly = setting == "readonly"
-    session.proxied = setting == "proxy"
-    session.is_tls = setting == "tls"
+        return forwarded_settings(CONFIG)
+    settings = ConnectionSettings(CONFIG)
+    settings.readonly = setting == "readonly"
+    settings.proxied = setting == "proxy"
+    settings.is_tls = setting == "tls"
     if setting == "stale":
-        session.choose_reads("stale")
-    return session
+        settings.choose_reads("stale")
+    return settings
 
 
 @pytest.mark.parametrize(("line", "node", "setting", "waits", "way"), DECISIONS)
@@ -126,7 +126,7 @@ def test_a_request_takes_the_route_for_its_node_and_client(
     line: str, node: dict[str, object], setting: str, waits: dict[str, bool], way: RequestRoute
 ) -> None:
     spec = TABLE.resolve(line.encode().split())
-    pipeline = FakePipeline(session=session_of(setting), **waits)
+    pipeline = FakePipeline(settings=settings_of(setting), **waits)
     assert route(spec, pipeline, FakeNode(**node)) is way  # type: ignore[arg-type]
 
 

@@ -125,7 +125,7 @@ class TestSubscriptions:
     def test_bad_requests_change_nothing(self, line: str, error: str) -> None:
         client = Node().client()
         assert client.ask(line) == error
-        assert not client.connection.session.is_subscribed
+        assert not client.connection.settings.is_subscribed
 
     def test_the_names_of_all_connections_have_one_limit(self) -> None:
         node = Node(limits=Limits(uncommitted_bytes_max=10 * 1024))
@@ -135,7 +135,7 @@ class TestSubscriptions:
         other = node.client()
         many = [f"other:{number}" for number in range(30)]
         assert other.ask(encode("SUBSCRIBE", *many)) == "NOTAPPLIED overloaded"
-        assert not other.connection.session.is_subscribed
+        assert not other.connection.settings.is_subscribed
         client.lose()
         other.send(encode("SUBSCRIBE", *many))
         assert len(other.replies()) == 30
@@ -421,7 +421,7 @@ class TestSentinelEvents:
                 name, f"127.0.0.1:800{member}", is_plain=True
             )
         plain, encrypted = (listening(node, "PSUBSCRIBE +switch-master +slave") for _ in "12")
-        encrypted.connection.session.is_tls = True
+        encrypted.connection.settings.is_tls = True
         node.replica.lead(None)
         node.replica.lead("n2")
         for client, port in ((plain, 7), (encrypted, 8)):
@@ -431,7 +431,7 @@ class TestSentinelEvents:
                 f"slave 127.0.0.1:{port}003 127.0.0.1 {port}003 @ raftkv 127.0.0.1 {port}002",
             ]
             client = node.client()
-            client.connection.session.is_tls = port == 8
+            client.connection.settings.is_tls = port == 8
             assert f"master_port:{port}002" in client.ask("INFO replication").decode()
             assert f"raft_leader_addr:127.0.0.1:{port}002" in client.ask("INFO raft").decode()
 

@@ -35,7 +35,7 @@ def test_shared_setting_needs_only_the_config_set_permission():
     assert not cluster["n1"].shared.store.settings
     other = cluster["n2"].client()
     cluster["n2"].service.accounts.log_in(
-        other.connection.session, b"u", cluster["n1"].shared.store.users.by_name[b"u"].number
+        other.connection.settings, b"u", cluster["n1"].shared.store.users.by_name[b"u"].number
     )
     assert cluster.ask(other, f"CONFIG SET {NAME} KEA") == b"OK"
 

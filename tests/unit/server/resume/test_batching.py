@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Opcode
 from raftkv.kv.catalog.table import ROWS
-from raftkv.server.clients.session import ConnectionSession
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.resume.batching import Handling, cut_batch, handling_of
 from raftkv.server.resume.connection_state import COPIED
@@ -59,7 +59,7 @@ def test_every_setting_of_a_connection_is_accounted_for():
     derived += " gateway_id gateway_protocol gateway_deadline_ms is_absent is_setting_up"
     derived += " is_outside"
     never_set = "is_page is_forwarded is_remote is_pinned_target password_record"
-    assert set(ConnectionSession.__slots__) == {
+    assert set(ConnectionSettings.__slots__) == {
         *COPIED,
         *f"{restored} {derived} {never_set}".split(),
     }

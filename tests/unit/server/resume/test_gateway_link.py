@@ -599,7 +599,7 @@ def test_gateway_and_node_learn_each_others_protocol(cluster, protocol):
     assert cluster.ask(cluster.client("leader"), "RAFT GATEWAY INFO")[0][5] == frames.PROTOCOL
     client = ResumedClient(cluster, protocol=protocol)
     client.ask("RESET")
-    assert client.link.connection.session.gateway_protocol == protocol
+    assert client.link.connection.settings.gateway_protocol == protocol
 
 
 def test_the_frames_keep_their_format(cluster):

@@ -423,6 +423,6 @@ def test_the_state_of_protocol_8_keeps_its_format(cluster):
         frames.REDIRECTS,
     ]
     target.listen()
-    assert target.link.connection.session.is_redirect_target
+    assert target.link.connection.settings.is_redirect_target
     reader.ask("GET k", "SET k 1")
     assert [one[-1] for one in target.listen()] == [ALL, [b"k"]]

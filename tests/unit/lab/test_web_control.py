@@ -16,7 +16,7 @@ from raftkv.lab.manual_faults import RefusedError
 from raftkv.lab.narration import Narration
 from raftkv.lab.run import LabFailedError
 from raftkv.lab.scenarios import SCENARIOS
-from raftkv.lab.web_session import InteractiveRun, Mode, WebSession
+from raftkv.lab.web_control import InteractiveRun, Mode, WebControl
 from tests.support.waiting import until
 
 CHOSEN = [SCENARIOS["kill-leader"], SCENARIOS["partition"]]
@@ -75,16 +75,16 @@ class Visit:
     def __init__(self) -> None:
         self.run: Any = FakeRun()
         self.manual_faults: Any = FakeHands()
-        self.session = WebSession(self.run, self.manual_faults, Narration(JsonView()), CHOSEN)
+        self.control = WebControl(self.run, self.manual_faults, Narration(JsonView()), CHOSEN)
 
     async def until_mode(self, mode: Mode) -> None:
-        await until(lambda: self.session.mode is mode, limit_s=20)
+        await until(lambda: self.control.mode is mode, limit_s=20)
 
 
 def visit(body: Callable[[Visit], Awaitable[None]]) -> Visit:
     async def main() -> Visit:
         visit = Visit()
-        leading = asyncio.create_task(visit.session.lead(4))
+        leading = asyncio.create_task(visit.control.lead(4))
         try:
             await body(visit)
         finally:
@@ -97,38 +97,38 @@ def visit(body: Callable[[Visit], Awaitable[None]]) -> Visit:
 
 def test_next_leads_through_the_scenarios_and_the_verdict_ends_it() -> None:
     async def body(visit: Visit) -> None:
-        session = visit.session
+        control = visit.control
         await visit.until_mode(Mode.FREE)
         for _ in CHOSEN:
-            session.advance()
+            control.advance()
             await visit.until_mode(Mode.HELD)
             with pytest.raises(RefusedError, match="press Next to continue it"):
-                session.require_manual_faults()
+                control.require_manual_faults()
             with pytest.raises(RefusedError):
-                session.advance("partition")
-            session.advance()
+                control.advance("partition")
+            control.advance()
             await visit.until_mode(Mode.FREE)
-        assert session.following is None
+        assert control.following is None
         with pytest.raises(RefusedError, match="no scenarios are left"):
-            session.advance()
+            control.advance()
         with pytest.raises(RefusedError, match="unknown scenario"):
-            session.advance("drop-table")
+            control.advance("drop-table")
 
     ended = visit(body)
     assert ended.run.done == [
         "begin 4", "1 of 2: kill-leader", "2 of 2: partition", "judge",
     ]  # fmt: skip
-    assert ended.session.mode is Mode.ENDED
+    assert ended.control.mode is Mode.ENDED
 
 
 def test_a_verdict_in_between_lets_the_clients_go_on() -> None:
     async def body(visit: Visit) -> None:
         await visit.until_mode(Mode.FREE)
-        visit.session.run_checks()
+        visit.control.run_checks()
         with pytest.raises(RefusedError):
-            visit.session.run_checks()
+            visit.control.run_checks()
         await until(lambda: "load" in visit.run.done, limit_s=20)
-        assert visit.session.checks
+        assert visit.control.checks
         await visit.until_mode(Mode.FREE)
 
     assert visit(body).run.done == ["begin 4", "judge", "load", "judge"]
@@ -137,12 +137,12 @@ def test_a_verdict_in_between_lets_the_clients_go_on() -> None:
 def test_manual_faults_are_reverted_before_a_scenario_and_recovery_is_reported() -> None:
     async def body(visit: Visit) -> None:
         await visit.until_mode(Mode.FREE)
-        visit.session.require_manual_faults().held.append(("kill", "n1"))
+        visit.control.require_manual_faults().held.append(("kill", "n1"))
         await until(lambda: "watch" in visit.run.done, limit_s=20)
         visit.manual_faults.held.clear()
         await until(lambda: "whole" in visit.run.done, limit_s=20)
-        visit.session.require_manual_faults().held.append(("kill", "n2"))
-        visit.session.advance()
+        visit.control.require_manual_faults().held.append(("kill", "n2"))
+        visit.control.advance()
         await visit.until_mode(Mode.HELD)
         assert not visit.manual_faults.held
 
@@ -152,14 +152,14 @@ def test_manual_faults_are_reverted_before_a_scenario_and_recovery_is_reported()
 def test_a_cluster_that_failed_stays_on_the_page_until_somebody_ends_the_lab() -> None:
     async def main() -> None:
         visit = Visit()
-        leading = asyncio.create_task(visit.session.lead(4))
+        leading = asyncio.create_task(visit.control.lead(4))
         await visit.until_mode(Mode.FREE)
         visit.run.cluster.failure = "n1 ended by itself"
         await visit.until_mode(Mode.FAILED)
-        assert visit.session.failure == "n1 ended by itself"
+        assert visit.control.failure == "n1 ended by itself"
         assert not leading.done()
         with pytest.raises(RefusedError, match="failed"):
-            visit.session.require_manual_faults()
+            visit.control.require_manual_faults()
         visit.run.is_ending = True
         with pytest.raises(LabFailedError):
             await leading
@@ -170,10 +170,10 @@ def test_a_cluster_that_failed_stays_on_the_page_until_somebody_ends_the_lab() -
 def test_a_broken_promise_ends_the_run_and_is_told_in_the_terminal_too() -> None:
     async def main() -> None:
         visit = Visit()
-        leading = asyncio.create_task(visit.session.lead(4))
+        leading = asyncio.create_task(visit.control.lead(4))
         await visit.until_mode(Mode.FREE)
         visit.run.problems = ("one is",)
-        visit.session.run_checks()
+        visit.control.run_checks()
         await visit.until_mode(Mode.FAILED)
         visit.run.is_ending = True
         assert [check.problems for check in await leading] == [("one is",)]

@@ -28,7 +28,7 @@ class UnconfirmedLogin:
     is_being_checked: bool = False
 
 
-class ConnectionSession:
+class ConnectionSettings:
     """The settings of one client connection.
 
     Attributes:
@@ -175,12 +175,12 @@ class ConnectionSession:
         return self.is_subscribed and self.protocol == 2
 
 
-def forwarded_session(config: Config) -> ConnectionSession:
-    """Return a session for requests forwarded by another node.
+def forwarded_settings(config: Config) -> ConnectionSettings:
+    """Return the settings for requests forwarded by another node.
 
     The client's own node has already handled its read level.
     """
-    session = ConnectionSession(config)
-    session.is_forwarded = True
-    session.choose_reads("linearizable")
-    return session
+    settings = ConnectionSettings(config)
+    settings.is_forwarded = True
+    settings.choose_reads("linearizable")
+    return settings

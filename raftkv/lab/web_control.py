@@ -73,7 +73,7 @@ class InteractiveRun(LabRun):
         self.is_held = False
 
 
-class WebSession:
+class WebControl:
     """Decides which user actions are allowed, and executes them in order.
 
     Args:
