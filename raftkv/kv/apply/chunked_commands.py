@@ -15,11 +15,9 @@ from typing import Any, Final
 
 from raftkv.encoding.byte_buffer import ByteAssembler
 from raftkv.errors import CommandError, ProtocolError
-from raftkv.kv.apply.growth import check_growth
+from raftkv.kv.apply.growth import check_growth, check_room
 from raftkv.kv.catalog.opcodes import (
-    GROWING_OPCODES,
     INTERNAL_ERROR,
-    OUT_OF_MEMORY,
     Command,
     Opcode,
 )
@@ -191,8 +189,7 @@ def whole_handler(handlers: Mapping[int, Handler]) -> Handler:
                 raise TypeError("this command cannot be chunked")
             raise ProtocolError(f"opcode {opcode!r} is not known to this version")
         used = keyspace.dataset.used
-        if used > keyspace.dataset.bound and opcode in GROWING_OPCODES:
-            raise CommandError(OUT_OF_MEMORY)
+        check_room(keyspace, whole)
         result = handler(keyspace, whole)
         check_growth(keyspace, whole, used)
         return result

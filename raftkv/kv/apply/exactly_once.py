@@ -21,14 +21,13 @@ from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.acl.checker import SESSION, AclRefusal
 from raftkv.kv.apply import transactions
 from raftkv.kv.apply.event_recording import recording
+from raftkv.kv.apply.growth import execute_within_limits
 from raftkv.kv.catalog.databases import client_name, prefix_of
 from raftkv.kv.catalog.opcodes import (
-    GROWING_OPCODES,
     INTERNAL_ERROR,
     MACHINE_ERRORS,
     OK,
     ONCE_OPCODES,
-    OUT_OF_MEMORY,
     Command,
     ErrorReply,
     Opcode,
@@ -45,7 +44,6 @@ from raftkv.kv.commands.exec_reads import LISTING_OPCODES, rename_listed
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Handler, Operation
 from raftkv.kv.guard import GUARD, uninterruptible
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.memory.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.system.sessions import FENCED, RESULT_BYTES_MAX, OnceSession, size_of
 from raftkv.types import NullArray, Pairs
 
@@ -131,21 +129,8 @@ def execute_wrapped(
     keyspace: Keyspace, handler: Handler, inner: Command, session: OnceSession, number: int
 ) -> tuple[object, int]:
     """Execute the command inside ONCE; return its result, which may be an error, and its size."""
-    result: object
-    dataset = keyspace.dataset
-    revision, used = keyspace.revision, dataset.used
     try:
-        try:
-            if used > dataset.bound and inner[0] in GROWING_OPCODES:
-                raise CommandError(OUT_OF_MEMORY)
-            result = GUARD.run(handler, keyspace, inner)
-            if dataset.used > dataset.ceiling or keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
-                transactions.check_memory(keyspace, inner, result, used)
-        except AbortError as error:
-            keyspace.roll_back(revision)
-            result = ErrorReply(error.message)
-        except CommandError as error:
-            result = ErrorReply(error.message)
+        result = execute_within_limits(keyspace, handler, inner)
         return result, size_of(result)
     except MACHINE_ERRORS:
         raise

@@ -1,4 +1,7 @@
-"""Undoes a command that has added data above the ceiling; from cluster version 7.
+"""The one rule for memory: whether a command may run, and whether it must be undone afterwards.
+
+Apply, dry runs, sessions, chunked commands, transactions and scripts all ask this module, so they
+agree. Only the store's loop and `hot_loops` compare sizes themselves, to learn whether to ask.
 
 `maxmemory` and the capacity refuse commands by their opcode, before they run. The ceiling lies
 above the capacity, and goes by the bytes that a command, transaction or script has added in total.
@@ -13,12 +16,23 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_list
-from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, Opcode
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import (
+    GROWING_OPCODES,
+    INDEX_OPCODES,
+    OUT_OF_MEMORY,
+    Command,
+    ErrorReply,
+    Opcode,
+)
+from raftkv.kv.commands.operation import Handler
 from raftkv.kv.commands.streams.value import Stream
+from raftkv.kv.guard import GUARD
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.memory.entry_memory import AbortError
+from raftkv.kv.state.memory.entry_memory import WRITTEN_BYTES_FREE, AbortError
 
 # A consumer of a stream keeps up if it has at most this many pending entries before it reads.
 _PENDING_ENTRIES_MAX: Final = 100
@@ -36,6 +50,77 @@ _TAKING: Final = frozenset(
 _WRAPPERS: Final = frozenset(
     (Opcode.EXEC, Opcode.TXN, Opcode.ONCE, Opcode.WHOLE, Opcode.EVAL, Opcode.SCRIPTED)
 )
+# Their results are not counted against the memory limit: they count those of their inner commands
+# themselves, or return nothing that could be a copy.
+_CHARGED_INSIDE: Final = frozenset(
+    map(int, (Opcode.EXEC, Opcode.TXN, Opcode.SCRIPTED, Opcode.EVAL, Opcode.EVAL_RO))
+)
+# These change state that `Keyspace.roll_back` does not restore.
+_NEVER_ABORTED: Final = frozenset(
+    map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.SESSION_FENCE, Opcode.WHOLE, *INDEX_OPCODES))
+)
+_GROWING: Final = frozenset(map(int, GROWING_OPCODES))
+
+
+def execute_within_limits(keyspace: Keyspace, handler: Handler, command: Command) -> object:
+    """Return a command's result or its error; a command that exceeds a limit is undone."""
+    dataset = keyspace.dataset
+    revision, used = keyspace.revision, dataset.used
+    try:
+        if used > dataset.bound:
+            check_room(keyspace, command)
+        result = GUARD.run(handler, keyspace, command)
+        if dataset.used > dataset.ceiling or keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
+            check_outcome(keyspace, command, result, used)
+    except AbortError as error:
+        keyspace.roll_back(revision)
+        return ErrorReply(error.message)
+    except CommandError as error:
+        return ErrorReply(error.message)
+    return result
+
+
+def is_full(keyspace: Keyspace) -> bool:
+    """Whether commands that may add data are refused."""
+    return keyspace.dataset.used > keyspace.dataset.bound
+
+
+def may_grow(command: Command) -> bool:
+    return command[0] in _GROWING
+
+
+def lacks_room(keyspace: Keyspace, commands: Sequence[Command]) -> bool:
+    """Whether commands that run together must be refused before the first one starts."""
+    return is_full(keyspace) and any(may_grow(command) for command in commands)
+
+
+def check_room(keyspace: Keyspace, command: Command) -> None:
+    """Raise `CommandError` if a command must be refused before it starts."""
+    if lacks_room(keyspace, (command,)):
+        raise CommandError(OUT_OF_MEMORY)
+
+
+def check_outcome(keyspace: Keyspace, command: Command, result: object, used_before: int) -> None:
+    """Check a command that has just run against the ceiling, and against its entry's limit.
+
+    Raises:
+        AbortError: The command must be undone.
+    """
+    check_growth(keyspace, command, used_before)
+    charge_result(keyspace, command, result)
+
+
+def charge_result(keyspace: Keyspace, command: Command, result: object) -> None:
+    """Count a command's result against the limit of a log entry that has written much.
+
+    Raises:
+        AbortError: The entry's results are too large.
+    """
+    opcode, usage = command[0], keyspace.batch.usage
+    if usage.written <= WRITTEN_BYTES_FREE or opcode in _CHARGED_INSIDE or opcode in _NEVER_ABORTED:
+        return
+    if keyspace.cluster_version >= cluster_version.RESULT_LIMITS:
+        usage.charge_result(result)
 
 
 def exceeds_ceiling(keyspace: Keyspace, commands: Sequence[Command], used_before: int) -> bool:

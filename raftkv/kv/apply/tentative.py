@@ -5,24 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
-from raftkv.errors import CommandError
 from raftkv.kv.apply import chunked_commands
 from raftkv.kv.apply.batch_codec import DecodedBatch
-from raftkv.kv.apply.transactions import check_memory
+from raftkv.kv.apply.growth import execute_within_limits
 from raftkv.kv.catalog.opcodes import (
-    GROWING_OPCODES,
     INTERNAL_ERROR,
     MACHINE_ERRORS,
-    OUT_OF_MEMORY,
     Command,
-    ErrorReply,
     Opcode,
 )
 from raftkv.kv.commands.operation import Handler
-from raftkv.kv.guard import GUARD
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.memory.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.savepoints import Savepoint
 
 # A savepoint cannot undo these; they change no key.
@@ -53,26 +47,15 @@ def execute(
     """
     if command[0] in NEEDS_HISTORY:
         return None
-    dataset = keyspace.dataset
-    revision, used = keyspace.revision, dataset.used
+    revision = keyspace.revision
     try:
-        if used > dataset.bound and command[0] in GROWING_OPCODES:
-            return ErrorReply(OUT_OF_MEMORY)
-        result = GUARD.run(handlers[command[0]], keyspace, command)
-        if dataset.used > dataset.ceiling or keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
-            check_memory(keyspace, command, result, used)
-    except AbortError as error:
-        keyspace.roll_back(revision)
-        return ErrorReply(error.message)
-    except CommandError as error:
-        return ErrorReply(error.message)
+        return execute_within_limits(keyspace, handlers[command[0]], command)
     except MACHINE_ERRORS:
         raise
     except Exception as error:
         keyspace.roll_back(revision)
         report(command, error)
         return INTERNAL_ERROR
-    return result
 
 
 def commands_up_to(

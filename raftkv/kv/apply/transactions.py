@@ -22,12 +22,11 @@ import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.apply.event_recording import recording
-from raftkv.kv.apply.growth import check_growth, exceeds_ceiling
+from raftkv.kv.apply.growth import charge_result, exceeds_ceiling, lacks_room
 from raftkv.kv.apply.registry import HANDLERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
     CACHE_OPCODES,
-    GROWING_OPCODES,
     INDEX_OPCODES,
     OUT_OF_MEMORY,
     SESSION_OPCODES,
@@ -46,7 +45,7 @@ from raftkv.kv.commands.strings import string_of
 from raftkv.kv.guard import GUARD
 from raftkv.kv.state.entries import CREATE_REVISION, MODIFY_REVISION, VERSION, Entry
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.memory.entry_memory import WRITTEN_BYTES_FREE, AbortError
+from raftkv.kv.state.memory.entry_memory import AbortError
 from raftkv.kv.state.memory.memory_accounting import UNLIMITED
 from raftkv.kv.state.system.sessions import unpack_result
 from raftkv.types import NullArray
@@ -68,15 +67,6 @@ MISSING_SINCE: Final = 1 << 62
 ABORTED_PREFIX: Final = "EXECABORT Transaction discarded because of: "
 _ABORTED: Final = ABORTED_PREFIX + OUT_OF_MEMORY
 OVERSHOOT: Final = "OOM it would exceed 'maxmemory' by more than 64 MiB."
-# Their results are not counted against the memory limit: they count those of their inner commands
-# themselves, or return nothing that could be a copy.
-_CHARGED_INSIDE: Final = frozenset(
-    map(int, (Opcode.EXEC, Opcode.TXN, Opcode.SCRIPTED, Opcode.EVAL, Opcode.EVAL_RO))
-)
-# These change state that `Keyspace.roll_back` does not restore.
-_NEVER_ABORTED: Final = frozenset(
-    map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.SESSION_FENCE, Opcode.WHOLE, *INDEX_OPCODES))
-)
 _EXEC: Final = int(Opcode.EXEC)
 _LEASE_REVOKE: Final = int(Opcode.LEASE_REVOKE)
 _SCRIPTED: Final = int(Opcode.SCRIPTED)
@@ -275,36 +265,9 @@ def _holds(keyspace: Keyspace, key: bytes, target: int, comparison: int, operand
     return compare(0 if entry is None else entry[position], operand)
 
 
-def check_memory(keyspace: Keyspace, command: Command, result: object, used_before: int) -> None:
-    """Check a command that has just run against the ceiling, and against its entry's limit.
-
-    Raises:
-        AbortError: The command must be undone.
-    """
-    check_growth(keyspace, command, used_before)
-    if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
-        charge_result(keyspace, command, result)
-
-
-def charge_result(keyspace: Keyspace, command: Command, result: object) -> None:
-    """Count a command's result against the log entry's memory limit.
-
-    Applies once the entry has written more than `WRITTEN_BYTES_FREE`.
-
-    Raises:
-        AbortError: The entry's results are too large.
-    """
-    opcode = command[0]
-    is_exempt = opcode in _CHARGED_INSIDE or opcode in _NEVER_ABORTED
-    if keyspace.cluster_version >= cluster_version.RESULT_LIMITS and not is_exempt:
-        keyspace.batch.usage.charge_result(result)
-
-
 def _check_room(keyspace: Keyspace, commands: list[Command]) -> None:
     """Raise `CommandError` if the dataset is at `maxmemory` and a command may add data."""
-    if keyspace.dataset.used > keyspace.dataset.bound and any(
-        command[0] in GROWING_OPCODES for command in commands
-    ):
+    if lacks_room(keyspace, commands):
         raise CommandError(_ABORTED)
 
 
@@ -395,8 +358,7 @@ def _run(
             if usage.written or keyspace.dataset.used > bytes_max:
                 if keyspace.dataset.used + usage.flushed_since(written) > bytes_max:
                     raise AbortError(OVERSHOOT)
-                if usage.written > WRITTEN_BYTES_FREE:
-                    charge_result(keyspace, command, result)
+                charge_result(keyspace, command, result)
             results.append(result)
         if opcode == _LEASE_REVOKE:
             if names is None:
