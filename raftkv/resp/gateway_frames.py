@@ -18,8 +18,6 @@ FIRST_PROTOCOL: Final = 5
 COUNTS_PROTOCOL: Final = 7
 # The first with RAFT GATEWAY TRUNK.
 TRUNK_PROTOCOL: Final = 8
-# The first with HAS_CACHE_CHANNEL and REDIRECTS.
-REDIRECT_PROTOCOL: Final = 8
 # The first in which CONNECT names the gateway's deadline, until which searches wait there.
 DEADLINE_PROTOCOL: Final = 8
 

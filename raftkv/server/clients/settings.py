@@ -66,9 +66,8 @@ class ConnectionSettings:
         is_page: The client is a browser page, which cannot follow redirects.
         is_standalone: The client sees a single Redis master, so the default routing is `proxy`.
         gateway: Address of the resuming gateway that the client comes through, or empty.
-        gateway_protocol: The protocol version of that gateway; 0 without one.
-        gateway_deadline_ms: How long a search may wait at that gateway; 0 if it has not said so.
-        gateway_id: Names that gateway in its heartbeats; empty if it sends none.
+        gateway_deadline_ms: How long a search may wait at that gateway; 0 without a gateway.
+        gateway_id: Names that gateway in its heartbeats.
         is_setting_up: That gateway sends only the client's setup, which any node may answer.
         is_absent: That gateway is silent, so blocking commands pass the client over.
     """
@@ -82,7 +81,6 @@ class ConnectionSettings:
         "gateway",
         "gateway_deadline_ms",
         "gateway_id",
-        "gateway_protocol",
         "is_absent",
         "is_forwarded",
         "is_logged_in",
@@ -122,7 +120,7 @@ class ConnectionSettings:
         self.is_tracking = self.is_on_observer = self.is_remote = self.is_redirect_target = False
         self.is_standalone = config.clients.redis_mode == "standalone"
         self.gateway = ""
-        self.gateway_protocol = self.gateway_deadline_ms = 0
+        self.gateway_deadline_ms = 0
         self.gateway_id = b""
         self.is_absent = self.is_setting_up = self.is_pinned_target = self.is_outside = False
         self.selected: SelectedDatabase | None = None

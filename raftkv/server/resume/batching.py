@@ -24,7 +24,7 @@ _WRITE: Final = int(Kind.WRITE)
 # Their replies do not depend on the data, and they do not affect how later requests are read.
 _JOINING: Final = """
     ping echo time multi discard unwatch publish spublish
-    client|setname client|getname client|setinfo
+    client|setname client|getname client|setinfo client|id client|caching
 """
 # They change nothing, or only what `connection_state` saves. A container stands for all of it.
 _ALONE: Final = """
@@ -48,8 +48,6 @@ _UNREPEATABLE: Final = frozenset(
     raft|kill raft|on raft|top raft|snapshot raft|config raft|cache
     """.split()  # noqa: SIM905
 )
-# These are safe only on a link that saves `push_state`.
-_WITH_PUSHES: Final = frozenset(("client|id", "client|caching"))
 # Their messages are never logged.
 _NODE_CHANNELS: Final = frozenset((INVALIDATIONS, *SENTINEL_CHANNELS))
 _ID: Final = re.compile(rb"\d{1,18}")
@@ -93,26 +91,18 @@ def is_unrepeatable(table: CommandTable, request: Request) -> bool:
     return table.resolve(request).name in _UNREPEATABLE
 
 
-def _handling_with_pushes(
-    table: CommandTable,
-    spec: CommandSpec,
-    request: Request,
-    can_follow: Callable[[int], bool] | None,
+def _handling_of_listener(
+    table: CommandTable, spec: CommandSpec, request: Request, can_follow: Callable[[int], bool]
 ) -> Handling:
-    """Like `handling_of`, for what only a link that carries push messages can resume."""
-    if spec.name in _WITH_PUSHES:
-        return Handling.JOINS
+    """Return ALONE for a subscription or tracking that another leader can continue, or RELAYED."""
     if spec.name in SUBSCRIBING:
         channels = set(request[1:])
-        if spec.name == "subscribe" and can_follow is not None:
+        if spec.name == "subscribe":
             channels.discard(INVALIDATIONS)
         is_safe = not channels or (table.logs_messages and _NODE_CHANNELS.isdisjoint(channels))
     elif spec.name == "client|tracking":
         targets = [after for word, after in pairwise(request) if word.lower() == b"redirect"]
-        is_safe = all(
-            can_follow is not None and _ID.fullmatch(one) and can_follow(int(one))
-            for one in targets
-        )
+        is_safe = all(_ID.fullmatch(one) and can_follow(int(one)) for one in targets)
     else:
         is_safe = spec.name in UNSUBSCRIBING
     return Handling.ALONE if is_safe else Handling.RELAYED
@@ -122,18 +112,17 @@ def cut_batch(
     table: CommandTable,
     requests: list[Request],
     is_denied: Callable[[Request], bool],
+    can_follow: Callable[[int], bool],
     *,
     has_search: bool = False,
     is_tracking: bool = False,
-    carries_pushes: bool = False,
-    can_follow: Callable[[int], bool] | None = None,
 ) -> tuple[int, int, bool]:
     """Find the first requests that can be replayed together.
 
     `has_search` says that the client's open transaction reads an index, so its EXEC runs alone.
     With `is_tracking`, so does each search: tracking would see the requests behind it twice.
     `can_follow` says whether a client that redirects its invalidations to a CLIENT ID can be
-    resumed. It is None if the link can resume neither end of a redirect.
+    resumed.
 
     Returns:
         Their number, which is 0 if the connection must be relayed; the position of their last
@@ -158,8 +147,8 @@ def cut_batch(
         else:
             is_alone = has_search if spec.name == "exec" else is_tracking and spec.is_search
             handling = Handling.ALONE if is_alone else handling_of(spec, request)
-            if handling is Handling.RELAYED and carries_pushes:
-                handling = _handling_with_pushes(table, spec, request, can_follow)
+            if handling is Handling.RELAYED:
+                handling = _handling_of_listener(table, spec, request, can_follow)
         changes_state = changes_state or spec is None or spec.kind in (Kind.LOCAL, Kind.WATCH)
         name = "" if spec is None else spec.name
         if name == "multi":

@@ -1,8 +1,8 @@
 """Keeps the clients of a dead or frozen gateway from taking elements that nobody would receive.
 
 A gateway names itself on its links and on its own connection, where it asks for INFO each second.
-Input on any of them shows that it lives. Release 0.4.0 names no id, and gets TCP keepalive instead.
-A trunk can fail while its gateway lives, so only input on the trunk counts for the links in it.
+Input on any of them shows that it lives. But a trunk can fail while its gateway lives, so only
+input on the trunk counts for the links in it.
 
 Invariants:
 * Only a link that can be resumed is ended. The others are passed over by blocking commands, until
@@ -15,17 +15,14 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-import contextlib
 from collections import defaultdict
 from typing import Final, NamedTuple
 
 from raftkv.server.client_control import ClientServices, ManagedConnection
-from raftkv.transport.keepalive import keep_alive, reset_on_close
+from raftkv.transport.keepalive import reset_on_close
 
 _LOOK_MS: Final = 500
 _SILENT_LOOKS: Final = 7
-# With its three probes, this finds a dead machine in 4 s.
-_SHORT_KEEPALIVE_SECONDS: Final = 1
 
 
 class _Silence(NamedTuple):
@@ -42,7 +39,6 @@ class GatewayLiveness:
         self._services = services
         # Not by CLIENT ID: a link takes that of its client.
         self._watched: dict[ManagedConnection, None] = {}
-        self._probed: set[ManagedConnection] = set()  # those with the short keepalive
         self._silences: dict[object, _Silence] = {}
         self._due_ms = 0
 
@@ -56,15 +52,12 @@ class GatewayLiveness:
         self._due_ms = now_ms + _LOOK_MS
         by_number = self._services.clients.by_number
         self._watched = {one: None for one in self._watched if by_number.get(one.number) is one}
-        self._probed.intersection_update(self._watched)
         gateways: defaultdict[object, list[ManagedConnection]] = defaultdict(list)
         for connection in self._watched:
             trunk = connection.carrier
             if trunk is not None and trunk not in gateways:
                 gateways[trunk].append(trunk)
             gateways[connection.settings.gateway_id if trunk is None else trunk].append(connection)
-        for link in gateways.pop(b"", ()):
-            self._choose_keepalive(link)
         self._silences = {
             id_: self._look(connections, self._silences.get(id_, _Silence()))
             for id_, connections in gateways.items()
@@ -102,14 +95,6 @@ class GatewayLiveness:
             if (run := connection.pipeline.backlog.blocked) is not None:
                 for key in run.keys:
                     self._services.blocked.look_later(key)
-
-    def _choose_keepalive(self, link: ManagedConnection) -> None:
-        is_short = _can_be_resumed(link)
-        if is_short != (link in self._probed) and (opened := link.opened_socket()):
-            self._probed ^= {link}
-            usual_seconds = self._services.clients.keepalive_seconds
-            with contextlib.suppress(OSError):
-                keep_alive(opened, _SHORT_KEEPALIVE_SECONDS if is_short else usual_seconds)
 
 
 def _can_be_resumed(link: ManagedConnection) -> bool:

@@ -64,7 +64,6 @@ class Obstacle(enum.Enum):
     MISSED = "the messages that it has missed are not kept, or durable-pubsub was off"
     OVERLOOKED = "PUBSUB has counted the subscribers without it"
     NO_ROOM = "its subscriptions, prefixes or missed messages exceed a limit"
-    UNSUPPORTED = "its gateway runs a release that cannot resume tracking with REDIRECT"
 
 
 class PushState:
@@ -141,7 +140,7 @@ class PushState:
             flags |= frames.REDIRECTS
         elif tracking is not None and settings.protocol == 3:
             flags |= frames.HAS_CACHE
-        if awaits_invalidations(connection) and self._targets.is_supported(connection):
+        if awaits_invalidations(connection):
             if settings.protocol == 3:
                 flags |= frames.HAS_CACHE
             elif settings.is_subscribed:
@@ -236,9 +235,6 @@ class PushState:
         self._changed.clear()
         if first_refusal(connection, monitors=False, tracked=tracking.of(connection)) is not None:
             return Obstacle.DENIED
-        is_an_end = _target_in(options) != 0 or awaits_invalidations(connection)
-        if is_an_end and not self._targets.is_supported(connection):
-            return Obstacle.UNSUPPORTED
         if has_only_cache_channel(connection.mailbox):
             self._push.count_delay.note_restored(names)
         elif any(names) and (obstacle := self._replay(names, was_counted=was_counted)):

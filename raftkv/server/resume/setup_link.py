@@ -43,7 +43,7 @@ class SetupLink(GatewayLink):
 
     def _restored(self) -> None:
         is_in_multi = self._connection.transaction.queue is not None
-        if is_in_multi or (self._pushes is not None and self._pushes.will_track):
+        if is_in_multi or self._pushes.will_track:
             self._connection.abort()
         else:
             super()._restored()

@@ -16,18 +16,8 @@ class ResumedClient:
         is_resumed: What it claims when it opens a link.
     """
 
-    def __init__(
-        self,
-        cluster,
-        gateway_user="",
-        pool=None,
-        protocol=frames.PROTOCOL,
-        gateway_id="",
-        deadline_ms=0,
-    ):
-        self._announced = f" {protocol} {gateway_id}" if protocol > frames.FIRST_PROTOCOL else ""
-        if deadline_ms:
-            self._announced = f" {protocol} {gateway_id or 1} {deadline_ms}"
+    def __init__(self, cluster, gateway_user="", pool=None, gateway_id="g", deadline_ms=30_000):
+        self._announced = f" {frames.PROTOCOL} {gateway_id} {deadline_ms}"
         self.cluster, self._gateway_user = cluster, gateway_user
         if pool is None:
             pool = SessionPool(lambda: None)

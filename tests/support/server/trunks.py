@@ -46,7 +46,7 @@ class GatewayTrunk:
     def connect(self, *, is_resumed=False, address=("10.0.0.9", "7")):
         """Open a link; return its stream and the replies to CONNECT."""
         flow, cluster_id = self.multiplexer.open(), self.service.replica.configuration.cluster_id
-        operands = (cluster_id, 6379, *address, int(is_resumed), 8, "g")
+        operands = (cluster_id, 6379, *address, int(is_resumed), 8, "g", 30_000)
         self.multiplexer.write(flow, encode("RAFT", "GATEWAY", "CONNECT", *operands))
         self.run(100)
         # A gateway frame may follow a refusal.

@@ -120,7 +120,8 @@ class Connection:
             self._has_moved = node is not self.node
             self.link, self.node, self._frames = Client(server), node, frames.FrameReader()
             cluster_id = node.replica.configuration.cluster_id
-            self.link.send(f"RAFT GATEWAY CONNECT {cluster_id} 1 10.0.0.9 7 1 {frames.PROTOCOL}")
+            announced = f"{frames.PROTOCOL} g 30000"
+            self.link.send(f"RAFT GATEWAY CONNECT {cluster_id} 1 10.0.0.9 7 1 {announced}")
             assert self.link.replies() == [b"OK"]
             state = self.conversation.saved_state()
             self._awaits_node = bool(state)

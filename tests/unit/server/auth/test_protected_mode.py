@@ -85,7 +85,7 @@ def test_a_port_that_requires_certificates_needs_no_password(monkeypatch, certif
     assert node.client().ask("HELLO PROTECTED") == (certificates != "required")
 
 
-@pytest.mark.parametrize("action", ["CONNECT {} 6379 {} 7 0", "SETUP {} 6379 {} 7"])
+@pytest.mark.parametrize("action", ["CONNECT {} 6379 {} 7 0 8 g 0", "SETUP {} 6379 {} 7"])
 def test_a_local_gateway_gets_no_link_for_a_client_on_another_machine(action):
     node = protected()
     request = f"RAFT GATEWAY {action}".format
@@ -97,7 +97,7 @@ def test_the_client_of_a_local_gateway_is_closed_when_the_password_is_removed():
     node = protected()
     admin = node.client_after("ACL SETUSER default >pw", "AUTH pw")
     link = node.client_after("AUTH pw")
-    assert link.ask(f"RAFT GATEWAY CONNECT {'c' * 32} 6379 {FAR} 7 0") == OK
+    assert link.ask(f"RAFT GATEWAY CONNECT {'c' * 32} 6379 {FAR} 7 0 8 g 0") == OK
     assert admin.ask("ACL SETUSER default nopass") == OK
     assert link.transport.closed
 

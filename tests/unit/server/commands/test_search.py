@@ -399,7 +399,7 @@ def ask_while_stalled(cluster, client, duration_ms, *requests):
 
 @pytest.mark.parametrize("cause", [f"FT.DROPINDEX i;{CREATE}", "HSET b:1 t secret"])
 def test_a_search_waits_at_the_gateway_between_the_requests_around_it(cluster, admin, cause):
-    client, add = ResumedClient(cluster, deadline_ms=30_000), "INCR n"
+    client, add = ResumedClient(cluster), "INCR n"
     requests = (*cause.split(";"), add, "GET n", SEARCH, "GET n", "MULTI", add, "EXEC")
     assert ask_while_stalled(cluster, client, 4500, *requests)[-2:] == [1, b"1"]
     assert not cluster.server("leader").replica.search.engine.indexers[b"i"].waiting
@@ -409,7 +409,7 @@ def test_a_search_waits_at_the_gateway_between_the_requests_around_it(cluster, a
 @pytest.mark.parametrize("has_failover", [False, True])
 def test_a_transaction_waits_at_the_gateway_with_its_watched_keys(has_failover):
     cluster = ServedCluster()
-    client, other = ResumedClient(cluster, deadline_ms=30_000), connect(cluster, "leader")
+    client, other = ResumedClient(cluster), connect(cluster, "leader")
     for change, expected in (("GET k", [FOUND, []]), ("SET k v", None)):
         requests = (
             "HSET b:1 t secret",
@@ -438,7 +438,7 @@ def test_a_transaction_waits_at_the_gateway_with_its_watched_keys(has_failover):
 )
 def test_a_read_stays_tracked_if_the_leader_fails_while_a_search_waits(mode, requests):
     cluster = ServedCluster()
-    client = ResumedClient(cluster, deadline_ms=30_000)
+    client = ResumedClient(cluster)
     client.ask("HELLO 3", f"CLIENT TRACKING ON {mode}")
     ask_while_stalled(cluster, client, 1500, CREATE, *requests)
     cluster.kill_leader()
@@ -450,7 +450,7 @@ def test_a_read_stays_tracked_if_the_leader_fails_while_a_search_waits(mode, req
 
 @pytest.mark.parametrize(
     ("deadline_ms", "option", "waits_ms"),
-    [(6000, "", 6000), (30_000, "TIMEOUT 5000", 5000), (0, "", 3500)],
+    [(6000, "", 6000), (30_000, "TIMEOUT 5000", 5000)],
 )
 @pytest.mark.usefixtures("admin")
 def test_the_deadline_or_a_timeout_ends_the_wait_and_not_the_connection(

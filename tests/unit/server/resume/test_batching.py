@@ -17,7 +17,7 @@ HANDLINGS = {
 RELAYED = """
     subscribe unsubscribe psubscribe punsubscribe ssubscribe sunsubscribe monitor
     kv|watch kv|unwatch kv|progress kv|once kv|outcome kv|session
-    client|id client|reply client|tracking client|caching client|kill client|unblock
+    client|reply client|tracking client|kill client|unblock
     client|pause client|unpause script|kill script|debug function|kill
     acl|setuser acl|deluser acl|save acl|load raft|trace raft|snapshot raft|backup
     raft|config raft|resetuser raft|member raft|transfer raft|top raft|on raft|gateway raft|cache
@@ -25,7 +25,7 @@ RELAYED = """
 """
 
 
-def test_only_the_known_commands_end_resumption_on_a_link_without_pushes():
+def test_only_the_known_commands_may_end_resumption():
     assert {name for name, one in HANDLINGS.items() if one is Handling.RELAYED} == {
         *RELAYED.split()
     }
@@ -49,14 +49,14 @@ def test_every_resumable_write_can_be_numbered():
 )
 def test_a_batch_ends_before_what_cannot_be_replayed_with_it(lines, taken):
     requests = [line.split() for line in lines.encode().split(b",")]
-    assert cut_batch(standard_commands(), requests, lambda _: False)[0] == taken
+    assert cut_batch(standard_commands(), requests, lambda _: False, lambda _: True)[0] == taken
 
 
 def test_every_setting_of_a_connection_is_accounted_for():
     restored = "user user_number password is_logged_in database name"
     restored += " is_subscribed is_tracking wants_notices is_redirect_target"
     derived = "_config acl_checker selected unconfirmed gateway is_standalone is_tls is_on_observer"
-    derived += " gateway_id gateway_protocol gateway_deadline_ms is_absent is_setting_up"
+    derived += " gateway_id gateway_deadline_ms is_absent is_setting_up"
     derived += " is_outside"
     never_set = "is_page is_forwarded is_remote is_pinned_target password_record"
     assert set(ConnectionSettings.__slots__) == {

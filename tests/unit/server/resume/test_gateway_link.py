@@ -594,19 +594,19 @@ def test_a_value_that_looks_like_a_batch_and_arrives_alone_is_not_executed(clien
     assert client.ask(["SET", "k", value], "GET k", "GET n") == [OK, value, None]
 
 
-@pytest.mark.parametrize("protocol", [5, 6, 7])
-def test_gateway_and_node_learn_each_others_protocol(cluster, protocol):
-    assert cluster.ask(cluster.client("leader"), "RAFT GATEWAY INFO")[0][5] == frames.PROTOCOL
-    client = ResumedClient(cluster, protocol=protocol)
-    client.ask("RESET")
-    assert client.link.connection.settings.gateway_protocol == protocol
+@pytest.mark.parametrize("announced", ["", "6 g", "7 g"], ids=["0.4.0", "0.5.0", "0.6.0"])
+def test_an_older_gateway_is_told_to_upgrade(direct, announced):
+    ((cluster_id, *_, protocol, _),) = direct("RAFT GATEWAY INFO")
+    assert protocol == frames.PROTOCOL
+    assert direct(f"RAFT GATEWAY CONNECT {cluster_id.decode()} 6379 10.0.0.9 7 0 {announced}") == [
+        "ERR the gateway is too old for this cluster: upgrade it to 0.7.0 or later"
+    ]
 
 
-def test_the_frames_keep_their_format(cluster):
-    client = ResumedClient(cluster, protocol=5)
+def test_the_frames_keep_their_format(cluster, client):
     cluster.set_user("app", "~* &* +@all")
     client.start()
-    path = GOLDEN / "gateway-frames-v5.txt"
+    path = GOLDEN / "gateway-frames-v8.txt"
     lines = [*map(ast.literal_eval, path.read_text().splitlines())]
     for sent, expected in zip(lines[::2], lines[1::2], strict=True):
         client.link.transport.written.clear()

@@ -1,7 +1,5 @@
 """What the leader does with the links of a silent gateway, on simulated nodes."""
 
-import socket
-
 import pytest
 
 from raftkv.gateway.resume.session_pool import SessionPool
@@ -114,20 +112,6 @@ def test_a_stall_of_the_node_is_no_silence(cluster):
     cluster.sim.run(1000)
     server.service._gateway_liveness.tick(server.node.clock.now_ms() + 60_000)
     assert not worker.link.transport.closed
-
-
-def test_release_0_4_0_needs_no_heartbeat_and_is_probed_while_it_can_resume(cluster):
-    idle = getattr(socket, "TCP_KEEPIDLE", None) or socket.TCP_KEEPALIVE
-    worker = ResumedClient(cluster, protocol=5)
-    worker.ask("PING")
-    with socket.socket() as opened:
-        worker.link.transport.get_extra_info = {"socket": opened}.get
-        cluster.sim.run(5000)
-        assert not worker.link.transport.closed
-        assert opened.getsockopt(socket.IPPROTO_TCP, idle) == 1
-        relay(worker)
-        cluster.sim.run(600)
-        assert opened.getsockopt(socket.IPPROTO_TCP, idle) == 300
 
 
 def test_a_long_id_is_refused(cluster):

@@ -366,14 +366,12 @@ class TestGaps:
         )
 
     @pytest.mark.parametrize(
-        ("setting", "protocol", "channel"),
-        [("no", 6, "c"), ("yes", 5, "c"), ("yes", 6, "+sdown"), ("yes", 6, "__redis__:invalidate")],
+        ("setting", "channel"),
+        [("no", "c"), ("yes", "+sdown")],
     )
-    def test_a_subscriber_that_could_miss_messages_is_relayed(
-        self, cluster, setting, protocol, channel
-    ):
+    def test_a_subscriber_that_could_miss_messages_is_relayed(self, cluster, setting, channel):
         direct(cluster, f"CONFIG SET durable-pubsub {setting}")
-        client = ResumedClient(cluster, protocol=protocol)
+        client = ResumedClient(cluster)
         client.ask("PING")
         assert b" resumable=1" in direct(cluster, "CLIENT LIST")[0]
         client.ask(f"SUBSCRIBE {channel}")
@@ -420,18 +418,17 @@ class TestEndOfTheWait:
         peers.remote_subscriptions.received(leader, COUNTS_V7["settled in term 9"])
         assert cluster.server("follower").service.push.count_delay._announced[0] == 9
 
-    def test_a_gateway_that_does_not_report_is_awaited_as_long_as_before(self, cluster):
-        new, old = subscribed(cluster), ResumedClient(cluster, protocol=6)
-        old.ask("SUBSCRIBE c")
-        fail_over(cluster, new, old)
-        new.listen()
-        report(cluster, new)
+    def test_a_gateway_that_does_not_report_is_awaited_for_the_whole_delay(self, cluster):
+        prompt, late = subscribed(cluster), subscribed(cluster)
+        fail_over(cluster, prompt, late)
+        prompt.listen()
+        report(cluster, prompt)
         # A gateway also closes sessions that it has not renewed during a long outage.
-        direct(cluster, f"RAFT GATEWAY CLOSE {old.pool.ids()[0]}")
+        direct(cluster, f"RAFT GATEWAY CLOSE {late.pool.ids()[0]}")
         asker = cluster.client("leader")
         cluster.send(asker, "PUBSUB NUMSUB c")
         assert count_within(cluster, asker, DELAY_MS_MIN - 400) == []
-        old.listen()
+        late.listen()
         assert count_within(cluster, asker, 1000) == [2]
 
     def test_pubsub_waits_for_a_silent_leader_that_had_subscribers_of_its_own(self, cluster):
@@ -592,11 +589,10 @@ def test_a_client_keeps_its_id(cluster):
     assert (direct(cluster, f"CLIENT UNBLOCK {own}"), client.replies()) == ([1], [None])
 
 
-def test_notices_need_the_request_resp3_and_a_gateway_that_sends_them(cluster):
+def test_notices_need_the_request_resp3_and_a_gateway(cluster):
     request = "CLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type none"
     client = ResumedClient(cluster)
     refusals = client.ask(request)[0], direct(cluster, "HELLO 3", request)[1]
-    refusals += (ResumedClient(cluster, protocol=5).ask("HELLO 3", request)[1],)
     assert all("unknown subcommand" in one for one in refusals)
     for end in ("CLIENT MAINT_NOTIFICATIONS OFF", "HELLO 2", "RESET"):
         assert client.ask("HELLO 3", request, "PING")[1:] == [OK, b"PONG"]
@@ -607,7 +603,7 @@ def test_notices_need_the_request_resp3_and_a_gateway_that_sends_them(cluster):
         assert client.conversation.flags == 0
 
 
-def test_the_state_of_protocol_6_keeps_its_format(cluster):
+def test_the_state_of_a_subscriber_keeps_its_format(cluster):
     state = ast.literal_eval((GOLDEN / "gateway-state-v6.txt").read_text())
     client = ResumedClient(cluster)
     for frame in [*frames.FrameReader().read(state), (14, 0, b"")]:

@@ -6,7 +6,6 @@ import random
 
 import pytest
 
-from raftkv.kv.catalog.cluster_version import RESUMED_REDIRECTS
 from raftkv.resp import gateway_frames as frames
 from raftkv.server.push import redirect_targets
 from tests.support.repo import GOLDEN
@@ -378,38 +377,6 @@ class TestEndsThatStayOnTheirNode:
         reader.ask("CLIENT REPLY ON")
         transfer(cluster)
         assert reader.link.transport.closed
-
-
-class TestOlderReleases:
-    @pytest.fixture(params=["gateway", "cluster"])
-    def old(self, cluster, request):
-        """Return the options of a client for which redirects cannot be resumed."""
-        if request.param == "gateway":
-            return {"protocol": frames.REDIRECT_PROTOCOL - 1}
-        for server in cluster.servers.values():
-            server.replica.store._keyspace.cluster_version = RESUMED_REDIRECTS - 1
-        return {}
-
-    def test_the_subscriber_and_the_reader_are_relayed(self, cluster, old):
-        subscriber, reader = Target(cluster, **old), ResumedClient(cluster, **old)
-        reader.ask(Target(cluster, 3).request)
-        assert (subscriber.ended, reader.ended) == (frames.RELAY, frames.RELAY)
-
-    def test_the_target_is_not_resumed_and_its_reader_is_relayed(self, cluster, old):
-        target, reader = Target(cluster, 3, **old), ResumedClient(cluster)
-        reader.ask(target.request)
-        assert (reader.ended, direct(cluster, target.request)) == (frames.RELAY, [OK])
-        target.listen()
-        assert target.conversation.flags == frames.NOT_RESUMABLE
-        assert target.conversation._options[frames.HEADER.size] == 0x95, "five fields"
-
-    @pytest.mark.parametrize("resp", [2, 3])
-    def test_both_ends_are_closed_if_their_gateway_was_downgraded(self, cluster, resp):
-        for client in pair(cluster, resp):
-            client.lose()
-            client._announced = f" {frames.REDIRECT_PROTOCOL - 1}"
-            client.listen()
-            assert client.ended == frames.CLOSE
 
 
 def test_the_state_of_protocol_8_keeps_its_format(cluster):

@@ -7,7 +7,6 @@ import pytest
 
 from raftkv.gateway.resume.leader_watch import Leader
 from raftkv.gateway.resume.outage_setup import pending_in, take_answer
-from raftkv.kv.catalog import cluster_version
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp.gateway_frames import BATCH_HEAD, encode_frame
 from tests.support.cluster.wire import encode, take_replies
@@ -227,12 +226,10 @@ def test_only_a_gateway_of_this_cluster_gets_a_link_and_no_more(outage):
     assert outage.cluster.ask(outage.link, "RAFT GATEWAY INFO")[0].startswith("CLUSTERDOWN no lead")
 
 
-@pytest.mark.parametrize("obstacle", ["is_witness", "is_new", "version"])
-def test_a_node_without_users_or_with_older_leaders_refuses(outage, monkeypatch, obstacle):
+@pytest.mark.parametrize("obstacle", ["is_witness", "is_new"])
+def test_a_node_without_users_refuses(outage, monkeypatch, obstacle):
     outage.begin()
-    if obstacle == "version":
-        monkeypatch.setattr(cluster_version, "PROVISIONAL_SETUP", cluster_version.NEWEST + 1)
-    elif obstacle == "is_new":
+    if obstacle == "is_new":
         monkeypatch.setattr(type(outage.server.replica), "is_new", True)
     else:
         outage.server.service.leader_tracker.is_witness = True

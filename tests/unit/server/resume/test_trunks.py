@@ -124,8 +124,8 @@ def test_a_retired_trunk_serves_its_streams_and_closes_after_the_last(cluster, l
     assert (logged_in.transport.closed, logged_in.transport.aborted) == (True, False)
 
 
-@pytest.mark.parametrize("action", ["TRUNK", "SPARE", "AWAIT"])
-def test_a_stream_cannot_become_a_trunk_a_spare_or_a_poll(trunk, action):
+@pytest.mark.parametrize("action", ["TRUNK", "AWAIT"])
+def test_a_stream_cannot_become_a_trunk_or_a_poll(trunk, action):
     replies = trunk.ask(trunk.multiplexer.open(), f"RAFT GATEWAY {action}")
     assert replies == [f"ERR RAFT GATEWAY {action} cannot be sent in a stream"]
 
