@@ -1,8 +1,4 @@
-"""The `--password-file` option of commands that log in.
-
-Version 0.2.0 treated comments, a byte order mark and extra lines as part of the password, and a
-cluster may still have such a password. That interpretation is tried second, with a warning.
-"""
+"""The `--password-file` option of commands that log in."""
 
 from __future__ import annotations
 
@@ -13,12 +9,7 @@ import click
 from raftkv.cli import terminal
 from raftkv.client.protocol import decode_text
 from raftkv.errors import CommandError, ConfigError, RaftKvError
-from raftkv.system.secret_files import (
-    older_passwords_of,
-    password_of,
-    password_warnings,
-    read_option_file,
-)
+from raftkv.system.secret_files import password_of, password_warnings, read_option_file
 
 
 def choose_password(
@@ -28,7 +19,7 @@ def choose_password(
 
     Args:
         path: Path of the file.
-        log_in: Tries a password on the cluster. Not called if the file contains only a password.
+        log_in: Tries the password of a doubtful file, whose warnings are shown only if that fails.
         option: What names the file, for messages.
 
     Raises:
@@ -41,32 +32,17 @@ def choose_password(
         password = decode_text(password_of(file))
     except ConfigError as error:
         raise click.UsageError(error.problems[0]) from None
-    older, warnings = older_passwords_of(file), password_warnings(file)
-    if not (older or warnings):
-        return password
-    try:
-        if _is_accepted(password, log_in):
-            return password
-        for candidate in map(decode_text, older):
-            if _is_accepted(candidate, log_in):
-                terminal.echo_warning(
-                    file.message(
-                        "works only as version 0.2.0 read it, with its comment, byte order mark "
-                        "or other lines. Change the password with ACL SETUSER or `raftkv acl reset`"
-                    )
-                )
-                return candidate
-    except RaftKvError:
-        # The command itself reports that the cluster cannot be reached.
-        return password
-    for warning in warnings:
-        terminal.echo_warning(warning)
+    warnings = password_warnings(file)
+    if warnings and _is_refused(password, log_in):
+        for warning in warnings:
+            terminal.echo_warning(warning)
     return password
 
 
-def _is_accepted(password: str, log_in: Callable[[str], object]) -> bool:
+def _is_refused(password: str, log_in: Callable[[str], object]) -> bool:
     try:
         log_in(password)
-    except CommandError as error:
-        return not error.message.startswith("WRONGPASS")
-    return True
+    except RaftKvError as error:
+        # The command itself reports that the cluster cannot be reached.
+        return isinstance(error, CommandError) and error.code == "WRONGPASS"
+    return False

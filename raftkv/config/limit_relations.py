@@ -11,8 +11,10 @@ from collections.abc import Callable, Container, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from raftkv.config.limits import OLD_REQUEST_ARGUMENTS_MAX, Limits
+from raftkv.config.limits import Limits
 from raftkv.config.schema import ARGUMENT_OVERHEAD_BYTES, OVERHEAD_BYTES
+
+_FITTED_ARGUMENTS_MIN = 65_536
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +112,7 @@ def fit_limits(values: Mapping[str, Any], given: Container[str]) -> dict[str, in
         if found.keys() >= {constraint.outer, *constraint.inner}
     ]
     fixed = {name for name in found if _key(name) in given}
-    _keep_old_configs(found, fixed)
+    _derive_defaults(found, fixed)
     for constraint in reversed(known):
         first, *others = constraint.inner
         if constraint.outer in fixed and first not in fixed:
@@ -134,27 +136,25 @@ def _fit_timeouts(values: Mapping[str, Any], given: Container[str]) -> dict[str,
     return {command: max(values[command], 3 * values[script] + 1000)}
 
 
-def _keep_old_configs(found: dict[str, int], fixed: Container[str]) -> None:
-    """Adjust the default limits so that configs written for earlier releases behave as before."""
+def _derive_defaults(found: dict[str, int], fixed: Container[str]) -> None:
+    """Set the defaults that depend on other limits."""
     if len(found) < len(Limits.__dataclass_fields__):
         return
     if "transaction_commands_max" not in fixed:
-        # In 0.2.0, `batch_commands_max` also limited transactions.
         found["transaction_commands_max"] = max(
             found["transaction_commands_max"], found["batch_commands_max"]
         )
     if "snapshot_log_bytes" in fixed and "snapshot_log_percent" not in fixed:
-        # In 0.2.0, `snapshot_log_bytes` alone decided when a snapshot was due.
         found["snapshot_log_percent"] = 0
     sizes = ("snapshot_log_bytes", "snapshot_log_percent")
     is_raised = any(name in fixed and found[name] > getattr(Limits(), name) for name in sizes)
     if is_raised and "snapshot_replay_percent" not in fixed:
-        # In 0.4.0, that was enough to get fewer snapshots.
         found["snapshot_replay_percent"] = 0
     frames = [
         found[name] for name in ("peer_frame_bytes_max", "peer_queue_bytes_max") if name in fixed
     ]
     if frames and "request_arguments_max" not in fixed:
+        # A small frame costs arguments before it costs the size of a request.
         request = found["request_bytes_max"]
         if "request_bytes_max" not in fixed:
             request = max(
@@ -162,7 +162,7 @@ def _keep_old_configs(found: dict[str, int], fixed: Container[str]) -> None:
             )
         fitting = (min(frames) - request - OVERHEAD_BYTES) // ARGUMENT_OVERHEAD_BYTES
         found["request_arguments_max"] = min(
-            found["request_arguments_max"], max(fitting, OLD_REQUEST_ARGUMENTS_MAX)
+            found["request_arguments_max"], max(fitting, _FITTED_ARGUMENTS_MIN)
         )
 
 

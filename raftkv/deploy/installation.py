@@ -139,7 +139,7 @@ class Planner:
             security.peer_secret_file, security.password_file, security.users_file,
             security.data_key_file, tls.ca_file, tls.cert_file, tls.key_file,
         ]  # fmt: skip
-        # Not in the config of `init`, whose older callers add users and a [backup] of their own.
+        # Not in the config of `init`, whose other callers add users and a [backup] of their own.
         if (self._directory / machines.USERS_NAME).exists():
             if security.password_file and not security.users_file:
                 paths.append(f"{names.HOST_DIRECTORY}/{machines.USERS_NAME}")

@@ -80,8 +80,7 @@ def secrets_to_be_made(directory: Path, *, tls: bool) -> list[Path]:
     if missing and (pin := first_pin(earlier)):
         raise ConfigError([
             *(f"{path}: is missing, and cluster {pin} knows no other" for path in missing),
-            "nothing was written. Copy these files back, or use another --dir for a new cluster. "
-            "If 0.4.0 or earlier wrote this directory, `raftkv init --adopt` completes it",
+            "nothing was written. Copy these files back, or use another --dir for a new cluster",
         ])  # fmt: skip
     return missing
 
@@ -103,34 +102,14 @@ def write_for_new_cluster(directory: Path, cluster: ClusterFiles, *, tls: bool) 
         if not (directory / BACKUP_KEYS_NAME).exists():
             add_data_key(str(directory / BACKUP_KEYS_NAME))
         profile = render_profile(cluster.members, user=BACKUP_USER, cacert="".join(authority))
-        write_for_clients(
-            directory,
-            _read(directory, names.GATEWAY_PROFILE_NAME, *authority),
-            _read(directory, *authority) | {BACKUP_PROFILE_NAME: profile.encode()},
+        files = _read(
+            directory, *authority, BACKUP_KEYS_NAME, password_file(directory, BACKUP_USER).name
         )
-
-
-def write_for_clients(
-    directory: Path, gateway: Mapping[str, bytes], backup: Mapping[str, bytes]
-) -> None:
-    """Write the directories of the gateways and the backup machine: these files, and the secrets.
-
-    Raises:
-        ConfigError: A file cannot be read or written.
-    """
-    with _file_errors(directory):
-        password = quote(read_password(password_file(directory, "app")), safe="")
-        files = _read(directory, password_file(directory, names.GATEWAY_USER).name)
-        files[APP_ENVIRONMENT_NAME] = (
-            f"REDIS_URL=redis://app:{password}@{GATEWAY_ADDRESS}\n".encode()
-        )
-        _write(directory / GATEWAY_DIRECTORY, {**gateway, **files})
-        # The guides edit this copy too.
-        if not (copy := directory / names.GATEWAY_PROFILE_NAME).exists():
-            replace_file(copy, gateway[copy.name], mode=0o644)
-        ignore(directory, f"/{BACKUP_KEYS_NAME}")
-        files = _read(directory, BACKUP_KEYS_NAME, password_file(directory, BACKUP_USER).name)
-        _write(directory / BACKUP_DIRECTORY, {**files, **backup})
+        _write(directory / BACKUP_DIRECTORY, files | {BACKUP_PROFILE_NAME: profile.encode()})
+        login = password_file(directory, names.GATEWAY_USER).name
+        files = _read(directory, *authority, names.GATEWAY_PROFILE_NAME, login)
+        url = f"REDIS_URL=redis://app:{quote(passwords['app'], safe='')}@{GATEWAY_ADDRESS}\n"
+        _write(directory / GATEWAY_DIRECTORY, files | {APP_ENVIRONMENT_NAME: url.encode()})
 
 
 def write_for_member(directory: Path, config: Config, *, is_joining: bool) -> Path:

@@ -11,7 +11,7 @@ import os
 
 from raftkv.errors import ConfigError
 from raftkv.gateway.server import Gateway
-from raftkv.system.secret_files import older_passwords_of, password_of, read_option_file
+from raftkv.system.secret_files import password_of, read_option_file
 
 _log = logging.getLogger("raftkv.gateway")
 
@@ -41,9 +41,8 @@ class PasswordFile:
         login = self._gateway.login
         if login is None or not self._is_regular:
             return ""
-        file = read_option_file("--password-file", self._path)
-        password = password_of(file)
-        if login.password in (password, *older_passwords_of(file)):
+        password = password_of(read_option_file("--password-file", self._path))
+        if login.password == password:
             return ""
         refusal = await self._gateway.change_login(login._replace(password=password))
         if not refusal:

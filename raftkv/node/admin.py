@@ -20,7 +20,7 @@ from raftkv.resp.busy_probe import Busy
 from raftkv.server.admin_auth import AdminLogins
 from raftkv.server.listener import ClientListener
 from raftkv.server.net.websocket_connection import WebSocketAcceptor
-from raftkv.server.statistics import CLIENT_ALIASES, CLIENT_METRICS, by_metric_name
+from raftkv.server.statistics import CLIENT_METRICS, by_metric_name
 from raftkv.supervision.accept_backlog import waiting_connections
 from raftkv.transport.credential_reload import TLS_METRICS, CredentialReloader
 from raftkv.transport.fd_limit import Port
@@ -100,7 +100,7 @@ class AdminPort:
             events=lambda: observer.counts,
             groups=(
                 MetricGroup("peer", self._mesh.counters, PEER_METRICS),
-                MetricGroup("clients", self._client_counters, CLIENT_METRICS, CLIENT_ALIASES),
+                MetricGroup("clients", self._client_counters, CLIENT_METRICS),
                 MetricGroup("memory", lambda: self._health.memory_gauges, MEMORY_METRICS),
                 MetricGroup("tls", self._tls_counters, TLS_METRICS),
             ),

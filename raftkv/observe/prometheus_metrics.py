@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import accumulate
 from typing import Final, NamedTuple
 
@@ -244,13 +244,11 @@ class MetricGroup(NamedTuple):
         read: Returns the values; called once per scrape on the event loop thread. A mapping is a
             counter with the label `reason`.
         meanings: Help text by metric name; a metric without one is not exported.
-        aliases: Counters that are also exported as gauges, under these names without `_total`.
     """
 
     name: str
     read: Callable[[], Mapping[str, float | Mapping[str, float]]]
     meanings: Mapping[str, str]
-    aliases: Collection[str] = ()
 
 
 class NodeMetrics:
@@ -438,9 +436,6 @@ def _group_families(group: MetricGroup) -> Iterator[Metric]:
                 family.add_metric([reason], count)
             yield family
         elif name.endswith("_total"):
-            bare_name = full_name.removesuffix("_total")
-            yield CounterMetricFamily(bare_name, meaning, value=value)
-            if name.removesuffix("_total") in group.aliases:
-                yield GaugeMetricFamily(bare_name, f"Deprecated: use {full_name}", value=value)
+            yield CounterMetricFamily(full_name, meaning, value=value)
         else:
             yield GaugeMetricFamily(full_name, meaning, value=value)

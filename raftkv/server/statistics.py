@@ -58,14 +58,6 @@ _GAUGES: Final = frozenset(
         "watches",
     )
 )
-# Release 0.2.0 exported these counters as gauges, without `_total`. Those names remain.
-CLIENT_ALIASES: Final = frozenset((
-    "bytes_received", "bytes_sent", "commands", "connections_accepted", "connections_closed_idle",
-    "connections_closed_slow", "connections_evicted", "connections_limited", "connections_refused",
-    "denied_channels", "denied_commands", "denied_keys", "denied_logins", "error_replies",
-    "forwards_received", "forwards_sent", "messages_dropped", "messages_published",
-    "messages_pushed", "messages_received", "protocol_errors", "reads_delayed", "requests_limited",
-))  # fmt: skip
 
 
 def by_metric_name(numbers: Mapping[str, int]) -> dict[str, int]:

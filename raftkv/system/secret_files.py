@@ -157,15 +157,6 @@ def password_of(file: SecretFile) -> bytes:
     return lines[0]
 
 
-def older_passwords_of(file: SecretFile) -> list[bytes]:
-    """Return the passwords that version 0.2.0 read from this file, if they differ.
-
-    Its nodes used the first line and its CLI the whole file, both undecoded.
-    """
-    readings = (file.raw.split(b"\n")[0].rstrip(b"\r"), file.raw.rstrip(b"\r\n"))
-    return [one for one in dict.fromkeys(readings) if one and one != password_of(file)]
-
-
 def password_warnings(file: SecretFile) -> list[str]:
     """Return warnings about likely mistakes in a password file."""
     warnings = file.lone_comment_warnings()

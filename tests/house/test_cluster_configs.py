@@ -23,7 +23,7 @@ def test_a_file_loads_without_a_warning(path: Path) -> None:
 
 def test_the_config_directory_has_no_untested_files() -> None:
     """The directories that are left out here have tests of their own."""
-    others = {"container", "helm", "kubernetes", "monitoring", "systemd"}
+    others = {"container", "helm", "kubernetes", "monitoring"}
     found = {path for path in CONFIGS.rglob("*") if path.is_file()} - set(FILES)
     assert {path.relative_to(CONFIGS).parts[0] for path in found} <= others
 

@@ -1,6 +1,5 @@
 """Every release is recorded, so that later versions are tested against it."""
 
-import json
 import re
 
 import pytest
@@ -9,7 +8,7 @@ from packaging.version import Version
 import raftkv
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.table import ROWS
-from tests.support.releases import RELEASES
+from tests.support.releases import RELEASES, commands_of
 from tests.support.repo import GOLDEN, ROOT
 
 ADVICE = 'follow "Record a release" in docs/contributing.md'
@@ -35,12 +34,13 @@ def test_every_release_in_the_changelog_is_recorded():
 @pytest.mark.parametrize("version", RELEASES)
 def test_a_release_has_its_golden_files(version):
     level = RELEASES[version].cluster_version
-    names = [
-        f"surface/{version}.json",
-        f"surface/replies-{version}.bin",
-        f"fields-{version}.json",
-        f"kv/log-{level}.bin",
-    ]
+    names = [f"kv/log-{level}.bin"]
+    if version == max(RELEASES, key=Version):
+        names += [
+            f"surface/{version}.json",
+            f"surface/replies-{version}.bin",
+            f"fields-{version}.json",
+        ]
     if level >= cluster_version.VERSION_3:
         names.append(f"kv/log-{level}-commands.bin")
     assert not [name for name in names if not (GOLDEN / name).is_file()], ADVICE
@@ -56,9 +56,8 @@ def test_released_cluster_versions_are_closed_to_new_opcodes():
 
 @pytest.mark.parametrize("version", RELEASES)
 def test_rows_name_the_cluster_version_that_introduced_their_command(version):
-    surface = json.loads((GOLDEN / "surface" / f"{version}.json").read_text("utf-8"))
     level, newest = RELEASES[version].cluster_version, cluster_version.NEWEST
     advice = f"the third line of a new row in table.py begins with v{newest}"
     claimed = {row.name.lower() for row in ROWS if row.cluster_version <= level}
-    assert claimed == set(surface["commands"]), advice
+    assert claimed == commands_of(level), advice
     assert max(row.cluster_version for row in ROWS) <= newest, advice

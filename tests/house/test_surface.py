@@ -1,23 +1,21 @@
-"""What a release offered works in every later one: names, parameters, options, settings."""
+"""What the last release offered still works: names, parameters, options, settings."""
 
 from __future__ import annotations
 
 import copy
 import json
-from pathlib import Path
 
 import pytest
 
 from tests.support.repo import GOLDEN
-from tests.tools.surface import losses, surface, written
+from tests.tools.surface import ANNOUNCED, losses, surface, written
 
-RELEASED = sorted((GOLDEN / "surface").glob("*.json"))
-THEN = json.loads(RELEASED[0].read_text(encoding="utf-8"))
+(RELEASED,) = (GOLDEN / "surface").glob("*.json")
+THEN = json.loads(RELEASED.read_text(encoding="utf-8"))
 
 
-@pytest.mark.parametrize("released", RELEASED, ids=lambda path: path.stem)
-def test_nothing_that_was_released_is_lost(released: Path) -> None:
-    assert not list(losses(json.loads(released.read_text(encoding="utf-8")), surface()))
+def test_only_the_announced_names_are_lost() -> None:
+    assert set(losses(THEN, surface())) == ANNOUNCED
 
 
 def test_the_api_surface_round_trips_through_json() -> None:
@@ -48,7 +46,7 @@ def test_the_api_surface_round_trips_through_json() -> None:
         ),
         ("command line", "raftkv get", "parameters", {}, "--json is gone"),
         ("settings", "timing.heartbeat_ms", "default", "51", "was 50, is 51"),
-        ("settings", "limits.value_bytes_max", "default", "4194303", "was 4194304, is 4194303"),
+        ("settings", "limits.value_bytes_max", "default", "7", "was 33554432, is 7"),
         ("commands", "get", "words", [3, 3], "took 2 to 2 words"),
         ("commands", "get", "keys", [2, 2, 1], "was [1, 1, 1]"),
     ],

@@ -25,9 +25,9 @@ def blocks(heading, language="", *, page=None):
     return _blocks_in(text, heading, language)
 
 
-def released_blocks(heading, page="operate.md", *, release="0.4.0", directory="howto"):
-    """Return the commands of a section of a release's guides, which must keep working."""
-    name = f"{RELEASES[release].commit}:docs/{directory}/{page}"
+def released_blocks(heading, page, *, directory="howto"):
+    """Return the commands of a section of the guides of 0.7.0, which must keep working."""
+    name = f"{RELEASES['0.7.0'].commit}:docs/{directory}/{page}"
     shown = subprocess.run(["git", "show", name], cwd=ROOT, capture_output=True, check=False)
     if shown.returncode:
         report_absence("the repository's history")

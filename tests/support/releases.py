@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.support.repo import ROOT
+from tests.support.repo import GOLDEN, ROOT
 
 
 class Release(NamedTuple):
@@ -27,6 +27,13 @@ RELEASES = {
 }
 # The last commit with cluster version 1. It has no release number, but its data must still open.
 FIRST_FORMATS = Release("18492b0", 1)
+
+
+def commands_of(cluster_version: int) -> set[str]:
+    """Return the commands of a version's release, on which a logged ACL DRYRUN depends."""
+    lines = (GOLDEN / "kv" / "command-names.txt").read_text(encoding="utf-8").splitlines()
+    added = {int(version): names for version, *names in map(str.split, lines)}
+    return {name for version in range(2, cluster_version + 1) for name in added[version]}
 
 
 def check_out(commit: str, directory: Path) -> Path:

@@ -38,7 +38,7 @@ from raftkv.observe.health_watch import MEMORY_METRICS
 from raftkv.observe.prometheus_metrics import HISTOGRAMS, LABELLED_METRICS, STATUS_METRICS
 from raftkv.replica.snapshots.corruption_check import StateReport
 from raftkv.server.commands.registry import standard_commands
-from raftkv.server.statistics import CLIENT_ALIASES, CLIENT_METRICS
+from raftkv.server.statistics import CLIENT_METRICS
 from raftkv.transport.credential_reload import TLS_METRICS
 from raftkv.transport.statistics import PEER_METRICS
 from tests.tools.absent_commands import absent_table
@@ -178,12 +178,6 @@ def gateway_metrics() -> str:
     return "\n".join(tables)
 
 
-def metric_aliases() -> str:
-    """List the counters that are also exported under their older names."""
-    names = ", ".join(f"`raftkv_clients_{name}`" for name in sorted(CLIENT_ALIASES))
-    return textwrap.fill(names + ".", 120) + "\n"
-
-
 def _operands(handler: object) -> str:
     """Return the operands that a handler's docstring lists, as `Operands: a, b.` or `(a, b)`."""
     text = inspect.getdoc(handler) or ""
@@ -288,7 +282,7 @@ TABLES: dict[str, Callable[[], str]] = {
     make.__name__: make
     for make in (
         redis_commands, own_commands, unsupported_commands,
-        shared_options, command_line, metrics, metric_aliases, gateway_metrics,
+        shared_options, command_line, metrics, gateway_metrics,
         opcodes, opcode_constants, raft_messages,
         state_report, client_arguments, client_methods, client_errors, lab_scenarios,
     )

@@ -1,6 +1,6 @@
 """Dumps a release's public interface as plain data, for compatibility checks.
 
-    python -m tests.tools.surface > tests/golden/surface/0.1.0.json
+    python -m tests.tools.surface > tests/golden/surface/VERSION.json
 
 `losses` lists what a later tree has removed or changed; additions are allowed.
 """
@@ -22,8 +22,19 @@ from raftkv.server.commands.registry import standard_commands
 
 # Group -> name -> description.
 Surface = dict[str, dict[str, Any]]
-# Settings whose released default was unsafe: that default, and the present one.
-_CHANGED_DEFAULTS = {"notifications.durable_pubsub": ("False", "None")}
+# The losses since the last release. The changelog gives the step for each.
+ANNOUNCED = {
+    "command line: raftkv init: --adopt is gone",
+    "settings: notifications.durable_pubsub: was False, is None",
+}
+# The same for metrics: gauges, whose counters of the same name plus `_total` remain.
+REMOVED_METRICS = {f"raftkv_clients_{name}" for name in (
+    "bytes_received", "bytes_sent", "commands", "connections_accepted", "connections_closed_idle",
+    "connections_closed_slow", "connections_evicted", "connections_limited", "connections_refused",
+    "denied_channels", "denied_commands", "denied_keys", "denied_logins", "error_replies",
+    "forwards_received", "forwards_sent", "messages_dropped", "messages_published",
+    "messages_pushed", "messages_received", "protocol_errors", "reads_delayed", "requests_limited",
+)}  # fmt: skip
 
 
 def surface() -> Surface:
@@ -78,9 +89,6 @@ def _parameters(value: object) -> list[list[str]] | None:
         signature = inspect.signature(value)
     except ValueError:
         return None
-    if any(str(one.annotation) == "P.args" for one in signature.parameters.values()):
-        # Methods generated from builders forwarded all arguments, so use the builder's signature.
-        signature = inspect.signature(inspect.getclosurevars(value).nonlocals["build"])  # type: ignore[arg-type]
     return [
         [one.name, one.kind.name, "" if one.default is one.empty else _text(one.default)]
         for one in signature.parameters.values()
@@ -118,18 +126,9 @@ def losses(then: Surface, now: Surface) -> Iterator[str]:
                 continue
             for key, before in facts.items():
                 after = now[group][name].get(key)
-                if _CHANGED_DEFAULTS.get(name) == (before, after):
-                    continue
-                if before != after and not _is_raised(name, before, after):
+                if before != after:
                     for problem in _CHANGES[group, key](before, after):
                         yield f"{group}: {name}: {problem}"
-
-
-def _is_raised(name: str, before: object, after: object) -> bool:
-    """Whether a limit was raised, so that it still allows everything it did before."""
-    is_limit = name.startswith("limits.") and name.endswith("_max")
-    is_limit = is_limit or name == "timing.script_timeout_ms"
-    return is_limit and str(before).isdigit() and str(after).isdigit() and int(after) > int(before)
 
 
 def _changed(before: object, after: object) -> Iterator[str]:
@@ -181,9 +180,8 @@ def _lost_options(before: dict[str, list[str]], after: dict[str, list[str]]) -> 
             yield f"{name} is gone"
             continue
         kind, type_, need = after[name]
-        # It may become optional, and may accept a directory as well as a file.
-        has_type = type_ == facts[1] or (facts[1], type_) == ("file", "path")
-        if kind != facts[0] or not has_type or need not in (facts[2], ""):
+        # It may become optional.
+        if [kind, type_] != facts[:2] or need not in (facts[2], ""):
             yield f"{name} was {' '.join(facts)}, is {' '.join(after[name])}"
     for name, facts in after.items():
         if name not in before and "required" in facts:

@@ -1,4 +1,4 @@
-"""Runbooks that need no `raftkv install`, typed as they stand: today's, and those of 0.4.0.
+"""Runbooks that need no `raftkv install`, typed as they stand.
 
 Each test unpacks all code blocks of its section, so a new block cannot go untested.
 """
@@ -10,33 +10,52 @@ import pytest
 
 from raftkv import Client
 from raftkv.config.pins import write_pin
+from raftkv.deploy.machine_directories import USER_RULES
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.identity import read_identity
 from tests.support.cli.runner import run_command
 from tests.support.cluster.machines import Machines
 from tests.support.cluster.processes import WAIT_S
-from tests.support.guides import blocks, printed, released_blocks
+from tests.support.guides import blocks, printed
 
 # In CI, tests/integration/deploy and tests/integration/faults perform these procedures.
 pytestmark = pytest.mark.long
 
 FOUNDERS = ("r1", "r2", "r3")
 DATA = {f"user:{number}": f"name {number}" for number in range(20)}
+# What `raftkv install` would do, which needs root.
+BACK_UP = """
+scp r1.example.net:/etc/raftkv/{profile.toml,ca.pem} /etc/raftkv/
+echo secret > /etc/raftkv/password
+echo 'user = "backup"' >> /etc/raftkv/profile.toml
+raftkv data-key add /etc/raftkv/backup.keys
+mkdir -p /var/backups/raftkv
+systemctl start raftkv-archive
+"""
+JOIN = """
+scp r3.example.net:/etc/raftkv/{peer.secret,password,profile.toml} /etc/raftkv/
+raftkv member add n4 r4.example.net:7001 r4.example.net:7101 --write-config /etc/raftkv/node.toml
+systemctl start raftkv
+raftkv member promote n4 --deadline 600
+"""
+CERTIFY = """
+raftkv certs --dir new-cluster --member n4=r4.example.net
+scp new-cluster/n4/*.pem r4.example.net:/etc/raftkv/
+"""
 
 
 @pytest.fixture
 def machines(tmp_path):
     """A deployed and pinned cluster with TLS that holds `DATA`, and spare machines."""
-    (init_and_copy,) = released_blocks("2. Write the files", page="deploy.md")
-    (start,) = released_blocks("3. Start", page="deploy.md")
+    hosts = ",".join(f"{name}.example.net" for name in FOUNDERS)
     with contextlib.closing(Machines(tmp_path)) as machines:
         machines["r1"].type(
-            init_and_copy.splitlines()[0], {"init": f"init --base-port {machines.port}"}
+            f"raftkv init --hosts {hosts} --base-port {machines.port} --dir new-cluster"
         )
         for name in FOUNDERS:
             written = machines["r1"].root / "new-cluster" / f"n{name[1]}"
             shutil.copytree(written, machines[name].etc, dirs_exist_ok=True)
-            machines[name].type(start)
+            machines[name].type("systemctl start raftkv\n")
         wait_until_ready(machines, *FOUNDERS)
         with connect(machines, *FOUNDERS) as client:
             client.mset(DATA)
@@ -77,14 +96,9 @@ def voters(machines, *names):
 
 
 def back_up(machines):
-    # Installing the services needs root; tests/integration/deploy/test_systemd_units.py types that.
-    make_user, prepare, _install = released_blocks("Back up")
-    machines["r1"].type(make_user)
-    machines["vault"].type(prepare + "systemctl enable --now raftkv-archive\n")
-    wait_for_archive(machines)
-
-
-def wait_for_archive(machines):
+    with connect(machines, *FOUNDERS) as client:
+        client.execute("ACL", "SETUSER", "backup", "on", ">secret", *USER_RULES["backup"].split())
+    machines["vault"].type(BACK_UP)
     etc = machines["vault"].etc
     archive = machines["vault"].root / "var/backups/raftkv/archive"
     verify = ["backup", "verify", str(archive), "--key-file", str(etc / "backup.keys")]
@@ -92,89 +106,10 @@ def wait_for_archive(machines):
 
 
 def add_node(machines, name):
-    secrets, join = released_blocks("Add a node")
     names = {"n4": f"n{name[1]}", "r4.": f"{name}."}
-    if name not in FOUNDERS:
-        machines["r1"].type(released_blocks("Make certificates", page="tls.md")[0], names)
-    machines[name].type(secrets + join, names)
+    machines["r1"].type(CERTIFY, names)
+    machines[name].type(JOIN, names)
     wait_until_ready(machines, name)
-
-
-def test_back_up_and_restore_to_the_moment_before_a_flush(machines):
-    find, fetch, keys, first, others, stop, restore, new_archive = released_blocks(
-        "Restore to a moment"
-    )
-    vault = machines["vault"]
-    back_up(machines)
-    with connect(machines, *FOUNDERS) as client, connect(machines, *FOUNDERS, database=3) as third:
-        client.set("job", "waiting")
-        third.mset({"lost": "old", "rewritten": "old"})
-        third.execute("FLUSHDB")
-        third.set("rewritten", "new")
-        client.delete("job")
-
-        found = vault.type(find)
-        assert printed("--db", found) == "3"
-        # The step that the changelog asks for, because these nodes do not encrypt their data.
-        waiver = {"raftkv restore": "raftkv restore --allow-unencrypted"}
-        moment = {"48211": printed("--at", found)} | waiver
-        for name in FOUNDERS:
-            machines[name].type(fetch)
-        assert "Would copy 1 key" in machines["r2"].type(keys, moment)
-        machines["r2"].type(keys, moment | {" --dry-run": ""})
-
-        for name in FOUNDERS:
-            machines[name].type(
-                f"raftkv member config n{name[1]} --write-config /etc/raftkv/node.toml --force"
-            )
-        tried = machines["r1"].type(first, moment)
-        moment["TOKEN"] = printed("--token", tried)
-        pin = {"CLUSTER_ID": printed("new cluster", tried)}
-        for name in FOUNDERS[1:]:
-            machines[name].type(others, moment)
-        assert (client.get("job"), third.mget("lost", "rewritten")) == (None, ["old", "new"])
-
-    for name in FOUNDERS:
-        machines[name].type(stop)
-    for name in FOUNDERS:
-        machines[name].type(restore, moment | pin)
-    wait_until_held(machines, DATA | {"job": "waiting"}, *FOUNDERS)
-    with connect(machines, *FOUNDERS, database=3) as third:
-        assert third.mget("lost", "rewritten") == ["old", "old"]
-    vault.type(new_archive, pin)
-    wait_for_archive(machines)
-
-
-def test_recover_from_a_lost_majority(machines):
-    look, recover, start = released_blocks("Recover from a lost majority")
-    wait_until_held(machines, DATA, "r3")
-    for name in ("r1", "r2"):
-        machines[name].power_off()
-        shutil.rmtree(machines[name].data)
-        (machines[name].etc / "node.toml").unlink()
-
-    token = printed("--token", machines["r3"].type(look))
-    cluster_id = printed("--cluster-id", machines["r3"].type(recover, {"TOKEN": token}))
-    machines["r3"].type(start, {"CLUSTER_ID": cluster_id})
-    wait_until_held(machines, DATA, "r3")
-    for name in ("r1", "r2"):
-        add_node(machines, name)
-    assert voters(machines, *FOUNDERS) == ["n1", "n2", "n3"]
-    wait_until_held(machines, DATA, *FOUNDERS)
-
-
-def test_replace_a_node(machines):
-    clear, rejoin = released_blocks("Replace a node")
-    machines["r2"].type(clear)
-    with connect(machines, "r1", "r3") as client:
-        client.set("meanwhile", "1")
-    machines["r2"].type(rejoin)
-    wait_until_held(machines, DATA | {"meanwhile": "1"}, "r2")
-
-    # A write now needs the new disk.
-    machines["r1"].power_off()
-    with connect(machines, "r2", "r3") as client:
-        assert client.incr("meanwhile") == 2
 
 
 def test_move_to_other_machines(machines):

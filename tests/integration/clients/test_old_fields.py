@@ -1,4 +1,4 @@
-"""Every field and metric of an earlier release still exists, so its dashboards keep working.
+"""Every field and metric of the last release still exists, so its dashboards keep working.
 
 `tests.tools.golden.write_fields` wrote the lists.
 """
@@ -12,16 +12,13 @@ import pytest
 
 from tests.support.repo import GOLDEN
 from tests.tools.golden.write_fields import fields
+from tests.tools.surface import REMOVED_METRICS
 
-RELEASED = sorted((GOLDEN).glob("fields-*.json"))
+(RELEASED,) = GOLDEN.glob("fields-*.json")
 
 
 @pytest.mark.slow
-def test_no_field_of_a_release_is_missing(tmp_path: Path) -> None:
-    found = fields(tmp_path, {})
-    missing = {
-        (released.stem, where): sorted(set(names) - set(found[where]))
-        for released in RELEASED
-        for where, names in json.loads(released.read_text()).items()
-    }
-    assert missing == {where: [] for where in missing}
+def test_only_the_announced_fields_are_missing(tmp_path: Path) -> None:
+    found, released = fields(tmp_path, {}), json.loads(RELEASED.read_text())
+    missing = {(where, name) for where in released for name in {*released[where]} - {*found[where]}}
+    assert missing == {("metrics", name) for name in REMOVED_METRICS}

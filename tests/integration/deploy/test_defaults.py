@@ -101,8 +101,8 @@ def test_a_deployment_of_0_7_0_is_upgraded_under_load_with_no_further_step(tmp_p
         build_wheel(RELEASES["0.7.0"].commit, tmp_path),
         shared_files(is_compiled=False).glob("*.whl"),
     )
-    _, _, init, start, pin, *_ = released_blocks("", "deploy.md", release="0.7.0")
-    send_backup, _ = released_blocks("Back up", "back-up.md", release="0.7.0", directory="runbooks")
+    _, _, init, start, pin, *_ = released_blocks("", "deploy.md")
+    send_backup, _ = released_blocks("Back up", "back-up.md", directory="runbooks")
     (units,) = blocks("The units", page="upgrade.md")
     with Hosts(nodes=3, others=("web", "vault")) as hosts:
         admin, (web, vault) = hosts.admin, hosts.others

@@ -12,9 +12,9 @@ import shlex
 import pytest
 
 from tests.support.cases import rest_long
-from tests.support.deploy.deployment import Operator, prepare_by_hand, voters
+from tests.support.deploy.deployment import Operator, voters
 from tests.support.deploy.hosts import Hosts
-from tests.support.guides import blocks, released_blocks
+from tests.support.guides import blocks
 from tests.support.programs import require_tool
 
 pytestmark = pytest.mark.slow
@@ -44,24 +44,9 @@ def hosts():
     assert pwd.getpwall() == users
 
 
-def deploy_by_hand(hosts):
-    """Follow the guide of 0.4.0, without TLS."""
-    _, _, start, check, pin_node, pin_copies, *_, init = released_blocks("", "deploy.md")
-    for node in hosts.nodes[:3]:
-        prepare_by_hand(node)
-    hosts.admin.type(init, {"--dir": "--no-tls --dir"})
-    for node in hosts.nodes[:3]:
-        node.type(start)
+def deploy_without_tls(hosts):
+    Operator(hosts).deploy({"--dir": "--no-tls --dir"})
     wait_until_healthy(hosts, hosts.nodes[0])
-    assert "n3" in hosts.admin.type(check)
-    for node in hosts.nodes[:3]:
-        node.type(pin_node)
-    assert "gateway.toml is now pinned" in hosts.admin.type(pin_copies)
-    # A script that adds its own `app` must not find one with wider permissions.
-    assert hosts.admin.type("raftkv exec ACL USERS") == "default\n"
-    hosts.admin.type(
-        "sed -n 's/^user gateway/ACL SETUSER gateway/p' new-cluster/n1/users.acl | raftkv cli"
-    )
 
 
 def assert_that_a_gateway_serves(hosts):
@@ -128,7 +113,7 @@ def assert_only_tls(hosts):
 
 def enable_tls_later(hosts):
     admin = hosts.admin
-    deploy_by_hand(hosts)
+    deploy_without_tls(hosts)
     admin.type("raftkv set greeting hello")
     admin.type(CERTIFY)
     in_turn(hosts, OFFER)

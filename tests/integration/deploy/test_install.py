@@ -2,17 +2,14 @@
 
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-from tests.support.deploy.deployment import Operator, prepare_by_hand, voters
+from tests.support.deploy.deployment import Operator, voters
 from tests.support.deploy.hosts import Hosts
-from tests.support.deploy.systemd import UNITS
-from tests.support.guides import blocks, printed, released_blocks
+from tests.support.guides import blocks, printed
 from tests.support.object_store import object_store
-from tests.support.programs import require_release, require_tool
-from tests.support.releases import RELEASES, check_out
+from tests.support.programs import require_tool
 from tests.support.repo import ROOT
 
 pytestmark = pytest.mark.slow
@@ -123,9 +120,8 @@ def test_one_machine_runs_all_services_and_a_second_run_changes_nothing():
 
 
 @pytest.mark.long
-def test_clients_of_the_gateway_close_unless_its_next_process_starts(tmp_path):
-    unit, restart = "/etc/systemd/system/raftkv-gateway.service", "systemctl restart raftkv-gateway"
-    old_units = require_release("0.5.0", tmp_path / "old") / UNITS.relative_to(ROOT)
+def test_clients_of_the_gateway_close_unless_its_next_process_starts():
+    restart = "systemctl restart raftkv-gateway"
     with Hosts(nodes=1) as hosts:
         (host,) = hosts.nodes
         host.type("raftkv init --hosts r1.example.net --no-tls --dir new")
@@ -146,10 +142,6 @@ def test_clients_of_the_gateway_close_unless_its_next_process_starts(tmp_path):
         assert outcome(f"mv {package}/gateway/relay.py .; ! {restart}") == "closed"
         host.type(f"mv relay.py {package}/gateway/; {restart}")
 
-        host.file(unit).write_text((old_units / Path(unit).name).read_text())
-        host.type(f"systemctl daemon-reload; {restart}")
-        assert outcome(restart) == "closed"
-        host.type("raftkv install new/gateway --force")
         assert outcome(restart) == "kept"
         assert "Traceback" not in host.log("raftkv-gateway").rpartition("ModuleNotFound")[2]
 
@@ -242,47 +234,6 @@ def test_mistakes_are_named_and_enable_nothing_and_a_late_mount_is_awaited():
         host.type(uninstall)
         assert host.type(f"{ENABLED}; systemctl list-units --state=active -q 'raftkv*'") == ""
         host.type(f"{delete}test -e /var/disks/kv/identity")
-
-
-@pytest.mark.long
-def test_a_cluster_that_0_4_0_deployed_is_adopted():
-    require_tool("redis-cli")
-    (start,) = released_blocks("3. Start", "deploy.md")
-    make_user, prepare, services = released_blocks("Back up")
-    (units,), (adopt,) = (
-        blocks(heading, page="upgrade.md")
-        for heading in ("The units", "Adopt a cluster from 0.4.0")
-    )
-    with Hosts(nodes=1) as hosts:
-        admin, (node,) = hosts.admin, hosts.nodes
-        for host in (admin, node):
-            prepare_by_hand(host)
-        check_out(RELEASES["0.4.0"].commit, admin.file("/usr/local/src/old"))
-        init = f"init --hosts {node.name} --tls --dir ~/new-cluster"
-        admin.type(f"cd /usr/local/src/old; /opt/raftkv/bin/python -m raftkv {init}")
-        admin.type(f"scp new-cluster/n1/* {node.name}:/etc/raftkv/")
-        node.type(f"{start}{make_user}raftkv exec ACL SETUSER app on '>pw' '~shop:*' +get")
-        # It is also the backup machine, and has a gateway without a socket unit.
-        admin.type(prepare + services)
-        admin.type("cp -p /etc/raftkv/{profile,gateway}.toml; systemctl start raftkv-gateway")
-        admin.type("sed -i s/KEEP=14/KEEP=60/ /etc/systemd/system/raftkv-backup.service")
-        admin.type("sed -i s/14d/90d/ /etc/systemd/system/raftkv-archive.service")
-        key, users = admin.type("cat /etc/raftkv/backup.keys"), node.type("raftkv exec ACL LIST")
-
-        admin.type("raftkv pin new-cluster")
-        assert "--adopt" in refused(admin, f"raftkv {init} --force")
-        adopt = adopt.replace("vault.", "admin.")
-        admin.type("echo pw > new-cluster/app-password")
-        assert "created the user gateway" in admin.type(adopt)
-        assert set(users.splitlines()) < set(node.type("raftkv exec ACL LIST").splitlines())
-
-        assert "n1 is ready" in node.type(f"systemctl stop raftkv\n{units}")
-        admin.type("for d in gateway backup; do raftkv install new-cluster/$d --force; done")
-        assert admin.type("cat /etc/raftkv/backup.keys") == key
-        assert "KEEP=60" in admin.type("systemctl show -p Environment raftkv-backup")
-        command = "cat /proc/$(systemctl show --value -p MainPID raftkv-archive)/cmdline"
-        assert "--keep\x0090d" in admin.type(command)
-        assert "NOPERM" in admin.type('. /etc/raftkv/app.env; redis-cli -u "$REDIS_URL" GET other')
 
 
 @pytest.mark.long

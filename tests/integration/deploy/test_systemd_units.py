@@ -14,10 +14,9 @@ from raftkv.config.loader import SETTINGS
 from raftkv.replica.runtime.stalls import APPLY_MS_MAX
 from tests.support.cluster.processes import WAIT_S, RealCluster, node_environment, run_raftkv
 from tests.support.cluster.wire import Wire
-from tests.support.deploy.deployment import prepare_by_hand
 from tests.support.deploy.hosts import Hosts
 from tests.support.deploy.systemd import UNITS, NotifySocket, commands, values
-from tests.support.guides import blocks, printed, released_blocks
+from tests.support.guides import blocks
 from tests.support.programs import require_tool
 
 pytestmark = [
@@ -189,42 +188,16 @@ def test_the_backup_service_keeps_the_newest_good_backups_of_each_cluster(tmp_pa
 
 
 @pytest.mark.long
-def test_the_runbooks_of_0_4_0_work_with_unprivileged_services_and_a_mount_point():
-    (start,) = released_blocks("3. Start", "deploy.md")
-    make_user, prepare, services = released_blocks("Back up")
-    find, fetch, _, first, *_, stop, restore, new_archive = released_blocks("Restore to a moment")
-    # The step that the changelog asks for, because this node does not encrypt its data.
-    first, restore = (
-        one.replace("raftkv restore", "raftkv restore --allow-unencrypted")
-        for one in (first, restore)
-    )
+def test_backups_are_private_and_an_entry_is_skipped_on_a_mount_point():
     (skip,) = blocks("Skip an entry that stops every node")
     with Hosts(nodes=1) as hosts:
-        vault, (node,) = hosts.admin, hosts.nodes
-
-        def wait_for_archive():
-            check = "systemctl start raftkv-verify"
-            hosts.wait_until(lambda: not vault.run(check).returncode, "an archive without gaps")
-
-        for host in (vault, node):
-            prepare_by_hand(host)
-        vault.type(f"raftkv init --hosts {node.name} --dir new")
-        vault.type(f"scp new/n1/* {node.name}:/etc/raftkv/")
-        node.type(f"mkdir /var/lib/raftkv; mount -t tmpfs none /var/lib/raftkv\n{start}{make_user}")
-        vault.type(prepare + services)
-        (backup,) = vault.file("/var/backups/raftkv").glob("raftkv-*Z.backup")
-        assert backup.stat().st_uid == int(vault.type("id -u raftkv"))
+        (node,) = hosts.nodes
+        node.type("mkdir /var/lib/raftkv; mount -t tmpfs none /var/lib/raftkv")
+        node.type(f"raftkv init --hosts {node.name} --dir new; raftkv install new/n1")
+        node.type("raftkv set greeting hello; raftkv install new/backup")
+        (backup,) = node.file("/var/backups/raftkv").glob("raftkv-*Z.backup")
+        assert backup.stat().st_uid == int(node.type("id -u raftkv"))
         assert backup.stat().st_mode & 0o777 == 0o600
-        wait_for_archive()
-
-        node.type("raftkv set greeting hello; raftkv exec FLUSHALL")
-        at = printed("--at", vault.type(find))
-        tried = node.type(fetch.replace("vault.", "admin.") + first.replace("48211", at))
-        token, cluster_id = printed("--token", tried), printed("new cluster", tried)
-        restore = restore.replace("48211", at).replace("TOKEN", token)
-        node.type(stop + restore.replace("CLUSTER_ID", cluster_id))
-        vault.type(new_archive.replace("CLUSTER_ID", cluster_id))
-        wait_for_archive()
 
         node.type(f"systemctl stop raftkv; echo y | {skip}systemctl start raftkv")
         assert node.type("raftkv get greeting") == "hello\n"

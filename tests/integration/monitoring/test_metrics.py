@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import subprocess
 
@@ -12,7 +11,7 @@ from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.tls import encrypt, make_certificates
 from tests.support.observe.prometheus import MONITORING
 from tests.support.programs import require_tool
-from tests.support.repo import GOLDEN, ROOT
+from tests.support.repo import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -41,18 +40,11 @@ def promtool(*arguments, given=""):
 def test_the_reference_lists_exactly_what_a_node_exports(scraped) -> None:
     page = (ROOT / "docs" / "reference" / "metrics.md").read_text().partition("## The gateway")[0]
     rows = dict(re.findall(r"^\| `(raftkv_\w+)` \|.*?\| (.*) \|$", page, re.MULTILINE))
-    aliases = re.findall(r"`(raftkv_\w+)`", page.partition("generated: metric_aliases")[2])
-    rows |= {name: f"Deprecated: use {name}_total" for name in aliases}
     assert dict(re.findall(r"^# HELP (raftkv_\w+) (.*)$", scraped, re.MULTILINE)) == rows
 
 
-def test_counters_are_typed_and_the_released_names_remain(scraped) -> None:
+def test_exactly_the_counters_end_in_total(scraped) -> None:
     types = types_of(scraped)
-    released = json.loads((GOLDEN / "fields-0.2.0.json").read_text())["metrics"]
-    assert {name for name in released if name.startswith("raftkv_")} <= types.keys()
-    old_clients = [name for name in released if name.startswith("raftkv_clients_")]
-    assert {types[name] for name in old_clients} == {"gauge"}
-    assert [types.get(f"{name}_total") for name in old_clients].count("counter") == 23
     assert all(name.endswith("_total") is (kind == "counter") for name, kind in types.items())
 
 

@@ -24,7 +24,7 @@ def start(cluster, password_file):
     return node
 
 
-def test_a_comment_is_not_the_password_unless_an_older_version_made_it_so(tmp_path):
+def test_a_comment_is_not_the_password_and_a_reset_replaces_a_stored_one(tmp_path):
     path = write(tmp_path / "password", COMMENT + b"\nreal\n", 0o440)
     with RealCluster(tmp_path, size=1) as cluster:
         cluster.peer_secret.chmod(0o440)
@@ -35,22 +35,25 @@ def test_a_comment_is_not_the_password_unless_an_older_version_made_it_so(tmp_pa
             ping(node, COMMENT)
         result = run_command(["set", "k", "v", *login])
         assert (result.exit_code, result.stderr) == (0, "")
-        # What a node of 0.2.0, and its `acl reset`, made of this file.
-        for old in (COMMENT, COMMENT + b"\nreal"):
-            change = ("exec", "ACL", "SETUSER", "default", "resetpass", f">{old.decode()}")
-            assert run_command([*change, *login]).exit_code == 0
-            result = run_command(["get", "k", *login])
-            assert result.stdout == "v\n"
-            assert "Change the password" in result.stderr
+        # Release 0.2.0 stored this password for such a file.
+        change = ("exec", "ACL", "SETUSER", "default", "resetpass", f">{COMMENT.decode()}")
+        assert run_command([*change, *login]).exit_code == 0
+        assert "WRONGPASS" in run_command(["get", "k", *login]).stderr
         reset = ("acl", "reset", "--config", str(node.config), "--password-file", path)
         secret = f"--set=security.peer_secret_file={cluster.peer_secret}"
         assert run_command([*reset, secret]).exit_code == 0
         assert ping(node, b"real")
 
 
-def test_a_byte_order_mark_locks_out_neither_people_nor_older_clients(tmp_path):
+def test_a_doubtful_file_gets_its_warning_only_if_the_login_fails(tmp_path):
     path = write(tmp_path / "password", codecs.BOM_UTF8 + b"real\r\n")
     with RealCluster(tmp_path, size=1) as cluster:
         node = start(cluster, path)
         assert ping(node, b"real")
-        assert ping(node, codecs.BOM_UTF8 + b"real")
+        for text, warns in ((b"real\nmore\n", False), (b"more\nreal\n", True)):
+            given = write(tmp_path / "given", text)
+            result = run_command(["get", "k", "--nodes", node.client, "--password-file", given])
+            assert ("several lines" in result.stderr, "WRONGPASS" in result.stderr) == (
+                warns,
+                warns,
+            )

@@ -1,10 +1,8 @@
-"""The steps of docs/howto/deploy.md on `Hosts`, as today's page and as that of 0.4.0 has them."""
+"""The steps of docs/howto/deploy.md on `Hosts`."""
 
 import json
-import shutil
 
-from tests.support.guides import blocks, command_count, released_blocks
-from tests.support.repo import ROOT
+from tests.support.guides import blocks, command_count
 
 _, _, INIT, START, PIN, SEND_GATEWAY, INSTALL_GATEWAY, CHANGE_BUILD = blocks("", page="deploy.md")
 
@@ -31,8 +29,8 @@ class Operator:
             for number, node in enumerate(self.hosts.nodes[:3], start=1)
         ]
 
-    def deploy(self):
-        self.type(self.hosts.admin, INIT)
+    def deploy(self, replacing=None):
+        self.type(self.hosts.admin, INIT, replacing)
         first, second, third = self.on_founders(START)
         assert "cannot reach n2, n3." in first
         assert "cannot reach n3." in second
@@ -54,11 +52,3 @@ def voters(host):
     return sorted(
         one["id"] for one in json.loads(host.type("raftkv member list --json")) if one["voter"]
     )
-
-
-def prepare_by_hand(host):
-    """Do the first step of 0.4.0, with a copy of the repository, on a machine with the package."""
-    for part in ("cluster-configs/systemd", "raftkv/deploy/units"):
-        shutil.copytree(ROOT / part, host.file(f"/usr/local/src/raftkv/{part}"), symlinks=True)
-    (step,) = released_blocks("1. Install", "deploy.md")
-    host.type("\n".join(line for line in step.splitlines() if "/opt/raftkv" not in line))

@@ -2,7 +2,7 @@
 
     python -m tests.tools.golden.write_fields CHECKOUT > tests/golden/fields-VERSION.json
 
-Run it at each release; later versions must keep all of these names.
+Run it at each release; the next one must keep these names, or announce their removal.
 """
 
 from __future__ import annotations

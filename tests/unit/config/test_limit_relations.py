@@ -47,7 +47,7 @@ def test_dependent_limits_grow_with_the_value_size_limit() -> None:
         {"uncommitted_bytes_max": 16 * MIB},
     ],
 )
-def test_files_of_earlier_versions_mean_a_smaller_value(given: dict[str, int]) -> None:
+def test_a_lower_outer_limit_means_a_smaller_value(given: dict[str, int]) -> None:
     found = fitted(**given)
     assert 4 * MIB <= found["value_bytes_max"] < 32 * MIB
     assert found.items() >= given.items()
@@ -114,14 +114,14 @@ def test_an_adjusted_default_shows_its_origin() -> None:
 
 
 @pytest.mark.parametrize("whole", ["peer_frame_bytes_max", "peer_queue_bytes_max"])
-def test_a_config_of_0_2_0_keeps_its_request_size_and_gets_the_arguments_that_fit(whole) -> None:
+def test_a_small_frame_keeps_the_request_size_and_gets_the_arguments_that_fit(whole) -> None:
     for given in ({}, {"request_bytes_max": 40 * MIB}):
         found = fitted(**{whole: 48 * MIB}, **given)
         assert found["request_bytes_max"] == 40 * MIB
         assert 500_000 < found["request_arguments_max"] < Limits().request_arguments_max
 
 
-def test_a_config_that_allowed_long_transactions_still_does() -> None:
+def test_a_transaction_may_be_as_long_as_a_batch() -> None:
     assert fitted(batch_commands_max=500_000)["transaction_commands_max"] == 500_000
     assert fitted(batch_commands_max=10)["transaction_commands_max"] >= 100_000
     found = fitted(batch_commands_max=500_000, transaction_commands_max=7)

@@ -116,12 +116,6 @@ def test_certs_says_that_a_ca_is_new():
     assert "is a new CA" in run_command(["certs", "--dir", "new"]).stderr
 
 
-def test_adopting_takes_no_option_of_a_new_cluster_and_needs_a_pin():
-    init(*HOSTS)
-    assert "--adopt takes only --dir" in init("--adopt", *HOSTS).stderr
-    assert "`raftkv pin new`" in init("--adopt").stderr
-
-
 def test_the_pin_of_a_file_that_is_not_valid_any_more_stays():
     init("--nodes", "1")
     Path("new/node1.toml").write_text(f'[node\ncluster_id\u00a0= "{ID}"\n', "utf-16")

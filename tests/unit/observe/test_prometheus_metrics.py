@@ -187,20 +187,6 @@ def test_two_nodes_in_one_process_do_not_share_numbers() -> None:
     assert scrape(second)["raftkv_keys", ()] == 2
 
 
-def test_an_alias_is_a_gauge_beside_its_counter() -> None:
-    meanings = {"old_total": "Old", "new_total": "New"}
-    group = MetricGroup("clients", lambda: {"old_total": 3, "new_total": 4}, meanings, {"old"})
-    lines = node_metrics(groups=(group,)).text().decode().splitlines()
-    assert [line for line in lines if "raftkv_clients_" in line and "HELP" not in line] == [
-        "# TYPE raftkv_clients_old_total counter",
-        "raftkv_clients_old_total 3.0",
-        "# TYPE raftkv_clients_old gauge",
-        "raftkv_clients_old 3.0",
-        "# TYPE raftkv_clients_new_total counter",
-        "raftkv_clients_new_total 4.0",
-    ]
-
-
 def test_errors_are_counted_from_zero() -> None:
     assert scrape(node_metrics())["raftkv_events_total", (("event", "state_differs"),)] == 0
 

@@ -10,12 +10,7 @@ from raftkv.errors import ConfigError
 from raftkv.kv.catalog import cluster_version
 from raftkv.server.auth.initial_password import read_password_file
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
-from raftkv.system.secret_files import (
-    SecretFile,
-    older_passwords_of,
-    password_of,
-    password_warnings,
-)
+from raftkv.system.secret_files import SecretFile, password_of, password_warnings
 from raftkv.transport.peer_secret import load_secrets, sign
 from tests.support.cases import first_short
 from tests.support.cli.runner import run_command
@@ -57,8 +52,7 @@ def test_every_kind_of_secret_is_found_in_every_form(tmp_path, form):
 
 @pytest.mark.parametrize("line", [b"#hash", b" padded ", b"\xff\xfe\x00", b"a\rb", b"  "])
 def test_one_line_is_the_password_as_it_is(line):
-    file = in_memory(line + b"\r\n")
-    assert (password_of(file), older_passwords_of(file)) == (line, [])
+    assert password_of(in_memory(line + b"\r\n")) == line
 
 
 @pytest.mark.parametrize(
@@ -132,10 +126,8 @@ def test_the_group_may_read_a_secret_and_others_may_not(check, tmp_path, name):
         assert f"{name} has mode {mode:04o}" in result.stderr
 
 
-def test_config_check_warns_of_comments_that_were_credentials(check, tmp_path):
-    write(tmp_path / "password", COMMENT + b"\npw\n")
-    write(tmp_path / "data/peer.secret", COMMENT + b"\n" + SECRET)
+def test_config_check_warns_of_a_doubtful_password(check, tmp_path):
+    write(tmp_path / "password", COMMENT + b"\npw \n")
     result = check()
     assert result.exit_code == 0
-    assert "password begins with a comment" in result.stderr
-    assert "peer.secret has a comment" in result.stderr
+    assert "password has spaces around the password" in result.stderr

@@ -14,7 +14,7 @@ import click
 
 from raftkv.cli import terminal
 from raftkv.deploy import CERTIFICATE_DAYS
-from raftkv.errors import ConfigError, RaftKvError, StorageError
+from raftkv.errors import ConfigError, StorageError
 
 if TYPE_CHECKING:
     from raftkv.config.loader import LoadedConfig
@@ -211,13 +211,10 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
 @click.option("--durable-pubsub/--no-durable-pubsub", default=None,
               help=f"{DURABLE_PUBSUB_HELP} [default: on]")  # fmt: skip
 @click.option("--force", is_flag=True, help="Replace existing config files; keep secrets and pins.")
-@click.option("--adopt", "adopts", is_flag=True,
-              help="Complete the DIR of a cluster that 0.4.0 or earlier deployed.")  # fmt: skip
 def init(
     nodes: int, observers: int | None, witnesses: int | None, hosts: str | None, directory: Path,
     base_port: int, routing: str, standalone: bool, force: bool, tls: bool | None,
     cluster: str | None, extra_hosts: tuple[str, ...], days: int, durable_pubsub: bool | None,
-    adopts: bool,
 ) -> None:  # fmt: skip
     """Write a config file for each node, and the secret that the nodes share.
 
@@ -233,9 +230,6 @@ def init(
         write_for_new_cluster,
     )
 
-    if adopts:
-        _adopt(directory)
-        return
     check_routing(routing, standalone=standalone)
     if tls and hosts is None:
         raise click.UsageError("--tls needs --hosts; for a local cluster, see `raftkv certs`.")
@@ -310,26 +304,6 @@ def init(
         "\nStart each node from this directory, because the data and secret paths are relative:"
     )
     click.echo(f"  raftkv start --config {files.configs[0]}")
-
-
-def _adopt(directory: Path) -> None:
-    from raftkv.cli.commands.nodes.init_adopt import adopt
-    from raftkv.deploy import machine_directories as names
-
-    context = click.get_current_context()
-    sources = map(context.get_parameter_source, context.params.keys() - {"adopts", "directory"})
-    if any(source is not click.core.ParameterSource.DEFAULT for source in sources):
-        raise click.UsageError("--adopt takes only --dir; the profile there describes the cluster.")
-    try:
-        adopt(directory)
-    except ConfigError as error:
-        refuse(error)
-    except (OSError, RaftKvError) as error:
-        terminal.echo_error(error)
-        raise SystemExit(terminal.exit_code_of(error)) from None
-    click.echo("Copy each directory to its machine, and run `raftkv install DIR --force` as root:")
-    click.echo(f"  {directory / names.GATEWAY_DIRECTORY} on each application machine")
-    click.echo(f"  {directory / names.BACKUP_DIRECTORY} on the backup machine")
 
 
 def _say_where_files_belong(

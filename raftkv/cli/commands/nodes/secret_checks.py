@@ -15,13 +15,10 @@ from typing import NamedTuple
 from raftkv.config.peer_secret_file import is_local_cluster
 from raftkv.config.schema import Config
 from raftkv.errors import ConfigError
-from raftkv.server.auth.initial_password import (
-    initial_password_warnings,
-    open_address,
-    read_password_file,
-)
+from raftkv.server.auth.initial_password import open_address, read_password_file
 from raftkv.server.auth.initial_users import read_users_file
 from raftkv.storage.encryption_keys import load_data_keys
+from raftkv.system.secret_files import password_warnings
 from raftkv.transport.peer_secret import load_node_secrets
 from raftkv.transport.tls_certificates import missing_file, read_certificates, uses_tls
 from raftkv.transport.tls_chain import expiry_warning
@@ -57,7 +54,7 @@ def check_secret_files(config: Config) -> FileFindings:
     files = config.security
     if os.path.exists(files.peer_secret_file) or not is_local_cluster(config):
         check(files.peer_secret_file, lambda _path: load_node_secrets(config).warnings)
-    check(files.password_file, lambda path: initial_password_warnings(read_password_file(path)))
+    check(files.password_file, lambda path: password_warnings(read_password_file(path)))
     check(files.users_file, _users_warnings)
     check(files.data_key_file, _data_key_warnings)
     if missing := missing_file(config):

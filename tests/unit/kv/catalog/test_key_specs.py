@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from raftkv.kv.algorithms.hash_slots import key_slot
@@ -16,7 +14,7 @@ from raftkv.kv.store import KvStore
 from tests.support.cluster.wire import encode
 from tests.support.differential.oracles import SHARED, Oracle, oracle_of
 from tests.support.kv.driver import apply, words
-from tests.support.repo import GOLDEN
+from tests.support.releases import commands_of
 from tests.support.server.command_table import PARSED, request_for
 from tests.support.server.harness import Node
 from tests.support.sweep.cases import cases_of
@@ -176,9 +174,8 @@ def test_a_dryrun_in_the_log_knows_new_commands_only_from_version_4(line, before
         assert getattr(result, "message", result) == expected
 
 
-@pytest.mark.parametrize(("level", "release"), [(3, "0.2.0"), (4, "0.3.0"), (5, "0.4.0")])
-def test_a_dryrun_knows_exactly_the_commands_of_its_release(level, release):
-    released = json.loads((GOLDEN / "surface" / f"{release}.json").read_text("utf-8"))["commands"]
+@pytest.mark.parametrize("level", [3, 4, 5])
+def test_a_dryrun_knows_exactly_the_commands_of_its_release(level):
     names = [row.name.lower() for row in ROWS if not row.is_container]
     dry_runs = [(int(Opcode.ACL_DRYRUN), b"default", *name.encode().split(b"|")) for name in names]
     _, *results = apply(KvStore(), [(int(Opcode.SET_LEVEL), level), *dry_runs])
@@ -188,7 +185,7 @@ def test_a_dryrun_knows_exactly_the_commands_of_its_release(level, release):
         if getattr(result, "message", "").endswith("not found")
     }
     # The ACL treats COMMAND as one command.
-    assert unknown == set(names) - set(released) - {"command|getkeysandflags"}
+    assert unknown == set(names) - commands_of(level) - {"command|getkeysandflags"}
 
 
 @pytest.mark.parametrize(("level", "is_allowed"), [(4, True), (5, False)])
