@@ -22,6 +22,8 @@ _SUFFIXES: Mapping[str, Mapping[str, int | Fraction]] = {
     "bytes/s": _SIZES | {f"{name}/s": size for name, size in _SIZES.items()},
     "ms": _MILLISECONDS,
     "s": {name: Fraction(count, 1000) for name, count in _MILLISECONDS.items()},
+    # Milliseconds for which data is kept. `14` may mean days and `1m` a month, so neither is read.
+    "period": {name: _MILLISECONDS[name] for name in ("s", "min", "h", "d")} | {"w": 604_800_000},
 }
 _EXAMPLES = {"bytes": "64kb or 100mb", "bytes/s": "64kb or 100mb", "ms": "100ms or 2s", "s": "5min"}
 
@@ -33,7 +35,7 @@ def parse_quantity(text: str, unit: str) -> int:
         ValueError: The text is invalid. The message is worded to be appended to the text.
     """
     found = _QUANTITY.fullmatch(text.strip().lower())
-    factors = {"": 1, **_SUFFIXES.get(unit, {})}
+    factors = {**({} if unit == "period" else {"": 1}), **_SUFFIXES.get(unit, {})}
     # Without a unit, the point in 1.000 may separate thousands.
     if found is None or found[2] not in factors or ("." in found[1] and not found[2]):
         if unit not in _EXAMPLES:

@@ -23,6 +23,7 @@ import click
 
 from raftkv.cli import terminal
 from raftkv.cli.options import Target, target_options
+from raftkv.cli.quantities import SIZE
 from raftkv.config.addresses import split_address
 from raftkv.config.defaults import READ_AHEAD_BYTES_MAX
 from raftkv.gateway import handover, restart
@@ -77,7 +78,7 @@ class _Formatter(logging.Formatter):
 @click.option("--listen-key", metavar="FILE", help="Private key for --listen-cert.")
 @click.option("--listen-ca", metavar="FILE", help="Require client certificates from these CAs.")
 @click.option(
-    "--read-ahead", metavar="SIZE",
+    "--read-ahead", metavar="SIZE", type=SIZE,
     help="Keep this much of a pipeline whose client reads no replies until it has sent all "
     "(256mb).",
 )  # fmt: skip
@@ -94,7 +95,7 @@ class _Formatter(logging.Formatter):
 @target_options
 def gateway(
     target: Target, listen: str, resume: bool, listen_cert: str | None, listen_key: str | None,
-    listen_ca: str | None, read_ahead: str | None, tls_curve: str | None, metrics: str | None,
+    listen_ca: str | None, read_ahead: int | None, tls_curve: str | None, metrics: str | None,
     state_version: int | None,
 ) -> None:  # fmt: skip
     """Give Redis clients one address that survives the loss of any node.
@@ -214,17 +215,12 @@ def _is_given(option: str) -> bool:
     return not is_default or option in (context.find_root().obj or {})
 
 
-def _read_ahead_bytes(text: str | None, *, resume: bool) -> int:
-    if text is None:
+def _read_ahead_bytes(size: int | None, *, resume: bool) -> int:
+    if size is None:
         return READ_AHEAD_BYTES_MAX
     if not resume:
         raise click.UsageError("--no-resume takes no --read-ahead; the nodes' limit applies.")
-    from raftkv.config.units import parse_quantity
-
-    with contextlib.suppress(ValueError):
-        if (size := parse_quantity(text, "bytes")) >= 0:
-            return size
-    raise click.UsageError(f"--read-ahead must be a size such as 64mb, got {text!r}.")
+    return size
 
 
 def _now_s() -> int:

@@ -62,7 +62,7 @@ def test_a_port_in_use_gives_exit_code_4(tmp_path, options):
         (["--listen-cert", "c"], "--listen-cert needs --listen-key"),
         (["--listen-ca", "c"], "--listen-ca needs --listen-cert and --listen-key"),
         (["--no-resume", "--read-ahead", "1mb"], "--no-resume takes no --read-ahead"),
-        (["--read-ahead", "much"], "--read-ahead must be a size"),
+        (["--read-ahead", "much"], "'--read-ahead': must be a size"),
         (["--listen-ca", ""], "--listen-ca must name a file"),
         (
             ["--listen-cert", "c", "--listen-key", "k"],

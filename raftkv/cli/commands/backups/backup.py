@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import signal
 import sys
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import click
 
@@ -30,6 +29,7 @@ from raftkv.cli.commands.backups.reading import (
     verify,
 )
 from raftkv.cli.options import Target, target_options
+from raftkv.cli.quantities import PERIOD_MS, SIZE
 from raftkv.errors import ConfigError, RaftKvError
 
 if TYPE_CHECKING:
@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from raftkv.seams import DataKeys
 
 # The suffix `m` is not accepted, because it could mean minutes or months.
-_SECONDS: Final = {"s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 
 @click.group(commands=[verify, inspect, prune])
@@ -100,28 +99,6 @@ def _login_of(target: Target) -> Callable[[], Login | None]:
         return login
 
     return present
-
-
-def _read_period(_context: click.Context, _parameter: click.Parameter, text: str | None) -> int:
-    found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) *(s|min|h|d|w)", text or "")
-    period_ms = round(float(found[1]) * _SECONDS[found[2]] * 1000) if found else 0
-    if text is not None and not period_ms:
-        raise click.BadParameter(
-            f"must be a period with s, min, h, d or w, such as 14d; got {text!r}"
-        )
-    return period_ms
-
-
-def _read_size(_context: click.Context, _parameter: click.Parameter, text: str) -> int:
-    from raftkv.config.units import parse_quantity
-
-    try:
-        size = parse_quantity(text, "bytes")
-    except ValueError as error:
-        raise click.BadParameter(f"{text!r} {error}") from None
-    if size < 0:
-        raise click.BadParameter(f"{text!r} is negative")
-    return size
 
 
 def _wall_ms() -> int:
@@ -236,13 +213,13 @@ def record(file: str, keys: DataKeys, target: Target) -> None:
     help="Pause once the archive is up to date.",
 )
 @click.option("--once", is_flag=True, help="Exit once the archive is up to date.")
-@click.option("--keep", "keep_ms", metavar="PERIOD", callback=_read_period,
+@click.option("--keep", "keep_ms", metavar="PERIOD", type=PERIOD_MS,
               help="Delete what no restore to the last PERIOD (14d, 36h) needs.")  # fmt: skip
-@click.option("--base-after", metavar="SIZE", default="8mb", show_default=True, callback=_read_size,
+@click.option("--base-after", metavar="SIZE", default="8mb", show_default=True, type=SIZE,
               help="Take no new backup for a shorter log.")  # fmt: skip
 @target_options
 def follow(
-    directory: Path | str, keys: DataKeys, interval: float, keep_ms: int, base_after: int,
+    directory: Path | str, keys: DataKeys, interval: float, keep_ms: int | None, base_after: int,
     target: Target, *, once: bool, allow_unencrypted: bool,
 ) -> None:  # fmt: skip
     """Keep backups and the committed log after them in DIRECTORY, until interrupted.
@@ -260,7 +237,7 @@ def follow(
     _interrupt_on_sigterm()
     try:
         with _nodes(target, destination) as nodes:
-            policy = Policy(keep_ms, base_after)
+            policy = Policy(keep_ms or 0, base_after)
             kind = Following if isinstance(directory, Path) else Uploading
             following = kind(nodes, str(directory), policy, target, key_file, wall_ms=_wall_ms)
             following.run(keys, interval, once=once)

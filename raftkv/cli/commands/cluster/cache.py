@@ -18,13 +18,13 @@ import click
 from raftkv import Client
 from raftkv.cli import terminal
 from raftkv.cli.options import Target, target_options
+from raftkv.cli.quantities import POSITIVE_SIZE
 from raftkv.cli.replies import quote
 from raftkv.cli.target import open_clients
 from raftkv.cli.top.figures import fields_of
 from raftkv.client.calls import request_of
 from raftkv.client.retry_policy import Request
 from raftkv.config.cache_rules import NO_PATTERN
-from raftkv.config.units import parse_quantity
 from raftkv.errors import CommandError, DefiniteError, RequestError
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.types.status import CacheStatus, size_text
@@ -51,18 +51,6 @@ _PREFIX = click.option(
 _YES = click.option("--yes", is_flag=True, help="Skip the confirmation; required in scripts.")
 
 
-def _read_size(_context: click.Context, _parameter: click.Parameter, text: str | None) -> int:
-    if text is None:
-        return 0
-    try:
-        size = parse_quantity(text, "bytes")
-    except ValueError as error:
-        raise click.BadParameter(f"{text!r} {error}") from None
-    if size <= 0:
-        raise click.BadParameter(f"{text!r} is not above 0")
-    return size
-
-
 @click.group()
 def cache() -> None:
     """Choose the keys that may be evicted.
@@ -75,11 +63,11 @@ def cache() -> None:
 @cache.command()
 @_DB
 @_PREFIX
-@click.option("--size", metavar="BYTES", callback=_read_size, help="Cache size, such as 200mb.")
+@click.option("--size", metavar="BYTES", type=POSITIVE_SIZE, help="Cache size, such as 200mb.")
 @click.option("--keep", is_flag=True, help="Never evict these keys, even inside a cache.")
 @_YES
 @target_options
-def add(db: int, prefix: bytes, size: int, keep: bool, yes: bool, target: Target) -> None:
+def add(db: int, prefix: bytes, size: int | None, keep: bool, yes: bool, target: Target) -> None:
     """Add a cache or a keep rule, or change its size.
 
     With --size, shows the keys that become evictable and asks for confirmation. Of several rules
