@@ -8,9 +8,7 @@ If that profile is pinned, the user has to choose.
 
 from __future__ import annotations
 
-import codecs
 import os
-import re
 import stat
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -104,7 +102,9 @@ def is_pinned(path: str | Path) -> bool:
 
 
 def _read_document(path: str | Path) -> dict[str, Any]:
-    import tomllib  # imported lazily: most commands run without a profile
+    # Imported lazily: most commands run without a profile.
+    from raftkv.config.toml_text import parse_toml
+    from raftkv.system.text_files import checked_text
 
     with open(path, "rb") as file:
         mode = os.fstat(file.fileno()).st_mode
@@ -115,20 +115,7 @@ def _read_document(path: str | Path) -> dict[str, Any]:
         )
     if len(data) > _BYTES_MAX:
         raise ValueError(f"is larger than {_BYTES_MAX} bytes")
-    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    try:
-        text = data.decode("utf-16" if is_wide else "utf-8-sig")
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise ValueError(f"line {line} is not UTF-8; save the file as UTF-8") from None
-    if "\0" in text:
-        raise ValueError("is not UTF-8; save the file as UTF-8")
-    try:
-        return tomllib.loads(text.replace("\r\n", "\n").replace("\r", "\n"))
-    except (tomllib.TOMLDecodeError, RecursionError) as error:
-        pasted = re.search("[\u00a0\u2018\u2019\u201c\u201d]", text)
-        advice = "; replace typographic quotes and no-break spaces" if pasted else ""
-        raise ValueError(f"is not valid TOML: {error}{advice}") from None
+    return parse_toml(checked_text(data))
 
 
 def _joined(nodes: str | list[str]) -> str:

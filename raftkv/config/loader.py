@@ -9,7 +9,6 @@ The only I/O is reading the given file; the environment is passed in.
 
 from __future__ import annotations
 
-import codecs
 import dataclasses
 import difflib
 import re
@@ -47,6 +46,7 @@ from raftkv.config.schema import (
     WritesConfig,
     is_wildcard,
 )
+from raftkv.config.toml_text import parse_toml
 from raftkv.config.units import parse_quantity
 from raftkv.config.validation import (
     MEMBERS,
@@ -60,6 +60,7 @@ from raftkv.config.validation import (
 )
 from raftkv.config.value_types import Switch
 from raftkv.errors import ConfigError
+from raftkv.system.text_files import checked_text
 from raftkv.types import Member, MemberRole, NodeId
 
 SECTIONS: Mapping[str, type] = {
@@ -192,15 +193,11 @@ def load_config(
         ConfigError: Lists every problem.
     """
     try:
-        data = Path(path).read_bytes()
-        # Windows editors may save UTF-8 or UTF-16 with a byte order mark.
-        marked = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        text = data.decode("utf-16" if marked else "utf-8-sig")
+        text = checked_text(Path(path).read_bytes())
     except OSError as error:
         raise ConfigError([f"{path}: cannot be read: {error.strerror or error}"]) from None
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise ConfigError([f"{path}: line {line} is not UTF-8; save the file as UTF-8"]) from None
+    except ValueError as error:
+        raise ConfigError([f"{path}: {error}"]) from None
     return parse_config(text, source=str(path), environment=environment, overrides=overrides)
 
 
@@ -223,10 +220,9 @@ def parse_config(
         ConfigError: Lists every problem.
     """
     try:
-        document = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        problem = f"{source}: is not valid TOML: {error}{_quoting_advice(text, error)}"
-        raise ConfigError([one_line(problem)]) from None
+        document = parse_toml(text)
+    except ValueError as error:
+        raise ConfigError([one_line(f"{source}: {error}")]) from None
     reader = _Reader()
     reader.read_file(document, source)
     reader.read_environment(environment or {})
@@ -431,14 +427,6 @@ def _with_numbers(kind: SettingKind, value: object) -> object:
     if isinstance(kind, NumberPair) and isinstance(value, list):
         return [number(one) for one in value]
     return number(value) if isinstance(kind, Number) else value
-
-
-def _quoting_advice(text: str, error: tomllib.TOMLDecodeError) -> str:
-    """Suggest quotes if the line of a TOML syntax error has a bare value such as `100mb`."""
-    place = re.search(r"at line (\d+)", str(error))
-    line = text.split("\n")[int(place[1]) - 1] if place else ""
-    found = re.search(r"[=\[,] *([0-9][0-9_.]* ?[A-Za-z]+)", line)
-    return f'; write "{found[1]}" in quotes' if found else ""
 
 
 def _read_members(value: object) -> tuple[Member, ...] | list[str]:

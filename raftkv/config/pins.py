@@ -6,41 +6,39 @@ owner and mode stay, and a crash leaves the old file or the new.
 
 from __future__ import annotations
 
-import codecs
 import contextlib
-import json
 import os
 import re
 import stat
-import tomllib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from raftkv.config.toml_text import parse_toml
 from raftkv.errors import ConfigError
 from raftkv.system.file_writing import replace_file
+from raftkv.system.text_files import LINE_END, checked_text, decode, encoding_of
 from raftkv.types.cluster_ids import parse_cluster_id
 
-_WIDE = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
-_LINE_END = re.compile(r"\r\n|\r|\n")
-_VALUE = r"""["']?[ \t]*=[ \t]*(["']+[^"'\r\n]*["']+|\w+)"""
-_PIN = re.compile(rb"^[^#\r\n]*cluster_id\W+([0-9a-fA-F]{32})\b", re.MULTILINE)
-_BOM = "\ufeff"
+_PIN = re.compile(r"(?:^|[\r\n])[^#\r\n]*cluster_id\W+([0-9a-fA-F]{32})\b")
+# The comments and blank lines before a table's header.
+_BEFORE_TABLE = re.compile(r"^((?:[ \t]*(?:#.*|\r)?\n)*)(?=[ \t]*\[)", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
 class PinFile:
-    """A config file or a profile. `text` includes the byte order mark, if there is one."""
+    """A config file or a profile. `mark` is its byte order mark, if it has one."""
 
     path: str | Path
     text: str
-    encoding: str
     document: dict[str, Any]
+    encoding: str = "utf-8"
+    mark: bytes = b""
 
     @property
     def data(self) -> bytes:
-        return self.text.encode(self.encoding)
+        return self.mark + self.text.encode(self.encoding)
 
     @property
     def is_profile(self) -> bool:
@@ -63,19 +61,16 @@ def read_pin_file(path: str | Path) -> PinFile:
         if not stat.S_ISREG(os.stat(path).st_mode):
             raise OSError("not a regular file")
         data = Path(path).read_bytes()
-        encoding = _WIDE.get(data[:2], "utf-8")
-        text = data.decode(encoding)
-        document = _parse(text)
+        text = checked_text(data)
+        document = parse_toml(text)
     except OSError as error:
         raise ConfigError([f"{path}: cannot be read: {error.strerror or error}"]) from None
-    except UnicodeDecodeError:
-        raise ConfigError([f"{path}: is not UTF-8; save the file as UTF-8"]) from None
-    except (tomllib.TOMLDecodeError, RecursionError) as error:
-        raise ConfigError([f"{path}: is not valid TOML: {error}"]) from None
+    except ValueError as error:
+        raise ConfigError([f"{path}: {error}"]) from None
     is_config = bool(document.keys() & {"node", "listen", "members"})
     if is_config == ("nodes" in document) or not isinstance(document.get("node", {}), dict):
         raise ConfigError([f"{path}: is neither a node's config file nor a profile"])
-    return PinFile(path, text, encoding, document)
+    return PinFile(path, text, document, *encoding_of(data))
 
 
 def write_pin(path: str | Path, cluster_id: str) -> None:
@@ -109,9 +104,8 @@ def _pin_in(path: Path) -> str:
     with contextlib.suppress(ConfigError):
         return read_pin_file(path).pin
     with contextlib.suppress(OSError):
-        # Without the zeros, UTF-16 matches too.
-        if path.is_file() and (found := _PIN.search(path.read_bytes().replace(b"\0", b""))):
-            return found[1].decode()
+        if path.is_file() and (found := _PIN.search(decode(path.read_bytes(), "replace"))):
+            return found[1]
     return ""
 
 
@@ -122,7 +116,7 @@ def keeping_pin(path: Path, data: bytes, default: str) -> bytes:
     stays in its cluster also keeps its address token.
     """
     text = data.decode()
-    new = PinFile(path, text, "utf-8", _parse(text))
+    new = PinFile(path, text, parse_toml(text))
     if not new.pin and (pin := first_pin([path]) or default):
         new = with_setting(new, "cluster_id", pin)
     with contextlib.suppress(ConfigError):
@@ -133,32 +127,32 @@ def keeping_pin(path: Path, data: bytes, default: str) -> bytes:
     return new.data
 
 
-def _parse(text: str) -> dict[str, Any]:
-    return tomllib.loads(_LINE_END.sub("\n", text.removeprefix(_BOM)))
-
-
 def with_setting(file: PinFile, key: str, value: str | bool, *, table: str = "node") -> PinFile:
     """Return a profile with this key set, or a config with it set in `table`."""
     pin, document = {key: value}, file.document
     wanted = document | (pin if file.is_profile else {table: document.get(table, {}) | pin})
-    for text in (file.text, *_edits(file, table, key, json.dumps(value))):
-        with contextlib.suppress(tomllib.TOMLDecodeError):
-            if _parse(text) == wanted:
-                return replace(file, text=text, document=wanted)
-    raise ConfigError([f"{file.path}: cannot be edited; set {key} = {json.dumps(value)} by hand"])
+    if wanted == document:
+        return file
+    with contextlib.suppress(ValueError):
+        text = _edited(file.text, "" if file.is_profile else table, key, value)
+        if parse_toml(text) == wanted:
+            return replace(file, text=text, document=wanted)
+    raise ConfigError([f"{file.path}: cannot be edited; set {key} to {value!r} by hand"])
 
 
-def _edits(file: PinFile, table: str, key: str, value: str) -> Iterator[str]:
-    """Yield the text with the setting in each place where TOML might want it."""
-    text, entry = file.text, f"{key} = {value}"
-    end = found[0] if (found := _LINE_END.search(text)) else "\n"
-    for found in re.finditer(key + _VALUE, text):
-        yield text[: found.start(1)] + value + text[found.end(1) :]
-    for found in re.finditer(rf"""\[[ \t"']*{table}[ \t"']*\][^\r\n]*""", text):
-        yield text[: found.end()] + end + entry + text[found.end() :]
-    for found in re.finditer(r"\{", text):
-        yield f"{text[: found.end()]} {entry},{text[found.end() :]}"
-    whole = text if text.endswith(("\r", "\n")) else text + end
-    yield whole + ("" if file.is_profile else f"{end}[{table}]{end}") + entry + end
-    start = int(text.startswith(_BOM))
-    yield f"{text[:start]}{table}.{entry}{end}{text[start:]}"
+def _edited(text: str, table: str, key: str, value: str | bool) -> str:
+    """Set a key in a table, or at the top level if `table` is empty.
+
+    tomlkit gets only that table's part of the text. Given all of it, it would move [[members]]
+    tables that stand apart, and put a new key below the comment of the next table.
+    """
+    import tomlkit  # imported lazily: a node only reads its pin
+
+    ends = set(LINE_END.findall(text))
+    end = ends.pop() if len(ends) == 1 else "\n"
+    parts = _BEFORE_TABLE.split(text.replace(end, "\n"))
+    at = next((at for at, part in enumerate(parts) if table in parse_toml(part)), -1)
+    document = tomlkit.parse(parts[at])
+    (document.setdefault(table, tomlkit.table()) if table else document)[key] = value
+    parts[at] = document.as_string()
+    return "".join(parts).replace("\n", end)

@@ -23,7 +23,7 @@ from raftkv.migrate.redis_records import (
     batches_of,
     wanted_databases,
 )
-from raftkv.migrate.text_lines import encoding_of
+from raftkv.system.text_files import decode, encoding_of
 
 # Limit: size of a manifest, which has one short line per file.
 _MANIFEST_BYTES_MAX: Final = 1024 * 1024
@@ -59,8 +59,7 @@ def listed_files(manifest: Path) -> list[Path]:
     """
     with manifest.open("rb") as stream:
         data = stream.read(_MANIFEST_BYTES_MAX + 1)
-    encoding, mark = encoding_of(data)
-    text = data.removeprefix(mark).decode(encoding, "replace")
+    text = decode(data, "replace")
     files: dict[str, list[Path]] = {_BASE: [], _INCREMENTAL: [], _HISTORY: []}
     for number, line in enumerate(text.splitlines(), 1):
         if not line.strip() or line.lstrip().startswith("#"):

@@ -59,7 +59,8 @@ from raftkv.migrate.staging import (
     run_steps,
 )
 from raftkv.migrate.streams import flat_commands
-from raftkv.migrate.text_lines import InputLine, LinePosition, TextLines, encoding_of
+from raftkv.migrate.text_lines import InputLine, LinePosition, TextLines
+from raftkv.system.text_files import decode, encoding_of
 
 # Limits of one pipeline. A batch in the cluster holds one megabyte.
 _BATCH_COMMANDS = 512
@@ -442,8 +443,7 @@ def _located_command(command: Command, database: int) -> tuple[Command, int]:
 
 def holds_commands(head: bytes) -> bool:
     """Whether a file that begins with these bytes consists of RESP commands."""
-    encoding, mark = encoding_of(head)
-    return head.removeprefix(mark).decode(encoding, "ignore").lstrip().startswith(("*", "#TS:"))
+    return decode(head, "ignore").lstrip().startswith(("*", "#TS:"))
 
 
 def _transactions(queued: list[_FileRequest], *, is_discarded: bool) -> Iterator[_FileRequest]:

@@ -2,23 +2,11 @@
 
 from __future__ import annotations
 
-import codecs
 from collections.abc import Iterator
 from typing import BinaryIO, NamedTuple
 
 from raftkv.errors import RaftKvError
-
-_MARKS = {
-    codecs.BOM_UTF8: "utf-8",
-    codecs.BOM_UTF16_LE: "utf-16-le",
-    codecs.BOM_UTF16_BE: "utf-16-be",
-}
-
-
-def encoding_of(head: bytes) -> tuple[str, bytes]:
-    """Return a text's encoding and its byte order mark, if any."""
-    marks = ((encoding, mark) for mark, encoding in _MARKS.items() if head.startswith(mark))
-    return next(marks, ("utf-8", b""))
+from raftkv.system.text_files import SAVE_AS_UTF8, encoding_of
 
 
 class LinePosition(NamedTuple):
@@ -106,6 +94,6 @@ class TextLines:
             text = data.decode(self._encoding)
         except UnicodeDecodeError as error:
             name = "UTF-8" if self._encoding == "utf-8" else "UTF-16"
-            reason = f"is not {name} after {error.start} bytes; save the file as UTF-8"
+            reason = f"is not {name} after {error.start} bytes; {SAVE_AS_UTF8}"
             raise RaftKvError(f"{begin}: {reason}") from None
         return data if self._encoding == "utf-8" else text.encode()

@@ -105,6 +105,8 @@ DOORS = {
     "rich": {"raftkv.cli"},
     "psutil": {"raftkv.server.diagnostics.process_memory"},
     "sortedcontainers": {"raftkv.kv", "raftkv.search", "raftkv.server.blocking.wait_queues"},
+    "tomlkit": {"raftkv.config.pins", "raftkv.config.writer"},
+    "webencodings": {"raftkv.system.text_files"},
 }
 
 

@@ -1,8 +1,7 @@
-"""Reads commands from a file or pipe, detecting the text encoding and line endings.
+"""Reads commands from a file or pipe.
 
-Each line is yielded as soon as it has arrived. Unless UTF-16 or UTF-32 is detected, all bytes are
-kept, so that values may be binary. A lone CR counts as a line ending only if the first line ends
-with one.
+Each line is yielded as soon as it has arrived. Unless the text is UTF-16, all bytes are kept, so
+that values may be binary. A lone CR counts as a line ending only if the first line ends with one.
 """
 
 from __future__ import annotations
@@ -17,16 +16,9 @@ from itertools import chain
 from raftkv.client.protocol import encode_text
 from raftkv.errors import RaftKvError
 from raftkv.resp.inline import UnbalancedQuotesError, split_inline
+from raftkv.system.text_files import BYTE_ORDER_MARK, SAVE_AS_UTF8, encoding_of
 
 _CHUNK_BYTES = 64 * 1024
-_HEAD_BYTES = 4
-# A byte order mark, or the zero bytes of an ASCII character. The first match counts.
-_ENCODINGS = {
-    rb"\xff\xfe\0\0|\0\0\xfe\xff": "utf-32",
-    rb"\xff\xfe|[^\0]\0[^\0]\0": "utf-16-le",
-    rb"\xfe\xff|\0[^\0]\0[^\0]": "utf-16-be",
-}
-_BYTE_ORDER_MARK = "\ufeff"
 _LINE_END = re.compile("[\r\n]")
 
 
@@ -46,11 +38,19 @@ def read_lines(stream: io.BufferedIOBase) -> Iterator[str]:
                 is_return = found[0] == "\r" and not text.startswith("\n", found.end())
                 line_ends = "\r\n" if is_return and _is_complete(first) else "\n"
             if found[0] in line_ends:
-                # Concatenated files may have a byte order mark in the middle.
-                yield "".join([*pieces, text[position : found.start()]]).lstrip(_BYTE_ORDER_MARK)
+                yield _line([*pieces, text[position : found.start()]])
                 pieces, position = [], found.end()
         pieces.append(text[position:])
-    yield "".join(pieces).lstrip(_BYTE_ORDER_MARK)
+    yield _line(pieces)
+
+
+def _line(pieces: list[str]) -> str:
+    # Concatenated files may have a byte order mark in the middle.
+    line = "".join(pieces).lstrip(BYTE_ORDER_MARK)
+    # No command's name has a zero byte, but every letter in another wide encoding does.
+    if "\0" in line[:2]:
+        raise RaftKvError(f"the input is not UTF-8, so the rest of it was not run; {SAVE_AS_UTF8}")
+    return line
 
 
 def _is_complete(line: str) -> bool:
@@ -58,21 +58,19 @@ def _is_complete(line: str) -> bool:
     try:
         split_inline(encode_text(line))
     except UnbalancedQuotesError:
-        return line.lstrip(_BYTE_ORDER_MARK).lstrip().startswith("#")
+        return line.lstrip(BYTE_ORDER_MARK).lstrip().startswith("#")
     return True
 
 
 def _decoded(stream: io.BufferedIOBase) -> Iterator[str]:
     chunks = iter(partial(stream.read1, _CHUNK_BYTES), b"")
-    head = b""
-    while len(head) < _HEAD_BYTES and (chunk := next(chunks, b"")):
-        head += chunk
-    encoding = next((name for sign, name in _ENCODINGS.items() if re.match(sign, head)), "utf-8")
+    head = stream.read(3)
+    encoding, _ = encoding_of(head)
     errors = "surrogateescape" if encoding == "utf-8" else "strict"
     try:
         yield from codecs.iterdecode(chain([head], chunks), encoding, errors)
     except UnicodeDecodeError as error:
         raise RaftKvError(
             f"the input is not valid {encoding.upper()} ({error.reason}), so the rest of it was "
-            "not run; save the file as UTF-8"
+            f"not run; {SAVE_AS_UTF8}"
         ) from None

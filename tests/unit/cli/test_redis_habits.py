@@ -20,13 +20,20 @@ class Trickle(io.BytesIO):
 
 
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 def test_scripts_are_read_in_common_encodings_and_line_endings(encoding: str, line_end: str):
-    data = SCRIPT.replace("\n", line_end).encode(encoding)
+    data = ("\ufeff" + SCRIPT).replace("\n", line_end).encode(encoding)
     for stream in (io.BytesIO(data), Trickle(data)):
         assert [line.strip() for line in read_lines(stream) if line.strip()] == [
             line for line in SCRIPT.split("\n") if line
         ]
+
+
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32"])
+def test_a_script_in_another_wide_encoding_is_not_run(run: Run, encoding: str) -> None:
+    result = run("cli", stdin=SCRIPT.encode(encoding))
+    assert (result.exit_code, result.stdout) == (1, "")
+    assert "save the file as UTF-8" in result.stderr
 
 
 def test_a_script_from_windows_or_an_old_mac_runs(run: Run) -> None:

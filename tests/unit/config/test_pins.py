@@ -15,13 +15,20 @@ PIN = f'cluster_id = "{ID}"'
 @pytest.mark.parametrize(
     ("before", "after"),
     [
-        ('# [node] é\n[node] # me\nid = "a"\n', f'# [node] é\n[node] # me\n{PIN}\nid = "a"\n'),
         (
-            "[node]\n# cluster_id = 'x'\ncluster_id = '' # pin\n",
-            f"[node]\n# cluster_id = 'x'\n{PIN} # pin\n",
+            '# [node] é\n[node] # me\nid = "a"\n\n# ports\n[listen]\n',
+            f'# [node] é\n[node] # me\nid = "a"\n{PIN}\n\n# ports\n[listen]\n',
         ),
-        ('node = { id = "a" }\n', f'node = {{ {PIN}, id = "a" }}\n'),
-        ('node.id = "a"\n', f'node.{PIN}\nnode.id = "a"\n'),
+        (
+            '[node]\n# cluster_id = "x"\ncluster_id = "" # pin\n',
+            f'[node]\n# cluster_id = "x"\n{PIN} # pin\n',
+        ),
+        (
+            '[[members]]\n["node"]\n\n# added later\n[[members]]\n',
+            f'[[members]]\n["node"]\n{PIN}\n\n# added later\n[[members]]\n',
+        ),
+        ('node = { id = "a" }\n', f'node = {{ id = "a", {PIN}}}\n'),
+        ('node.id = "a"\n[log]\n', f'node.id = "a"\nnode.{PIN}\n[log]\n'),
         ("[listen]\n", f"[listen]\n\n[node]\n{PIN}\n"),
         ('\nnodes = ["a:1"] # end', f'\nnodes = ["a:1"] # end\n{PIN}\n'),
     ],
@@ -30,12 +37,20 @@ def test_only_the_pin_changes(tmp_path, before, after):
     path = tmp_path / "file.toml"
     for mark, encoding, end in (
         ("", "utf-8", "\n"),
+        ("", "utf-8", "\r"),
         ("\ufeff", "utf-8", "\r\n"),
         ("\ufeff", "utf-16-be", "\r\n"),
     ):
         path.write_bytes((mark + before.replace("\n", end)).encode(encoding))
         write_pin(path, ID)
         assert path.read_bytes() == (mark + after.replace("\n", end)).encode(encoding)
+
+
+def test_mixed_line_ends_stay(tmp_path):
+    path = tmp_path / "file.toml"
+    path.write_bytes(b'# a\r\n[node]\r\nid = "a"\n\r\n# b\r\n[log]\n')
+    write_pin(path, ID)
+    assert path.read_bytes() == b'# a\r\n[node]\r\nid = "a"\n%b\n\r\n# b\r\n[log]\n' % PIN.encode()
 
 
 def test_owner_mode_and_link_stay(tmp_path):
@@ -53,7 +68,7 @@ def test_owner_mode_and_link_stay(tmp_path):
 @pytest.mark.parametrize("data", [b"", b"[project]", b"node = 1", b"[node", b"# \xe9\n[node]"])
 def test_other_files_are_refused(tmp_path, data):
     (tmp_path / "file").write_bytes(data)
-    with pytest.raises(ConfigError, match="file: is n"):
+    with pytest.raises(ConfigError, match=r"file: (line 1 )?is n"):
         write_pin(tmp_path / "file", ID)
 
 

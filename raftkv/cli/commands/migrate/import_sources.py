@@ -34,7 +34,7 @@ from raftkv.migrate.rdb_file import RdbFile, begins_with, is_rdb, peek
 from raftkv.migrate.redis_importer import RedisImporter
 from raftkv.migrate.redis_records import Clients, ImportSource
 from raftkv.migrate.redis_source import RedisSource, is_address, parse_address
-from raftkv.migrate.text_lines import encoding_of
+from raftkv.system.text_files import decode, encoding_of
 
 # Magic bytes of a gzip file.
 _GZIP: Final = b"\x1f\x8b"
@@ -333,7 +333,7 @@ def _source_in(stream: BinaryIO, choices: ImportOptions, size: int | None) -> Im
     is_rdb_file = is_rdb(stream)
     head = peek(stream, _HEAD_BYTES)
     encoding, mark = encoding_of(head)
-    maker = detect_format(head.removeprefix(mark).decode(encoding, "ignore"))
+    maker = detect_format(decode(head, "ignore"))
     _seek(offset, stream, size)
     # An append-only file has commands after its RDB part.
     if is_rdb_file and not (offset and holds_commands(peek(stream, _HEAD_BYTES))):

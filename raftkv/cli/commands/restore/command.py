@@ -7,7 +7,6 @@ import os
 import random
 import shlex
 import time
-import tomllib
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
@@ -434,11 +433,11 @@ def _restore_node(
 def _update_pin(path: str, overrides: tuple[str, ...], config: Config, cluster_id: str) -> bool:
     """Replace the pin in a node's config file; warn and return False if the old one stays."""
     from raftkv.config.loader import load_config
-    from raftkv.config.pins import write_pin
+    from raftkv.config.pins import read_pin_file, write_pin
     from raftkv.storage.identity import IDENTITY_NAME
 
     try:
-        written = tomllib.loads(Path(path).read_text("utf-8-sig")).get("node", {})
+        written = read_pin_file(path).document.get("node", {})
         usual = Path(written.get("data_dir", config.node.data_dir))
         if (usual / IDENTITY_NAME).exists() and not usual.samefile(config.node.data_dir):
             # A rehearsal must not lock the real node out of its directory.
