@@ -74,11 +74,6 @@ class PeerState:
     unfitness: int = 0
     sync_ms: int = 0
 
-    @property
-    def supports_reads(self) -> bool:
-        """Whether it supports the read index and freshness messages."""
-        return self.hello is not None and self.hello.refusal_ms > 0
-
     def forget_inflight(self) -> None:
         self.inflight.clear()
         self.inflight_bytes = 0
@@ -140,7 +135,7 @@ class Membership:
         )
 
     def is_member(self, node_id: NodeId) -> bool:
-        """Whether the current configuration lists a node; any other may run an older release."""
+        """Whether the current configuration lists a node."""
         return self.configurations.in_force.member(node_id) is not None
 
     def invalidate(self) -> None:

@@ -21,8 +21,7 @@ from msgspec.structs import replace
 from raftkv.engine.ready import KINDS
 from raftkv.errors import ProtocolError
 
-# Limit: entries per message; the receiver spends 6 us on each, in addition to its bytes. Enforced
-# only when sending, because older leaders limit a message by bytes alone.
+# Limit: entries per message; the receiver spends 6 us on each, in addition to its bytes.
 APPEND_ENTRIES_MAX: Final = 512
 
 # An entry on the wire: term and command. Its position in the message gives its index.
@@ -35,7 +34,7 @@ class Append(msgspec.Struct, tag=1, array_like=True, frozen=True, gc=False):
     Attributes:
         round: Number of the leader's broadcast; the reply echoes it.
         answer: Reads are waiting, so confirm the round immediately, before the entries are durable.
-        entries: At most `APPEND_ENTRIES_MAX`, except from leaders of old releases.
+        entries: At most `APPEND_ENTRIES_MAX`.
     """
 
     term: int
@@ -61,7 +60,7 @@ class AppendReply(msgspec.Struct, tag=3, array_like=True, frozen=True, gc=False)
         success: The log durably holds every entry up to `index`.
         index: Highest durable matching index, or on failure the next index to try.
         full: The disk currently has no room for entries.
-        wall_ms: The sender's wall clock; 0 from release 0.1.0, which does not send it.
+        wall_ms: The sender's wall clock; 0 if it acknowledges a snapshot.
     """
 
     term: int
@@ -100,8 +99,8 @@ class VoteReply(msgspec.Struct, tag=6, array_like=True, frozen=True, gc=False):
 
     Attributes:
         wall_ms: The voter's wall clock.
-        log_time_ms: The voter's estimate of the current log time; 0 if unknown or not sent. A new
-            leader starts from the median of its quorum.
+        log_time_ms: The voter's estimate of the current log time; 0 if unknown. A new leader
+            starts from the median of its quorum.
     """
 
     term: int
@@ -129,7 +128,7 @@ class ReadIndexReply(msgspec.Struct, tag=9, array_like=True, frozen=True, gc=Fal
 
     Attributes:
         index: The read index; 0 if the sender is not the leader of `term`.
-        log_time_ms: The leader's clock for key expiry; 0 from releases before 0.5.0.
+        log_time_ms: The leader's clock for key expiry.
         lease_time_ms: Its clock for leases.
         full: It cannot log an entry for lack of disk space.
     """

@@ -154,10 +154,10 @@ class ReadIndex:
     # ----------------------------------------------------------------- follower
 
     def leader_to_ask(self) -> NodeId | None:
-        """Return the leader if it is another node, linked, and supports read index requests."""
+        """Return the leader if it is another node, and linked."""
         leader = self._raft.leader_id
         state = None if leader is None else self._members.peers.get(leader)
-        return leader if state is not None and state.connected and state.supports_reads else None
+        return leader if state is not None and state.connected else None
 
     def ask_read_index(self) -> int:
         """Request the read index from the leader, for reads that have already arrived.

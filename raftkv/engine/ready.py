@@ -135,10 +135,9 @@ class PeerHello(NamedTuple):
         admitted: Its disk counts towards quorums. False while a new or wiped node waits for
             admission.
         refusal_ms: How long it refuses to vote for another node after a message from a leader, and
-            after it starts. 0 if it lacks the read messages (peer protocol version 1).
-        cluster_version: Newest cluster version that it supports. 0 if not
-            reported (peer protocol version 2 and below).
-        version: Its raftkv release; empty if not reported.
+            after it starts.
+        cluster_version: Newest cluster version that it supports.
+        version: Its raftkv release.
         misplaced: The addresses in its config file differ from those in the cluster's
             configuration.
         skipped: Entries that it does not apply (`raftkv wal skip`).

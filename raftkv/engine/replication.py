@@ -53,7 +53,7 @@ class Replication:
         if not self._raft.is_leader or message.term != self._raft.term:
             return
         if not message.success and message.index == STALE_TERM_INDEX:
-            return  # Replies to an older term, whose round release 0.1.0 echoes.
+            return  # It refuses a message of an older term, and says nothing about the log.
         self._rounds.note_reply(state, message.round)
         state.full = message.full
         if message.wall_ms:

@@ -94,7 +94,7 @@ class Staleness:
             self._add_proof(begun.proof)
             for node_id, round_ in begun.answered.items():
                 state = self._members.peers.get(node_id)
-                if round_ and state is not None and state.connected and state.supports_reads:
+                if round_ and state is not None and state.connected:
                     message = Freshness(term=self._raft.term, round=round_, index=begun.proof.index)
                     self._local.send(node_id, message)
         index = max(self._raft.commit_index, self._raft.noop_index)

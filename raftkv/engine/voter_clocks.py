@@ -33,9 +33,8 @@ class VoterClocks:
         return _lower_median(offsets) + self._local.now_ms if offsets else 0
 
     def note_wall(self, node_id: NodeId, wall_ms: int) -> None:
-        """Record a peer's wall clock; 0 means that it was not reported."""
-        if wall_ms:
-            self._members.peers[node_id].wall_offset_ms = wall_ms - self._local.now_ms
+        """Record a peer's wall clock."""
+        self._members.peers[node_id].wall_offset_ms = wall_ms - self._local.now_ms
 
     def voters_wall_ms(self) -> int | None:
         """Return the median of the voters' wall clocks, or None until a quorum has reported."""

@@ -66,7 +66,7 @@ class Witnesses:
             # Data nodes get it too: the next leader may be unable to compute it.
             message = DataQuorum(term=self._raft.term, index=self.data_quorum_index)
             for node_id, state in self._members.peers.items():
-                if state.connected and state.reached and self._members.is_member(node_id):
+                if state.connected and state.reached:
                     self._local.send(node_id, message)
         if self._local.is_witness:
             self.hand_over()

@@ -16,6 +16,7 @@ from typing import Final
 
 from raftkv.seams import Observer
 from raftkv.types import NEAR_LIMIT_SHARE, Status, size_text
+from raftkv.types.status import TOO_OLD_ADVICE, TOO_OLD_CAUSE
 
 CHECK_S: Final = 1.0
 # A peer counts as unreachable after this many checks without a link. A node that normally waits to
@@ -134,7 +135,7 @@ class HealthWatch:
         for member in members:
             peer, cause = self._peers[member.id], unlinked.get(member.id)
             changed = peer.changes(cause is not None, UNREACHABLE_CHECKS)
-            if peer.is_active and cause is not None:
+            if peer.is_active and cause not in (None, TOO_OLD_CAUSE):
                 unreachable.append(f"{member.id} at {member.peer} ({cause})")
             if changed and peer.is_active:
                 self._observer.event(
@@ -143,7 +144,10 @@ class HealthWatch:
             elif changed:
                 after_s = round(peer.lasted_checks * CHECK_S)
                 self._observer.event("peer_reachable", node=member.id, after_s=after_s)
-        self.peer_warning = f"cannot reach {', '.join(unreachable)}" if unreachable else ""
+        texts = [f"cannot reach {', '.join(unreachable)}"] if unreachable else []
+        if too_old := [one.id for one in members if unlinked.get(one.id) == TOO_OLD_CAUSE]:
+            texts.insert(0, f"refuses {', '.join(too_old)} as older than 0.7.0: {TOO_OLD_ADVICE}")
+        self.peer_warning = "; ".join(texts)
 
     def _check_majority(self, status: Status) -> None:
         is_starting = self._checks < UNREACHABLE_CHECKS

@@ -97,7 +97,6 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "maxmemory_reached": logging.WARNING,
     "memory_full": logging.WARNING,
     "memory_near_limit": logging.WARNING,
-    "must_be_upgraded": logging.ERROR,
     "no_password": logging.WARNING,
     "notify_failed": logging.WARNING,
     "peer_accept_failed": logging.ERROR,

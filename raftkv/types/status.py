@@ -29,6 +29,10 @@ CLOCK_ERROR_MS_MAX = 1000
 # Using this share of `maxmemory`, or of the process's memory limit, triggers a warning.
 NEAR_LIMIT_SHARE = 0.9
 
+TOO_OLD_ADVICE = "upgrade all nodes to 0.7.0 first, or stop them and upgrade them together"
+# Why there is no link to a member that this release does not run beside.
+TOO_OLD_CAUSE = f"it is older than 0.7.0: {TOO_OLD_ADVICE}"
+
 
 def size_text(size_bytes: int) -> str:
     """Return a size for a warning, such as `93.1 MiB`."""
@@ -179,7 +183,7 @@ class Status:
         password_warning: Set if any client that reaches this node has full access.
         certificate_warning: Set if the certificate expires soon, or a new one failed to load.
         memory_warning: Set if the process is near its memory limit, or `memory_full`.
-        peer_warning: Set if members have been unreachable for some seconds; names the causes.
+        peer_warning: Set if members are too old, or unreachable for some seconds; names the causes.
         pin_warning: Set if the node waits for its pinned cluster, or needs a pin.
         voters_warning: Set if exactly two members vote, witnesses included.
         waits_to_be_added: Whether this node is new and found a cluster that has not added it.

@@ -15,6 +15,7 @@ from raftkv.client.protocol import split_address
 from raftkv.client.status import NodeStatus
 from raftkv.encoding.text import count_of
 from raftkv.types.disk_speed import SLOW_MS
+from raftkv.types.status import TOO_OLD_ADVICE
 
 _NOT_CONNECTED = (Cause.UNKNOWN_HOST, Cause.REFUSED, Cause.UNREACHABLE)
 _NOT_VOTING = ("down", "foreign", "waiting")
@@ -183,6 +184,11 @@ def _awaits_pinned(status: NodeStatus) -> bool:
     return bool(status.fields.get("pin_warning")) and not status.cluster_id
 
 
+def _refuses_old_peers(status: NodeStatus) -> bool:
+    """Whether the node's own warning explains its missing links, and says how to upgrade."""
+    return TOO_OLD_ADVICE in str(status.fields.get("peer_warning"))
+
+
 def _host(address: str) -> str:
     return split_address(address)[0]
 
@@ -214,6 +220,8 @@ def leaderless(survey: Survey) -> list[Note]:
             )
         ]
     if _lost_disks(up) or _mixed_tokens(survey) or any(map(_awaits_pinned, up)):
+        return []
+    if any(map(_refuses_old_peers, up)):
         return []
     if slow := [one.node_id for one in up if int(one.fields.get("sync_ms", 0)) >= SLOW_MS]:
         text = f"enough voters run, but votes wait for a slow disk on {', '.join(slow)}"
@@ -292,6 +300,8 @@ def _not_counted(survey: Survey) -> list[Note]:
         if status.error or (status.node_id in refused and _mixed_tokens(survey)):
             continue
         if status.leader_id != leader:
+            if _refuses_old_peers(status):
+                continue
             advice = "If this lasts, check the network between their peer ports, and its log."
             found.append((status.node_id, Note(f"not following the leader {leader}", advice)))
         elif not status.fields.get("admitted", 1):
@@ -329,6 +339,8 @@ def nodes_without_pins(survey: Survey) -> list[str]:
 
 
 def _unfinished_upgrade(survey: Survey) -> list[Note]:
+    if any(map(_refuses_old_peers, survey.statuses)):
+        return []
     versions: dict[str, list[str]] = {}
     for node in survey.nodes:
         if version := node.info.get("raftkv_version"):

@@ -151,7 +151,7 @@ class BatchClock:
         known_ms = core.quorum_log_time_ms
         if known_ms:
             return known_ms
-        # No voter has an estimate: the cluster is new, or ran a release before 0.2.0.
+        # No voter has an estimate: the cluster is new, or its data is from release 0.1.0.
         if core.term != self._waiting_term:
             self._waiting_term, self._waiting_ms = core.term, now_ms
         if core.all_wall_clocks_known or now_ms - self._waiting_ms >= WALL_CLOCKS_WAIT_MS:

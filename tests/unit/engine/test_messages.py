@@ -37,7 +37,7 @@ REPLIES = (AppendReply, RoundReply)
 MESSAGES = st.one_of(
     st.builds(Append, st.integers(1, 2**63 - 1), number, number, number, number, flag, entries),
     st.builds(Heartbeat, number, number),
-    st.builds(AppendReply, number, number, flag, number, flag),
+    st.builds(AppendReply, number, number, flag, number, flag, number),
     st.builds(RoundReply, number, number),
     st.builds(VoteRequest, number, number, number, flag, flag),
     st.builds(VoteReply, number, flag, flag, number),
@@ -129,8 +129,7 @@ def test_replies_are_told_by_their_first_bytes(message: messages.Message) -> Non
     assert is_reply(encode(message)) == isinstance(message, REPLIES)
 
 
-def test_a_read_index_is_read_with_and_without_the_leaders_clocks() -> None:
-    old, new = map(bytes.fromhex, (GOLDEN / "peer-read-index-v6.txt").read_text().splitlines()[1:])
+def test_a_read_index_carries_the_leaders_clocks() -> None:
+    body = bytes.fromhex((GOLDEN / "peer-read-index-v6.txt").read_text().splitlines()[1])
     reply = messages.ReadIndexReply(7, 5, 9, 1_800_000_000_000, 60_000, True)
-    assert messages.decode(old) == messages.ReadIndexReply(7, 5, 9)
-    assert (messages.decode(new), messages.encode(reply)) == (reply, new)
+    assert (messages.decode(body), messages.encode(reply)) == (reply, body)

@@ -7,7 +7,7 @@ import pytest
 from raftkv.engine.core import EngineSettings
 from raftkv.engine.election import REFUSAL_MS
 from raftkv.engine.messages import Freshness, ReadIndexReply, ReadIndexRequest, decode
-from raftkv.engine.ready import PeerHello, PeerUp, ReadsReady, Ready
+from raftkv.engine.ready import PeerUp, ReadsReady, Ready
 from raftkv.types import Index, LeaderTime, NodeId
 from tests.support.engine.harness import SETTINGS, CoreCluster
 
@@ -58,8 +58,8 @@ def test_a_lease_needs_a_quorum_not_one_who_answers() -> None:
 def test_a_node_that_promises_nothing_is_not_counted_on() -> None:
     cluster = led()
     for name in "BC":
-        old = cluster[name].core.hello()._replace(refusal_ms=0)
-        cluster.step("A", [PeerUp(NodeId(name), old)])
+        hello = cluster[name].core.hello()._replace(refusal_ms=0)
+        cluster.step("A", [PeerUp(NodeId(name), hello)])
     cluster.beat()
     assert not cluster["A"].core.lease_holds(cluster.now_ms)
 
@@ -212,11 +212,8 @@ def test_a_restarted_follower_accepts_only_answers_to_its_own_requests() -> None
         assert len(cluster.inject("A", "B", reply).index_answers) == count
 
 
-def test_there_is_no_read_index_without_a_link_to_a_leader_that_understands() -> None:
+def test_there_is_no_read_index_without_a_link_to_the_leader() -> None:
     cluster = led()
-    old = cluster["A"].core.hello()._replace(refusal_ms=0)
-    cluster.step("B", [PeerUp(NodeId("A"), old)])
-    assert cluster["B"].core.step(cluster.now_ms, [], [], asks=True).asked == 0
     cluster.disconnect("A", "C")
     assert cluster.step("C").asks_failed
     assert cluster["C"].core.step(cluster.now_ms, [], [], asks=True).asked == 0
@@ -302,18 +299,3 @@ def test_freshness_of_another_leader_or_term_proves_nothing() -> None:
     cluster.inject("C", "B", Freshness(term=1, round=10_000, index=1))
     cluster.inject("A", "B", Freshness(term=0, round=10_000, index=1))
     assert list(cluster["B"].engine.staleness._proofs) == proofs
-
-
-def test_freshness_is_not_sent_to_older_peers() -> None:
-    cluster = led()
-    old: PeerHello = cluster["B"].core.hello()._replace(refusal_ms=0)
-    cluster.step("A", [PeerUp(NodeId("B"), old)])
-    told = []
-    for _ in range(4):
-        cluster.advance(SETTINGS.heartbeat_ms + 1)
-        ready = cluster.step("A")
-        told += [
-            message.node for message in ready.messages if type(decode(message.body)) is Freshness
-        ]
-        cluster.settle()
-    assert set(told) <= {NodeId("C")}

@@ -8,6 +8,7 @@ import pytest
 
 from raftkv.observe.health_watch import CALM_CHECKS, UNREACHABLE_CHECKS, HealthWatch
 from raftkv.types import Configuration, Role
+from raftkv.types.status import TOO_OLD_ADVICE, TOO_OLD_CAUSE
 from tests.support.fakes import FakeObserver
 from tests.support.observe.statuses import LEADER, MEMBERS, beside_witness, status
 
@@ -47,6 +48,15 @@ def test_an_unreachable_peer_is_logged_once_and_again_when_it_returns() -> None:
         ("peer_unreachable", {"node": "n2", "address": "127.0.0.1:7102", "cause": REFUSED["n2"]}),
         ("peer_reachable", {"node": "n2", "after_s": 71}),
     ]
+
+
+def test_a_peer_that_is_too_old_is_named_at_once_with_the_remedy() -> None:
+    node = Watched()
+    node.check(unlinked={"n2": TOO_OLD_CAUSE, "n3": "Connection refused"})
+    too_old = f"refuses n2 as older than 0.7.0: {TOO_OLD_ADVICE}"
+    assert node.watch.peer_warning == too_old
+    node.check(70, unlinked={"n2": TOO_OLD_CAUSE, "n3": "Connection refused"})
+    assert node.watch.peer_warning.startswith(f"{too_old}; cannot reach n3 at ")
 
 
 def test_an_ordinary_start_is_quiet() -> None:

@@ -1,23 +1,19 @@
 """Secret files as editors, templates and Kubernetes leave them."""
 
 import codecs
-import dataclasses
 
 import pytest
 
 from raftkv.deploy.cluster_files import write_cluster
 from raftkv.errors import ConfigError
-from raftkv.kv.catalog import cluster_version
 from raftkv.server.auth.initial_password import read_password_file
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from raftkv.system.secret_files import SecretFile, password_of, password_warnings
-from raftkv.transport.peer_secret import load_secrets, sign
+from raftkv.transport.peer_secret import load_secrets
 from tests.support.cases import first_short
 from tests.support.cli.runner import run_command
-from tests.support.free_ports import free_port
 from tests.support.secret_files import COMMENT, write
-from tests.support.transport.wiring import HELLO, SECRET, MeshCluster, Node, run
-from tests.support.waiting import until
+from tests.support.transport.wiring import SECRET
 
 FORMS = {
     "comment": lambda text: COMMENT + b"\n" + text + b"\n",
@@ -41,9 +37,7 @@ def in_memory(raw):
 def test_every_kind_of_secret_is_found_in_every_form(tmp_path, form):
     path = write(tmp_path / "secret", form(SECRET))
     assert password_of(read_password_file(path)) == SECRET
-    known = load_secrets(path).known
-    assert known[0] == SECRET
-    assert set(known[1:]) <= {form(SECRET).strip()}
+    assert load_secrets(path).known == (SECRET,)
     keys = tmp_path / "keys"
     name = add_data_key(str(keys))
     write(keys, form(keys.read_bytes().splitlines()[-1]))
@@ -69,32 +63,6 @@ def test_comments_do_not_make_up_for_a_missing_or_short_secret(tmp_path):
         read_password_file(write(tmp_path / "password", COMMENT + b"\n" + COMMENT))
     with pytest.raises(ConfigError, match="5 bytes"):
         load_secrets(write(tmp_path / "secret", COMMENT + b"\nshort\n"))
-
-
-def test_a_peer_proves_itself_by_a_comment_only_until_the_upgrade_is_complete(tmp_path):
-    secrets = load_secrets(write(tmp_path / "secret", COMMENT + b"\n" + SECRET))
-    assert "comment" in secrets.warnings[0]
-    assert COMMENT not in secrets.accepted_at(cluster_version.UNKNOWN)
-
-    async def scenario():
-        hello = dataclasses.replace(
-            HELLO,
-            cluster_version=cluster_version.VERSION_4,
-            required_cluster_version=cluster_version.VERSION_3,
-        )
-        node = Node("n1", free_port(), hello=hello)
-        old = Node("n2", free_port(), secret=COMMENT, hello=hello)
-        node.mesh.set_secrets(secrets)
-        async with MeshCluster(node, old) as cluster:
-            await cluster.linked()
-            assert node.mesh.verify_signature(b"reset", sign(SECRET, b"reset"))
-            assert not node.mesh.verify_signature(b"reset", sign(COMMENT, b"reset"))
-            object.__setattr__(hello, "required_cluster_version", cluster_version.VERSION_4)
-            await until(lambda: old.observer.named("peer_link_refused"))
-            assert old.observer.named("peer_link_refused")[0]["reason"] == "wrong secret"
-            assert not node.linked()
-
-    run(scenario())
 
 
 @pytest.fixture

@@ -81,7 +81,7 @@ def no_retries(monkeypatch):
 @contextlib.asynccontextmanager
 async def led_by(position: int, timing):
     """Yield a leader and its follower, which are linked."""
-    nodes = make_nodes(2, timing=timing, hello=replace(HELLO, refusal_ms=100, long_refusal_ms=300))
+    nodes = make_nodes(2, timing=timing, hello=replace(HELLO, refusal_ms=100))
     async with MeshCluster(*nodes) as cluster:
         await cluster.linked()
         leader, follower = nodes[position], nodes[1 - position]
@@ -96,26 +96,6 @@ async def test_a_leader_that_refuses_the_next_dial_is_reported_gone(position, no
         await until(lambda: follower.gone)
         assert follower.gone == follower.downs == [leader.id]
         assert leader.ups[0][1].refusal_ms == 100
-
-
-@pytest.mark.parametrize("position", [0, 1], ids=["lower id", "greater id"])
-async def test_a_leader_of_protocol_5_gets_the_long_promise_and_is_never_reported_gone(
-    position, monkeypatch
-):
-    dials = []
-
-    def handshake(local, *arguments, **named) -> Handshake:
-        is_old = local.node_id == f"n{position + 1}"
-        dials.append(named["target"])
-        return Handshake(local, *arguments, **named, version_max=5 if is_old else 6)
-
-    monkeypatch.setattr("raftkv.transport.mesh.Handshake", handshake)
-    async with led_by(position, QUICK) as (leader, follower):
-        await leader.mesh.stop()
-        await until(lambda: follower.downs)
-        dials.clear()
-        await until(lambda: dials.count(leader.id) >= 2)
-        assert (leader.ups[0][1].refusal_ms, follower.gone) == (300, [])
 
 
 async def test_a_leader_that_closes_the_next_dial_unanswered_is_reported_gone(no_retries):

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import ssl
+import struct
 import sys
 from dataclasses import replace
 
 import pytest
 
-from raftkv.transport.handshake import RefusalReason
+from raftkv.encoding.framing import encode_frame
+from raftkv.transport.handshake import KIND_CHALLENGE
 from raftkv.transport.mesh_options import TlsContexts
+from raftkv.types.status import TOO_OLD_ADVICE, TOO_OLD_CAUSE
 from tests.support.cluster.tls import make_certificates
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import TIMING, MeshCluster, Node, member, run
+from tests.support.transport.wiring import HELLO, TIMING, MeshCluster, Node, member, run
 from tests.support.waiting import until
 
 HASTY = replace(TIMING, tick_s=0.01, dial_ticks=5, knock_ticks=2)
@@ -65,16 +69,39 @@ def test_a_wrong_secret_is_reported() -> None:
     run(expect("wrong secret", Node("n2", free_port(), secret=b"x" * 32), Node("n1", free_port())))
 
 
-async def test_an_older_peer_that_cannot_dial_this_node_is_reported() -> None:
-    first, second = Node("n1", free_port(), timing=HASTY), Node("n2", free_port())
-    # Up to 0.3.0, a node refuses every dial of a lower id.
-    second.mesh.link_proven = lambda link: link.refuse(RefusalReason.WRONG_DIRECTION)
-    async with MeshCluster(first, others=(member("n2", second.port),)):
-        async with MeshCluster(second, others=(member("n1", free_port()),)):
-            await until(lambda: "has not connected to this" in first.mesh.failure(second.id))
-    # It also happens at an ordinary start, so only the lasting case is logged, by the node.
-    assert not first.observer.named("peer_link_refused")
-    assert not second.observer.named("peer_link_refused")
+@pytest.mark.parametrize(("old_id", "new_id"), [("n1", "n2"), ("n2", "n1")])
+@pytest.mark.parametrize(("version", "is_too_old"), [(7, True), (8, False)])
+async def test_a_peer_before_0_7_0_is_reported_with_the_remedy_until_it_links(
+    old_id, new_id, version, is_too_old
+) -> None:
+    newest = replace(HELLO, cluster_version=9, required_cluster_version=9)
+    hello = replace(HELLO, cluster_version=version)
+    old, new = Node(old_id, free_port(), hello=hello), Node(new_id, free_port(), hello=newest)
+    async with MeshCluster(old, new) as cluster:
+        await until(lambda: len(new.refusals) >= 2)
+        (event,) = new.observer.named("peer_link_refused")
+        assert event.get("advice") == (TOO_OLD_ADVICE if is_too_old else None)
+        assert (new.mesh.failure(old.id) == TOO_OLD_CAUSE) is is_too_old
+        assert old.mesh.failure(new.id) != TOO_OLD_CAUSE
+        object.__setattr__(hello, "cluster_version", 9)
+        await cluster.linked()
+        assert new.mesh.failure(old.id) != TOO_OLD_CAUSE
+
+
+async def test_a_peer_of_an_old_protocol_is_reported_until_it_stops(monkeypatch) -> None:
+    async def answer(reader, writer) -> None:
+        await reader.read(1000)
+        challenge = struct.pack("<12sHH32s", b"raftkv-peer\0", 3, 5, bytes(32))
+        writer.write(encode_frame(KIND_CHALLENGE, challenge))
+        await reader.read()
+        writer.close()
+
+    node, port = Node("n2", free_port()), free_port()
+    async with MeshCluster(node, others=(member("n1", port),)):
+        async with await asyncio.start_server(answer, "127.0.0.1", port):
+            await until(lambda: node.mesh.failure("n1") == TOO_OLD_CAUSE)
+        monkeypatch.setattr("raftkv.transport.refusals.TOO_OLD_S", 0.01)
+        await until(lambda: node.mesh.failure("n1") == "Connection refused")
 
 
 def contexts(own, trusted):

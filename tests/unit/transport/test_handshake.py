@@ -21,8 +21,7 @@ from raftkv.transport.handshake import (
     KIND_HELLO,
     KIND_REFUSED,
     PROOF_SIZE,
-    PROTOCOL_VERSION_MAX,
-    PROTOCOL_VERSION_MIN,
+    PROTOCOL_VERSION,
     Handshake,
     HandshakeState,
     LocalHello,
@@ -39,8 +38,15 @@ CLUSTER = "c" * 32
 HELLO = LocalHello(
     cluster_id=CLUSTER, disk_id="d" * 32, term=7, last_index=1 << 40, founding=False, admitted=True
 )
-HELLO_2 = dataclasses.replace(HELLO, refusal_ms=300)
-HELLO_3 = dataclasses.replace(HELLO_2, cluster_version=3, version="0.2.0")
+# As in the golden files.
+RECORDED = dataclasses.replace(
+    HELLO,
+    refusal_ms=100,
+    cluster_version=3,
+    version="0.2.0",
+    client_tls="a.example:7301",
+    is_tls_only=True,
+)
 DIALER_NONCE = b"\x01" * 32
 ACCEPTOR_NONCE = b"\x02" * 32
 
@@ -62,21 +68,12 @@ def identity(
     )
 
 
-def dialer(
-    local: LocalIdentity | None = None, *, target: str = "n1", version: int = PROTOCOL_VERSION_MAX
-) -> Handshake:
-    return Handshake(
-        local or identity("n2"), DIALER_NONCE, target=NodeId(target), version_max=version
-    )
+def dialer(local: LocalIdentity | None = None, *, target: str = "n1") -> Handshake:
+    return Handshake(local or identity("n2"), DIALER_NONCE, target=NodeId(target))
 
 
-def acceptor(
-    local: LocalIdentity | None = None,
-    *,
-    nonce: bytes = ACCEPTOR_NONCE,
-    version: int = PROTOCOL_VERSION_MAX,
-) -> Handshake:
-    return Handshake(local or identity("n1"), nonce, target=None, version_max=version)
+def acceptor(local: LocalIdentity | None = None, *, nonce: bytes = ACCEPTOR_NONCE) -> Handshake:
+    return Handshake(local or identity("n1"), nonce, target=None)
 
 
 def split(data: bytes) -> list[tuple[int, bytes]]:
@@ -132,7 +129,6 @@ def test_two_members_establish_a_link() -> None:
             not in (
                 "cluster_id",
                 "required_cluster_version",
-                "long_refusal_ms",
                 "client_tls",
                 "is_tls_only",
                 "address_token",
@@ -380,32 +376,24 @@ def test_a_refusal_with_another_reason_is_not_believed() -> None:
     assert not dialing.refusal.proven
 
 
+@pytest.mark.parametrize("make", [dialer, acceptor])
 @pytest.mark.parametrize(
-    ("version_min", "version_max", "accepted"),
+    ("version_min", "version_max", "reason"),
     [
-        (1, 1, True),
-        (1, 2, True),
-        (2, 9, True),
-        (0, 1, True),
-        (3, 9, True),
-        (4, 9, True),
-        (5, 9, True),
-        (6, 9, True),
-        (7, 9, False),
-        (0, 0, False),
-        (9, 1, False),
+        (1, 2, RefusalReason.TOO_OLD),
+        (3, 5, RefusalReason.TOO_OLD),
+        (3, 6, None),
+        (6, 9, None),
+        (7, 9, RefusalReason.VERSION),
     ],
 )
-def test_version_ranges_must_overlap(version_min: int, version_max: int, accepted: bool) -> None:
-    accepting = acceptor()
-    body = struct.pack("<12sHH32s", b"raftkv-peer\0", version_min, version_max, DIALER_NONCE)
-    answer = split(accepting.receive(KIND_CHALLENGE, body))
-    if accepted:
-        assert answer[0][0] == KIND_CHALLENGE
-    else:
-        assert accepting.refusal is not None
-        assert accepting.refusal.reason is RefusalReason.VERSION
-        assert answer[0][0] == KIND_REFUSED
+def test_a_challenge_must_offer_this_version(make, version_min, version_max, reason) -> None:
+    side = make()
+    body = struct.pack("<12sHH32s", b"raftkv-peer\0", version_min, version_max, bytes(32))
+    ((kind, _),) = split(side.receive(KIND_CHALLENGE, body))
+    assert (kind == KIND_REFUSED) is (reason is not None)
+    # Unproven, so that it cannot stop the peer, whatever that takes the code for.
+    assert side.refusal == (reason and (reason, False, False, ""))
 
 
 def test_another_protocol_is_malformed() -> None:
@@ -417,7 +405,7 @@ def test_another_protocol_is_malformed() -> None:
 
 def proven_hello(accepting: Handshake, said: bytes) -> None:
     """Send a hello of any content with a proof made independently from the documentation."""
-    own = struct.pack("<12sHH32s", b"raftkv-peer\0", 1, 1, DIALER_NONCE)
+    own = struct.pack("<12sHH32s", b"raftkv-peer\0", 6, 6, DIALER_NONCE)
     _, theirs = split(accepting.receive(KIND_CHALLENGE, own))[0]
     text = b"raftkv-peer\0hello dialer\0" + b"".join(
         hashlib.sha256(part).digest() for part in (own, theirs, said)
@@ -429,15 +417,16 @@ def names(*values: bytes) -> bytes:
     return b"".join(bytes((len(value),)) + value for value in values)
 
 
-FIXED = struct.pack("<HBxQQ16s", 1, 2, 7, 9, bytes(16))
+FIXED = struct.pack("<HBxQQ16s", 6, 2, 7, 9, bytes(16))
+TAIL = struct.pack("<IH", 100, 8) + names(b"0.7.0", b"")
 
 
 def test_a_hello_made_from_the_documentation_passes() -> None:
     accepting = acceptor()
-    proven_hello(accepting, FIXED + names(b"n2", b"n1", CLUSTER.encode(), b"d"))
+    proven_hello(accepting, FIXED + names(b"n2", b"n1", CLUSTER.encode(), b"d") + TAIL)
     assert accepting.state is HandshakeState.PROVEN
     assert accepting.peer is not None
-    assert accepting.peer.hello == ("d", 7, 9, False, True, 0, 0, "", False, (), False)
+    assert accepting.peer.hello == ("d", 7, 9, False, True, 100, 8, "0.7.0", False, (), False)
 
 
 @pytest.mark.parametrize(
@@ -447,12 +436,13 @@ def test_a_hello_made_from_the_documentation_passes() -> None:
         FIXED,
         FIXED[:-1],
         FIXED + names(b"n2", b"n1", b""),
-        FIXED + names(b"n2", b"n1", b"", b"d") + b"\0",
-        FIXED + names(b"n2", b"n1", b"", b"d")[:-1],
-        FIXED + names(b"", b"n1", b"", b"d"),
-        FIXED + names(b"n2\n", b"n1", b"", b"d"),
-        FIXED + names(b"n2", b"n1", b"", b"\xff\xfe"),
-        struct.pack("<H", 2) + FIXED[2:] + names(b"n2", b"n1", b"", b"d"),
+        FIXED + names(b"n2", b"n1", b"", b"d"),
+        FIXED + names(b"n2", b"n1", b"", b"d") + TAIL + b"\0",
+        FIXED + names(b"n2", b"n1", b"", b"d") + TAIL[:-1],
+        FIXED + names(b"", b"n1", b"", b"d") + TAIL,
+        FIXED + names(b"n2\n", b"n1", b"", b"d") + TAIL,
+        FIXED + names(b"n2", b"n1", b"", b"\xff\xfe") + TAIL,
+        struct.pack("<H", 5) + FIXED[2:] + names(b"n2", b"n1", b"", b"d") + TAIL,
     ],
 )
 def test_a_proven_but_malformed_hello_is_refused(said: bytes) -> None:
@@ -521,113 +511,42 @@ def test_the_page_lists_every_reason_with_its_code() -> None:
 
 def test_the_page_gives_the_limits_and_versions_in_force() -> None:
     assert f"**{HANDSHAKE_BODY_BYTES_MAX} bytes**" in PAGE
-    assert f"lowest version spoken: {PROTOCOL_VERSION_MIN}" in PAGE
-    assert f"highest version spoken: {PROTOCOL_VERSION_MAX}" in PAGE
+    assert f"highest version spoken: {PROTOCOL_VERSION}" in PAGE
 
 
-def said_in_version(version: int) -> list[list[str]]:
-    hello, other = HELLO, OTHER_CLUSTER
-    if version >= 2:
-        promises = {"refusal_ms": 100, "long_refusal_ms": 300}
-        hello, other = (dataclasses.replace(one, **promises) for one in (hello, other))
-    if version >= 3:
-        said = {"cluster_version": 3, "version": "0.2.0"}
-        hello, other = (dataclasses.replace(one, **said) for one in (hello, other))
-    if version >= 4:
-        ports = {"client_tls": "a.example:7301", "is_tls_only": True}
-        hello, other = (dataclasses.replace(one, **ports) for one in (hello, other))
-    us = identity("n1", hello=hello)
-    dialers = [dialer(identity("n2", hello=them), version=version) for them in (hello, other)]
-    if version >= 5:
-        dialers.append(side_dialer(identity("n2", hello=hello), version))
-        skipping = dataclasses.replace(hello, skipped=((7, 2), (300, 5)))
-        dialers.append(dialer(identity("n2", hello=skipping), version=version))
-    return [
-        [side.value, encode_frame(kind, body).hex()]
-        for dialing in dialers
-        for side, kind, body in Conversation(dialing, acceptor(us, version=version)).frames
-    ]
+def golden(name: str) -> list[str]:
+    """What two nodes of 0.7.0 say, for a known secret and known nonces."""
+    return (ROOT / "tests/golden" / name).read_text(encoding="ascii").splitlines()[1:]
 
 
-def side_dialer(local: LocalIdentity, version: int = PROTOCOL_VERSION_MAX) -> Handshake:
-    return Handshake(
-        local, DIALER_NONCE, target=NodeId("n1"), version_max=version, is_side_link=True
-    )
+def said(dials: LocalHello, accepts: LocalHello) -> list[str]:
+    pair = dialer(identity("n2", hello=dials)), acceptor(identity("n1", hello=accepts))
+    return [f"{side} {encode_frame(*frame).hex()}" for side, *frame in Conversation(*pair).frames]
 
 
-@pytest.mark.parametrize(("version", "allowed"), [(4, False), (5, True)])
-def test_side_links_begin_with_version_5(version: int, allowed: bool) -> None:
-    dialing, accepting = dialer(identity("n2")), acceptor(identity("n1"), version=version)
-    Conversation(dialing, accepting)
-    assert dialing.allows_side_link is allowed
-    assert not accepting.is_side_link
-    # An older node never sees the hello of one, which it would take for a new link.
-    accepting = acceptor(identity("n1"), version=version)
-    Conversation(side_dialer(identity("n2")), accepting)
-    assert (accepting.peer is not None) is accepting.is_side_link is allowed
+def test_the_bytes_never_change() -> None:
+    lines = golden("peer-handshake-v6.txt")
+    assert said(RECORDED, RECORDED) == lines[:4]
+    assert said(dataclasses.replace(RECORDED, cluster_id="e" * 32), RECORDED) == lines[4:8]
+    assert said(dataclasses.replace(RECORDED, skipped=((7, 2), (300, 5))), RECORDED) == lines[12:]
 
 
-@pytest.mark.parametrize("version", range(PROTOCOL_VERSION_MIN, PROTOCOL_VERSION_MAX + 1))
-def test_the_bytes_of_a_version_never_change(version: int) -> None:
-    """What two nodes of a version say, for a known secret and known nonces."""
-    path = ROOT / "tests" / "golden" / f"peer-handshake-v{version}.txt"
-    golden = path.read_text(encoding="ascii")
-    lines = [line.split(" ") for line in golden.splitlines() if not line.startswith("#")]
-    assert said_in_version(version) == lines
-
-
-@pytest.mark.parametrize(("dials", "accepts"), [(1, 2), (2, 1), (2, 2)])
-def test_the_hello_carries_refusal_ms_from_version_2(dials: int, accepts: int) -> None:
-    dialing = dialer(identity("n2", hello=HELLO_2), version=dials)
-    accepting = acceptor(identity("n1", hello=HELLO_2), version=accepts)
-    Conversation(dialing, accepting)
-    known = 300 if dials == accepts == 2 else 0
-    for side in (dialing, accepting):
-        assert side.state is HandshakeState.ESTABLISHED
-        assert side.peer is not None
-        assert side.peer.hello.refusal_ms == known
-
-
-def test_the_hello_carries_the_cluster_version_and_release_from_version_3() -> None:
-    for version, known in ((2, (0, "")), (3, (3, "0.2.0"))):
-        accepting = acceptor(identity("n1", hello=HELLO_3))
-        Conversation(dialer(identity("n2", hello=HELLO_3), version=version), accepting)
-        assert accepting.peer is not None
-        assert (accepting.peer.hello.cluster_version, accepting.peer.hello.version) == known
-
-
-def test_the_hello_carries_the_tls_address_from_version_4() -> None:
-    hello = dataclasses.replace(HELLO_3, client_tls="a.example:7301", is_tls_only=True)
-    for version, known in ((3, ("", False)), (4, ("a.example:7301", True))):
-        accepting = acceptor(identity("n1", hello=hello))
-        Conversation(dialer(identity("n2", hello=hello), version=version), accepting)
-        assert accepting.peer is not None
-        assert (accepting.peer.client_tls, accepting.peer.is_tls_only) == known
-
-
-@pytest.mark.parametrize("side", Side)
-@pytest.mark.parametrize("version", [1, 2])
-def test_an_upgraded_cluster_refuses_old_protocols_with_a_version_error(side, version) -> None:
-    """An earlier program takes no other refusal for what it is, and might end."""
-    switched = identity("n1", hello=dataclasses.replace(HELLO_3, required_cluster_version=3))
-    old, new = identity("n2"), switched
-    if side is Side.ACCEPTOR:
-        dialing, accepting = dialer(old, version=version), acceptor(new)
-        refuser = accepting
-    else:
-        switched = switched._replace(node_id=NodeId("n3"))
-        dialing, accepting = dialer(switched), acceptor(identity("n1"), version=version)
-        refuser = accepting
-    Conversation(dialing, accepting)
-    assert refuser.refusal is not None
-    assert refuser.refusal.reason is RefusalReason.VERSION
-    assert not refuser.refusal.proven
+def test_a_recorded_side_link_is_accepted_with_all_that_its_hello_says() -> None:
+    frames = [bytes.fromhex(line.split()[1]) for line in golden("peer-handshake-v6.txt")[8:12]]
+    accepting = acceptor(identity("n1", hello=RECORDED))
+    assert accepting.receive(*split(frames[0])[0]) == frames[1]
+    accepting.receive(*split(frames[2])[0])
+    assert accepting.admit() == frames[3]
+    peer = accepting.peer
+    assert accepting.is_side_link
+    assert (peer.client_tls, peer.is_tls_only) == ("a.example:7301", True)
+    assert (peer.hello.refusal_ms, peer.hello.cluster_version) == (100, 3)
 
 
 def test_a_node_below_the_required_cluster_version_is_refused_as_too_old() -> None:
-    newer = dataclasses.replace(HELLO_3, cluster_version=4, required_cluster_version=4)
+    newer = dataclasses.replace(HELLO, cluster_version=9, required_cluster_version=8)
     dialing, accepting = (
-        dialer(identity("n2", hello=HELLO_3)),
+        dialer(identity("n2", hello=dataclasses.replace(HELLO, cluster_version=7))),
         acceptor(identity("n1", hello=newer)),
     )
     Conversation(dialing, accepting)
@@ -639,20 +558,18 @@ SKIPS = ((7, 2),)
 
 
 @pytest.mark.parametrize(
-    ("theirs", "version", "links"),
+    ("theirs", "links"),
     [
-        ({"skipped": SKIPS}, 5, True),
-        ({}, 5, False),
-        ({"skipped": ((7, 3),)}, 5, False),
-        ({"founding": True}, 5, True),
-        ({"founding": True}, 4, False),
-        ({"founding": True, "skipped": ((8, 2),)}, 5, False),
+        ({"skipped": SKIPS}, True),
+        ({}, False),
+        ({"skipped": ((7, 3),)}, False),
+        ({"founding": True}, True),
+        ({"founding": True, "skipped": ((8, 2),)}, False),
     ],
 )
-def test_nodes_link_only_if_they_skip_the_same_entries_or_one_is_new(theirs, version, links):
-    old = dataclasses.replace(HELLO_3, founding=False)
-    dialing = dialer(identity("n2", hello=dataclasses.replace(old, **theirs)), version=version)
-    accepting = acceptor(identity("n1", hello=dataclasses.replace(old, skipped=SKIPS)))
+def test_nodes_link_only_if_they_skip_the_same_entries_or_one_is_new(theirs, links):
+    dialing = dialer(identity("n2", hello=dataclasses.replace(HELLO, **theirs)))
+    accepting = acceptor(identity("n1", hello=dataclasses.replace(HELLO, skipped=SKIPS)))
     Conversation(dialing, accepting)
     if links:
         assert dialing.refusal is None
@@ -663,7 +580,7 @@ def test_nodes_link_only_if_they_skip_the_same_entries_or_one_is_new(theirs, ver
 
 def test_a_planted_bug_that_links_despite_other_skips_is_found():
     def check():
-        test_nodes_link_only_if_they_skip_the_same_entries_or_one_is_new({}, 5, False)
+        test_nodes_link_only_if_they_skip_the_same_entries_or_one_is_new({}, False)
 
     assert_catches(check, handshake, "_same_skips", lambda *_: True)
 
@@ -687,31 +604,18 @@ def test_an_acceptor_goes_on_with_the_secret_of_the_dialer() -> None:
     assert accepting.secret == SECRET
 
 
-@pytest.mark.parametrize("version", [PROTOCOL_VERSION_MIN, PROTOCOL_VERSION_MAX])
 @pytest.mark.parametrize("founding", [False, True])
 @pytest.mark.parametrize("tokens", [("a", ""), ("", "a"), ("a", "b")])
-def test_another_copy_is_refused_but_not_as_a_removed_member(tokens, founding, version) -> None:
+def test_another_copy_is_refused_but_not_as_a_removed_member(tokens, founding) -> None:
     dials, accepts = (
         dataclasses.replace(HELLO, address_token=one * 32, founding=founding) for one in tokens
     )
-    dialing = dialer(identity("n2", hello=dials), version=version)
+    dialing = dialer(identity("n2", hello=dials))
     accepting = acceptor(identity("n1", hello=accepts, members="n1"))
     Conversation(dialing, accepting)
     assert dialing.refusal.reason is accepting.refusal.reason is RefusalReason.OTHER_TOKEN
 
 
-def said_with_tokens() -> list[str]:
-    hello = dataclasses.replace(HELLO_3, address_token="a" * 32, skipped=((7, 2),))
-    return [
-        f"{side.value} {encode_frame(kind, body).hex()}"
-        for other in (hello, HELLO_3)
-        for side, kind, body in Conversation(
-            dialer(identity("n2", hello=hello), version=5),
-            acceptor(identity("n1", hello=other), version=5),
-        ).frames
-    ]
-
-
 def test_the_bytes_with_an_address_token_never_change() -> None:
-    golden = (ROOT / "tests/golden/peer-address-token-v6.txt").read_text(encoding="ascii")
-    assert said_with_tokens() == golden.splitlines()[1:]
+    hello = dataclasses.replace(RECORDED, address_token="a" * 32, skipped=((7, 2),))
+    assert said(hello, hello) + said(hello, RECORDED) == golden("peer-address-token-v6.txt")

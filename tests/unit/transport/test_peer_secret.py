@@ -82,11 +82,11 @@ def test_a_fifo_is_refused_without_blocking(tmp_path: Path) -> None:
         load_secret(str(tmp_path / "pipe"))
 
 
-def test_several_lines_are_several_secrets_or_one_of_an_earlier_version(tmp_path: Path) -> None:
+def test_several_lines_are_several_secrets_unless_one_is_too_short(tmp_path: Path) -> None:
     first, second = b"a" * 40, b"b" * 40
     assert load_secrets(write(tmp_path / "one", first + b"\n")).known == (first,)
     both = first + b"\n" + second
-    assert load_secrets(write(tmp_path / "two", both + b"\n")).known == (first, second, both)
+    assert load_secrets(write(tmp_path / "two", both + b"\n")).known == (first, second)
     # As `openssl rand -base64 64` writes it.
     wrapped = first + b"\n" + b"c" * 24
     assert load_secrets(write(tmp_path / "wrapped", wrapped)).known == (wrapped,)

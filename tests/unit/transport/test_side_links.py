@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import select
 import ssl
 from dataclasses import replace
@@ -120,19 +119,3 @@ async def test_frames_on_the_side_link_keep_a_silent_link_alive(monkeypatch) -> 
         for _ in range(3):
             node.mesh._tick()
         assert node.downs == ["n2"]
-
-
-async def test_a_node_of_protocol_4_gets_no_second_connection(monkeypatch) -> None:
-    def handshake(local, *arguments, **named) -> Handshake:
-        return Handshake(local, *arguments, **named, version_max=4 + (local.node_id == "n2"))
-
-    monkeypatch.setattr("raftkv.transport.mesh.Handshake", handshake)
-
-    old, new = make_nodes(2)
-    async with MeshCluster(old, new) as cluster:
-        await cluster.linked()
-        new.mesh.announce(*BUSY)
-        await until(lambda: old.received("n2") == [BUSY])
-        await asyncio.sleep(0)
-        assert new.mesh._sides.dialers == []
-        assert old.mesh._listener.accepted_count == 1
