@@ -23,10 +23,6 @@ from raftkv.kv.snapshot.history import HistoryLoader
 from raftkv.kv.snapshot.writer import (
     CONTINUED,
     FORMAT_VERSION,
-    FORMAT_WITH_BASELINES,
-    FORMAT_WITH_CLUSTER_VERSION,
-    FORMAT_WITH_OWNERS,
-    FORMAT_WITHOUT_HISTORY,
     PIECE_BACKUP_TIMES,
     PIECE_CACHES,
     PIECE_END,
@@ -59,6 +55,13 @@ from raftkv.kv.state.system.script_cache import digest_of, unpack_library
 from raftkv.kv.state.system.sessions import OnceSession, unpack_result
 from raftkv.kv.state.system.settings import checked_setting, with_setting
 from raftkv.kv.store import KvStore
+
+# Earlier releases wrote older formats. This one has no history, leases, sessions or dataset size.
+FORMAT_WITHOUT_HISTORY: Final = 1
+# The first formats with a cluster version, with session owners, and with baselines of settings.
+FORMAT_WITH_CLUSTER_VERSION: Final = 3
+FORMAT_WITH_OWNERS: Final = 4
+FORMAT_WITH_BASELINES: Final = 5
 
 _META: Final = msgspec.msgpack.Decoder(StateHeader)
 _SECTIONS: Final = msgspec.msgpack.Decoder(list[tuple[int, int, msgspec.Raw]])

@@ -58,17 +58,6 @@ from raftkv.kv.state.system.sessions import OnceSession, SessionsView, pack_resu
 from raftkv.kv.state.views import View
 
 FORMAT_VERSION: Final = 5
-# The first formats with a cluster version, with session owners, and with baselines of settings.
-FORMAT_WITH_CLUSTER_VERSION: Final = 3
-FORMAT_WITH_OWNERS: Final = 4
-FORMAT_WITH_BASELINES: Final = 5
-# Has no history, leases, sessions or dataset size.
-FORMAT_WITHOUT_HISTORY: Final = 1
-# Meta fields that the older formats lack.
-_MISSING: Final[dict[int, frozenset[str]]] = {
-    FORMAT_WITHOUT_HISTORY: frozenset(("history", "dataset_bytes", "dataset_bytes_max", "level")),
-    2: frozenset(("level",)),
-}
 PIECE_HEADER: Final = struct.Struct("<IB3x")
 PIECE_META: Final = 1
 PIECE_KEYS: Final = 2
@@ -164,9 +153,8 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     ceiling: int = 0
 
     def body(self) -> dict[str, Any]:
-        """Return the header fields that this snapshot format includes, in order."""
-        missing = _MISSING.get(self.format, frozenset())
-        missing |= {name for name in ("capacity", "ceiling") if not getattr(self, name)}
+        """Return the header fields that are written, in order."""
+        missing = {name for name in ("capacity", "ceiling") if not getattr(self, name)}
         return {name: getattr(self, name) for name in self.__struct_fields__ if name not in missing}
 
 
@@ -207,8 +195,8 @@ class StateSnapshot:
         """Capture a point-in-time snapshot of a keyspace; call it between batches."""
         history = keyspace.history
         meta = StateHeader(
-            format=cluster_version.snapshot_format(keyspace.cluster_version),
-            level=keyspace.cluster_version,
+            # Loaders refuse the level 0, and the first batch raises it to at least 1 anyway.
+            level=max(keyspace.cluster_version, cluster_version.VERSION_1),
             applied_index=applied_index,
             log_time_ms=keyspace.log_time_ms,
             lease_time_ms=keyspace.lease_time_ms,
@@ -249,8 +237,7 @@ class StateSnapshot:
             yield from self._piece(PIECE_META, self.meta.body())
             for sections in _grouped(self._sections()):
                 yield from self._piece(PIECE_KEYS, sections)
-            if self.meta.format != FORMAT_WITHOUT_HISTORY:
-                yield from self._later_pieces()
+            yield from self._later_pieces()
             (last,) = self._piece(PIECE_END, (self._entry_count,))
             self.image_hash = self._digest.digest()
             yield last
@@ -262,7 +249,7 @@ class StateSnapshot:
             yield from self._piece(PIECE_HISTORY, records)
         for rows in self._lease_rows():
             yield from self._piece(PIECE_LEASES, rows)
-        for body in _session_bodies(self._view.sessions, self.meta.format):
+        for body in _session_bodies(self._view.sessions):
             yield from self._piece(PIECE_SESSIONS, body)
         for texts in _grouped(_script_parts(self._view.scripts)):
             yield from self._piece(PIECE_SCRIPTS, texts)
@@ -271,15 +258,14 @@ class StateSnapshot:
             for packed in _grouped(_user_parts(users)):
                 yield from self._piece(PIECE_USERS, (users.last_number, users.is_decided, packed))
         if settings := sorted(self._view.settings.items()):
-            end = None if self.meta.format >= FORMAT_WITH_BASELINES else -1
-            values = tuple((name, *one[:end]) for name, one in settings)
+            values = tuple((name, *one) for name, one in settings)
             yield from self._piece(PIECE_SETTINGS, values)
         if any(self._view.backup_times):
             yield from self._piece(PIECE_BACKUP_TIMES, self._view.backup_times)
         if self._view.caches.had_rules:
             yield from self._piece(PIECE_CACHES, piece_of_caches(self._view.caches))
         for name, definition in sorted(self._view.indexes.items()):
-            # Versions without aliases expect three elements.
+            # Without aliases, the piece has three elements.
             fields = definition if definition.aliases else definition[:-1]
             yield from self._piece(PIECE_INDEX, (name, *fields))
         for shards in _grouped(map(_tombstone_part, self._tombstones)):
@@ -395,12 +381,12 @@ def _records_of(change: Change) -> Iterator[tuple[Record, int, int]]:
             yield (revision, kind, key, code, part), weight, len(key) + size
 
 
-def _session_bodies(view: SessionsView, version: int) -> Iterator[Any]:
+def _session_bodies(view: SessionsView) -> Iterator[Any]:
     """Yield the sessions in groups that fit a snapshot piece; nothing if none ever existed."""
     if not view.last_id:
         return
     sessions = iter(view.take_next, None)
-    groups = _grouped(part for session in sessions for part in _session_parts(session, version))
+    groups = _grouped(part for session in sessions for part in _session_parts(session))
     # The last id must be written even if no session is left.
     yield (view.last_id, next(groups, []))
     for parts in groups:
@@ -430,15 +416,13 @@ def _user_parts(users: Users) -> Iterator[tuple[bytes, int, int]]:
         yield packed, 1, len(packed)
 
 
-def _session_parts(session: OnceSession, version: int) -> Iterator[tuple[Any, int, int]]:
+def _session_parts(session: OnceSession) -> Iterator[tuple[Any, int, int]]:
     """Split a session into parts that each fit a snapshot piece, in the order of write numbers.
 
     Yields:
         Each part, its cost as a number of keys, and its size in bytes.
     """
-    head: tuple[int | None, ...] = (session.id, session.ttl_ms, session.deadline_ms, session.lowest)
-    if version >= FORMAT_WITH_OWNERS:
-        head += (session.owner,)
+    head = (session.id, session.ttl_ms, session.deadline_ms, session.lowest, session.owner)
     answers: list[Any] = []
     count = size = 0
     for number, (result, result_size) in sorted(session.answers.items(), key=itemgetter(0)):

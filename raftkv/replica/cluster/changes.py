@@ -164,11 +164,7 @@ class ClusterChanges:
             # It has no hashes to compare.
             return
         self.corruption_check.turn(
-            now_ms,
-            store.applied_index,
-            core.configuration,
-            commit_index=core.commit_index,
-            image_format=cluster_version.snapshot_format(store.cluster_version),
+            now_ms, store.applied_index, core.configuration, commit_index=core.commit_index
         )
 
     def close(self) -> None:

@@ -143,5 +143,5 @@ class Checkpoints(LeaderProposal):
             raise AssertionError("hashing ended before the end of the snapshot")
         self._state_snapshot = None
         self._corruption_check.note_snapshot_hash(
-            state_snapshot.meta.applied_index, state_snapshot.image_hash, state_snapshot.meta.format
+            state_snapshot.meta.applied_index, state_snapshot.image_hash
         )

@@ -180,7 +180,6 @@ class CorruptionCheck:
         self._own_snapshots: dict[int, bytes] = {}
         self._states = _Hashes(self._own_states)
         self._snapshot_hashes = _Hashes(self._own_snapshots)
-        self._snapshot_format = FORMAT_VERSION
         self._snapshot_hashes_changed = False
         self._reported_ms = now_ms
         self._urgent = False
@@ -198,13 +197,8 @@ class CorruptionCheck:
         """Return this node's state hash after a recent entry; empty if it is not known."""
         return self._own_states.get(index, b"")
 
-    def note_snapshot_hash(
-        self, index: int, image_hash: bytes, image_format: int = FORMAT_VERSION
-    ) -> None:
+    def note_snapshot_hash(self, index: int, image_hash: bytes) -> None:
         """Record the snapshot hash at a checkpoint, and report it to the peers immediately."""
-        if image_format != self._snapshot_format:
-            # Hashing began before the cluster switched to another format.
-            return
         own = self._own_snapshots
         own[index] = image_hash
         if len(own) > SNAPSHOT_HASHES_MAX:
@@ -270,24 +264,13 @@ class CorruptionCheck:
     # ----------------------------------------------------------------- exchange
 
     def turn(
-        self,
-        now_ms: int,
-        index: int,
-        configuration: Configuration,
-        *,
-        commit_index: int = 0,
-        image_format: int = FORMAT_VERSION,
+        self, now_ms: int, index: int, configuration: Configuration, *, commit_index: int = 0
     ) -> None:
         """Send this node's hashes if they are due, and compare those that can be compared.
 
         Raises:
             DamagedDataError: This node has diverged, and has written its report.
         """
-        if image_format != self._snapshot_format:
-            # Hashes in the old format can no longer be compared.
-            self._snapshot_format = image_format
-            self._own_snapshots.clear()
-            self._snapshot_hashes.reports.clear()
         if self._urgent or now_ms - self._reported_ms >= REPORT_MS:
             self._reported_ms = now_ms
             self._urgent = False
@@ -313,7 +296,7 @@ class CorruptionCheck:
         if not report.is_answer:
             self._commits[node] = report.commit_index
         self._states.received(node, report.index, report.state_hash)
-        if report.image_format == self._snapshot_format:
+        if report.image_format == FORMAT_VERSION:
             self._snapshot_hashes.received(node, report.image_index, report.image_hash)
             self._snapshot_hashes_changed = True
         if report.is_answer:
@@ -345,7 +328,7 @@ class CorruptionCheck:
                 index if state_hash else 0,
                 state_hash,
                 *hashed,
-                self._snapshot_format,
+                FORMAT_VERSION,
                 self._wants_checkpoint,
                 is_answer,
             )

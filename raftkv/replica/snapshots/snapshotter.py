@@ -363,10 +363,7 @@ class Snapshotter:
         attempt.is_written = True
         self._schedule.note_encoded(attempt.size_bytes, attempt.encoding_ms, attempt.encoded_bytes)
         if attempt.at_checkpoint or (self.is_urgent and not self._core.is_witness):
-            image_format = attempt.state_snapshot.meta.format
-            self._corruption_check.note_snapshot_hash(
-                attempt.index, attempt.meta().image_hash, image_format
-            )
+            self._corruption_check.note_snapshot_hash(attempt.index, attempt.meta().image_hash)
         self._wake()
 
     def _submit(

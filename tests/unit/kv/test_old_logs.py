@@ -5,6 +5,7 @@ cluster version (`raftkv.kv.catalog.cluster_version`).
 """
 
 import zlib
+from hashlib import blake2b
 
 import msgspec
 import pytest
@@ -15,9 +16,11 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import SEARCH_OPCODES, Opcode
 from raftkv.kv.commands.mvcc_reads import entry_at
 from raftkv.kv.json import paths
+from raftkv.kv.snapshot.writer import SNAPSHOT_HASH_BYTES
 from raftkv.kv.store import KvStore
 from raftkv.resp.encoder import encode
 from tests.support.kv.driver import finish, load_snapshot, reload
+from tests.support.kv.old_formats import released_bytes
 from tests.support.repo import GOLDEN_KV
 from tests.tools.golden.write_command_logs import json_documents, search_indexes
 
@@ -29,10 +32,7 @@ def logs(level):
 
 
 def snapshot_hash(store):
-    image = store.start_snapshot()
-    for _ in image.slices():
-        pass
-    return image.image_hash
+    return blake2b(released_bytes(store), digest_size=SNAPSHOT_HASH_BYTES).digest()
 
 
 @pytest.mark.parametrize("level", RELEASED)
@@ -50,10 +50,14 @@ def test_the_log_of_an_older_version_has_the_effects_it_had_there(level):
 
 
 @pytest.mark.parametrize("level", RELEASED)
-def test_snapshot_keeps_the_cluster_version(level):
-    store = KvStore()
-    for index, (payload, _) in enumerate(logs(level)[0][0], 1):
+def test_a_snapshot_in_the_middle_of_a_log_keeps_the_cluster_version_and_its_rules(level):
+    store, (entries, image_hash) = KvStore(), logs(level)[0]
+    for index, (payload, state_hash) in enumerate(entries, 1):
+        if index in (1, len(entries) // 2):
+            store = reload(store)
         store.skip(index) if payload is None else store.apply(index, payload)
+        assert store.state_hash == state_hash, f"entry {index}"
+    assert snapshot_hash(store) == image_hash
     assert reload(store).cluster_version == level
     store.apply(
         store.applied_index + 1,

@@ -21,9 +21,8 @@ from raftkv.kv.catalog.opcodes import (
     ErrorReply,
     Opcode,
 )
-from raftkv.kv.snapshot.loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import FORMAT_WITHOUT_HISTORY, SnapshotLoader
 from raftkv.kv.snapshot.writer import (
-    FORMAT_WITHOUT_HISTORY,
     PIECE_BYTES_MAX,
     PIECE_HEADER,
     PIECE_META,
@@ -41,6 +40,7 @@ from tests.support.kv.driver import (
     reload,
     snapshot_bytes,
 )
+from tests.support.kv.old_formats import released_bytes
 from tests.support.repo import GOLDEN_KV
 
 EXPIRED = ErrorReply("UNKNOWN session expired")
@@ -502,7 +502,9 @@ class TestImage:
         store, _ = opened()
         image = store.start_snapshot()
         _, piece, _ = image.slices()
-        old = replace(image.meta, format=FORMAT_WITHOUT_HISTORY, history=None, dataset_bytes=None)
+        old = replace(
+            image.meta, format=FORMAT_WITHOUT_HISTORY, history=None, dataset_bytes=None, level=0
+        )
         loader = SnapshotLoader()
         loader.feed(b"".join(image._piece(PIECE_META, old.body())))
         with pytest.raises(ProtocolError, match="kind 6"):
@@ -630,7 +632,7 @@ def golden_batches() -> list[list[Command]]:
 
 def test_the_bytes_are_those_of_the_golden_files() -> None:
     content = (GOLDEN_KV / "image-2-sessions.bin").read_bytes()
-    assert snapshot_bytes(golden_store()) == content
+    assert released_bytes(golden_store()) == content
     store = load_snapshot(content)
     assert store.state_hash == golden_store().state_hash
     assert one(store, once_of(1, 6, INCR)) == ErrorReply(

@@ -78,11 +78,9 @@ def test_from_version_7_a_new_cluster_remembers_which_reports_to_expect():
     assert store.backup_times.reported() == (150, 0)
 
 
-def test_a_store_of_version_4_keeps_its_format_until_the_switch():
+def test_a_store_of_version_4_keeps_its_settings_across_the_switch():
     store = load_snapshot(golden("image-4-limits.bin"))
     settings = store.settings
-    assert "upgraded" in apply(store, [(DONE, 0, 70)], at_ms=100)[0].message
-    assert store.start_snapshot().meta.format == 4
     apply(store, [(SET_LEVEL, 5), (DONE, 1, 80)])
     assert (reload(store).backup_times, reload(store).settings) == ((0, 80), settings)
 

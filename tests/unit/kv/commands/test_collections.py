@@ -25,6 +25,7 @@ from tests.support.kv.driver import (
     reload,
     snapshot_slices,
 )
+from tests.support.kv.old_formats import released_bytes
 from tests.support.repo import ROOT
 
 FORMATS = (ROOT / "docs" / "internals" / "formats" / "store.md").read_text()
@@ -243,7 +244,7 @@ def with_history(store: KvStore) -> KvStore:
 
 def test_the_bytes_are_those_of_the_golden_file() -> None:
     golden = (GOLDEN / "image-2-collections.bin").read_bytes()
-    assert b"".join(snapshot_slices(with_history(golden_store()))) == golden
+    assert released_bytes(with_history(golden_store())) == golden
     store = load_snapshot(golden)
     check_invariants(store)
     assert snapshot_slices(store) == snapshot_slices(with_history(golden_store()))

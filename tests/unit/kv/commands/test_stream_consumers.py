@@ -13,8 +13,8 @@ from tests.support.kv.driver import (
     check_invariants,
     load_snapshot,
     reload,
-    snapshot_bytes,
 )
+from tests.support.kv.old_formats import released_bytes
 from tests.support.repo import GOLDEN
 
 READ = "XREADGROUP GROUP g {} COUNT 1 STREAMS s >"
@@ -97,7 +97,7 @@ def across_the_switch(*, restarts):
 @pytest.mark.parametrize("restarts", [False, True])
 def test_consumers_of_release_0_2_0_migrate(restarts):
     golden = (GOLDEN / "kv" / "image-4-consumers.bin").read_bytes()
-    assert snapshot_bytes(across_the_switch(restarts=restarts)) == golden
+    assert released_bytes(across_the_switch(restarts=restarts)) == golden
     assert consumers(load_snapshot(golden)) == {
         "gone": [1000, 1000],
         "new": [0, -1],

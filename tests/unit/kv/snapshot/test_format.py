@@ -32,6 +32,7 @@ from raftkv.kv.state.system.system import SystemState
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import apply, check_invariants, free_all, load_snapshot, reload
+from tests.support.kv.old_formats import released_bytes
 from tests.support.repo import GOLDEN_KV
 
 SET = int(Opcode.SET)
@@ -180,14 +181,15 @@ def test_every_attribute_is_in_the_snapshot_or_derived() -> None:
 def test_snapshot_metadata_describes_the_store() -> None:
     store = golden_store()
     meta = store.start_snapshot().meta
-    assert (meta.format, meta.applied_index, meta.revision, meta.key_count) == (2, 3, 4, 3)
+    assert (meta.format, meta.applied_index, meta.revision, meta.key_count) == (5, 3, 4, 3)
+    assert meta.level == store.cluster_version == 2
     assert (meta.log_time_ms, meta.lease_time_ms) == (store.log_time_ms, store.lease_time_ms)
     assert meta.state_hash == store.state_hash
 
 
 def test_golden_snapshot_is_reproduced_and_loads() -> None:
     golden = GOLDEN_FILE.read_bytes()
-    assert b"".join(golden_store().start_snapshot().slices()) == golden
+    assert released_bytes(golden_store()) == golden
     store = loaded(golden)
     assert store.state_hash == golden_store().state_hash
     assert store.history.events(0, 100) == golden_store().history.events(0, 100)
@@ -197,7 +199,7 @@ def test_version_3_snapshot_records_the_cluster_version() -> None:
     store = golden_store()
     apply(store, [(int(Opcode.SET_LEVEL), 3)])
     golden = (GOLDEN_KV / "image-3.bin").read_bytes()
-    assert b"".join(store.start_snapshot().slices()) == golden
+    assert released_bytes(store) == golden
     assert loaded(golden).cluster_version == 3
     with pytest.raises(ProtocolError, match="unsupported cluster version 9"):
         loaded(replaced(golden, b"\xa5level\x03", b"\xa5level\x09"))
@@ -227,7 +229,9 @@ def test_empty_store_survives_a_snapshot() -> None:
     image = KvStore().start_snapshot()
     pieces = list(image.slices())
     assert kinds(pieces) == [PIECE_META, PIECE_END]
-    assert reload(KvStore()).applied_index == 0
+    loaded = reload(KvStore())
+    # Its first batch may have either format.
+    assert (loaded.applied_index, loaded.cluster_version) == (0, 1)
 
 
 def test_snapshot_does_not_depend_on_insertion_order() -> None:
@@ -456,12 +460,12 @@ def replaced(piece: bytes, old: bytes, new: bytes) -> bytes:
 @pytest.mark.parametrize(
     ("number", "old", "new", "reason"),
     [
-        (0, b"\xa6format\x02", b"\xa6format\x03", "unsupported cluster version 0"),
-        (0, b"\xa6format\x02", b"\xa6format\x06", "snapshot format 6 is not known"),
+        (0, b"\xa5level\x02", b"\xa5level\x00", "unsupported cluster version 0"),
+        (0, b"\xa6format\x05", b"\xa6format\x06", "snapshot format 6 is not known"),
         (0, b"\xa9key_count\x03", b"\xa9key_count\x02", "3 live keys, expected 2"),
         (0, b"\xa9key_count\x03", b"\xa9key_cound\x03", "cannot decode"),
         (0, b"\xaastate_hash\xc4\x10", b"\xaastate_hash\xc4\x0f", "cannot decode"),
-        (0, b"\xa6format\x02", b"\xa6format\x01", "dataset size is missing or unexpected"),
+        (0, b"\xa6format\x05", b"\xa6format\x01", "dataset size is missing or unexpected"),
         (1, b"mortal", b"mortel", "wrong bucket"),
         (3, b"\x91\x03", b"\x91\x04", "declares 4 keys, but contains 3"),
         (3, b"\x91\x03", b"\x92\x03", "cannot decode"),

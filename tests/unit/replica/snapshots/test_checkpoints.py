@@ -174,7 +174,7 @@ class FakeAgreement:
     def ask_for_checkpoint(self, _wanted: object) -> None:
         pass
 
-    def note_snapshot_hash(self, index: int, _image_hash: bytes, _snapshot_format: int) -> None:
+    def note_snapshot_hash(self, index: int, _image_hash: bytes) -> None:
         self.images.append(index)
 
 

@@ -29,7 +29,8 @@ from raftkv.replica.writes.settings import (
 )
 from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.types import Configuration, Member, MemberRole
-from tests.support.kv.driver import apply, load_snapshot, reload, snapshot_bytes, store_at
+from tests.support.kv.driver import apply, load_snapshot, reload, store_at
+from tests.support.kv.old_formats import released_bytes
 from tests.support.repo import GOLDEN
 
 
@@ -76,7 +77,7 @@ def test_the_snapshot_is_that_of_the_golden_file():
     store = store_at(4)
     lead(store, "Ex")
     override(store, b"KEA")
-    assert snapshot_bytes(store) == (GOLDEN / "kv" / "image-4-settings.bin").read_bytes()
+    assert released_bytes(store) == (GOLDEN / "kv" / "image-4-settings.bin").read_bytes()
     assert reload(store).settings == {KEYSPACE_EVENTS: (b"xE", b"AKE", None)}
 
 
@@ -134,7 +135,7 @@ def with_limits():
 
 
 def test_limits_are_stored_as_in_the_golden_file():
-    assert snapshot_bytes(with_limits()) == (GOLDEN / "kv" / "image-4-limits.bin").read_bytes()
+    assert released_bytes(with_limits()) == (GOLDEN / "kv" / "image-4-limits.bin").read_bytes()
     store = loaded("image-4-limits.bin")
     assert (store.dataset.maxmemory, store.settings) == (2000, with_limits().settings)
 

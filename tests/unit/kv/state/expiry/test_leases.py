@@ -42,6 +42,7 @@ from tests.support.kv.driver import (
     reload,
     snapshot_bytes,
 )
+from tests.support.kv.old_formats import released_bytes
 from tests.support.repo import GOLDEN
 
 GOLDEN_FILE = GOLDEN / "kv" / "image-2-leases.bin"
@@ -500,7 +501,7 @@ def golden_store() -> KvStore:
 
 def test_the_bytes_are_those_of_the_golden_file() -> None:
     golden = GOLDEN_FILE.read_bytes()
-    assert snapshot_bytes(golden_store()) == golden
+    assert released_bytes(golden_store()) == golden
     store = load_snapshot(golden)
     check_invariants(store)
     assert list(store._keyspace.leases.held.items()) == [
@@ -509,7 +510,7 @@ def test_the_bytes_are_those_of_the_golden_file() -> None:
         (2**53 - 1, (500, 1_000_500)),
     ]
     assert store.status.key_count == 3
-    assert snapshot_bytes(store) == golden
+    assert released_bytes(store) == golden
 
 
 def test_a_lease_larger_than_a_piece_is_cut() -> None:

@@ -37,6 +37,7 @@ from tests.support.kv.driver import (
 )
 from tests.support.kv.edits import check_edits, comparable, content, entry_at, whole_versions
 from tests.support.kv.leader import leader_at
+from tests.support.kv.old_formats import released_bytes
 from tests.support.repo import GOLDEN_KV
 from tests.support.sweep.examples import FIXTURES, examples, type_of
 from tests.tools.golden.write_command_logs import Log, script, send_drawn, transaction
@@ -554,7 +555,7 @@ def golden_log():
 def test_the_golden_snapshot_with_edits_gives_every_past_value():
     golden = (GOLDEN_KV / "image-4-edits.bin").read_bytes()
     log, states = golden_log()
-    assert snapshot_bytes(log.store) == golden
+    assert released_bytes(log.store) == golden
     store = load_snapshot(golden)
     check_invariants(store)
     assert not whole_versions(store, 0)
