@@ -251,10 +251,6 @@ class ClusterControl(Protocol):
         """Whether the cluster version is about to rise, as it does in a new cluster."""
         ...
 
-    def supports(self, version: int) -> bool:
-        """Whether the cluster has reached a cluster version, or is about to."""
-        ...
-
     def transfer_leadership(self, target: NodeId | None, completion: Completion) -> None:
         """Transfer leadership, and resolve with the id of the new leader."""
         ...

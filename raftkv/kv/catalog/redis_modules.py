@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftkv.kv.catalog.cluster_version import JSON_DOCUMENTS, SEARCH_INDEXES
 from raftkv.kv.catalog.option_reader import shown
 
 
@@ -14,12 +13,11 @@ class Module(NamedTuple):
     name: str
     version: int
     group: str  # of its rows in the command table
-    cluster_version: int
 
 
 MODULES: Final = (
-    Module("ReJSON", 80000, "json", JSON_DOCUMENTS),
-    Module("search", 21020, "search", SEARCH_INDEXES),
+    Module("ReJSON", 80000, "json"),
+    Module("search", 21020, "search"),
 )
 
 _PREFIXES: Final = tuple(

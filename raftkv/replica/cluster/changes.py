@@ -125,10 +125,6 @@ class ClusterChanges:
             version, self._core.configuration
         )
 
-    def supports(self, version: int) -> bool:
-        """Whether the cluster has reached a cluster version, or is about to."""
-        return self._context.store.cluster_version >= version or self.is_raising_cluster_version
-
     def contacts_changed(self, contacts: tuple[Member, ...]) -> None:
         """Tell the node which peers to keep links with."""
         self._on_configuration(Configuration(self._admission.identity.cluster_id, contacts))

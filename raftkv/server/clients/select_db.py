@@ -1,7 +1,7 @@
 """SELECT: adds the selected database's prefix to the keys in a client's requests.
 
 A request is translated when it is read, so SELECT affects everything read after it. That is safe
-because a failed SELECT closes the connection. `reply_keys` removes the prefix from results.
+because a failed SELECT closes the connection. The pipeline removes the prefix from results.
 
 Most connections need no translator. It is created at the first SELECT of a database other than 0,
 when tracking is enabled, or when the input may contain a reserved key name.
@@ -21,7 +21,7 @@ from raftkv.kv.catalog.table import ROWS
 from raftkv.resp.parser import Request
 from raftkv.server.command_table import RefusedRequest
 
-# The `raftkv export` of release 0.2.0 reads all databases from database 0, by stored names.
+# In database 0, these may name the keys of other databases by their stored names.
 _READS: Final = frozenset(row.name.encode() for row in ROWS if "readonly" in row.flags)
 # The first three bytes of a reserved name, which an inline command may quote or escape. Two
 # patterns, because one that begins with a fixed byte is searched for much faster.

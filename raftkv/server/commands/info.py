@@ -15,11 +15,11 @@ from collections.abc import Callable
 
 from raftkv.encoding.text import prefix_label
 from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.catalog.redis_modules import MODULES
 from raftkv.resp.encoder import Verbatim
 from raftkv.server.cluster.topology import cluster_node_id, shard_nodes, split_host_port
 from raftkv.server.commands.connection import REDIS_VERSION
 from raftkv.server.commands.context import CommandContext
-from raftkv.server.commands.modules import usable_modules
 from raftkv.server.commands.raft import status_of
 from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, resident_bytes
 from raftkv.server.push.sentinel_events import MASTER_NAME
@@ -205,7 +205,7 @@ def _modules(context: CommandContext) -> Fields:
     # Every line has the same field name.
     lines = [
         f"name={one.name},ver={one.version},api=1,filters=0,usedby=[],using=[],options=[]"
-        for one in usable_modules(context)
+        for one in MODULES
     ]
     return {"module": "\r\nmodule:".join(lines)} if lines else {}
 

@@ -11,7 +11,6 @@ from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.hash_slots import key_slot
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import client_name
 from raftkv.kv.catalog.key_specs import key_positions
 from raftkv.kv.catalog.opcodes import Command
@@ -190,11 +189,7 @@ class FollowerRoutes:
         """Return what to forward first for a request that may wait; None if it does not."""
         requests, position, spec, command = single
         request = requests[position]
-        if (
-            keys_read_from_end(request, command)
-            and spec.may_block(request)
-            and self._replica.store.cluster_version >= cluster_version.LAST_ENTRY_READS
-        ):
+        if keys_read_from_end(request, command) and spec.may_block(request):
             return LastIdsRun(pipeline, request, command)
         return blocked_run(pipeline, request, command, self._blocked)
 
@@ -203,8 +198,7 @@ class FollowerRoutes:
         requests, first, spec, command = single
         group, settings = self._unsent[pipeline], pipeline.settings
         if group is None:
-            version, room = self._replica.store.cluster_version, self._forwards.room_bytes(node)
-            group = ForwardGroup(node, settings, self._limits, version, room)
+            group = ForwardGroup(node, settings, self._limits, self._forwards.room_bytes(node))
         elif not group.accepts(settings):
             return 0
         end, end_max = first, min(len(requests), first + pipeline.replies.room)

@@ -1,8 +1,7 @@
 """Encodes and decodes the peer frames that carry forwarded requests and their replies.
 
-From cluster version 4 on, small forwards travel together in a *bundle*, and so do their replies. A
-large forward or reply, and every one before that version, has frames of its own. The bodies are
-described in docs/internals/formats/forwards.md.
+Small forwards travel together in a *bundle*, and so do their replies. A large forward or reply has
+frames of its own. The bodies are described in docs/internals/formats/forwards.md.
 
 The decoders raise `ValueError` for a malformed body.
 """
@@ -48,6 +47,8 @@ _ORIGIN: Final = struct.Struct("<QQ")
 _REPLY: Final = struct.Struct("<BBBxQ")
 _VERSION: Final = 1
 _WITH_ORIGIN: Final = 2
+# Stands for the term in a frame that has none. No leader has it, so every leader refuses.
+_NO_TERM: Final = 0
 
 _Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 _Request = Annotated[list[bytes], msgspec.Meta(min_length=1)]
@@ -61,8 +62,7 @@ class Forward(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
         protocol: RESP version of the replies.
         database: The database whose prefix the leader removes from keys in the results.
         user: The number of the client's user, or `ANONYMOUS`.
-        term: The only term in which the requests may be executed. None if members may be older than
-            0.2.0, which know neither terms nor users in forwards.
+        term: The only term in which the requests may be executed.
         requests: Empty only for a cancellation, which never travels in a bundle.
     """
 
@@ -70,7 +70,7 @@ class Forward(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     protocol: Annotated[int, msgspec.Meta(ge=2, le=3)]
     database: Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
     user: _Unsigned
-    term: _Unsigned | None
+    term: _Unsigned
     requests: Annotated[list[_Request], msgspec.Meta(min_length=1)]
 
 
@@ -132,14 +132,19 @@ def _decode(decoder: msgspec.msgpack.Decoder[list[T]], body: bytes) -> list[T]:
 
 def encode_forward(forward: Forward) -> bytes:
     """Return the body of a frame for one forward."""
-    version = _VERSION if forward.term is None else _WITH_ORIGIN
-    parts = [_FORWARD.pack(version, forward.protocol, forward.database, forward.number)]
-    if forward.term is not None:
-        parts.append(_ORIGIN.pack(forward.user, forward.term))
+    parts = [
+        _FORWARD.pack(_WITH_ORIGIN, forward.protocol, forward.database, forward.number),
+        _ORIGIN.pack(forward.user, forward.term),
+    ]
     for request in forward.requests:
         parts.append(b"*%d\r\n" % len(request))
         parts += [b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in request]
     return b"".join(parts)
+
+
+def encode_cancellation(number: int, protocol: int) -> bytes:
+    """Return the body of the frame that ends the wait of a forwarded blocking command."""
+    return _FORWARD.pack(_VERSION, protocol, 0, number)
 
 
 def decode_forward(body: bytes, limits: Limits) -> Forward:
@@ -149,7 +154,7 @@ def decode_forward(body: bytes, limits: Limits) -> Forward:
         raise ValueError(f"unsupported forward version {version} or RESP version {protocol}")
     if database >= DATABASES:
         raise ValueError(f"forward database must be below {DATABASES}, got {database}")
-    forward = Forward(number, protocol, database, ANONYMOUS, None, [])
+    forward = Forward(number, protocol, database, ANONYMOUS, _NO_TERM, [])
     start = _FORWARD.size
     if len(body) == start:
         return forward

@@ -2,10 +2,9 @@
 
 A session belongs to the user who opened it, and revoking a lease requires write permission on the
 keys attached to it at that moment. KEYS and SCAN in a transaction list only the keys that the user
-may read, and changing an index requires access to its prefixes. From cluster version 4 on, the
-store checks all this; the leader only names the user. For a user that is bound to databases, it
-also adds those to the commands that renew or extend a lease. The handlers' docstrings give the
-layouts.
+may read, and changing an index requires access to its prefixes. The store checks all this; the
+leader only names the user. For a user that is bound to databases, it also adds those to the
+commands that renew or extend a lease. The handlers' docstrings give the layouts.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The two peer frames of RAFT ON: a command for another node, and its reply.
 
-They are sent from cluster version 4 on. The bodies are described in
-docs/internals/formats/forwards.md.
+The bodies are described in docs/internals/formats/forwards.md.
 """
 
 from __future__ import annotations

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import MARK, prefix_of
 from tests.support.cluster.wire import encode
 from tests.support.server.harness import FrontEnds
@@ -45,7 +44,5 @@ class LineClient:
         return self.client.replies()
 
 
-def cluster_at(level=cluster_version.NEWEST):
-    cluster = FrontEnds(on_follower="proxy")
-    cluster["n1"].shared.store._keyspace.cluster_version = level
-    return cluster
+def proxying_cluster():
+    return FrontEnds(on_follower="proxy")

@@ -317,9 +317,6 @@ class FakeReplica:
         self.snapshot_requests.append(completion)
         self._schedule()
 
-    def supports(self, version: int) -> bool:
-        return self.store.cluster_version >= version or self.is_raising_cluster_version
-
     def transfer_leadership(self, target: NodeId | None, completion: Completion) -> None:
         self.transfers.append((target, completion))
 

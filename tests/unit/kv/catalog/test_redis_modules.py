@@ -2,7 +2,6 @@
 
 import pytest
 
-from raftkv.kv.catalog.cluster_version import JSON_DOCUMENTS
 from tests.support.cluster.wire import encode
 from tests.support.differential.oracles import Oracle
 from tests.support.server.harness import Node
@@ -48,17 +47,10 @@ def test_an_omitted_command_is_named(name):
     assert Node().client().ask(f"{name.lower()} k").endswith(f"(raftkv does not support {name})")
 
 
-@pytest.mark.parametrize(
-    ("version", "is_rising", "count"),
-    [(JSON_DOCUMENTS, False, 1), (JSON_DOCUMENTS - 1, True, 1), (JSON_DOCUMENTS - 1, False, 0)],
-)
-def test_modules_are_reported_once_every_member_has_them(version, is_rising, count):
-    node = Node()
-    node.shared.store._keyspace.cluster_version = version
-    node.replica.cluster.is_raising_cluster_version = is_rising
-    client = node.client()
-    assert client.ask("INFO").count(b"# Modules\r\nmodule:name=ReJSON,ver=80000,") == count
-    modules = [(b"ReJSON", 80000), (b"search", 21020)] * count
+def test_the_modules_are_reported():
+    client = Node().client()
+    assert client.ask("INFO").count(b"# Modules\r\nmodule:name=ReJSON,ver=80000,") == 1
+    modules = [(b"ReJSON", 80000), (b"search", 21020)]
     listed = [
         {b"name": name, b"ver": number, b"path": b"", b"args": []} for name, number in modules
     ]

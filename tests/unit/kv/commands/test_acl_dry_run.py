@@ -9,10 +9,8 @@ from raftkv.kv.catalog.cluster_version import USERS
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.store import KvStore
-from tests.support.cluster.wire import encode
 from tests.support.kv.driver import apply, store_at, words
 from tests.support.server.command_table import ALL, request_for
-from tests.support.server.harness import Node
 
 
 @pytest.mark.parametrize(
@@ -60,16 +58,3 @@ def test_a_newer_container_is_denied_in_the_words_of_older_members(rule, line):
     asked = (int(Opcode.ACL_DRYRUN), b"u", *words(f"KV ONCE 1 1 1 {line}"))
     result = apply(store_at(cluster_version.VERSION_6), [user, asked])[1]
     assert result == b"This user has no permissions to run the '%b' command" % words(line)[0]
-
-
-@pytest.mark.parametrize(
-    "rule", ["+JSON.GET|k", "+ft.search|i", "-json.debug|memory", "(~* +json.debug|help)"]
-)
-def test_a_rule_that_older_members_would_misread_needs_the_upgrade(rule):
-    node = Node()
-    node.shared.store._keyspace.cluster_version = cluster_version.VERSION_6
-    client, request = node.client(), encode("ACL", "SETUSER", "u", rule)
-    assert client.ask("ACL SETUSER u +@json -json.del +@search -ft.info -ft.aggregate") == b"OK"
-    assert "are upgraded" in client.ask(request)
-    node.shared.apply([(int(Opcode.SET_LEVEL), cluster_version.JSON_DOCUMENTS)])
-    assert client.ask(request) == b"OK"

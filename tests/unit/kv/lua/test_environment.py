@@ -13,14 +13,14 @@ from raftkv.kv.scripts.shebang import REDIS_VERSION
 from tests.support.kv.commands import command, set_to
 from tests.support.kv.driver import apply, scripting, store_at
 from tests.support.kv.leader import Leader
-from tests.support.server.databases import LineClient, cluster_at
+from tests.support.server.databases import LineClient, proxying_cluster
 
 CALL = "return redis.call(unpack(ARGV))"
 
 
 @pytest.fixture(scope="module")
 def session():
-    return LineClient(cluster_at(), "SELECT 3", node="n2")
+    return LineClient(proxying_cluster(), "SELECT 3", node="n2")
 
 
 @pytest.mark.parametrize(
@@ -95,7 +95,7 @@ def test_without_lupa_scripts_are_refused_with_the_reason(monkeypatch):
     for name in ("runner", "runtime", "calls", "replies"):
         monkeypatch.delitem(sys.modules, f"raftkv.kv.lua.{name}", raising=False)
     monkeypatch.setitem(sys.modules, "lupa.lua51", None)
-    client = LineClient(cluster_at(), node="n2")
+    client = LineClient(proxying_cluster(), node="n2")
     lines = ("EVAL 'return 1' 0", "EVAL_RO 'return 1' 0", "SCRIPT LOAD x", "FUNCTION LOAD x")
     refusals = client.all(*lines, "FCALL f 0")
     once = f"KV ONCE {client.ask('KV SESSION OPEN')} 1 1 {lines[0]}"

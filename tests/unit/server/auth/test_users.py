@@ -16,9 +16,8 @@ from raftkv.server.auth import logins as logins_module
 from raftkv.server.auth.logins import WRONG_PASSWORD
 from raftkv.server.net.connection import ClientConnection
 from raftkv.types import NodeId
-from raftkv.types.peer_frames import PEER_FORWARD
 from tests.support.cluster.wire import encode
-from tests.support.server.databases import LineClient, cluster_at
+from tests.support.server.databases import LineClient, proxying_cluster
 from tests.support.server.fake_replica import SharedStore
 from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 from tests.support.server.requests import logged_in
@@ -248,30 +247,6 @@ class TestOtherNodes:
         self.behind.wait(50)
         assert client.replies() == [NOAUTH]
         assert self.leader.shared.store.execute((3, b"a")) == b"1"
-
-    @pytest.mark.parametrize(
-        ("level", "expected"), [(cluster_version.VERSION_3, [2, 2, 2]), (2, [1, 1])]
-    )
-    def test_older_members_get_forwards_that_they_know(
-        self, level: int, expected: list[int]
-    ) -> None:
-        versions = []
-        execute = self.leader.listener.service.peers.receiver.received
-
-        def received(node: NodeId, kind: int, body: bytes) -> None:
-            if kind == PEER_FORWARD:
-                versions.append(body[0])
-            execute(node, kind, body)
-
-        self.leader.listener.service.peers.receiver.received = received
-        for node in (self.leader, self.behind):
-            node.shared.store._keyspace.cluster_version = level
-        client = self.behind.client()
-        for user in ("", "default", "ann")[: len(expected)]:
-            if user:
-                assert self.ask(client, f"AUTH {user} any") == b"OK"
-            assert self.ask(client, "SET a 1") == b"OK"
-        assert versions == expected
 
     def test_follower_read_is_checked_against_the_acl_at_its_read_index(self) -> None:
         ann, replica = self.behind.client(), self.behind.replica
@@ -578,7 +553,7 @@ def test_requests_in_one_piece_keep_their_order(node: Node) -> None:
 
 
 def test_rules_may_name_commands_of_redis_that_raftkv_lacks():
-    client = LineClient(cluster_at(), node="n2")
+    client = LineClient(proxying_cluster(), node="n2")
     rules = "+@all -debug -shutdown -cluster|meet +debug|sleep -hotkeys|get"
     assert client.ask(f"ACL SETUSER u on nopass ~* {rules}") == b"OK"
     assert client.ask("ACL LIST")[-1].endswith(rules.encode())
@@ -599,7 +574,7 @@ def test_rules_may_name_commands_of_redis_that_raftkv_lacks():
     ],
 )
 def test_rules_on_command_and_wait_are_enforced(rules, allowed, denied, name):
-    client = LineClient(cluster_at(), node="n1")
+    client = LineClient(proxying_cluster(), node="n1")
     assert client.ask(f"ACL SETUSER u on >pw ~* {rules}") == b"OK"
     assert client.ask("AUTH u pw") == b"OK"
     assert "NOPERM" not in str(client.ask(allowed))

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import MARK, RESERVED_NAME, prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.resp.encoder import SLICE_ELEMENTS
 from tests.support.cluster.wire import encode
-from tests.support.server.databases import P1, P3, LineClient, cluster_at, request
+from tests.support.server.databases import P1, P3, LineClient, proxying_cluster, request
 from tests.support.server.harness import Node
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
@@ -19,16 +18,9 @@ NO_KEY = "NOPERM this user has no permissions to access one of the keys used as 
 
 @pytest.fixture
 def cluster():
-    return cluster_at()
+    return proxying_cluster()
 
 
-# A leader, a follower, and both during an upgrade, when the follower gets stored names.
-ROUTES = [
-    ("n1", cluster_version.NEWEST),
-    ("n2", cluster_version.NEWEST),
-    ("n1", cluster_version.VERSION_3),
-    ("n2", cluster_version.VERSION_3),
-]
 # Keys and values that look like stored names, and commands that return them.
 SETUP = [
     "SET k head<1>tail", "SET <3>k <3>v", "RPUSH <3>l <3>a <3>b <3>c <3>d <3>e <3>f <3>g <3>h",
@@ -51,23 +43,23 @@ OUTSIDE = [
 
 
 class TestReplies:
-    @pytest.mark.parametrize(("node", "level"), ROUTES)
-    def test_any_bytes_of_a_value_come_back_unchanged(self, node, level):
+    @pytest.mark.parametrize("node", ["n1", "n2"])
+    def test_any_bytes_of_a_value_come_back_unchanged(self, node):
         one = LineClient(
-            cluster_at(level), "SELECT 1", "SET k head<1>tail", "SET p <1>v", node=node
+            proxying_cluster(), "SELECT 1", "SET k head<1>tail", "SET p <1>v", node=node
         )
         assert one.all("GET k", "GET p") == [b"head" + P1 + b"tail", P1 + b"v"]
 
     @pytest.mark.parametrize("protocol", [pytest.param(2, marks=pytest.mark.slow), 3])
     @pytest.mark.parametrize("lines", [READS + OUTSIDE, ["MULTI", *READS, "EXEC"]])
-    @pytest.mark.parametrize(("node", "level"), ROUTES)
-    def test_replies_are_those_of_database_0(self, node, level, lines, protocol):
+    @pytest.mark.parametrize("node", ["n1", "n2"])
+    def test_replies_are_those_of_database_0(self, node, lines, protocol):
         """There, other bytes stand for the prefix; they sort the same way."""
         stand_in = P3.replace(b"db", b"dc")
 
         def replies(database, prefix):
             user = LineClient(
-                cluster_at(level), f"HELLO {protocol}", f"SELECT {database}", node=node
+                proxying_cluster(), f"HELLO {protocol}", f"SELECT {database}", node=node
             )
             for line in SETUP + lines:
                 user.client.send(encode(*(w.replace(P3, prefix) for w in request(line))))
@@ -133,9 +125,9 @@ class TestReservedNames:
         assert LineClient(cluster, node=node).all(line, "GET a") == [RESERVED_NAME, b"0"]
         assert one.all("GET k", "DBSIZE") == [b"v", 1]
 
-    @pytest.mark.parametrize(("node", "level"), ROUTES)
-    def test_the_export_of_0_2_0_reads_other_databases_by_stored_names(self, node, level):
-        cluster = cluster_at(level)
+    @pytest.mark.parametrize("node", ["n1", "n2"])
+    def test_database_0_reads_other_databases_by_stored_names(self, node):
+        cluster = proxying_cluster()
         LineClient(cluster, "SELECT 1", "SET k v", "KV LEASE GRANT 9000 ID 7", "KV SET l v LEASE 7")
         replies = LineClient(cluster, "KV DBSIZE 1", node=node).all(
             "SCAN 0 MATCH <1>k* COUNT 99", "TYPE <1>k", "GET <1>k", "KV LEASE TTL 7 KEYS"

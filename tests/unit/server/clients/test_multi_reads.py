@@ -11,7 +11,7 @@ from raftkv.kv.commands import exec_reads
 from raftkv.server.clients.multi import ABORTED, REPORTS_MAX
 from tests.support.kv.commands import multi, parsed
 from tests.support.kv.driver import apply, reload, scripting, store_at
-from tests.support.server.databases import LineClient, cluster_at
+from tests.support.server.databases import LineClient, proxying_cluster
 from tests.support.server.harness import FrontEnds, Node, pipeline
 
 PAGE = (int(Opcode.EXEC_SCAN), 0, None, 10_000, None)
@@ -30,7 +30,7 @@ def store_with(count):
 
 @pytest.mark.parametrize(("node", "database"), [("n1", 0), ("n2", 3)])
 def test_results_are_in_the_order_of_the_queue(node, database):
-    cluster = cluster_at()
+    cluster = proxying_cluster()
     LineClient(cluster, "SELECT 1", "SET other 1")
     client = LineClient(cluster, f"SELECT {database}", node=node)
     lines = ("TIME", "MSET b 1 a 1", "INFO replication", "KEYS *", "CONFIG GET databases")
@@ -47,7 +47,7 @@ def test_results_are_in_the_order_of_the_queue(node, database):
 
 
 def test_a_user_sees_only_readable_keys_also_in_a_session():
-    cluster = cluster_at()
+    cluster = proxying_cluster()
     LineClient(cluster, "SELECT 3", "MSET a:1 1 b:1 1", "ACL SETUSER default resetkeys ~a:* -info")
     for node in ("n1", "n2"):
         client = LineClient(cluster, "SELECT 3", node=node)

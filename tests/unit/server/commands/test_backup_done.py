@@ -37,13 +37,3 @@ def test_a_malformed_report_is_refused(rest):
     node = Node()
     assert node.client().ask(f"RAFT BACKUP DONE {rest}").startswith("ERR")
     assert not node.replica.asked
-
-
-@pytest.mark.parametrize("name", ["n1", "n2"])
-def test_nothing_is_proposed_or_forwarded_before_cluster_version_5(name):
-    cluster = FrontEnds()
-    leader = cluster["n1"]
-    leader.shared.store._keyspace.cluster_version = 4
-    assert "have been upgraded" in cluster.ask(cluster[name].client(), REPORT)
-    assert not leader.replica.asked
-    assert not leader.service.statistics.forwards_received

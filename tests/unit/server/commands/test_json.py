@@ -3,7 +3,6 @@
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.kv.catalog.cluster_version import JSON_DOCUMENTS
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.resp.encoder import BULKY_ELEMENTS
 from tests.support.server.harness import Node
@@ -203,26 +202,3 @@ def test_statistics_and_the_slow_log_name_the_command():
     text = client.ask("INFO commandstats")
     for line in (b"set:calls=1,", b"get:calls=2,", b"debug|memory:calls=1,"):
         assert b"cmdstat_json." + line in text
-
-
-@pytest.mark.parametrize("via", ["leader", "follower"])
-def test_no_json_command_enters_the_log_before_the_upgrade(via):
-    cluster = ServedCluster()
-    for server in cluster.servers.values():
-        # A member of unknown version holds the upgrade back.
-        for name in cluster.servers:
-            server.replica.cluster.version_upgrade.lost(name)
-        server.replica.store._keyspace.cluster_version = JSON_DOCUMENTS - 1
-    client = cluster.client(via)
-    (session,) = cluster.ask(client, "KV SESSION OPEN")
-    for requests in (
-        [CREATE],
-        ["SET a 1", "JSON.GET k", "SET a 1"],
-        ["MULTI", "SET a 1", "JSON.TYPE k", "EXEC"],
-        [f"KV TXN 0 0 1 4 {CREATE}"],
-        [f"KV ONCE {session} 1 1 {CREATE}"],
-        [f"{CALL} {CREATE}"],
-    ):
-        assert "upgraded" in str(cluster.ask(client, *requests)[-1]), requests
-    assert cluster.ask(client, CREATE)[0].startswith("ERR JSON is not available before")
-    assert cluster.ask(client, "DBSIZE", "MODULE LIST") == [0, []]

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from raftkv.server.push import script_reads
-from tests.support.server.databases import LineClient, cluster_at
+from tests.support.server.databases import LineClient, proxying_cluster
 from tests.support.server.harness import pipeline
 
 CALL = "'return redis.call(unpack(ARGV))' 0"
@@ -27,7 +27,7 @@ def tracking(cluster, node="n1", options=""):
 
 
 def test_scripts_may_ask_about_their_node():
-    cluster = cluster_at()
+    cluster = proxying_cluster()
     LineClient(cluster, "SUBSCRIBE c")
     client = LineClient(cluster, "SELECT 3", node="n2")
     assert client.ask(f"EVAL {CALL} PUBSUB NUMSUB c d") == [b"c", 1, b"d", 0]
@@ -43,7 +43,7 @@ def test_scripts_may_ask_about_their_node():
 
 
 def test_log_messages_are_bounded_and_survive_a_failure_of_their_script():
-    cluster = cluster_at()
+    cluster = proxying_cluster()
     script = r"""redis.log(redis.LOG_WARNING, 'a', 1, {}, '\255') redis.log('2', ('x'):rep(9999))
         redis.log(redis.LOG_VERBOSE, 'v') error('late')""".replace("\\", "\\\\")
     assert "late" in LineClient(cluster).ask(f'EVAL "{script}" 0')
@@ -55,7 +55,7 @@ def test_log_messages_are_bounded_and_survive_a_failure_of_their_script():
 
 
 def test_monitor_shows_the_database_of_each_request():
-    cluster = cluster_at()
+    cluster = proxying_cluster()
     early, monitor = LineClient(cluster, "SELECT 2"), LineClient(cluster, "MONITOR")
     early.all("GET a", "SELECT 5", "GET b", "RESET", "GET c")
     assert shown(monitor) == [
@@ -72,7 +72,7 @@ def test_monitor_shows_the_database_of_each_request():
 
 
 def test_monitor_shows_the_commands_of_a_script_to_those_who_may_see_them():
-    cluster = cluster_at()
+    cluster = proxying_cluster()
     client, monitor = LineClient(cluster, "SELECT 3"), LineClient(cluster, "MONITOR")
     script = "redis.call('set', 'a', 1) redis.call('select', 1) redis.call('get', 'b')"
     client.ask(f'EVAL "{script}" 0')
@@ -84,7 +84,7 @@ def test_monitor_shows_the_commands_of_a_script_to_those_who_may_see_them():
 
 @pytest.mark.parametrize(("node", "name"), [("n1", "EVAL"), ("n1", "EVAL_RO"), ("n2", "EVAL_RO")])
 def test_undeclared_keys_that_a_script_reads_are_tracked(node, name):
-    cluster = cluster_at()
+    cluster = proxying_cluster()
     cluster["n2"].replica.can_read_by_index = True
     client, other = tracking(cluster, node), tracking(cluster, node)
     writer = LineClient(cluster, "SELECT 3")
@@ -96,7 +96,7 @@ def test_undeclared_keys_that_a_script_reads_are_tracked(node, name):
 
 
 def test_a_script_is_tracked_only_if_the_client_opts_in():
-    cluster = cluster_at()
+    cluster = proxying_cluster()
     client = tracking(cluster, options="OPTIN")
     client.all(f"EVAL_RO {CALL} GET a", "CLIENT CACHING YES", f"EVAL_RO {CALL} GET b")
     LineClient(cluster, "SELECT 3", "MSET a 1 b 1")
@@ -104,7 +104,7 @@ def test_a_script_is_tracked_only_if_the_client_opts_in():
 
 
 def test_a_read_only_script_that_ran_elsewhere_invalidates_everything():
-    client = tracking(cluster_at(), "n2")
+    client = tracking(proxying_cluster(), "n2")
     client.ask(f"EVAL_RO {CALL} GET a")
     assert invalidated(client) == [None]
     assert invalidated(client) == []
@@ -112,6 +112,6 @@ def test_a_read_only_script_that_ran_elsewhere_invalidates_everything():
 
 def test_too_many_pending_scripts_invalidate_everything(monkeypatch):
     monkeypatch.setattr(script_reads, "CALLS_MAX", 2)
-    client = tracking(cluster_at())
+    client = tracking(proxying_cluster())
     client.all(*(f"EVAL {CALL} GET {key}" for key in "abc"))
     assert invalidated(client) == [None]

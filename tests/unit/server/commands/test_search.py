@@ -1,11 +1,10 @@
-"""Search commands work with the ACL, databases, transactions, upgrades and long replies."""
+"""Search commands work with the ACL, databases, transactions and long replies."""
 
 from functools import partial
 
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.kv.catalog.cluster_version import SEARCH_INDEXES
 from raftkv.replica.search_runner import SearchRunner
 from raftkv.server.commands import kv
 from tests.support.server.resumed import ResumedClient
@@ -198,39 +197,6 @@ def test_a_result_may_exceed_the_output_buffer():
         if via != "gateway":
             assert ask("CLIENT REPLY SKIP", search, "PING") == [b"PONG"]
             assert ask("CLIENT REPLY OFF", search, "CLIENT REPLY ON") == [b"OK"]
-
-
-def test_search_needs_the_upgrade():
-    cluster = ServedCluster()
-    for server in cluster.servers.values():
-        # A member of unknown version holds the upgrade back.
-        for name in cluster.servers:
-            server.replica.cluster.version_upgrade.lost(name)
-        server.replica.store._keyspace.cluster_version = SEARCH_INDEXES - 1
-    for via in ("leader", "follower", "gateway"):
-        ask = connect(cluster, via)
-        for requests in (
-            [CREATE],
-            [SEARCH],
-            [INFO],
-            [AGGREGATE],
-            [DROP],
-            ["MULTI", "DEL k", "FT._LIST", "EXEC"],
-        ):
-            assert "have been upgraded" in str(ask(*requests)[-1]), requests
-        assert ask("FT._LIST", "MODULE LIST") == [[], []]
-
-
-def test_aggregations_wait_for_an_upgrade_that_searches_do_not_need():
-    cluster = ServedCluster()
-    for server in cluster.servers.values():
-        for name in cluster.servers:
-            server.replica.cluster.version_upgrade.lost(name)
-        server.replica.store._keyspace.cluster_version = SEARCH_INDEXES
-    newer = (*ROWS, "FT.ALIASADD a i", f"KV EXEC 0 1 3 {SEARCH}")
-    created, found, *refused = connect(cluster, "leader")(CREATE, SEARCH, *newer)
-    assert (created, found) == (b"OK", [0])
-    assert ["have been upgraded" in reply for reply in refused] == [True] * len(newer)
 
 
 @pytest.mark.usefixtures("admin")

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.kv.catalog.cluster_version import VERSION_4, VERSION_5
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.server.forwarding.forward_frames import ANSWERED, encode_reply
 from raftkv.server.forwarding.forward_groups import ForwardGroup
@@ -67,12 +66,11 @@ def test_long_replies_do_not_add_up_to_more_than_a_forward_may_return() -> None:
     assert ask(cluster, client, *["GETEX k"] * 300) == [b"OK", *[bytes(60_000)] * 300]
 
 
-@pytest.mark.parametrize(("version", "count"), [(VERSION_4, 64), (VERSION_5, 1024)])
-def test_an_older_leader_gets_forwards_of_the_size_that_it_sends(version, count) -> None:
+def test_a_forward_holds_1024_plain_requests() -> None:
     settings = proxied()["n2"].client().connection.settings
-    group = ForwardGroup(N1, settings, Limits(), version, 1 << 30)
+    group = ForwardGroup(N1, settings, Limits(), 1 << 30)
     request, command = [b"SET", b"k", b"v"], (int(Opcode.SET), b"k", b"v")
-    assert sum(group.count(request, command) for _ in range(2000)) == count
+    assert sum(group.count(request, command) for _ in range(2000)) == 1024
 
 
 def test_each_request_is_forwarded_as_the_user_who_sent_it() -> None:

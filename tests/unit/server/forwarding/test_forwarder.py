@@ -10,9 +10,9 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.config.validation import check_relations
-from raftkv.kv.catalog.cluster_version import VERSION_3
 from raftkv.kv.store import KvStore
 from raftkv.seams import DISCARDED, LEADERSHIP_LOST, NOT_LEADER, TIMEOUT
+from raftkv.server.forwarding.forward_frames import ANONYMOUS, BUNDLE_BYTES
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FORWARD, PEER_FORWARD_REPLY
 from tests.support.cluster.wire import encode
@@ -609,15 +609,15 @@ class TestFrames:
 
     def test_layout(self) -> None:
         cluster = proxied()
-        cluster["n1"].shared.store._keyspace.cluster_version = VERSION_3
         cluster["n2"].network.is_holding = cluster["n1"].network.is_holding = True
         client = cluster["n2"].client()
-        client.send("GET a")
+        request = encode("GETSET", "a", bytes(BUNDLE_BYTES))
+        client.send(request)
         ((node, kind, body),) = cluster["n2"].network.frames
         assert (node, kind, body[:4]) == ("n1", PEER_FORWARD, bytes.fromhex("02020000"))
         number, user, term = struct.unpack_from("<QQQ", body, 4)
         assert (user, term) == ((1 << 64) - 1, cluster["n2"].replica.term)
-        assert body[28:] == encode("GET", "a")
+        assert body[28:] == request
         cluster["n2"].network.deliver()
         cluster["n1"].replica.turn()
         assert cluster["n1"].network.frames == [
@@ -650,10 +650,23 @@ class TestFrames:
         node.listener.received(N2, PEER_FORWARD, bytes.fromhex("01020000 0100000000000000"))
         assert (node.replica.asked, node.observer.events, node.network.frames) == ([], [], [])
 
+    def test_a_forward_without_a_term_is_refused(self) -> None:
+        """A follower of 0.7.0 sends it while it replays the start of the log, and tries again."""
+        node = proxied()["n1"]
+        node.network.is_holding = True
+        node.listener.received(
+            N2, PEER_FORWARD, struct.pack("<BBxxQ", 1, 2, 7) + encode("INCR", "n")
+        )
+        assert node.replica.asked == []
+        assert node.network.frames == [
+            ("n2", PEER_FORWARD_REPLY, struct.pack("<BBBxQ", 1, 1, 0, 7))
+        ]
+
     def test_own_commands_cannot_be_forwarded(self) -> None:
         node = proxied()["n1"]
         node.network.is_holding = True
-        body = struct.pack("<BBxxQ", 1, 2, 7) + encode("CLIENT", "LIST") + encode("QUIT")
+        head = struct.pack("<BBxxQQQ", 2, 2, 7, ANONYMOUS, node.replica.term)
+        body = head + encode("CLIENT", "LIST") + encode("QUIT")
         node.listener.received(N2, PEER_FORWARD, body)
         (_, _, reply) = node.network.frames[0]
         assert reply[12:] == (

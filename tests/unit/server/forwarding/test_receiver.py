@@ -9,7 +9,6 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.encoding.framing import encode_frame
-from raftkv.kv.catalog.cluster_version import VERSION_3, VERSION_4, VERSION_5
 from raftkv.seams import TIMEOUT
 from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.forwarding import receiver
@@ -17,7 +16,6 @@ from raftkv.server.forwarding.forward_frames import ANONYMOUS, decode_replies
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import (
-    PEER_FORWARD,
     PEER_FORWARD_REPLIES,
     PEER_FORWARD_REPLY,
     PEER_FORWARDS,
@@ -85,14 +83,6 @@ class TestBundles:
         proxy.round()
         assert [client.replies() for client in clients] == [[n] for n in range(1, 51)]
         assert proxy.kinds == [PEER_FORWARDS, PEER_FORWARD_REPLIES]
-
-    def test_members_of_the_last_release_get_only_frames_that_they_know(self):
-        proxy = Proxy()
-        proxy.leader.shared.store._keyspace.cluster_version = VERSION_3
-        clients = proxy.send("INCR n", "INCR n")
-        proxy.round()
-        assert [client.replies() for client in clients] == [[1], [2]]
-        assert proxy.kinds == [PEER_FORWARD] * 2 + [PEER_FORWARD_REPLY] * 2
 
     def test_no_bundle_outgrows_the_smallest_frame(self):
         proxy = Proxy()
@@ -191,18 +181,16 @@ class TestBundles:
         golden = (GOLDEN / "peer-forwards-v5.txt").read_text(encoding="ascii").splitlines()[1:]
         assert [encode_frame(*frame).hex() for frame in proxy.frames] == golden
 
-    @pytest.mark.parametrize("version", [VERSION_4, VERSION_5])
-    def test_early_replies_match_the_golden_file_from_version_5(self, monkeypatch, version):
+    def test_early_replies_match_the_golden_file(self, monkeypatch):
         monkeypatch.setattr(receiver, "_EARLY_BYTES", 1)
         proxy = Proxy()
-        proxy.leader.shared.store._keyspace.cluster_version = version
         (client,) = proxy.send(pipeline("INCR n", "SCAN 0"))
         proxy.round()
         proxy.round()
         assert client.replies() == [1, [b"0", [b"n"]]]
         early = [encode_frame(*one).hex() for one in proxy.frames if one[0] == PEER_FORWARD_REPLY]
         golden = (GOLDEN / "peer-forward-continued.txt").read_text("ascii").splitlines()[1:]
-        assert early == (golden if version == VERSION_5 else [])
+        assert early == golden
 
     def test_results_in_the_log_are_not_used_after_early_replies(self, monkeypatch):
         monkeypatch.setattr(receiver, "_EARLY_BYTES", 1)

@@ -40,16 +40,6 @@ def test_a_transaction_that_can_never_be_queued_names_the_setting():
     assert "limits.uncommitted_bytes_max" in client.replies()[-1]
 
 
-def test_a_leader_of_0_2_0_is_sent_no_request_that_it_would_drop():
-    cluster = FrontEnds()
-    cluster["n2"].replica.store._keyspace.cluster_version = cluster_version.VERSION_3
-    client = cluster["n2"].client_after("RAFT ROUTING proxy")
-    client.send(encode("DEL", *["k"] * 70_000))
-    cluster.turn()
-    (reply,) = client.replies()
-    assert reply.startswith("NOTAPPLIED more than 65536 arguments")
-
-
 def slow_leader(level, limit_ms=None):
     """Return a leader on whose clock each command of a script takes about a millisecond."""
     ticks = iter(range(10**9))

@@ -5,19 +5,19 @@ from __future__ import annotations
 import pytest
 
 from raftkv.kv.apply.exactly_once import EXPIRED, NOT_THE_OWNER
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.leases import MAY_NOT_REVOKE
 from raftkv.types import NodeId
 from tests.support.kv.driver import check_invariants
-from tests.support.server.databases import LineClient, cluster_at
+from tests.support.server.databases import LineClient, proxying_cluster
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 
 
-def with_users(level=cluster_version.NEWEST):
-    cluster = cluster_at(level)
+@pytest.fixture
+def cluster():
+    cluster = proxying_cluster()
     LineClient(
         cluster,
         "ACL SETUSER app on nopass ~app:* %R~pay:* +@all",
@@ -25,11 +25,6 @@ def with_users(level=cluster_version.NEWEST):
         "ACL SETUSER admin on nopass ~* &* +@all",
     )
     return cluster
-
-
-@pytest.fixture
-def cluster():
-    return with_users()
 
 
 def user(cluster, name, *lines, node="n1"):
@@ -81,25 +76,21 @@ class TestSessions:
         replies = user(cluster, "pay").all("KV ONCE 1 1 1 INCR pay:n", "KV SESSION KEEPALIVE 1")
         assert replies == [EXPIRED, 0]
 
-    def test_session_opened_before_the_upgrade_has_no_owner(self):
-        cluster = with_users(cluster_version.VERSION_3)
-        leader = cluster["n1"]
-        pay = user(cluster, "pay", "KV SESSION OPEN", "KV ONCE 1 1 1 INCR pay:n")
-        assert [command[:2] for command in leader.replica.asked[-1][1]] == [
-            (Opcode.SESSION_OPEN, 60_000), (Opcode.ONCE, 1)
-        ]  # fmt: skip
-        leader.shared.apply([(int(Opcode.SET_LEVEL), cluster_version.VERSION_4)])
+    def test_a_session_that_was_logged_without_an_owner_serves_every_user(self, cluster):
+        cluster["n1"].shared.apply([(int(Opcode.SESSION_OPEN), 60_000)])
+        pay = user(cluster, "pay", "KV ONCE 1 1 1 INCR pay:n")
         assert pay.ask("KV ONCE 1 2 1 INCR pay:n") == 2
         assert user(cluster, "app").ask("KV OUTCOME 1 1") == [b"applied", 1]
 
     @pytest.mark.parametrize("node", ["n1", pytest.param("n2", marks=pytest.mark.slow)])
-    @pytest.mark.parametrize("level", [cluster_version.VERSION_3, cluster_version.NEWEST])
     @pytest.mark.parametrize("wrapper", [
         "", "KV EXEC 0 1 4", "KV TXN 1 l EXISTS = 0 1 2 DEL l 1 4",
         "KV EXEC 0 2 3 EVAL 'return 1' 0 4",
     ])  # fmt: skip
-    def test_a_retry_and_an_outcome_name_keys_as_the_first_reply(self, wrapper, level, node):
-        three = LineClient(cluster_at(level), "SELECT 3", "KV SESSION OPEN", "RPUSH l a", node=node)
+    def test_a_retry_and_an_outcome_name_keys_as_the_first_reply(self, wrapper, node):
+        three = LineClient(
+            proxying_cluster(), "SELECT 3", "KV SESSION OPEN", "RPUSH l a", node=node
+        )
         write = f"KV ONCE 1 1 1 {wrapper} LMPOP 1 l LEFT"
         first, retry, outcome = three.all(write, write, "KV OUTCOME 1 1")
         assert repr([b"l", [b"a"]]) in repr(first)
@@ -122,14 +113,6 @@ class TestSessions:
         three = LineClient(cluster, "SELECT 3", "KV SESSION OPEN", "SET k v")
         write = "KV ONCE 1 1 1 KV EXEC 0 1 1 RANDOMKEY"
         assert three.all(write, write, "KV OUTCOME 1 1") == [[b"k"], [b"k"], [b"applied", [b"k"]]]
-
-    def test_a_result_from_before_the_upgrade_has_no_prefix_after_it(self):
-        cluster = cluster_at(cluster_version.VERSION_3)
-        write = "KV ONCE 1 1 1 LMPOP 1 l LEFT"
-        three = LineClient(cluster, "SELECT 3", "KV SESSION OPEN", "RPUSH l a", write)
-        cluster["n1"].shared.apply([(int(Opcode.SET_LEVEL), cluster_version.VERSION_4)])
-        popped = [b"l", [b"a"]]
-        assert three.all(write, "KV OUTCOME 1 1") == [popped, [b"applied", popped]]
 
     @pytest.mark.parametrize(
         "other", ["KV EXEC 0 1 4 XREAD STREAMS s 0", "KV TXN 0 0 0", "LMPOP 1 l LEFT"]

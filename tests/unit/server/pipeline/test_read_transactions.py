@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
 from raftkv.kv.guard import GUARD
 from raftkv.kv.state import collection
@@ -243,13 +242,6 @@ def test_a_watched_key_that_the_user_lost_before_multi_is_checked(cluster):
     cluster.ask(client, "WATCH k")
     cluster.set_user("shrinking", "resetkeys ~kh")
     assert cluster.ask(client, *multi("HGET kh f"))[-1] == DENIED
-
-
-def test_it_needs_no_new_cluster_version():
-    node = Node()
-    node.replica.store._keyspace.cluster_version = cluster_version.VERSION_7
-    assert node.client().ask_all(*multi("GET k"))[-1] == [None]
-    assert routes(node) == ["read"]
 
 
 def test_the_leader_reads_for_a_follower_that_forwards_it():

@@ -7,7 +7,6 @@ import random
 
 import pytest
 
-from raftkv.kv.catalog.cluster_version import VERSION_4
 from raftkv.seams import NOT_LEADER, OVERLOADED, TIMEOUT
 from tests.support.cluster.wire import encode
 from tests.support.replica.fakes import FakeCompletion
@@ -152,13 +151,6 @@ def test_a_failed_read_round_covers_nothing(node, client):
     assert (len(node.replica.reading), node.replica.executed) == (1, 0)
 
 
-def test_slow_reads_stay_out_of_the_log_of_older_members():
-    node = Node()
-    node.shared.store._keyspace.cluster_version = VERSION_4
-    node.client().send(pipeline("INCR n", "LCS n n"))
-    assert [len(commands) for _, commands in node.replica.asked] == [1]
-
-
 # ---------------------------------------------------------------- leader changes
 
 
@@ -244,15 +236,15 @@ def test_a_leader_change_in_mid_pipeline_keeps_order_and_outcomes(via, fault, se
 
 def test_no_message_announces_a_write_that_a_deposed_leader_refused():
     cluster = FrontEnds(on_follower="proxy")
-    # Before version 5, the leader sends its refusal among the replies.
-    cluster["n1"].shared.store._keyspace.cluster_version = VERSION_4
+    # Without room for early replies, the leader sends its refusal among the others.
+    cluster["n1"].service.peers.receiver.send_early = lambda *_, **__: False
     client, leader = cluster["n2"].client(), cluster["n1"].replica
-    client.send(pipeline("SET a 1", "KEYS *", "SET b 1", "PUBLISH c b", "PUBLISH c b"))
+    client.send(pipeline("SET a 1", "SCAN 0", "SET b 1", "PUBLISH c b", "PUBLISH c b"))
     leader.turn()
     leader.turn()
     leader.is_leader = False
     leader.fail_all(NOT_LEADER)
-    assert client.replies() == [b"OK", [b"a"], *["NOTAPPLIED not leader"] * 3]
+    assert client.replies() == [b"OK", [b"0", [b"a"]], *["NOTAPPLIED not leader"] * 3]
 
 
 @pytest.mark.parametrize("between", [(), ("INCR m",)])

@@ -65,19 +65,6 @@ def test_a_peer_counts_only_while_it_is_linked():
     assert client.ask("PUBLISH news x") == 1
 
 
-def test_nothing_is_sent_before_cluster_version_4():
-    cluster = FrontEnds()
-    keyspace = cluster["n1"].shared.store._keyspace
-    keyspace.cluster_version = 3
-    cluster["n2"].network.is_holding = True
-    cluster["n2"].client_after("CLIENT LIST", "SUBSCRIBE news")
-    cluster["n2"].wait(1)
-    assert not cluster["n2"].network.frames
-    keyspace.cluster_version, cluster["n2"].network.is_holding = 4, False
-    cluster["n2"].wait(1)
-    assert cluster["n1"].client().ask("PUBSUB NUMSUB news") == [b"news", 1]
-
-
 def test_changes_for_a_stalled_peer_are_bounded_and_then_replaced():
     cluster = FrontEnds(limits=Limits(peer_queue_bytes_max=4))
     node = cluster["n2"]

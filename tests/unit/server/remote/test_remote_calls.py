@@ -7,7 +7,6 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.encoding.framing import encode_frame
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.remote_commands import REMOTE_COMMANDS
 from raftkv.seams import NOT_LEADER, TIMEOUT
 from raftkv.server.auth.accounts import OPERATOR
@@ -277,17 +276,6 @@ def test_an_outcome_that_the_target_does_not_know_ends_the_connection():
     cluster["n1"].replica.changes[0][1].fail(TIMEOUT)
     assert replies(cluster, client) == ["UNKNOWN timeout"]
     assert client.transport.closed
-
-
-def test_no_frame_is_sent_before_all_members_are_upgraded(monkeypatch):
-    cluster = FrontEnds()
-    store = cluster["n2"].replica.store
-    monkeypatch.setattr(type(store), "cluster_version", cluster_version.VERSION_3)
-    client = held(cluster, "RAFT ON * SLOWLOG LEN")
-    found = as_map(replies(cluster, client)[0])
-    assert found["n1"] == "ERR n2 cannot send commands to n1 until all members are upgraded"
-    assert found["n2"] == 0
-    assert commands_sent(cluster["n2"]) == []
 
 
 def test_a_large_reply_is_refused_with_its_size(monkeypatch):

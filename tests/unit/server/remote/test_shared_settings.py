@@ -59,18 +59,6 @@ def test_nothing_runs_after_an_unknown_outcome(node, client):
     assert (later, client.transport.closed) == ("NOTAPPLIED earlier command unknown", True)
 
 
-def test_shared_setting_is_per_node_before_cluster_version_4():
-    cluster = FrontEnds()
-    keyspace = cluster["n1"].shared.store._keyspace
-    keyspace.cluster_version = 3
-    assert cluster["n2"].client().ask(f"CONFIG SET {NAME} Ex") == b"OK"
-    assert not cluster["n1"].replica.asked
-    keyspace.cluster_version = 4
-    assert values(cluster) == [b"", b"xE", b""]
-    cluster.ask(cluster["n3"].client(), f"CONFIG SET {NAME} Kg")
-    assert values(cluster) == [b"gK"] * 3
-
-
 def test_raft_config_names_what_is_wrong():
     client = Node().client()
     assert client.ask("RAFT CONFIG SET timeout 1") == (
@@ -127,16 +115,4 @@ def test_one_wrong_value_changes_no_other(wrong, node, client):
     assert reply.startswith(
         f"ERR CONFIG SET failed (possibly related to argument '{wrong.split()[0]}"
     )
-    assert (client.ask("CONFIG GET *"), node.replica.asked) == (before, [])
-
-
-def test_a_limit_is_refused_before_cluster_version_4():
-    node = Node()
-    node.shared.store._keyspace.cluster_version = 3
-    client = node.client()
-    before = client.ask("CONFIG GET *")
-    reply = client.ask(f"CONFIG SET timeout 9 {NAME} Ex maxmemory 1gb")
-    assert "'maxmemory') - it cannot change at run time until all cluster members are up" in reply
-    # Release 0.2.0 accepted the value in force.
-    assert client.ask("CONFIG SET maxmemory 0") == b"OK"
     assert (client.ask("CONFIG GET *"), node.replica.asked) == (before, [])
