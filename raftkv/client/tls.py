@@ -82,7 +82,7 @@ class Tls:
         try:
             context = ssl.create_default_context(cafile=self._cacert)
         except OSError as error:
-            raise ValueError(f"{self._cacert}: {_reason(error)}") from None
+            raise _file_error(error, self._cacert) from None
         # Python 3.13 turned both flags on. As in OpenSSL's tools and in the nodes, a CA need not
         # have every extension of RFC 5280; and a CA in the file is trusted even if it is no root.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -98,14 +98,20 @@ class Tls:
             try:
                 context.load_cert_chain(self._cert, self._key, password=_no_password)
             except OSError as error:
-                files = " and ".join(filter(None, (self._cert, self._key)))
-                raise ValueError(f"{files}: {_reason(error)}") from None
+                raise _file_error(error, self._cert, self._key) from None
         return context
 
 
 def _no_password() -> str:
     # Without this callback OpenSSL would prompt on the terminal.
     raise ValueError("password-protected private keys are not supported")
+
+
+def _file_error(error: OSError, *paths: str | None) -> ValueError:
+    from raftkv.system.text_files import first_not_plain
+
+    files = " and ".join(filter(None, paths))
+    return ValueError(first_not_plain(*paths) or f"{files}: {_reason(error)}")
 
 
 def _reason(error: OSError) -> str:

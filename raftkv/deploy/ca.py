@@ -29,6 +29,7 @@ from raftkv.deploy.git_ignore import ignore
 from raftkv.deploy.signing import KeyPair, create_authority, load_authority
 from raftkv.errors import ConfigError
 from raftkv.system.file_writing import replace_file
+from raftkv.system.text_files import first_not_plain
 from raftkv.transport.tls_certificates import NODE_URI, why_untrusted
 from raftkv.transport.tls_chain import parse_certificates
 
@@ -199,7 +200,8 @@ def _check_trusted(pair: KeyPair, ca_file: Path) -> None:
         file.write(pair.certificate + pair.key)
         file.flush()
         if why := why_untrusted(file.name, str(ca_file)):
-            raise ConfigError([f"{ca_file}: certificates from this CA would be refused: {why}"])
+            problem = f"{ca_file}: certificates from this CA would be refused: {why}"
+            raise ConfigError([first_not_plain(ca_file) or problem])
 
 
 def _write(files: CertificateFiles, pair: KeyPair) -> None:

@@ -21,6 +21,7 @@ from raftkv.deploy import cluster_files as names
 from raftkv.deploy import machine_directories as machines
 from raftkv.deploy import unit_files
 from raftkv.errors import ConfigError
+from raftkv.system.text_files import LINE_END, encoding_of, why_wide
 
 _FILES_OF_PROFILE: Final = ("cacert", "cert", "key", "password_file")
 _STORE_KEYS: Final = frozenset(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"))
@@ -178,8 +179,11 @@ class Planner:
     def store_variables(self, environment: Mapping[str, str]) -> dict[str, str]:
         """Return the installed variables for the object store, updated from `environment`."""
         path = self._etc / Path(unit_files.BACKUP_ENVIRONMENT).name
+        data = path.read_bytes() if path.exists() else b""
+        if encoding_of(data)[1] or why_wide(data):
+            raise ConfigError([f"{path}: systemd needs it in UTF-8 without a byte order mark"])
         try:
-            words = shlex.split(path.read_text("utf-8"), comments=True) if path.exists() else []
+            words = shlex.split(LINE_END.sub("\n", data.decode()), comments=True)
             installed = dict(word.split("=", 1) for word in words)
         except ValueError:
             raise ConfigError([f"{path}: must have one NAME=VALUE on each line"]) from None

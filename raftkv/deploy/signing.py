@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPri
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftkv.errors import ConfigError
+from raftkv.system.text_files import first_not_plain
 from raftkv.transport.tls_chain import issuers_of, parse_certificates
 
 CA_DAYS = 3650
@@ -107,9 +108,11 @@ def load_authority(certificate_file: Path, key_file: Path, now: datetime) -> Cer
     except FileNotFoundError as error:
         raise ConfigError([f"{error.filename}: is missing; the CA cannot sign"]) from None
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-        raise ConfigError([f"{certificate_file}, {key_file}: {error}"]) from None
+        problem = first_not_plain(key_file) or f"{certificate_file}, {key_file}: {error}"
+        raise ConfigError([problem]) from None
     if not known:
-        raise ConfigError([f"{certificate_file}: contains no certificate in PEM format"])
+        problem = f"{certificate_file}: contains no certificate in PEM format"
+        raise ConfigError([first_not_plain(certificate_file) or problem])
     if not fitting:
         raise ConfigError([f"{key_file}: is not the key of {certificate_file}"])
     own = max(fitting, key=lambda one: one.not_valid_after_utc)

@@ -38,6 +38,7 @@ from raftkv.migrate.data_types import TYPES, Base64, bytes_of, grouped
 from raftkv.migrate.indexes import ALIAS_OF
 from raftkv.migrate.redis_records import Command, Record
 from raftkv.migrate.streams import commands_of_stored
+from raftkv.system.text_files import why_not_plain
 
 # Maximum elements and bytes per part.
 PART_ELEMENTS = 1000
@@ -190,7 +191,7 @@ def part_of(line: bytes) -> Part:
             read.db or 0,
         )
     except (msgspec.MsgspecError, UnicodeDecodeError, ValueError) as error:
-        raise RaftKvError(f"invalid key record: {error}") from None
+        raise RaftKvError(why_not_plain(line) or f"invalid key record: {error}") from None
 
 
 def _items_of(kind: str, value: object) -> list[bytes]:
@@ -303,7 +304,8 @@ def read_command(stream: BinaryIO) -> tuple[Command, int] | None:
 def _length(header: bytes, mark: bytes) -> int:
     digits = header[1:].strip()
     if header[:1] != mark or header[-1:] != b"\n" or not digits.isdigit():
-        raise RaftKvError(f"invalid command: expected {mark.decode()} followed by a length")
+        expected = f"expected {mark.decode()} followed by a length"
+        raise RaftKvError(f"invalid command: {why_not_plain(header) or expected}")
     length = int(digits)
     if length > LINE_BYTES_MAX:
         raise RaftKvError(

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftkv.errors import ConfigError
 from raftkv.system.file_writing import replace_file
 from raftkv.system.secret_files import read_node_file
+from raftkv.system.text_files import why_wide
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -284,7 +285,8 @@ def parse_keys(path: str, text: str) -> tuple[list[DataKey], bool]:
             continue
         key = _parse_key(fields)
         if key is None:
-            raise _key_file_error(path, f"is damaged in line {number}: id and key do not match")
+            damage = f"is damaged in line {number}: id and key do not match"
+            raise _key_file_error(path, why_wide(text.encode()) or damage)
         if key in keys:
             raise _key_file_error(path, f"has key {key.id.hex()} twice")
         keys.append(key)

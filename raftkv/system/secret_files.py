@@ -11,21 +11,20 @@ No message contains any part of a file's content.
 from __future__ import annotations
 
 import codecs
+import contextlib
 import os
 import stat
 from typing import Final, NamedTuple
 
 from raftkv.errors import ConfigError
+from raftkv.system.text_files import decode, why_not_plain
 
 PASSWORD_BYTES_MAX: Final = 4096
 FILE_BYTES_MAX: Final = 256 * 1024
 
 _FORBIDDEN_MODES: Final = stat.S_IWGRP | stat.S_IXGRP | stat.S_IRWXO
-# UTF-32 comes first because its byte order mark begins with that of UTF-16.
-_WIDE_ENCODINGS: Final = {
-    "utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
-    "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
-}
+# webencodings knows no UTF-32, but the secret in such a file must never change.
+_UTF32_MARKS: Final = (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)
 
 
 class SecretFile(NamedTuple):
@@ -48,12 +47,9 @@ class SecretFile(NamedTuple):
     @property
     def text(self) -> bytes:
         """The content as UTF-8 without a byte order mark; binary content is left as it is."""
-        for encoding, marks in _WIDE_ENCODINGS.items():
-            if self.raw.startswith(marks):
-                try:
-                    return self.raw.decode(encoding).encode()
-                except UnicodeError:
-                    break
+        with contextlib.suppress(UnicodeError):
+            is_utf32 = self.raw.startswith(_UTF32_MARKS)
+            return (self.raw.decode("utf-32") if is_utf32 else decode(self.raw)).encode()
         return self.raw.removeprefix(codecs.BOM_UTF8)
 
     def lines(self) -> list[bytes]:
@@ -167,4 +163,6 @@ def password_warnings(file: SecretFile) -> list[str]:
         warnings.append(file.message("has spaces around the password, which are part of it"))
     if lines and b"\0" in lines[0]:
         warnings.append(file.message("has zero bytes in the password; save it as UTF-8"))
+    elif lines and (why := why_not_plain(lines[0])):
+        warnings.append(file.message(f"{why}. That changes the password"))
     return warnings

@@ -5,7 +5,10 @@ A file is UTF-8, unless it begins with the byte order mark of UTF-16. Nothing is
 
 from __future__ import annotations
 
+import contextlib
+import os
 import re
+from pathlib import Path
 from typing import Final
 
 import webencodings
@@ -13,6 +16,9 @@ import webencodings
 BYTE_ORDER_MARK: Final = "\ufeff"
 LINE_END: Final = re.compile(r"\r\n|\r|\n")
 SAVE_AS_UTF8: Final = "save the file as UTF-8"
+
+# Letters in UTF-16 or UTF-32. Random bytes do not have so many in a row.
+_WIDE_LETTERS: Final = re.compile(rb"(?:[ -~]\0{1,3}){6}")
 
 
 def decode(data: bytes, errors: str = "strict") -> str:
@@ -43,15 +49,22 @@ def checked_text(data: bytes) -> str:
     return text
 
 
+def why_wide(data: bytes) -> str:
+    """Return the message for bytes that were taken for UTF-8 but are wider, or else ""."""
+    return f"is not UTF-8; {SAVE_AS_UTF8}" if _WIDE_LETTERS.search(data) else ""
+
+
 def why_not_plain(data: bytes) -> str:
-    """Return what keeps OpenSSL or systemd from reading a text file, or an empty string."""
-    if b"\0" in data:
-        return f"is not UTF-8; {SAVE_AS_UTF8}"
-    if has_bare_returns(data):
-        return "has lines that end in a bare CR; save the file with LF line ends"
+    """Like `why_wide`, and also for text with old line ends. Binary data gives ""."""
+    if re.search(rb"\r[^\r\n\0]", data) and "\ufffd" not in data.decode(errors="replace"):
+        return why_wide(data) or "has a bare CR as a line end; save the file with LF line ends"
+    return why_wide(data)
+
+
+def first_not_plain(*paths: str | Path | None) -> str:
+    """After a library has refused one of these files, name it and `why_not_plain`, or return ""."""
+    for path in filter(os.path.isfile, filter(None, paths)):
+        with contextlib.suppress(OSError):
+            if why := why_not_plain(Path(path).read_bytes()):
+                return f"{path}: {why}"
     return ""
-
-
-def has_bare_returns(data: bytes) -> bool:
-    """Whether a carriage return without a line feed stands before other text."""
-    return re.search(rb"\r[^\r\n]", data) is not None

@@ -19,6 +19,7 @@ from typing import Any, Final
 from raftkv.config.schema import Config, TlsConfig, split_address
 from raftkv.errors import ConfigError
 from raftkv.system.secret_files import read_node_file
+from raftkv.system.text_files import first_not_plain, why_not_plain
 from raftkv.transport.tls_chain import CertificateExpiry, issuer_expiries, own_expiry
 
 # Scheme of the URI that identifies a node to its peers: `raftkv://CLUSTER/NODE`.
@@ -220,7 +221,7 @@ def _read_file(key: str, path: str, *, is_secret: bool) -> bytes:
     wanted = b" PRIVATE KEY-----" if is_secret else b"-----BEGIN CERTIFICATE-----"
     if wanted not in data:
         kind = "private key" if is_secret else "certificate"
-        raise _file_error(key, path, f"contains no {kind} in PEM format")
+        raise _file_error(key, path, why_not_plain(data) or f"contains no {kind} in PEM format")
     return data
 
 
@@ -260,6 +261,8 @@ def _load_own(context: ssl.SSLContext, files: TlsConfig) -> None:
         if error.reason == "KEY_VALUES_MISMATCH":
             why = f"is not the key of the certificate in {files.cert_file}"
             raise _file_error("tls.key_file", files.key_file, why) from error
+        _check_plain("tls.cert_file", files.cert_file)
+        _check_plain("tls.key_file", files.key_file)
         why = f"or the key in {files.key_file} is damaged: {_reason(error)}"
         raise _file_error("tls.cert_file", files.cert_file, why) from error
     except OSError as error:
@@ -270,7 +273,13 @@ def _trust(context: ssl.SSLContext, path: str) -> None:
     try:
         context.load_verify_locations(path)
     except (ssl.SSLError, OSError) as error:
+        _check_plain("tls.ca_file", path)
         raise _file_error("tls.ca_file", path, f"is damaged: {_reason(error)}") from error
+
+
+def _check_plain(key: str, path: str) -> None:
+    if problem := first_not_plain(path):
+        raise ConfigError([f"{key}: {problem}"])
 
 
 def _reason(error: OSError) -> str:

@@ -31,6 +31,7 @@ from raftkv.deploy.cluster_files import GATEWAY_PROFILE_NAME, HOST_DATA, HOST_DI
 from raftkv.deploy.installation import Installation, store_files
 from raftkv.deploy.machine_directories import APP_ENVIRONMENT_NAME, BACKUP_PROFILE_NAME
 from raftkv.errors import RaftKvError
+from raftkv.system.text_files import decode
 
 _GATEWAY: Final = "raftkv-gateway"
 _SOCKET: Final = f"{_GATEWAY}.socket"
@@ -87,7 +88,8 @@ def _why_port_is_taken() -> str:
 def _try_login(path: Path) -> None:
     """Warn if the URL for applications is outdated; they may well use another."""
     target = target_of(f"{HOST_DIRECTORY}/{GATEWAY_PROFILE_NAME}")
-    for url in re.findall(r"^REDIS_URL=(redis://\S+)", path.read_text("utf-8", "replace"), re.M):
+    text = decode(path.read_bytes(), "replace")
+    for url in re.findall(r"(?:^|[\r\n])REDIS_URL=(redis://\S+)", text):
         try:
             with target.with_login(*credentials_in(url)).open() as client:
                 client.ping()

@@ -12,6 +12,7 @@ from raftkv.kv.acl.selectors import RuleError
 from raftkv.kv.acl.setuser import prepared
 from raftkv.kv.acl.users import DEFAULT, User, joined_selectors, shown_rule, wrong_rule
 from raftkv.system.secret_files import is_comment, read_node_file
+from raftkv.system.text_files import why_wide
 
 _PERMISSIONS: Final = (b"+", b"-", b"~", b"%", b"&", b"(", b"db=")
 
@@ -30,7 +31,7 @@ def read_users_file(path: str) -> dict[bytes, list[bytes]]:
         if not words or is_comment(line):
             continue
         if words[0] != b"user" or len(words) < 2 or b"\0" in line:
-            raise file.error(f"line {number}: expected `user NAME RULE...`")
+            raise file.error(why_wide(file.text) or f"line {number}: expected `user NAME RULE...`")
         if words[1] == DEFAULT:
             raise file.error(f"line {number}: `default` is set by security.password_file")
         if words[1] in users:
