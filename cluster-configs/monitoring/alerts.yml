@@ -104,11 +104,11 @@ groups:
   - name: raftkv-capacity
     rules:
       # Only the leader counts: a witness has no data, and a follower's may be old.
-      # Caches shrink to make room. Nodes of 0.3.0 have none, and lack their metric.
+      # Caches shrink to make room.
       - alert: RaftkvMaxmemoryNear
         expr: |
           max by (raftkv_cluster) (
-            (raftkv_dataset_bytes - raftkv_dataset_evictable_bytes or raftkv_dataset_bytes)
+            (raftkv_dataset_bytes - raftkv_dataset_evictable_bytes)
             / (raftkv_dataset_bytes_max > 0) >= 0.9
             and ignoring (role) raftkv_role{role="leader"} == 1
           )

@@ -5,8 +5,7 @@ answers immediately with its own state. From a request it stores only the origin
 open pages, so that those pages can fail over to this node.
 
 Invariants: a node that is not asked computes nothing. At most one request per peer is in flight,
-and none is sent while the link is busy, because the log has priority. Older nodes ignore this frame
-kind.
+and none is sent while the link is busy, because the log has priority.
 
 Runs only on the event loop thread.
 """

@@ -83,9 +83,9 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         draining: The node is shutting down.
         failure: The node's fatal error; empty while it is healthy.
         warnings: The node's current warnings by kind, as in `Status.warnings_by_kind`.
-        backup_age_s: Age of the newest backup; -1 if there is none, None from older versions.
+        backup_age_s: Age of the newest backup; -1 if there is none.
         archive_lag_s: The same for the end of the archive.
-        files_checked_ms: Wall clock time of the last check of all files; None from older versions.
+        files_checked_ms: Wall clock time of the last check of all files.
         file_repairs: Files repaired since the node started.
         election_timeout_ms: The node's minimum election timeout.
         disk_used_bytes: Size of the data directory; 0 while unknown.
@@ -130,9 +130,9 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     draining: bool = False
     failure: str = ""
     warnings: dict[str, str] = {}
-    backup_age_s: int | None = None
-    archive_lag_s: int | None = None
-    files_checked_ms: int | None = None
+    backup_age_s: int = -1
+    archive_lag_s: int = -1
+    files_checked_ms: int = 0
     file_repairs: int = 0
     election_timeout_ms: int = 0
     peers: list[PeerReport] = []

@@ -5,7 +5,7 @@ restarts gets them back. Each new sample is sent to each peer once. A receiver t
 before it asks the sender for everything that it lacks.
 
 Invariants: nothing is sent while a link is busy, because the log has priority. A node asks at most
-once per interval. Older nodes ignore this frame kind.
+once per interval.
 
 Runs only on the event loop thread.
 """

@@ -76,10 +76,9 @@ class LogReply(msgspec.Struct, frozen=True, kw_only=True):
     time_ms: int
     terms: list[int]
     records: list[bytes]
-    # Version 0.3.0 sends none of these.
-    previous_hash: bytes = b""
-    last_hash: bytes = b""
-    apply_ms: int = 0
+    previous_hash: bytes
+    last_hash: bytes
+    apply_ms: int
 
     def block(self, first: int) -> Block:
         """Return the entries, which were requested from index `first` on."""
@@ -92,7 +91,7 @@ class Nodes:
     """Talks to the first of a cluster's nodes, until `rotate` chooses the next.
 
     Requests raise:
-        NodeFailedError: The node is unreachable, cut off, too old, or holds no data.
+        NodeFailedError: The node is unreachable, cut off, or holds no data.
         BackupError: The login or the permission was denied, or most nodes are of another cluster.
         UnencryptedCopyError: The node encrypts its data, and the destination does not.
 
@@ -220,10 +219,6 @@ class Nodes:
                     found[address] = named or ""
                     if named != "":
                         twin._greet()
-                    if named is None:
-                        # Version 0.3.0 tells a backup user its cluster only in this way.
-                        reply = twin._decode(twin._ask("LOG", 0), LogReply)
-                        found[address] = reply.cluster_id.decode(errors="replace")
         conflict, pin = several_clusters(found), self._cluster_id
         others = [address for address, named in found.items() if named not in ("", pin)]
         is_decided = pin in found.values() and (is_urgent or self._given.isdisjoint(others))
@@ -408,8 +403,6 @@ class Nodes:
         if isinstance(reply, CommandError) and reply.code in _DENIALS:
             self.close()
             raise NotPermittedError(f"{self.addresses[0]}: {reply}")
-        if "unknown subcommand" in str(reply):
-            raise self._failed("this node is too old to serve backups; upgrade it to 0.3.0")
         raise self._failed(str(reply))
 
     def _decode(self, reply: object, shape: type[T]) -> T:

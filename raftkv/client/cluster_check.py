@@ -1,7 +1,6 @@
 """Checks that a new connection leads to the right cluster, before anything else is sent. No I/O.
 
-A node names its cluster without a login, so no password goes to another one. Nodes up to 0.3.0
-give only a digest of the id, and only after a login.
+A node names its cluster without a login, so no password goes to another one.
 
 Invariant: a node that does not prove the pinned id is refused, whatever the reason. Without a pin,
 `served_cluster` decides.
@@ -18,13 +17,11 @@ from raftkv.client.protocol import Login, encode_request
 from raftkv.client.replies import to_mapping
 from raftkv.client.served_cluster import ServedCluster
 from raftkv.errors import ProtocolError
-from raftkv.types.cluster_ids import redis_id
 
 ASK_CLUSTER_ID: Final = (b"HELLO", b"CLUSTERID")
 ASK_STATUS: Final = (b"RAFT", b"STATUS")
 _REMEDY: Final = "restore the lost data, or create a new client to use the other cluster"
 _Steps = Generator[tuple[bytes, ...], object, None]
-_DIGEST = re.compile(rb"(?:^|master_replid:)([0-9a-f]{40})")
 
 
 class WrongClusterError(ConnectionError):
@@ -44,7 +41,7 @@ class ClusterCheck:
 
     Args:
         pin: The only cluster to accept.
-        login: For questions that need one.
+        login: For the questions to a successor of `served`.
         served: Without a pin, the cluster so far; a successor that passes the check replaces it.
         needs_reply: Ask even if any cluster will do, to show that the node runs.
 
@@ -53,8 +50,8 @@ class ClusterCheck:
     """
 
     def __init__(
-        self, pin: str | None, login: Login | None, *, served: ServedCluster | None = None,
-        needs_reply: bool = False,
+        self, pin: str | None, login: Login | None = None, *,
+        served: ServedCluster | None = None, needs_reply: bool = False,
     ) -> None:  # fmt: skip
         self.request = b""
         self.found: str | None = None
@@ -81,7 +78,7 @@ class ClusterCheck:
 
         Raises:
             WrongClusterError: The connection must not be used.
-            ConnectionError: The login that the check needed was refused; the text is the node's.
+            ConnectionError: The node takes no more clients; the text is the node's.
         """
         try:
             self.request = encode_request(self._steps.send(reply))
@@ -94,7 +91,7 @@ class ClusterCheck:
         if found is None and "max number of clients" in str(reply):
             raise ConnectionError(str(reply))
         if pin is not None:
-            yield from _check_pin(found, pin, login)
+            _check_pin(reply, found, pin)
         elif self._served and found is not None and self._served.obstacle(found, None):
             yield from _check_successor(found, self._served, login)
 
@@ -130,54 +127,23 @@ def _fields(reply: object) -> dict[str, Any]:
     return {}
 
 
-def _check_pin(found: str | None, pin: str, login: Login | None) -> _Steps:
-    if found is None and login is not None:
-        reply = yield (b"AUTH", *login)
-        if isinstance(reply, Exception):
-            raise ConnectionError(str(reply))
-    for question in ((b"CLUSTER", b"MYSHARDID"), (b"INFO", b"replication")):
-        if found is None:
-            reply = yield question
-            found = cluster_in(reply)
+def _check_pin(reply: object, found: str | None, pin: str) -> None:
     if found is None:
         raise WrongClusterError(
-            f"cannot tell whether it belongs to the pinned cluster {pin}; up to 0.3.0, that needs "
-            f"a login with +cluster|myshardid or +info ({reply!s:.200})"
+            f"cannot tell whether it belongs to the pinned cluster {pin}: it answers HELLO "
+            f"CLUSTERID with {reply!s:.200}"
         )
     if not found:
         raise WrongClusterError(f"it has not joined the pinned cluster {pin} yet", found)
-    if cluster_key(found) != cluster_key(pin):
-        raise WrongClusterError(
-            f"it belongs to {cluster_name(found)}, not to the pinned {pin}", found
-        )
+    if found != pin:
+        raise WrongClusterError(f"it belongs to cluster {found}, not to the pinned {pin}", found)
 
 
 def cluster_in(reply: object) -> str | None:
-    """Return the id or digest in a reply; "" if the node has no cluster, None if it did not say."""
-    if not isinstance(reply, bytes):
-        return None
-    if re.fullmatch(rb"([0-9a-f]{32})?", reply):
+    """Return the id in a reply; "" if the node has no cluster, None if it did not say."""
+    if isinstance(reply, bytes) and re.fullmatch(rb"([0-9a-f]{32})?", reply):
         return reply.decode()
-    if (found := _DIGEST.search(reply)) is None:
-        return None
-    digest = found[1].decode()
-    return "" if digest == redis_id("") else digest
-
-
-def is_digest(cluster: str) -> bool:
-    """Whether a result of `cluster_in` is only the digest of an id."""
-    return len(cluster) == 40
-
-
-def cluster_key(cluster: str) -> str:
-    """Return a value that is equal for an id and its digest."""
-    return cluster if not cluster or is_digest(cluster) else redis_id(cluster)
-
-
-def cluster_name(cluster: str) -> str:
-    return (
-        f"the cluster with master_replid {cluster}" if is_digest(cluster) else f"cluster {cluster}"
-    )
+    return None
 
 
 def several_clusters(clusters: dict[str, str]) -> str:
@@ -185,11 +151,8 @@ def several_clusters(clusters: dict[str, str]) -> str:
     groups: dict[str, list[str]] = {}
     for address, cluster in sorted(clusters.items()):
         if cluster:
-            groups.setdefault(cluster_key(cluster), []).append(address)
+            groups.setdefault(cluster, []).append(address)
     if len(groups) < 2:
         return ""
-    named = (
-        f"{cluster_name(min((clusters[one] for one in group), key=len))} at {', '.join(group)}"
-        for group in groups.values()
-    )
+    named = (f"cluster {cluster} at {', '.join(group)}" for cluster, group in groups.items())
     return f"the nodes belong to {len(groups)} clusters: {'; '.join(named)}"

@@ -14,11 +14,10 @@ from raftkv.client.replies import to_name, to_nothing
 from raftkv.client.status import members_from_reply
 
 
-def _role_option(role: str) -> tuple[str, ...]:
+def _checked_role(role: str) -> str:
     if role not in ("learner", "observer", "witness"):
         raise ValueError(f"role must be learner, observer or witness, got {role!r}")
-    # Nodes of 0.2.0 accept no role.
-    return () if role == "learner" else (role,)
+    return role
 
 
 def build_members() -> Call[list[dict[str, Any]]]:
@@ -35,7 +34,7 @@ def build_member_add(node: str, client: str, peer: str, *, role: str = "learner"
         peer: Its `host:port` for the other members.
         role: `learner`, `observer` or `witness`.
     """
-    return make_call(to_nothing, "RAFT", "MEMBER", "add", node, client, peer, *_role_option(role))
+    return make_call(to_nothing, "RAFT", "MEMBER", "add", node, client, peer, _checked_role(role))
 
 
 def build_member_config(
@@ -45,7 +44,7 @@ def build_member_config(
 
     For a node that has not been added yet, give the arguments of `member_add`.
     """
-    joining = (client, peer, *_role_option(role)) if client or peer else ()
+    joining = (client, peer, _checked_role(role)) if client or peer else ()
     return make_call(to_name, "RAFT", "MEMBER", "config", node, *joining)
 
 

@@ -47,21 +47,18 @@ class NodeStatus:
 
     @property
     def cluster_id(self) -> str:
-        """Id of the node's cluster; empty if it has none yet, or runs 0.3.0 or older."""
+        """Id of the node's cluster; empty if it has none yet."""
         return str(self.fields.get("cluster_id") or "")
 
     @property
     def build(self) -> str:
         """`compiled` or `pure`; empty if the node did not reply."""
-        # Nodes up to 0.3.0 do not report it, and are all pure.
-        return "" if self.error else str(self.fields.get("build") or "pure")
+        return str(self.fields.get("build") or "")
 
     @property
     def member_role(self) -> str:
         """`voter`, `learner`, `observer` or `witness`; empty if the node did not reply."""
-        # Nodes of 0.2.0 report only the Raft role.
-        older = "learner" if self.role == "learner" else self.role and "voter"
-        return str(self.fields.get("member_role") or older)
+        return str(self.fields.get("member_role") or "")
 
     @property
     def is_witness(self) -> bool:

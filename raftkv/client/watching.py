@@ -144,7 +144,7 @@ class WatchState(Generic[V]):
         self._replies_due: deque[Callable[[Any], None]] = deque()
         self._address = ""
         self._hello: object = None
-        self._check = ClusterCheck(None, None)
+        self._check = ClusterCheck(None)
         self._unsent = b""
         self._received_s = self._reached_s = 0.0
         self._has_probed = False

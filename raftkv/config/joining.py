@@ -47,7 +47,7 @@ def joining_config(template: Config, members: Sequence[Member], node: NodeId) ->
     admin_port = _port(listen.admin) + step
     return replace(
         template,
-        # `raftkv member` adds the pin: that command of 0.3.0 would refuse the setting.
+        # `raftkv member` adds the pin, also if the leader's config has none.
         node=replace(template.node, id=node, data_dir=own(template.node.data_dir), cluster_id=""),
         listen=ListenConfig(
             client=client,

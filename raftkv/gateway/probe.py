@@ -138,11 +138,9 @@ class Probe:
         return self._is_open
 
     async def _check_cluster(self) -> None:
-        login = self._login if time.monotonic() >= self._login_due_s else None
-        check = ClusterCheck(self._pin, login)
+        check = ClusterCheck(self._pin)
         while check.request:
             (reply,) = await self._send(check.request, 1)
-            self._delay_login_after(reply)
             check.receive(reply)
 
     async def _log_in(self) -> None:
@@ -151,9 +149,6 @@ class Probe:
         (reply,) = await self.exchange([(b"AUTH", *self._login)])
         self._needs_login = isinstance(reply, Exception)
         self._login_error = _text(reply) if self._needs_login else ""
-        self._delay_login_after(reply)
-
-    def _delay_login_after(self, reply: object) -> None:
         # A node without a leader rejects a password with the same words, as CLUSTERDOWN.
         if "invalid username-password pair" in str(reply):
             self._login_due_s = time.monotonic() + LOGIN_RETRY_S

@@ -179,8 +179,7 @@ class Scan(NamedTuple):
         try:
             listed = self.clients(0).execute("FUNCTION", "LIST", "WITHCODE")
         except CommandError as error:
-            if "unknown command" not in str(error):
-                report.lose(f"function libraries, if there are any: {error}; {_ONLY_KEYS}")
+            report.lose(f"function libraries, if there are any: {error}; {_ONLY_KEYS}")
             return {}
         return {one[b"library_name"]: one[b"library_code"] for one in listed}
 
@@ -268,8 +267,9 @@ def _databases_to_scan(client: Client[bytes]) -> list[int]:
         except CommandError as error:
             if denies_database(error):
                 continue
-            # Either the user may not count keys, or the server has only one database.
-            may_have_keys = error.code == "NOPERM"
+            if error.code != "NOPERM":
+                raise
+            may_have_keys = True
         if may_have_keys or not database:
             databases.append(database)
     return databases
@@ -303,7 +303,7 @@ class LeasedKeys:
             try:
                 bound = _bound(client, asked)
             except CommandError as error:
-                if error.code != "NOPERM" and "unknown" not in error.message:
+                if error.code != "NOPERM":
                     raise
                 self.unknown = str(error)
         self.left_out.update((client, key) for key in bound)

@@ -115,11 +115,6 @@ def create_index(send: Send, name: bytes, named: Named) -> str:
     reply = send(create_command(name, named))
     if not isinstance(reply, RaftKvError):
         return ""
-    if _lacks_search(reply):
-        needs = (
-            "aliases need raftkv 0.7.0" if isinstance(named, Alias) else "indexes need raftkv 0.6.0"
-        )
-        return f"{needs} on every member of the cluster"
     present = read_index(send, name)
     if not isinstance(present, str):
         has_alias = isinstance(present, Alias) or isinstance(named, Alias)
@@ -131,7 +126,7 @@ def read_indexes(send: Send) -> Indexes:
     """Return the indexes of Redis or raftkv, or raise the error that FT._LIST got."""
     names = send((b"FT._LIST",))
     if isinstance(names, RaftKvError):
-        if _lacks_search(names):
+        if "unknown command" in str(names).lower():
             return {}
         raise names
     found: Indexes = {}
@@ -158,10 +153,6 @@ def _read(send: Send, name: bytes) -> tuple[Named | str, list[bytes]]:
         return schema_or_reason([*_schema_arguments(info)]), aliases
     except (LookupError, TypeError, ValueError):
         return "FT.INFO does not show its whole definition in a known form; try an RDB file", []
-
-
-def _lacks_search(error: RaftKvError) -> bool:
-    return "unknown command" in str(error).lower() or "have been upgraded" in str(error)
 
 
 def _schema_arguments(info: dict[bytes, Any]) -> Iterator[bytes]:

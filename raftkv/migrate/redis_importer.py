@@ -63,8 +63,6 @@ from raftkv.migrate.staging import (
 _WHOLE_BYTES_MAX: Final = {"stream": 2 * 1024 * 1024}
 _WHOLE_BYTES_MAX_DEFAULT: Final = 256 * 1024
 _IN_PARTS: Final = (TOO_LARGE, TOO_MANY)
-# During an upgrade, a write that is too new also cancels the others in its pipeline.
-_NOT_EXECUTED: Final = "ERR not executed: another command"
 _TOO_LONG: Final = "strings longer than limits.value_bytes_max of the cluster"
 # Prefixes of errors that concern only one key, and the reason to report for each.
 _REASONS: Final = {
@@ -77,12 +75,8 @@ _REASONS: Final = {
     TOO_MANY: "streams with more consumers than limits.request_arguments_max lets in",
     TOO_LARGE: "streams with more in their groups than limits.request_bytes_max lets in",
 }
-_NEEDS_UPGRADE: Final = "JSON documents, which need raftkv 0.6.0 on every member of the cluster"
 _DOCUMENT_REASONS: Final = {
     **_REASONS,
-    # The source has validated the document, so this is the reply of an older release.
-    BAD_DATA: _NEEDS_UPGRADE,
-    "ERR JSON is not available": _NEEDS_UPGRADE,
     "ERR JSON exceeds": LARGE_DOCUMENTS,
     "ERR Protocol error": LARGE_DOCUMENTS,
 }
@@ -185,16 +179,11 @@ class RedisImporter:
         replies = repeated(partial(self._send_whole, small))
         now_ms = int(replies[0][0]) * 1000 + int(replies[0][1]) // 1000
         large = [record for record in records if not self._is_small(record)]
-        unsent: list[Record] = []
         for record, reply in zip(small, replies[1:], strict=True):
             if _needs_parts(record, reply):
                 large.append(record)
-            elif str(reply).startswith(_NOT_EXECUTED) and len(unsent) + 1 < len(small):
-                unsent.append(record)
             else:
                 self._count(record, reply, now_ms)
-        if unsent:
-            self._send(unsent)
         for record in large:
             reply = repeated(partial(self._send_large, record))
             self._count(record, reply, now_ms)

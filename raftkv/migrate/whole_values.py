@@ -161,8 +161,8 @@ def _is_too_large(error: RaftKvError) -> bool:
     return not isinstance(error, CommandError) or any(text in str(error) for text in texts)
 
 
-def _is_unavailable(error: RaftKvError) -> bool:
-    return str(error).startswith(("NOPERM", "ERR unknown"))
+def _is_denied(error: RaftKvError) -> bool:
+    return str(error).startswith("NOPERM")
 
 
 # ------------------------------------------------------------ in one reply
@@ -212,7 +212,7 @@ def _read_hashes(
     try:
         return _read_whole(client, dict.fromkeys(hashes, "dump"), warn)
     except CommandError as error:
-        if not _is_unavailable(error):
+        if not _is_denied(error):
             raise
     found: _Found = {}
     try:
@@ -287,7 +287,7 @@ def _revision(client: Client[bytes], key: bytes) -> int | None:
     try:
         return int(client.execute("KV", "REVISIONS", key)[0])
     except CommandError as error:
-        if not _is_unavailable(error):
+        if not _is_denied(error):
             raise
         return None
 
@@ -313,7 +313,7 @@ def _with_deadlines(
     for (key, items), times in zip(hashes.items(), replies, strict=True):
         if isinstance(times, RaftKvError):
             # A server without the command has no field deadlines.
-            if not _is_unavailable(times):
+            if not _is_denied(times):
                 raise times
             if str(times).startswith("NOPERM"):
                 warn(NO_DEADLINES)

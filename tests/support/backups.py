@@ -118,7 +118,7 @@ class StoreNodes(Nodes):
 
     Attributes:
         first_index: It has compacted the entries before this one.
-        knows_hashes: False for the replies of 0.3.0.
+        knows_hashes: False if it knows no state hash but its newest, as after a restart.
     """
 
     def __init__(self, logged: LoggedStore) -> None:
@@ -150,9 +150,9 @@ class StoreNodes(Nodes):
                 "state_hash": store.state_hash, "terms": [one[2] for one in entries],
                 "records": [one[0] for one in entries],
             }  # fmt: skip
-            if self.knows_hashes:
-                fields["previous_hash"] = logged.hashes.get(first - 1, b"")
-                fields["last_hash"] = logged.hashes[entries[-1][1]] if entries else b""
+            hashes = logged.hashes if self.knows_hashes else {}
+            fields |= {"apply_ms": 0, "previous_hash": hashes.get(first - 1, b"")}
+            fields["last_hash"] = hashes.get(entries[-1][1], b"") if entries else b""
         return [one for name, value in fields.items() for one in (name.encode(), value)]
 
 

@@ -3,7 +3,7 @@
 {{/* cluster-configs/kubernetes/config.yaml has the same settings, with their reasons. */}}
 {{- define "raftkv.chartSettings" -}}
 node: {data_dir: /var/lib/raftkv/data}
-{{- /* Variables replace these with `*`. During an update, pods of 0.6.0 read this file too. */}}
+{{- /* Variables replace these with `*`. */}}
 listen:
   client{{ if .Values.tls.enabled }}_tls{{ end }}: 0.0.0.0:7001
   peer: 0.0.0.0:7101

@@ -145,7 +145,7 @@ class LoadConnection(asyncio.Protocol):
         Raises:
             ConnectionError: It is another cluster, or the login was rejected.
         """
-        check = ClusterCheck(cluster_id, login)
+        check = ClusterCheck(cluster_id)
         while check.request:
             check.receive(await self._call(check.request))
         if login is not None:

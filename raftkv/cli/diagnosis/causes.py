@@ -46,7 +46,7 @@ class Cause(enum.Enum):
         "busy",
         "busy with one command",
         "Its log names the command, which fails at its time limit. To stop it sooner, give "
-        "`raftkv busy --stop` the address of another node; all must run 0.5.0 or later.",
+        "`raftkv busy --stop` the address of another node.",
     )
     RECOVERING = (
         "loading",
@@ -154,12 +154,6 @@ class Cause(enum.Enum):
         "the user lacks a permission",
         "Give another --user, or have an administrator grant it with ACL SETUSER.",
     )
-    LOGIN_NEEDS_LEADER = (
-        "unknown",
-        "the node runs, but has no leader and cannot check the password",
-        "Start the nodes that are down. If most are up, check the network between their peer "
-        "ports.",
-    )
     SLOW_LOGIN = (
         "unknown",
         "the node runs, but did not complete the login in time",
@@ -256,9 +250,6 @@ def of_error_reply(text: str) -> ProbeFailure:
         return ProbeFailure(Cause.NO_PERMISSION, rest.removeprefix("this user has no permissions "))
     if code == "LOADING":
         return ProbeFailure(Cause.RECOVERING)
-    # Only nodes of 0.2.0 refuse logins without a leader.
-    if "takes no new logins" in text:
-        return ProbeFailure(Cause.LOGIN_NEEDS_LEADER)
     if "max number of clients" in text:
         return ProbeFailure(Cause.TOO_MANY_CLIENTS, rest)
     if "unknown command" in text:

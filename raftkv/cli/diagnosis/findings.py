@@ -26,7 +26,6 @@ _NOT_CONFIGURED = (
 _NO_LOCAL_CLUSTER = (
     "`raftkv up` starts a cluster here; --nodes, RAFTKV_NODES or --profile selects another one."
 )
-_MAXMEMORY_REMEDY = "Delete keys, or raise the limit: CONFIG SET maxmemory, or limits.maxmemory."
 
 
 def summary(statuses: Sequence[NodeStatus]) -> tuple[str, str]:
@@ -235,11 +234,12 @@ def leaderless(survey: Survey) -> list[Note]:
 
 
 def _address_tokens(survey: Survey) -> dict[str, list[str]]:
-    """Group the nodes that report their address token by it; an empty one is a token too."""
+    """Group the nodes that answer by their address token; an empty one is a token too."""
     nodes: dict[str, list[str]] = {}
     for status in survey.statuses:
-        if not status.error and "address_token" in status.fields:
-            nodes.setdefault(str(status.fields["address_token"]), []).append(status.node_id)
+        if not status.error:
+            token = str(status.fields.get("address_token") or "")
+            nodes.setdefault(token, []).append(status.node_id)
     return nodes
 
 
@@ -332,12 +332,6 @@ def _unpromoted(survey: Survey) -> list[Note]:
     return [Note(text, f"Run `raftkv member promote {learners[0]}`.")]
 
 
-def nodes_without_pins(survey: Survey) -> list[str]:
-    """Return the nodes that run 0.3.0 or earlier, as their status shows to any user."""
-    answered = (node.status for node in survey.nodes if node.failure is None)
-    return [status.node_id for status in answered if "cluster_id" not in status.fields]
-
-
 def _unfinished_upgrade(survey: Survey) -> list[Note]:
     if any(map(_refuses_old_peers, survey.statuses)):
         return []
@@ -348,8 +342,6 @@ def _unfinished_upgrade(survey: Survey) -> list[Note]:
     awaited = survey.leader and survey.leader.status.fields.get("upgrade_waits_for")
     if len(versions) > 1:
         state = "; ".join(f"{one} on {', '.join(nodes)}" for one, nodes in sorted(versions.items()))
-    elif (old := nodes_without_pins(survey)) and any(one.cluster_id for one in survey.statuses):
-        state = f"it waits for {', '.join(old)}"
     elif awaited and not any(node.failure for node in survey.nodes):
         state = f"it waits for {awaited.replace(',', ', ')}"
     else:
@@ -357,22 +349,14 @@ def _unfinished_upgrade(survey: Survey) -> list[Note]:
     return [Note(f"an upgrade is not finished: {state}", "Upgrade and restart the older nodes.")]
 
 
-def maxmemory_reached(node: ProbeResult) -> Note | None:
-    """Return a note if a node's dataset is over its limit, and eviction cannot help."""
-    if "used_memory_evictable" in node.info and node.status.fields.get("dataset_full") == 0:
-        return None
-    used, limit = (node.info.get(name, "") for name in ("used_memory_dataset", "maxmemory"))
-    if used.isdecimal() and limit.isdecimal() and 0 < int(limit) < int(used):
-        sizes = f"the data takes {int(used):,} of {int(limit):,} bytes"
-        return Note(f"maxmemory is reached: {sizes}", _MAXMEMORY_REMEDY)
-    if node.status.fields.get("dataset_full"):
-        return Note(why_full(node), _MAXMEMORY_REMEDY)
-    return None
+def is_full(status: NodeStatus) -> bool:
+    """Whether a node refuses writes that add data."""
+    return bool(status.fields.get("dataset_full"))
 
 
-def why_full(node: ProbeResult | None) -> str:
+def why_full(status: NodeStatus | None) -> str:
     """Name the limit at which a node answers `OOM`."""
-    warning = str(node.status.fields.get("memory_warning")) if node else ""
+    warning = str(status.fields.get("memory_warning")) if status else ""
     return "memory is full" if warning.startswith("memory is full") else "maxmemory is reached"
 
 
@@ -385,10 +369,6 @@ def notes(survey: Survey, target: Target) -> list[Note]:
         *leaderless(survey),
         *_not_counted(survey),
     ]
-    leader = survey.leader
-    # Nodes of 0.2.0 do not report this themselves.
-    if leader and "maxmemory_warning" not in leader.status.fields:
-        found += filter(None, [maxmemory_reached(leader)])
     statuses = [_without_repetition(node, survey) for node in survey.nodes]
     if unpromoted := _unpromoted(survey):
         statuses = [replace(one, fields=one.fields | {"voters_warning": ""}) for one in statuses]
@@ -415,8 +395,8 @@ def why_no_writes(survey: Survey) -> str:
     leader = survey.leader
     if leader is None or survey.conflict:
         return headline(survey)[0]
-    if maxmemory_reached(leader):
-        return why_full(leader)
+    if is_full(leader.status):
+        return why_full(leader.status)
     name = leader.status.node_id
     if leader.status.fields.get("disk_full"):
         return f"the disk of the leader {name} is full"

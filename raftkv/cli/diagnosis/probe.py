@@ -39,10 +39,7 @@ _BUSY_S_MIN: Final = 0.3
 _BUSY_S_MAX: Final = 1.0
 # The argument ends an HTTP request's headers, so that an admin port replies too.
 _PING: Final = encode_request((b"PING", b"\r\n"))
-_QUESTIONS: Final = (
-    (b"RAFT", b"STATUS"), (b"RAFT", b"MEMBERS"), (b"INFO", b"server"), (b"INFO", b"memory"),
-    (b"INFO", b"replication"),
-)  # fmt: skip
+_QUESTIONS: Final = ((b"RAFT", b"STATUS"), (b"RAFT", b"MEMBERS"), (b"INFO", b"server"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,9 +50,9 @@ class ProbeResult:
         status: The node's status; its `error` is set if there is a failure.
         failure: Why there is no status, or None.
         members: The node's reply to RAFT MEMBERS; empty if the user may not ask.
-        info: Fields of INFO; likewise.
+        info: Fields of INFO server; likewise.
         addresses: The client addresses of all members that the node named.
-        cluster: Its cluster id or the digest of it, even if it refused the login; empty if unknown.
+        cluster: Its cluster id, even if it refused the login; empty if unknown.
     """
 
     status: NodeStatus
@@ -126,20 +123,18 @@ def _identify(
         return exchanged.replies[0]
 
     try:
-        check = ClusterCheck(pin, login)
+        check = ClusterCheck(pin)
         while check.request:
             check.receive(ask(check.request))
         cluster = pin or cluster_in(ask(encode_request(ASK_CLUSTER_ID)))
     except WrongClusterError as error:
         if error.found == "":
             return failed(address, ProbeFailure(Cause.NOT_JOINED))
-        cause = Cause.OTHER_CLUSTER if error.found else Cause.NO_PERMISSION
+        cause = Cause.OTHER_CLUSTER if error.found else Cause.OTHER
         return replace(failed(address, ProbeFailure(cause, str(error))), cluster=error.found or "")
     except ConnectionError as error:
         return failed(address, causes.of_error_reply(str(error)))
-    report = _question(connection, login, end_s)
-    digest = cluster_in(report.info.get("master_replid", "").encode())
-    return replace(report, cluster=cluster or digest or "")
+    return replace(_question(connection, login, end_s), cluster=cluster or "")
 
 
 def _left_s(end_s: float, longest_s: float = ANSWER_S_MAX) -> float:
@@ -224,7 +219,7 @@ def _question(connection: Connection, login: Login | None, end_s: float) -> Prob
         again = connection.exchange(follow_up, 1, reply_s_max=_left_s(end_s))
         slots = next(iter(again.replies), slots)
     retry_policy.accept_handshake(route, address, [*greeted, slots])
-    reply, listed, *sections = replies[count : count + len(_QUESTIONS)]
+    reply, listed, info = replies[count : count + len(_QUESTIONS)]
     if isinstance(reply, RequestError):
         return _refused(address, reply)
     status = status_from_reply(address, reply)
@@ -236,15 +231,15 @@ def _question(connection: Connection, login: Login | None, end_s: float) -> Prob
     addresses = [str(one["client"]) for one in members] or unqueried(
         route.members, {address: status}
     )
-    return ProbeResult(status, None, members, _info_fields(sections), addresses)
+    return ProbeResult(status, None, members, _info_fields(info), addresses)
 
 
 def _refused(address: str, error: RequestError) -> ProbeResult:
     return failed(address, causes.of_error_reply(str(error)), str(error))
 
 
-def _info_fields(sections: Sequence[object]) -> dict[str, str]:
-    text = b"\n".join(one for one in sections if isinstance(one, bytes)).decode("utf-8", "replace")
+def _info_fields(reply: object) -> dict[str, str]:
+    text = reply.decode("utf-8", "replace") if isinstance(reply, bytes) else ""
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
 
 

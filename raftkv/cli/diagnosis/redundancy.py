@@ -1,7 +1,4 @@
-"""Judges from a survey whether a cluster can spare a node. No I/O.
-
-It needs no field that older nodes lack, because an upgrade is a rolling restart.
-"""
+"""Judges from a survey whether a cluster can spare a node. No I/O."""
 
 from __future__ import annotations
 

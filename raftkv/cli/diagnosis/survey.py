@@ -16,7 +16,7 @@ import click
 from raftkv.cli.diagnosis.causes import Cause, ProbeFailure
 from raftkv.cli.diagnosis.probe import ProbeResult, examine, failed
 from raftkv.cli.target import Target
-from raftkv.client.cluster_check import cluster_key, is_digest, several_clusters
+from raftkv.client.cluster_check import several_clusters
 from raftkv.client.status import NodeStatus
 from raftkv.client.topology import ADDRESSES_MAX
 from raftkv.resp.busy_probe import Busy
@@ -41,8 +41,7 @@ class Survey:
     @property
     def cluster_id(self) -> str:
         """The id that the members gave; empty if none did."""
-        named = [node.cluster for node in self.nodes if node.cluster and node.failure is None]
-        return next((one for one in named if not is_digest(one)), "")
+        return next((one.cluster for one in self.nodes if one.cluster and not one.failure), "")
 
     @property
     def statuses(self) -> list[NodeStatus]:
@@ -138,7 +137,7 @@ def arrange(reports: Sequence[ProbeResult], given: Sequence[str]) -> Survey:
 def _same_cluster(one: ProbeResult, other: ProbeResult) -> bool:
     """Whether two nodes have one cluster id; without ids, whether they might share a member."""
     if one.cluster and other.cluster:
-        return cluster_key(one.cluster) == cluster_key(other.cluster)
+        return one.cluster == other.cluster
     peers = [{member.get("peer") for member in report.members} for report in (one, other)]
     return not all(peers) or bool(peers[0] & peers[1])
 

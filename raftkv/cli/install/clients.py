@@ -57,7 +57,8 @@ def gateway_steps(directory: Path, installation: Installation, timeout_s: float)
     (listen,) = machine.start(_SOCKET, keeps_running=False)
     listen = machine.explained(listen, _why_port_is_taken)
     if machine.is_active(_GATEWAY) and not machine.is_active(_SOCKET):
-        # It holds the port itself, as in 0.4.0. From now on it needs the socket, so that stays.
+        # It was set up by hand, and holds the port itself.
+        # From now on it needs the socket, so that stays.
         yield machine.while_stopped(_GATEWAY, listen._replace(undo=str))
     else:
         if installation.needs_restart and machine.is_active(_GATEWAY):

@@ -44,7 +44,6 @@ from raftkv.cli.kubernetes.release import (
     is_nightly_backup,
     read_text,
 )
-from raftkv.client.cluster_check import is_digest
 from raftkv.config.schema import Config
 from raftkv.deploy.machine_directories import USER_RULES
 from raftkv.encoding.text import count_of
@@ -93,7 +92,7 @@ def prepare_volume(release: Release, config: Config) -> str:
     elif not _is_empty(directory):
         return ""
     peers = survey(release.target("default"), longest_s=_SURVEY_S_MAX)
-    has_member = any(one.cluster and not is_digest(one.cluster) for one in peers.nodes)
+    has_member = any(one.cluster for one in peers.nodes)
     # During a restore, the peers that have finished it belong to a cluster without a leader.
     if not (peers.leader or (has_member and not release.restore_from)):
         release.backup_keys()

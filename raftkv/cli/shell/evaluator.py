@@ -164,7 +164,7 @@ class ShellTransaction:
         try:
             revisions = self._client.execute("KV", "TOKENS", *keys)
         except CommandError:
-            # An earlier release, or a user whose rules were written for one.
+            # The user may be allowed only KV REVISIONS.
             revisions = self._client.execute("KV", "REVISIONS", *keys)
         for key, revision in zip(keys, revisions, strict=True):
             self._watched.setdefault(key, revision)

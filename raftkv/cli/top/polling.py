@@ -1,7 +1,7 @@
 """Asks every member for its activity.
 
 One node is asked to collect all samples over its peer links, so a single reachable address is
-enough. The members that it cannot ask, for example during an upgrade, are asked directly, all at
+enough. The members that it cannot ask, as for a user without RAFT ON, are asked directly, all at
 once. Every request has a timeout shorter than the time after which a node stops measuring.
 """
 
@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from raftkv import Client
 from raftkv.cli.top.figures import Answer, fields_of, sample_of
-from raftkv.client.cluster_check import cluster_in, cluster_key, cluster_name, several_clusters
+from raftkv.client.cluster_check import several_clusters
 from raftkv.client.retry_policy import Request
 from raftkv.client.status import direct_address, members_from_reply, status_from_reply
 from raftkv.errors import CommandError, DefiniteError, NoLeaderError, RequestError
@@ -32,12 +32,9 @@ def _ask(client: Client[bytes], timeout_s: float, line: str) -> Any:
     return reply
 
 
-def _cluster_of(node: Client[bytes], status: Any) -> str:
-    """Return a node's cluster id or its digest, given its reply to RAFT STATUS; "" if unknown."""
-    if isinstance(status, RequestError):
-        return ""
-    named = status_from_reply("", status).cluster_id
-    return named or cluster_in(_ask(node, _INFO_S, "INFO replication")) or ""
+def _cluster_of(status: Any) -> str:
+    """Return the cluster id in a reply to RAFT STATUS; "" if it has none."""
+    return "" if isinstance(status, RequestError) else status_from_reply("", status).cluster_id
 
 
 class Poller:
@@ -93,10 +90,10 @@ class Poller:
         nodes = [self._client.node(address) for address in addresses]
         with ThreadPoolExecutor(max_workers=len(nodes)) as threads:
             replies = list(threads.map(lambda node: _ask(node, _REPLY_S, "RAFT STATUS"), nodes))
-            clusters = list(threads.map(_cluster_of, nodes, replies))
+        clusters = list(map(_cluster_of, replies))
         if conflict := several_clusters(dict(zip(addresses, clusters, strict=True))):
             raise DefiniteError(conflict)
-        self._cluster = cluster_key(max(clusters))
+        self._cluster = max(clusters)
         best, best_rank = None, 0
         for node, reply in zip(nodes, replies, strict=True):
             if isinstance(reply, RequestError):
@@ -123,16 +120,13 @@ class Poller:
         info = dict(line.split(":", 1) for line in lines if ":" in line)
         if info.get("raft_node_id", node) != node:
             return Answer(node, error=f"{before}another node answers at {address}")
-        cluster = info.get("raft_cluster_id") or cluster_in(text)
-        if cluster and self._cluster not in ("", cluster_key(cluster)):
-            return Answer(node, error=f"{before}{address} belongs to {cluster_name(cluster)}")
+        cluster = info.get("raft_cluster_id")
+        if cluster and self._cluster not in ("", cluster):
+            return Answer(node, error=f"{before}{address} belongs to cluster {cluster}")
         reply = _ask(client, _REPLY_S, self._top)
         if not isinstance(reply, RequestError):
             return Answer(node, sample_of(reply))
         error = str(reply)
-        if "unknown subcommand" in error:
-            version = info.get("raftkv_version", "an older version")
-            error = f"runs {version}, which does not report clients and keys; upgrade it"
-        elif isinstance(reply, NoLeaderError):
+        if isinstance(reply, NoLeaderError):
             error = "has no leader to confirm the login, so it reports no clients and keys"
         return Answer(node, error=error, info=info)

@@ -14,12 +14,11 @@ import math
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftkv.client.commands import make_call
 from raftkv.client.conversations import Ask, Steps
 from raftkv.client.protocol import decode_text
 from raftkv.client.recipes.dict_values import Codec, shared_value
 from raftkv.client.retry_policy import back_off_s
-from raftkv.client.revision_commands import build_get_revision, changes_call
+from raftkv.client.revision_commands import changes_call
 from raftkv.errors import CommandError, RaftKvError, StaleMirrorError
 
 # An idle mirror is refreshed this often, or four times within its bound.
@@ -29,8 +28,6 @@ _REST_S: Final = 0.05
 # Timeout of a refresh, short enough to leave a frozen leader early. It doubles with each failure.
 _TIMEOUT_S: Final = 1.0
 _TIMEOUT_S_PER_KEY: Final = 20e-6
-# How often to try SINCE again on a cluster that lacked it.
-_UPGRADE_CHECK_S: Final = 60.0
 
 
 class LocalCopy:
@@ -60,7 +57,7 @@ class LocalCopy:
         self._codec = codec
         self._clock = clock
         self._revision = 0
-        self._ended_s = self._lacked_since_s = -math.inf
+        self._ended_s = -math.inf
         self._failures = 0
         self._failure = ""
 
@@ -110,10 +107,10 @@ class LocalCopy:
             self.needs_reload, self._revision = False, 0
         asked_s = self._clock()
         try:
-            entry = yield from self._read()
+            entry = yield Ask(changes_call(self.name, self._revision))
             if (has_reconnected() or self.needs_reload) and self._revision:
                 self.needs_reload, self._revision = False, 0
-                entry = yield from self._read()
+                entry = yield Ask(changes_call(self.name, self._revision))
             self._apply(entry)
             self.confirmed_s, self._failures, self._failure = asked_s, 0, ""
         except RaftKvError as error:
@@ -121,20 +118,6 @@ class LocalCopy:
             raise
         finally:
             self._ended_s = self._clock()
-
-    def _read(self) -> Steps[Any]:
-        if self._clock() - self._lacked_since_s > _UPGRADE_CHECK_S:
-            try:
-                return (yield Ask(changes_call(self.name, self._revision)))
-            except CommandError as error:
-                if error.message != "ERR syntax error":
-                    raise
-                self._lacked_since_s = self._clock()
-        # Before 0.4.0, a node can only tell whether the hash has changed.
-        (revision,) = yield Ask(make_call(list, "KV", "REVISIONS", self.name))
-        if revision and revision == self._revision:
-            return {"type": "hash", "modify_revision": revision, "changed": {}}
-        return (yield Ask(build_get_revision(self.name)))
 
     def _apply(self, entry: dict[str, Any] | None) -> None:
         if entry is None:

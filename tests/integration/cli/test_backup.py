@@ -11,10 +11,8 @@ import pytest
 
 from raftkv import Client
 from raftkv.backup.archive import MANIFEST_NAME, read_manifest
-from raftkv.backup.nodes import Nodes
 from raftkv.backup.offline.replay import Moment
 from raftkv.backup.offline.skip_entry import record_skip
-from raftkv.backup.records import NodeFailedError
 from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
 from raftkv.errors import CommandError
@@ -51,7 +49,7 @@ def client(cluster):
 
 
 def waiver(command, environment):
-    """The shared cluster encrypts its data. Old releases write readable files unasked."""
+    """The shared cluster encrypts its data. Release 0.7.0 writes readable files unasked."""
     return ["--allow-unencrypted"] * (command != "record" and "PYTHONPATH" not in environment)
 
 
@@ -348,8 +346,8 @@ def test_follow_takes_up_a_new_key_and_stops_if_its_key_is_removed(cluster, clie
 
 
 @pytest.mark.long  # repeats tests/unit/backup/test_upkeep.py
-def test_files_of_0_3_0_are_continued_and_its_nodes_are_followed(tmp_path):
-    source, archive = require_release("0.3.0", tmp_path / "source"), tmp_path / "archive"
+def test_files_of_0_7_0_are_continued_and_its_nodes_are_followed(tmp_path):
+    source, archive = require_release("0.7.0", tmp_path / "source"), tmp_path / "archive"
     with RealCluster(tmp_path, size=1) as old:
         (node,) = old.nodes
         node.environment = {"PYTHONPATH": str(source)}
@@ -377,31 +375,6 @@ def test_a_witness_refuses_and_the_command_finds_a_data_node(tmp_path):
         found = json.loads(backup("create", tmp_path / "b", "--json", nodes=witness).stdout)
     assert found["node"] != "n3"
     assert found["keys"] == 1
-
-
-def test_the_first_upgraded_node_serves_backups_before_the_cluster_version_rises(tmp_path):
-    source, archive = require_release("0.2.0", tmp_path / "source"), tmp_path / "archive"
-    with RealCluster(tmp_path, size=2) as mixed:
-        old, new = mixed.nodes
-        old.environment = {"PYTHONPATH": str(source)}
-        mixed.start()
-        with contextlib.closing(Nodes([old.client])) as nodes:
-            with pytest.raises(NodeFailedError, match="too old to serve backups"):
-                nodes.begin()
-
-        def is_led_by_the_old_node():
-            with contextlib.suppress(OSError):
-                new.call("RAFT", "TRANSFER")
-            return mixed.leader() is old
-
-        mixed.wait_until(is_led_by_the_old_node, "a leader of 0.2.0")
-        with Client(mixed.addresses, deadline_s=WAIT_S) as client:
-            for value in ("in the backup", "in the log"):
-                client.set("k", value)
-                result = backup("follow", archive, "--once", nodes=old.client)
-                assert result.exit_code == 0, result.stderr
-    store = state_at(open_backups(str(archive), NO_KEYS)).store
-    assert (store.cluster_version, store.find(b"k")[0]) == (3, b"in the log")
 
 
 def test_a_backup_can_count_only_once_it_is_stored(cluster, client):

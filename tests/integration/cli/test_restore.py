@@ -19,13 +19,11 @@ from raftkv.client.lease_commands import txn_call
 from raftkv.errors import CompactedError, LeaseLostError, RaftKvError
 from raftkv.storage.encryption_keys import NO_KEYS
 from tests.support.backups import sample
-from tests.support.cli import rdb
 from tests.support.cli.process import raftkv
 from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import PATIENT, WAIT_S, RealCluster, running_raftkv
 from tests.support.cluster.wire import ReplyError
 from tests.support.free_ports import claim_ports
-from tests.support.releases import RELEASES, check_out
 
 pytestmark = pytest.mark.slow
 
@@ -632,20 +630,3 @@ def test_documents_come_back_equal_from_snapshots_backups_and_exports(tmp_path, 
         assert contents(old.addresses) == wanted
         run("restore", *tmp_path.glob("*undo*"), "--in-place", "--yes", nodes_of(old))
         assert contents(old.addresses) == spoiled
-
-
-def test_an_import_during_an_upgrade_leaves_out_only_the_documents(tmp_path):
-    values = {b"a": rdb.string(b"v"), b"b": rdb.document(b"{}"), b"c": rdb.string(b"v")}
-    (file := tmp_path / "dump.rdb").write_bytes(
-        rdb.file_of(*map(rdb.entry, values, values.values()))
-    )
-    source = check_out(RELEASES["0.5.0"].commit, tmp_path / "source")
-    with RealCluster(tmp_path / "cluster", overrides=PATIENT) as cluster:
-        cluster.nodes[0].environment = {"PYTHONPATH": str(source)}
-        cluster.start()
-        cluster.wait_until(lambda: cluster.wait_for_leader().status()["level"] == 6, "version 6")
-        for leader in cluster.nodes[:2]:
-            cluster.make_leader(leader)
-            report = run("import", file, "--nodes", leader.client, code=1)
-            assert "1 key, such as b: JSON documents, which need raftkv 0.6.0" in report
-            assert leader.call("DEL", *values) == 2

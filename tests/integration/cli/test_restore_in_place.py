@@ -643,13 +643,13 @@ def test_a_user_who_lacks_a_permission_fails_and_loses_no_key(cluster, rules, co
     assert send(cluster, "LLEN other") == [2]
 
 
-def test_a_cluster_of_0_4_0_is_restored_and_its_backup_is_foreign_to_others(cluster, tmp_path):
-    source = check_out(RELEASES["0.4.0"].commit, tmp_path / "source")
+def test_a_cluster_of_0_7_0_is_restored_and_its_backup_is_foreign_to_others(cluster, tmp_path):
+    source = check_out(RELEASES["0.7.0"].commit, tmp_path / "source")
     Path("old").mkdir()
     with RealCluster(tmp_path / "old", size=1, overrides=PATIENT) as old:
         old.nodes[0].environment = {"PYTHONPATH": str(source)}
         old.start()
-        old.wait_until(lambda: old.nodes[0].status()["level"] == 5, "version 5")
+        old.wait_until(lambda: old.nodes[0].status()["level"] == 8, "version 8")
         apply_cases(old, CASES, 0)
         send(old, [("SET", "long", bytes(600_000))])
         past = contents(old)

@@ -14,9 +14,8 @@ import pytest
 from raftkv import Client
 from tests.support.cli.runner import run_command
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import PATIENT, WAIT_S, RealCluster, node_environment
+from tests.support.cluster.processes import PATIENT, WAIT_S, node_environment
 from tests.support.cluster.wire import Wire
-from tests.support.programs import require_release
 from tests.support.threads import Threads
 
 pytestmark = pytest.mark.slow
@@ -158,20 +157,3 @@ def test_a_node_that_is_down_is_named_and_the_others_are_shown(cluster):
     result = top(second)
     assert (result.exit_code, result.stdout) == (1, "")
     assert second.client in result.stderr
-
-
-def test_during_an_upgrade_the_old_node_is_named_and_gets_no_new_frame(tmp_path):
-    source = require_release("0.2.0", tmp_path / "source")
-    with RealCluster(tmp_path / "cluster", size=2, overrides=PATIENT) as cluster:
-        new, old = cluster.nodes
-        old.environment = {"PYTHONPATH": str(source)}
-        cluster.start()
-        for node in (new, old):
-            report = report_with(
-                cluster, node, lambda one: not errors(one)[0] and "0.2.0" in errors(one)[1]
-            )
-            assert report["nodes"][1]["connections"] >= 1
-        cluster.wait_until(
-            lambda: "until all members are upgraded" in str(new.call("RAFT", "ON", "n2", "INFO")),
-            "the refusal",
-        )

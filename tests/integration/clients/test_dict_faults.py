@@ -16,7 +16,6 @@ from raftkv import Client, CommandError, StaleMirrorError
 from raftkv.testing import LocalCluster
 from tests.support.cases import rest_long
 from tests.support.cluster.processes import RealCluster, run_raftkv
-from tests.support.programs import require_release
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -195,17 +194,6 @@ def test_a_write_succeeds_and_the_mirror_raises_if_it_cannot_read_it_back(produc
             mirror.get("a")
         allow("+kv|get")
         wait_for(mirror, {"a": 1})
-
-
-def test_a_dict_works_on_the_nodes_of_0_3_0(tmp_path):
-    source = require_release("0.3.0", tmp_path / "source")
-    with RealCluster(tmp_path, size=1) as cluster:
-        cluster.nodes[0].environment = {"PYTHONPATH": str(source)}
-        cluster.start()
-        with Client(cluster.addresses) as client:
-            assert client.info("server")["raftkv_version"] == "0.3.0"
-            assert [status.build for status in client.status()] == ["pure"]
-            use_every_request(client)
 
 
 def test_a_full_store_still_serves_and_shrinks_a_dict():

@@ -1,4 +1,4 @@
-"""Clients, commands and the gateway between two clusters, of which one may run 0.3.0."""
+"""Clients, commands and the gateway between two clusters."""
 
 import asyncio
 import json
@@ -11,27 +11,18 @@ from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
 from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.wire import call
-from tests.support.releases import RELEASES, check_out
+from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
 APP = {"user": "app", "password": "secret"}
 
 
 @pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    source = check_out(RELEASES["0.3.0"].commit, tmp_path_factory.mktemp("released") / "source")
-    return {"PYTHONPATH": str(source)}
-
-
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory, released):
-    """The only nodes of three clusters. Each has `cluster_id`, and its name in `app:name`."""
+def nodes(tmp_path_factory):
+    """The only nodes of two clusters. Each has `cluster_id`, and its name in `app:name`."""
     certificates = tls.make_certificates(tmp_path_factory.mktemp("certificates"))
-    clusters = {
-        name: RealCluster(tmp_path_factory.mktemp(name), size=1) for name in ("a", "b", "old")
-    }
-    with clusters["a"], clusters["b"], clusters["old"]:
-        clusters["old"]["n1"].environment = released
+    clusters = {name: RealCluster(tmp_path_factory.mktemp(name), size=1) for name in ("a", "b")}
+    with clusters["a"], clusters["b"]:
         for name, cluster in clusters.items():
             tls.encrypt(cluster, certificates)
             cluster.start()
@@ -44,8 +35,8 @@ def nodes(tmp_path_factory, released):
         yield {name: cluster["n1"] for name, cluster in clusters.items()}
 
 
-@pytest.mark.parametrize("name", ["a", "old"])
-def test_a_restricted_client_finds_its_cluster_among_others(nodes, name):
+def test_a_restricted_client_finds_its_cluster_among_others(nodes):
+    name = "b"
     addresses = [tls.address_of(node) for node in nodes.values()]
     options = {**APP, "cluster_id": nodes[name].cluster_id, "cacert": nodes[name].cacert}
 
@@ -60,9 +51,8 @@ def test_a_restricted_client_finds_its_cluster_among_others(nodes, name):
             assert watch.next_change(timeout_s=30).events[0].value == name.encode()
 
 
-@pytest.mark.parametrize("name", ["b", "old"])
-def test_another_cluster_gets_no_request(nodes, name):
-    other, pin = nodes[name], nodes["a"].cluster_id
+def test_another_cluster_gets_no_request(nodes):
+    other, pin = nodes["b"], nodes["a"].cluster_id
     with Client(other.client, cluster_id=pin, reach_s_max=0.1, **APP) as client:
         for attempt in (
             lambda: client.set("app:wrong", 1),
@@ -90,9 +80,8 @@ def test_no_command_of_a_pinned_profile_reaches_another_cluster(nodes, tmp_path)
     assert run_command(["bench", "--duration", "0.1", "--profile", str(profile)]).exit_code == 0
 
 
-@pytest.mark.parametrize("name", ["b", "old"])
-def test_tools_name_both_clusters(nodes, name):
-    a, other = nodes["a"], nodes[name]
+def test_tools_name_both_clusters(nodes):
+    a, other = nodes["a"], nodes["b"]
     for line, code in (("health", 1), ("status", 0), ("top --once", 1), (f"pin {a.config}", 1)):
         result = run_command([*line.split(), "--nodes", f"{a.client},{other.client}"])
         assert (result.exit_code, "belong to 2 clusters" in result.output) == (code, True), line
@@ -118,18 +107,17 @@ def test_the_gateway_relays_only_to_its_cluster_and_does_not_guess(nodes):
     assert "belong to 2 clusters" in str(asyncio.run(read(["a", "b"], hold_s=0.5)))
 
 
-def test_a_half_finished_upgrade_is_one_cluster_with_a_warning(tmp_path, released):
+def test_a_half_finished_upgrade_is_one_cluster_with_a_warning(tmp_path):
+    source = require_release("0.7.0", tmp_path / "source")
     with RealCluster(tmp_path, size=2) as cluster:
-        cluster["n2"].environment = released
+        cluster["n2"].environment = {"PYTHONPATH": str(source)}
         cluster.start()
         cluster.wait_until_converged()
         health = ["health", "--nodes", ",".join(cluster.addresses)]
         assert run_command(health).exit_code == 0
         result = run_command([*health, "--strict"])
-        assert (result.exit_code, "0.3.0 on n2" in result.stdout) == (1, True)
-        result = run_command(["pin", str(cluster["n2"].config), *health[1:]])
-        assert (result.exit_code, "finish the upgrade" in result.stderr) == (1, True)
-        cluster["n1"].call("RAFT", "TRANSFER")
+        assert (result.exit_code, "0.7.0 on n2" in result.stdout) == (1, True)
+        cluster.make_leader(cluster["n1"])
         with Client(cluster.addresses, deadline_s=60) as client:
             client.execute("ACL", "SETUSER", "default", "-info")
         cluster.wait_until_converged()

@@ -46,6 +46,7 @@ def hosts():
 
 def deploy_without_tls(hosts):
     Operator(hosts).deploy({"--dir": "--no-tls --dir"})
+    hosts.admin.type("export RAFTKV_PROFILE=$PWD/new-cluster/profile.toml")
     wait_until_healthy(hosts, hosts.nodes[0])
 
 

@@ -9,7 +9,6 @@ import pytest
 from tests.support.cluster.browser import headline, log_in
 from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.wire import Wire
-from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
 
@@ -62,44 +61,6 @@ def test_without_a_majority_the_login_works_and_the_page_explains(tmp_path, page
         page.get_by_role("alert").get_by_text("The node is not responding").wait_for()
         assert not alarm.count()
         assert not page.get_by_text("cannot reach a majority").count()
-
-
-@pytest.mark.long
-def test_the_page_works_beside_nodes_of_0_2_0(tmp_path, page):
-    source = require_release("0.2.0", tmp_path / "source")
-    with RealCluster(tmp_path, overrides=PATIENT) as cluster:
-        new, *old = cluster.nodes
-        for node in old:
-            node.environment = {"PYTHONPATH": str(source)}
-        cluster.start()
-        if (leader := cluster.wait_for_leader()) is new:
-            new.call("RAFT", "TRANSFER", old[0].id)
-            leader = cluster.wait_for_leader(other_than=new)
-        leader.call("KV", "SET", "key", "v", "LEASE", leader.call("KV", "LEASE", "GRANT", 600_000))
-
-        page.goto(f"http://{new.admin}/")
-        page.get_by_role("definition").get_by_text("n1, n2 and n3", exact=True).wait_for()
-        go_to(page, "Top")
-        page.get_by_text("Without n2 and n3").wait_for()
-        page.goto(f"http://{new.admin}/#data/key")
-        page.get_by_text("unless its lease of 10 min is renewed").wait_for()
-        go_to(page, "Operate")
-        page.get_by_role("group", name="Node").get_by_role("button", name=leader.id).click()
-        page.get_by_role("region", name=f"Clients of {leader.id}").get_by_text(
-            "this page"
-        ).wait_for()
-        page.get_by_role("button", name=f"Make leader: {new.id}").click()
-        page.get_by_role("dialog").get_by_role("button", name="Transfer").click()
-        page.get_by_role("row", name=re.compile(f"{new.id}.*leader")).wait_for()
-
-        def names_the_gap():
-            page.goto("about:blank")
-            page.goto(f"http://{new.admin}/#now")
-            page.get_by_text("Showing current values").wait_for()
-            return page.get_by_text("the figures of n2 and n3 are missing").count()
-
-        cluster.wait_until(names_the_gap, "the charts say what they lack")
-        assert "peer_protocol_error" not in "".join(node.log_text() for node in cluster.nodes)
 
 
 @pytest.mark.parametrize("is_own", [True, pytest.param(False, marks=pytest.mark.long)])

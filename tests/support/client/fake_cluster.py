@@ -351,6 +351,8 @@ class FakeCluster:
         return {
             b"raft_node_id": node.name.encode(),
             b"raft_role": b"leader" if leads else b"follower",
+            b"raft_member_role": b"voter",
+            b"raft_build": b"pure",
             b"raft_term": 7,
             b"raft_leader_id": self.leader.name.encode() if self.leader else b"",
             b"raft_leader_addr": self.leader.address.encode() if self.leader else b"",

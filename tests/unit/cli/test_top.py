@@ -67,11 +67,11 @@ def test_keys_without_a_whole_name_are_not_added_up():
     assert [line[-15:].strip() for line in lines[-4:]] == ["... (300 bytes)", "0   0  (hidden)"] * 2
 
 
-def test_nodes_that_are_down_or_old_are_named_with_the_reason():
+def test_nodes_that_are_down_or_give_no_sample_are_named_with_the_reason():
     info = {"raft_role": "follower", "instantaneous_ops_per_sec": "1200", "connected_clients": "x"}
     answers = [
         answer("n1", 0),
-        Answer("n2", error="runs 0.2.0", info=info),
+        Answer("n2", error="has no leader", info=info),
         Answer("n3", error="refused\x1b[2J"),
     ]
     assert texts(figures_of(answers)) == [
@@ -79,7 +79,7 @@ def test_nodes_that_are_down_or_old_are_named_with_the_reason():
         "n1    leader         -     -      -      2",
         "n2    follower   1,200   0 B    0 B      0",
         "n3    down           -     -      -      -",
-        "n2: runs 0.2.0",
+        "n2: has no leader",
         "n3: refused\\x1b[2J",
         "",
         "measuring...",

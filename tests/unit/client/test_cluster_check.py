@@ -1,14 +1,12 @@
-"""What a pinned client sends to nodes of each release before it trusts them."""
+"""What a pinned client sends to a node before it trusts it."""
 
 import pytest
 
 from raftkv.client.cluster_check import ClusterCheck, WrongClusterError
 from raftkv.client.protocol import Login
 from raftkv.errors import CommandError
-from raftkv.types.cluster_ids import redis_id
 
 ID = "ab" * 16
-OLD, DENIED = CommandError("ERR Protocol version"), CommandError("NOPERM")
 
 
 def sent(*replies):
@@ -20,9 +18,8 @@ def sent(*replies):
     return requests
 
 
-def test_only_an_old_node_gets_the_password_before_it_has_proved_its_cluster():
+def test_a_node_proves_its_cluster_without_the_password():
     assert b"secret" not in sent(ID.encode())
-    assert b"secret" in sent(OLD, b"OK", DENIED, f"a:1\r\nmaster_replid:{redis_id(ID)}".encode())
 
 
 @pytest.mark.parametrize(
@@ -30,8 +27,7 @@ def test_only_an_old_node_gets_the_password_before_it_has_proved_its_cluster():
     [
         ([b"cd" * 16], "belongs to cluster cdcd"),
         ([b""], "has not joined"),
-        ([OLD, b"OK", redis_id("").encode()], "has not joined"),
-        ([OLD, b"OK", DENIED, DENIED], "cannot tell"),
+        ([CommandError("ERR Protocol version")], "cannot tell"),
     ],
 )
 def test_a_node_without_proof_is_refused(replies, why):

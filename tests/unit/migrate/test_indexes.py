@@ -8,7 +8,7 @@ import pytest
 from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.commands.index_schema import parse_schema
 from raftkv.migrate.aof_files import AppendOnlyLog
-from raftkv.migrate.indexes import Alias, are_equivalent, create_index, read_index, read_indexes
+from raftkv.migrate.indexes import Alias, are_equivalent, read_index, read_indexes
 from raftkv.migrate.redis_source import RedisSource, parse_address
 from tests.support.cli.rdb import SCHEMA, file_of, log_of, search_data, text
 from tests.support.client.fake_cluster import Failing, FakeCluster
@@ -152,10 +152,9 @@ def test_the_info_of_redis_gives_a_schema_or_a_reason(rule, options, kind, expec
     assert expected in found if isinstance(expected, str) else found == expected
 
 
-def test_an_older_cluster_has_no_indexes_and_takes_none():
+def test_a_redis_without_search_has_no_indexes():
     error = CommandError("ERR unknown command")
     assert read_indexes(lambda _command: error) == {}
-    assert "0.6.0" in create_index(lambda _command: error, b"i", PLAIN)
 
 
 def test_only_what_changes_results_makes_schemas_differ():

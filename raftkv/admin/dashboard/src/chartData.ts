@@ -128,8 +128,8 @@ function countsOf(nodes: Node[], before: Map<string, Counts>): Map<string, Count
       started_ms: node.started_ms,
       commands: node.numbers.commands ?? 0,
       writes: node.write_counts,
-      reads: node.read_counts ?? [],
-      syncs: node.sync_counts ?? [],
+      reads: node.read_counts,
+      syncs: node.sync_counts,
     });
   }
   return counts;

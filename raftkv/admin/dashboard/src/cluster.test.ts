@@ -1,6 +1,6 @@
 import { describe, expect, it } from "vitest";
 
-import { dataMatchOf, dataReporterOf, lagOf, leaderOf, leadsSince, memberRoleOf, take } from "./cluster";
+import { dataMatchOf, dataReporterOf, lagOf, leaderOf, leadsSince, take } from "./cluster";
 import { cluster, event, message, node } from "./samples";
 
 describe("messages", () => {
@@ -98,11 +98,5 @@ describe("roles", () => {
     const led = cluster({ n1: { members, role: "leader", keys: 0 }, n2: { members }, n3: { members } });
     expect(leaderOf(led)?.id).toBe("n1");
     expect(dataReporterOf(led)?.id).toBe("n2");
-  });
-
-  it("follow from the vote if an older node reports none", () => {
-    const older = { members: members.map(({ id, client, voter }) => ({ id, client, voter })) };
-    const seen = cluster({ n1: older, n2: older, n3: older });
-    expect(["n2", "n3"].map((id) => memberRoleOf(seen, id))).toEqual(["voter", "learner"]);
   });
 });

@@ -12,16 +12,15 @@ export interface PeerReport {
   link: string;
   match_index: number;
   silent_ms: number;
-  /** Last index at which the peer had the reporting node's state hash; missing in older versions. */
-  same_hash_index?: number;
+  /** Last index at which the peer had the reporting node's state hash; 0 if none. */
+  same_hash_index: number;
 }
 
 export interface MemberReport {
   id: string;
   client: string;
   voter: boolean;
-  /** Missing or empty if the reporting node is of a release without roles. */
-  role?: string;
+  role: string;
 }
 
 export interface IndexReport {
@@ -62,8 +61,8 @@ export interface Node {
   known: boolean;
   /** Its reachability from the node that serves this page. */
   reach: Reach;
-  /** Its long command, during which its report stands still. Missing in older versions. */
-  busy?: Busy | null;
+  /** Its long command, during which its report stands still. */
+  busy: Busy | null;
   /** Time of its last response, if it has stopped responding. */
   heard_ms: number;
   round_trip_ms: number | null;
@@ -82,13 +81,12 @@ export interface Node {
   keys: number;
   dataset_bytes: number;
   dataset_bytes_max: number;
-  /** These three are missing if an older version serves the page. */
-  dataset_full?: boolean;
-  evictable_bytes?: number;
-  caches?: CacheReport[];
+  dataset_full: boolean;
+  evictable_bytes: number;
+  caches: CacheReport[];
   /** The first of `search_index_count`, by name. */
-  search_indexes?: IndexReport[];
-  search_index_count?: number;
+  search_indexes: IndexReport[];
+  search_index_count: number;
   disk_full: boolean;
   disk_used_bytes: number;
   disk_free_bytes: number;
@@ -96,13 +94,13 @@ export interface Node {
   waiting_for: string[];
   draining: boolean;
   failure: string;
-  /** The node's own warnings by kind; missing in older versions. */
-  warnings?: Record<string, string>;
-  /** Seconds since the newest backup, and since the end of the archive: -1 for none, null in older versions. */
-  files_checked_ms?: number | null;
-  file_repairs?: number;
-  backup_age_s?: number | null;
-  archive_lag_s?: number | null;
+  /** The node's own warnings by kind. */
+  warnings: Record<string, string>;
+  files_checked_ms: number;
+  file_repairs: number;
+  /** Seconds since the newest backup, and since the end of the archive; -1 for none. */
+  backup_age_s: number;
+  archive_lag_s: number;
   election_timeout_ms: number;
   peers: PeerReport[];
   members: MemberReport[];
@@ -113,9 +111,8 @@ export interface Node {
   tail: [number, number, number][];
   write_bounds_ms: number[];
   write_counts: number[];
-  /** Missing if an older version serves the page. */
-  read_counts?: number[];
-  sync_counts?: number[];
+  read_counts: number[];
+  sync_counts: number[];
 }
 
 export interface ClusterEvent {
@@ -189,9 +186,9 @@ export function isAlive(node: Node): boolean {
   return node.known && (node.reach === "self" || node.reach === "answers");
 }
 
-/** Whether a node is connected but has never reported, as older versions do not. */
-export function hasNeverReported(node: Node): boolean {
-  return !node.known && (node.reach === "asked" || node.reach === "silent");
+/** Whether a node is connected, and its first report is not overdue yet. */
+export function isAwaited(node: Node): boolean {
+  return !node.known && node.reach === "asked";
 }
 
 /** Return the cluster after a message. */
@@ -265,7 +262,7 @@ export function dataMatchOf(cluster: Cluster): DataMatch {
   const agreements: Agreement[] = [
     { index, nodes: seen },
     ...holders.flatMap((node) =>
-      node.peers.map((peer) => ({ index: peer.same_hash_index ?? 0, nodes: [node.id, peer.id] })),
+      node.peers.map((peer) => ({ index: peer.same_hash_index, nodes: [node.id, peer.id] })),
     ),
   ];
   const differing = differingNodes(cluster);
@@ -305,8 +302,7 @@ export function membersOf(cluster: Cluster): MemberReport[] {
 
 /** Return a member's role: voter, learner, observer or witness. */
 export function memberRoleOf(cluster: Cluster, id: string): string {
-  const member = membersOf(cluster).find((one) => one.id === id);
-  return member?.role || (member?.voter === false ? "learner" : "voter");
+  return membersOf(cluster).find((one) => one.id === id)?.role ?? "voter";
 }
 
 /** Return a voter's Raft role, and the member's role for any other node. */
@@ -325,7 +321,7 @@ export function dataReporterOf(cluster: Cluster): Node | undefined {
 
 /** Return the cache rules, with the reads of all responding nodes added up. */
 export function cachesOf(cluster: Cluster): CacheReport[] {
-  const reports = cluster.nodes.filter(isAlive).flatMap((node) => node.caches ?? []);
+  const reports = cluster.nodes.filter(isAlive).flatMap((node) => node.caches);
   return (dataReporterOf(cluster)?.caches ?? []).map((rule) => {
     const same = reports.filter((one) => one.db === rule.db && one.prefix === rule.prefix);
     const total = (field: "hits" | "misses") => same.reduce((sum, one) => sum + one[field], 0);
@@ -346,7 +342,7 @@ export function leaderNameOf(cluster: Cluster): string {
   if (leader !== null) return leader.id;
   const reporters = cluster.nodes.filter(isAlive).sort((a, b) => b.term - a.term);
   const named = cluster.nodes.find((node) => node.id === reporters[0]?.leader);
-  return named !== undefined && hasNeverReported(named) ? named.id : "";
+  return named !== undefined && isAwaited(named) ? named.id : "";
 }
 
 /** Return when the leader's term began, if that event is still known. */
@@ -377,7 +373,7 @@ export function lagOf(cluster: Cluster, node: Node): number {
 
 /** The lowest age in seconds that a responding node reports, since others may lag; -1 for none, null if unknown. */
 export function leastAge(cluster: Cluster, field: "backup_age_s" | "archive_lag_s"): number | null {
-  const reported = cluster.nodes.filter(isAlive).flatMap((node) => node[field] ?? []);
+  const reported = cluster.nodes.filter(isAlive).map((node) => node[field]);
   const ages = reported.filter((age) => age >= 0);
   return ages.length > 0 ? Math.min(...ages) : (reported[0] ?? null);
 }

@@ -34,7 +34,7 @@ describe("the verdict", () => {
   });
 
   it("does not count a learner, nor a node whose disk is new", () => {
-    const members = ["n1", "n2", "n3"].map((id) => ({ id, client: "", voter: id !== "n3" }));
+    const members = ["n1", "n2", "n3"].map((id) => ({ id, client: "", voter: id !== "n3", role: id === "n3" ? "learner" : "voter" }));
     const all = { n1: { members }, n2: { members }, n3: { members } };
     expect(assessHealth(cluster(all)).spare).toBe(0);
     expect(assessHealth(cluster({ n3: { admitted: false } })).spare).toBe(0);
@@ -47,15 +47,21 @@ describe("the verdict", () => {
   });
 });
 
-describe("during an upgrade", () => {
-  it("nodes that do not know this page count, and may lead", () => {
-    const old = { known: false, reach: "silent" as const };
-    const follower = { role: "follower", leader: "n2" };
-    const health = assessHealth(cluster({ n1: follower, n2: old, n3: old }));
-    expect(health).toMatchObject({ level: "warning", spare: 1 });
-    expect(health.detail).toMatch(/^n2 is the leader\. All 3/);
+describe("a node that has not reported yet", () => {
+  const follower = { role: "follower", leader: "n2" };
+  const health = (reach: "asked" | "silent") =>
+    assessHealth(cluster({ n1: follower, n2: { known: false, reach }, n3: { known: false, reach } }));
+
+  it("counts, and may lead", () => {
+    expect(health("asked").detail).toMatch(/^n2 is the leader\. All 3/);
   });
 
+  it("does not count once its report is overdue", () => {
+    expect(health("silent")).toMatchObject({ level: "bad", spare: null });
+  });
+});
+
+describe("during an upgrade", () => {
   it("says which node has which version", () => {
     expect(titles({ n3: { version: "0.9.0" } })).toEqual([
       "The nodes run different versions: 1.0.0 on n1 and n2, 0.9.0 on n3",
@@ -74,14 +80,14 @@ describe("alarms", () => {
   });
 
   it("say why a node was not reached, where that is known", () => {
-    const peers = [{ id: "n3", link: "[Errno 111] Connection refused", match_index: 0, silent_ms: 0 }];
+    const peers = [{ id: "n3", link: "[Errno 111] Connection refused", match_index: 0, silent_ms: 0, same_hash_index: 0 }];
     const [alarm] = assessHealth(cluster({ n1: { peers }, n3: { reach: "down" } })).alarms;
     expect(alarm?.remedy).toMatch(/^n1 could not connect: Connection refused\. Unless/);
     expect(assessHealth(cluster({ n3: { reach: "down" } })).alarms[0]?.remedy).toMatch(/^Unless/);
   });
 
   it("tell a cut between two nodes from a dead node", () => {
-    const peers = (id: string) => [{ id, link: "refused", match_index: 0, silent_ms: 0 }];
+    const peers = (id: string) => [{ id, link: "refused", match_index: 0, silent_ms: 0, same_hash_index: 0 }];
     expect(titles({ n2: { peers: peers("n3") }, n3: { peers: peers("n2") } })).toEqual([
       "n2 and n3 cannot reach each other",
     ]);

@@ -7,7 +7,7 @@ import {
   dataReporterOf,
   differingNodes,
   isAlive,
-  hasNeverReported,
+  isAwaited,
   lagOf,
   leaderNameOf,
   leaderOf,
@@ -50,7 +50,7 @@ export function assessHealth(cluster: Cluster): Health {
   const working = voters.filter((voter) => {
     const node = byId.get(voter.id);
     if (node === undefined) return false;
-    return hasNeverReported(node) || (isAlive(node) && node.admitted && !node.failure);
+    return isAwaited(node) || (isAlive(node) && node.admitted && !node.failure);
   });
   const quorum = Math.floor(voters.length / 2) + 1;
   const spare = working.length >= quorum ? working.length - quorum : null;
@@ -167,16 +167,6 @@ function nodeAlarms(cluster: Cluster, node: Node): Alarm[] {
     add("busy", "warning", title, busyRemedy(node.busy) + frozen);
     return alarms;
   }
-  if (node.reach === "silent" && !node.known) {
-    add(
-      "silent",
-      "warning",
-      `${node.id} is connected, but sends no status`,
-      "It probably runs an older version without the live page, and otherwise works normally. " +
-        "Run raftkv status to see its state.",
-    );
-    return alarms;
-  }
   if (node.reach === "silent") {
     add(
       "silent",
@@ -207,7 +197,7 @@ function nodeAlarms(cluster: Cluster, node: Node): Alarm[] {
       "It cannot store new entries. Free space on the file system of its data directory; it " +
         "then resumes automatically.",
     );
-  } else if (node.warnings?.disk) {
+  } else if (node.warnings.disk) {
     add("space", "warning", `The disk of ${node.id} is nearly full`, `${capitalized(node.warnings.disk)}.`);
   } else if (node.disk_free_bytes > 0 && node.disk_free_bytes < FREE_BYTES_MIN) {
     add(
@@ -282,10 +272,10 @@ function dataAlarms(cluster: Cluster): Alarm[] {
   const limited = cluster.nodes.filter((node) => isAlive(node) && node.dataset_bytes_max > 0);
   // The leader counts the evictable bytes, so the other nodes' figures are late.
   const reporter = dataReporterOf(cluster);
-  const hasCaches = Boolean(reporter?.caches?.length);
+  const hasCaches = Boolean(reporter?.caches.length);
   const most = hasCaches ? reporter : limited.sort((a, b) => b.dataset_bytes - a.dataset_bytes)[0];
   if (most !== undefined) {
-    const kept = most.dataset_bytes - (most.evictable_bytes ?? 0);
+    const kept = most.dataset_bytes - most.evictable_bytes;
     const share = kept / most.dataset_bytes_max;
     const sizes = `${bytes(kept)} of ${bytes(most.dataset_bytes_max)}${hasCaches ? ", not counting caches" : ""}`;
     if (hasCaches ? most.dataset_full : share >= 1) {
@@ -297,7 +287,7 @@ function dataAlarms(cluster: Cluster): Alarm[] {
           "Writes that would add data are refused. Delete keys, or raise the limit with CONFIG SET " +
           "maxmemory if every node has enough memory.",
       });
-    } else if (hasCaches ? most.warnings?.maxmemory : share >= DATASET_SHARE) {
+    } else if (hasCaches ? most.warnings.maxmemory : share >= DATASET_SHARE) {
       alarms.push({
         key: "dataset",
         level: "warning",
@@ -319,7 +309,7 @@ function dataAlarms(cluster: Cluster): Alarm[] {
   return alarms;
 }
 
-// Kinds of warnings that this page finds for itself, also on nodes of older versions.
+// Kinds of warnings that this page finds for itself.
 const OWN_KINDS = ["majority", "peer", "disk", "maxmemory"];
 const WARNING_TITLES: Record<string, string> = {
   memory: "Memory is running out on",
@@ -340,7 +330,7 @@ const WARNING_TITLES: Record<string, string> = {
 function reportedAlarms(cluster: Cluster): Alarm[] {
   const found = new Map<string, { kind: string; nodes: string[] }>();
   for (const node of cluster.nodes.filter(isAlive)) {
-    for (const [kind, text] of Object.entries(node.warnings ?? {})) {
+    for (const [kind, text] of Object.entries(node.warnings)) {
       if (OWN_KINDS.includes(kind)) continue;
       found.set(text, { kind, nodes: [...(found.get(text)?.nodes ?? []), node.id] });
     }

@@ -61,11 +61,11 @@ describe("the history with the past", () => {
     return [history.points.map((point) => point.operations), history.lacking];
   };
 
-  it("prefers the samples if all nodes keep them", () => {
+  it("prefers the samples if all nodes have sent them", () => {
     expect(operations(["n1", "n2", "n3"])).toEqual([[3, 3, 7, 7], []]);
   });
 
-  it("keeps what the page saw, and names the nodes that keep no samples", () => {
+  it("keeps what the page saw, and names the nodes whose samples are missing", () => {
     expect(operations(["n1", "n2"])).toEqual([[2, 7, 7, 7], ["n3"]]);
   });
 });

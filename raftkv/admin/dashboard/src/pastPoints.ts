@@ -1,13 +1,13 @@
 // Chart points for the time before the page was opened, from the samples that the nodes keep. Pure.
 
 import { type History, type Point, POINT_MS, SPAN_MS, TIMED, boundsOf, timesOf } from "./chartData";
-import { type Cluster, type Series, hasNeverReported, isAlive } from "./cluster";
+import { type Cluster, type Series, isAwaited, isAlive } from "./cluster";
 
 // The samples of the newest moments have not arrived from all nodes yet.
 const UNSETTLED_MS = 1200;
 // A longer sample is from a node that stalled, and did not watch the leader meanwhile.
 const STALL_MS = 2000;
-// A node that has run for this long has sent samples, unless its version keeps none.
+// A node that has run for this long has sent samples, unless its link is too busy.
 const SAMPLED_MS = 5000;
 
 /** The sum of all samples that overlap one second. */
@@ -26,11 +26,11 @@ interface Second {
 export function withPast(history: History, cluster: Cluster, series: Series[]): History {
   const sampled = new Set(series.map((one) => one.process[0]));
   const lacking = cluster.nodes
-    .filter((node) => hasNeverReported(node) || (isAlive(node) && cluster.at_ms - node.started_ms > SAMPLED_MS))
+    .filter((node) => isAwaited(node) || (isAlive(node) && cluster.at_ms - node.started_ms > SAMPLED_MS))
     .map((node) => node.id)
     .filter((id) => !sampled.has(id));
   const past = pointsOf(series, cluster.at_ms, boundsOf(cluster));
-  // Samples cover nodes that this page could not reach; reports cover nodes that keep no samples.
+  // Samples cover nodes that this page could not reach; reports cover nodes whose samples are missing.
   const [first, second] = lacking.length === 0 ? [past, history.points] : [history.points, past];
   const covered = new Set(first.flatMap((one) => [Math.floor(one.at_ms / POINT_MS), Math.ceil(one.at_ms / POINT_MS)]));
   const added = second.filter((one) => !covered.has(Math.ceil(one.at_ms / POINT_MS)));

@@ -25,7 +25,7 @@ from raftkv.cli.top.figures import fields_of
 from raftkv.client.calls import request_of
 from raftkv.client.retry_policy import Request
 from raftkv.config.cache_rules import NO_PATTERN
-from raftkv.errors import CommandError, DefiniteError, RequestError
+from raftkv.errors import DefiniteError, RequestError
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.types.status import CacheStatus, size_text
 
@@ -172,8 +172,6 @@ def _rules_in(reply: list[object]) -> list[CacheStatus]:
 def _leaders_rules(client: Client[bytes]) -> list[CacheStatus]:
     """Return the rules in force; a follower's may be old."""
     reply = _ask(client, "RAFT ON @leader RAFT CACHES")
-    if isinstance(reply, CommandError) and reply.code == "ERR":
-        raise DefiniteError(f"cannot read the cache rules; are all nodes upgraded? {reply}")
     if isinstance(reply, RequestError):
         raise reply
     assert isinstance(reply, list)

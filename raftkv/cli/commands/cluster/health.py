@@ -63,8 +63,7 @@ def check(target: Target) -> HealthVerdict:
     left_s = end_s - time.monotonic()
     with replace(target, addresses=tuple(usable), deadline_s=left_s * 0.8).open() as client:
         (reply,) = client.converse([_EMPTY_WRITE])
-    # The user may not send it, or the cluster is too old to know it.
-    if isinstance(reply, CommandError) and (reply.code == "NOPERM" or "unknown" in reply.message):
+    if isinstance(reply, CommandError) and reply.code == "NOPERM":
         return HealthVerdict(found, findings.why_no_writes(found), is_tested=False)
     error = reply if isinstance(reply, RequestError) else None
     if bool(error) != bool(findings.why_no_writes(found)):
@@ -77,12 +76,12 @@ def _problem(error: RequestError | None, found: Survey) -> str:
     """Return why writes fail, given the error of the test write."""
     if found.conflict:
         return findings.why_no_writes(found)
+    leader = found.leader.status if found.leader else None
     if error is None:
         # An empty write may pass where one that adds data does not.
-        is_full = found.leader is not None and findings.maxmemory_reached(found.leader)
-        return findings.why_full(found.leader) if is_full else ""
+        return findings.why_full(leader) if leader and findings.is_full(leader) else ""
     if isinstance(error, CommandError) and error.code == "OOM":
-        return findings.why_full(found.leader)
+        return findings.why_full(leader)
     if any(node.failure is None for node in found.nodes) and (why := findings.why_no_writes(found)):
         return why
     outcome = "was not confirmed" if isinstance(error, IndefiniteError) else "failed"

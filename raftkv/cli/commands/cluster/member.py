@@ -265,7 +265,7 @@ def member_config(
 
 
 def _pin(cluster: Client[bytes]) -> list[str]:
-    """Return the setting that pins a config to the cluster; none if its leader is too old."""
+    """Return the setting that pins a config to the cluster; none if it has no id yet."""
     from raftkv.cli.commands.cluster.member_machine import cluster_id_of
 
     cluster_id = cluster_id_of(cluster)

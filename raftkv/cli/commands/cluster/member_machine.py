@@ -18,14 +18,14 @@ from raftkv.config.loader import parse_config
 from raftkv.config.pins import read_pin_file, write_pin
 from raftkv.deploy.cluster_files import PROFILE_NAME
 from raftkv.deploy.machine_directories import pinnable_files, write_for_member
-from raftkv.errors import CommandError, ConfigError, RaftKvError, RequestError
+from raftkv.errors import ConfigError, RaftKvError, RequestError
 
 
 def cluster_id_of(cluster: Client[bytes]) -> str:
-    """Return the cluster's id; empty if it has none yet, or its leader is too old to tell."""
+    """Return the cluster's id; empty if it has none yet."""
     leader = cluster.node(cluster.leader) if cluster.leader else cluster
     (reply,) = leader.converse([Request(ASK_CLUSTER_ID, reads=True, stateful=False)])
-    if isinstance(reply, RequestError) and not isinstance(reply, CommandError):
+    if isinstance(reply, RequestError):
         raise reply
     return cluster_in(reply) or ""
 
@@ -53,7 +53,7 @@ def write_directory(directory: Path, text: str, *, is_joining: bool) -> list[str
     config = parse_config(text, source="the new config").config
     profile = read_profile(directory / PROFILE_NAME)
     if not (cluster_id := config.node.cluster_id):
-        raise ConfigError(["--dir: the leader is too old to name its cluster; upgrade it first"])
+        raise ConfigError(["--dir: the config needs a node.cluster_id"])
     if profile.cluster_id not in (None, cluster_id):
         raise ConfigError([f"{profile.path}: is pinned to another cluster than {cluster_id}"])
     home = write_for_member(directory, config, is_joining=is_joining)

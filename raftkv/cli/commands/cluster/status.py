@@ -24,8 +24,6 @@ STATUS_COLUMNS = ("node", "role", "term", "commit", "applied", "lag", "address")
 # Last, so that the other columns stay where scripts expect them.
 _COLUMNS = (*STATUS_COLUMNS, "version")
 _PING_EXTRA_S_MAX = 1.0
-# The second is the wording of 0.2.0.
-_LEADS_ALREADY = ("is already the leader", "leads already")
 
 
 def status_rows(statuses: list[NodeStatus]) -> list[list[Cell]]:
@@ -178,7 +176,7 @@ def transfer(node: str | None, target: Target) -> None:
         try:
             leader = client.execute("RAFT", "TRANSFER", *([node] if node else []))
         except DefiniteError as error:
-            if not node or not str(error).endswith(_LEADS_ALREADY):
+            if not node or not str(error).endswith("is already the leader"):
                 raise
             leader = node
     name = leader.decode() if isinstance(leader, bytes) else str(leader)
@@ -217,6 +215,4 @@ def _known_problem(client: Client[bytes]) -> str:
         return f"{status.node_id} has no leader"
     if status.fields.get("disk_full"):
         return f"the disk of {status.node_id} is full"
-    memory = {name: str(value) for name, value in client.info("memory").items()}
-    report = ProbeResult(status, info=memory)
-    return findings.why_full(report) if findings.maxmemory_reached(report) else ""
+    return findings.why_full(status) if findings.is_full(status) else ""

@@ -229,7 +229,7 @@ def incrbyfloat(key: str, amount: str, target: Target) -> None:
 class _AnyCommand(ValueCommand):
     """After `raftkv exec COMMAND`, `--host` and `--port` are arguments.
 
-    Scripts for releases without these options may send them as values.
+    Scripts may send them as values.
     """
 
     def is_argument(self, ctx: click.Context, name: str, before: list[str]) -> bool:

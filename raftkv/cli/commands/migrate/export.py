@@ -55,18 +55,17 @@ class _ScanPosition(msgspec.Struct):
 
     Attributes:
         size: Number of valid bytes in the file.
-        left_out: By reason, the number of keys and an example. Releases that could tear values
-            did not write it, so their exports are not resumed.
+        left_out: By reason, the number of keys and an example.
     """
 
     request: dict[str, Any]
     cursor: int
     keys: int
     size: int = msgspec.field(name="bytes")
-    leased: int = 0
-    warnings: list[str] = []
-    left_out: dict[str, tuple[int, bytes]] | None = None
-    refused: list[str] = []
+    leased: int
+    warnings: list[str]
+    left_out: dict[str, tuple[int, bytes]]
+    refused: list[str]
 
 
 class _Output:
@@ -108,7 +107,7 @@ class _Output:
             raise RaftKvError(
                 f"{self._partial} was written with other options; use --restart to start over"
             )
-        if saved.left_out is None or not saved.cursor:
+        if not saved.cursor:
             return
         self.cursor, report = saved.cursor, self.report
         report.keys, report.leased, report.warnings = saved.keys, saved.leased, saved.warnings
@@ -278,7 +277,7 @@ def export(
             )
         request = {"format": format_, "match": match, "type": kind}
         report = _write(source, file, request, rdb_for, target, restart=restart)
-    # Scripts parse the short summary of 0.3.0, which had none of these options.
+    # Scripts parse the short summary, so it stays unless they give one of these options.
     is_watched = (sys.stderr if file == STDIO else sys.stdout).isatty()
     is_short = not (is_watched or consistency or backup or format_ == "rdb")
     _show(report, source, target, err=file == STDIO, is_short=is_short)

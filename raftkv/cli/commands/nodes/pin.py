@@ -119,11 +119,7 @@ def _ask(target: Target, files: list[PinFile]) -> str:
         target.fail(RaftKvError(f"not all given nodes belong to this cluster. {_BY_HAND}"), strays)
     cluster_id = found.cluster_id
     if not cluster_id:
-        raise RaftKvError(f"nodes up to 0.3.0 name their cluster only in /api/status. {_BY_HAND}")
-    if old := findings.nodes_without_pins(found):
-        raise RaftKvError(
-            f"{', '.join(old)} would refuse a pinned file: finish the upgrade first. {_BY_HAND}"
-        )
+        raise RaftKvError(f"the nodes do not name their cluster. {_BY_HAND}")
     is_restored = found.leader.status.fields.get("revision", 0) >= RESTORED_REVISION_MIN
     for file in files:
         if file.pin.strip().lower() not in ("", cluster_id) and not is_restored:

@@ -112,7 +112,7 @@ def _send_reset(config: Config, known: Sequence[bytes], user: bytes, password: b
         ) from None
     try:
         challenge = _exchange(connection, b"RAFT", b"RESETUSER")
-        # Try each peer secret: a node on an older version may know only the last one.
+        # Try each peer secret: the node may not have reloaded the file yet.
         for secret in known:
             proof = sign(secret, reset_message(challenge, user, record))
             try:

@@ -77,11 +77,11 @@ def test_a_transaction_is_one_request_wherever_the_leader_is(
     assert cluster.names() == [b"KV", b"KV", b"KV", b"GET"]
 
 
-@pytest.mark.parametrize(("is_old", "reply"), [(False, "null"), (True, "[]")])
-def test_a_watch_notices_a_key_that_came_and_went(run: Run, cluster: FakeCluster, is_old, reply):
+@pytest.mark.parametrize(("is_denied", "reply"), [(False, "null"), (True, "[]")])
+def test_a_watch_notices_a_key_that_came_and_went(run: Run, cluster: FakeCluster, is_denied, reply):
     cluster.keys._store._keyspace.raise_cluster_version(cluster_version.TOMBSTONES)
-    if is_old:
-        cluster.nodes[0].acts.append("ERR unknown subcommand 'TOKENS'. Try KV HELP.")
+    if is_denied:
+        cluster.nodes[0].acts.append("NOPERM this user may not run 'kv|tokens'")
     result = run("cli", "--json", stdin="WATCH a\nSET a 1\nDEL a\nMULTI\nEXEC\n")
     assert result.stdout.splitlines()[-1] == reply
 

@@ -40,7 +40,6 @@ def test_the_admin_port_of_a_recovering_node_is_recognized() -> None:
 @pytest.mark.parametrize(
     ("command", "reply", "cause"),
     [
-        (b"HELLO", "CLUSTERDOWN this node takes no new logins", "login_needs_leader"),
         (b"HELLO", "CLUSTERDOWN invalid username-password pair or user", "wrong_password"),
         (b"PING", "ERR max number of clients reached", "too_many_clients"),
         (b"PING", "DENIED The cluster has no password", "protected_mode"),

@@ -10,7 +10,7 @@ import {
   dataMatchOf,
   dataReporterOf,
   differingNodes,
-  hasNeverReported,
+  isAwaited,
   lagOf,
   leaderNameOf,
   leaderOf,
@@ -60,7 +60,7 @@ function Facts({ cluster }: { cluster: Cluster }) {
 /** The oldest check among the responding nodes, and their repairs since they started. */
 function FileChecks({ cluster }: { cluster: Cluster }) {
   const nodes = cluster.nodes.filter(isAlive);
-  const times = nodes.flatMap((node) => node.files_checked_ms ?? []);
+  const times = nodes.map((node) => node.files_checked_ms);
   if (times.length === 0) return null;
   const repairs = nodes.flatMap(({ id, file_repairs }) => (file_repairs ? `${plural(file_repairs, "repair")} on ${id}` : []));
   return (
@@ -202,7 +202,7 @@ function State({ cluster, node }: { cluster: Cluster; node: Node }) {
   const heard = lost ? `since ${clock(lost, cluster.at_ms)}` : "";
   if (node.reach === "down") return <Badge kind="down" text="unreachable" more={heard} />;
   if (node.busy) return <Badge kind="busy" text={`busy for ${duration(node.busy.duration_ms)}`} more="" />;
-  if (hasNeverReported(node)) {
+  if (isAwaited(node)) {
     const isLeader = leaderNameOf(cluster) === node.id;
     return <Badge kind={isLeader ? "leader" : "idle"} text={isLeader ? "leader" : "connected"} more="" />;
   }
@@ -309,7 +309,7 @@ function Indexes({ cluster }: { cluster: Cluster }) {
 }
 
 function IndexRow({ index, nodes }: { index: IndexReport; nodes: Node[] }) {
-  const copies = nodes.flatMap(({ id, search_indexes = [] }) =>
+  const copies = nodes.flatMap(({ id, search_indexes }) =>
     search_indexes.filter((one) => one.name === index.name).map((one) => ({ ...one, id })),
   );
   const state = ["unavailable", "building"].find((worst) => copies.some((one) => one.state === worst)) ?? "ready";

@@ -24,7 +24,7 @@ export function Expiry({ channel, name, endsAt_ms }: Props) {
     const fields = fieldsOf(reply);
     return { lease: { ttl_ms: numberOf(fields.get("ttl_ms")), endsAt_ms: Date.now() + numberOf(fields.get("remaining_ms")) } };
   });
-  // Older versions cannot tell, and a lease does not run out while there is no leader.
+  // The user may not be allowed to ask, and a lease does not run out while there is no leader.
   const lease = problem ? undefined : answer?.lease;
   if (lease && (endsAt_ms === null || lease.endsAt_ms < endsAt_ms)) {
     return (

@@ -4,7 +4,7 @@ import { useState } from "react";
 
 import type { Cluster } from "../cluster";
 import { bytes, count, list } from "../format";
-import { type Channel, Failure } from "./channel";
+import type { Channel, Failure } from "./channel";
 import { usePolled } from "./hooks";
 import { Rate, perSecond } from "./Rate";
 import { cannotRelay } from "./relay";
@@ -28,10 +28,7 @@ async function readTop(channel: Channel, cluster: Cluster): Promise<Top> {
     return topOf(fieldsOf(await channel.ask("RAFT", "ON", "*", "RAFT", "TOP", ASKED)));
   } catch (error) {
     if (!cannotRelay(error)) throw error;
-    const own = await channel.ask("RAFT", "TOP", ASKED).catch((reason: unknown) => {
-      if (!(reason instanceof Failure) || !/unknown subcommand/i.test(reason.reply)) throw reason;
-      throw new Failure("refused", `${cluster.via} runs a version that does not measure clients and keys`);
-    });
+    const own = await channel.ask("RAFT", "TOP", ASKED);
     const refusal: Reply = { kind: "error", text: (error as Failure).reply };
     return topOf(new Map(cluster.nodes.map(({ id }) => [id, id === cluster.via ? own : refusal])));
   }

@@ -14,12 +14,9 @@ export interface Target {
   ask(...args: Argument[]): Promise<Reply>;
 }
 
-/**
- * Whether a command was not relayed, but may work when it is sent to the node itself: the cluster
- * is not upgraded yet, or the user may not use RAFT ON.
- */
+/** Whether the user may not use RAFT ON; the command may still work at the node itself. */
 export function cannotRelay(error: unknown): boolean {
-  return error instanceof Failure && /^(NOPERM|ERR .*(unknown subcommand|are upgraded))/i.test(error.reply);
+  return error instanceof Failure && error.reply.startsWith("NOPERM");
 }
 
 /** Run a command on a node; if it cannot be relayed, return the result of `otherwise`. */

@@ -35,10 +35,10 @@ def test_a_node_that_is_down_is_in_the_table(run: Run, cluster: FakeCluster) -> 
 def test_status_names_the_builds_of_a_mixed_cluster(
     run: Run, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    older = cluster.status_of
+    pure = cluster.status_of
 
     def status(node):
-        return older(node) | ({b"raft_build": b"compiled"} if node.name == "n1" else {})
+        return pure(node) | ({b"raft_build": b"compiled"} if node.name == "n1" else {})
 
     monkeypatch.setattr(cluster, "status_of", status)
     cluster.nodes[2].stop()
@@ -176,7 +176,6 @@ def test_transfer_prints_the_new_leader(run: Run, cluster: FakeCluster) -> None:
     [
         "ERR n1 is already the leader",
         "NOTAPPLIED this node is already the leader",
-        "ERR n1 leads already",
     ],
 )
 def test_a_transfer_to_the_leader_succeeds(

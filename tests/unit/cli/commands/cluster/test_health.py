@@ -59,14 +59,13 @@ def test_a_leader_that_cannot_commit_is_unhealthy_whatever_it_reports(
     assert (result.exit_code, json.loads(result.stdout)["problem"]) == (1, problem)
 
 
-def test_maxmemory_is_found_on_nodes_that_report_no_warning(run: Run, cluster: FakeCluster) -> None:
-    cluster.canned[b"INFO"] = b"used_memory_dataset:1001\r\nmaxmemory:1000\r\n"
+def test_a_full_leader_is_unhealthy_although_it_takes_the_test_write(
+    run: Run, cluster: FakeCluster
+) -> None:
+    cluster.nodes[0].status = {b"raft_dataset_full": 1}
     result = run("health")
-    assert result.exit_code == 1
-    assert "1,001 of 1,000 bytes" in result.stdout
-    assert "maxmemory is reached" in run("ping").stderr
-    cluster.canned[b"INFO"] = b"used_memory_dataset:1000\r\nmaxmemory:1000\r\n"
-    assert run("health", "--strict").exit_code == 0
+    assert (result.exit_code, "maxmemory is reached" in result.stdout) == (1, True)
+    assert "maxmemory is reached" in run("ping", "--nodes", cluster.addresses[0]).stderr
 
 
 @pytest.mark.parametrize(
