@@ -66,7 +66,7 @@ COMPILED: Final = _names("""
     server.forwarding: follower_routes forward_frames forward_groups forward_recovery forwarder
     server.forwarding: last_ids receiver
     server.net: connection intake tls_connection trunks websocket_connection
-    server.pipeline: acl_check audit backlog index_run multi_exec numbering ownership
+    server.pipeline: acl_check audit backlog index_run multi_exec numbering ownership proposer
     server.pipeline: request_pipeline router run_builder search_commands
     server.push: delivery
     server.resume: batching connection_state gateway_link push_state setup_link

@@ -77,7 +77,7 @@ def _flags(
 
 def _is_resumable(connection: ListedConnection) -> bool:
     settings, pipeline = connection.settings, connection.pipeline
-    if pipeline.numbering is None or settings.is_pinned_target:
+    if pipeline.proposer.numbering is None or settings.is_pinned_target:
         return False
     needs_replay = settings.is_subscribed and not has_only_cache_channel(connection.mailbox)
     return not needs_replay or pipeline.context.table.logs_messages

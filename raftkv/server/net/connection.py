@@ -206,7 +206,7 @@ class ClientConnection(asyncio.Protocol):
             if _MARK_START in data or _BACKSLASH in data or self._parser.carried:
                 self._look_for_prefix(data)
             requests = self._parser.parse(data)
-            if self._hooks is not None or pipeline.numbering is not None:
+            if self._hooks is not None or pipeline.proposer.numbering is not None:
                 requests = self._pass_hooks(requests)
             if self.quotas and not (self._link and self._link.is_resuming):
                 used = max(size - self._link.returned_bytes, 0) if self._link else size
@@ -235,7 +235,7 @@ class ClientConnection(asyncio.Protocol):
             for hook in self._hooks.values():
                 if requests:
                     requests = hook(requests)
-        if (numbering := self.pipeline.numbering) is not None:
+        if (numbering := self.pipeline.proposer.numbering) is not None:
             numbering.admit(requests)
         return requests
 
@@ -312,7 +312,7 @@ class ClientConnection(asyncio.Protocol):
         Requests waiting for a leader or key are dropped.
         """
         pipeline = self.pipeline
-        if self._link is not None and pipeline.numbering is not None:
+        if self._link is not None and pipeline.proposer.numbering is not None:
             self._link.given_up()
             return False
         is_early = not (self.writable or pipeline.ending or pipeline.backlog.waits_long)

@@ -222,8 +222,8 @@ class MultiExec:
                 request = pipeline.local_commands.separate(queued, noted, execute, is_logged)
             else:
                 request = request_of(queued, noted)
-            if pipeline.numbering is not None:
-                pipeline.numbering.substitute(request, requests[position])
+            if (numbering := pipeline.proposer.numbering) is not None:
+                numbering.substitute(request, requests[position])
             pipeline.take([request])
             if pipeline.backlog.is_stopped:
                 pipeline.backlog.requests += requests[position + 1 :]

@@ -1,7 +1,11 @@
 """Numbers the requests of a resuming gateway's batch as they enter the log.
 
 A request's number follows from its position in the batch, so it is the same on every leader,
-whatever is refused before it. Commands are wrapped after the ACL check.
+whatever is refused before it. Commands are wrapped after the ACL check, and `proposer` passes them
+to the replica.
+
+Invariant: the requests of a batch start in order, and none starts twice. A link whose run finds no
+leader is handed back, and never routes it again.
 
 Runs only on the event loop thread.
 """
@@ -9,13 +13,13 @@ Runs only on the event loop thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol, cast
+from typing import Final, Protocol
 
 from raftkv.kv.apply.exactly_once import EXPIRED
 from raftkv.kv.apply.gateway_sessions import only_reads, session_field
 from raftkv.kv.catalog.opcodes import WRITE_OPCODES, AnswerKind, Command, ErrorReply, Opcode
 from raftkv.resp.parser import Request
-from raftkv.seams import DISK_FULL, OVERLOADED, SHUTTING_DOWN, STATES_DIFFER, Completion, Failure
+from raftkv.seams import DISK_FULL, OVERLOADED, STATES_DIFFER, Failure
 from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.runs import Run
 
@@ -59,19 +63,12 @@ class Numbering:
         is_exposed: The gateway has been told not to resend the next request, or the current one.
     """
 
-    def __init__(
-        self,
-        source: BatchSource,
-        propose: Callable[[Sequence[Command], Completion], None],
-    ) -> None:
+    def __init__(self, source: BatchSource) -> None:
         self.source = source
-        self._propose = propose
         self.last_ids: dict[bytes, bytes] | None = None
         self.is_exposed = False
         self._requests: list[Request] = []  # by position
-        # By id(request), and only if needed. The requests are kept, so no id is reused.
-        self._positions: dict[int, tuple[int, Request]] = {}
-        self._indexed, self._has_positions = 0, False
+        self._next = 0  # no request before this position will start
         self.begin(0, 0, 0, -1)
 
     def begin(self, session_id: int, first: int, waited_ms: int, last_write: int) -> None:
@@ -88,14 +85,24 @@ class Numbering:
         return self._first > 0 and not self._session_id
 
     def end(self) -> None:
-        self._requests, self.last_ids = [], None
-        if self._has_positions:
-            self._positions, self._indexed, self._has_positions = {}, 0, False
+        self._requests, self.last_ids, self._next = [], None, 0
 
-    def fence(self, request_count: int, completion: Completion) -> None:
-        """Stop all copies of the batch; complete with the positions that were executed."""
+    def fence(self, request_count: int) -> Command:
+        """Return the command that stops all copies of the batch."""
         field = session_field(self._session_id)
-        self._propose([(int(Opcode.SESSION_FENCE), field, self._first, request_count)], completion)
+        return (int(Opcode.SESSION_FENCE), field, self._first, request_count)
+
+    def begin_replay(self, executed: list[int]) -> None:
+        """Expect the requests at these positions to fetch their kept results."""
+        self.owed = set(executed)
+
+    def expose(self, is_exposed: bool) -> None:
+        """Record whether the gateway is told not to resend the next request."""
+        self.is_exposed = is_exposed
+
+    def restore_last_ids(self, last_ids: dict[bytes, bytes]) -> None:
+        """Take what `$` stood for when the next request blocked on an earlier link."""
+        self.last_ids = last_ids
 
     def admit(self, requests: list[Request]) -> None:
         """Record the positions of requests that have passed all hooks."""
@@ -104,54 +111,50 @@ class Numbering:
 
     def substitute(self, request: Request, original: Request) -> None:
         """Give a request that the server has built the position of the client's."""
-        self._positions[id(request)] = self._position_of(original, self.admitted - 1), request
-        self._has_positions = True
+        self._requests[self._advance_to(original)] = request
 
-    def _position_of(self, request: Request, guess: int) -> int:
-        requests = self._requests
-        if guess < len(requests) and requests[guess] is request:
-            return guess
-        positions = self._positions
-        if id(request) not in positions:
-            for position in range(self._indexed, len(requests)):
-                positions[id(requests[position])] = position, requests[position]
-            self._indexed, self._has_positions = len(requests), True
-        return positions[id(request)][0]
+    def _advance_to(self, request: Request) -> int:
+        """Pass over the requests that needed no number; return the position of this one."""
+        requests, position = self._requests, self._next
+        while requests[position] is not request:
+            position += 1
+        self._next = position
+        return position
 
-    def propose(self, commands: Sequence[Command], completion: Completion) -> None:
-        """Propose a run under its numbers. Reads after the last write need none."""
-        if self._session_id:
-            run, first = cast(Run, completion), self._first
-            position = self._position_of(run.requests[run.first], run.first)
-            field, last = session_field(self._session_id), first + self._last_write
-            number, numbered = first + position, []
-            for command in commands:
-                is_kept = number <= last or not only_reads(command)
-                # Faster than unpacking.
-                numbered.append((_ONCE, field, number, first) + command if is_kept else command)  # noqa: RUF005
-                number += 1
-            commands = numbered
-            if self.owed:
-                self.owed.difference_update(range(position, position + len(commands)))
-        self._propose(commands, completion)
+    def numbered(self, run: Run, commands: Sequence[Command]) -> Sequence[Command]:
+        """Return a run's commands under their numbers. Reads after the last write need none."""
+        if not self._session_id:
+            return commands
+        first, position = self._first, self._advance_to(run.requests[run.first])
+        field, last = session_field(self._session_id), first + self._last_write
+        number, numbered = first + position, []
+        for command in commands:
+            is_kept = number <= last or not only_reads(command)
+            # Faster than unpacking.
+            numbered.append((_ONCE, field, number, first) + command if is_kept else command)  # noqa: RUF005
+            number += 1
+        self._next = number - first
+        if self.owed:
+            self.owed.difference_update(range(position, self._next))
+        return numbered
 
-    def propose_setting(self, commands: Sequence[Command], completion: Completion) -> None:
-        """Propose the change of settings that is the only request of the batch.
+    def with_receipt(self, commands: Sequence[Command]) -> Sequence[Command]:
+        """Return what to log for the change of settings that is the only request of the batch.
 
         Witnesses apply it too, and have no sessions. So a receipt behind it takes the number, and a
         replay fetches only that.
         """
-        completion = _FirstResult(self, completion)
-        if self._session_id:
-            receipt = (_ONCE, session_field(self._session_id), self._first, self._first, *_RECEIPT)
-            commands = [receipt] if self.owed else [*commands, receipt]
-            if self.owed:
-                self.owed.clear()
-        self._propose(commands, completion)
+        if not self._session_id:
+            return commands
+        receipt = (_ONCE, session_field(self._session_id), self._first, self._first, *_RECEIPT)
+        if not self.owed:
+            return [*commands, receipt]
+        self.owed.clear()
+        return [receipt]
 
     def end_before(self, request: Request) -> None:
         """Have the gateway send a request again with those after it; none may have taken effect."""
-        self.admitted = self._position_of(request, 0)
+        self.admitted = self._advance_to(request)
         self.source.end_before(self.admitted)
 
     def may_report(self, failure: Failure) -> bool:
@@ -169,37 +172,23 @@ class Numbering:
         if run.deadline_ms:
             run.deadline_ms -= min(self.waited_ms, run.pop.timeout_ms - 1)
         if self._session_id and run.pop.command[0] in WRITE_OPCODES:
-            position = self._position_of(request, 0)
+            position = self._advance_to(request)
             field = session_field(self._session_id, is_attempt=True)
             run.wrapper = (_ONCE, field, self._first + position, self._first)
             if self.owed:
                 run.is_replay = True
                 self.owed.discard(position)
 
+    def check_session(self, result: object) -> None:
+        """Withhold the answer if a result says that the session has expired."""
+        if result == _EXPIRED:
+            self.source.hand_back()
+
     def run_finished(self, run: Run) -> None:
         """Withhold the answer if the outcome of a run is one that the client must not see."""
         failure = run.failure
         if failure is None:
-            if run.results and type(first := run.results[0]) is ErrorReply and first == _EXPIRED:
-                self.source.hand_back()
+            if run.results and type(run.results[0]) is ErrorReply:
+                self.check_session(run.results[0])
         elif not self.may_report(failure):
             self.source.hand_back()
-
-
-class _FirstResult:
-    """Completes a change of settings without its receipt, and keeps it from being forwarded."""
-
-    def __init__(self, numbering: Numbering, completion: Completion) -> None:
-        self._numbering = numbering
-        self._completion = completion
-
-    def resolve(self, results: Sequence[object]) -> None:
-        if results[0] == _EXPIRED:
-            self._numbering.source.hand_back()
-        self._completion.resolve(results[:1])
-
-    def fail(self, failure: Failure) -> None:
-        if not self._numbering.may_report(failure):
-            self._numbering.source.hand_back()
-            failure = SHUTTING_DOWN if failure.definite else failure
-        self._completion.fail(failure)

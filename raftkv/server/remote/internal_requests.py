@@ -8,14 +8,13 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from raftkv.config.schema import Config
-from raftkv.kv.catalog.opcodes import Command
-from raftkv.seams import Completion
 from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.forwarding.receiver import OpenPipeline
+from raftkv.server.pipeline.numbering import Numbering
 from raftkv.server.remote.remote_execution import RemoteCaller
 
 
@@ -36,7 +35,7 @@ class InternalRequests:
         user: bytes,
         origin: str,
         on_reply: Callable[[list[bytes]], None],
-        propose: Callable[[Sequence[Command], Completion], None] | None = None,
+        numbering: Numbering | None = None,
     ) -> None:
         """Execute a request.
 
@@ -45,7 +44,7 @@ class InternalRequests:
             user: The user name for the audit log.
             origin: The client's address, for the audit log.
             on_reply: Receives the encoded reply.
-            propose: Proposes its command in place of the replica.
+            numbering: That of the client's batch, if a gateway may resend this change of settings.
         """
 
         def reply(data: bytes) -> None:
@@ -56,6 +55,8 @@ class InternalRequests:
         settings.proxied = settings.is_logged_in = True
         settings.user, settings.user_number = user, OPERATOR
         pipeline = self._open_pipeline(RemoteCaller(settings, origin, reply), settings)
-        pipeline.ending, pipeline.propose = True, propose or pipeline.propose
+        pipeline.ending = True
+        if numbering is not None:
+            pipeline.proposer.start_receipt(numbering)
         pipeline.take([request])
         pipeline.flush()

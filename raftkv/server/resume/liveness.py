@@ -98,7 +98,7 @@ class GatewayLiveness:
 
 
 def _can_be_resumed(link: ManagedConnection) -> bool:
-    numbering = link.pipeline.numbering
+    numbering = link.pipeline.proposer.numbering
     if numbering is None or numbering.lacks_session or link.settings.is_pinned_target:
         return False
     # An answer that fills the buffers may be too large to repeat.
@@ -107,7 +107,7 @@ def _can_be_resumed(link: ManagedConnection) -> bool:
 
 def _give_up(link: ManagedConnection) -> None:
     link.settings.is_absent = True
-    numbering = link.pipeline.numbering
+    numbering = link.pipeline.proposer.numbering
     if numbering is not None and _can_be_resumed(link):
         if opened := link.opened_socket():
             # A gateway that was only cut off then learns of it from its next keepalive probe.

@@ -265,9 +265,9 @@ class PushState:
     def _restore_options(self, options: Options) -> None:
         connection, services = self._connection, self._services
         previous = services.clients.renumber(connection, options.client_id)
-        if previous is not None and previous.pipeline.numbering is not None:
+        if previous is not None and previous.pipeline.proposer.numbering is not None:
             # The node has not noticed the loss of that link.
-            previous.pipeline.numbering.source.hand_back()
+            previous.pipeline.proposer.numbering.source.hand_back()
         connection.settings.wants_notices = options.wants_notices
         connection.settings.is_redirect_target = options.is_redirect_target
         if options.tracking is not None:
@@ -331,5 +331,5 @@ class PositionTimer:
             self._per_tick = len(self._due) // _TICKS_PER_INTERVAL + 1
         for _ in range(min(self._per_tick, len(self._due))):
             pipeline = self._due.pop().pipeline
-            if pipeline.numbering is not None and pipeline.client.writable:
+            if pipeline.proposer.numbering is not None and pipeline.client.writable:
                 pipeline.flush_soon()

@@ -81,13 +81,21 @@ class TestLostAnswers:
         client.lose()
         assert client.ask("EXEC") == [[1]]
 
+    def test_a_write_that_has_waited_is_numbered_too(self, client):
+        client.ask("PING")
+        pipeline = client.link.connection.pipeline
+        pipeline.waiting_since_ms = pipeline.clock.now_ms()
+        client.lose_answer("INCR n")
+        assert client.ask("GET n") == [1, b"1"]
+
     def test_a_link_that_was_handed_back_proposes_nothing_more(self, cluster, client, direct):
         client.ask("PING")
         pipeline = client.link.connection.pipeline
-        requests = pipeline.numbering.admit([[b"SET", b"k", b"v"]])
-        pipeline.numbering.source.hand_back()
+        requests = [[b"SET", b"k", b"v"]]
+        pipeline.proposer.numbering.admit(requests)
+        pipeline.proposer.numbering.source.hand_back()
         run = Run(pipeline, requests, 0, 1)
-        pipeline.propose([(int(Opcode.SET), b"k", b"v")], pipeline.begin(run))
+        pipeline.proposer.propose(run, [(int(Opcode.SET), b"k", b"v")], pipeline.begin(run))
         assert run.failure is SHUTTING_DOWN
         assert direct("GET k") == [None]
 
