@@ -9,9 +9,6 @@ from raftkv.config.defaults import READ_AHEAD_BYTES_MAX as READ_AHEAD_BYTES_MAX
 from raftkv.config.units import parse_quantity
 from raftkv.config.value_types import GIB, KIB, MIB, Number, Switch, UserOverrides
 
-# The default of `request_arguments_max` up to release 0.2.0.
-OLD_REQUEST_ARGUMENTS_MAX = 65_536
-
 
 class QuotaLimits(NamedTuple):
     """Limits for one user or one client address; 0 means no limit.

@@ -8,7 +8,6 @@ import pytest
 
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import client_name, database_of
-from raftkv.kv.state.local.event_queue import EventQueue
 from tests.support.differential.catalog import catalog_of
 from tests.support.differential.draw import BLOCKING
 from tests.support.differential.oracles import Oracle, rows_of
@@ -17,6 +16,7 @@ from tests.support.differential.redis_process import RedisConnection, running_re
 from tests.support.differential.run import Stream
 from tests.support.differential.side_by_side import NEVER_INSIDE, SideBySide
 from tests.support.kv.driver import take_events
+from tests.support.kv.events import record_events
 from tests.support.sweep.cases import cases_of
 
 
@@ -28,8 +28,7 @@ class Sides(SideBySide):
         self.subscriber = subscriber
         self.seen = set()
         self.ours.store._keyspace.cluster_version = cluster_version.NEWEST
-        self.ours.store.event_queue = EventQueue("", lambda: True)
-        self.ours.store.event_queue.set_override("EAn")
+        record_events(self.ours.store, "EAn")
 
     def their_events(self):
         # In RESP2, a subscriber's PING is answered behind the messages so far.

@@ -15,7 +15,6 @@ from collections.abc import Iterable
 from itertools import takewhile
 from typing import Final
 
-from raftkv.config.event_flags import normalize_event_flags
 from raftkv.errors import format_traceback
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
 from raftkv.kv.state.local.event_queue import EventQueue
@@ -27,6 +26,7 @@ from raftkv.kv.state.local.recent_messages import (
     RecentMessages,
     end_of_entry,
 )
+from raftkv.kv.state.system.settings import event_flags
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.push import gaps
 from raftkv.server.push.mailbox import Mailbox
@@ -52,21 +52,12 @@ class EventDelivery:
     def __init__(self, context: PipelineContext, subscriptions: Subscriptions) -> None:
         self._context = context
         self._subscriptions = subscriptions
-        self.queue = EventQueue(
-            normalize_event_flags(context.config.notifications.keyspace_events),
-            lambda: bool(subscriptions.channels or subscriptions.patterns),
-        )
+        self.queue = EventQueue(lambda: bool(subscriptions.channels or subscriptions.patterns))
         self._index: ReplayIndex | None = None
         self._index_ends_ms = 0
         store = context.replica.store
         self.queue.recent = store.event_queue.recent
         store.event_queue = self.queue
-
-    @property
-    def setting(self) -> str:
-        """The value of `notify-keyspace-events`."""
-        store = self._context.replica.store
-        return self.queue.setting(store.settings, store.cluster_version)
 
     def position(self) -> int:
         """Return how far the subscribers have got the log's events."""
@@ -133,7 +124,7 @@ class EventDelivery:
             self._close(gaps.any_subscription, _SKIPPED)
         if self.queue.lacks_events:
             self.queue.lacks_events = False
-            if self.setting:
+            if event_flags(self._context.replica.store.settings):
                 self._close(gaps.may_get_events, _SKIPPED)
 
     def _close(self, concerns: gaps.Concerns, reason: str) -> None:

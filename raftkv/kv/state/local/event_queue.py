@@ -12,7 +12,6 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv.config.event_flags import parse_event_flags
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.state.entries import DEADLINE, Entry, own_deadline
 from raftkv.kv.state.local.recent_messages import (
     KEYEVENT,
@@ -22,7 +21,7 @@ from raftkv.kv.state.local.recent_messages import (
     RecentMessages,
     end_of_entry,
 )
-from raftkv.kv.state.system.settings import KEYSPACE_EVENTS, UNSET, Settings, logs_messages
+from raftkv.kv.state.system.settings import Settings, event_flags, logs_messages
 
 # Limit: accounted size of the events that wait for delivery. Further ones are dropped.
 QUEUED_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -36,10 +35,6 @@ class EventQueue:
     """Decides which events are enabled, and holds them until the server takes them.
 
     Attributes:
-        configured: The flags in this node's config file, which apply before cluster version 4.
-        override: Flags set on this node before cluster version 4. They apply until flags are set
-            for the cluster.
-        has_own_flags: Whether either of these may enable events.
         flags: The flags of the last batch that was recorded.
         events: Those that wait for delivery, oldest first.
         queued_bytes: Their accounted size.
@@ -51,13 +46,8 @@ class EventQueue:
         failure: An unexpected exception that lost a command's events; the server resets it.
     """
 
-    def __init__(
-        self, configured: str = "", has_subscribers: Callable[[], bool] | None = None
-    ) -> None:
+    def __init__(self, has_subscribers: Callable[[], bool] | None = None) -> None:
         """Without `has_subscribers`, no server takes the events; they go to `recent` at once."""
-        self.configured = configured
-        self.override: str | None = None
-        self.has_own_flags = bool(configured)
         self.flags: frozenset[str] = frozenset()
         self.events: deque[Event] = deque()
         self.recent: RecentMessages | None = None
@@ -70,23 +60,9 @@ class EventQueue:
         self.queued_bytes = 0
         self._final_count = self._position = self._kind = 0
 
-    def set_override(self, flags: str) -> None:
-        self.override, self.has_own_flags = flags, bool(flags or self.configured)
-
-    def setting(self, settings: Settings, version: int) -> str:
-        """Return the effective `notify-keyspace-events` flags for these settings and version."""
-        shared = settings.get(KEYSPACE_EVENTS, UNSET)
-        if shared.override is not None:
-            self.override = None
-            return shared.override.decode()
-        if self.override is not None:
-            return self.override
-        is_shared = version >= cluster_version.SHARED_SETTINGS
-        return shared.configured.decode() if is_shared else self.configured
-
-    def begin_batch(self, settings: Settings, version: int) -> bool:
+    def begin_batch(self, settings: Settings) -> bool:
         """Return whether the keyspace events of the next batch must be recorded."""
-        text = self.setting(settings, version)
+        text = event_flags(settings)
         self._kind = KEYSPACE * ("K" in text) | KEYEVENT * ("E" in text)
         if not self._kind:
             return False
@@ -107,8 +83,6 @@ class EventQueue:
             self.recent = None
         elif self.recent is None:
             self.recent = RecentMessages(end_of_entry(index))
-            # All nodes must record the same events.
-            self.override = None
 
     def skip_to(self, index: int, settings: Settings) -> None:
         """Continue after a snapshot, which holds no messages."""

@@ -90,6 +90,12 @@ def limit_in_force(settings: Settings, name: bytes, configured: int) -> int:
     return configured if override is None else int(override)
 
 
+def event_flags(settings: Settings) -> str:
+    """Return the value of `notify-keyspace-events` that is in force."""
+    setting = settings.get(KEYSPACE_EVENTS, UNSET)
+    return (setting.configured if setting.override is None else setting.override).decode()
+
+
 def logs_messages(settings: Settings) -> bool:
     """Whether `durable-pubsub` is on."""
     setting = settings.get(DURABLE_PUBSUB, UNSET)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from raftkv.kv.apply.chunked_commands import cut
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
 from raftkv.kv.state.local import event_queue
-from raftkv.kv.state.local.event_queue import EventQueue
 from tests.support.differential.store_under_test import StoreUnderTest
 from tests.support.kv.driver import apply, take_events, words
+from tests.support.kv.events import record_events
 
 SET = int(Opcode.SET)
 
@@ -15,8 +15,7 @@ SET = int(Opcode.SET)
 def listening(flags="KEA", *, has_subscribers=True):
     ours = StoreUnderTest()
     apply(ours.store, [(int(Opcode.SET_LEVEL), 4)])
-    ours.store.event_queue = EventQueue("", lambda: has_subscribers)
-    ours.store.event_queue.set_override(flags)
+    record_events(ours.store, flags, has_subscribers=has_subscribers)
     return ours
 
 

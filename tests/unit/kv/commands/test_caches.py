@@ -12,12 +12,12 @@ from raftkv.kv.commands.caches import NOT_UPGRADED, TOO_MANY_RULES, parse_raft_c
 from raftkv.kv.commands.generic import OTHER_CACHE_RULES
 from raftkv.kv.state.history.history import DELETE
 from raftkv.kv.state.local.cache_reads import NAMES_BYTES_MAX, CacheReads
-from raftkv.kv.state.local.event_queue import EventQueue
 from raftkv.kv.state.system.caches import CacheRules
 from raftkv.kv.store import EXPIRE_SLICE_KEYS
 from raftkv.replica.writes.witness_store import WitnessStore
 from tests.support.kv.commands import command, grant
 from tests.support.kv.driver import apply, reload, take_events, words
+from tests.support.kv.events import record_events
 from tests.support.kv.leader import leader_at
 
 ONE = prefix_of(1)
@@ -59,8 +59,8 @@ def test_the_longest_prefix_in_a_keys_own_database_decides(key, cache):
 class TestEvict:
     def test_victims_are_deleted_under_one_revision_with_an_event(self, leader):
         store = leader.store
-        store.event_queue = EventQueue(has_subscribers=lambda: True)
-        store.event_queue.set_override("EA")
+        record_events(store, "EA")
+        record_events(leader.follower, "EA")
         before = store.revision
         assert leader.take(eviction(leader, b"c:1", b"c:2", b"c:2", b"job")) == [2]
         changes = [one[:3] for one in store.history.changes_after(before, 9)]

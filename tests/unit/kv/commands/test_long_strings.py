@@ -16,7 +16,6 @@ from raftkv.kv.catalog.cluster_version import NEWEST, VERSION_3
 from raftkv.kv.catalog.opcodes import WRITE_OPCODES, ErrorReply, Opcode
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.snapshot.writer import PIECE_BYTES_MAX
-from raftkv.kv.state.local.event_queue import EventQueue
 from raftkv.server.commands.registry import standard_commands
 from tests.support.cases import first_short
 from tests.support.kv.commands import LIMITS, command, multi
@@ -32,6 +31,7 @@ from tests.support.kv.driver import (
     words,
 )
 from tests.support.kv.edits import check_edits, entry_at, whole_versions
+from tests.support.kv.events import record_events
 from tests.support.sweep.cases import cases_of
 
 MIB = 1 << 20
@@ -127,8 +127,7 @@ def observe(store, scripts, scene, one, *, in_pieces):
 def test_every_command_treats_pieces_like_a_plain_string(rows, version, wrapper, monkeypatch):
     stores, scripts = (store_at(version), store_at(version)), scripting()
     for store in stores:
-        store.event_queue = EventQueue(has_subscribers=lambda: True)
-        store.event_queue.set_override("EAn")
+        record_events(store, "EAn")
     count = 0
     for count, scene in enumerate(scenes(rows), 1):
         one = parsed((*wrapper, *scene[2]))

@@ -17,6 +17,7 @@ from raftkv.kv.state.system.settings import (
     HISTORY_REVISIONS,
     KEYSPACE_EVENTS,
     MAXMEMORY,
+    event_flags,
     logs_messages,
 )
 from raftkv.replica.writes.history_compaction import HistoryCompaction
@@ -44,7 +45,7 @@ def override(store, value):
 
 
 def in_force(store):
-    return store.event_queue.setting(store.settings, store.cluster_version)
+    return event_flags(store.settings)
 
 
 def test_every_leader_proposes_its_file_and_an_override_holds_until_it_is_reset():

@@ -11,7 +11,6 @@ import pytest
 
 from raftkv.config.schema import SecurityConfig
 from raftkv.errors import ConfigError
-from raftkv.kv.catalog import cluster_version
 from raftkv.server.auth import logins as logins_module
 from raftkv.server.auth.logins import WRONG_PASSWORD
 from raftkv.server.net.connection import ClientConnection
@@ -353,14 +352,12 @@ class TestFirstPassword:
 
     def test_initial_password_is_enforced_before_it_is_committed(self, file: Path) -> None:
         node = Node(leader="n1", security=SecurityConfig(password_file=str(file)))
-        node.shared.store._keyspace.cluster_version = cluster_version.VERSION_2
         client = node.client()
         assert client.ask("SET a 1") == NOAUTH
         assert client.ask("AUTH wrong") == WRONG_PASSWORD
         assert client.ask("AUTH first") == b"OK"
         assert client.ask("SET a 1") == b"OK"
-        node.wait(50)
-        assert not node.replica.proposed
+        assert not node.shared.store.users.is_decided
 
     def test_initial_password_is_proposed_only_once(self, file: Path) -> None:
         node = Node(leader="n1", security=SecurityConfig(password_file=str(file)))
@@ -402,18 +399,12 @@ class TestFirstPassword:
             one.replica.turn()
         assert admin.ask("ACL LIST") == users
 
-    @pytest.mark.parametrize(("version", "is_created"), [(7, False), (8, True)])
-    def test_a_bound_user_is_created_only_from_version_8(self, file, version, is_created):
-        security = self.with_users(file, "user ann on nopass db=5\nuser bob on nopass\n")
-        node = Node(security=security)
-        node.shared.store._keyspace.cluster_version = version
+    def test_a_user_may_be_bound_to_a_database(self, file):
+        node = Node(security=self.with_users(file, "user ann on nopass +@all db=5\n"))
         node.wait(50)
         node.replica.turn()
-        users = node.shared.store.users
-        warnings = [one["reason"] for name, one in node.observer.events if "warning" in name]
-        assert (users.is_decided, b"bob" in users.by_name) == (True, True)
-        assert (b"ann" in users.by_name) == is_created
-        assert any("'ann' was not created" in one for one in warnings) != is_created
+        client = node.client_after("AUTH ann any")
+        assert (client.ask("SELECT 5"), client.ask("SELECT 4")[:6]) == (b"OK", "NOPERM")
 
     @pytest.mark.parametrize(
         "line", ["hunter2", "user", "user ann hunter2", "user default on", "user bob on"]
