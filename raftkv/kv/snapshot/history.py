@@ -7,9 +7,13 @@ once, and the keys must be loaded first.
 The order of revisions, the kinds of change and the existence of keys are validated. Of edits, only
 the form is: to see whether they fit their value, every past version would have to be rebuilt.
 
-One irregularity is accepted. Before cluster version 4, SWAPDB numbered the expired keys that it
-replaced upwards from its own revision, and then returned to that revision. These expirations are
-out of order, and a flush or a compaction may have left them behind, with the changes that follow.
+Two irregularities from before cluster version 4 are accepted:
+
+* SWAPDB numbered the expired keys that it replaced upwards from its own revision, and then returned
+  to that revision. These expirations are out of order, and a flush or a compaction may have left
+  them behind, with the changes that follow.
+* A script inside a transaction first removed expired keys under the transaction's revision. The
+  keys that it then wrote have a modify revision one above that of their change.
 """
 
 from __future__ import annotations
@@ -241,7 +245,7 @@ def _fits(revision: int, kind: int, before: Entry | None, after: Entry | None) -
     """Whether a change agrees with the entries before and after it."""
     if after is None:
         return kind != PUT and before is not None
-    return kind == PUT and after[MODIFY_REVISION] == revision
+    return kind == PUT and revision <= after[MODIFY_REVISION] <= revision + 1
 
 
 def _edited(type_code: int, content: msgspec.Raw) -> Entry:
