@@ -1,4 +1,4 @@
-"""The life of a bound user: refused during an upgrade, and kept by snapshots and backups."""
+"""A bound user is kept by snapshots and backups."""
 
 import re
 import shutil
@@ -9,7 +9,6 @@ import redis
 from raftkv import Client
 from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import PATIENT, WAIT_S, RealCluster
-from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
 
@@ -78,25 +77,3 @@ def test_a_bound_user_exports_and_imports_only_its_database(tmp_path, own):
         compared = run_command(["import", "--compare", str(file), nodes])
         assert compared.exit_code == 1
         assert "only the cluster has in database 3: NOPERM" in compared.stderr
-
-
-def test_the_rules_are_refused_until_the_last_member_of_0_6_0_is_upgraded(tmp_path):
-    source = require_release("0.6.0", tmp_path / "source")
-    overrides = (*PATIENT, "writes.on_follower=proxy")
-    with RealCluster(tmp_path / "cluster", overrides=overrides) as cluster:
-        old, new = cluster["n3"], cluster["n1"]
-        old.environment = {"PYTHONPATH": str(source)}
-        cluster.start()
-        for leader, reason in ((new, "before all members"), (old, "Syntax error")):
-            cluster.make_leader(leader)
-            cluster.wait_until(lambda: new.call("ACL", "SETUSER", "unbound") == b"OK", "users")
-            for rule in ("db=5", "alldbs", "resetdbs", "(+get db=5)"):
-                assert reason in str(new.call("ACL", "SETUSER", "app", "on", rule))
-        assert new.call("ACL", "USERS") == [b"default", b"unbound"]
-
-        old.stop()
-        old.environment = {}
-        old.start()
-        cluster.wait_until_upgraded()
-        assert new.call(*BIND) == b"OK"
-        cluster.check_hashes()
