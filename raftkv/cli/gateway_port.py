@@ -40,7 +40,7 @@ GATEWAY_METRICS: Final[Mapping[str, str]] = {
 }
 # By words of the reason, which may come from a node or from OpenSSL. The first match counts.
 _CAUSES: Final = {
-    "upgrade": ("upgrade every node", "before release"),
+    "upgrade": ("upgrade every node",),
     "tls": ("certificate", "TLS", "has expired"),
     "full": ("max number of clients",),
     "login": ("WRONGPASS", "NOAUTH", "NOPERM"),

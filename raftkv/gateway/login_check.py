@@ -11,26 +11,25 @@ import contextlib
 from collections.abc import Iterable
 from typing import Final
 
-from raftkv.client.cluster_check import WrongClusterError
 from raftkv.client.protocol import unreachable
 from raftkv.errors import ProtocolError
 from raftkv.gateway.probe import Probe
-from raftkv.gateway.resume.leader_watch import MAY_NOT_RESUME
+from raftkv.gateway.resume.leader_watch import MAY_NOT_RESUME, UPGRADE_FIRST, is_too_old
 
 _ANSWER_S: Final = 5.0
 # A node gives these errors only if it is sure of its users.
 _REFUSALS: Final = ("WRONGPASS", "NOAUTH", "NOPERM")
 
 
-async def login_problem(probes: Iterable[Probe], *, resume: bool, must_answer: bool) -> str:
+async def login_problem(probes: Iterable[Probe], *, resume: bool, has_leader: bool) -> str:
     """Return why a gateway with these probes could not follow the leader, or "".
 
     Args:
         probes: One for each configured node.
-        resume: The gateway also needs the permission to resume clients.
-        must_answer: The cluster is known to work. Otherwise, what an outage explains is no problem.
+        resume: The gateway also needs the permission to resume clients, and nodes that can.
+        has_leader: The running gateway has one. Otherwise only nodes that are too old count.
     """
-    problems, may_be_outage = [], False
+    problems = []
     for probe in probes:
         try:
             with contextlib.closing(probe):
@@ -38,20 +37,22 @@ async def login_problem(probes: Iterable[Probe], *, resume: bool, must_answer: b
                     refusal = await _refusal(probe, resume=resume)
         except (OSError, ProtocolError, UnicodeError) as error:
             problems.append(unreachable(probe.address, error))
-            may_be_outage |= not (isinstance(error, WrongClusterError) and error.found)
             continue
         if not refusal:
             return ""
-        if refusal.startswith(_REFUSALS):
-            return f"{probe.address}: {refusal}"
         problems.append(f"{probe.address}: {refusal}")
-        may_be_outage = True
-    return "" if may_be_outage and not must_answer else "; ".join(problems)
+        if refusal.startswith(_REFUSALS):
+            problems = problems[-1:]
+            break
+    return "; ".join(one for one in problems if has_leader or UPGRADE_FIRST in one)
 
 
 async def _refusal(probe: Probe, *, resume: bool) -> str:
-    if (refusal := (await probe.ask()).refusal) or not resume:
-        return refusal
+    answer = await probe.ask()
+    if answer.refusal or not resume:
+        return answer.refusal
     # A follower checks the permission too, before it says that it does not lead.
-    (reply,) = await probe.exchange([(b"RAFT", b"GATEWAY", b"INFO")])
+    (reply,) = await probe.exchange([(b"RAFT", b"GATEWAY", b"INFO", b"0")])
+    if answer.has_old_version or is_too_old(reply):
+        return UPGRADE_FIRST
     return f"{reply}; {MAY_NOT_RESUME}" if str(reply).startswith(_REFUSALS) else ""

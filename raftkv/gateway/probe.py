@@ -25,6 +25,7 @@ from raftkv.client.protocol import (
 from raftkv.client.status import members_from_reply, status_from_reply
 from raftkv.client.tls import Tls
 from raftkv.errors import NoLeaderError, ProtocolError
+from raftkv.gateway import previous_release
 from raftkv.gateway.routing import ProbeAnswer
 from raftkv.system.resolver import SocketAddress
 from raftkv.types.protected_mode import ASK_PROTECTED
@@ -125,8 +126,8 @@ class Probe:
         return not str(pong).startswith("NOAUTH")
 
     async def _is_protected(self, reply: object) -> bool:
-        """Read the reply to `ASK_PROTECTED`, which a node of release 0.7.0 refuses."""
-        if isinstance(reply, int):
+        """Read the reply to `ASK_PROTECTED`, or judge in place of a node that cannot."""
+        if not previous_release.lacks_protected_mode(reply):
             return bool(reply)
         if self._tls is not None and self._tls.has_certificate:
             return False
@@ -180,7 +181,7 @@ class Probe:
             redirects=routing == b"redirect",
             is_open=self._is_open,
             is_protected=is_protected,
-            lets_outsiders_in=any(isinstance(one, Exception) for one in protection),
+            lets_outsiders_in=any(map(previous_release.lacks_protected_mode, protection)),
         )
 
     async def exchange(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:

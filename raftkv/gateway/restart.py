@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -19,10 +20,12 @@ from raftkv.gateway.activation import FIRST_DESCRIPTOR, OWN_NAME, PARCEL_NAME
 from raftkv.gateway.resume.saved_state import VERSION
 
 CHECK_OPTION: Final = "--check-restart"
-# Tells the check whether the old process has a leader. Release 0.6.0 would refuse an option.
+# Tells the check whether the old process has a leader.
 _LEADER_VARIABLE: Final = "_RAFTKV_HAS_LEADER"
 # Tells the next program which cluster this one has served, even if no client is handed over.
 CLUSTER_VARIABLE: Final = "_RAFTKV_SERVED_CLUSTER"
+# What `--version` prints in the releases whose gateways the nodes refuse.
+_TOO_OLD: Final = re.compile(r"raftkv 0\.[0-6]\.\d+")
 _CHECK_S: Final = 60.0
 _POLL_S: Final = 0.02
 _STORE_S: Final = 5.0
@@ -52,9 +55,9 @@ def _own_command() -> list[str]:
     return sys.argv if is_script else [sys.executable, *sys.orig_argv[1:]]
 
 
-def caller_has_leader(environment: Mapping[str, str]) -> bool | None:
-    """In the check, whether the old process has a leader. Release 0.6.0 does not say."""
-    return {"0": False, "1": True}.get(environment.get(_LEADER_VARIABLE, ""))
+def caller_has_leader(environment: Mapping[str, str]) -> bool:
+    """In the check, whether the old process has a leader."""
+    return environment.get(_LEADER_VARIABLE) != "0"
 
 
 async def obstacle_to_exec(
@@ -65,6 +68,10 @@ async def obstacle_to_exec(
     It gets `options` after those of this process. It must be able to log in, unless this process
     reaches no leader either.
     """
+    command = _own_command()
+    _, version = await _run([*command[: len(command) + 1 - len(sys.argv)], "--version"], {})
+    if found := _TOO_OLD.match(version):
+        return f"it is {found[0]}, which is too old for this cluster: install 0.7.0 or later"
     if await reaches_leader():
         obstacle = await _try_program(options, has_leader=True)
         if not obstacle or await reaches_leader():
@@ -73,28 +80,35 @@ async def obstacle_to_exec(
 
 
 async def _try_program(options: Sequence[str], *, has_leader: bool) -> str:
+    command = [*_own_command(), *options, CHECK_OPTION, str(VERSION)]
+    failure, _ = await _run(command, {_LEADER_VARIABLE: str(int(has_leader))})
+    return failure
+
+
+async def _run(command: list[str], variables: dict[str, str]) -> tuple[str, str]:
+    """Return why a program has failed or "", and its output."""
     try:
         # Unlike uvloop, this passes on no descriptors.
         trial = subprocess.Popen(  # noqa: ASYNC220
-            [*_own_command(), *options, CHECK_OPTION, str(VERSION)], text=True, errors="replace",
-            env=os.environ | {_LEADER_VARIABLE: str(int(has_leader))},
-            stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE,
+            command, text=True, errors="replace", env=os.environ | variables,
+            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
         )  # fmt: skip
     except OSError as error:
-        return str(error)
+        return str(error), ""
     with trial:
         try:
             async with asyncio.timeout(_CHECK_S):
                 while trial.poll() is None:
                     await asyncio.sleep(_POLL_S)
         except TimeoutError:
-            return f"it has not loaded within {_CHECK_S:g} s"
+            return f"it has not loaded within {_CHECK_S:g} s", ""
         finally:
             trial.kill()
-        if not trial.returncode:
-            return ""
-        said = trial.communicate()[1].strip()
-        return said.splitlines()[-1] if said else f"it exits with {trial.returncode}"
+        output, errors = trial.communicate()
+    if not trial.returncode:
+        return "", output
+    said = errors.strip()
+    return said.splitlines()[-1] if said else f"it exits with {trial.returncode}", output
 
 
 def exec_again(

@@ -13,8 +13,7 @@ from raftkv.client.served_cluster import ServedCluster
 from raftkv.client.status import NodeStatus
 
 # As in `kv.catalog.cluster_version`, which would load the command table at the start.
-GATEWAY_SESSIONS: Final = 5
-PROVISIONAL_SETUP: Final = 7
+OLDEST_SERVED: Final = 8
 # How long new connections wait for a leader before they are sent to another node.
 ELECTION_S: Final = 3.0
 # A node that is silent or leaderless this long, while another node leads, loses its connections.
@@ -37,7 +36,7 @@ class ProbeAnswer:
         redirects: As a follower, the node replies MOVED instead of proxying.
         is_open: The node serves clients that have not logged in.
         is_protected: Clients from other machines must be refused. Only an exposed gateway asks.
-        lets_outsiders_in: The node runs release 0.7.0, which does not refuse them itself.
+        lets_outsiders_in: The node does not refuse them itself; see `previous_release`.
     """
 
     address: str
@@ -70,10 +69,10 @@ class ProbeAnswer:
         return int(self.status.fields.get("revision", 0)) if self.status else 0
 
     @property
-    def predates_sessions(self) -> bool:
-        """Whether the node said that its cluster's version has no sessions for gateways."""
-        level = self.status and self.status.fields.get("level")
-        return isinstance(level, int) and level < GATEWAY_SESSIONS
+    def has_old_version(self) -> bool:
+        """Whether the node said that its cluster's version admits nodes older than 0.7.0."""
+        level = int(self.status.fields.get("level", 0)) if self.status else 0
+        return 0 < level < OLDEST_SERVED
 
     @property
     def is_leaderless(self) -> bool:
@@ -132,9 +131,6 @@ def nodes_for_setup(reports: Sequence[ProbeAnswer], cluster_id: str) -> list[Pro
     able = [
         one
         for one in reports
-        if one.status
-        and one.cluster_id == cluster_id
-        and not one.status.is_witness
-        and int(one.status.fields.get("level", 0)) >= PROVISIONAL_SETUP
+        if one.status and one.cluster_id == cluster_id and not one.status.is_witness
     ]
     return sorted(able, key=lambda one: -one.revision)

@@ -22,6 +22,7 @@ from raftkv.client.protocol import Login, encode_text, parse_addresses, split_ad
 from raftkv.client.tls import Tls
 from raftkv.config.addresses import bound_host, is_loopback
 from raftkv.config.defaults import READ_AHEAD_BYTES_MAX
+from raftkv.gateway import previous_release
 from raftkv.gateway.activation import address_of
 from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.handover import Handover
@@ -185,18 +186,17 @@ class Gateway:
         """Whether there is a leader that still answers."""
         return await self._discovery.reaches_leader()
 
-    async def try_login(self, *, has_leader: bool | None) -> str:
+    async def try_login(self, *, has_leader: bool) -> str:
         """Before `start`, return why this gateway should not replace one that runs, or "".
 
         Args:
-            has_leader: Whether that one reaches a leader; None if it has not said.
+            has_leader: Whether that one reaches a leader.
         """
         resume = self._resumer is not None
-        # A plain gateway serves clients even without a login, so it may never have had one.
-        if has_leader is False or (has_leader is None and not resume):
+        if not (has_leader or resume):
             return ""
         probes = map(self._discovery.probe_of, self._nodes)
-        return await login_problem(probes, resume=resume, must_answer=bool(has_leader))
+        return await login_problem(probes, resume=resume, has_leader=has_leader)
 
     def statistics(self) -> Statistics:
         counters, resumer = self._counters, self._resumer
@@ -261,9 +261,11 @@ class Gateway:
     async def _take_over(self, handover: Handover) -> None:
         if not handover.clients:
             return
-        # Release 0.7.0 saves only each client's cluster id.
         states = [saved for _, saved in handover.clients]
-        self.stay_with(next(filter(None, (one.served or one.cluster_id for one in states)), ""))
+        served = states[0].served
+        if previous_release.saves_no_served_cluster(served):
+            served = next(filter(None, (one.cluster_id for one in states)), "")
+        self.stay_with(served)
         # They must not get around what would now keep them out.
         is_moved = not set(handover.addresses) <= set(self._bound_addresses())
         if self._resumer is None or self._listen_tls is not None or is_moved:

@@ -10,7 +10,6 @@ from typing import Final
 RELAY_REASONS: Final = {
     "plain": "the gateway runs with `--no-resume`",
     "command": "the client sent a command that cannot be resumed, such as `MONITOR`",
-    "old_leader": "the leader runs a release before 0.4.0",
 }
 CLOSE_REASONS: Final = {
     "clients_max": "the gateway has too many connections",

@@ -10,16 +10,9 @@ from typing import Final
 
 from raftkv.errors import ProtocolError
 
-# What gateway and node announce to each other. It does not depend on the cluster's version.
+# What gateway and node announce to each other; each refuses a lower number. It is that of release
+# 0.7.0, and does not depend on the cluster's version.
 PROTOCOL: Final = 8
-# That of release 0.4.0, which announces none.
-FIRST_PROTOCOL: Final = 5
-# The first with RAFT GATEWAY RESTORED, and with AWAY.
-COUNTS_PROTOCOL: Final = 7
-# The first with RAFT GATEWAY TRUNK.
-TRUNK_PROTOCOL: Final = 8
-# The first in which CONNECT names the gateway's deadline, until which searches wait there.
-DEADLINE_PROTOCOL: Final = 8
 
 # A mark, the kind, a count whose meaning depends on the kind, and the size of the body.
 HEADER: Final = struct.Struct("<cBHQ")
@@ -38,7 +31,7 @@ SESSION_TTL_S: Final = 120
 BATCH: Final = 1  # `count` requests under new numbers
 RESENT: Final = 2  # a batch whose answer was lost
 END_OF_INPUT: Final = 3  # the client sends no more, and may be gone
-AWAY: Final = 4  # from protocol 7: this link will close, and another restore its subscriber
+AWAY: Final = 4  # this link will close, and another restore its subscriber
 
 # From the node.
 REPLIES: Final = 10  # a part of the answer
@@ -51,7 +44,6 @@ PUSHES: Final = 14  # push messages outside an answer; it completes the frames b
 SETTINGS: Final = 20  # replaces the earlier settings; a restore ends with it
 TRANSACTION: Final = 21  # watched keys and queued commands; follows the earlier ones if `count`
 BLOCKED: Final = 22  # the first request blocks; the body is its position in streams
-# These and PUSHES need protocol 6 and cluster version 6.
 OPTIONS: Final = 23  # replaces the earlier options; `count` has the flags below
 SUBSCRIPTION: Final = 24  # adds a subscription, or removes it if `count` is 0
 POSITION: Final = 25  # the subscriber has all messages up to here

@@ -7,7 +7,7 @@ from functools import partial
 import hiredis
 
 from raftkv.client.protocol import split_address
-from raftkv.resp.gateway_frames import MARK
+from raftkv.resp.gateway_frames import MARK, PROTOCOL
 from tests.support import waiting
 from tests.support.cluster.wire import AsyncWire
 
@@ -29,12 +29,13 @@ class FakeNode:
     def __init__(self, cluster, node_id):
         self.cluster = cluster
         self.id = node_id
-        self.address = self.cluster_id = ""
+        self.address, self.cluster_id = "", "c" * 32
         self.requests = []
         self.session_requests = []
         self.logins = []
         self.is_cut_off = self.is_new = False
-        self.takes_polls = False  # As from release 0.6.0.
+        self.takes_polls = False
+        self.level, self.info = 8, None  # The latter replaces its reply to RAFT GATEWAY INFO.
         self.may_resume = True
         self.conversations = []  # The requests of each connection.
         self.polls = []
@@ -105,7 +106,7 @@ class FakeNode:
                 role = "leader" if leader == self.id else "follower"
                 status = {"raft_role": role, "raft_term": cluster.term, "raft_leader_id": leader}
                 status |= {"raft_revision": cluster.revision, "raft_cluster_id": self.cluster_id}
-                return _encode(status)
+                return _encode(status | {"raft_level": self.level})
             case [b"RAFT", b"MEMBERS"]:
                 return _encode([{"client": node.address} for node in cluster.members])
             case [b"RAFT", b"ROUTING"]:
@@ -116,12 +117,13 @@ class FakeNode:
         return b"" if request == [b"HANG"] else _encode(request[1] if request[1:] else self.id)
 
     def _reply_to_gateway(self, request):
-        if not self.cluster_id:  # As in release 0.3.0.
-            return b"-ERR unknown subcommand 'GATEWAY'. Try RAFT HELP.\r\n"
         if not self.may_resume:
             return b"-NOPERM this user has no permissions to run the 'raft|gateway' command\r\n"
-        if request[2:] == [b"INFO"]:
-            return b"*5\r\n%b:1\r\n:99\r\n:99\r\n$-1\r\n" % _encode(self.cluster_id)
+        if request[2] == b"INFO":
+            fields = _encode(self.cluster_id), PROTOCOL
+            return self.info or b"*6\r\n%b:1\r\n:99\r\n:99\r\n$-1\r\n:%d\r\n" % fields
+        if request[2] == b"TRUNK":
+            return b"-ERR max number of trunks reached\r\n"
         if request[2] == b"CONNECT":
             return b"+OK\r\n"
         self.session_requests.append(request)

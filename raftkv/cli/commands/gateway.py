@@ -26,10 +26,10 @@ from raftkv.cli.options import Target, target_options
 from raftkv.cli.quantities import SIZE
 from raftkv.config.addresses import split_address
 from raftkv.config.defaults import READ_AHEAD_BYTES_MAX
-from raftkv.gateway import handover, restart
+from raftkv.gateway import handover, previous_release, restart
 from raftkv.gateway.activation import address_of, passed_sockets
 from raftkv.gateway.password import PasswordFile
-from raftkv.gateway.resume.saved_state import READABLE_VERSIONS
+from raftkv.gateway.resume.saved_state import VERSION
 from raftkv.gateway.server import CLIENTS_MAX_DEFAULT, Gateway, LoggingObserver
 from raftkv.supervision.systemd import Notifier
 from raftkv.transport.fd_limit import clients_possible
@@ -139,8 +139,8 @@ def gateway(
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     names_mode = _is_given("resume")
-    if state_version is not None and tls and not names_mode:
-        # Only release 0.7.0 checks without the option, and it meant a plain gateway by that.
+    is_check = state_version is not None
+    if tls and previous_release.asks_as_plain_gateway(is_check=is_check, names_mode=names_mode):
         raise click.UsageError(
             "the gateway would now resume, and no longer pass its clients' TLS through. Start it "
             "anew with --no-resume, or with --resume and either --listen-cert or plain clients."
@@ -168,8 +168,7 @@ def gateway(
     password = PasswordFile(target.password_file, server) if target.password_file else None
     service = _GatewayService(
         server, certificate, password, resume=resume, as_json=target.json,
-        # The next program may be a release with another default.
-        next_options=() if names_mode else ("--resume",),
+        next_options=() if names_mode else previous_release.OPTIONS_TO_RESUME,
     )  # fmt: skip
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(service.run(metrics, parcels))
@@ -177,11 +176,11 @@ def gateway(
 
 def _check_restart(server: Gateway, state_version: int, metrics: str | None) -> None:
     """Raise unless this program could take over from a gateway with the same options."""
-    if state_version not in READABLE_VERSIONS:
+    if state_version != VERSION:
         raise click.UsageError(f"this release cannot read a state of version {state_version}.")
     _load_the_rest(metrics)
     if problem := asyncio.run(server.try_login(has_leader=restart.caller_has_leader(os.environ))):
-        raise click.ClickException(f"it cannot log in: {terminal.printable_text(problem)}")
+        raise click.ClickException(f"it cannot serve clients: {terminal.printable_text(problem)}")
 
 
 def _load_the_rest(metrics: str | None) -> None:

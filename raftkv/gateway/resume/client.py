@@ -244,7 +244,7 @@ class ResumedClient(asyncio.Protocol):
 
     def _close_unless_waiting(self) -> None:
         self._has_ended_in_outage = True
-        if self._leader is not None and self._leader.limits is not None:
+        if self._leader is not None:
             self._conversation.queue.set_limits(*self._leader.limits)
             self._conversation.queue.fill()
         if not self._waits_for_replies:
@@ -417,7 +417,7 @@ class ResumedClient(asyncio.Protocol):
             self._note_relayed(conversation.queue.requests[0])
             self._socket.write(self._notices.failed_over())
             self.write(body)
-            self._relay("command", encode_frame(frames.RELAY))
+            self._relay()
         elif kind == frames.RESTORED:
             self._host.counters.resumed += 1
             self._host.counters.subscribers_resumed += bool(conversation.subscriptions)
@@ -463,13 +463,13 @@ class ResumedClient(asyncio.Protocol):
         _, ip, port = self._addresses
         return f"{ip.decode() or 'localhost'}:{port.decode()}"
 
-    def _relay(self, reason: str, preface: bytes = b"") -> None:
+    def _relay(self) -> None:
         assert self._link is not None
         assert self._leader is not None
         self.is_relayed = self._link.is_relay = True
-        self._host.counters.relayed[reason] += 1
+        self._host.counters.relayed["command"] += 1
         self._leader.node.clients.add(self)
-        self._link.send(preface)
+        self._link.send(encode_frame(frames.RELAY))
         self.advance()
 
     def pending_setup(self, leader: Leader) -> PendingSetup | None:
@@ -524,16 +524,13 @@ class ResumedClient(asyncio.Protocol):
             self._close_unless_waiting()
             if self._state is CLOSED:
                 return
-        if leader.limits is None:
-            self._relay("old_leader")
-        else:
-            self._conversation.queue.set_limits(*leader.limits)
-            state = self._conversation.saved_state()
-            self._awaits_node = bool(state)
-            self._restores += bool(state)
-            if is_resumed and not state:
-                host.counters.resumed += 1
-            link.send(state + (encode_frame(frames.END_OF_INPUT) if self._input_has_ended else b""))
+        self._conversation.queue.set_limits(*leader.limits)
+        state = self._conversation.saved_state()
+        self._awaits_node = bool(state)
+        self._restores += bool(state)
+        if is_resumed and not state:
+            host.counters.resumed += 1
+        link.send(state + (encode_frame(frames.END_OF_INPUT) if self._input_has_ended else b""))
         if not self._socket.is_writable:
             link.set_reading(is_wanted=False)
         link.serve(self, self._memory)
@@ -553,10 +550,8 @@ class ResumedClient(asyncio.Protocol):
             refusal = self._host.linker.refusal(leader, self._verified_by)
         if refusal:
             self.close("refused", f"ERR the gateway cannot serve clients: {refusal}")
-        elif previous is not None and not leader.may_be_of(previous):
+        elif previous not in (None, leader.cluster_id):
             self.close("cluster_changed")
-        elif previous is not None and leader.limits is None and not self.is_relayed:
-            self.close("unprotected")
         return self._state is not CLOSED
 
     def leader_changed(self, leader: Leader) -> None:
@@ -631,8 +626,7 @@ class ResumedClient(asyncio.Protocol):
         self._state = state_after(self._state, ClientEvent.LEAVE)
         self._update_reading()
         link, conversation = self._link, self._conversation
-        is_known = self._leader is not None and self._leader.protocol >= frames.COUNTS_PROTOCOL
-        if link and is_known and (conversation.subscriptions or conversation.batch):
+        if link and (conversation.subscriptions or conversation.batch):
             link.send(encode_frame(frames.AWAY))
         if link and conversation.batch and may_block(conversation.queue.requests[0]):
             self._is_unblocking = True

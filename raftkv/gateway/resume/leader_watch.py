@@ -12,28 +12,33 @@ import logging
 import os
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Final
 
 from raftkv.client.protocol import unreachable
 from raftkv.errors import ProtocolError
+from raftkv.gateway import previous_release
 from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.probe import Probe
 from raftkv.gateway.resume.restore_report import RestoreReport
 from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.gateway.routing import ProbeAnswer
-from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX, COUNTS_PROTOCOL, FIRST_PROTOCOL
+from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX, PROTOCOL
 from raftkv.transport.keepalive import KEEPALIVE_SECONDS
 
-UPGRADE_FIRST: Final = "the cluster's version is below 5: upgrade every node to 0.4.0 or later"
+UPGRADE_FIRST: Final = (
+    "the cluster is too old for this gateway: upgrade every node to 0.7.0 or later"
+)
 MAY_NOT_RESUME: Final = "its user must be allowed +raft|gateway, or it must run with --no-resume"
+# How releases before 0.5.0 answer RAFT GATEWAY INFO with an id.
+_NOT_UNDERSTOOD: Final = ("unknown subcommand", "syntax error")
 _HEARTBEAT_S: Final = 1.0
 _RETRY_S: Final = 0.02
 
 _log = logging.getLogger("raftkv.gateway")
 
 _POLL_RETRY_S: Final = 0.25
-# A node before release 0.6.0 refuses the poll, and so does one that rejects the gateway's login.
+# A node that rejects the gateway's login refuses the poll.
 _REFUSED_S: Final = 10.0
 
 
@@ -100,27 +105,20 @@ class Leader:
     """A leader in one term.
 
     Attributes:
-        limits: Its limits on the bytes and the arguments of a request; None if its release
-            cannot resume clients.
+        limits: Its limits on the bytes and the arguments of a request, unless it refuses.
         client_cas: The CAs of the certificates that it requires of clients, if it does.
-        refusal: Why it does not serve this gateway.
-        protocol: Its version of the gateway protocol.
-        gateway_id: The number by which it knows this gateway, after the first protocol.
+        refusal: Why it and this gateway do not serve clients together.
+        gateway_id: The number by which it knows this gateway.
     """
 
     node: WatchedNode
     endpoint: tuple[str, int]
     cluster_id: str
     term: int = 0
-    limits: tuple[int, int] | None = None
+    limits: tuple[int, int] = (0, 0)
     client_cas: frozenset[bytes] | None = None
     refusal: str = ""
-    protocol: int = FIRST_PROTOCOL
     gateway_id: int = 0
-
-    def may_be_of(self, cluster_id: str) -> bool:
-        """Whether no ids tell its cluster from that one. Release 0.3.0 names none."""
-        return len({self.cluster_id, cluster_id} - {""}) < 2
 
 
 class LeaderWatch:
@@ -129,7 +127,7 @@ class LeaderWatch:
     Attributes:
         leader: None while none is confirmed.
         problem: Why the last connection to a leader failed.
-        keepalive_seconds: The latest leader's `tcp-keepalive`. Release 0.7.0 does not name it.
+        keepalive_seconds: The latest leader's `tcp-keepalive`.
     """
 
     def __init__(self, discovery: Discovery, on_leader: Callable[[Leader], None]) -> None:
@@ -191,33 +189,27 @@ class LeaderWatch:
         self._is_starting = False
         with contextlib.closing(found_by or self._poll.take(node)) as probe:
             report = await probe.ask()
-            own_id: tuple[int, ...] = ()
             while report.status is None or report.status.is_leader:
                 self._wake.clear()
                 asked_s = time.monotonic()
-                reply = await _ask(probe, b"INFO", *own_id)
-                leader = _leader_in(reply, node, report)
-                self.keepalive_seconds = _keepalive_in(reply)
-                if leader.protocol > FIRST_PROTOCOL and not own_id:
-                    # Only now is it known that the node takes one.
-                    own_id = (self._id,)
-                    continue
-                leader = replace(leader, gateway_id=self._id)
+                reply = await _ask(probe, b"INFO", self._id)
+                leader = _leader_in(reply, node, report, self._id)
+                is_unnamed = leader.refusal or previous_release.names_no_keepalive(reply)
+                self.keepalive_seconds = KEEPALIVE_SECONDS if is_unnamed else int(reply[6])
                 self._confirm(leader, asked_s)
                 if self._is_closing:
                     self.pool.clear()
                     await self._close_sessions(probe)
                     return
-                if leader.protocol >= COUNTS_PROTOCOL:
+                if not leader.refusal:
                     await self._report_restored(probe)
-                if leader.limits is not None:
                     await self._close_sessions(probe)
                     await self._renew_sessions(probe)
                     await self._open_sessions(probe)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(_HEARTBEAT_S):
                         await self._wake.wait()
-                if leader.limits is None:
+                if leader.refusal:
                     report = await probe.ask()
 
     def _confirm(self, leader: Leader, asked_s: float) -> None:
@@ -278,26 +270,29 @@ def _results(reply: Any) -> list[object]:
     return reply or []
 
 
-def _keepalive_in(reply: Any) -> int:
-    return int(reply[6]) if isinstance(reply, list) and len(reply) > 6 else KEEPALIVE_SECONDS
-
-
-def _leader_in(reply: Any, node: WatchedNode, report: ProbeAnswer) -> Leader:
-    """Interpret the reply to RAFT GATEWAY INFO; raise `ConnectionError` if it is no leader's."""
+def is_too_old(reply: Any) -> bool:
+    """Whether this reply to RAFT GATEWAY INFO with an id comes from a release before 0.7.0."""
     if isinstance(reply, list):
-        cluster_id, term, bytes_max, arguments_max, cas, *announced = reply
-        limits, client_cas = (bytes_max, arguments_max), None if cas is None else frozenset(cas)
-        protocol = announced[0] if announced else FIRST_PROTOCOL
+        return bool(reply[5] < PROTOCOL)
+    return any(words in str(reply) for words in _NOT_UNDERSTOOD)
+
+
+def _leader_in(reply: Any, node: WatchedNode, report: ProbeAnswer, gateway_id: int) -> Leader:
+    """Interpret the reply to RAFT GATEWAY INFO; raise `ConnectionError` if it is no leader's."""
+    if is_too_old(reply):
+        refusal = UPGRADE_FIRST
+    elif isinstance(reply, list):
+        cluster_id, term, bytes_max, arguments_max, cas = reply[:5]
         return Leader(
-            node, report.endpoint, cluster_id.decode(), term, limits, client_cas, protocol=protocol
-        )
-    if "unknown subcommand" in str(reply):
-        return Leader(node, report.endpoint, report.cluster_id)
-    if str(reply).startswith(("NOAUTH", "NOPERM")) and not report.is_leaderless:
+            node, report.endpoint, cluster_id.decode(), term, (bytes_max, arguments_max),
+            None if cas is None else frozenset(cas), gateway_id=gateway_id,
+        )  # fmt: skip
+    elif report.is_leaderless or not str(reply).startswith(("NOAUTH", "NOPERM")):
+        raise ConnectionError(str(reply))
+    elif report.refusal.startswith("WRONGPASS"):
+        refusal = f"its login is refused ({report.refusal})"
+    elif report.has_old_version:
+        refusal = f"{UPGRADE_FIRST}, and allow the gateway's user +raft|gateway"
+    else:
         refusal = f"{MAY_NOT_RESUME} ({report.refusal or reply})"
-        if report.refusal.startswith("WRONGPASS"):
-            refusal = f"its login is refused ({report.refusal})"
-        elif report.predates_sessions:
-            refusal = f"{UPGRADE_FIRST}, and then allow the gateway's user +raft|gateway"
-        return Leader(node, report.endpoint, report.cluster_id, refusal=refusal)
-    raise ConnectionError(str(reply))
+    return Leader(node, report.endpoint, report.cluster_id, refusal=refusal)

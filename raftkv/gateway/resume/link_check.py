@@ -38,7 +38,7 @@ class LinkCheck:
     def follow(self, leader: Leader) -> None:
         self.stop()
         self.problem = "the leader has not accepted the gateway yet"
-        if leader.limits is not None:
+        if not leader.refusal:
             self._task = asyncio.create_task(self._keep_checking(leader))
 
     def stop(self) -> None:

@@ -10,12 +10,13 @@ from typing import Final
 
 from raftkv.client.protocol import Login, decode_text, encode_request
 from raftkv.client.tls import Tls, server_name
+from raftkv.gateway import previous_release
 from raftkv.gateway.probe import REPLY_S
 from raftkv.gateway.resume.leader_watch import Leader
 from raftkv.gateway.resume.node_link import NodeLink
 from raftkv.gateway.resume.trunks import Endpoint, Trunks
 from raftkv.gateway.routing import ProbeAnswer
-from raftkv.resp.gateway_frames import DEADLINE_PROTOCOL, FIRST_PROTOCOL, PROTOCOL, TRUNK_PROTOCOL
+from raftkv.resp.gateway_frames import PROTOCOL
 from raftkv.transport.trunk import Trunk
 from raftkv.types.protected_mode import DENIED, is_other_machine
 
@@ -49,8 +50,6 @@ class Linker:
         """Return why a client that was accepted with this context must not be served, or ""."""
         if leader.refusal:
             return leader.refusal
-        if leader.limits is None and self._tls is not None and self._tls.has_certificate:
-            return "a leader before release 0.4.0 would take the gateway's certificate for theirs"
         if leader.client_cas is not None and not _verifies(verified_by, leader.client_cas):
             return (
                 "the nodes require client certificates, so --listen-ca must name their CA and no "
@@ -69,8 +68,7 @@ class Linker:
         Raises:
             OSError: Another attempt may succeed.
         """
-        report = leader.node.report
-        if addresses[1] and report is not None and report.is_protected and report.lets_outsiders_in:
+        if addresses[1] and previous_release.would_admit_outsiders(leader.node.report):
             return DENIED
         try:
             link = await self._open(leader, addresses, is_resumed=is_resumed, may_share=may_share)
@@ -85,9 +83,7 @@ class Linker:
     ) -> NodeLink | str:
         address, endpoint, trunk = leader.node.address, leader.endpoint, None
         async with asyncio.timeout(REPLY_S):
-            if leader.limits is None:
-                return await self._connect(address, endpoint)
-            if may_share and leader.protocol >= TRUNK_PROTOCOL:
+            if may_share:
                 # If the leader refuses a trunk, a socket tells the client why, or serves it.
                 trunk = await self.trunks.to_leader(address, endpoint)
             request = _connect_request(leader, addresses, self._deadline_ms, is_resumed=is_resumed)
@@ -159,12 +155,8 @@ class Linker:
 def _connect_request(
     leader: Leader, addresses: tuple[bytes, ...], deadline_ms: int, *, is_resumed: bool
 ) -> tuple[bytes, ...]:
-    operands = [leader.cluster_id.encode(), *addresses, b"%d" % is_resumed]
-    if leader.protocol > FIRST_PROTOCOL:
-        operands += (b"%d" % PROTOCOL, b"%d" % leader.gateway_id)
-    if leader.protocol >= DEADLINE_PROTOCOL:
-        operands.append(b"%d" % deadline_ms)
-    return (b"RAFT", b"GATEWAY", b"CONNECT", *operands)
+    numbers = (b"%d" % one for one in (is_resumed, PROTOCOL, leader.gateway_id, deadline_ms))
+    return (b"RAFT", b"GATEWAY", b"CONNECT", leader.cluster_id.encode(), *addresses, *numbers)
 
 
 def _refusal_in(replies: list[bytes], expected: int, *, is_resumed: bool) -> str:

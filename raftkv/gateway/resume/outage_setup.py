@@ -63,11 +63,7 @@ def pending_in(
 ) -> PendingSetup | None:
     """Return the next request, if a node other than the leader may answer it."""
     queue, batch = conversation.queue, conversation.batch
-    if (
-        leader.limits is None
-        or conversation.awaits_pushes
-        or conversation.flags & frames.NOT_RESUMABLE
-    ):
+    if conversation.awaits_pushes or conversation.flags & frames.NOT_RESUMABLE:
         return None
     queue.set_limits(*leader.limits)
     if not (queue.requests or queue.fill()):

@@ -16,7 +16,7 @@ from raftkv.errors import ProtocolError
 from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.resume.client import STOPPING, ResumedClient
 from raftkv.gateway.resume.dismissal import dismiss_saved
-from raftkv.gateway.resume.leader_watch import UPGRADE_FIRST, Leader, LeaderWatch
+from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
 from raftkv.gateway.resume.link_check import LinkCheck
 from raftkv.gateway.resume.linker import Linker
 from raftkv.gateway.resume.memory_limit import MemoryLimit
@@ -43,7 +43,7 @@ _SILENT_S: Final = 1.0
 # Only so soon after an election does such a short silence mean that a node has failed.
 _AFTER_ELECTION_S: Final = 5.0
 _WARNING_INTERVAL_S: Final = 60.0
-_NO_SESSION: Final = "all are in use, the cluster refuses writes, or its version is below 5"
+_NO_SESSION: Final = "all are in use, or the cluster refuses writes"
 _ORDINARY_REASONS: Final = ("by_node", "relay_lost")
 
 _log = logging.getLogger("raftkv.gateway")
@@ -97,13 +97,10 @@ class Resumer:
             return self.watch.problem or "the leader has not accepted the gateway yet"
         if refusal := self.refusal(leader):
             return refusal
-        if leader.limits is None:
-            return UPGRADE_FIRST
         if len(self.clients) >= self._clients_max:
             return f"the gateway has reached its max number of clients ({self._clients_max})"
         if not self.watch.pool:
-            is_old = leader.node.report is not None and leader.node.report.predates_sessions
-            return UPGRADE_FIRST if is_old else f"no session: {_NO_SESSION}"
+            return f"no session: {_NO_SESSION}"
         return self.link_check.problem
 
     def refusal(self, leader: Leader) -> str:
@@ -235,8 +232,6 @@ class Resumer:
         self._setup.leader_changed(leader)
         if refusal := self.refusal(leader):
             _log.error("the gateway cannot serve clients: %s", refusal)
-        elif leader.limits is None:
-            _log.warning("%s runs a release that cannot resume clients", leader.node.address)
         self._elected_s = time.monotonic()
         for client in tuple(self.clients):
             client.leader_changed(leader)

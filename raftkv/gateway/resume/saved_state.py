@@ -15,10 +15,10 @@ from typing import Annotated, BinaryIO, Final
 import msgspec
 
 from raftkv.errors import ProtocolError
+from raftkv.gateway import previous_release
 from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX
 
-VERSION: Final = 7
-READABLE_VERSIONS: Final = (7,)
+VERSION: Final = previous_release.STATE_VERSION
 _MARK: Final = b"raftkv gateway\n"
 _HEAD: Final = struct.Struct(f"<{len(_MARK)}sI")
 _LENGTH: Final = struct.Struct("<Q")
@@ -131,7 +131,7 @@ def decode_state(file: BinaryIO) -> tuple[list[str], list[SavedClient]]:
         mark, version = _HEAD.unpack(file.read(_HEAD.size))
         if mark != _MARK:
             raise ProtocolError("the state is not a gateway's")
-        if version not in READABLE_VERSIONS:
+        if version != VERSION:
             raise ProtocolError(f"the state has version {version}, which this release cannot read")
         gateway, clients = msgspec.msgpack.decode(body(), type=_Gateway), []
         while file.tell() < size:

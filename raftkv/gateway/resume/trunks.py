@@ -21,7 +21,7 @@ _PING_S: Final = 0.5
 # A trunk is silent if its node has answered a probe that was sent this long after a ping, but not
 # the ping. That leaves TCP time for three retransmissions.
 SILENT_S: Final = 2.0
-# How long a refusal holds. A follower before release 0.7.0 refuses every trunk.
+# How long a refusal holds, such as that of the gateway's login.
 _FOLLOWER_REFUSAL_S: Final = 10.0
 _LEADER_REFUSAL_S: Final = 1.0
 # An attempt that is older when its node becomes the leader may hang in TCP's retransmissions.

@@ -13,7 +13,6 @@ from tests.support.chaos import network
 from tests.support.cluster.gateways import ClusterGateway
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import Wire
-from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
 
@@ -59,12 +58,9 @@ def frozen(*processes):
         process.send_signal(signal.SIGCONT)
 
 
-@pytest.mark.parametrize(
-    "case", ["frozen", *long(["dead", "dead 0.4.0", "frozen patient", "dead patient"])]
-)
+@pytest.mark.parametrize("case", ["frozen", *long(["dead", "frozen patient", "dead patient"])])
 @network.private
 def test_later_jobs_reach_living_workers_and_the_machine_may_return(tmp_path, case):
-    source = require_release("0.4.0", tmp_path / "source") if "0.4.0" in case else None
     # Without its default timeout, a worker does not reconnect: the gateway must resume it.
     query = "?socket_timeout=600" if "patient" in case else ""
     with contextlib.ExitStack() as stack:
@@ -72,7 +68,7 @@ def test_later_jobs_reach_living_workers_and_the_machine_may_return(tmp_path, ca
         cluster.start()
         inside = cluster.links.inside(2)
         near = stack.enter_context(ClusterGateway(cluster))
-        far = stack.enter_context(ClusterGateway(cluster, name="far", inside=inside, source=source))
+        far = stack.enter_context(ClusterGateway(cluster, name="far", inside=inside))
         near.wait_until_ready()
         far.wait_until_ready()
         store = stack.enter_context(redis.from_url(near.app_url))

@@ -1,4 +1,4 @@
-"""Large results, settings and counts of subscribers through a failover, also with release 0.5.0."""
+"""Large results, settings and counts of subscribers through a failover, also with release 0.7.0."""
 
 import contextlib
 import re
@@ -15,15 +15,14 @@ from tests.support.programs import require_release
 pytestmark = pytest.mark.slow
 
 SETTINGS = ("timing.election_timeout_ms=[1000, 1500]", "notifications.durable_pubsub=true")
-LOST = "UNKNOWN the command was executed, but its result is lost"
 # The sockets do not hold so much for a gateway that is stopped.
 JOBS = [b"j" * 1_200_000] * 8
 
 
 @contextlib.contextmanager
 def cluster_of(tmp_path, old):
-    """Yield a cluster that n1 leads, and the source of the gateway. Those in `old` run 0.5.0."""
-    source = require_release("0.5.0", tmp_path / "source") if old else None
+    """Yield a cluster that n1 leads, and the source of the gateway. Those in `old` run 0.7.0."""
+    source = require_release("0.7.0", tmp_path / "source") if old else None
     with RealCluster(tmp_path / "cluster", overrides=SETTINGS) as cluster:
         for node in cluster.nodes:
             if node.id in old:
@@ -36,7 +35,7 @@ def cluster_of(tmp_path, old):
         yield cluster, source if "gateway" in old else None
 
 
-@pytest.mark.parametrize("old", ["", *long(["gateway", "n1 n2 n3", "n1", "n2 n3"])])
+@pytest.mark.parametrize("old", ["", *long(["gateway", "n1", "n2 n3"])])
 def test_jobs_settings_and_counts_survive_the_leader(tmp_path, old):
     with cluster_of(tmp_path, old) as (cluster, source), contextlib.ExitStack() as stack:
         leader = cluster["n1"]
@@ -58,12 +57,8 @@ def test_jobs_settings_and_counts_survive_the_leader(tmp_path, old):
         gateway.resume()
 
         assert asker.call("PUBSUB", "NUMSUB", "lock") == [b"lock", 1]
-        reply = worker.read()
-        assert str(reply) == LOST if "n" in old else reply == [b"jobs", JOBS]
-        if "n1" in old:
-            assert shared.read_to_end() == b""
-        else:
-            assert shared.call("CONFIG", "GET", "notify-keyspace-events")[1] == b"xE"
+        assert worker.read() == [b"jobs", JOBS]
+        assert shared.call("CONFIG", "GET", "notify-keyspace-events")[1] == b"xE"
         assert (asker.call("PUBLISH", "lock", "m"), subscriber.read()[2]) == (1, b"m")
 
 

@@ -1,19 +1,19 @@
-"""Resuming gateways and nodes of earlier releases and of this tree, in every pairing."""
+"""Resuming gateways and nodes of 0.7.0 and of this tree in every pairing, and older ones."""
 
 import contextlib
 import re
+import signal
 
 import pytest
 import redis
 from redis.cache import CacheConfig
 
-from raftkv.deploy.cluster_files import RoleCounts
 from raftkv.gateway import handover
 from tests.support.cluster.gateways import ClusterGateway
 from tests.support.cluster.one_url import PAGE
 from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.production import ProductionCluster
-from tests.support.cluster.wire import Wire, encode
+from tests.support.cluster.wire import Wire, call, encode
 from tests.support.programs import require_release
 from tests.support.repo import ROOT
 
@@ -34,8 +34,8 @@ class Application:
         self._caching = stack.enter_context(
             redis.from_url(gateway.app_url, protocol=3, cache_config=CacheConfig())
         )
-        self._writer, self._worker = self._connect(), self._connect()
-        self._subscriber = self._subscribe()
+        self._writer, self._worker, self._subscriber = (self._connect() for _ in range(3))
+        assert self._subscriber.call("SUBSCRIBE", self._name)[2] == 1
         self._worker.send(encode("BRPOP", f"jobs:{self._name}", 0))
         self._count = 0
 
@@ -44,24 +44,12 @@ class Application:
         assert wire.call("AUTH", "app", "APP_PASSWORD") == b"OK"
         return wire
 
-    def _subscribe(self):
-        wire = self._connect()
-        assert wire.call("SUBSCRIBE", self._name)[2] == 1
-        return wire
-
-    def _cached(self, may_close):
-        with contextlib.suppress(*[redis.ConnectionError] * may_close):
-            return int(self._caching.get(self._name))
-
-    def check(self, *, are_pushes_cut=False):
+    def check(self):
         name = self._name
         self._count += 2
         assert self._writer.call("INCR", name) == self._count - 1
         assert self._default.incr(name) == self._count
-        self._gateway.wait_until(lambda: self._cached(are_pushes_cut) == self._count)
-        if are_pushes_cut:
-            assert self._subscriber.read_to_end() == b""
-            self._subscriber = self._subscribe()
+        self._gateway.wait_until(lambda: int(self._caching.get(name)) == self._count)
         self._default.publish(name, self._count)
         assert self._subscriber.read()[2] == b"%d" % self._count
 
@@ -70,12 +58,10 @@ class Application:
         assert self._worker.read()[1] == b"job"
 
 
-@pytest.mark.long_except("0.6.0-old", "0.6.0-new")
+@pytest.mark.long_except("old to new")
 @pytest.mark.parametrize("nodes", OLD_NODES)
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0"])
-def test_both_gateways_serve_their_clients_through_a_failover(tmp_path, release, nodes):
-    source, has_pushes = require_release(release, tmp_path / "source"), release != "0.4.0"
-    is_durable = has_pushes or nodes == "new"
+def test_both_gateways_serve_their_clients_through_a_failover(tmp_path, nodes):
+    source = require_release("0.7.0", tmp_path / "source")
     with (
         RealCluster(tmp_path / "cluster", overrides=STEADY) as cluster,
         contextlib.ExitStack() as stack,
@@ -83,17 +69,13 @@ def test_both_gateways_serve_their_clients_through_a_failover(tmp_path, release,
         for node in cluster.nodes:
             if node.id in OLD_NODES[nodes]:
                 node.environment = {"PYTHONPATH": str(source)}
-                if has_pushes:
-                    node.overrides = ("notifications.durable_pubsub=true",)
+                node.overrides = ("notifications.durable_pubsub=true",)
         cluster.start()
         leader = cluster["n1"]
         cluster.make_leader(leader)
         for line in re.findall(r"^ACL SETUSER .*", PAGE.read_text(), re.MULTILINE):
             cluster.wait_until(lambda line=line: leader.call(*line.split()) == b"OK", line)
-        if is_durable:
-            cluster.wait_until(
-                lambda: b"yes" in leader.call("CONFIG", "GET", "durable-pubsub"), "the setting"
-            )
+        cluster.wait_until(lambda: b"yes" in leader.call("CONFIG", "GET", "durable-pubsub"), "it")
         gateways = [
             stack.enter_context(ClusterGateway(cluster, name=name, source=tree))
             for name, tree in (("old", source), ("new", None))
@@ -102,16 +84,14 @@ def test_both_gateways_serve_their_clients_through_a_failover(tmp_path, release,
         old.check()
         new.check()
         leader.kill()
-        new.check(are_pushes_cut=not is_durable)
-        old.check(are_pushes_cut=not has_pushes)
         for application in (old, new):
             application.check()
             application.check_worker()
 
 
 @pytest.mark.skipif(not handover.IS_SUPPORTED, reason="systemd is for Linux")
-def test_a_gateway_of_0_6_0_and_this_one_hand_their_clients_over_to_each_other(tmp_path):
-    old, installed = require_release("0.6.0", tmp_path / "old"), tmp_path / "installed"
+def test_with_tls_0_7_0_and_this_gateway_hand_their_clients_over_to_each_other(tmp_path):
+    old, installed = require_release("0.7.0", tmp_path / "old"), tmp_path / "installed"
     installed.symlink_to(old)
     with (
         ProductionCluster(tmp_path, size=1) as cluster,
@@ -127,7 +107,7 @@ def test_a_gateway_of_0_6_0_and_this_one_hand_their_clients_over_to_each_other(t
             gateway.restart()
             application.check()
             assert gateway.has_logged("taking over [3-9] clients")
-            assert (b"trunk=1" in cluster.nodes[0].call("CLIENT", "LIST")) == (tree == ROOT)
+            assert b"trunk=1" in cluster.nodes[0].call("CLIENT", "LIST")
         application.check_worker()
 
 
@@ -155,62 +135,47 @@ def test_administration_works_beside_release_0_7_0(tmp_path, older):
             assert "Traceback" not in gateway.log.read_text()
 
 
-@pytest.mark.long  # the node decides what is a write, as the default tests of `batching` show
-def test_a_gateway_older_than_json_does_not_repeat_a_json_write(tmp_path):
-    source = require_release("0.5.0", tmp_path / "source")
-    with RealCluster(tmp_path / "cluster", overrides=STEADY) as cluster:
-        cluster.start_upgraded()
-        leader = cluster.wait_until_settled()
-        for line in re.findall(r"^ACL SETUSER .*", PAGE.read_text(), re.MULTILINE):
-            assert leader.call(*line.split()) == b"OK"
-        with ClusterGateway(cluster, source=source) as gateway:
-            gateway.wait_until_ready()
-            with Wire(gateway.address) as wire:
-                assert wire.call("JSON.SET", "k", "$", '{"n":0,"a":[]}') == b"OK"
-                # The followers get the entry only once the leader can no longer reply.
-                index = cluster.wait_until_converged()["last_index"]
-                for node in cluster.others(leader):
-                    node.pause()
-                wire.send(b"JSON.NUMINCRBY k $.n 1\r\nJSON.ARRAPPEND k $.a 7\r\n")
-                cluster.wait_until(lambda: leader.status()["last_index"] > index, "the entry")
-                leader.kill()
-                for node in cluster.others(leader):
-                    node.resume()
-                assert [wire.read(), wire.read()] == [b"[1]", [1]]
-                assert wire.call("JSON.GET", "k") == b'{"n":1,"a":[7]}'
+@contextlib.contextmanager
+def one_node(tmp_path, source):
+    with RealCluster(tmp_path / "cluster", size=1) as cluster:
+        cluster.nodes[0].environment = {"PYTHONPATH": str(source)}
+        cluster.start()
+        leader, rules = cluster.wait_for_leader(), ("gateway", "on", "nopass", "+raft")
+        cluster.wait_until(lambda: leader.call("ACL", "SETUSER", *rules) == b"OK", "the user")
+        yield cluster
+
+
+@pytest.mark.long_except("0.6.0")
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0"])
+def test_an_older_gateway_tells_its_clients_to_upgrade_it(tmp_path, release):
+    source = require_release(release, tmp_path / "source")
+    with one_node(tmp_path, ROOT) as cluster, ClusterGateway(cluster, source=source) as gateway:
+        gateway.wait_until(lambda: gateway.has_logged("the leader is"))
+        assert "upgrade it to 0.7.0" in str(call(gateway.address, "INCR", "n"))
+        assert cluster.nodes[0].call("GET", "n") is None
+
+
+@pytest.mark.long_except("0.6.0")
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0"])
+def test_before_older_nodes_the_gateway_tells_its_clients_to_upgrade_them(tmp_path, release):
+    source = require_release(release, tmp_path / "source")
+    with one_node(tmp_path, source) as cluster, ClusterGateway(cluster) as gateway:
+        gateway.wait_until_unready("upgrade", "upgrade every node to 0.7.0")
+        assert "upgrade every node to 0.7.0" in str(call(gateway.address, "INCR", "n"))
+        assert cluster.nodes[0].call("GET", "n") is None
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
-def test_an_older_gateway_resumes_searches_and_a_long_drop(tmp_path, release):
-    source, count = require_release(release, tmp_path / "source"), 20_000
-    create, drop = b"FT.CREATE i PREFIX 1 d: SCHEMA t TAG\r\n", b"FT.DROPINDEX i DD\r\n"
-    search = b"FT.SEARCH i * LIMIT 0 0\r\n"
-    roles, overrides = RoleCounts(witnesses=1), (*STEADY, "writes.on_follower=proxy")
-    with RealCluster(tmp_path / "cluster", size=4, roles=roles, overrides=overrides) as cluster:
-        cluster.start_upgraded()
-        leader = cluster.wait_until_settled()
-        for line in re.findall(r"^ACL SETUSER .*", PAGE.read_text(), re.MULTILINE):
-            assert leader.call(*line.split()) == b"OK"
-        with ClusterGateway(cluster, source=source) as gateway:
-            gateway.wait_until_ready()
-            with Wire(gateway.address) as wire, Wire(gateway.address) as reader:
-                assert wire.call("AUTH", "app", "APP_PASSWORD") == b"OK"
-                assert (
-                    reader.call("FT.CREATE", "j", "PREFIX", 1, "e:", "SCHEMA", "t", "TAG") == b"OK"
-                )
-                for first in range(0, count, 1000):
-                    wire.send(b"".join(b"HSET d:%d t a\r\n" % (first + n) for n in range(1000)))
-                    assert sum(wire.read() for _ in range(1000)) == 1000
-                wire.send(create + drop + create + search + b"HSET d:1 t a\r\n" + search)
-                cluster.wait_until(lambda: leader.call("DBSIZE") < count, "the first deletions")
-                assert leader.call("DBSIZE") > 1
-                leader.pause()
-                reader.send(b"FT.SEARCH j *\r\n")
-                leader.kill()
-                assert reader.read() == [0]
-                cluster.wait_until(lambda: reader.call("DBSIZE") <= 1, "the last deletions")
-                assert [wire.read() for _ in range(6)] == [b"OK", b"OK", b"OK", [0], 1, [1]]
-        with Wire(cluster["n4"].client) as witness:
-            witness.send(drop + create + search)
-            assert [witness.read() for _ in range(3)] == [b"OK", b"OK", [0]]
+@pytest.mark.parametrize("running", ["0.6.0", "today"])
+def test_a_gateway_keeps_its_clients_if_its_successor_could_not_serve_them(tmp_path, running):
+    trees = [require_release("0.6.0", tmp_path / "source"), ROOT]
+    first, second = trees if running == "0.6.0" else reversed(trees)
+    (installed := tmp_path / "installed").symlink_to(first)
+    with one_node(tmp_path, first) as cluster, ClusterGateway(cluster, source=installed) as gateway:
+        gateway.wait_until_ready()
+        with Wire(gateway.address) as wire:
+            installed.unlink()
+            installed.symlink_to(second)
+            gateway.signal(signal.SIGUSR2)
+            gateway.wait_until(lambda: gateway.has_logged("not restarting.*too old.*0.7.0"))
+            assert wire.call("INCR", "n") == 1

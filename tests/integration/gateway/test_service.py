@@ -20,7 +20,6 @@ from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.tls import address_of, encrypt, make_certificates
 from tests.support.cluster.wire import Wire, call
 from tests.support.free_ports import free_port
-from tests.support.programs import require_release
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -184,29 +183,3 @@ def test_the_gateway_is_not_ready_while_a_certificate_is_expired(tmp_path, whose
             gateway.wait_until_unready("tls", "has expired")
             make_certificates(tmp_path / whose)
             gateway.wait_until_ready()
-
-
-@pytest.mark.long
-def test_the_gateway_becomes_ready_after_the_steps_of_the_upgrade_guide(tmp_path):
-    source = require_release("0.3.0", tmp_path / "source")
-    rules = "on >GATEWAY_PASSWORD +raft|status +raft|members +raft|routing"
-    with RealCluster(tmp_path / "cluster") as cluster:
-        for node in cluster.nodes:
-            node.environment = {"PYTHONPATH": str(source)}
-        cluster.start()
-
-        def allow(rules):
-            return cluster.wait_for_leader().call("ACL", "SETUSER", "gateway", *rules.split())
-
-        cluster.wait_until(lambda: allow(rules) == b"OK", "the user")
-        with ClusterGateway(cluster) as gateway:
-            for node in cluster.nodes:
-                gateway.wait_until_unready("upgrade", "upgrade every node")
-                node.stop()
-                node.environment = {}
-                node.start()
-                cluster.make_leader(node)
-            gateway.wait_until_unready("login", "must be allowed +raft|gateway")
-            assert allow("+raft|gateway") == b"OK"
-            gateway.wait_until_ready()
-            assert call(gateway.address, "INCR", "n") == 1

@@ -16,9 +16,8 @@ def test_the_blocking_commands_are_those_of_the_table():
     assert not [name for name in BLOCKING if b"|" in name]
 
 
-def test_the_cluster_versions_are_those_of_the_catalogue():
-    assert routing.GATEWAY_SESSIONS == cluster_version.GATEWAY_SESSIONS
-    assert routing.PROVISIONAL_SETUP == cluster_version.PROVISIONAL_SETUP
+def test_the_cluster_version_is_that_of_the_catalogue():
+    assert routing.OLDEST_SERVED == cluster_version.VERSION_8
 
 
 def test_only_known_names_are_logged():

@@ -27,17 +27,9 @@ def only_urgent_probes(monkeypatch):
 
 
 @contextlib.asynccontextmanager
-async def nodes_with_sessions():
-    async with FakeNodes() as cluster:
-        for node in cluster.nodes:
-            node.cluster_id = CLUSTER_ID
-        yield cluster
-
-
-@contextlib.asynccontextmanager
 async def election():
     """Yield a cluster whose leader has died, and its gateway. Only n1 takes polls."""
-    async with nodes_with_sessions() as cluster:
+    async with FakeNodes() as cluster:
         polled, leader, _ = cluster.nodes
         polled.takes_polls = True
         async with Gateway(cluster.addresses, resume=True) as gateway:
@@ -55,9 +47,9 @@ async def until_probed(node, times):
 
 async def test_a_node_with_an_open_poll_is_left_alone_and_found_once_it_leads():
     async with election() as (cluster, gateway):
-        polled, _, older = cluster.nodes
+        polled, _, refusing = cluster.nodes
         count = polled.probe_count
-        await until_probed(older, 10)
+        await until_probed(refusing, 10)
         assert polled.probe_count <= count + 1  # One may have been due.
         cluster.leader = polled.id
         polled.answer_polls(b":1\r\n")
@@ -85,17 +77,17 @@ async def test_a_poll_from_before_the_restart_of_its_node_is_not_relied_on():
 
 
 async def test_a_poll_that_began_without_a_leader_is_relied_on_only_after_an_answer():
-    async with nodes_with_sessions() as cluster:
-        polled, _, older = cluster.nodes
+    async with FakeNodes() as cluster:
+        polled, _, refusing = cluster.nodes
         cluster.leader, polled.takes_polls = "", True
         async with Gateway(cluster.addresses, resume=True):
             await until(lambda: polled.polls)
             await until_probed(polled, 10)
             polled.answer_polls(b":0\r\n")
             await until(lambda: polled.polls)
-            await until_probed(older, 3)
+            await until_probed(refusing, 3)
             count = polled.probe_count
-            await until_probed(older, 10)
+            await until_probed(refusing, 10)
             assert polled.probe_count <= count + 1  # One may have been due.
 
 
@@ -108,7 +100,7 @@ async def test_a_node_that_ends_each_poll_at_once_is_not_polled_without_a_pause(
 
 
 async def test_a_plain_gateway_probes_every_node_while_a_connection_waits():
-    async with nodes_with_sessions() as cluster:
+    async with FakeNodes() as cluster:
         cluster.leader, cluster.nodes[0].takes_polls = "", True
         async with Gateway(cluster.addresses) as gateway:
             await cluster.connect(gateway.address)
@@ -140,7 +132,7 @@ async def test_a_start_waits_for_a_silent_node_only_if_the_cluster_is_unknown(
     monkeypatch.setattr(discovery, "_FIRST_ANSWERS_S", 600)
     monkeypatch.setattr(discovery, "_SILENT_S", 600)
     monkeypatch.setattr(probe, "REPLY_S", 600)
-    async with nodes_with_sessions() as cluster:
+    async with FakeNodes() as cluster:
         cluster.nodes[0].running.clear()
         async with restarted(cluster, inherited, cluster_id=pin) as gateway:
             if waits:
@@ -152,8 +144,8 @@ async def test_a_start_waits_for_a_silent_node_only_if_the_cluster_is_unknown(
 
 async def test_the_first_leader_is_confirmed_on_the_connection_that_found_it(monkeypatch):
     monkeypatch.setattr(discovery, "_URGENT_S", 600)
-    async with nodes_with_sessions() as cluster:
+    async with FakeNodes() as cluster:
         async with Gateway(cluster.addresses, resume=True) as gateway:
             await until(lambda: not gateway.unready_reason)
         first = cluster.nodes[1].conversations[0]
-        assert [b"RAFT", b"GATEWAY", b"INFO"] in first
+        assert [b"RAFT", b"GATEWAY", b"INFO"] in [request[:3] for request in first]

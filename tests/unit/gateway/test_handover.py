@@ -217,8 +217,9 @@ def test_clients_close_if_a_process_has_died_while_it_opened_their_parcel(parcel
 
 @on_linux
 def test_the_clients_of_a_later_release_close(parcel_of, monkeypatch, caplog):
-    monkeypatch.setattr(saved_state, "VERSION", 8)
-    parcel, (end,) = parcel_of(1)
+    with monkeypatch.context() as later:
+        later.setattr(saved_state, "VERSION", 8)
+        parcel, (end,) = parcel_of(1)
     assert (unpack(parcel).clients, end.recv(1)) == ([], b"")
     assert "has version 8" in caplog.text
 

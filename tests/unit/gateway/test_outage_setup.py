@@ -15,7 +15,7 @@ from raftkv.gateway.resume.outage_setup import OutageSetup, PendingSetup
 from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.gateway.routing import ProbeAnswer
 
-STATUS = NodeStatus(address="", fields={"cluster_id": "a", "level": 7})
+STATUS = NodeStatus(address="", fields={"cluster_id": "a"})
 REPORTS = [ProbeAnswer(address=one, endpoint=(one, 1), asked_s=0, status=STATUS) for one in "xy"]
 
 

@@ -64,13 +64,13 @@ def test_a_node_that_refuses_the_login_is_used_only_in_the_served_cluster(named,
     assert of_one_cluster([answer], serving("fresh")) == [answer] * is_used
 
 
-def test_setup_goes_to_the_newest_node_of_the_cluster_that_has_users_and_version_7():
+def test_setup_goes_to_the_newest_node_of_the_cluster_that_has_users():
     def node(name, **fields):
-        fields = {"cluster_id": "a", "level": 7, "revision": 1} | fields
+        fields = {"cluster_id": "a", "revision": 1} | fields
         status = NodeStatus(address=name, fields=fields)
         return ProbeAnswer(address=name, endpoint=(name, 1), asked_s=0, status=status)
 
     refusing = ProbeAnswer(address="refusing", endpoint=("", 1), asked_s=0, named_cluster="a")
-    reports = [node("behind"), node("newest", revision=2), node("old", level=6), refusing]
+    reports = [node("behind"), node("newest", revision=2), refusing]
     reports += [node("stranger", cluster_id="b"), node("witness", member_role="witness")]
     assert [one.address for one in nodes_for_setup(reports, "a")] == ["newest", "behind"]

@@ -309,16 +309,32 @@ async def test_both_sockets_probe_a_silent_machine_as_early_as_a_node_does(runne
             assert opened.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT) == 3
 
 
+@pytest.mark.parametrize(
+    "info",
+    [b"-ERR unknown subcommand 'GATEWAY'", b"-ERR syntax error", b"*6" + b"\r\n:7" * 6],
+    ids=["0.3.0", "0.4.0", "0.6.0"],
+)
 @on_the_loop
-async def test_resuming_falls_back_to_a_relay_under_an_older_leader(runner, cluster):
+async def test_clients_are_refused_until_the_leader_runs_0_7_0(runner, cluster, info):
+    cluster.nodes[1].info = info + b"\r\n"
     async with Gateway(cluster.addresses, resume=True) as gateway:
-        client = await cluster.connect(gateway.address)
-        assert await client.call(b"WHO") == b"n2"
-        assert gateway.statistics().relayed_total["old_leader"] == 1
-        assert "below 5" in gateway.unready_reason
-        cluster.leader, cluster.nodes[2].cluster_id = "n3", "c" * 32
+        assert "upgrade every node to 0.7.0" in str(await who(cluster, gateway))
+        assert "upgrade every node to 0.7.0" in gateway.unready_reason
+        cluster.leader = "n3"
         await until(lambda: not gateway.unready_reason)
-        assert await client.call(b"WHO") == b"n2"
+    assert not cluster.nodes[1].requests
+
+
+@on_the_loop
+async def test_a_cluster_that_has_yet_to_raise_its_version_is_waited_for(runner, cluster):
+    leader = cluster.nodes[1]
+    leader.level, leader.info = 2, b"-NOTAPPLIED not yet\r\n"
+    async with Gateway(cluster.addresses, resume=True) as gateway:
+        (await cluster.connect(gateway.address)).send(encode("INCR", "n"))
+        await until(lambda: "not yet" in gateway.unready_reason and gateway.statistics().waiting)
+        leader.level, leader.info = 8, None
+        await until(lambda: not gateway.statistics().waiting)
+        assert gateway.statistics().resumable == 1
 
 
 def inherited(cluster_id, addresses=()):
@@ -333,8 +349,6 @@ def inherited(cluster_id, addresses=()):
 @pytest.mark.parametrize("change", ["cluster", "address", "--no-resume", "TLS"])
 @on_the_loop
 async def test_a_restart_closes_the_clients_that_are_out_of_place(runner, cluster, change):
-    for node in cluster.nodes:
-        node.cluster_id = "c" * 32
     cluster.revision = time.time_ns() // 1000  # As after a restore.
     handover, far = inherited(
         ("d" if change == "cluster" else "c") * 32, ["0.0.0.0:1"] * (change == "address")
@@ -353,8 +367,6 @@ async def test_a_restart_closes_the_clients_that_are_out_of_place(runner, cluste
 
 @on_the_loop
 async def test_a_request_is_dropped_if_its_client_closes_during_a_restart(runner, cluster):
-    for node in cluster.nodes:
-        node.cluster_id = "c" * 32
     near, far = socket.socketpair()
     idle = SavedConversation(b"", 0, True, [], [], None, 0.0, b"")
     gateway = Gateway(cluster.addresses, resume=True)
@@ -370,8 +382,6 @@ async def test_a_request_is_dropped_if_its_client_closes_during_a_restart(runner
 @pytest.mark.parametrize("reply", [b"", b"*2\r\n$1\r\nq\r\n$1\r\na\r\n"], ids=["none", "job"])
 @on_the_loop
 async def test_a_wait_that_a_restart_ends_is_answered_or_handed_over(runner, cluster, reply):
-    for node in cluster.nodes:
-        node.cluster_id = "c" * 32
     async with Gateway(cluster.addresses, resume=True) as gateway:
         wire = await cluster.connect(gateway.address)
         await until(lambda: gateway.statistics().sessions and gateway.statistics().resumable)
