@@ -15,13 +15,11 @@ from raftkv.backup.archive import Block
 from raftkv.backup.log_replay import LogReplay
 from raftkv.backup.offline.replay import NEWEST, Moment
 from raftkv.backup.records import UNREADABLE, BackupError
-from raftkv.backup.restore import PastState, apply_command, history_of, state_at
+from raftkv.backup.restore import PastState, history_of, state_at
 from raftkv.backup.source import BackupHistory
 from raftkv.encoding.text import printable
 from raftkv.errors import RaftKvError
 from raftkv.kv.acl.users import User, Users
-from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import Opcode
 
 
 class _NewestUsers(NamedTuple):
@@ -63,9 +61,6 @@ def state_with_newest_users(
     state = state_at(backups, moment)
     store = state.store
     users, warnings = _without_later_tenants(newest.users, store.users)
-    # It depends on the users alone, so that nodes agree although the archive has grown.
-    if store.cluster_version < (version := _version_for(users)):
-        apply_command(store, (int(Opcode.SET_LEVEL), version))
     store.replace_users(users)
     warnings += [f"later changes of users cannot be read: {one}" for one in problems if one]
     return state._replace(users_ms=newest.time_ms, warnings=(*state.warnings, *warnings))
@@ -170,10 +165,3 @@ def _without_later_tenants(users: Users, past: Users) -> tuple[Users, list[str]]
 
 def _databases(user: User) -> set[int]:
     return {number for one in user.selectors for number in one.databases or ()}
-
-
-def _version_for(users: Users) -> int:
-    """Return the lowest cluster version whose snapshots can hold these users."""
-    if any(one.is_bound for one in users.by_name.values()):
-        return cluster_version.BOUND_USERS
-    return cluster_version.UNKNOWN if users == Users() else cluster_version.USERS

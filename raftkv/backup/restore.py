@@ -25,8 +25,7 @@ from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.kv.acl.users import pack_user
 from raftkv.kv.apply.batch_codec import encode_batch
-from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.store import KvStore
 from raftkv.types import Member
 
@@ -240,6 +239,7 @@ def restored_cluster(
     Raises:
         RaftKvError: A password cannot be set, or as `begin_cluster` does.
     """
+    state.store.raise_to_served_version()
     for name, password in sorted(changes.passwords.items()):
         _set_password(state.store, name, password, token)
     settle_deadlines(state, token.time_ms, keeps_ttls=changes.keeps_ttls)
@@ -258,17 +258,8 @@ def _set_password(store: KvStore, name: bytes, password: bytes, token: Token) ->
 
 def set_user(store: KvStore, name: bytes, rules: Sequence[bytes]) -> None:
     """Apply ACL rules, as the log holds them, to a past state. Raises `BackupError`."""
-    if store.cluster_version < cluster_version.USERS:
-        raise BackupError(
-            f"users need cluster version 3, but the backup has {store.cluster_version}; "
-            "set security.password_file instead"
-        )
-    result = apply_command(store, (int(Opcode.ACL_SETUSER), name, *rules))
+    store.raise_to_served_version()
+    command = (int(Opcode.ACL_SETUSER), name, *rules)
+    (result,) = store.apply(store.applied_index + 1, encode_batch(0, 0, 0, [command]))
     if isinstance(result, ErrorReply):
         raise BackupError(f"cannot change the user {printable(name)}: {result.message}")
-
-
-def apply_command(store: KvStore, command: Command) -> object:
-    """Apply one more entry to a past state, without advancing its time; return the result."""
-    (result,) = store.apply(store.applied_index + 1, encode_batch(0, 0, 0, [command]))
-    return result

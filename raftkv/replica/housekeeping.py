@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.engine.ready import Ready
+from raftkv.kv.catalog import cluster_version
 from raftkv.replica.caches.eviction import CacheEviction
 from raftkv.replica.caches.seed import SeedProposal
 from raftkv.replica.cluster.changes import ClusterChanges
@@ -59,21 +60,31 @@ class Housekeeping:
         self._incremental = incremental
         self._search = search
         self._upkeep_ms = 0
+        self._stage = self._present_stage()
         self.is_freeing = False
         self.caches = CacheEviction(context, writes)
         self.memory = DatasetLimit(context, writes, search.memory)
         self.slow_disk = SlowDisk(context, log.durability, cluster.fitness)
-        self._leader_proposals = (
-            self._snapshots.checkpoints,
-            self._cluster.version_upgrade,
-            self.memory,
-            HistoryCompaction(limits),
+        self._settings = (
             MaxmemoryProposal(limits.maxmemory),
             SettingsProposal(config.notifications.keyspace_events),
             DurablePubSubProposal(config),
-            BaselineProposal(config),
             SeedProposal(config.caches),
         )
+        self._leader_proposals = (
+            snapshots.checkpoints,
+            self.memory,
+            HistoryCompaction(limits),
+            *self._settings,
+            BaselineProposal(config),
+        )
+
+    @property
+    def owes_settings(self) -> bool:
+        """Whether this node, as the leader, has yet to put a setting of its config into force."""
+        context = self._context
+        state = context.store, self._core.configuration, context.clock.now_ms()
+        return any(kind.is_owed(*state) for kind in self._settings)
 
     def run_soon(self) -> None:
         """Make the periodic work due in the next turn."""
@@ -96,6 +107,7 @@ class Housekeeping:
         if (
             now_ms >= self._upkeep_ms
             or ready.leader_changed
+            or (ready.committed and self._stage != self._present_stage())
             or (
                 self._cluster.catch_up.is_behind
                 and ready.committed
@@ -109,11 +121,15 @@ class Housekeeping:
             return True
         return is_incremental
 
+    def _present_stage(self) -> tuple[bool, int]:
+        """Return what decides the leader's first entries; clients wait for those."""
+        return self._core.has_own_noop, self._context.store.cluster_version
+
     def _upkeep(self, ready: Ready, now_ms: int) -> None:
         """Run all periodic work that is due."""
         context, cluster, snapshots = self._context, self._cluster, self._snapshots
         core, store = context.core, context.store
-        leads = core.has_own_noop
+        leads, self._stage = core.has_own_noop, self._present_stage()
         snapshots.send(ready.snapshot_peers, store, now_ms)
         self._files.turn(now_ms)
         snapshots.snapshotter.turn(store, now_ms)
@@ -130,7 +146,8 @@ class Housekeeping:
         if leads:
             self._writes.clock.steer(now_ms)
             configuration = core.configuration
-            for kind in self._leader_proposals:
+            is_served = store.cluster_version >= cluster_version.OLDEST_SERVED
+            for kind in (cluster.version_upgrade, *(self._leader_proposals if is_served else ())):
                 command = kind.take(store, configuration, now_ms)
                 if command is not None:
                     self._writes.propose((command,), kind)

@@ -527,6 +527,11 @@ class Replica:
         return self._core.is_new(self.store.applied_index)
 
     @property
+    def owes_settings(self) -> bool:
+        """Whether this node, as the leader, has yet to put a setting of its config into force."""
+        return self._housekeeping.owes_settings
+
+    @property
     def accepting(self) -> bool:
         """False while the server should stop reading from clients, because input would pile up."""
         is_full = self.writes.batches.is_full or self.writes.headroom.is_full

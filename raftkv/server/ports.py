@@ -335,6 +335,11 @@ class Replica(ReplicaControl, Protocol):
         ...
 
     @property
+    def owes_settings(self) -> bool:
+        """Whether this node, as the leader, has yet to put a setting of its config into force."""
+        ...
+
+    @property
     def accepting(self) -> bool:
         """False while the replica is overloaded and the server should stop reading requests."""
         ...

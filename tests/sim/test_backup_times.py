@@ -1,4 +1,4 @@
-"""The reported times of backups, through an upgrade, failovers, power cuts and lost disks."""
+"""The reported times of backups, through failovers, power cuts and lost disks."""
 
 from __future__ import annotations
 
@@ -6,13 +6,11 @@ import random
 
 import pytest
 
-from raftkv.kv.catalog.cluster_version import NEWEST, VERSION_4
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.types import MemberRole
 from tests.support.sim.cluster import SimCluster, SimCompletion, Violation
 from tests.support.sim.disasters.successor import ask
-from tests.support.sim.faults.versions import Versions
 from tests.support.sim.healthy_cluster import leader_of
 
 pytestmark = pytest.mark.slow
@@ -37,21 +35,11 @@ def restart(cluster, nodes, *, wipes=False):
     settle(cluster)
 
 
-def upgraded(seed):
-    """Return a cluster in which n2 had held back version 5."""
+def play(seed):
     cluster = SimCluster(seed, roles=ROLES) if seed % 2 else SimCluster(seed)
-    cluster.versions, levels = Versions(0), {"n2": VERSION_4}
-    cluster.versions.level_of = lambda name: levels.get(name, NEWEST)
     cluster.start()
     settle(cluster)
-    assert "upgraded" in ask(cluster, [(DONE, 0, 1)])[0].message
-    levels.clear()
-    restart(cluster, [cluster.nodes["n2"]])
-    return cluster
-
-
-def play(seed):
-    cluster, dice, expected = upgraded(seed), random.Random(seed), [0, 0]
+    dice, expected = random.Random(seed), [0, 0]
     nodes = [*cluster.nodes.values()]
     for number in range(6):
         kind = dice.randrange(2)

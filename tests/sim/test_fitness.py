@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.cluster.step_aside import LASTING_MS, URGENT_MS
 from raftkv.seams import NOT_LEADER
 from tests.support.sim.cluster import SimCluster, SimNode
 from tests.support.sim.faults.slow_appliers import SlowAppliers
-from tests.support.sim.healthy_cluster import call, follower_of, healthy, leader_of, write
+from tests.support.sim.healthy_cluster import call, healthy, leader_of, write
 
 
 def started() -> tuple[SimCluster, SimNode, SimNode, SimNode]:
@@ -165,12 +164,3 @@ def test_a_node_that_is_stopping_does_not_get_the_lead_back() -> None:
     call(cluster, leader.replica.cluster.transfer_leadership, None)
     cluster.run(2000)
     assert cluster.leader() in others
-
-
-def test_nothing_is_reported_until_all_members_are_upgraded() -> None:
-    cluster = healthy(1)
-    leader = leader_of(cluster)
-    assert leader.replica.store.cluster_version < cluster_version.FITNESS_REPORTS
-    report(cluster, "memory", leader)
-    assert cluster.leader() is leader
-    assert follower_of(cluster).replica.cluster.fitness.causes_of(leader.name) == ()

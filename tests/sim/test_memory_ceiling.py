@@ -5,7 +5,6 @@ import random
 import pytest
 
 from raftkv.kv.apply import growth
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.memory.dataset_limit import DatasetLimit
 from tests.support.sim.run import run_seed
@@ -21,8 +20,6 @@ def test_a_command_that_the_ceiling_undoes_has_no_effect(monkeypatch, seed):
     dice, undone = random.Random(seed), []
 
     def wanted(_manager, store, _configuration, _now_ms):
-        if store.cluster_version < cluster_version.MEMORY_CEILING:
-            return None
         # With so high a capacity, no command is refused for its opcode.
         return (int(Opcode.LIMIT_MEMORY), 1 << 30, store.dataset.used + dice.choice([1, 1, 600]))
 

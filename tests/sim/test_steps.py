@@ -50,9 +50,7 @@ def play(
     """Let one client ask one thing after another."""
     world = World(seed)
     asker, store, scripts = Asker(world), store or KvStore(), scripting()
-    if "document" in family:
-        store._keyspace.raise_cluster_version(cluster_version.JSON_DOCUMENTS)
-    asker.transactions.has_tokens = store.cluster_version >= cluster_version.TOMBSTONES
+    store._keyspace.raise_cluster_version(cluster_version.NEWEST)
     steps, replies, operations = [], [], []
     last = asker.last_reads(family, KEY)
     for index in range(1, count + len(last) + 1):
@@ -103,9 +101,7 @@ def test_a_store_alone_answers_as_the_models_say(family: str, seed: int) -> None
 def test_a_watch_that_misses_a_removed_key_is_noticed(forgets, monkeypatch) -> None:
     if forgets:
         monkeypatch.setattr(Tombstones, "may_have_after", lambda *_: False)
-    store = KvStore()
-    store._keyspace.raise_cluster_version(cluster_version.TOMBSTONES)
-    assert check(play("watched group", 1, 400, store)[0]).is_ok != forgets
+    assert check(play("watched group", 1, 400)[0]).is_ok != forgets
 
 
 @pytest.mark.slow

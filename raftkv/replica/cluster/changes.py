@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from raftkv.engine.ready import PeerHello
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.catch_up import CatchUp
@@ -56,7 +55,7 @@ class ClusterChanges:
         self.fitness = Fitness(context)
         self.step_aside = StepAside(context, self.fitness, self.leader_transfer, self.address_check)
         self.version_upgrade = VersionUpgrade(
-            config.node.id, observer, newest_cluster_version, config.limits, core.log.last_index
+            config.node.id, observer, newest_cluster_version, core.log.last_index
         )
         self.corruption_check = CorruptionCheck(
             node_id=config.node.id,
@@ -108,19 +107,12 @@ class ClusterChanges:
     @property
     def required_cluster_version(self) -> int:
         """Cluster version that a peer must support to be linked."""
-        required = self.version_upgrade.required(self._context.store.cluster_version)
-        # A cluster that is founded with these roles has them before it has any version.
-        if self._core.configuration.has_observer_or_witness:
-            return max(required, cluster_version.OBSERVERS_AND_WITNESSES)
-        return required
+        return self.version_upgrade.required(self._context.store.cluster_version)
 
     @property
     def is_raising_cluster_version(self) -> bool:
         """Whether the cluster version is about to rise, as it does just after bootstrap."""
         version, upgrade = self._context.store.cluster_version, self.version_upgrade
-        if version == cluster_version.UNKNOWN and not self._core.is_leader:
-            # Members may still be starting; a leader does not wait for those that are down.
-            return upgrade.linked_support_newest
         return version < upgrade.newest and not upgrade.held_back_by(
             version, self._core.configuration
         )

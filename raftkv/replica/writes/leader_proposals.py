@@ -43,6 +43,10 @@ class LeaderProposal(ABC):
         """Called when the proposal was rejected or its outcome is unknown."""
         self.is_in_flight = False
 
+    def is_owed(self, store: KvStore, configuration: Configuration, now_ms: int) -> bool:
+        """Whether the store still lacks what this object proposes."""
+        return self._wanted(store, configuration, now_ms) is not None
+
     def take(self, store: KvStore, configuration: Configuration, now_ms: int) -> Command | None:
         """Return the command to propose now, or None; this object receives its outcome.
 

@@ -10,17 +10,23 @@ from __future__ import annotations
 
 from typing import Final, Protocol
 
+from raftkv.kv.catalog import cluster_version
 from raftkv.resp.encoder import encode_error
 from raftkv.server.clients.leader_refusals import NO_LEADER_REPLY
 from raftkv.server.clients.runs import Run, TimedCompletion
 from raftkv.server.cluster.leader_tracker import LeaderTracker
 
 _CATCHING_UP_REPLY: Final = encode_error("CLUSTERDOWN the leader is catching up with its log")
+_TOO_EARLY_REPLY: Final = encode_error(
+    f"CLUSTERDOWN this node has not reached cluster version {cluster_version.OLDEST_SERVED} yet"
+)
 
 
 def leaderless_reply(node: LeaderTracker) -> bytes:
     """Return the error for a request that has waited in vain for a leader to serve it."""
-    return _CATCHING_UP_REPLY if node.replica.is_leader and node.is_catching_up else NO_LEADER_REPLY
+    if node.replica.is_leader and node.is_catching_up:
+        return _CATCHING_UP_REPLY
+    return _TOO_EARLY_REPLY if node.is_too_early and node.leader is not None else NO_LEADER_REPLY
 
 
 class HeldPipeline(Protocol):

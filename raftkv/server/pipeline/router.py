@@ -65,6 +65,11 @@ class NodeState(Protocol):
         ...
 
     @property
+    def is_too_early(self) -> bool:
+        """Whether the store has yet to reach a cluster version that is served."""
+        ...
+
+    @property
     def is_full(self) -> bool:
         """Whether commands that may grow the dataset would be rejected."""
         ...
@@ -125,6 +130,9 @@ def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Reques
     if kind == _LOCAL:
         if settings.is_forwarded:
             return RequestRoute.REFUSE_LOCAL
+        if spec.is_message and node.is_too_early:
+            # The cluster has not said yet whether messages go through the log.
+            return _wait_for_leader(pipeline, node)
         if spec.ordered and pipeline.awaits_answers:
             return RequestRoute.DEFER if spec.is_message else RequestRoute.WAIT
         return RequestRoute.HERE
@@ -148,7 +156,14 @@ def reads_locally(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -
         and spec.name != "kv|exec"
         and not pipeline.has_watched
         and not node.is_witness
+        and not node.is_too_early
     )
+
+
+def _wait_for_leader(pipeline: PipelineState, node: NodeState) -> RequestRoute:
+    if node.draining:
+        return RequestRoute.REFUSE_DRAINING
+    return RequestRoute.AWAIT_LEADER if pipeline.is_patient else RequestRoute.REFUSE_LEADERLESS
 
 
 def _route_to_leader(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> RequestRoute:
@@ -157,12 +172,12 @@ def _route_to_leader(spec: CommandSpec, pipeline: PipelineState, node: NodeState
     if settings.is_forwarded:
         return RequestRoute.REFUSE_FORWARDED
     if node.leader is None:
-        if node.draining:
-            return RequestRoute.REFUSE_DRAINING
-        return RequestRoute.AWAIT_LEADER if pipeline.is_patient else RequestRoute.REFUSE_LEADERLESS
+        return _wait_for_leader(pipeline, node)
     # Any Redis node takes messages, so clients expect no redirect.
     if not (settings.proxied or spec.is_message) and node.leader_address(tls=settings.is_tls):
         return RequestRoute.REDIRECT
+    if node.is_too_early:
+        return _wait_for_leader(pipeline, node)
     if pipeline.is_late:
         return RequestRoute.REFUSE_LEADERLESS
     # Only the node that runs a script learns which keys it reads.

@@ -140,6 +140,7 @@ class FakeReplica:
     """Implements `server.ports.Replica`, and is each of its own parts."""
 
     busy_ms = 0
+    owes_settings = False
 
     def __init__(
         self,

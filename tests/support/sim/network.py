@@ -25,7 +25,6 @@ from typing import TYPE_CHECKING
 
 from raftkv.encoding.framing import HEADER_SIZE
 from raftkv.engine.ready import PeerHello
-from raftkv.kv.catalog import cluster_version
 from raftkv.replica.runtime.stalls import decode_busy
 from raftkv.types import NodeId
 from tests.support.sim.faults.versions import can_link
@@ -289,7 +288,7 @@ class SimNetwork:
     def _send_beside(self, link: _Link, way: Direction, frame: Frame, late_ms: float) -> None:
         def arrive() -> None:
             node, source = self.nodes[way[1]], NodeId(way[0])
-            if self._links.get(self._pair(*way)) is not link or not knows_busy_frames(node):
+            if self._links.get(self._pair(*way)) is not link or not node.alive:
                 return
             if way in self.stalled:
                 self._send_beside(link, way, frame, 200.0)
@@ -347,8 +346,7 @@ class SimNetwork:
         if queue and node.alive:
             link.arrived_bytes[way] = size
             self.delivered_ms[way] = self.world.now_ms
-            if node.replica.cluster.version_upgrade.newest >= cluster_version.VERSION_5:
-                node.guarded(lambda: node.replica.peers.receiving(NodeId(way[0])))
+            node.guarded(lambda: node.replica.peers.receiving(NodeId(way[0])))
 
     def stall(self, directions: Iterable[Direction]) -> None:
         """Queue all frames in these directions until `release`."""
@@ -392,11 +390,6 @@ class SimNetwork:
         self.unthrottle()
         for way in held:
             self._flush(way)
-
-
-def knows_busy_frames(node: SimNode) -> bool:
-    """Return whether a node is alive and its version supports busy frames."""
-    return node.alive and node.replica.cluster.version_upgrade.newest >= cluster_version.VERSION_4
 
 
 class NodeNetwork:

@@ -17,6 +17,7 @@ from raftkv.config.schema import Config
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import Ready, WalRecord
 from raftkv.errors import ConfigError, DamagedDataError, DiskFailedError, DiskFullError
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.store import KvStore
 from raftkv.replica import recovery
 from raftkv.replica.group_commit import GROUP_COMMIT_CLIENTS_MIN
@@ -335,7 +336,7 @@ class SimNode:
 
         def watched_switch(store: KvStore, configuration: Configuration, now_ms: int) -> Any:
             command = switch(store, configuration, now_ms)
-            if command is not None:
+            if command is not None and command[1] > cluster_version.OLDEST_SERVED:
                 self.cluster.versions.switching(configuration)
             return command
 

@@ -26,7 +26,6 @@ from raftkv.engine.messages import AppendReply, Message, RoundReply, VoteReply, 
 from raftkv.engine.ready import KIND_CONFIGURATION, PeerBusy, PeerMessage, PeerSending
 from raftkv.types import NodeId
 from tests.support.sim.checks.invariants import DiskRecord, Violation
-from tests.support.sim.network import knows_busy_frames
 from tests.support.sim.workers import ON_LOOP_MS
 from tests.support.storage.crashing_disk import PLENTY_BYTES
 
@@ -310,8 +309,7 @@ class Foresight:
 
     def announces(self, node: SimNode, end_ms: float) -> None:
         """Record that a node starts a long command and will send all its busy frames."""
-        nodes = self._cluster.nodes.values()
-        if self._seat is not None and all(knows_busy_frames(one) for one in nodes if one.alive):
+        if self._seat is not None:
             self._announced[node.name] = end_ms
 
     def stops_announcing(self, node: SimNode, end_ms: float) -> None:

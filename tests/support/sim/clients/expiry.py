@@ -105,7 +105,7 @@ class ExpiryReaders:
             leader is None
             or leader.is_frozen
             or self._world.now_ms < self._cluster.quiet_until_ms
-            or leader.replica.store.cluster_version < cluster_version.VERSION_3
+            or leader.replica.store.cluster_version < cluster_version.OLDEST_SERVED
         ):
             return
         self._written += 1

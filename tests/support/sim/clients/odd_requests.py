@@ -84,8 +84,7 @@ class OddRequests:
         leader = cluster.leader()
         if leader is None or cluster.world.now_ms < cluster.quiet_until_ms:
             return
-        # Databases need this cluster version.
-        if leader.replica.store.cluster_version < cluster_version.VERSION_3:
+        if leader.replica.store.cluster_version < cluster_version.OLDEST_SERVED:
             return
         commands = self._draw() if self._session else [(int(Opcode.SESSION_OPEN), 600_000)]
 

@@ -18,7 +18,6 @@ from statistics import median_high
 from typing import Any
 
 from raftkv.kv.algorithms.hash_slots import key_slot
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
     OUT_OF_MEMORY,
     SESSION_OPCODES,
@@ -259,9 +258,7 @@ class Workload:
     def _answer(self, attempt: Attempt, results: list[Any] | None, failure: Failure | None) -> None:
         self._open[attempt.node.name].remove(attempt)
         if failure is None:
-            store = attempt.node.replica.store
-            self._cluster.floors.note(store.applied_index)
-            self.asker.transactions.has_tokens = store.cluster_version >= cluster_version.TOMBSTONES
+            self._cluster.floors.note(attempt.node.replica.store.applied_index)
         self._after_travel(lambda: self._receive(attempt, results, failure))
 
     def _receive(

@@ -1,8 +1,7 @@
-"""Rolling upgrades: some clusters start with nodes of an older version.
+"""Rolling upgrades: some clusters start with nodes of the previous release.
 
-An old node announces and writes only what versions before 0.2.0 did, and fails on anything that
-they could not read. Each restart may upgrade it. It may be rolled back until a leader proposes the
-new cluster version.
+An old node announces only the oldest cluster version that is served, and fails on anything newer.
+Each restart may upgrade it. It may be rolled back until a leader proposes the new cluster version.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ class Versions:
 
     def level_of(self, name: str) -> int:
         """Return the newest cluster version that a node supports."""
-        return cluster_version.VERSION_2 if name in self._older else cluster_version.NEWEST
+        return cluster_version.OLDEST_SERVED if name in self._older else cluster_version.NEWEST
 
     def starting(self, name: str) -> None:
         """Choose the version that a node starts with."""
@@ -86,7 +85,7 @@ class Versions:
 
     def seen(self, node: SimNode, store: KvStore) -> None:
         """Check that an old node's store stays at a cluster version that it supports."""
-        if node.name in self._older and store.cluster_version > cluster_version.VERSION_2:
+        if node.name in self._older and store.cluster_version > cluster_version.OLDEST_SERVED:
             raise Violation(
                 f"{node.name} was given what its version does not know",
                 invariant="older_members_read_everything",

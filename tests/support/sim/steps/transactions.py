@@ -54,9 +54,6 @@ class TransactionAsker:
     Args:
         dice: Random generator.
         new_value: Returns a value that was never written before.
-
-    Attributes:
-        has_tokens: Whether the cluster has reached a version with WATCH_TOKENS.
     """
 
     def __init__(self, dice: random.Random, new_value: Callable[[], str]) -> None:
@@ -65,7 +62,6 @@ class TransactionAsker:
         self._seen: dict[str, dict[str, _Seen]] = {}
         # For each key, the token of a time when it was missing before it was seen to exist.
         self._outdated: dict[str, int] = {}
-        self.has_tokens = False
 
     def learn(self, command: Command, result: Any) -> None:
         """Remember the values and revisions that a transaction read."""
@@ -95,7 +91,7 @@ class TransactionAsker:
         keys = self._dice.sample(members_of(group), self._dice.choice((1, 2, 3)))
         words = [key.encode() for key in keys]
         inside: list[Command] = [(Opcode.GET, word) for word in words]
-        inside.append((Opcode.WATCH_TOKENS if self.has_tokens else Opcode.REVISIONS, *words))
+        inside.append((Opcode.WATCH_TOKENS, *words))
         return Step(
             "transaction",
             tuple(keys),

@@ -16,6 +16,7 @@ from raftkv.backup.offline.new_cluster import (
 from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig
 from raftkv.errors import ConfigError, DamagedDataError, RaftKvError
 from raftkv.kv.apply.chunked_commands import cut
+from raftkv.kv.catalog.cluster_version import OLDEST_SERVED
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.state.history.history import CompactedError
 from raftkv.kv.store import KvStore
@@ -150,13 +151,13 @@ def test_a_store_of_any_version_starts_a_node(name):
     store = KvStore()
     if name:
         store = load_snapshot((GOLDEN / "kv" / name).read_bytes())
-    keys, version = store.status.key_count, store.cluster_version
+    keys = store.status.key_count
     cluster, disk = begun(store), CrashingDisk()
     write_node(disk, cluster, "n2", limits=LIMITS)
     node = start(disk.crash(), "n2")
     assert node.core.admitted
     assert node.core.configuration == cluster.configuration
-    assert (node.store.status.key_count, node.store.cluster_version) == (keys, max(2, version))
+    assert (node.store.status.key_count, node.store.cluster_version) == (keys, OLDEST_SERVED)
     assert node.store.revision == node.store.status.last_session_id == store.revision > 10**15
 
 
@@ -196,14 +197,14 @@ def test_a_used_directory_and_an_unknown_node_are_refused():
         write_node(disk, cluster, "n1", limits=LIMITS)
 
 
-def test_a_witness_gets_no_keys_and_the_cluster_starts_at_the_version_that_has_roles():
+def test_a_witness_gets_no_keys():
     members = [*MEMBERS[:2], replace(MEMBERS[2], role=MemberRole.WITNESS)]
     store, disk = old_store(), CrashingDisk()
     token = new_token(store, members, wall_ms=NOW_MS, random=random.Random(1))
     write_node(disk, begin_cluster(store, members, token), "n3", limits=LIMITS)
     node = start(disk.crash(), "n3", members)
     assert (node.snapshots.newest().keys, store.status.key_count) == (0, 2)
-    assert node.store.cluster_version == store.cluster_version == 4
+    assert node.store.cluster_version == store.cluster_version == OLDEST_SERVED
 
 
 @pytest.mark.parametrize("waits_for_all", [False, True])

@@ -50,7 +50,7 @@ def test_the_ceiling_is_that_of_the_golden_files():
     image = (GOLDEN / "kv/image-5-ceiling.bin").read_bytes()
     assert snapshot_bytes(store) == image
     assert apply(load_snapshot(image), [EXPIRE]) == [FULL]
-    store.begin_again(1000, 7)
+    store.begin_again(1000)
     assert apply(store, [EXPIRE]) == [1]
 
 
@@ -85,5 +85,5 @@ def test_capacity_survives_a_dry_run_and_on_a_witness_but_not_in_a_new_cluster()
     store._keyspace.dataset.set_capacity(0)
     savepoint.roll_back()
     assert store.dataset.limit == WitnessStore.of(store).dataset.limit == 100
-    store.begin_again(1000, 6)
+    store.begin_again(1000)
     assert apply(store, [SET]) == [OK]

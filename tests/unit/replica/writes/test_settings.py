@@ -143,7 +143,7 @@ def test_limits_are_stored_as_in_the_golden_file():
 
 def test_a_cluster_that_is_restored_from_a_backup_keeps_the_limits():
     store = loaded("image-4-limits.bin")
-    store.begin_again(1 << 40, 4)
+    store.begin_again(1 << 40)
     assert reload(store).settings == with_limits().settings
 
 

@@ -4,7 +4,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.config.schema import MIB, Limits
 from raftkv.engine.ready import PeerHello
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
@@ -15,7 +14,7 @@ from tests.support.fakes import FakeObserver
 from tests.support.replica.fakes import members
 
 A, B, C = map(NodeId, "abc")
-OLD, NEW = cluster_version.VERSION_2, cluster_version.NEWEST
+OLD, NEW = cluster_version.OLDEST_SERVED, cluster_version.NEWEST
 RAISE = (int(Opcode.SET_LEVEL), NEW)
 
 
@@ -37,7 +36,7 @@ def test_upgrade_waits_for_every_member_including_learners(upgrade):
     upgrade.linked(B, hello())
     assert proposed(upgrade, OLD, configuration) is None
     assert upgrade.held_back_by(OLD, configuration) == (C,)
-    upgrade.linked(C, hello(level=0))
+    upgrade.linked(C, hello(OLD))
     assert proposed(upgrade, OLD, configuration) is None
     upgrade.linked(C, hello())
     assert proposed(upgrade, OLD, configuration) == RAISE
@@ -61,18 +60,22 @@ def test_a_proposal_that_failed_is_repeated(upgrade):
 
 
 def test_older_peers_are_refused_as_soon_as_the_switch_is_proposed(upgrade):
-    assert upgrade.required(OLD) == 0
+    assert upgrade.required(OLD) == OLD
     proposed(upgrade, OLD, members(A))
     assert upgrade.required(OLD) == NEW
 
 
-def test_empty_log_starts_at_a_version_that_all_peers_support(upgrade):
-    assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.VERSION_2
+@pytest.mark.parametrize("version", range(OLD))
+def test_a_new_or_old_store_rises_to_the_oldest_served_version_without_waiting(upgrade, version):
+    assert upgrade.required(version) == OLD
     upgrade.linked(B, hello())
-    assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.VERSION_2
-    upgrade.linked(C, hello(level=0))
-    assert upgrade.written(cluster_version.UNKNOWN) == cluster_version.VERSION_1
-    assert upgrade.written(OLD) == OLD
+    assert proposed(upgrade, version, members(A, B, C)) == (int(Opcode.SET_LEVEL), OLD)
+    assert upgrade.required(version) == OLD
+
+
+def test_a_new_store_rises_in_one_step_if_all_members_are_linked(upgrade):
+    upgrade.linked(B, hello())
+    assert proposed(upgrade, cluster_version.UNKNOWN, members(A, B)) == RAISE
 
 
 def test_outdated_non_member_is_disconnected_at_the_upgrade(upgrade):
@@ -88,54 +91,27 @@ SET = (int(Opcode.SET), b"k", b"v")
 INCR = (int(Opcode.INCRBY), b"k", int(Opcode.LEASE_GRANT))
 
 
-def test_a_command_that_not_all_members_know_is_refused_with_what_was_sent_with_it(upgrade):
-    level = cluster_version.VERSION_1
-    assert upgrade.refusals([SET, INCR], level) is None
-    first, second = upgrade.refusals([SET, LEASE], level)
+@pytest.fixture
+def newer_leases(monkeypatch):
+    monkeypatch.setitem(cluster_version.INTRODUCED_IN, int(Opcode.LEASE_GRANT), NEW)
+
+
+def test_a_command_that_not_all_members_know_is_refused_with_its_pipeline(upgrade, newer_leases):
+    assert upgrade.refusals([SET, INCR], OLD) is None
+    first, second = upgrade.refusals([SET, LEASE], OLD)
     assert "not executed" in first.message
     assert "LEASE GRANT is not available before all members" in second.message
-    assert upgrade.refusals([SET, LEASE], OLD) is None
+    assert upgrade.refusals([SET, LEASE], NEW) is None
 
 
-@pytest.mark.parametrize("name", [b"durable-pubsub", b"command-timeout-ms", b"script-timeout-ms"])
-def test_new_settings_are_refused_before_version_6(upgrade, name):
-    limit = (int(Opcode.CONFIGURE), 1, b"maxmemory", b"0")
-    assert upgrade.refusals([limit], cluster_version.VERSION_5) is None
-    assert upgrade.refusals([(*limit, name, b"100")], cluster_version.VERSION_5)
-
-
-def test_commands_inside_a_transaction_are_looked_at_too(upgrade):
+def test_commands_inside_transactions_and_numbered_writes_are_looked_at_too(upgrade, newer_leases):
     def inside(*commands):
         return [arg for one in commands for arg in (len(one), *one)]
 
-    level = cluster_version.VERSION_1
-    harmless = (int(Opcode.EXEC), 1, b"w", 0, 2, *inside(SET, INCR))
-    assert upgrade.refusals([harmless], level) is None
-    assert upgrade.refusals([(int(Opcode.EXEC), 0, 2, *inside(SET, LEASE))], level)
-    branches = (int(Opcode.TXN), 1, b"w", 1, 0, 1, 1, *inside(SET), 1, *inside(LEASE))
-    assert upgrade.refusals([branches], level)
-
-
-def test_version_check_covers_numbered_writes_but_not_plain_scripts(upgrade):
     once = (int(Opcode.ONCE), 1, 1, 1)
-    added = (int(Opcode.XADD), b"s", None, 0)
-    assert "XADD is not available" in upgrade.refusals([once + added], OLD)[0].message
-    assert upgrade.refusals([once + SET], OLD) is None
-    script = (int(Opcode.EVAL), 0, b"return 1", 0)
-    assert upgrade.refusals([script], OLD) is None
-    assert upgrade.refusals([once + script], OLD)
-
-
-@pytest.mark.parametrize(
-    ("limits", "bytes_max"), [(Limits(), 8 * MIB), (Limits(request_bytes_max=MIB), MIB)]
-)
-def test_older_members_get_no_larger_requests_than_they_take(limits, bytes_max):
-    upgrade = VersionUpgrade(A, FakeObserver(), limits=limits)
-    upgrade.linked(B, hello(OLD))
-    fits = (int(Opcode.SET), b"k", b"x" * (bytes_max - 2))
-    assert upgrade.refusals([fits], OLD) is None
-    larger = (*fits, 0)
-    refusals = upgrade.refusals([fits, larger], OLD)
-    assert len(refusals) == 2
-    assert str(bytes_max) in refusals[0].message
-    assert upgrade.refusals([larger], NEW) is None
+    harmless = (int(Opcode.EXEC), 1, b"w", 0, 2, *inside(SET, INCR))
+    assert upgrade.refusals([harmless, once + SET], OLD) is None
+    transaction = (int(Opcode.EXEC), 0, 2, *inside(SET, LEASE))
+    branches = (int(Opcode.TXN), 1, b"w", 1, 0, 1, 1, *inside(SET), 1, *inside(LEASE))
+    for command in (transaction, branches, once + LEASE, once + transaction):
+        assert upgrade.refusals([command], OLD)

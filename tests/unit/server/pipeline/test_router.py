@@ -28,6 +28,7 @@ class FakeNode:
     can_read_by_index: bool = False
     is_witness: bool = False
     draining: bool = False
+    is_too_early: bool = False
 
     def leader_address(self, *, tls: bool) -> str:
         """The other nodes have no port for TLS."""

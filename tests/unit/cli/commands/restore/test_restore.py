@@ -243,7 +243,7 @@ def test_a_number_that_looks_like_a_date_is_a_revision_and_the_user_is_told(tmp_
     assert "write 2026-12-27T00:00:00" in run("file --dir new --at 20261227", 1)
     assert "write 2023-11-14T22:13:23.000Z" in run("file --dir new --at 1700000003", 1)
     logged = sample()
-    logged.store.begin_again(20261227, 3)
+    logged.store.begin_again(20261227)
     (tmp_path / "file").write_bytes(logged.backup())
     facts = json.loads(run("file --dir new --at 20261227 --dry-run --json"))
     assert facts["revision"] == 20261227

@@ -143,7 +143,7 @@ def test_a_token_from_the_future_or_from_before_a_restore_fails():
     store = store_at(cluster_version.TOMBSTONES)
     assert not commits(store, {b"w": MISSING_SINCE + 1})
     watched = watch(store)
-    store.begin_again(1000, cluster_version.TOMBSTONES)
+    store.begin_again(1000)
     assert (commits(reload(store), watched), commits(store, watch(store))) == (False, True)
 
 
