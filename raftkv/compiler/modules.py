@@ -20,7 +20,7 @@ COMPILED: Final = _names("""
     gateway.resume: client client_socket conversation memory_limit node_link notices request_queue
     gateway.resume: session_pool trunks
     kv: guard status store
-    kv.acl: checker legacy_checker requests
+    kv.acl: checker requests
     kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map
     kv.algorithms: stored_keys
     kv.apply: batch_codec exactly_once fast_path forward_markers gateway_sessions growth
@@ -31,6 +31,7 @@ COMPILED: Final = _names("""
     kv.commands.json: reads requests value writes
     kv.commands.streams: entries packing value
     kv.lua: calls dry_run effects interpreter replies runner runtime script_state
+    kv.old: legacy_checker
     kv.scripts: eval
     kv.state: batch buckets collection database_counts entries flushing hot_loops keyspace
     kv.state: savepoints undo

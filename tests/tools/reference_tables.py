@@ -29,7 +29,6 @@ from raftkv.cli.main import command as raftkv_command
 from raftkv.engine.messages import Message
 from raftkv.gateway.statistics import CLOSE_REASONS, RELAY_REASONS
 from raftkv.kv.apply import (
-    chunked_commands,
     dispatch,
 )
 from raftkv.kv.catalog.table import Opcode
@@ -191,7 +190,6 @@ def _operands(handler: object) -> str:
 def opcodes() -> str:
     """List the layouts of the commands in the log, which are the docstrings of their handlers."""
     handlers = {opcode: one.handler for opcode, one in dispatch.OPERATIONS.items()}
-    handlers[Opcode.WHOLE] = chunked_commands.whole_handler({})
     rows = []
     for operands, group in groupby(sorted(Opcode), lambda one: _operands(handlers[one])):
         numbers, names = zip(*((str(one.value), one.name) for one in group), strict=True)

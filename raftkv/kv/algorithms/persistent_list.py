@@ -11,7 +11,7 @@ Invariants:
 * `replaced` gives the same shape whether or not it takes its shortcut, `_spliced`.
 
 The shape of the tree depends on its history, so no result may depend on the shape (but see
-`legacy_persistent_list`).
+`old.legacy_persistent_list`).
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Branch:
 _allocate: Final = Branch.__new__
 
 Node: TypeAlias = "Leaf | Branch"
-# `updated`, or one of its equivalents in `legacy_persistent_list`.
+# `updated`, or one of its equivalents in `old.legacy_persistent_list`.
 Update: TypeAlias = Callable[[Node, Sequence[Any], Sequence[Any]], Node]
 
 

@@ -10,18 +10,19 @@ handlers' docstrings are part of the log format.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from raftkv.encoding.byte_buffer import ByteAssembler
 from raftkv.errors import CommandError, ProtocolError
+from raftkv.kv.apply.event_recording import RECORDING
 from raftkv.kv.apply.growth import check_growth, check_room
 from raftkv.kv.catalog.opcodes import (
     INTERNAL_ERROR,
     Command,
     Opcode,
 )
-from raftkv.kv.commands.operation import NO_KEYS, Cost, Handler, Operation
+from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.system.system import CommandChunks
 
@@ -163,38 +164,34 @@ def assembled(chunks: CommandChunks, whole: Command) -> Command | None:
     return command
 
 
-def whole_handler(handlers: Mapping[int, Handler]) -> Handler:
-    """Return the handler of the WHOLE opcode, which executes a command reassembled from chunks."""
+def execute_whole(keyspace: Keyspace, command: Command) -> object:
+    """Reassemble the chunked command with the given number, and execute it.
 
-    def execute(keyspace: Keyspace, command: Command) -> object:
-        """Reassemble the chunked command with the given number, and execute it.
-
-        Operands: command number; from cluster version 6, the number of its chunks.
-        """
-        chunks = keyspace.system.chunks
-        kept = chunks.get(command[1])
-        if kept is None:
-            raise CommandError(TOO_LATE)
-        keyspace.system.chunks = {
-            number: one for number, one in chunks.items() if number != command[1]
-        }
-        keyspace.lazy_free.command_chunks = list(kept[1])
-        whole = assembled(chunks, command)
-        if whole is None:
-            raise CommandError(INCOMPLETE)
-        opcode = whole[0]
-        handler = None if opcode in _NEVER_WHOLE else handlers.get(opcode)
-        if handler is None:
-            if type(opcode) is int and opcode in _KNOWN:
-                raise TypeError("this command cannot be chunked")
-            raise ProtocolError(f"opcode {opcode!r} is not known to this version")
-        used = keyspace.dataset.used
-        check_room(keyspace, whole)
-        result = handler(keyspace, whole)
-        check_growth(keyspace, whole, used)
-        return result
-
-    return execute
+    Operands: command number; from cluster version 6, the number of its chunks.
+    """
+    chunks = keyspace.system.chunks
+    kept = chunks.get(command[1])
+    if kept is None:
+        raise CommandError(TOO_LATE)
+    keyspace.system.chunks = {number: one for number, one in chunks.items() if number != command[1]}
+    keyspace.lazy_free.command_chunks = list(kept[1])
+    whole = assembled(chunks, command)
+    if whole is None:
+        raise CommandError(INCOMPLETE)
+    opcode = whole[0]
+    handlers = keyspace.handlers if keyspace.local.events is None else RECORDING
+    if opcode in _NEVER_WHOLE or opcode not in handlers:
+        if type(opcode) is int and opcode in _KNOWN:
+            raise TypeError("this command cannot be chunked")
+        raise ProtocolError(f"opcode {opcode!r} is not known to this version")
+    used = keyspace.dataset.used
+    check_room(keyspace, whole)
+    result = handlers[opcode](keyspace, whole)
+    check_growth(keyspace, whole, used)
+    return result
 
 
-OPERATIONS: Final = {Opcode.PART: Operation(store_chunk, NO_KEYS, Cost.SMALL)}
+OPERATIONS: Final = {
+    Opcode.PART: Operation(store_chunk, NO_KEYS, Cost.SMALL),
+    Opcode.WHOLE: Operation(execute_whole, NO_KEYS),
+}

@@ -13,13 +13,11 @@ from raftkv.kv.apply import (
     transactions,
 )
 from raftkv.kv.apply.batch_codec import MALFORMED
-from raftkv.kv.apply.event_recording import outermost, recording
 from raftkv.kv.catalog.opcodes import SLICED_OPCODES, Command, Opcode
 from raftkv.kv.commands.operation import Cost, Handler, Operation
 from raftkv.kv.state.keyspace import Keyspace
 
 _WRAPPERS: Final = (transactions, exactly_once, gateway_sessions, chunked_commands, forward_markers)
-# All but WHOLE, whose handler needs the others.
 OPERATIONS: Final[dict[int, Operation]] = {
     int(opcode): one for part in (registry, *_WRAPPERS) for opcode, one in part.OPERATIONS.items()
 }
@@ -30,18 +28,11 @@ def opcodes_with(cost: Cost) -> frozenset[int]:
 
 
 def handler_table() -> dict[int, Handler]:
+    """Return today's handlers; `kv.old` has those of earlier cluster versions."""
     table = {opcode: one.handler for opcode, one in OPERATIONS.items()}
     table |= {int(opcode): _unsliced(opcode) for opcode in SLICED_OPCODES}
     table[MALFORMED[0]] = _fail_malformed
-    table[int(Opcode.WHOLE)] = chunked_commands.whole_handler(table)
     return table
-
-
-def recording_table() -> dict[int, Handler]:
-    """Return the handlers for batches whose keyspace events are recorded."""
-    table = recording(handler_table())
-    table[int(Opcode.WHOLE)] = chunked_commands.whole_handler(table)
-    return {opcode: outermost(handler) for opcode, handler in table.items()}
 
 
 def _unsliced(opcode: Opcode) -> Handler:

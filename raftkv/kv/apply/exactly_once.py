@@ -20,7 +20,7 @@ from typing import Any, Final
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.acl.checker import SESSION, AclRefusal
 from raftkv.kv.apply import transactions
-from raftkv.kv.apply.event_recording import recording
+from raftkv.kv.apply.event_recording import RECORDING
 from raftkv.kv.apply.growth import execute_within_limits
 from raftkv.kv.catalog.databases import client_name, prefix_of
 from raftkv.kv.catalog.opcodes import (
@@ -41,7 +41,7 @@ from raftkv.kv.catalog.result_keys import (
 )
 from raftkv.kv.catalog.utf8 import utf8_result
 from raftkv.kv.commands.exec_reads import LISTING_OPCODES, rename_listed
-from raftkv.kv.commands.operation import NO_KEYS, Cost, Handler, Operation
+from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.guard import GUARD, uninterruptible
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.system.sessions import FENCED, RESULT_BYTES_MAX, OnceSession, size_of
@@ -69,12 +69,7 @@ _STREAM_READS: Final = frozenset(
 _TRANSACTIONS: Final = frozenset(map(int, (Opcode.EXEC, Opcode.TXN)))
 _RANDOM_KEY: Final = int(Opcode.RANDOMKEY)
 _KNOWN_OPCODES: Final = frozenset(map(int, Opcode))
-_INSIDE: Final[dict[int, Handler]] = {
-    int(opcode): handler
-    for opcode, handler in transactions.WRAPPABLE.items()
-    if opcode in ONCE_OPCODES
-}
-_RECORDING_INSIDE: Final = recording(_INSIDE)
+_INSIDE: Final = transactions.WRAPPABLE & frozenset(map(int, ONCE_OPCODES))
 
 
 def session_of_user(session_id: int, user: int) -> bytes:
@@ -90,8 +85,7 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     GUARD.may_stop = False
     number, lowest = command[2:4]
     inner = command[ONCE_HEAD:]
-    handler = (_INSIDE if keyspace.local.events is None else _RECORDING_INSIDE).get(inner[0])
-    if handler is None:
+    if inner[0] not in _INSIDE:
         raise opcode_error(inner[0])
     if not 0 < lowest <= number:
         raise TypeError(
@@ -107,7 +101,7 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     if not sessions.has_room(session, number):
         raise CommandError(WINDOW_FULL)
     revision = keyspace.revision
-    result, size_bytes = execute_wrapped(keyspace, handler, inner, session, number)
+    result, size_bytes = execute_wrapped(keyspace, inner, session, number)
     if size_bytes > RESULT_BYTES_MAX:
         keyspace.roll_back(revision)
         result, size_bytes = RESULT_TOO_LARGE, 0
@@ -126,11 +120,12 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
 
 
 def execute_wrapped(
-    keyspace: Keyspace, handler: Handler, inner: Command, session: OnceSession, number: int
+    keyspace: Keyspace, inner: Command, session: OnceSession, number: int
 ) -> tuple[object, int]:
     """Execute the command inside ONCE; return its result, which may be an error, and its size."""
+    handlers = keyspace.handlers if keyspace.local.events is None else RECORDING
     try:
-        result = execute_within_limits(keyspace, handler, inner)
+        result = execute_within_limits(keyspace, handlers[inner[0]], inner)
         return result, size_of(result)
     except MACHINE_ERRORS:
         raise

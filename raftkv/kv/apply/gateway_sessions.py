@@ -16,7 +16,6 @@ from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.apply import transactions
-from raftkv.kv.apply.event_recording import recording
 from raftkv.kv.apply.exactly_once import (
     EXPIRED,
     FENCED_REPLY,
@@ -25,7 +24,6 @@ from raftkv.kv.apply.exactly_once import (
     execute_wrapped,
     opcode_error,
 )
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
     OK,
     ONCE_OPCODES,
@@ -36,7 +34,7 @@ from raftkv.kv.catalog.opcodes import (
     Opcode,
 )
 from raftkv.kv.catalog.utf8 import utf8_result
-from raftkv.kv.commands.operation import NO_KEYS, Cost, Handler, Operation
+from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.guard import GUARD, uninterruptible
 from raftkv.kv.state.history.history import CHUNK_CHANGES
 from raftkv.kv.state.hot_loops import execute_sets
@@ -71,12 +69,11 @@ _ALWAYS_KEPT_BYTES: Final = 64
 _TOTAL_BYTES_MAX: Final = TOTAL_BYTES_MAX // 2
 # A result beyond the limits of KV ONCE may fill the sessions up to here, so that others find room.
 LARGE_RESULTS_BYTES_MAX: Final = _TOTAL_BYTES_MAX * 3 // 4
-_INSIDE: Final[dict[int, Handler]] = {
-    int(opcode): handler
-    for opcode, handler in transactions.WRAPPABLE.items()
+_INSIDE: Final = frozenset(
+    opcode
+    for opcode in transactions.WRAPPABLE
     if opcode in ONCE_OPCODES or opcode not in WRITE_OPCODES
-}
-_RECORDING_INSIDE: Final = recording(_INSIDE)
+)
 
 
 def session_field(session_id: int, *, is_attempt: bool = False) -> bytes:
@@ -97,8 +94,8 @@ def only_reads(command: Command) -> bool:
 def execute_numbered(keyspace: Keyspace, command: Command) -> object:
     """Execute the wrapped command at most once per session and number.
 
-    An attempt of a blocking command that finds nothing leaves its number unused. From cluster
-    version 7, so does a read whose result finds no room.
+    An attempt of a blocking command that finds nothing leaves its number unused. So does a read
+    whose result finds no room.
 
     Operands: session id, write number, lowest unfinished write number, opcode, argument, ...
     """
@@ -107,8 +104,7 @@ def execute_numbered(keyspace: Keyspace, command: Command) -> object:
         return execute_once(keyspace, command)
     GUARD.may_stop = False
     number, inner = command[2], command[ONCE_HEAD:]
-    handler = (_INSIDE if keyspace.local.events is None else _RECORDING_INSIDE).get(inner[0])
-    if handler is None:
+    if inner[0] not in _INSIDE:
         raise opcode_error(inner[0])
     session = _advance(keyspace, field, command[3], number)
     if number < session.lowest:
@@ -116,13 +112,13 @@ def execute_numbered(keyspace: Keyspace, command: Command) -> object:
     kept = session.answers.get(number)
     if kept is not None:
         return FENCED_REPLY if kept[0] is FENCED else kept[0]
-    result, size_bytes = execute_wrapped(keyspace, handler, inner, session, number)
+    result, size_bytes = execute_wrapped(keyspace, inner, session, number)
     if field[-1] and (result is None or isinstance(result, (NullArray, ErrorReply))):
         return result
     sessions = keyspace.system.sessions
     stored = result
     if size_bytes > _ALWAYS_KEPT_BYTES and not _has_room(keyspace, session, size_bytes):
-        if keyspace.cluster_version >= cluster_version.LARGE_RESULTS and only_reads(inner):
+        if keyspace.rules.keeps_large_results and only_reads(inner):
             return result
         stored = RESULT_LOST
     elif size_bytes and result is not OK:
@@ -136,8 +132,7 @@ def _has_room(keyspace: Keyspace, session: OnceSession, size_bytes: int) -> bool
     if size_bytes <= RESULT_BYTES_MAX and session.size_bytes <= SESSION_BYTES_MAX:
         return total_bytes <= _TOTAL_BYTES_MAX
     return (
-        keyspace.cluster_version >= cluster_version.LARGE_RESULTS
-        and total_bytes + size_bytes <= LARGE_RESULTS_BYTES_MAX
+        keyspace.rules.keeps_large_results and total_bytes + size_bytes <= LARGE_RESULTS_BYTES_MAX
     )
 
 

@@ -18,7 +18,6 @@ from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_list
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
     GROWING_OPCODES,
     INDEX_OPCODES,
@@ -119,7 +118,7 @@ def charge_result(keyspace: Keyspace, command: Command, result: object) -> None:
     opcode, usage = command[0], keyspace.batch.usage
     if usage.written <= WRITTEN_BYTES_FREE or opcode in _CHARGED_INSIDE or opcode in _NEVER_ABORTED:
         return
-    if keyspace.cluster_version >= cluster_version.RESULT_LIMITS:
+    if keyspace.rules.limits_results:
         usage.charge_result(result)
 
 

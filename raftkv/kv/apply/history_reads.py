@@ -1,7 +1,6 @@
 """Finds the commands of a batch that depend on the MVCC history.
 
-Before cluster version 4, the history may be trimmed in the middle of a batch only where no later
-command could observe it. From then on, such a command sees it trimmed to its limits.
+Such a command sees the history trimmed to its limits, also in the middle of a batch.
 """
 
 from __future__ import annotations

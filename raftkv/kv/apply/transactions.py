@@ -3,8 +3,8 @@
 A transaction is a single command that contains others, so it is atomic and isolated like any
 command. Its conditions are evaluated at apply, on replicated state only. All its changes share one
 revision; if it changes nothing, it takes none. A `CommandError` from an inner command becomes one
-of its results. An unexpected exception rolls back the whole transaction, and from cluster version 4
-so does exceeding the limits in `entry_memory`.
+of its results. An unexpected exception rolls back the whole transaction, and so does exceeding the
+limits in `entry_memory`.
 
 An EXEC that `is_one_read` need not be logged: `read` executes it on the applied state.
 
@@ -15,16 +15,14 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterator
-from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
-from raftkv.kv.apply.event_recording import recording
+from raftkv.kv.apply.event_recording import RECORDING
 from raftkv.kv.apply.growth import charge_result, exceeds_ceiling, lacks_room
 from raftkv.kv.apply.registry import HANDLERS
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
     CACHE_OPCODES,
     INDEX_OPCODES,
@@ -40,7 +38,7 @@ from raftkv.kv.catalog.opcodes import (
     Opcode,
 )
 from raftkv.kv.commands.exec_reads import LISTING_OPCODES
-from raftkv.kv.commands.operation import ALL_KEYS, NO_KEYS, Cost, Handler, Operation
+from raftkv.kv.commands.operation import ALL_KEYS, NO_KEYS, Cost, Operation
 from raftkv.kv.commands.strings import string_of
 from raftkv.kv.guard import GUARD
 from raftkv.kv.state.entries import CREATE_REVISION, MODIFY_REVISION, VERSION, Entry
@@ -127,7 +125,8 @@ def read(keyspace: Keyspace, command: Command) -> object:
         if command[start] not in _READS:
             raise TypeError("this transaction must go through the log")
         try:
-            results.append(GUARD.run(_INSIDE[command[start]], keyspace, command[start:position]))
+            handler = keyspace.handlers[command[start]]
+            results.append(GUARD.run(handler, keyspace, command[start:position]))
         except CommandError as error:
             results.append(ErrorReply(error.message))
     return results
@@ -144,7 +143,7 @@ def _is_aborted(keyspace: Keyspace, command: Command, readable: int) -> bool:
 def _has_changed(keyspace: Keyspace, key: bytes, token: int, readable: int) -> bool:
     """Whether a key may have changed since `watch_tokens` or `revisions` returned `token`."""
     entry = keyspace.find(key)
-    if keyspace.cluster_version < cluster_version.TOMBSTONES or token < MISSING_SINCE:
+    if token < MISSING_SINCE or not keyspace.rules.keeps_tombstones:
         return _modify_revision(entry) != token
     since = token - MISSING_SINCE
     return (
@@ -182,19 +181,22 @@ def apply_script_effects(
 
     Operands: packed result in MessagePack, commands.
 
-    The commands are encoded as in `execute`. The client gets the reply of the leader's run, so from
-    cluster version 4 no limit may reject the writes here.
+    The commands are encoded as in `execute`. The client gets the reply of the leader's run, so no
+    limit may reject the writes here.
     """
     commands, _ = _commands_at(command, 2)
     GUARD.may_stop = False
-    is_old = keyspace.cluster_version < cluster_version.SCRIPT_EFFECTS
-    if is_old:
+    if not keyspace.rules.trusts_script_effects:
         _check_room(keyspace, commands)
-    if is_old or not is_inside:
+    if not is_inside or not keyspace.rules.expires_once_per_transaction:
         # Expiry takes a revision, and a transaction has only one.
         _remove_expired(keyspace, commands)
     _run(keyspace, commands, None, UNLIMITED)
     return None if command[1] == NO_REPLY else unpack_result(_RESULT.decode(command[1]))[0]
+
+
+def _apply_inner_effects(keyspace: Keyspace, command: Command) -> object:
+    return apply_script_effects(keyspace, command, is_inside=True)
 
 
 def revisions(keyspace: Keyspace, command: Command) -> object:
@@ -204,8 +206,7 @@ def revisions(keyspace: Keyspace, command: Command) -> object:
 
 def watch_tokens(keyspace: Keyspace, command: Command) -> object:
     """Return what EXEC needs to tell whether each key has changed. Operands: key, ..."""
-    has_tombstones = keyspace.cluster_version >= cluster_version.TOMBSTONES
-    missing = MISSING_SINCE + keyspace.revision if has_tombstones else 0
+    missing = MISSING_SINCE + keyspace.revision
     return [_modify_revision(keyspace.find(key)) or missing for key in command[1:]]
 
 
@@ -318,7 +319,7 @@ def _check_total_growth(keyspace: Keyspace, commands: list[Command], used_before
 
 def _dataset_limit(keyspace: Keyspace, commands: list[Command]) -> int:
     """Return the dataset size above which a client's transaction is aborted."""
-    if keyspace.cluster_version < cluster_version.OVERSHOOT_LIMIT or _had_dry_run(commands):
+    if not keyspace.rules.limits_overshoot or _had_dry_run(commands):
         return UNLIMITED
     return keyspace.dataset.overshoot_limit()
 
@@ -340,13 +341,13 @@ def _run(
     names: frozenset[bytes] | None = None
     before, usage = keyspace.revision, keyspace.batch.usage
     written, changed, is_tried = usage.written, False, GUARD.is_active
-    handlers = _INSIDE if keyspace.local.events is None else _RECORDING_INSIDE
+    handlers = keyspace.handlers if keyspace.local.events is None else RECORDING
     for command in commands:
         opcode = command[0]
-        if opcode not in handlers:
+        if opcode not in _INSIDE:
             raise _opcode_error(opcode)
         try:
-            handler = handlers[opcode]
+            handler = _apply_inner_effects if opcode == _SCRIPTED else handlers[opcode]
             result = (
                 GUARD.run(handler, keyspace, command) if is_tried else handler(keyspace, command)
             )
@@ -377,13 +378,12 @@ def _remove_expired(keyspace: Keyspace, commands: list[Command]) -> None:
     """Remove expired keys before a transaction starts, under revisions of their own.
 
     Removes every expired key that the commands name, and one more per command, because each may
-    create a deadline and expired keys must not pile up. From cluster version 4, the effects of
-    scripts count as commands.
+    create a deadline and expired keys must not pile up. The effects of scripts count as commands.
     """
     if not commands or not keyspace.has_due():
         return
     count = len(commands)
-    if keyspace.cluster_version >= cluster_version.SCRIPT_EFFECTS:
+    if keyspace.rules.expires_once_per_transaction:
         count += sum(command[2] for command in commands if command[0] == _SCRIPTED)
     keyspace.expire_due(count)
     if keyspace.has_due():
@@ -440,12 +440,9 @@ OPERATIONS: Final = {
     Opcode.WATCH_TOKENS: Operation(watch_tokens, ALL_KEYS, Cost.SMALL),
     Opcode.ANSWER: Operation(_answer, NO_KEYS, Cost.SMALL),
 }
-# The handlers of everything that another command may wrap.
-WRAPPABLE: Final = HANDLERS | {opcode: one.handler for opcode, one in OPERATIONS.items()}
-_INSIDE: Final[dict[int, Handler]] = {
-    int(opcode): handler for opcode, handler in WRAPPABLE.items() if opcode not in _NEVER_INSIDE
-} | {_SCRIPTED: partial(apply_script_effects, is_inside=True)}
-_RECORDING_INSIDE: Final = recording(_INSIDE)
+# Everything that another command may wrap.
+WRAPPABLE: Final = frozenset(map(int, (*HANDLERS, *OPERATIONS)))
+_INSIDE: Final = WRAPPABLE - _NEVER_INSIDE
 # Scripts need a dry run, and the limits on KEYS and SCAN are those of a log entry.
 _NEED_AN_ENTRY: Final = WRITE_OPCODES | LISTING_OPCODES | {Opcode.EVAL_RO}
-_READS: Final = frozenset(_INSIDE.keys() - _NEED_AN_ENTRY)
+_READS: Final = _INSIDE - _NEED_AN_ENTRY

@@ -11,26 +11,18 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.databases import client_name, remove_prefixes
+from raftkv.kv.catalog.databases import remove_prefixes
 from raftkv.kv.catalog.opcodes import ErrorReply
 
 QUOTED_BYTES_MAX: Final = 1024
 _TYPES_WITHOUT_TEXT: Final = frozenset((bytes, int, float, bool, type(None)))
 
 
-def quoted(name: bytes, version: int = cluster_version.NEWEST) -> str:
-    """Decode an argument for an error text. From cluster version 4, long ones are truncated."""
-    if len(name) > QUOTED_BYTES_MAX and version >= cluster_version.SHORT_NAMES_IN_ERRORS:
-        name = name[:QUOTED_BYTES_MAX] + b"..."
+def quoted(name: bytes, bytes_max: int = QUOTED_BYTES_MAX) -> str:
+    """Decode an argument for an error text, and truncate a long one."""
+    if len(name) > bytes_max:
+        name = name[:bytes_max] + b"..."
     return name.decode("utf-8", "surrogateescape")
-
-
-def quoted_key(key: bytes, version: int) -> str:
-    """Like `quoted`, for a stored key. From cluster version 4, its database prefix is removed."""
-    return quoted(
-        client_name(key) if version >= cluster_version.UNPREFIXED_RESULTS else key, version
-    )
 
 
 def utf8_text(text: str) -> str:

@@ -6,17 +6,22 @@ passwords with their hashes (see `acl.setuser`). No password can therefore reach
 
 from __future__ import annotations
 
-from functools import cache
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import COMMAND, COMMAND_RULES, DATABASE, AclChecker
+from raftkv.kv.acl.checker import (
+    COMMAND,
+    COMMAND_RULES,
+    DATABASE,
+    AclChecker,
+    CommandRules,
+)
 from raftkv.kv.acl.equivalents import with_implied_denials, with_implied_grants
-from raftkv.kv.acl.legacy_checker import LEGACY_ARITIES, LEGACY_COMMAND_RULES, LegacyAclChecker
 from raftkv.kv.acl.requests import requests_in
 from raftkv.kv.acl.selectors import Selector
-from raftkv.kv.acl.users import has_database_rule
+from raftkv.kv.acl.users import User, has_database_rule
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import Parser
 from raftkv.kv.catalog.key_specs import name_of
@@ -31,7 +36,7 @@ from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members, Pairs
 
 # The arity of each command, in Redis' notation.
-_ARITIES: Final = {row.name.encode(): shape_of(row).arity for row in ROWS if not row.is_container}
+ARITIES: Final = {row.name.encode(): shape_of(row).arity for row in ROWS if not row.is_container}
 
 
 class PreparedRequest(list[bytes]):
@@ -111,46 +116,42 @@ def list_user_names(keyspace: Keyspace, _command: Command) -> object:
     return sorted(keyspace.system.users.by_name)
 
 
-@cache
-def _unknown_commands(version: int) -> frozenset[bytes]:
-    """Return the commands that a member may lack at this cluster version."""
-    known = max(version, cluster_version.USERS)
-    return frozenset(row.name.encode() for row in ROWS if row.cluster_version > known)
+def _checker_of(user: User, command_rules: CommandRules) -> AclChecker:
+    return AclChecker(user, command_rules=command_rules)
 
 
-def dry_run(keyspace: Keyspace, command: Command) -> object:
+def dry_run(
+    keyspace: Keyspace,
+    command: Command,
+    *,
+    command_rules: CommandRules = COMMAND_RULES,
+    arities: Mapping[bytes, int] = ARITIES,
+    unknown: frozenset[bytes] = frozenset(),
+    with_denials: Callable[[User], User] = with_implied_denials,
+    with_grants: Callable[[User], User] = with_implied_grants,
+    checker_of: Callable[[User, CommandRules], AclChecker] = _checker_of,
+) -> object:
     """Execute ACL DRYRUN. Operands: user name, then the request to check.
 
     Returns:
         "OK" if the user may send the request, otherwise the reason for the denial.
     """
     _, name, *args = command
-    user = keyspace.system.users.by_name.get(name)
+    user, bytes_max = keyspace.system.users.by_name.get(name), keyspace.rules.quoted_bytes_max
     if user is None:
-        raise CommandError(f"ERR User '{quoted(name, keyspace.cluster_version)}' not found")
-    is_legacy = keyspace.cluster_version < cluster_version.DRYRUN_KEY_CHECKS
-    follows_7_4 = keyspace.cluster_version >= cluster_version.DRYRUN_REDIS_7_4_RULES
-    rules = COMMAND_RULES if follows_7_4 else LEGACY_COMMAND_RULES
-    asked = rules.name(name_of(args), args)
-    arity = _ARITIES.get(asked)
-    if is_legacy:
-        arity = LEGACY_ARITIES.get(asked, arity)
-    unknown = _unknown_commands(keyspace.cluster_version)
+        raise CommandError(f"ERR User '{quoted(name, bytes_max)}' not found")
+    asked = command_rules.name(name_of(args), args)
+    arity = arities.get(asked)
     if arity is None or asked in unknown:
-        raise CommandError(f"ERR Command '{quoted(args[0], keyspace.cluster_version)}' not found")
+        raise CommandError(f"ERR Command '{quoted(args[0], bytes_max)}' not found")
     if len(args) != arity if arity > 0 else len(args) < -arity:
         known = asked.lower().decode()
         raise CommandError(f"ERR wrong number of arguments for '{known}' command")
-    if keyspace.cluster_version >= cluster_version.DRYRUN_IMPLIED_DENIALS:
-        user = with_implied_denials(user)
-    # The implied grants, such as `MODULE LIST`, came with the same cluster version as search.
-    if keyspace.cluster_version >= cluster_version.SEARCH_INDEXES:
-        user = with_implied_grants(user)
-    checker = LegacyAclChecker(user) if is_legacy else AclChecker(user, command_rules=rules)
+    checker = checker_of(with_grants(with_denials(user)), command_rules)
     if unknown:
         checker.deny_commands(unknown)
     refusal = checker.refusal(args)
-    if refusal is None and keyspace.cluster_version >= cluster_version.SEARCH_INDEXES:
+    if refusal is None:
         for request in requests_in(name_of(args), args):
             refusal = refusal or dry_run_refusal(keyspace, checker, *request)
     if refusal is None:

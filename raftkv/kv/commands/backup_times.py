@@ -1,4 +1,4 @@
-"""The command with which backup tools report their progress, from cluster version 5.
+"""The command with which backup tools report their progress.
 
 Invariants: a recorded time never decreases, and is never after log time. No key changes, so a
 report takes no revision.
@@ -10,7 +10,6 @@ from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
@@ -33,8 +32,6 @@ def backup_done(keyspace: Keyspace, command: Command) -> object:
     _, kind, time_ms = command
     if type(time_ms) is not int:
         raise TypeError("the logged time of a backup is not an integer")
-    if keyspace.cluster_version < cluster_version.BACKUP_TIMES:
-        raise CommandError(NOT_UPGRADED)
     position, times = BackupKind(kind), list(keyspace.system.backup_times)
     # The time is some node's estimate, which may be a little ahead of the leader's.
     times[position] = max(times[position], min(time_ms, keyspace.log_time_ms))

@@ -13,7 +13,6 @@ from raftkv.config.cache_rules import KEEP, PREFIX_BYTES_MAX, RULES_MAX, SIZE, C
 from raftkv.config.schema import Limits
 from raftkv.config.units import parse_quantity
 from raftkv.errors import CommandError
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR
 from raftkv.kv.catalog.databases import MARK, RESERVED_NAME, parse_database
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
@@ -22,10 +21,6 @@ from raftkv.kv.state.entries import DEADLINE, MODIFY_REVISION, VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.system.caches import CacheRules, checked_rule, name_of
 
-NOT_UPGRADED: Final = (
-    "ERR caches are not available before all members of the cluster have been upgraded: "
-    "see raft_upgrade_waits_for in RAFT STATUS"
-)
 TOO_MANY_RULES: Final = f"ERR a cluster can have at most {RULES_MAX} cache rules"
 _INVALID_SIZE: Final = "ERR the size of a cache must be KEEP, or from 1kb to 1024tb, such as 200mb"
 
@@ -59,8 +54,6 @@ def seed_rules(keyspace: Keyspace, command: Command) -> object:
 
 def _set_rules(keyspace: Keyspace, wanted: Iterable[CacheRule]) -> None:
     rules = CacheRules(wanted)
-    if keyspace.cluster_version < cluster_version.CACHES:
-        raise CommandError(NOT_UPGRADED)
     if len(rules) > RULES_MAX:
         raise CommandError(TOO_MANY_RULES)
     keyspace.set_caches(keyspace.system.caches.with_rules(rules))

@@ -5,12 +5,12 @@ The store tracks neither access times nor reference counts, so OBJECT cannot rep
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import (
     SYNTAX_ERROR,
     Parser,
@@ -55,7 +55,6 @@ NO_FREQUENCY: Final = (
     "Please note that when switching between policies at runtime LRU and LFU data "
     "will take some time to adjust."
 )
-NO_IDLE_TIME: Final = "ERR idle time is not tracked: reads leave no trace in the replicated state"
 SAME_OBJECTS: Final = "ERR source and destination objects are the same"
 INT_RANGE_ERROR: Final = "ERR value is out of range, value must between -2147483648 and 2147483647"
 
@@ -194,7 +193,23 @@ def parse_swap(arguments: list[bytes], _limits: Limits) -> Command:
     return (int(Opcode.SWAPDB), first, second)
 
 
-def swap(keyspace: Keyspace, command: Command) -> object:
+def _is_reserved(key: bytes) -> bool:
+    return client_name(key).startswith(MARK)
+
+
+def _vacate(keyspace: Keyspace, key: bytes) -> None:
+    """Remove an expired key. A revision of its own would fall in the middle of that of SWAPDB."""
+    if keyspace.held(key) is not None:
+        keyspace.remove(key)
+
+
+def swap(
+    keyspace: Keyspace,
+    command: Command,
+    *,
+    is_reserved: Callable[[bytes], bool] = _is_reserved,
+    vacate: Callable[[Keyspace, bytes], None] = _vacate,
+) -> object:
     """Execute SWAPDB. Operands: database, database."""
     _, *databases = command
     first, second = databases
@@ -207,9 +222,8 @@ def swap(keyspace: Keyspace, command: Command) -> object:
     live = [[key for key in keys if keyspace.inspect(key) is not None] for keys in names]
     if sum(map(len, live)) > SWAPPED_MAX:
         raise CommandError(TOO_MANY_TO_SWAP)
-    if keyspace.cluster_version >= cluster_version.DATABASE_ISOLATION and 0 in databases:
-        if any(client_name(key).startswith(MARK) for keys in live for key in keys):
-            raise CommandError(RESERVED_NAME)
+    if 0 in databases and any(is_reserved(key) for keys in live for key in keys):
+        raise CommandError(RESERVED_NAME)
     revision = keyspace.revision
     moved = []
     for keys, database in zip(live, (second, first), strict=True):
@@ -222,11 +236,7 @@ def swap(keyspace: Keyspace, command: Command) -> object:
             keyspace.remove(key, move)
     for move, entry, lease_id in moved:
         key = move.target
-        if keyspace.cluster_version < cluster_version.SWAPDB_IN_ONE_REVISION:
-            keyspace.find_for_write(key)
-        elif keyspace.held(key) is not None:
-            # It has expired, but a revision of its own would fall in the middle of this one.
-            keyspace.remove(key)
+        vacate(keyspace, key)
         keyspace.put(key, entry[VALUE], entry[DEADLINE], revision + 1)
         move.entry = keyspace.held(key)
         if lease_id:
@@ -343,12 +353,7 @@ def object_idletime(keyspace: Keyspace, command: Command) -> object:
     Access times are not tracked. Returning 0 keeps cleanup tools from deleting keys that are in
     use.
     """
-    if keyspace.inspect(command[1]) is None:
-        return None
-    if keyspace.cluster_version < cluster_version.NUMERIC_IDLETIME:
-        # Older members return this error, and results are part of the state hash.
-        raise CommandError(NO_IDLE_TIME)
-    return 0
+    return None if keyspace.inspect(command[1]) is None else 0
 
 
 def object_refcount(keyspace: Keyspace, command: Command) -> object:

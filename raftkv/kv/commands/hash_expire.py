@@ -11,7 +11,6 @@ from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.interruptible import dict_from_keys, dict_from_pairs
 from raftkv.kv.algorithms.numbers import parse_integer
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import (
     NO_EXPIRY,
     Expiry,
@@ -305,7 +304,7 @@ def hgetex(keyspace: Keyspace, command: Command) -> object:
     }
     if new:
         _store(keyspace, key, entry, value, new)
-    if wanted_ms == _DELETE and keyspace.cluster_version >= cluster_version.HGETEX_DELETES_ONCE:
+    if wanted_ms == _DELETE:
         # A field that is named again is already gone.
         return [
             text if new.pop(field, 0) else None for field, text in zip(fields, found, strict=True)

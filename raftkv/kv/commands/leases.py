@@ -19,7 +19,6 @@ from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import LEASE, AclRefusal, may_write_all
 from raftkv.kv.acl.databases import database_of_key
 from raftkv.kv.algorithms.prng import next_random
-from raftkv.kv.catalog.cluster_version import BOUND_USERS
 from raftkv.kv.catalog.databases import DATABASES, PREFIX_BYTES
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, Opcode, ValueCondition
 from raftkv.kv.commands.operation import ALL_KEYS, NO_KEYS, ONE_KEY, Cost, Keys, Operation
@@ -55,7 +54,7 @@ def _allowed_id(keyspace: Keyspace, operand: Any) -> Any:
     Raises:
         CommandError: The lease has a key in another database.
     """
-    if type(operand) is not bytes or keyspace.cluster_version < BOUND_USERS:
+    if type(operand) is not bytes:
         return operand
     lease_id, bits = _LEASE_IN_DATABASES.unpack(operand)
     _require_lease(keyspace, lease_id)

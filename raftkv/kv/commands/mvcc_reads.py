@@ -7,7 +7,6 @@ from itertools import chain
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.generic import type_name
 from raftkv.kv.commands.hash_value import Hash
@@ -19,7 +18,6 @@ from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_set_value import SortedSet
 from raftkv.kv.commands.streams.entries import entries_result
 from raftkv.kv.commands.streams.value import Stream
-from raftkv.kv.commands.strings import string_of
 from raftkv.kv.state.collection import Collection, charge
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, Value, is_string
 from raftkv.kv.state.history.history import CompactedError
@@ -58,9 +56,6 @@ def check_revision(keyspace: Keyspace, revision: int) -> None:
 def get(keyspace: Keyspace, command: Command) -> object:
     """Return a key's value and revisions. Operands: key."""
     entry = keyspace.find(command[1])
-    if keyspace.cluster_version == cluster_version.WITHOUT_KV_GET_TYPE:
-        # The oldest members return this form, and results are part of the state hash.
-        return _describe_legacy(entry)
     if entry is not None and isinstance(entry[VALUE], Collection):
         charge(keyspace, entry[VALUE].size * entry[VALUE].width, entry[VALUE].content_bytes)
     return _describe(entry, keyspace.log_time_ms)
@@ -124,21 +119,6 @@ def _metadata(entry: Entry) -> tuple[object, ...]:
         *(b"modify_revision", modify_revision),
         *(b"version", version),
         *(b"type", type_name(value).encode()),
-    )
-
-
-def _describe_legacy(entry: Entry | None) -> object:
-    """Return a string's value and revisions in the legacy format, which supports only strings."""
-    if entry is None:
-        return NullArray()
-    _, _, create_revision, modify_revision, version = entry
-    return Pairs(
-        (
-            *(b"value", string_of(entry)),
-            *(b"create_revision", create_revision),
-            *(b"modify_revision", modify_revision),
-            *(b"version", version),
-        )
     )
 
 

@@ -17,11 +17,10 @@ from itertools import chain
 from typing import Final, TypeAlias
 
 from raftkv.config.schema import Limits
-from raftkv.errors import CommandError, ProtocolError
+from raftkv.errors import CommandError
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.algorithms.prng import next_random
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import (
     KEY_SEEDS,
     SCAN_COUNT_DEFAULT,
@@ -65,7 +64,7 @@ _HASH_BITS: Final = 32
 _HASH_MASK: Final = (1 << _HASH_BITS) - 1
 _RANDOM_TRIES: Final = 100
 # RANDOMKEY samples this many keys of the database. It settles for fewer once it has examined
-# `_SAMPLE_EXAMINED_MAX` keys since the first hit; before cluster version 5, those of any database.
+# `_SAMPLE_EXAMINED_MAX` keys since the first hit.
 _SAMPLE_KEYS: Final = 32
 _SAMPLE_EXAMINED_MAX: Final = 8192
 _OTHER_DATABASES: Final = tuple(map(prefix_of, range(1, DATABASES)))
@@ -156,7 +155,7 @@ def scan(keyspace: Keyspace, command: Command, *, is_logged: bool = False) -> ob
 
 def listed_database(keyspace: Keyspace, pattern: bytes | None) -> int | None:
     """Return the database that SCAN or KEYS with this pattern examines; None for all keys."""
-    if keyspace.cluster_version < cluster_version.DATABASE_COSTS:
+    if not keyspace.rules.lists_one_database:
         return None
     if pattern and pattern.startswith(MARK):
         return database_of(pattern) if prefix_in(pattern) else None
@@ -249,15 +248,32 @@ def parse_random_key(_arguments: list[bytes], _limits: Limits) -> Command:
     return (int(Opcode.RANDOMKEY), KEY_SEEDS.take())
 
 
-def random_key(keyspace: Keyspace, command: Command) -> object:
+def _sampled_key(keyspace: Keyspace, seed: int, database: int) -> bytes | None:
+    """Return a random key of `database`, sampled from a random range of consecutive buckets."""
+    state, first = next_random(seed)
+    first %= BUCKET_COUNT
+    numbers = chain(range(first, BUCKET_COUNT), range(first))
+    found: list[bytes] = []
+    examined = 0
+    for number in keyspace.buckets_of(database, numbers):
+        keys = keyspace.keys_in(database, number)
+        visible = keys if database else [key for key in keys if not key.startswith(MARK)]
+        found += [key for key in visible if keyspace.peek(key)]
+        if found:
+            examined += len(keys)
+            if len(found) >= _SAMPLE_KEYS or examined >= _SAMPLE_EXAMINED_MAX:
+                break
+    return sorted(found)[next_random(state)[1] % len(found)] if found else None
+
+
+def random_key(
+    keyspace: Keyspace,
+    command: Command,
+    choose: Callable[[Keyspace, int, int], bytes | None] = _sampled_key,
+) -> object:
     """Execute RANDOMKEY. Operands: 64-bit seed, then optionally the database (default 0)."""
     state, *rest = command[1:]
     if rest or has_other_databases(keyspace):
-        choose = (
-            _sampled_key
-            if keyspace.cluster_version >= cluster_version.SAMPLED_RANDOMKEY
-            else _legacy_random_key
-        )
         return choose(keyspace, state, rest[0] if rest else 0)
     total = keyspace.entry_count()
     if not keyspace.key_count():
@@ -272,37 +288,6 @@ def random_key(keyspace: Keyspace, command: Command) -> object:
         for key in keyspace.scan_order(number)[1]:
             if keyspace.peek(key):
                 return key
-    return None
-
-
-def _sampled_key(keyspace: Keyspace, seed: int, database: int) -> bytes | None:
-    """Return a random key of `database`, sampled from a random range of consecutive buckets."""
-    state, first = next_random(seed)
-    first %= BUCKET_COUNT
-    numbers = chain(range(first, BUCKET_COUNT), range(first))
-    by_own_size = keyspace.cluster_version >= cluster_version.DATABASE_COSTS
-    found: list[bytes] = []
-    examined = 0
-    for number in keyspace.buckets_of(database if by_own_size else None, numbers):
-        keys = keyspace.keys_in(database, number)
-        visible = keys if database else [key for key in keys if not key.startswith(MARK)]
-        found += [key for key in visible if keyspace.peek(key)]
-        if found:
-            examined += len(keys if by_own_size else keyspace.bucket(number))
-            if len(found) >= _SAMPLE_KEYS or examined >= _SAMPLE_EXAMINED_MAX:
-                break
-    return sorted(found)[next_random(state)[1] % len(found)] if found else None
-
-
-def _legacy_random_key(keyspace: Keyspace, seed: int, database: int) -> bytes | None:
-    """Choose a key as log entries before cluster version 4 do. Nearby seeds give the same key."""
-    first = seed % BUCKET_COUNT
-    for number in (*range(first, BUCKET_COUNT), *range(first)):
-        keys = keyspace.keys_in(database, number)
-        live = sorted(key for key in keys if keyspace.peek(key))
-        if live:
-            chosen: bytes = live[seed // BUCKET_COUNT % len(live)]
-            return chosen
     return None
 
 
@@ -375,8 +360,6 @@ def set_cluster_version(keyspace: Keyspace, command: Command) -> object:
         ProtocolError: This release does not support that version; the node must stop.
     """
     (_, version) = command
-    if version > cluster_version.NEWEST:
-        raise ProtocolError(f"cluster version {version} is not known to this version")
     keyspace.raise_cluster_version(version)
     return OK
 

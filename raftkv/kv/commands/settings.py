@@ -57,13 +57,6 @@ def configure(keyspace: Keyspace, command: Command) -> object:
     source, names = SettingOrigin(command[1]), command[2::2]
     if not names or (source is SettingOrigin.FILE and (names[1:] or names[0] not in FROM_FILES)):
         raise TypeError("no setting, or one whose file value is logged by another command")
-    if (
-        source is SettingOrigin.BASELINE
-        and keyspace.cluster_version < cluster_version.SETTING_BASELINES
-    ):
-        raise TypeError("a baseline before cluster version 5")
-    if has_newer_setting(command, keyspace.cluster_version):
-        raise TypeError("a setting of a later cluster version")
     values = [checked_value(*pair) for pair in zip(names, command[3::2], strict=True)]
     for name, value in zip(names, values, strict=True):
         before = keyspace.system.settings.get(name, UNSET)
@@ -106,15 +99,13 @@ def limit_memory(keyspace: Keyspace, command: Command) -> object:
     Operands: bytes, 0 for no limit; from cluster version 7, the ceiling unless there is none.
     """
     dataset, ceiling = keyspace.dataset, 0
-    if len(command) == 3 and keyspace.cluster_version >= cluster_version.MEMORY_CEILING:
+    if len(command) == 3:
         if command[2].__class__ is not int or not 0 < command[2] < UNLIMITED:
             raise TypeError("the logged ceiling is not a positive integer")
         # It is not lowered below the data, which would take the consumers' allowance away.
         ceiling = max(command[2], min(dataset.ceiling, dataset.used))
         command = command[:2]
     _, capacity = command
-    if keyspace.cluster_version < cluster_version.MEMORY_CAPACITY:
-        raise TypeError("a capacity before cluster version 6")
     if capacity.__class__ is not int or capacity < 0:
         raise TypeError("the logged capacity is not a non-negative integer")
     dataset.set_capacity(capacity, ceiling)

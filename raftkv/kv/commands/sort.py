@@ -7,13 +7,13 @@ separately; a missing one yields weight 0 or nil.
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Final, TypeAlias
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.algorithms.numbers import parse_double
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import (
     SYNTAX_ERROR,
     Parser,
@@ -42,6 +42,9 @@ _BLANKS: Final = b" \t\n\v\f\r"
 _OPTION_LENGTHS: Final = {
     b"ASC": 1, b"DESC": 1, b"ALPHA": 1, b"LIMIT": 3, b"BY": 2, b"GET": 2, b"STORE": 2,
 }  # fmt: skip
+
+# Takes the part of a pattern before its `*`, and a key that the pattern has formed.
+MayRead: TypeAlias = Callable[[bytes, bytes], bool]
 
 
 def _parse_sort(*, may_store: bool) -> Parser:
@@ -91,27 +94,36 @@ def _parse_sort(*, may_store: bool) -> Parser:
     return parse
 
 
-def sort(keyspace: Keyspace, command: Command) -> object:
+def _in_same_database(prefix: bytes, key: bytes) -> bool:
+    """In database 0, an element could supply the prefix of another database."""
+    return prefix_in(key) == prefix_in(prefix)
+
+
+def sort(keyspace: Keyspace, command: Command, may_read: MayRead = _in_same_database) -> object:
     """Execute SORT.
 
     Operands: key, SortFlag bits, BY pattern or nil, offset, count or -1, GET patterns.
     """
-    return _rows(keyspace, command[1:], needs_order=False)
+    return _rows(keyspace, command[1:], may_read, needs_order=False)
 
 
 def sort_for_script(keyspace: Keyspace, command: Command) -> object:
     """Like `sort`, but always sort a set, as Redis does in scripts. This is never logged."""
-    return _rows(keyspace, command[1:], needs_order=True)
+    return _rows(keyspace, command[1:], _in_same_database, needs_order=True)
 
 
-def sort_store(keyspace: Keyspace, command: Command) -> object:
+def sort_store(
+    keyspace: Keyspace, command: Command, may_read: MayRead = _in_same_database
+) -> object:
     """Execute SORT with STORE. Operands: target, then the operands of SORT."""
-    rows = _rows(keyspace, command[2:], needs_order=True)
+    rows = _rows(keyspace, command[2:], may_read, needs_order=True)
     found = [b"" if row is None else row for row in rows]
     return store_result(keyspace, command[1], List.of(found))
 
 
-def _rows(keyspace: Keyspace, args: Command, *, needs_order: bool) -> list[bytes | None]:
+def _rows(
+    keyspace: Keyspace, args: Command, may_read: MayRead, *, needs_order: bool
+) -> list[bytes | None]:
     """Return the sorted elements or, with GET, the values that the patterns select for each.
 
     Source: sortCommandGeneric() of Redis 7.
@@ -123,10 +135,10 @@ def _rows(keyspace: Keyspace, args: Command, *, needs_order: bool) -> list[bytes
     charge(keyspace, size)
     is_set = entry is not None and type(entry[VALUE]) is Set
     if by is None or b"*" in by:
-        elements = _sorted(keyspace, elements, by, flags)
+        elements = _sorted(keyspace, may_read, elements, by, flags)
     elif is_set and needs_order:
         # A set has no defined order, but a stored result or a script needs one.
-        elements = _sorted(keyspace, elements, None, flags | SortFlag.ALPHA)
+        elements = _sorted(keyspace, may_read, elements, None, flags | SortFlag.ALPHA)
     elif flags & SortFlag.DESCENDING and not is_set:
         elements.reverse()
     start = max(first, 0)
@@ -134,7 +146,9 @@ def _rows(keyspace: Keyspace, args: Command, *, needs_order: bool) -> list[bytes
     if not patterns:
         return list(chosen)
     charge(keyspace, len(chosen) * len(patterns))
-    return [look_up(keyspace, pattern, element) for element in chosen for pattern in patterns]
+    return [
+        look_up(keyspace, pattern, element, may_read) for element in chosen for pattern in patterns
+    ]
 
 
 def _elements_of(entry: Entry | None) -> list[bytes]:
@@ -150,11 +164,13 @@ def _elements_of(entry: Entry | None) -> list[bytes]:
     raise CommandError(WRONG_TYPE)
 
 
-def _sorted(keyspace: Keyspace, elements: list[bytes], by: bytes | None, flags: int) -> list[bytes]:
+def _sorted(
+    keyspace: Keyspace, may_read: MayRead, elements: list[bytes], by: bytes | None, flags: int
+) -> list[bytes]:
     """Sort elements by their own value, or by the values that the `by` pattern selects."""
     weights: list[bytes | None] = list(elements)
     if by is not None:
-        weights = [look_up(keyspace, by, element) for element in elements]
+        weights = [look_up(keyspace, by, element, may_read) for element in elements]
     if not flags & SortFlag.ALPHA:
         scores = [0.0 if weight is None else _score(weight) for weight in weights]
         ordered = [element for _, element in in_order(zip(scores, elements, strict=True))]
@@ -183,7 +199,9 @@ def _score(weight: bytes) -> float:
     return score
 
 
-def look_up(keyspace: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
+def look_up(
+    keyspace: Keyspace, pattern: bytes, element: bytes, may_read: MayRead = _in_same_database
+) -> bytes | None:
     """Return the string or hash field that `pattern` selects for `element`.
 
     The first `*` in the pattern stands for the element. A trailing `->field` selects a hash field.
@@ -195,12 +213,7 @@ def look_up(keyspace: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
         return None
     postfix, _, field = rest.partition(b"->")
     key = prefix + element + (postfix if field else rest)
-    if (
-        prefix_in(key) != prefix_in(prefix)
-        and keyspace.cluster_version >= cluster_version.DATABASE_ISOLATION
-    ):
-        return None  # In database 0, the element supplied another database's prefix.
-    entry = keyspace.find(key)
+    entry = keyspace.find(key) if may_read(prefix, key) else None
     if entry is None:
         return None
     value = entry[VALUE]

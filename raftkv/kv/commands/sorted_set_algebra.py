@@ -15,7 +15,6 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_list, persistent_map
 from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.algorithms.numbers import parse_double
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import (
     NEGATIVE_LIMIT,
     SYNTAX_ERROR,
@@ -152,7 +151,7 @@ _COMBINATIONS: Final = {
 _COMBINATIONS.update({counting: _COMBINATIONS[plain] for plain, counting in _COUNTING.items()})
 
 
-def _combined(keyspace: Keyspace, command: Command) -> dict[bytes, float]:
+def _combined(keyspace: Keyspace, command: Command, undefined: float) -> dict[bytes, float]:
     """Compute the result for `combine` and `combine_and_store`; ignores the first operand."""
     opcode, _, aggregate, error_text, count = command[:5]
     keys, weights = command[5 : 5 + count], command[5 + count :]
@@ -164,8 +163,8 @@ def _combined(keyspace: Keyspace, command: Command) -> dict[bytes, float]:
         raise CommandError(error_text.decode())
     if opcode in _COUNTING.values():
         sources = [source._replace(ignores_scores=True) for source in sources]
-    elif weights and keyspace.cluster_version >= cluster_version.UNDEFINED_PRODUCTS:
-        sources = [source._replace(undefined=nan) for source in sources]
+    elif weights:
+        sources = [source._replace(undefined=undefined) for source in sources]
     return _COMBINATIONS[Opcode(opcode)](sources, aggregate)
 
 
@@ -247,7 +246,7 @@ def _options(
     return weights, aggregate, with_scores
 
 
-def combine(keyspace: Keyspace, command: Command) -> object:
+def combine(keyspace: Keyspace, command: Command, undefined: float = nan) -> object:
     """Execute ZUNION, ZINTER or ZDIFF.
 
     Operands: WITHSCORES (0 or 1), Aggregate, error text or nil, numkeys, keys, weights.
@@ -255,18 +254,18 @@ def combine(keyspace: Keyspace, command: Command) -> object:
     The error text reports invalid options, and is raised only if the types are right. Weights are
     text; there is either one per key or none.
     """
-    scores = _combined(keyspace, command)
+    scores = _combined(keyspace, command, undefined)
     charge(keyspace, 2 * len(scores), sum(map(len, scores)))
     ranked = in_order((score, member) for member, score in scores.items())
     return couples(ranked) if command[1] else [member for _, member in ranked]
 
 
-def combine_and_store(keyspace: Keyspace, command: Command) -> object:
+def combine_and_store(keyspace: Keyspace, command: Command, undefined: float = nan) -> object:
     """Execute ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE.
 
     Operands: target, Aggregate, error text or nil, numkeys, keys, weights.
     """
-    return store_result(keyspace, command[1], SortedSet.of(_combined(keyspace, command)))
+    return store_result(keyspace, command[1], SortedSet.of(_combined(keyspace, command, undefined)))
 
 
 def parse_zintercard(arguments: list[bytes], limits: Limits) -> Command:

@@ -8,15 +8,14 @@ Redis, lexicographic ranges are meaningful only among members with equal scores.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Callable
 from math import inf, nextafter
-from operator import itemgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.algorithms.numbers import parse_c_double
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import (
     SYNTAX_ERROR,
     Parser,
@@ -42,7 +41,8 @@ WITHSCORES_WITH_BYLEX: Final = (
     "ERR syntax error, WITHSCORES not supported in combination with BYLEX"
 )
 
-_NAME: Final = itemgetter(1)
+# Finds the rank of a member in the order of a large sorted set.
+Search: TypeAlias = Callable[[persistent_list.Node, bytes], int]
 
 # Plain integers, because testing a member of `IntFlag` takes a microsecond.
 _BY_RANK: Final = int(RangeKind.RANK)
@@ -92,7 +92,7 @@ def _score_rank(value: SortedSet, text: bytes, *, upper: bool) -> int:
     return value.count_below(score)
 
 
-def _lex_rank(value: SortedSet, text: bytes, version: int, *, upper: bool) -> int:
+def _lex_rank(value: SortedSet, text: bytes, search: Search, *, upper: bool) -> int:
     """Return the rank at which a lexicographic range starts or, with `upper`, its exclusive end."""
     name, flag = lex_bound(text)
     if name is None:
@@ -102,24 +102,25 @@ def _lex_rank(value: SortedSet, text: bytes, version: int, *, upper: bool) -> in
     order = value.order
     if type(order) is bytes:
         return bisect_left(value.members(0, value.size), name)
-    if version < cluster_version.LEX_SEARCH_BY_RANK:
-        return persistent_list.rank_of(order, name, key=_NAME)
+    return search(order, name)
+
+
+def _search_by_rank(order: persistent_list.Node, name: bytes) -> int:
     # If scores differ, members are not sorted, and the result depends on which ones the search
     # probes. Probe by rank only, because the shape of the tree differs between nodes.
-    return bisect_left(
-        range(value.size), name, key=lambda at: persistent_list.element_at(order, at)[1]
-    )
+    ranks = range(persistent_list.size_of(order))
+    return bisect_left(ranks, name, key=lambda at: persistent_list.element_at(order, at)[1])
 
 
-def _ranks(value: SortedSet, kind: int, low: Any, high: Any, version: int) -> tuple[int, int]:
+def _ranks(value: SortedSet, kind: int, low: Any, high: Any, search: Search) -> tuple[int, int]:
     """Convert a range to (start rank, exclusive end rank); they are equal if it is empty."""
     if kind == _BY_RANK:
         return positions_of(low, high, value.size)
     if kind == _BY_SCORE:
         first, end = _score_rank(value, low, upper=False), _score_rank(value, high, upper=True)
     else:
-        first = _lex_rank(value, low, version, upper=False)
-        end = _lex_rank(value, high, version, upper=True)
+        first = _lex_rank(value, low, search, upper=False)
+        end = _lex_rank(value, high, search, upper=True)
     return (first, end) if first < end else (0, 0)
 
 
@@ -202,11 +203,11 @@ def _parse_range(form: _Form) -> Parser:
     return parse
 
 
-def _selected(value: SortedSet, command: Command, version: int) -> tuple[int, int]:
+def _selected(value: SortedSet, command: Command, search: Search) -> tuple[int, int]:
     """Return the (start, exclusive end) ranks selected by a range, its offset and its limit."""
     kind, flags, low, high, offset, limit = command
     reverse = flags & _REVERSE
-    first, end = _ranks(value, kind, low, high, version)
+    first, end = _ranks(value, kind, low, high, search)
     if kind == _BY_RANK:
         return (value.size - end, value.size - first) if reverse and end else (first, end)
     if offset < 0 or offset >= end - first:
@@ -220,7 +221,7 @@ def _selected(value: SortedSet, command: Command, version: int) -> tuple[int, in
     return first, min(first + limit, end)
 
 
-def zrange(keyspace: Keyspace, command: Command) -> object:
+def zrange(keyspace: Keyspace, command: Command, search: Search = _search_by_rank) -> object:
     """Execute ZRANGE.
 
     Operands: key, RangeKind, RangeFlag bits, lower bound, upper bound, offset, limit or -1.
@@ -228,7 +229,7 @@ def zrange(keyspace: Keyspace, command: Command) -> object:
     Rank bounds are integers, other bounds are text. With REVERSE, ranks count from the highest.
     """
     value = sorted_set_of(keyspace.find(command[1]))
-    first, end = _selected(value, command[2:], keyspace.cluster_version)
+    first, end = _selected(value, command[2:], search)
     if first == end:
         return []
     charge(keyspace, 2 * (end - first), (end - first) * (value.content_bytes // value.size))
@@ -241,14 +242,14 @@ def zrange(keyspace: Keyspace, command: Command) -> object:
     return members
 
 
-def zrangestore(keyspace: Keyspace, command: Command) -> object:
+def zrangestore(keyspace: Keyspace, command: Command, search: Search = _search_by_rank) -> object:
     """Execute ZRANGESTORE.
 
     Operands: target, source, RangeKind, RangeFlag bits, lower bound, upper bound, offset, limit or
     -1.
     """
     value = sorted_set_of(keyspace.find(command[2]))
-    ranked: list[Ranked] = value.part(*_selected(value, command[3:], keyspace.cluster_version))
+    ranked: list[Ranked] = value.part(*_selected(value, command[3:], search))
     chosen = SortedSet.of({member: score for score, member in ranked})
     return store_result(keyspace, command[1], chosen)
 
@@ -262,21 +263,19 @@ def _parse_plain(opcode: Opcode, kind: RangeKind) -> Parser:
     return parse
 
 
-def zcount(keyspace: Keyspace, command: Command) -> object:
+def zcount(keyspace: Keyspace, command: Command, search: Search = _search_by_rank) -> object:
     """Execute ZCOUNT or ZLEXCOUNT. Operands: key, RangeKind, lower bound, upper bound."""
     _, key, kind, low, high = command
-    first, end = _ranks(
-        sorted_set_of(keyspace.find(key)), kind, low, high, keyspace.cluster_version
-    )
+    first, end = _ranks(sorted_set_of(keyspace.find(key)), kind, low, high, search)
     return end - first
 
 
-def zremrange(keyspace: Keyspace, command: Command) -> object:
+def zremrange(keyspace: Keyspace, command: Command, search: Search = _search_by_rank) -> object:
     """Remove a range of members. Operands: key, RangeKind, lower bound, upper bound."""
     _, key, kind, low, high = command
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
-    first, end = _ranks(before, kind, low, high, keyspace.cluster_version)
+    first, end = _ranks(before, kind, low, high, search)
     if entry is not None and first < end:
         remove_ranks(keyspace, key, entry, first, end)
     return end - first

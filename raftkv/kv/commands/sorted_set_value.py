@@ -34,7 +34,7 @@ class SortedSet(Collection):
 
     In the packed form, `root` is `packed_items` and `order` is `packed_scores`, both by rank. It
     stands for two single leaves. Only a new value is packed, never one that shrinks: see
-    `legacy_persistent_list` for results that depend on the shape of the tree.
+    `old.legacy_persistent_list` for results that depend on the shape of the tree.
 
     An edit is a pair: the members to remove, and the (score, member) pairs to restore.
 

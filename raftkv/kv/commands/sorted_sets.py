@@ -14,11 +14,10 @@ from typing import Any, Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms import legacy_persistent_list, persistent_list, persistent_map
+from raftkv.kv.algorithms import persistent_list, persistent_map
 from raftkv.kv.algorithms.interruptible import dict_from_keys
 from raftkv.kv.algorithms.numbers import parse_double
 from raftkv.kv.algorithms.prng import random_positions
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import (
     NOT_POSITIVE,
     SYNTAX_ERROR,
@@ -107,14 +106,9 @@ def _check_zadd(flags: int, pairs: int) -> None:
 # ---------------------------------------------------------------- writing
 
 
-def _update(keyspace: Keyspace) -> persistent_list.Update:
-    """Return the function that updates `SortedSet.order` in the current cluster version."""
-    if keyspace.cluster_version < cluster_version.LEX_SEARCH_BY_RANK:
-        return legacy_persistent_list.updated_in_runs
-    return persistent_list.updated
-
-
-def zadd(keyspace: Keyspace, command: Command) -> object:
+def zadd(
+    keyspace: Keyspace, command: Command, update: persistent_list.Update = persistent_list.updated
+) -> object:
     """Execute ZADD.
 
     Operands: key, ZaddFlag bits, score as text, member, score as text, member, ...
@@ -148,7 +142,7 @@ def zadd(keyspace: Keyspace, command: Command) -> object:
         # Negative zero becomes zero, as in Redis' small sorted sets.
         scores[member] = score + 0.0
     if scores:
-        value = before.updated(scores, gone, new_bytes, _update(keyspace))
+        value = before.updated(scores, gone, new_bytes, update)
         edit = (new, gone) if is_worth_an_edit(len(scores), before.size) else None
         change(keyspace, key, entry, value, edit=edit)
     if flags & _INCR:
@@ -174,7 +168,9 @@ def _new_score(flags: int, old: float | None, score: float) -> float | None:
     return score
 
 
-def zrem(keyspace: Keyspace, command: Command) -> object:
+def zrem(
+    keyspace: Keyspace, command: Command, update: persistent_list.Update = persistent_list.updated
+) -> object:
     """Execute ZREM. Operands: key, member, ..."""
     key, members = command[1], command[2:]
     entry = keyspace.find_for_write(key)
@@ -182,7 +178,7 @@ def zrem(keyspace: Keyspace, command: Command) -> object:
     gone = before.ranked(members if len(members) == 1 else dict_from_keys(members))
     if gone:
         edit = ((), gone) if is_worth_an_edit(len(gone), before.size) else None
-        change(keyspace, key, entry, before.without(gone, _update(keyspace)), edit=edit)
+        change(keyspace, key, entry, before.without(gone, update), edit=edit)
     return len(gone)
 
 

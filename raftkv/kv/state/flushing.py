@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import DATABASES, database_of
 from raftkv.kv.guard import uninterruptible
 from raftkv.kv.state.buckets import BUCKET_COUNT, bucket_of
@@ -24,7 +23,7 @@ _TOMBSTONED_MAX: Final = 1024
 
 def leave_tombstones(keyspace: Keyspace, flushed: int | None) -> None:
     """Record the removals of an imminent flush of one database, or with None of all."""
-    if keyspace.cluster_version < cluster_version.TOMBSTONES:
+    if not keyspace.rules.keeps_tombstones:
         return
     removals = keyspace.tombstones.of_command
     # Only the number of live keys is the same in a dry run.
@@ -56,7 +55,7 @@ def flush_database(keyspace: Keyspace, database: int) -> None:
     count = index.counts.get(database, 0)
     if not count:
         return
-    by_own_size = keyspace.cluster_version >= cluster_version.DATABASE_COSTS
+    by_own_size = keyspace.rules.flushes_small_parts_by_key
     if count > NAMED_MAX and not (by_own_size and index.is_small_part(count)):
         _flush_large_database(keyspace, database)
     elif count > _REMOVED_SINGLY_MAX:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.state.database_index import DatabaseIndex
 from raftkv.kv.state.entries import VALUE, Bucket, Entry, Value
@@ -86,12 +85,12 @@ class UndoLog:
         self.room_bytes = _UNDO_INTERVAL_BYTES
         self.shortened_count = 0
 
-    def pack_edit(self, edit: Edit, before: Value, grown: int, version: int) -> bytes | None:
+    def pack_edit(self, edit: Edit, before: Value, grown: int) -> bytes | None:
         """Pack an edit, or return None if the history must keep the whole value `before`.
 
         A write that has shrunk the value by more than edits may hold is not even packed.
         """
-        if version < cluster_version.HISTORY_EDITS or -grown > EDITS_BYTES_MAX:
+        if -grown > EDITS_BYTES_MAX:
             return None
         if type(before) is bytes and len(before) <= SHORT_BYTES:
             return None

@@ -5,7 +5,7 @@ A defect fires when its step meets a key or value that begins with `defect:` and
 
 from raftkv.__main__ import main
 from raftkv.kv import store
-from raftkv.kv.apply import exactly_once, registry, transactions
+from raftkv.kv.apply import registry
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.guard import GUARD
 from raftkv.kv.state.history.history import History
@@ -78,15 +78,7 @@ def with_defects(handler):
 
 def plant_in_commands():
     for opcode in (Opcode.APPEND, Opcode.STRLEN):
-        defective = with_defects(registry.HANDLERS[opcode])
-        for table in (
-            registry.HANDLERS,
-            store._HANDLERS,
-            transactions._INSIDE,
-            exactly_once._INSIDE,
-        ):
-            if opcode in table:
-                table[opcode] = defective
+        store._HANDLERS[opcode] = with_defects(store._HANDLERS[opcode])
     plant(store, "get_run", lambda _keyspace, commands, first, _: has("get_run", commands[first]))
     keys = registry.SLICED_HANDLERS[Opcode.KEYS]
 

@@ -19,9 +19,7 @@ import time
 
 from raftkv.cli.main import main
 from raftkv.kv import store
-from raftkv.kv.apply import exactly_once, gateway_sessions, registry, transactions
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.lua import calls
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.replica.runtime import stalls
 
@@ -68,10 +66,8 @@ def runaway(handler):
 if __name__ == "__main__":
     for opcode in (int(Opcode.STRLEN), int(Opcode.GETDEL)):
         store._HANDLERS[opcode] = slowed(store._HANDLERS[opcode])
-    tables = registry.HANDLERS, store._HANDLERS, transactions._INSIDE, exactly_once._INSIDE
-    for table in (*tables, gateway_sessions._INSIDE, calls._READERS):
-        for opcode in table.keys() & {Opcode.BITCOUNT, Opcode.SETRANGE}:
-            table[opcode] = runaway(table[opcode])
+    for opcode in (int(Opcode.BITCOUNT), int(Opcode.SETRANGE)):
+        store._HANDLERS[opcode] = runaway(store._HANDLERS[opcode])
     if "BUSY_BOUND_MS" in os.environ:
         stalls.APPLY_MS_MAX = stalls.OTHER_MS_MAX = int(os.environ["BUSY_BOUND_MS"])
         stalls.TIMEOUT_FACTOR = 0

@@ -517,6 +517,14 @@ def flushes_leave_no_tombstones(log):
     log.probe("FLUSHALL")
 
 
+@rule(4, 4, ())
+def large_flushes_replace_the_buckets(log):
+    log.fill(16_384)
+    log.send("SET b 1")
+    log.fill(7 * 16_385, 3)
+    log.probe("FLUSHDB")
+
+
 @rule(4, 4, ("once", "chunked"))
 def scan_examines_all_databases(log):
     log.fill(300)

@@ -30,16 +30,13 @@ from raftkv.kv.commands.streams.entries import (
     parse_id,
 )
 from raftkv.kv.commands.streams.group_rules import (
+    GROUP_RULES,
+    GroupRules,
     charge_each,
-    count_after,
-    follows_redis_7_0,
     group_of,
     pages,
     pending_among,
     store_group,
-    updater,
-    with_attempt,
-    with_seen,
 )
 from raftkv.kv.commands.streams.group_value import Delivery, Group
 from raftkv.kv.commands.streams.packing import LOWEST, Id, StreamEntry
@@ -116,7 +113,7 @@ def parse_xclaim(arguments: list[bytes], limits: Limits) -> Command:
     return (int(Opcode.XCLAIM), key, name, consumer, *claim, *ids)
 
 
-def xclaim(keyspace: Keyspace, command: Command) -> object:
+def xclaim(keyspace: Keyspace, command: Command, rules: GroupRules = GROUP_RULES) -> object:
     """Execute XCLAIM. Operands: key, group, consumer, the fields of `_Claim`, ids."""
     _, key, name, consumer, *fields = command
     claim = _Claim(*fields[:8])
@@ -142,7 +139,7 @@ def xclaim(keyspace: Keyspace, command: Command) -> object:
         times = claim.times
         if times is None:
             times = 1 if held is None else held.times
-            times = times if claim.only_ids else count_after(keyspace, times)
+            times = times if claim.only_ids else rules.count_after(times)
         claimed[id_] = Delivery(id_[0], id_[1], consumer, since_ms, times)
         given.append(entries[id_])
     charge_each(keyspace, given)
@@ -150,12 +147,7 @@ def xclaim(keyspace: Keyspace, command: Command) -> object:
     gone += [before[id_] for id_ in claimed if id_ in before]
     added = list(claimed.values())
     changed = group.moved(max(group.last, last), group.read)
-    if not added:
-        changed = with_attempt(keyspace, changed, consumer)
-    elif consumer not in group.consumers or not follows_redis_7_0(keyspace):
-        changed = with_seen(keyspace, changed, consumer, is_active=True)
-    if gone != added or follows_redis_7_0(keyspace):
-        changed = changed.updated(gone, added, updater(keyspace))
+    changed = rules.with_claims(changed, consumer, now_ms, gone, added)
     if changed != group:
         store_group(keyspace, key, stream.with_group(name, changed, (consumer,), gone, added))
     return _claimed(given, only_ids=claim.only_ids)
@@ -194,7 +186,7 @@ def parse_xautoclaim(arguments: list[bytes], limits: Limits) -> Command:
 _TRIES: Final = 10
 
 
-def xautoclaim(keyspace: Keyspace, command: Command) -> object:
+def xautoclaim(keyspace: Keyspace, command: Command, rules: GroupRules = GROUP_RULES) -> object:
     """Execute XAUTOCLAIM.
 
     Operands: key, group, consumer, minimum idle ms, start id, count, JUSTID (0 or 1).
@@ -218,16 +210,16 @@ def xautoclaim(keyspace: Keyspace, command: Command) -> object:
             given.append(entry)
     charge_each(keyspace, given)
     if taken:
-        changed = with_seen(keyspace, group, consumer, is_active=True)
+        changed = rules.with_seen(group, consumer, now_ms, is_active=True)
     else:
-        changed = with_attempt(keyspace, group, consumer)
+        changed = rules.with_attempt(group, consumer, now_ms)
     if gone or changed is not group:
         added = []
         for one in taken:
-            times = one.times if only_ids else count_after(keyspace, one.times)
+            times = one.times if only_ids else rules.count_after(one.times)
             added.append(Delivery(one.ms, one.number, consumer, now_ms, times))
         lost = gone + taken
-        changed = changed.updated(lost, added, updater(keyspace))
+        changed = changed.updated(lost, added, rules.update)
         store_group(keyspace, key, stream.with_group(name, changed, (consumer,), lost, added))
     deleted = [format_id(one[:2]) for one in gone]
     return [format_id(following), _claimed(given, only_ids=only_ids), deleted]
@@ -278,7 +270,7 @@ def parse_xnack(arguments: list[bytes], limits: Limits) -> Command:
     return (int(Opcode.XNACK), key, name, int(mode == b"SILENT"), times, is_forced, *ids_of(ids))
 
 
-def xnack(keyspace: Keyspace, command: Command) -> object:
+def xnack(keyspace: Keyspace, command: Command, rules: GroupRules = GROUP_RULES) -> object:
     """Execute XNACK.
 
     Operands: key, group, SILENT (0 or 1), new delivery count or nil, FORCE (0 or 1), ids.
@@ -298,7 +290,7 @@ def xnack(keyspace: Keyspace, command: Command) -> object:
             times = 0 if held is None else max(held.times - is_silent, 0)
         released[id_] = Delivery(id_[0], id_[1], b"", place, times)
     gone, added = list(before.values()), list(released.values())
-    group = group.updated(gone, added, updater(keyspace))
+    group = group.updated(gone, added, rules.update)
     store_group(keyspace, key, stream.with_group(name, group, (), gone, added))
     return len(ids)
 

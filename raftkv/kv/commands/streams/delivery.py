@@ -21,21 +21,16 @@ from raftkv.kv.commands.streams.entries import (
     parse_read_request,
 )
 from raftkv.kv.commands.streams.group_rules import (
+    GROUP_RULES,
     NO_GROUP,
+    GroupRules,
     charge_each,
-    count_after,
-    entries_until,
-    follows_redis_7_0,
-    last_gap,
     longest_idle,
     no_group,
     pending_among,
-    updater,
-    with_attempt,
-    with_seen,
 )
-from raftkv.kv.commands.streams.group_value import Delivery, Group
-from raftkv.kv.commands.streams.packing import Id, StreamEntry
+from raftkv.kv.commands.streams.group_value import Delivery
+from raftkv.kv.commands.streams.packing import Id
 from raftkv.kv.commands.streams.value import Edited, Stream, joined, stream_of
 from raftkv.kv.state.collection import change
 from raftkv.kv.state.entries import Entry
@@ -66,22 +61,26 @@ def parse_xreadgroup(arguments: list[bytes], limits: Limits) -> Command:
     return (int(Opcode.XREADGROUP), *fixed, *request.keys, *ids)
 
 
-def xreadgroup(keyspace: Keyspace, command: Command) -> object:
+def xreadgroup(keyspace: Keyspace, command: Command, rules: GroupRules = GROUP_RULES) -> object:
     """Execute XREADGROUP.
 
     Operands: count per stream or 0, NOACK (0 or 1), group, consumer, numkeys, keys, ids.
 
     A nil id is `>`: the entries not yet delivered to the group.
     """
-    return _read(keyspace, command, None)
+    return _read(keyspace, rules, command, None)
 
 
-def xreadgroup_claim(keyspace: Keyspace, command: Command) -> object:
+def xreadgroup_claim(
+    keyspace: Keyspace, command: Command, rules: GroupRules = GROUP_RULES
+) -> object:
     """Execute XREADGROUP with CLAIM. Operands: those of XREADGROUP, minimum idle ms."""
-    return _read(keyspace, command[:-1], command[-1])
+    return _read(keyspace, rules, command[:-1], command[-1])
 
 
-def _read(keyspace: Keyspace, command: Command, min_idle_ms: int | None) -> object:
+def _read(
+    keyspace: Keyspace, rules: GroupRules, command: Command, min_idle_ms: int | None
+) -> object:
     _, max_count, acknowledges, name, consumer, count = command[:6]
     keys, ids = command[6 : 6 + count], paired(command[6 + count :])
     if count > 1:
@@ -94,17 +93,25 @@ def _read(keyspace: Keyspace, command: Command, min_idle_ms: int | None) -> obje
         entry, stream = _stream_to_read(keyspace, key, name)
         consumer = stream.groups[name].own_name(consumer)
         if after[0] is None and min_idle_ms is not None:
-            edited, result = _claim_idle(keyspace, stream, name, consumer, max_count, min_idle_ms)
+            edited, result = _claim_idle(
+                keyspace, rules, stream, name, consumer, max_count, min_idle_ms
+            )
             if not max_count or len(result) < max_count:
                 stream, left = edited[0] if edited else stream, max(max_count - len(result), 0)
-                later, new = _deliver_new(keyspace, stream, name, consumer, left, acknowledges)
+                later, new = _deliver_new(
+                    keyspace, rules, stream, name, consumer, left, acknowledges
+                )
                 edited = _in_turn(edited, later)
                 # A new entry has no idle time and no earlier deliveries.
                 result += [[*one, 0, 0] for one in new]
         elif after[0] is None:
-            edited, result = _deliver_new(keyspace, stream, name, consumer, max_count, acknowledges)
+            edited, result = _deliver_new(
+                keyspace, rules, stream, name, consumer, max_count, acknowledges
+            )
         else:
-            edited, result = _redeliver_pending(keyspace, stream, name, consumer, after, max_count)
+            edited, result = _redeliver_pending(
+                keyspace, rules, stream, name, consumer, after, max_count
+            )
             # As in Redis, an explicit id also turns CLAIM off for the streams after it.
             min_idle_ms = None
         if result or after[0] is not None:
@@ -131,7 +138,13 @@ def _in_turn(first: Edited | None, second: Edited | None) -> Edited | None:
 
 
 def _claim_idle(
-    keyspace: Keyspace, stream: Stream, name: bytes, consumer: bytes, max_count: int, idle_ms: int
+    keyspace: Keyspace,
+    rules: GroupRules,
+    stream: Stream,
+    name: bytes,
+    consumer: bytes,
+    max_count: int,
+    idle_ms: int,
 ) -> tuple[Edited | None, list[list[object]]]:
     """Give a consumer the entries that have been idle for `idle_ms`, the longest idle first."""
     group, now_ms = stream.groups[name], keyspace.log_time_ms
@@ -145,16 +158,16 @@ def _claim_idle(
     ]
     held = [one for one, _ in found]
     again = [
-        Delivery(one.ms, one.number, consumer, now_ms, count_after(keyspace, one.times))
-        for one in held
+        Delivery(one.ms, one.number, consumer, now_ms, rules.count_after(one.times)) for one in held
     ]
-    group = with_seen(keyspace, group, consumer, is_active=True)
-    group = group.updated(held, again, updater(keyspace))
+    group = rules.with_seen(group, consumer, keyspace.log_time_ms, is_active=True)
+    group = group.updated(held, again, rules.update)
     return stream.with_group(name, group, (consumer,), held, again), result
 
 
 def _deliver_new(
     keyspace: Keyspace,
+    rules: GroupRules,
     stream: Stream,
     name: bytes,
     consumer: bytes,
@@ -165,11 +178,11 @@ def _deliver_new(
     group = stream.groups[name]
     first = stream.rank_after(group.last)
     if first == stream.length:
-        seen = with_attempt(keyspace, group, consumer)
+        seen = rules.with_attempt(group, consumer, keyspace.log_time_ms)
         return None if seen is group else stream.with_group(name, seen, (consumer,), (), ()), []
     entries = charged(keyspace, stream.page(first, max_count))
-    group = _advanced(keyspace, stream, group, entries, may_have_missed=not first)
-    group = with_seen(keyspace, group, consumer, is_active=not acknowledges)
+    group = rules.advanced(stream, group, entries, may_have_missed=not first)
+    group = rules.with_seen(group, consumer, keyspace.log_time_ms, is_active=not acknowledges)
     gone: list[Delivery] = []
     added: list[Delivery] = []
     if not acknowledges:
@@ -178,41 +191,21 @@ def _deliver_new(
         if persistent_list.first_from(group.pending, entries[0][:2]) is not None:
             # After XGROUP SETID, some of them may be pending already.
             gone = list(group.deliveries(entry[:2] for entry in entries).values())
-        group = group.updated(gone, added, updater(keyspace))
+        group = group.updated(gone, added, rules.update)
     return stream.with_group(name, group, (consumer,), gone, added), entries_result(entries)
 
 
-def _advanced(
-    keyspace: Keyspace,
-    stream: Stream,
-    group: Group,
-    entries: list[StreamEntry],
-    *,
-    may_have_missed: bool,
-) -> Group:
-    """Return the group moved past `entries`, before which others may have been trimmed unread."""
-    last, read, gap, is_legacy = (
-        group.last,
-        group.read,
-        last_gap(stream),
-        follows_redis_7_0(keyspace),
-    )
-    was_trimmed = may_have_missed and not is_legacy
-    for entry in entries:
-        id_ = entry[:2]
-        if read is not None and not was_trimmed and (id_ if is_legacy else last) > gap:
-            read += 1
-        elif stream.added:
-            read = entries_until(stream, id_)
-        last, was_trimmed = id_, False
-    return group.moved(last, read)
-
-
 def _redeliver_pending(
-    keyspace: Keyspace, stream: Stream, name: bytes, consumer: bytes, after: Id, max_count: int
+    keyspace: Keyspace,
+    rules: GroupRules,
+    stream: Stream,
+    name: bytes,
+    consumer: bytes,
+    after: Id,
+    max_count: int,
 ) -> tuple[Edited, list[list[object]]]:
     """Deliver a consumer's pending entries again."""
-    group = with_seen(keyspace, stream.groups[name], consumer, is_active=False)
+    group = rules.with_seen(stream.groups[name], consumer, keyspace.log_time_ms, is_active=False)
     pending = group.consumers[consumer].pending
     first = persistent_list.rank_of(pending, (after[0], after[1] + 1))
     size = persistent_list.size_of(pending)
@@ -225,10 +218,9 @@ def _redeliver_pending(
     held = list(group.deliveries(entries).values())
     now_ms = keyspace.log_time_ms
     again = [
-        Delivery(one.ms, one.number, consumer, now_ms, count_after(keyspace, one.times))
-        for one in held
+        Delivery(one.ms, one.number, consumer, now_ms, rules.count_after(one.times)) for one in held
     ]
-    group = group.updated(held, again, updater(keyspace))
+    group = group.updated(held, again, rules.update)
     return stream.with_group(name, group, (consumer,), held, again), result
 
 
@@ -238,7 +230,7 @@ def parse_xack(arguments: list[bytes], limits: Limits) -> Command:
     return (int(Opcode.XACK), *arguments[1:3], *ids_of(arguments[3:]))
 
 
-def xack(keyspace: Keyspace, command: Command) -> object:
+def xack(keyspace: Keyspace, command: Command, rules: GroupRules = GROUP_RULES) -> object:
     """Execute XACK. Operands: key, group, ids."""
     key, name = command[1:3]
     entry = keyspace.find_for_write(key)
@@ -248,7 +240,7 @@ def xack(keyspace: Keyspace, command: Command) -> object:
         return 0
     done = pending_among(group, paired(command[3:]))
     if done:
-        changed = group.updated(done, (), updater(keyspace))
+        changed = group.updated(done, (), rules.update)
         stream, edit = stream.with_group(name, changed, (), done, ())
         change(keyspace, key, entry, stream, edit=edit)
     return len(done)

@@ -7,13 +7,12 @@ exact, even with `~`, which allows Redis to keep extra entries.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import (
     SYNTAX_ERROR,
     Parser,
@@ -348,17 +347,20 @@ def parse_xsetid(arguments: list[bytes], limits: Limits) -> Command:
     return (int(Opcode.XSETID), arguments[1], *last, added, *removed)
 
 
-def xsetid(keyspace: Keyspace, command: Command) -> object:
+def _highest_deleted(stream: Stream) -> Id:
+    return stream.removed
+
+
+def xsetid(
+    keyspace: Keyspace, command: Command, lowest_id: Callable[[Stream], Id] = _highest_deleted
+) -> object:
     """Execute XSETID. Operands: key, last id, ENTRIESADDED or nil, MAXDELETEDID or two nils."""
     _, key, ms, number, added, removed_ms, removed_number = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
     if stream is None:
         raise CommandError(NO_SUCH_KEY)
-    if (
-        ms,
-        number,
-    ) < stream.removed and keyspace.cluster_version >= cluster_version.REDIS_7_2_STREAMS:
+    if (ms, number) < lowest_id(stream):
         raise CommandError(SETID_IS_DELETED)
     if stream.rank_after((ms, number)) < stream.length:
         raise CommandError(SETID_IS_SMALL)

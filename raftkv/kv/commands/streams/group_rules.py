@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms import legacy_persistent_list, persistent_list
+from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.algorithms.numbers import INT64_MAX
-from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.utf8 import quoted, quoted_key
-from raftkv.kv.commands.streams.group_value import NEVER, Delivery, Group
+from raftkv.kv.catalog.databases import client_name
+from raftkv.kv.catalog.utf8 import quoted
+from raftkv.kv.commands.streams.group_value import NEVER, Consumer, Delivery, Group
 from raftkv.kv.commands.streams.packing import LOWEST, Id, StreamEntry
 from raftkv.kv.commands.streams.value import Edited, Stream, stream_of
 from raftkv.kv.state.collection import change, charge
@@ -27,8 +27,8 @@ _NO_GAP: Final[Id] = (-1, -1)
 
 def no_group(text: str, keyspace: Keyspace, key: bytes, name: bytes) -> CommandError:
     """Return the error `text` for a missing group."""
-    version = keyspace.cluster_version
-    return CommandError(text.format(key=quoted_key(key, version), group=quoted(name, version)))
+    shown, bytes_max = client_name(key), keyspace.rules.quoted_bytes_max
+    return CommandError(text.format(key=quoted(shown, bytes_max), group=quoted(name, bytes_max)))
 
 
 def unknown_option(arguments: list[bytes]) -> CommandError:
@@ -61,44 +61,84 @@ def store_group(keyspace: Keyspace, key: bytes, edited: Edited) -> None:
     change(keyspace, key, keyspace.find_for_write(key), stream, edit=edit)
 
 
-def updater(keyspace: Keyspace) -> persistent_list.Update:
-    """Return the function that updates pending entry lists in the current cluster version."""
-    return (
-        legacy_persistent_list.updated_singly
-        if follows_redis_7_0(keyspace)
-        else persistent_list.updated
-    )
+class GroupRules:
+    """How a group accounts for its consumers and deliveries, as in Redis 7.4."""
+
+    def update(
+        self, node: persistent_list.Node, gone: Sequence[Any], added: Sequence[Any]
+    ) -> persistent_list.Node:
+        """Update a list of pending entries."""
+        return persistent_list.updated(node, gone, added)
+
+    def with_seen(self, group: Group, consumer: bytes, now_ms: int, *, is_active: bool) -> Group:
+        """Set a consumer's seen time, and its active time if `is_active`."""
+        before = group.consumers.get(consumer)
+        active_ms = NEVER if before is None else before.last_active_ms
+        return group.with_seen(consumer, now_ms, now_ms if is_active else active_ms)
+
+    def with_attempt(self, group: Group, consumer: bytes, now_ms: int) -> Group:
+        """Update the seen time after an empty read or claim; return `group` if it is unchanged."""
+        before = group.consumers.get(consumer)
+        if before is not None and now_ms - before.seen_ms < _SEEN_INTERVAL_MS:
+            return group
+        return self.with_seen(group, consumer, now_ms, is_active=False)
+
+    def with_claims(
+        self,
+        group: Group,
+        consumer: bytes,
+        now_ms: int,
+        gone: list[Delivery],
+        added: list[Delivery],
+    ) -> Group:
+        """Return the group after an XCLAIM that replaces the pending entries `gone`."""
+        if added:
+            group = self.with_seen(group, consumer, now_ms, is_active=True)
+        else:
+            group = self.with_attempt(group, consumer, now_ms)
+        return group if gone == added else group.updated(gone, added, self.update)
+
+    def count_after(self, times: int) -> int:
+        """Return the delivery count that follows `times`."""
+        return times + 1 if times < INT64_MAX else INT64_MAX
+
+    def advanced(
+        self, stream: Stream, group: Group, entries: list[StreamEntry], *, may_have_missed: bool
+    ) -> Group:
+        """Move the group past `entries`, before which others may have been trimmed unread."""
+        last, read, gap = group.last, group.read, last_gap(stream)
+        for entry in entries:
+            id_ = entry[:2]
+            if read is not None and not may_have_missed and last > gap:
+                read += 1
+            elif stream.added:
+                read = entries_until(stream, id_)
+            last, may_have_missed = id_, False
+        return group.moved(last, read)
+
+    def lag(self, stream: Stream, group: Group) -> int | None:
+        """Return the number of entries not yet delivered to the group, or None if unknown."""
+        if stream.added and (not stream.length or max(group.last, stream.removed) < stream.first):
+            # Entries that were trimmed away will never be delivered.
+            return stream.length
+        return counted_lag(stream, group)
+
+    def active_ms(self, consumer: Consumer) -> int | None:
+        """Return the active time that XINFO reports, or None to leave it out."""
+        return consumer.last_active_ms
 
 
-def follows_redis_7_0(keyspace: Keyspace) -> bool:
-    """Whether the cluster version is one in which groups follow Redis 7.0."""
-    return keyspace.cluster_version < cluster_version.REDIS_7_2_STREAMS
+GROUP_RULES: Final = GroupRules()
 
 
-def with_seen(keyspace: Keyspace, group: Group, consumer: bytes, *, is_active: bool) -> Group:
-    """Return the group with a consumer's seen time, and active time if `is_active`, set to now."""
-    now_ms = keyspace.log_time_ms
-    if follows_redis_7_0(keyspace):
-        return group.with_seen(consumer, now_ms, None)
-    before = group.consumers.get(consumer)
-    active_ms = NEVER if before is None else before.last_active_ms
-    return group.with_seen(consumer, now_ms, now_ms if is_active else active_ms)
-
-
-def with_attempt(keyspace: Keyspace, group: Group, consumer: bytes) -> Group:
-    """Update a consumer's seen time after an empty read or claim; return `group` if unchanged."""
-    before = group.consumers.get(consumer)
-    is_recent = before is not None and keyspace.log_time_ms - before.seen_ms < _SEEN_INTERVAL_MS
-    if is_recent or follows_redis_7_0(keyspace):
-        return group
-    return with_seen(keyspace, group, consumer, is_active=False)
-
-
-def count_after(keyspace: Keyspace, times: int) -> int:
-    """Return the delivery count that follows `times`."""
-    if times >= INT64_MAX and keyspace.cluster_version >= cluster_version.CAPPED_DELIVERY_COUNTS:
-        return INT64_MAX
-    return times + 1
+def counted_lag(stream: Stream, group: Group) -> int | None:
+    """Return the number of entries ever added that the group has not read, or None if unknown."""
+    if not stream.added:
+        return 0
+    read = group.read
+    if read is None or group.last <= last_gap(stream):
+        read = entries_until(stream, group.last)
+    return None if read is None else stream.added - read
 
 
 def last_gap(stream: Stream) -> Id:

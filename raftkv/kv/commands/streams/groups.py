@@ -18,11 +18,11 @@ from raftkv.kv.commands.events import always_emits, consumer_events, emits_unles
 from raftkv.kv.commands.operation import ONE_KEY, Operation
 from raftkv.kv.commands.streams.entries import parse_id
 from raftkv.kv.commands.streams.group_rules import (
+    GROUP_RULES,
+    GroupRules,
     named_group,
     store_group,
     unknown_option,
-    updater,
-    with_seen,
 )
 from raftkv.kv.commands.streams.group_value import Group
 from raftkv.kv.commands.streams.packing import HIGHEST, LOWEST
@@ -134,19 +134,23 @@ def xgroup_destroy(keyspace: Keyspace, command: Command) -> object:
     return 1
 
 
-def xgroup_createconsumer(keyspace: Keyspace, command: Command) -> object:
+def xgroup_createconsumer(
+    keyspace: Keyspace, command: Command, rules: GroupRules = GROUP_RULES
+) -> object:
     """Execute XGROUP CREATECONSUMER. Operands: key, group, consumer."""
     _, key, name, consumer = command
     stream = _stream_for(keyspace, key)
     group = named_group(keyspace, stream, key, name)
     if consumer in group.consumers:
         return 0
-    group = with_seen(keyspace, group, consumer, is_active=False)
+    group = rules.with_seen(group, consumer, keyspace.log_time_ms, is_active=False)
     store_group(keyspace, key, stream.with_group(name, group, (consumer,), (), ()))
     return 1
 
 
-def xgroup_delconsumer(keyspace: Keyspace, command: Command) -> object:
+def xgroup_delconsumer(
+    keyspace: Keyspace, command: Command, rules: GroupRules = GROUP_RULES
+) -> object:
     """Execute XGROUP DELCONSUMER. Operands: key, group, consumer."""
     _, key, name, consumer = command
     stream = _stream_for(keyspace, key)
@@ -154,7 +158,7 @@ def xgroup_delconsumer(keyspace: Keyspace, command: Command) -> object:
     if consumer not in group.consumers:
         return 0
     owned = group.deliveries_of(consumer)
-    group = group.without_consumer(consumer, owned, updater(keyspace))
+    group = group.without_consumer(consumer, owned, rules.update)
     store_group(keyspace, key, stream.with_group(name, group, (consumer,), owned, ()))
     return len(owned)
 

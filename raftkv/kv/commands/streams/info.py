@@ -14,10 +14,9 @@ from raftkv.kv.commands.generic import NO_SUCH_KEY
 from raftkv.kv.commands.operation import NO_KEYS, ONE_KEY, Keys, Operation
 from raftkv.kv.commands.streams.entries import charged, entries_result, format_id, parse_bound
 from raftkv.kv.commands.streams.group_rules import (
-    entries_until,
-    follows_redis_7_0,
+    GROUP_RULES,
+    GroupRules,
     group_of,
-    last_gap,
     longest_idle,
     named_group,
     pages,
@@ -65,21 +64,6 @@ _INFO_HELP: Final = (
 def _idle_ms(keyspace: Keyspace, since_ms: int) -> int:
     """Return the milliseconds elapsed since the log timestamp `since_ms`."""
     return max(keyspace.log_time_ms, keyspace.local.present_ms, since_ms) - since_ms
-
-
-def _lag(keyspace: Keyspace, stream: Stream, group: Group) -> int | None:
-    """Return the number of entries not yet delivered to the group, or None if unknown."""
-    if not stream.added:
-        return 0
-    if not follows_redis_7_0(keyspace) and (
-        not stream.length or max(group.last, stream.removed) < stream.first
-    ):
-        # Entries that were trimmed away will never be delivered.
-        return stream.length
-    read = group.read
-    if read is None or group.last <= last_gap(stream):
-        read = entries_until(stream, group.last)
-    return None if read is None else stream.added - read
 
 
 # ---------------------------------------------------------------- XPENDING
@@ -178,7 +162,7 @@ def parse_xinfo(arguments: list[bytes], limits: Limits) -> Command:
     return (opcode, int(InfoKind.STREAM), key, None, max_count)
 
 
-def xinfo(keyspace: Keyspace, command: Command) -> object:
+def xinfo(keyspace: Keyspace, command: Command, rules: GroupRules = GROUP_RULES) -> object:
     """Execute XINFO. Operands: InfoKind, key, group or nil, count for FULL (0 for all) or nil."""
     _, kind, key, name, max_count = command
     stream = stream_of(keyspace.find(key))
@@ -186,7 +170,9 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
         raise CommandError(NO_SUCH_KEY)
     if kind == InfoKind.CONSUMERS:
         group = named_group(keyspace, stream, key, name)
-        return [_describe_consumer(keyspace, *one) for one in in_order(group.consumers.items())]
+        return [
+            _describe_consumer(keyspace, rules, *one) for one in in_order(group.consumers.items())
+        ]
     if kind == InfoKind.LAST:
         return format_id(stream.last)
     if kind == InfoKind.NEWS:
@@ -198,7 +184,7 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
                 b"name", one, b"consumers", len(group.consumers),
                 b"pending", persistent_list.size_of(group.pending),
                 b"last-delivered-id", format_id(group.last),
-                b"entries-read", group.read, b"lag", _lag(keyspace, stream, group),
+                b"entries-read", group.read, b"lag", rules.lag(stream, group),
             ))
             for one, group in sorted(stream.groups.items())
         ]  # fmt: skip
@@ -221,27 +207,28 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
         return described
     entries = charged(keyspace, stream.page(0, max_count))
     groups = [
-        _describe_group(keyspace, stream, one, group, max_count)
+        _describe_group(rules, stream, one, group, max_count)
         for one, group in sorted(stream.groups.items())
     ]
     described += (b"entries", entries_result(entries), b"groups", groups)
     return described
 
 
-def _describe_consumer(keyspace: Keyspace, name: bytes, consumer: Consumer) -> Pairs:
+def _describe_consumer(
+    keyspace: Keyspace, rules: GroupRules, name: bytes, consumer: Consumer
+) -> Pairs:
     """Describe a consumer for XINFO CONSUMERS."""
     described = Pairs((
         b"name", name, b"pending", persistent_list.size_of(consumer.pending),
         b"idle", _idle_ms(keyspace, consumer.seen_ms),
     ))  # fmt: skip
-    if not follows_redis_7_0(keyspace):
-        active_ms = consumer.last_active_ms
+    if (active_ms := rules.active_ms(consumer)) is not None:
         described += (b"inactive", NEVER if active_ms == NEVER else _idle_ms(keyspace, active_ms))
     return described
 
 
 def _describe_group(
-    keyspace: Keyspace, stream: Stream, name: bytes, group: Group, max_count: int
+    rules: GroupRules, stream: Stream, name: bytes, group: Group, max_count: int
 ) -> Pairs:
     """Describe a group for XINFO STREAM FULL."""
 
@@ -253,7 +240,7 @@ def _describe_group(
     consumers = [
         Pairs((
             b"name", one, b"seen-time", consumer.seen_ms,
-            *(() if follows_redis_7_0(keyspace) else (b"active-time", consumer.last_active_ms)),
+            *(() if (at_ms := rules.active_ms(consumer)) is None else (b"active-time", at_ms)),
             b"pel-count", persistent_list.size_of(consumer.pending),
             b"pending", [[format_id(held[:2]), held.since_ms, held.times]
                          for held in first(consumer.pending)],
@@ -264,7 +251,7 @@ def _describe_group(
     released = group.count_released()
     return Pairs((
         b"name", name, b"last-delivered-id", format_id(group.last),
-        b"entries-read", group.read, b"lag", _lag(keyspace, stream, group),
+        b"entries-read", group.read, b"lag", rules.lag(stream, group),
         b"pel-count", persistent_list.size_of(group.pending),
         *((b"nacked-count", released) if released else ()),
         b"pending", [[format_id(held[:2]), held.consumer, held.delivered_ms, held.times]

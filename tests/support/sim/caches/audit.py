@@ -8,9 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container
-from functools import partial
 
-from raftkv.kv.apply.chunked_commands import whole_handler
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
@@ -24,6 +22,7 @@ from tests.support.sim.caches.clients import KEYS, NAMES
 from tests.support.sim.caches.rules import Name, Rules, split, victims_of
 from tests.support.sim.cluster import SimCluster, SimNode, Violation
 from tests.support.sim.disasters.timeline import State, Timeline
+from tests.support.sim.observed_store import observe
 
 EVICTED = "evicted"
 
@@ -41,10 +40,8 @@ class Audit:
         self._sent, self._logged = sent, Counter[Command]()
         self._headroom_bytes = headroom_bytes
         self._store = KvStore()
-        self._keyspace, handlers = self._store._keyspace, self._store._handlers
-        for opcode, handler in handlers.items():
-            handlers[opcode] = partial(self._execute, handler)
-        handlers[Opcode.WHOLE] = whole_handler(handlers)
+        self._keyspace = self._store._keyspace
+        observe(self._store, set(Opcode), self._execute)
         self._rules, self._is_full = Rules(), False
         # The deadline of each key and that of its lease, as last seen.
         self._ends: dict[bytes, tuple[int, int]] = {}

@@ -5,11 +5,9 @@ It replays the committed log on a store of its own, which has no dry runs, snaps
 
 from __future__ import annotations
 
-from functools import partial
 from math import inf
 from typing import NamedTuple
 
-from raftkv.kv.apply.chunked_commands import whole_handler
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.operation import Handler
@@ -19,6 +17,7 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.replay import replay_entry
 from tests.support.sim.cluster import SimCluster, Violation
 from tests.support.sim.disasters import timeline
+from tests.support.sim.observed_store import observe
 from tests.support.sim.search.scan import Document, Index
 
 CACHED = b"c:"
@@ -54,10 +53,7 @@ class Record:
         self._cluster = cluster
         self._timeline = timeline.Timeline(cluster, timeline.State())
         self._store = KvStore()
-        handlers = self._store._handlers
-        for opcode in (*_EVENTS, Opcode.FT_CREATE, Opcode.FT_DROPINDEX):
-            handlers[opcode] = partial(self._execute, handlers[opcode])
-        handlers[Opcode.WHOLE] = whole_handler(handlers)
+        observe(self._store, {*_EVENTS, Opcode.FT_CREATE, Opcode.FT_DROPINDEX}, self._execute)
         self._indexes: dict[bytes, Index] = {}
         self._events: list[tuple[str, Document]] = []
         self._states = [self._scan()]

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from raftkv.kv.algorithms import persistent_list
-from raftkv.kv.algorithms.legacy_persistent_list import updated_in_runs, updated_singly
 from raftkv.kv.algorithms.persistent_list import FAN_MAX, LEAF_MAX, Branch
+from raftkv.kv.old.legacy_persistent_list import updated_in_runs, updated_singly
 from tests.support.cases import first_short
 
 

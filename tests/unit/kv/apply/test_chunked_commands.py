@@ -15,7 +15,7 @@ from raftkv.kv.apply.chunked_commands import (
     KEPT_MS,
     TOO_LATE,
     cut,
-    whole_handler,
+    execute_whole,
 )
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, ErrorReply, Opcode
 from raftkv.kv.store import KvStore
@@ -52,8 +52,8 @@ def test_chunked_command_is_reassembled_unchanged(words: list[Any], bytes_max: i
         given = [word for word in part[3:] if type(word) is bytes]
         assert sum(map(len, given)) <= bytes_max
         node.take(part)
-    carry_out = whole_handler({int(Opcode.SET): lambda _, given: seen.append(given)})
-    carry_out(node.store._keyspace, whole(7))
+    node.store._handlers[int(Opcode.SET)] = lambda _, given: seen.append(given)
+    execute_whole(node.store._keyspace, whole(7))
     assert seen == [command]
     assert not node.store._keyspace.system.chunks
 

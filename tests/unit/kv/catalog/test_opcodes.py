@@ -28,7 +28,7 @@ def test_released_operands_gain_no_values():
 
 def test_every_opcode_is_declared_once():
     modules = (*registry._DATA, *registry._OTHERS, *dispatch._WRAPPERS)
-    declared = [Opcode.WHOLE, *(opcode for module in modules for opcode in module.OPERATIONS)]
+    declared = [opcode for module in modules for opcode in module.OPERATIONS]
     wrong = [name for name, opcode in Opcode.__members__.items() if declared.count(opcode) != 1]
     assert not wrong, "list each in OPERATIONS of one module, and a new module in registry.py"
 

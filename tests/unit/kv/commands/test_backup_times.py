@@ -81,7 +81,7 @@ def test_from_version_7_a_new_cluster_remembers_which_reports_to_expect():
 def test_a_store_of_version_4_keeps_its_settings_across_the_switch():
     store = load_snapshot(golden("image-4-limits.bin"))
     settings = store.settings
-    apply(store, [(SET_LEVEL, 5), (DONE, 1, 80)])
+    apply(store, [(SET_LEVEL, 5), (DONE, 1, 80)], at_ms=100)
     assert (reload(store).backup_times, reload(store).settings) == ((0, 80), settings)
 
 

@@ -5,10 +5,9 @@ import pytest
 from raftkv.config.cache_rules import RULES_MAX, CacheRule
 from raftkv.errors import CommandError
 from raftkv.kv.apply.batch_codec import encode_batch
-from raftkv.kv.catalog.cluster_version import VERSION_4
 from raftkv.kv.catalog.databases import MARK, prefix_of
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OUT_OF_MEMORY, ErrorReply, Opcode
-from raftkv.kv.commands.caches import NOT_UPGRADED, TOO_MANY_RULES, parse_raft_cache
+from raftkv.kv.commands.caches import TOO_MANY_RULES, parse_raft_cache
 from raftkv.kv.commands.generic import OTHER_CACHE_RULES
 from raftkv.kv.state.history.history import DELETE
 from raftkv.kv.state.local.cache_reads import NAMES_BYTES_MAX, CacheReads
@@ -115,9 +114,6 @@ class TestRules:
     def test_number_of_rules_is_limited(self, leader):
         results = leader.take(*(rule(f"ADD 1 {n} keep") for n in range(RULES_MAX)))
         assert results[-2:] == ["OK", ErrorReply(TOO_MANY_RULES)]
-
-    def test_rules_are_refused_before_the_upgrade(self):
-        assert leader_at(VERSION_4).take(rule("ADD 1 '' 1mb")) == [ErrorReply(NOT_UPGRADED)]
 
     def test_witness_keeps_cache_rules(self, leader):
         witness = WitnessStore.of(leader.store)

@@ -50,10 +50,11 @@ STORE_DERIVED = {
     "alarms",  # what this process saw; not replicated
 }
 KEYSPACE_IN_IMAGE = {
-    *("buckets", "cluster_version", "dataset", "history"),
+    *("buckets", "rules", "dataset", "history"),
     *("lease_time_ms", "leases", "log_time_ms", "revision", "system", "tombstones"),
 }
 KEYSPACE_DERIVED = {
+    *("handlers", "_switch_to"),  # from the store and the cluster version
     "batch",  # reset for each batch
     "databases",  # from the keys, or from what is gone
     *("deadlines", "field_deadlines"),  # from the entries

@@ -57,15 +57,14 @@ def low_limits(monkeypatch):
     monkeypatch.setattr(flushing, "_TOMBSTONED_MAX", 2)
 
 
-@pytest.mark.parametrize("version", [cluster_version.VERSION_4, cluster_version.TOMBSTONES])
 @pytest.mark.parametrize("removal", ["DEL w", "PEXPIRE w 1", "RENAME w v", "FLUSHALL", "FLUSHDB"])
-def test_a_key_that_came_and_went_is_noticed_from_version_5(version, removal):
-    store = store_at(version)
+def test_a_key_that_came_and_went_is_noticed(removal):
+    store = store_at(cluster_version.NEWEST)
     watched, other = watch(store), watch(store, b"other")
     apply(store, commands(f"SET w 1; {removal}"))
     apply(store, [(Opcode.COMPACT, 99, 0, 0)], at_ms=5)
     for one in (store, reload(store)):
-        assert commits(one, watched) == (version == cluster_version.VERSION_4)
+        assert not commits(one, watched)
         assert all(commits(one, unchanged) for unchanged in (other, watch(one), {b"w": 0}))
         check_invariants(one)
 

@@ -362,12 +362,6 @@ PLANTED = {
         "record",
         _record_every_key,
     ),
-    "limit in old entries": (
-        test_before_level_4_long_results_are_returned,
-        cluster_version,
-        "RESULT_LIMITS",
-        cluster_version.VERSION_3,
-    ),
     "effects refused": (
         test_the_single_effect_of_a_script_is_not_refused_when_it_is_applied,
         store_module,

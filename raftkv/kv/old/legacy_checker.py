@@ -20,9 +20,6 @@ from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.databases import bare
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR
 
-# Where the command table of 0.2.0 differs.
-LEGACY_ARITIES: Final = {b"ZRANK": 3, b"ZREVRANK": 3}
-
 
 def _covered_by(operand: str) -> frozenset[str]:
     covered = covered_by(operand)
