@@ -42,3 +42,15 @@ def test_no_module_compares_with_a_version_number():
 )
 def test_a_numbered_comparison_is_recognized(line):
     assert NUMBERED.search(line)
+
+
+def test_todays_commands_do_not_know_the_cluster_version():
+    """What an earlier version did differently is an old rule, in kv/old/."""
+    found = [
+        f"{name}: {line.strip()}"
+        for name, source in other_sources().items()
+        if name.startswith(("raftkv.kv.commands.", "raftkv.kv.scripts.", "raftkv.kv.rdb."))
+        for line in source.splitlines()
+        if re.search(r"\bcluster_version\b", line)
+    ]
+    assert not found

@@ -18,7 +18,7 @@ import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.acl.passwords import is_record
-from raftkv.kv.acl.selectors import SYNTAX, RuleError, Selector, is_database_rule
+from raftkv.kv.acl.selectors import SYNTAX, RuleError, Selector
 
 DEFAULT: Final = b"default"
 NO_SUCH_PASSWORD: Final = "The password you are trying to remove from the user does not exist"
@@ -207,15 +207,6 @@ def joined_selectors(rules: Iterable[bytes]) -> Iterator[bytes]:
     if inside:
         text = f"Unmatched parenthesis in acl selector starting at '{shown_rule(first)}'."
         raise CommandError(f"ERR {text}")
-
-
-def has_database_rule(rules: Iterable[bytes]) -> bool:
-    """Whether any of these logged rules is on databases, also inside parentheses."""
-    return any(
-        is_database_rule(inner)
-        for rule in rules
-        for inner in (rule[1:-1].split() if rule.startswith(b"(") else (rule,))
-    )
 
 
 def pack_user(name: bytes, user: User) -> bytes:

@@ -66,7 +66,7 @@ def encode_batch(
 ) -> bytes:
     """Return the payload for one log entry; the times and the seed must fit 64 unsigned bits.
 
-    Pass the older `version` while a member may not support the current one.
+    Only a store that needs no history, outside any cluster, is given the older `version`.
     """
     buffer = bytearray(_HEADER.pack(version, log_time_ms, lease_time_ms, seed))
     _ENCODER.encode_into(commands, buffer, HEADER_SIZE)

@@ -21,8 +21,7 @@ from raftkv.kv.acl.checker import (
 from raftkv.kv.acl.equivalents import with_implied_denials, with_implied_grants
 from raftkv.kv.acl.requests import requests_in
 from raftkv.kv.acl.selectors import Selector
-from raftkv.kv.acl.users import User, has_database_rule
-from raftkv.kv.catalog import cluster_version
+from raftkv.kv.acl.users import User
 from raftkv.kv.catalog.arguments import Parser
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.kv.catalog.opcodes import Command, Opcode
@@ -58,11 +57,6 @@ def set_user(keyspace: Keyspace, command: Command) -> object:
     if not (user := users.by_name[command[1]]).is_on:
         keyspace.local.disabled.add(user.number)
     return "OK"
-
-
-def has_newer_rule(command: Command, version: int) -> bool:
-    """Whether an ACL SETUSER has a rule that a member at this cluster version may not know."""
-    return version < cluster_version.BOUND_USERS and has_database_rule(command[2:])
 
 
 def delete_users(keyspace: Keyspace, command: Command) -> object:

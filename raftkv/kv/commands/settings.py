@@ -10,18 +10,15 @@ from raftkv.config.event_flags import normalize_event_flags
 from raftkv.config.run_time import CLUSTER_WIDE, parse_limit, parse_switch
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory.memory_accounting import UNLIMITED
 from raftkv.kv.state.system.settings import (
-    COMMAND_TIMEOUT,
     DURABLE_PUBSUB,
     FROM_FILES,
     KEYSPACE_EVENTS,
     MAXMEMORY,
-    SCRIPT_TIMEOUT,
     UNSET,
     SettingValues,
     checked_value,
@@ -29,11 +26,6 @@ from raftkv.kv.state.system.settings import (
 )
 
 _SHOWN_BYTES_MAX: Final = 128
-_INTRODUCED_IN: Final = {
-    DURABLE_PUBSUB: cluster_version.DURABLE_PUBSUB,
-    COMMAND_TIMEOUT: cluster_version.SHARED_TIME_LIMITS,
-    SCRIPT_TIMEOUT: cluster_version.SHARED_TIME_LIMITS,
-}
 
 
 class SettingOrigin(enum.IntEnum):
@@ -42,11 +34,6 @@ class SettingOrigin(enum.IntEnum):
     FILE = 0
     RUN_TIME = 1
     BASELINE = 2  # from cluster version 5
-
-
-def has_newer_setting(command: Command, version: int) -> bool:
-    """Whether a CONFIGURE names a setting that members of this cluster version may not know."""
-    return any(version < first and name in command[2::2] for name, first in _INTRODUCED_IN.items())
 
 
 def configure(keyspace: Keyspace, command: Command) -> object:

@@ -8,13 +8,13 @@ from typing import Final
 
 from raftkv.kv.acl.checker import AclChecker, CommandRules
 from raftkv.kv.acl.users import User
-from raftkv.kv.catalog.cluster_version import VERSION_3
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.commands.acl import ARITIES
 from raftkv.kv.old.legacy_checker import LegacyAclChecker
 from raftkv.kv.state.keyspace import Keyspace
 
+_FIRST_WITH_DRYRUN: Final = 3
 # The command table of 0.2.0 lacks WITHSCORE.
 OLD_ARITIES: Final = ARITIES | {b"ZRANK": 3, b"ZREVRANK": 3}
 
@@ -28,8 +28,7 @@ def without_later_commands(
 
 @cache
 def _commands_after(version: int) -> frozenset[bytes]:
-    # ACL DRYRUN itself came with version 3.
-    known = max(version, VERSION_3)
+    known = max(version, _FIRST_WITH_DRYRUN)
     return frozenset(row.name.encode() for row in ROWS if row.cluster_version > known)
 
 

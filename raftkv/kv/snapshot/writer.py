@@ -196,7 +196,7 @@ class StateSnapshot:
         history = keyspace.history
         meta = StateHeader(
             # Loaders refuse the level 0, and the first batch raises it to at least 1 anyway.
-            level=max(keyspace.cluster_version, cluster_version.VERSION_1),
+            level=max(keyspace.cluster_version, cluster_version.WITHOUT_HISTORY),
             applied_index=applied_index,
             log_time_ms=keyspace.log_time_ms,
             lease_time_ms=keyspace.lease_time_ms,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.cluster_version import USERS
+from raftkv.kv.catalog.cluster_version import VERSION_3
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.store import KvStore
@@ -33,7 +33,7 @@ def test_older_entries_keep_their_results(rules, line, was_allowed):
 
 
 @pytest.mark.parametrize(
-    "row", [row for row in ROWS if row.cluster_version > USERS], ids=lambda row: row.name
+    "row", [row for row in ROWS if row.cluster_version > VERSION_3], ids=lambda row: row.name
 )
 def test_a_wrapped_command_is_denied_until_every_member_knows_it(row):
     request = request_for(ALL[row.name.lower()])[0]

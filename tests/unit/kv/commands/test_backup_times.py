@@ -62,12 +62,7 @@ def test_a_dry_run_leaves_no_time(store):
     assert store.backup_times == (70, 80)
 
 
-def test_a_new_cluster_starts_with_none(store):
-    store.begin_again(1 << 40)
-    assert reload(store).backup_times == (0, 0)
-
-
-def test_from_version_7_a_new_cluster_remembers_which_reports_to_expect():
+def test_a_new_cluster_remembers_which_reports_to_expect():
     store = KvStore()
     apply(store, [(SET_LEVEL, 7), (DONE, 0, 70)], at_ms=100)
     store.begin_again(1 << 40)

@@ -210,7 +210,7 @@ def test_a_logged_page_of_version_4_counts_the_keys_of_all_databases():
     store = store_of({0: 500, 1: 5}, cluster_version.VERSION_4)
     (((cursor, page), keys, _),) = apply(store, [logged_listings(1)])
     assert cursor == store.execute((Opcode.SCAN, 0, MARK + b"*", 10, None))[0] != b"0"
-    apply(store, [(Opcode.SET_LEVEL, cluster_version.DATABASE_COSTS)])
+    apply(store, [(Opcode.SET_LEVEL, cluster_version.VERSION_5)])
     cursor, rest = store.execute((Opcode.SCAN, int(cursor), prefix_of(1) + b"*", 10, None))
     assert (cursor, sorted(page + rest)) == (b"0", keys)
 

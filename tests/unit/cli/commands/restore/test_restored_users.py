@@ -11,7 +11,7 @@ from raftkv.backup.moments import format_time
 from raftkv.backup.offline.data_dir_reader import read_data_dir
 from raftkv.deploy.cluster_files import write_cluster
 from raftkv.kv.acl.passwords import derive, redis_hash
-from raftkv.kv.catalog.cluster_version import BOUND_USERS
+from raftkv.kv.catalog.cluster_version import VERSION_8
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.storage.encryption_keys import NO_KEYS
 from tests.support.backups import SMALL_SEGMENTS, flip_bit, sample
@@ -99,7 +99,7 @@ def test_the_users_of_the_moment_come_back_on_request(logged):
 def test_nodes_get_the_same_state_from_a_growing_archive_or_none(logged):
     archive(logged, REVOKE)
     first = json.loads(restore(1, "--json").stdout)
-    archive(logged, "SET later 1", (int(Opcode.SET_LEVEL), BOUND_USERS))
+    archive(logged, "SET later 1", (int(Opcode.SET_LEVEL), VERSION_8))
     token = f"--token {first['token']}"
     assert json.loads(restore(2, f"{token} --json").stdout)["cluster_id"] == first["cluster_id"]
     one, two = (snapshot_bytes(read_data_dir(f"data/{name}").store) for name in ("n1", "n2"))
@@ -110,11 +110,11 @@ def test_nodes_get_the_same_state_from_a_growing_archive_or_none(logged):
 
 
 def test_a_user_stays_bound_to_its_database_at_a_moment_before_the_upgrade(logged):
-    archive(logged, (int(Opcode.SET_LEVEL), BOUND_USERS))
+    archive(logged, (int(Opcode.SET_LEVEL), VERSION_8))
     archive(logged, (int(Opcode.ACL_SETUSER), b"ada", b"db=3"))
     restore(1)
     store = read_data_dir("data/n1").store
-    assert (store.users.by_name[b"ada"].is_bound, store.cluster_version) == (True, BOUND_USERS)
+    assert (store.users.by_name[b"ada"].is_bound, store.cluster_version) == (True, VERSION_8)
 
 
 def test_a_damaged_end_gives_the_newest_users_that_can_be_read(logged):
@@ -176,7 +176,7 @@ def test_the_newest_history_does_not_bring_back_what_an_earlier_one_revoked(logg
 
 
 def test_a_later_tenant_does_not_get_the_data_of_an_earlier_one(logged):
-    archive(logged, (int(Opcode.SET_LEVEL), BOUND_USERS))
+    archive(logged, (int(Opcode.SET_LEVEL), VERSION_8))
     before = {"hr": "db=3", "moved": "db=4", "stays": "db=5", "narrowed": "~*", "reused": "db=6"}
     archive(logged, *(rules(name, f"on {text}") for name, text in before.items()), "SET a 1")
     at = f"--at {logged.store.revision}"
