@@ -1,0 +1,18 @@
+"""Every condition under which a node works beside nodes of release 0.7.0.
+
+The release that no longer runs beside 0.7.0 deletes this module, and the code that its names guard.
+New opcodes need no entry here, because `writes.version_upgrade` refuses them all.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+# The baseline of `durable-pubsub` in a file that lacks the setting. It is the default of 0.7.0,
+# whose nodes would warn about any other.
+UNSET_DURABLE_PUBSUB: Final = b"no"
+
+
+def clears_durable_pubsub(override: bytes | None) -> bool:
+    """Whether a leader of 0.7.0 whose file lacks `true` would undo the default's log entry."""
+    return override == b"no"
