@@ -399,6 +399,17 @@ class TestFirstPassword:
             one.replica.turn()
         assert admin.ask("ACL LIST") == users
 
+    @pytest.mark.parametrize("login", ["AUTH ann pw", "AUTH ann:pw"])
+    def test_a_login_waits_until_the_users_of_a_new_cluster_exist(self, file, login):
+        node = Node(security=self.with_users(file, "user ann on >pw\n"))
+        client = node.client()
+        client.send(pipeline(login))
+        for _ in range(3):
+            node.replica.turn()
+            node.wait(50)
+        node.replica.turn()
+        assert client.replies() == [b"OK"]
+
     def test_a_user_may_be_bound_to_a_database(self, file):
         node = Node(security=self.with_users(file, "user ann on nopass +@all db=5\n"))
         node.wait(50)
