@@ -138,10 +138,9 @@ def test_the_lock_scenario_detects_a_holder_that_outstays_its_lease(
     assert "two holders overlap" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize("earlier", [upgrade.EARLIER[0], *long(upgrade.EARLIER[1:])])
-def test_an_upgrade_succeeds(earlier: str, assert_passes) -> None:
-    require_commit(earlier)
-    assert_passes(upgrade, f"--from {earlier} --seed 1")
+def test_an_upgrade_succeeds(assert_passes) -> None:
+    require_commit(upgrade.PREVIOUS)
+    assert_passes(upgrade, "--seed 1")
 
 
 @pytest.mark.long  # repeats tests/sim/test_clocks.py

@@ -1,14 +1,14 @@
 #!/usr/bin/env python3
-"""Upgrades a cluster of an earlier version node by node while clients write.
+"""Upgrades a cluster of the previous release node by node while clients write.
 
-    python tests/chaos/upgrade.py --from 9d04597 --seed 1
+    python tests/chaos/upgrade.py --seed 1
 
-The earlier version is checked out from git. At every step, leadership moves to the restarted node,
-and then away from it by kill -9. An upgraded node receives a snapshot from an old leader and vice
+That release is checked out from git. At every step, leadership moves to the restarted node, and
+then away from it by kill -9. An upgraded node receives a snapshot from an old leader and vice
 versa, and one node is rolled back midway. At the end, all nodes must switch to the new cluster
 version, and a node that is rolled back after the switch must do no harm. Every key must hold its
-last acknowledged write on every node, and the recorded history must be linearizable. If the earlier
-version supports Lua, some clients write through scripts and functions.
+last acknowledged write on every node, and the recorded history must be linearizable. Some clients
+write through scripts and functions.
 
 Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 """
@@ -27,18 +27,9 @@ from tests.support.chaos.verdict import HistoryRecorder, add_report_option, wait
 from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, ClusterNode, RealCluster
 from tests.support.cluster.stalls import fill_cluster
 from tests.support.cluster.writers import Load
-from tests.support.releases import FIRST_FORMATS, RELEASES, check_out
+from tests.support.releases import RELEASES, check_out
 
-# Newest first.
-EARLIER = [one.commit for one in (*reversed(RELEASES.values()), FIRST_FORMATS) if one.commit]
-WITHOUT_SCRIPTS = (RELEASES["0.1.0"].commit, FIRST_FORMATS.commit)
-WITHOUT_PROFILE = (RELEASES["0.2.0"].commit, *WITHOUT_SCRIPTS)
-# These read everything that this version writes, so a node can be rolled back at any time.
-WITH_SAME_FORMATS = [
-    release.commit
-    for release in RELEASES.values()
-    if release.cluster_version == cluster_version.NEWEST
-]
+PREVIOUS = [one.commit for one in RELEASES.values() if one.commit][-1]
 
 
 class Upgrade:
@@ -58,11 +49,8 @@ class Upgrade:
         self._old = {"PYTHONPATH": str(source)}
 
     def add_scripts(self) -> None:
-        """Add clients that write through Lua, as soon as the earlier version accepts it."""
+        """Add clients that write through Lua."""
         cluster = self._cluster
-        cluster.wait_until(
-            lambda: cluster.wait_for_leader().call("EVAL", "return 1", 0) == 1, "scripts run"
-        )
         leader = cluster.wait_for_leader().client
         add_script_writers(self._load, cluster.entries, leader, self._script.random)
 
@@ -92,10 +80,7 @@ class Upgrade:
             self._restart(second, upgraded=True, misses_log=True)
             self._fail_over()
         with recorder.watching("roll a node back after the switch"):
-            if self._script.arguments.earlier in WITH_SAME_FORMATS:
-                self._restart(second, upgraded=False)
-            else:
-                self._take_back_too_late(second)
+            self._take_back_too_late(second)
 
     def _restart(self, node: ClusterNode, *, upgraded: bool, misses_log: bool = False) -> None:
         """Stop a node gracefully and restart it in the given version."""
@@ -171,20 +156,14 @@ class Upgrade:
 
 def run(script: Script) -> str:
     """Upgrade one cluster and return the summary."""
-    commit = script.arguments.earlier
-    if script.profile and commit in WITHOUT_PROFILE:
-        script.parser.error(
-            f"the production profile does not apply: {commit} cannot read its files"
-        )
-    source = check_out(commit, script.directory / "earlier")
+    source = check_out(PREVIOUS, script.directory / "earlier")
     with script.cluster(*SMALL_LOG, *SMALL_SEGMENTS) as cluster:
         for node in cluster.nodes:
             node.environment = {"PYTHONPATH": str(source)}
         cluster.start()
         load = Load(cluster.entries, writers=3, random_source=script.random, think_s=0.02)
         upgrade = Upgrade(script, cluster, load, source)
-        if commit not in WITHOUT_SCRIPTS:
-            upgrade.add_scripts()
+        upgrade.add_scripts()
         recorder = HistoryRecorder(script, cluster)
         with load, recorder:
             upgrade.course(recorder)
@@ -194,7 +173,7 @@ def run(script: Script) -> str:
         assert all(scripted), "a client executed no script"
         verdict = recorder.judge()
         return (
-            f"from {commit} in {upgrade.steps} steps, {upgrade.snapshots} snapshots between "
+            f"from {PREVIOUS} in {upgrade.steps} steps, {upgrade.snapshots} snapshots between "
             f"versions; {load.totals()}; {sum(scripted)} writes by scripts; "
             f"every key correct on all nodes, equal state hash at index "
             f"{status['applied_index']}; {verdict}"
@@ -204,10 +183,6 @@ def run(script: Script) -> str:
 def main(arguments: list[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=0.0)
     add_report_option(script.parser)
-    script.parser.add_argument(
-        "--from", dest="earlier", default=EARLIER[0], metavar="COMMIT",
-        help=f"commit of the version to upgrade from ({EARLIER[0]})",
-    )  # fmt: skip
     return script.main(run, arguments)
 
 

@@ -285,5 +285,8 @@ def test_a_node_that_speaks_after_its_disk_has_failed_is_noticed() -> None:
     cluster = healthy()
     node = leader_of(cluster)
     node.disk.failed = True
+    # The next turn must send something, and so it begins a round.
+    slot = SimCompletion(lambda _results, _failure: None, node)
+    node.replica.reads.read([(int(Opcode.GET), b"key")], slot)
     with pytest.raises(Violation, match="nothing_leaves_a_stopped_node"):
         cluster.run(200)

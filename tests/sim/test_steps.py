@@ -14,7 +14,7 @@ import pytest
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
-from raftkv.kv.commands.streams.entries import ID_IS_SMALL, SETID_IS_SMALL
+from raftkv.kv.commands.streams.entries import ID_IS_SMALL
 from raftkv.kv.commands.streams.groups import NO_STREAM
 from raftkv.kv.json import splices
 from raftkv.kv.state.history.tombstones import Tombstones
@@ -41,7 +41,7 @@ OF_ALL_KEYS = {
 
 EXPECTED_ERRORS = {"ERR no such key", "ERR index out of range", NO_LEASE}
 # What tells the model something: others were faster, or there is no group.
-_TELLING = ("BUSYGROUP", "NOGROUP", ID_IS_SMALL, SETID_IS_SMALL, NO_STREAM)
+_TELLING = ("BUSYGROUP", "NOGROUP", ID_IS_SMALL, "ERR The ID specified in XSETID", NO_STREAM)
 
 
 def play(
