@@ -16,3 +16,11 @@ UNSET_DURABLE_PUBSUB: Final = b"no"
 def clears_durable_pubsub(override: bytes | None) -> bool:
     """Whether a leader of 0.7.0 whose file lacks `true` would undo the default's log entry."""
     return override == b"no"
+
+
+def forwards_without_term(frame_version: int) -> bool:
+    """Whether requests come from a follower of 0.7.0 that still replays the start of the log.
+
+    The leader refuses them, and that follower sends them again once it has caught up.
+    """
+    return frame_version == 1

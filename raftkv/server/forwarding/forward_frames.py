@@ -17,6 +17,7 @@ import msgspec
 
 from raftkv.config.limits import Limits
 from raftkv.kv.catalog.databases import DATABASES
+from raftkv.replica import previous_release
 from raftkv.resp.parser import RequestParser
 from raftkv.seams import Network
 from raftkv.types import NodeId
@@ -158,7 +159,7 @@ def decode_forward(body: bytes, limits: Limits) -> Forward:
     start = _FORWARD.size
     if len(body) == start:
         return forward
-    if version == _WITH_ORIGIN:
+    if not previous_release.forwards_without_term(version):
         forward.user, forward.term = _unpack(_ORIGIN, body, start)
         start += _ORIGIN.size
     parser = RequestParser(
