@@ -23,7 +23,7 @@ def executed(client, *lines):
 
 
 def store_with(count):
-    store = store_at(cluster_version.VERSION_4)
+    store = store_at()
     apply(store, [(int(Opcode.SET), b"k%d" % number, b"") for number in range(count)])
     return store
 
@@ -128,7 +128,7 @@ def test_no_script_follows_a_listing_in_its_entry(is_refused):
     apply(store, [(int(Opcode.SET), bytes([n]) * 60_000, b"") for n in range(20 * is_refused)])
     (session,) = apply(store, [(int(Opcode.SESSION_OPEN), 60_000, 0)])
     once = (int(Opcode.ONCE), session, 1, 1, *multi(parsed("SET a 1"), PAGE))
-    dry_run = store.start_dry_run(scripting(), (0, 0, 0), cluster_version.VERSION_4)
+    dry_run = store.start_dry_run(scripting(), (0, 0, 0), cluster_version.NEWEST)
     performed = dry_run.perform(once)
     dry_run.close()
     assert (performed.command != once) == is_refused
