@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from raftkv.kv.catalog import cluster_version
 from raftkv.replica.caches.eviction import CacheEviction
 from raftkv.replica.caches.seed import rules_warning
 from raftkv.replica.cluster import belonging
@@ -50,6 +51,10 @@ def build_status(
     log, times, version = core.log, store.backup_times.reported(), store.cluster_version
     expects_backup, expects_archive = map(bool, store.backup_times)
     backup_age_ms, archive_lag_ms = (age_ms(time_ms, present_ms) for time_ms in times)
+    late_backup = backup_warning(backup_age_ms, config.backup, is_expected=expects_backup)
+    late_archive = archive_warning(archive_lag_ms, config.backup, is_expected=expects_archive)
+    # A node that has applied nothing cannot tell when the last backup was.
+    has_applied = version != cluster_version.UNKNOWN
     ignored = settings_warning(store.settings, config), rules_warning(store, config.caches)
     return Status(
         node_id=config.node.id,
@@ -107,12 +112,8 @@ def build_status(
         backup_age_ms=backup_age_ms,
         archive_time_ms=times.archive_ms,
         archive_lag_ms=archive_lag_ms,
-        backup_warning=backup_warning(
-            backup_age_ms, config.backup, version, is_expected=expects_backup
-        ),
-        archive_warning=archive_warning(
-            archive_lag_ms, config.backup, version, is_expected=expects_archive
-        ),
+        backup_warning=late_backup if has_applied else "",
+        archive_warning=late_archive if has_applied else "",
         settings_warning="; ".join(filter(None, ignored)),
         restore_warning=restore_warning(store),
         level=version,

@@ -75,5 +75,5 @@ def _has_too_old_peer(link: PeerLink, refusal: Refusal) -> bool:
     return (
         refusal.reason is RefusalReason.TOO_OLD
         and not refusal.by_peer
-        and (peer is None or peer.hello.cluster_version < cluster_version.VERSION_8)
+        and (peer is None or peer.hello.cluster_version < cluster_version.OLDEST_SERVED)
     )

@@ -19,7 +19,7 @@ MORE_SEEDS = [pytest.param(FIRST_SEED + n, marks=pytest.mark.long) for n in rang
 def test_a_command_that_the_ceiling_undoes_has_no_effect(monkeypatch, seed):
     dice, undone = random.Random(seed), []
 
-    def wanted(_manager, store, _configuration, _now_ms):
+    def wanted(_limit, store, _configuration, _now_ms):
         # With so high a capacity, no command is refused for its opcode.
         return (int(Opcode.LIMIT_MEMORY), 1 << 30, store.dataset.used + dice.choice([1, 1, 600]))
 

@@ -377,7 +377,9 @@ def notes(survey: Survey, target: Target) -> list[Note]:
 
 
 def _without_repetition(node: ProbeResult, survey: Survey) -> NodeStatus:
-    """Return a status without the warnings about links, if nodes that are down explain them."""
+    """Return a status without the warnings about links, if down or old nodes explain them."""
+    if _refuses_old_peers(node.status):
+        return replace(node.status, fields=node.status.fields | {"majority_warning": ""})
     down = {
         one.status.node_id
         for one in survey.nodes

@@ -1,4 +1,4 @@
-"""Peer frames for cache reads and usage; sent only while rules exist (from cluster version 5)."""
+"""Peer frames for cache reads and usage; sent only while rules exist."""
 
 from __future__ import annotations
 

@@ -82,9 +82,7 @@ class ClusterChanges:
         if self._context.draining or self._context.stopped is not None:
             completion.fail(SHUTTING_DOWN)
             return
-        refusal = new_role_refusal(
-            change, self._core.configuration, self._context.store.cluster_version
-        )
+        refusal = new_role_refusal(change, self._core.configuration)
         if refusal and self._core.serves:
             completion.resolve([ErrorReply(f"ERR {refusal}")])
             return

@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.memory.entry_memory import OVERSHOOT_BYTES_MAX
 from raftkv.kv.state.memory.memory_accounting import UNLIMITED, headroom_above
@@ -155,10 +154,9 @@ class DatasetLimit(LeaderProposal):
         is_near = self._own > 0 or indexes.building > 0
         self._measure_ms = now_ms + (_NEAR_INTERVAL_MS if is_near else _FAR_INTERVAL_MS)
         self.shortage = self._shortage(capacity)
-        if store.cluster_version >= cluster_version.MEMORY_CAPACITY:
-            for node in [node for node, told in self._told.items() if told != self._own]:
-                self._told[node] = self._own
-                context.network.send(node, PEER_MEMORY, encode_capacity(self._own))
+        for node in [node for node, told in self._told.items() if told != self._own]:
+            self._told[node] = self._own
+            context.network.send(node, PEER_MEMORY, encode_capacity(self._own))
 
     def _shortage(self, capacity: int) -> str:
         """Return why this node is short of memory; empty if it is not."""
@@ -236,9 +234,7 @@ class DatasetLimit(LeaderProposal):
         """Return the command that logs a new capacity and ceiling; None if they need no change."""
         logged, dataset = store.dataset.capacity, store.dataset.used
         self._writes.headroom.proposed_capacity = 0
-        if store.cluster_version < cluster_version.MEMORY_CAPACITY or not (
-            logged or self._own or any(self._peers.values())
-        ):
+        if not (logged or self._own or any(self._peers.values())):
             return None
         if self._core.transfer_target is not None:
             # The next leader may have more room, so this node's capacity must not be logged.
@@ -262,16 +258,11 @@ class DatasetLimit(LeaderProposal):
         # The capacity never drops more than half an overshoot below the dataset. Otherwise, the
         # script of a queue's consumer could not even record which job it has taken.
         wanted = max(wanted, min(logged or UNLIMITED, dataset - OVERSHOOT_BYTES_MAX // 2))
-        command: Command = (int(Opcode.LIMIT_MEMORY), wanted)
-        is_due = _differs(logged, wanted, dataset)
-        if store.cluster_version >= cluster_version.MEMORY_CEILING:
-            ceiling = max(ceiling_above(measured), wanted) + _headroom_at(store, wanted)
-            command += (ceiling,)
-            is_due = is_due or _is_new_ceiling(store, ceiling)
-        if not is_due:
+        ceiling = max(ceiling_above(measured), wanted) + _headroom_at(store, wanted)
+        if not (_differs(logged, wanted, dataset) or _is_new_ceiling(store, ceiling)):
             return None
         self._writes.headroom.proposed_capacity = wanted
-        return command
+        return (int(Opcode.LIMIT_MEMORY), wanted, ceiling)
 
 
 def _held_bytes(store: KvStore) -> int:

@@ -11,6 +11,7 @@ from functools import partial
 
 from raftkv.config.limits import Limits
 from raftkv.engine.ready import Inbound, SnapshotReceived, SnapshotTaken
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.store import KvStore
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.disk_reserve import store_bytes
@@ -172,6 +173,9 @@ class SnapshotLifecycle:
         if self._context.stopped is not None:
             return None
         store = self._context.store
+        if store.cluster_version < cluster_version.OLDEST_SERVED:
+            # The release that wrote this directory must still be able to read all of it.
+            return None
         limits, replay_ms = self.schedule.limits, self.schedule.replay_ms
         if self._core.is_witness or not shortens_restart(limits, store_bytes(store), replay_ms):
             return None

@@ -24,6 +24,7 @@ from typing import Final, TypeVar
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import SnapshotTaken
 from raftkv.errors import DiskFullError
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.snapshot.writer import StateSnapshot
 from raftkv.kv.store import KvStore
 from raftkv.replica.log.disk_reserve import store_bytes
@@ -231,7 +232,7 @@ class Snapshotter:
             # Ask early: the leader sends only so much to a node that acknowledges nothing.
             self.wants_checkpoint |= self._repair_lacks_checkpoint()
             return
-        if self._compactor.is_clearing:
+        if self._compactor.is_clearing or self._may_go_back(store):
             return
         is_short = self._space.missing_bytes > 0 and self._compactor.frees_log_space(store, now_ms)
         # In the middle of a chunked command, a snapshot would add load and save half a value.
@@ -251,6 +252,14 @@ class Snapshotter:
             self.wants_checkpoint = True
         else:
             self._start(store, now_ms, at_checkpoint=False)
+
+    def _may_go_back(self, store: KvStore) -> bool:
+        """Whether the other nodes may all be too old, so that this one must return to its release.
+
+        That release may be unable to read a new snapshot. Only a repair matters more.
+        """
+        is_old = store.cluster_version < cluster_version.OLDEST_SERVED
+        return is_old and self._core.leader_id is None and not self.is_urgent
 
     def _repair_lacks_checkpoint(self) -> bool:
         attempt = self._attempt

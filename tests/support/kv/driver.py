@@ -40,10 +40,9 @@ def rehearsed(
     scripts: Scripting,
     stamp: tuple[int, int, int],
     commands: Sequence[Command],
-    level: int = cluster_version.NEWEST,
 ) -> tuple[list[Command], dict[int, Any]]:
     """Dry-run scripts; return the commands as logged, and the scripts' results by position."""
-    rehearsal = store.start_dry_run(scripts, stamp, level)
+    rehearsal = store.start_dry_run(scripts, stamp, cluster_version.NEWEST)
     try:
         done = [rehearsal.perform(command) for command in commands]
     finally:

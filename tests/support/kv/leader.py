@@ -10,26 +10,27 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.lua.effects import Scripting
 from raftkv.kv.state.history import history
-from raftkv.kv.store import KvStore
 from tests.support.kv.commands import command
-from tests.support.kv.driver import check_invariants, rehearsed, scripting, snapshot_bytes
+from tests.support.kv.driver import check_invariants, rehearsed, scripting, snapshot_bytes, store_at
 
 
 class Leader:
     """A store, the scripts of its clients, and a second node that applies the same log."""
 
-    def __init__(self, scripts: Scripting | None = None) -> None:
+    def __init__(
+        self, scripts: Scripting | None = None, level: int = cluster_version.NEWEST
+    ) -> None:
         self.scripts = scripts or scripting()
-        self.store, self.follower = KvStore(), KvStore()
+        self.store, self.follower = store_at(level), store_at(level)
         self.store.run_scripts_with(self.scripts)
         self.now_ms = 1000
 
-    def take(self, *commands: tuple[Any, ...], level: int = cluster_version.NEWEST) -> list[Any]:
+    def take(self, *commands: tuple[Any, ...]) -> list[Any]:
         """Execute commands as one entry on both nodes; return the results."""
         index = self.store.applied_index + 1
         stamp = (self.now_ms, self.now_ms, index)
         before = snapshot_bytes(self.store)
-        logged, answers = rehearsed(self.store, self.scripts, stamp, commands, level)
+        logged, answers = rehearsed(self.store, self.scripts, stamp, commands)
         assert snapshot_bytes(self.store) == before
         assert not any(map(has_script, logged))
         payload = encode_batch(*stamp, logged)
@@ -53,8 +54,8 @@ MIB = 1 << 20
 
 
 def leader_at(level=cluster_version.NEWEST, maxmemory=0, history_bytes=4 * MIB):
-    leader = Leader()
-    leader.take((int(Opcode.SET_LEVEL), level), (int(Opcode.LIMIT_DATASET), maxmemory))
+    leader = Leader(level=level)
+    leader.take((int(Opcode.LIMIT_DATASET), maxmemory))
     for store in (leader.store, leader.follower):
         store.history.bound(history.REVISIONS_KEPT, history_bytes)
     return leader

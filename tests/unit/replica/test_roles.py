@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from dataclasses import replace
 
 import pytest
 
@@ -63,21 +62,12 @@ def parts(cluster):
 
 
 @pytest.mark.parametrize("role", [OBSERVER, WITNESS])
-def test_the_new_roles_need_cluster_version_4_and_room(role):
+def test_the_new_roles_need_room(role):
     change = MembershipChange(kind=ChangeKind.ADD, node="Z", role=role)
     full = members("ABCDEFGHIJKLMNO")
     assert len(full.members) == MEMBERS_MAX
-    assert "upgraded" in new_role_refusal(change, members("AB"), cluster_version.VERSION_3)
-    assert "more than 15" in new_role_refusal(change, full, cluster_version.VERSION_4)
-    assert not new_role_refusal(change, members("AB"), cluster_version.VERSION_4)
-    learner = replace(change, role=MemberRole.LEARNER)
-    assert not new_role_refusal(learner, members("AB"), cluster_version.VERSION_3)
-
-
-def test_a_cluster_founded_with_roles_refuses_older_releases_from_the_start():
-    for node in started().nodes.values():
-        assert node.replica.store.cluster_version == cluster_version.UNKNOWN
-        assert node.replica.cluster.required_cluster_version == cluster_version.VERSION_4
+    assert "more than 15" in new_role_refusal(change, full)
+    assert not new_role_refusal(change, members("AB"))
 
 
 def test_a_witness_has_users_but_no_keys():

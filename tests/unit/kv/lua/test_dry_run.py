@@ -120,9 +120,7 @@ def test_script_in_a_transaction_keeps_its_dry_run_revision_before_version_4():
     leader = leader_at(cluster_version.VERSION_3)
     let_expire(leader, EXPIRE_SLICE_KEYS + 20)
     asked = [multi(command("EVAL", "redis.call('set','k','old')", 0))]
-    logged, _ = rehearsed(
-        leader.store, leader.scripts, (1100, 1100, 0), asked, cluster_version.VERSION_3
-    )
+    logged, _ = rehearsed(leader.store, leader.scripts, (1100, 1100, 0), asked)
     apply(leader.store, logged, at_ms=1100)
     assert leader.store.execute(REVISION) == [leader.store.revision + 1]
 

@@ -9,7 +9,6 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.batch_codec import encode_batch
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.state.system.script_cache import EVAL_SCRIPTS_MAX, digest_of
@@ -44,7 +43,8 @@ def test_the_log_gets_what_a_script_changed_and_nothing_else(leader: Leader) -> 
     asked = command("EVALSHA", digest_of(script.encode()), 1, "k", "7")
     [logged], answers = rehearsed(leader.store, leader.scripts, stamp, [asked])
     assert answers == {0: 8}
-    assert logged == (Opcode.EXEC, 0, 2, 3, Opcode.SET, b"k", b"7", 3, Opcode.INCRBY, b"k", 1)
+    effects = (2, 3, Opcode.SET, b"k", b"7", 3, Opcode.INCRBY, b"k", 1)
+    assert logged == (Opcode.SCRIPTED, b"\xc0", *effects)
     assert leader.take(asked) == [8]
     assert leader.get("k") == b"8"
 
@@ -182,18 +182,6 @@ def test_script_cache_survives_a_snapshot_and_evicts_the_oldest_eval(leader: Lea
     assert leader.store.execute(command("SCRIPT", "EXISTS", *digests)) == [0] * 4
 
 
-def test_older_members_get_only_what_they_know(leader: Leader) -> None:
-    older = cluster_version.VERSION_2
-    incr = b"return redis.call('INCR', KEYS[1])"
-    assert leader.take(command("SCRIPT", "LOAD", incr), level=older) == [digest_of(incr)]
-    assert leader.take(command("EVALSHA", digest_of(incr), 1, "k"), level=older) == [1]
-    assert leader.store.execute(command("SCRIPT", "EXISTS", digest_of(incr))) == [0]
-    [error] = leader.take(
-        command("EVAL", "return redis.call('XADD','s','*','a','b')", 0), level=older
-    )
-    assert "before all members have been upgraded" in error.message
-
-
 def test_time_and_random_seed_come_from_the_log_entry(leader: Leader) -> None:
     leader.now_ms = 1_700_000_000_123
     assert leader.run("return redis.call('TIME')") == [b"1700000000", b"123000"]
@@ -299,7 +287,7 @@ def test_a_script_that_changes_too_much_is_undone() -> None:
 
 def test_a_full_store_refuses_what_makes_it_larger(leader: Leader) -> None:
     leader.take(command("SET", "k", "x" * 1000), (int(Opcode.LIMIT_DATASET), 500))
-    grows = leader.run("redis.call('DEL', 'nothing') return redis.call('SET', 'a', '1')")
+    grows = leader.run("redis.call('GET', 'k') return redis.call('SET', 'a', '1')")
     assert grows.message.startswith("OOM command not allowed")
     assert leader.run("return redis.call('DEL', 'k')") == 1
 

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from raftkv.errors import CommandError
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.state import collection
@@ -44,7 +43,7 @@ def test_the_log_gets_the_library_once_and_then_what_its_functions_change(leader
     asked = command("FCALL", "add", 1, "k", 5)
     [logged], answers = rehearsed(leader.store, leader.scripts, stamp, [asked])
     assert answers == {0: 5}
-    assert logged == (Opcode.INCRBY, b"k", 5)
+    assert logged == (Opcode.SCRIPTED, b"\xc0", 1, 3, Opcode.INCRBY, b"k", 5)
     assert leader.take(asked, asked) == [5, 10]
     assert leader.get("k") == b"10"
 
@@ -114,11 +113,6 @@ def test_total_size_of_function_dump_and_list_results_is_limited(
         results = leader.take(*[command("FUNCTION", *words)] * 4)
         assert results[-1] == ErrorReply(collection.TOO_MUCH_ASKED)
         assert not isinstance(results[0], ErrorReply)
-
-
-def test_members_that_do_not_know_libraries_never_get_one(leader: Leader) -> None:
-    [error] = leader.take(command("FUNCTION", "LOAD", other("a")), level=cluster_version.VERSION_2)
-    assert error.message == "ERR not available before all members have been upgraded"
 
 
 def test_a_function_that_writes_cannot_be_called_as_a_read(leader: Leader) -> None:

@@ -3,7 +3,6 @@
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply, Opcode
 from raftkv.replica.memory import capacity, dataset_limit
 from tests.support.sim.healthy_cluster import call, healthy, leader_of, submit
@@ -169,13 +168,6 @@ def test_no_limit_is_logged_with_plenty_of_memory_or_without_the_guard(settings)
     assert (fill(cluster), nodes[0].replica.store.dataset.capacity) == (18, 0)
 
 
-def test_nothing_is_sent_or_logged_before_the_cluster_version_has_it(monkeypatch):
-    monkeypatch.setattr(cluster_version, "MEMORY_CAPACITY", cluster_version.NEWEST + 1)
-    cluster, nodes, _ = started(0, 1, 2)
-    assert fill(cluster) == 18
-    assert not any(nodes[0].replica.memory._peers.values())
-
-
 def renames_accepted(cluster):
     """Rename the keys of `fill` to long names."""
     names = [(b"k%d" % n, b"%5000d" % n) for n in range(15)]
@@ -196,9 +188,9 @@ def test_the_ceiling_holds_under_the_next_leader_and_goes_with_the_shortage():
     assert leader_of(cluster).replica.store.dataset.stored_ceiling == 0
 
 
-def test_the_ceiling_is_logged_only_once_the_cluster_version_has_it(monkeypatch):
+def test_a_ceiling_below_the_dataset_is_logged_once(monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(cluster_version, "MEMORY_CEILING", cluster_version.NEWEST + 1)
+        patch.setattr(dataset_limit, "ceiling_above", lambda _capacity: 1 << 40)
         cluster, nodes, _ = started(0, 1, 2)
         assert (fill(cluster), renames_accepted(cluster)) == (15, 15)
     cluster.run(300)

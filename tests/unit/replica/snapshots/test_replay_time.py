@@ -7,12 +7,13 @@ from dataclasses import replace
 import pytest
 
 from raftkv.config.schema import Limits
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.store import KvStore
 from raftkv.replica.snapshots.interval import interval_ms, shortens_restart
 from raftkv.storage.identity import load_identity, save_identity
 from raftkv.storage.snapshots import SHUTDOWN_NAME
 from tests.support.sim.faults.slow_appliers import stop_with_snapshot
-from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write
+from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, submit, write
 
 LIMITS = Limits(wal_segment_bytes=1 << 16, disk_reserve_bytes_max=0)
 
@@ -101,6 +102,25 @@ def test_a_shutdown_snapshot_spares_the_replay_but_replaces_no_log_or_snapshot()
         assert node.disk.names("snapshots") == []
     cluster.run_until(lambda: node.replica.status().snapshot_index > 0, 5000)
     assert node.replica.snapshots.at_shutdown() is None
+
+
+def test_a_node_that_may_have_to_return_to_an_old_release_writes_no_snapshot(monkeypatch):
+    cluster, node = with_log()
+    others = [one for one in cluster.nodes.values() if one is not node]
+    for other in others:
+        other.crash(power_cut=False)
+    cluster.run_until(lambda: node.replica.status().leader_id is None)
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster_version, "OLDEST_SERVED", cluster_version.NEWEST + 1)
+        answers = submit(node.replica.snapshots.take)
+        cluster.run(3000)
+        assert (node.disk.names("snapshots"), node.replica.snapshots.at_shutdown()) == ([], None)
+    cluster.run(3000)
+    assert node.disk.names("snapshots")
+    assert node.replica.snapshots.at_shutdown() is not None
+    for other in others:
+        other.start()
+    cluster.run_until(lambda: bool(answers))
 
 
 @pytest.mark.parametrize("cause", ["short replay", "full disk", "failed node"])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 import pytest
@@ -139,21 +138,11 @@ def test_a_leader_that_dies_amid_the_chunks_has_done_nothing() -> None:
     assert again.wait() == [[None, "OK", LARGE]]
 
 
-def test_no_chunk_leaves_before_all_members_know_them() -> None:
-    cluster = upgraded()
-    leader = leader_of(cluster).replica
-    leader.writes.batches.chunking_enabled = False
-    leader.writes.batches.add([set_to(LARGE)], SimCompletion(lambda _results, _failure: None))
-    (proposal,) = leader.writes.batches.take(0, partial(leader.writes._encode, leader.store))
-    assert len(proposal.payload) > len(LARGE)
-
-
 def test_a_leader_that_loses_leadership_keeps_no_large_run_for_the_next_term() -> None:
     cluster = upgraded()
     batches = leader_of(cluster).replica.writes.batches
     asker = Asker(cluster)
     asker.ask(set_to(LARGE))
-    batches.chunking_enabled = True
     batches.take(0, lambda _: b"x" * (LIMITS.batch_bytes_max + 1))
     batches.take(0, lambda _: b"x")
     assert not batches._large.is_due, "two parts are on their way"
@@ -231,15 +220,9 @@ def test_pipelines_with_more_large_commands_than_nodes_keep_are_executed_in_orde
         assert (pipeline[:-1], later) == (lengths, lengths[-1:])
 
 
-@pytest.mark.parametrize("version", [cluster_version.VERSION_5, cluster_version.NEWEST])
 @pytest.mark.parametrize("count", [1400, 1800])
-def test_a_command_whose_last_chunk_is_refused_is_not_executed(version, count) -> None:
-    cluster = SimCluster(2, limits=LIMITS)
-    cluster.versions.level_of = lambda _name: version
-    cluster.start()
-    cluster.run_until(
-        lambda: cluster.leader() and leader_of(cluster).replica.store.cluster_version == version
-    )
+def test_a_command_whose_last_chunk_is_refused_is_not_executed(count) -> None:
+    cluster = upgraded()
     replica, members = leader_of(cluster).replica, [b"%06d" % number for number in range(count)]
     proposals = replica._core._engine.proposals
 

@@ -89,12 +89,6 @@ def test_a_run_above_the_limits_is_parted_and_answered_as_a_whole_in_order() -> 
     assert completion.answer == list(range(11))
 
 
-def test_one_command_above_the_limit_goes_alone() -> None:
-    one = batches()
-    add(one, 100)
-    assert [len(proposal.payload) for proposal in one.take(0, encode)] == [100]
-
-
 def test_a_parted_run_that_was_applied_in_part_is_unknown_even_if_the_rest_is_definite() -> None:
     one = batches()
     completion = add(one, *[1] * 6)
@@ -176,7 +170,8 @@ def test_an_early_batch_that_ends_late_does_not_hide_later_deadlines() -> None:
     assert token(first).answered
 
 
-@given(st.lists(st.lists(st.integers(1, 60), min_size=1, max_size=12), max_size=8))
+# A larger command would be sent in chunks.
+@given(st.lists(st.lists(st.integers(1, 37), min_size=1, max_size=12), max_size=8))
 def test_whatever_the_sizes_all_commands_go_once_in_order(runs: list[list[int]]) -> None:
     one = batches()
     completions = []

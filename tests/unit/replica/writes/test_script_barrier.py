@@ -9,12 +9,13 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.apply.forward_markers import NOT_KEPT
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import CompareTarget, ErrorReply, Opcode, ScriptKind
-from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
+from raftkv.kv.store import EXPIRE_SLICE_KEYS
 from raftkv.replica.writes import proposals
 from raftkv.replica.writes.proposals import SCRIPTS_MS, Batches
 from tests.support.kv.commands import command, multi
-from tests.support.kv.driver import apply, scripting
+from tests.support.kv.driver import apply, scripting, store_at
 from tests.support.replica.fakes import FakeCompletion
 from tests.support.sim.cluster import SimCluster
 from tests.support.sim.healthy_cluster import healthy, leader_of, submit
@@ -35,7 +36,7 @@ class Stop:
 
     def __init__(self, **limits: int) -> None:
         self.batches = Batches(Limits(**limits), 1000)
-        self.store, self.scripts = KvStore(), scripting()
+        self.store, self.scripts = store_at(), scripting()
         self.clock_ms = 0
 
     def add(self, *commands: tuple[Any, ...]) -> FakeCompletion:
@@ -46,7 +47,7 @@ class Stop:
     def take(self) -> int:
         """Build one entry from the queued runs, apply it, and return its number of commands."""
         stamp = (1, 1, self.store.applied_index + 1)
-        dry_run = self.store.start_dry_run(self.scripts, stamp, 3)
+        dry_run = self.store.start_dry_run(self.scripts, stamp, cluster_version.NEWEST)
         payload, batch = self.batches.take_tried(
             0, dry_run, lambda commands: encode_batch(*stamp, commands), lambda: self.clock_ms
         )
@@ -103,13 +104,13 @@ def test_audited_commands_carry_their_client() -> None:
 
 def test_after_a_mark_the_log_has_the_answers_of_scripts() -> None:
     stop = Stop()
-    other = KvStore()
+    other = store_at()
     mark = (int(Opcode.MARK), b"n2 7")
     texts = (INCR, b"return {1, 'a', false}", b"return redis.error_reply('NO it is')")
     completion = stop.add(mark, GET, *[script(text, b"k") for text in texts])
     large = stop.add(mark, script(b"return string.rep('x', 70000)"))
     stop.take()
-    results = other.apply(1, stop.payload)
+    results = other.apply(2, stop.payload)
     assert completion.answer == results[:5]
     assert results[1:5] == [None, 1, [1, b"a", None], ErrorReply("NO it is")]
     assert large.answer[1] == b"x" * 70_000
@@ -128,12 +129,12 @@ def test_after_a_mark_the_log_has_the_answers_of_scripts() -> None:
     ],
 )
 def test_answers_that_are_not_text_stop_no_node(text: bytes) -> None:
-    stop, other = Stop(), KvStore()
+    stop, other = Stop(), store_at()
     command = script(text, b"k")
     stop.add((int(Opcode.MARK), b"n2 7"), command)
     inside = stop.add((int(Opcode.EXEC), 0, 1, len(command), *command))
     stop.take()
-    results = other.apply(1, stop.payload)
+    results = other.apply(2, stop.payload)
     assert inside.answer == [[results[1]]] == [results[2]]
     assert other.state_hash == stop.store.state_hash
 
@@ -168,7 +169,7 @@ def test_scripts_of_many_clients_do_not_keep_the_leader_from_the_others() -> Non
         stop.add(script(INCR, b"k"))
     ticks = iter((0, 0, SCRIPTS_MS + 1))
     stamp = (1, 1, 1)
-    dry_run = stop.store.start_dry_run(stop.scripts, stamp, 3)
+    dry_run = stop.store.start_dry_run(stop.scripts, stamp, cluster_version.NEWEST)
     _, batch = tick.take_tried(0, dry_run, lambda _: b"", lambda: next(ticks))
     dry_run.close()
     assert len(batch.answers) == 2
@@ -179,7 +180,6 @@ def test_a_long_queue_of_scripts_is_measured_once_and_not_for_each_entry(monkeyp
     measured = []
     monkeypatch.setattr(proposals, "has_script", lambda one: measured.append(one) or True)
     stop = Stop(batch_commands_max=2)
-    stop.batches.chunking_enabled = True
     completions = [stop.add(script(INCR, b"k")) for _ in range(100)]
     while stop.batches.needs_dry_run:
         stop.take()
@@ -189,7 +189,6 @@ def test_a_long_queue_of_scripts_is_measured_once_and_not_for_each_entry(monkeyp
 
 def test_a_large_write_behind_a_queue_of_scripts_is_still_chunked() -> None:
     stop = Stop(batch_commands_max=1, batch_bytes_max=4096)
-    stop.batches.chunking_enabled = True
     for _ in range(3):
         stop.add(script(INCR, b"k"))
     stop.take()
@@ -250,13 +249,13 @@ def test_a_script_that_its_leader_could_not_commit_has_done_nothing() -> None:
     assert answers == [[1]]
 
 
-def test_script_cannot_call_commands_newer_than_the_cluster_version() -> None:
+def test_script_cannot_call_commands_newer_than_the_cluster_version(monkeypatch) -> None:
     stop = Stop()
-    dry_run = stop.store.start_dry_run(stop.scripts, (1, 1, 1), 2)
-    done = dry_run.perform(script(b"return redis.call('XADD','s','*','a','b')"))
-    dry_run.close()
-    assert isinstance(done.result, ErrorReply)
-    assert done.command == (Opcode.EXEC, 0, 0)
+    monkeypatch.setitem(cluster_version.INTRODUCED_IN, Opcode.XADD, cluster_version.NEWEST + 1)
+    completion = stop.add(script(b"return redis.call('XADD','s','*','a','b')"))
+    stop.take()
+    assert "before all members have been upgraded" in completion.answer[0].message
+    assert stop.store.execute((int(Opcode.EXISTS), b"s")) == 0
 
 
 def test_a_pipeline_of_scripts_may_be_spread_over_a_thousand_entries() -> None:

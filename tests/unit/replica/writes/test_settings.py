@@ -64,10 +64,6 @@ def test_every_leader_proposes_its_file_and_an_override_holds_until_it_is_reset(
     assert not store.settings
 
 
-def test_nothing_is_proposed_before_cluster_version_4():
-    assert lead(store_at(3), "KEA") is None
-
-
 def test_an_invalid_value_changes_nothing():
     store = store_at(4)
     assert override(store, b"Q") == override(store, 5) == [INTERNAL_ERROR]
@@ -183,10 +179,8 @@ def lead_with_durable(store, value):
     return logs_messages(reload(store).settings)
 
 
-def test_pubsub_is_durable_from_version_6_unless_a_file_has_turned_it_off():
-    store = store_at(5)
-    assert not lead_with_durable(store, None)
-    apply(store, [(int(Opcode.SET_LEVEL), 6)])
+def test_pubsub_is_durable_unless_a_file_has_turned_it_off():
+    store = store_at()
     files = (None, False, None, True, None)
     assert [lead_with_durable(store, one) for one in files] == [True, False, False, True, True]
 
@@ -236,8 +230,7 @@ def test_a_file_that_changes_under_an_override_earns_a_warning(name):
 
 def test_an_override_from_version_4_gets_its_baseline_at_the_switch():
     store = loaded("image-4-limits.bin")
-    assert propose(store, BaselineProposal(config_with("maxmemory", 100))) is None
-    apply(store, [(int(Opcode.SET_LEVEL), 5)])
+    apply(store, [(int(Opcode.SET_LEVEL), 8)])
     assert warning_of_leader(store, "maxmemory", 100) == ""
     assert "limits.maxmemory = 0 " in warning_of_leader(store, "maxmemory", 0)
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import pytest
 
 from raftkv.config.schema import Limits, TimingConfig
-from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.lua.effects import ScriptClock, Scripting
 from tests.support.cluster.wire import encode
 from tests.support.kv.commands import command, multi
@@ -40,28 +38,25 @@ def test_a_transaction_that_can_never_be_queued_names_the_setting():
     assert "limits.uncommitted_bytes_max" in client.replies()[-1]
 
 
-def slow_leader(level, limit_ms=None):
+def slow_leader(limit_ms=None):
     """Return a leader on whose clock each command of a script takes about a millisecond."""
     ticks = iter(range(10**9))
-    clockwork = ScriptClock(lambda: next(ticks), limit_ms or TimingConfig().script_timeout_ms, 150)
-    leader = Leader(Scripting(Limits(), clockwork))
-    leader.take((int(Opcode.SET_LEVEL), level))
-    return leader
+    clockwork = ScriptClock(lambda: next(ticks), limit_ms or TimingConfig().script_timeout_ms)
+    return Leader(Scripting(Limits(), clockwork))
 
 
 LOOP = "for i=1,ARGV[1] do redis.call('incr','n') end return 1"
 
 
 @pytest.mark.slow
-def test_a_script_gets_seconds_once_all_members_wait_for_a_busy_leader():
-    assert slow_leader(cluster_version.NEWEST).run(LOOP, 12_000) == 1
-    assert "longer than 150 ms" in slow_leader(cluster_version.VERSION_3).run(LOOP, 2500).message
-    error = slow_leader(cluster_version.NEWEST).run(LOOP, 15_500)
+def test_a_script_gets_seconds():
+    assert slow_leader().run(LOOP, 12_000) == 1
+    error = slow_leader().run(LOOP, 15_500)
     assert "longer than 15000 ms (timing.script_timeout_ms)" in error.message
 
 
 def test_the_scripts_of_a_transaction_share_a_time_limit():
-    leader = slow_leader(cluster_version.NEWEST, 3000)
+    leader = slow_leader(3000)
     (error,) = leader.take(multi(*[command("EVAL", LOOP, 0, 2500)] * 6))
     assert error.message.startswith("EXECABORT")
     assert "timing.script_timeout_ms" in error.message

@@ -257,8 +257,8 @@ def test_the_scripts_of_a_transaction_fit_one_entry():
 MOVE = "local j = redis.call('lpop','wait') redis.call('rpush','active',j) return j"
 
 
-def full(level=cluster_version.NEWEST):
-    leader = leader_at(level, maxmemory=1000)
+def full():
+    leader = leader_at(maxmemory=1000)
     leader.take(command("RPUSH", "wait", "job", "x" * 2000))
     assert leader.store.dataset_is_full
     return leader
@@ -308,13 +308,6 @@ def test_a_function_needs_allow_oom():
     results = leader.take(command("FCALL", "plain", 0), command("FCALL", "allowed", 0))
     assert results == [ErrorReply(OUT_OF_MEMORY), b"job"]
     assert lists(leader) == [1, 1]
-
-
-@pytest.mark.parametrize("script", [MOVE, f"pcall(function() {MOVE} end)"])
-def test_before_level_4_the_whole_script_is_undone(script):
-    leader = full(cluster_version.VERSION_3)
-    assert leader.run(script) == ErrorReply(OUT_OF_MEMORY)
-    assert lists(leader) == [2, 0]
 
 
 def test_oom_in_the_dry_run_stands_although_apply_expires_more_keys():
