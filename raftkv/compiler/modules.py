@@ -17,8 +17,8 @@ COMPILED: Final = _names("""
     encoding: framing
     engine: core election engine failure_detector follower leader_transfer local_node log
     engine: log_on_disk membership messages proposals read_index ready replication rounds staleness
-    gateway.resume: client client_socket conversation memory_limit node_link notices request_queue
-    gateway.resume: session_pool trunks
+    gateway.resume: client client_output client_socket conversation input_end memory_limit node_link
+    gateway.resume: notices read_pacer request_queue session_pool trunks
     kv: guard status store
     kv.acl: checker requests
     kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import time
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
@@ -25,6 +24,7 @@ from raftkv.client.served_cluster import ServedCluster
 from raftkv.client.tls import Tls
 from raftkv.client.topology import ADDRESSES_MAX
 from raftkv.errors import ProtocolError
+from raftkv.gateway.clock import SYSTEM_CLOCK, Clock
 from raftkv.gateway.probe import Probe
 from raftkv.gateway.routing import STRANDED_S, ProbeAnswer, choose_node, find_leader, of_one_cluster
 
@@ -98,6 +98,7 @@ class Discovery:
         pin: Nodes of any other cluster than this count as unreachable.
         is_exposed: Other machines can connect to the gateway.
         needs_proxying: Its clients would get MOVED from a follower that redirects.
+        clock: That of the whole gateway, which compares the times of probes with its own.
 
     Attributes:
         leader: Address of the leader; None if no node that answers is the leader.
@@ -117,7 +118,9 @@ class Discovery:
         pin: str | None = None,
         is_exposed: bool,
         needs_proxying: bool = True,
+        clock: Clock = SYSTEM_CLOCK,
     ) -> None:
+        self.clock = clock
         self.leader: str | None = None
         self.served = ServedCluster(pin or "")
         self.on_leader: Callable[[str], None] = lambda _address: None
@@ -148,7 +151,7 @@ class Discovery:
             self.served = ServedCluster(saved)
 
     def start(self) -> None:
-        self._leaderless_since_s = self._started_s = time.monotonic()
+        self._leaderless_since_s = self._started_s = self.clock.now_s()
         self._watch_new_nodes()
 
     async def close(self) -> None:
@@ -172,7 +175,7 @@ class Discovery:
             node.clients.discard(client)
 
     def probe_of(self, address: str) -> Probe:
-        probe = Probe(address, self.login, self._tls, self._pin)
+        probe = Probe(address, self.login, self._tls, self._pin, self.clock)
         self._probes.add(probe)
         return probe
 
@@ -188,7 +191,7 @@ class Discovery:
         if not reports:
             return "no node answers"
         address = reports[0].address
-        with contextlib.closing(Probe(address, login, self._tls, self._pin)) as trial:
+        with contextlib.closing(Probe(address, login, self._tls, self._pin, self.clock)) as trial:
             try:
                 if refusal := await trial.login_refusal():
                     return f"{address}: {refusal}"
@@ -203,16 +206,16 @@ class Discovery:
         """Whether there is a leader that still answers."""
         if self.leader is not None:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_SILENT_S):
+                async with self.clock.timeout(_SILENT_S):
                     await self.next_node(leader_only=True)
                     return True
         return False
 
     async def next_node(self, *, leader_only: bool = False) -> tuple[WatchedNode, ProbeAnswer]:
         """Return the best node for a new connection, once it has answered a fresh probe."""
-        arrived_s = time.monotonic()
+        arrived_s = self.clock.now_s()
         while True:
-            now_s, since_s = time.monotonic(), self._leaderless_since_s
+            now_s, since_s = self.clock.now_s(), self._leaderless_since_s
             waited_s = 0.0 if since_s is None else now_s - since_s
             reports = self._reports()
             if self._awaits_first_answers(now_s):
@@ -230,7 +233,7 @@ class Discovery:
             if report is None or now_s - arrived_s >= _URGENT_S:
                 self._hurry(now_s)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_URGENT_S):
+                async with self.clock.timeout(_URGENT_S):
                     await self._changed.wait()
 
     def _hurry(self, now_s: float) -> None:
@@ -275,10 +278,10 @@ class Discovery:
             while address in self._configured or address in self._members or node.clients:
                 node.wake.clear()
                 await self._probe(node)
-                is_urgent = time.monotonic() < self._urgent_until_s
+                is_urgent = self.clock.now_s() < self._urgent_until_s
                 is_urgent = is_urgent and self._needs_urgent_probes(node)
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(_URGENT_S if is_urgent else _IDLE_S):
+                    async with self.clock.timeout(_URGENT_S if is_urgent else _IDLE_S):
                         await node.wake.wait()
         finally:
             if probe := self.take_probe(node):
@@ -301,10 +304,10 @@ class Discovery:
             self._idle_probes[node] = probe
 
     async def _record_silence(self, node: WatchedNode) -> None:
-        await asyncio.sleep(_SILENT_S)
+        await self.clock.sleep(_SILENT_S)
         while True:
             self._record(node, None, f"{node.address}: no answer in time")
-            await asyncio.sleep(_IDLE_S)
+            await self.clock.sleep(_IDLE_S)
 
     def _record(self, node: WatchedNode, report: ProbeAnswer | None, problem: str) -> None:
         self._log_changes(node, report, problem)
@@ -316,7 +319,7 @@ class Discovery:
         if conflict and conflict != self._conflict:
             _log.warning("%s; choose one with --cluster-id", conflict)
         self._conflict = conflict
-        now_s = time.monotonic()
+        now_s = self.clock.now_s()
         leader = find_leader(self._reports())
         self._note_refusal()
         if leader is not None:

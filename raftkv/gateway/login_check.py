@@ -17,6 +17,8 @@ from raftkv.gateway.probe import Probe
 from raftkv.gateway.resume.leader_watch import MAY_NOT_RESUME, UPGRADE_FIRST, is_too_old
 
 _ANSWER_S: Final = 5.0
+# Silence is no obstacle then, and would only delay the restart.
+_ANSWER_S_IN_OUTAGE: Final = 1.0
 # A node gives these errors only if it is sure of its users.
 _REFUSALS: Final = ("WRONGPASS", "NOAUTH", "NOPERM")
 
@@ -33,7 +35,7 @@ async def login_problem(probes: Iterable[Probe], *, resume: bool, has_leader: bo
     for probe in probes:
         try:
             with contextlib.closing(probe):
-                async with asyncio.timeout(_ANSWER_S):
+                async with asyncio.timeout(_ANSWER_S if has_leader else _ANSWER_S_IN_OUTAGE):
                     refusal = await _refusal(probe, resume=resume)
         except (OSError, ProtocolError, UnicodeError) as error:
             problems.append(unreachable(probe.address, error))

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-import time
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -26,6 +25,7 @@ from raftkv.client.status import members_from_reply, status_from_reply
 from raftkv.client.tls import Tls
 from raftkv.errors import NoLeaderError, ProtocolError
 from raftkv.gateway import previous_release
+from raftkv.gateway.clock import Clock
 from raftkv.gateway.routing import ProbeAnswer
 from raftkv.system.resolver import SocketAddress
 from raftkv.types.protected_mode import ASK_PROTECTED
@@ -45,7 +45,10 @@ class Probe:
         is_exposed: Other machines can connect to the gateway, so it asks whether to refuse them.
     """
 
-    def __init__(self, address: str, login: Login | None, tls: Tls | None, pin: str | None) -> None:
+    def __init__(
+        self, address: str, login: Login | None, tls: Tls | None, pin: str | None, clock: Clock
+    ) -> None:
+        self._clock = clock
         self._pin = pin
         self.address = address
         self._login = login
@@ -90,7 +93,7 @@ class Probe:
                 except ConnectionError:
                     self.close()  # The node may have closed only this connection.
             await self._connect()
-            self._connected_s = time.monotonic()
+            self._connected_s = self._clock.now_s()
             self._is_open = await self._serves_anybody()
             await self._check_cluster()
             self._needs_login = True
@@ -107,7 +110,7 @@ class Probe:
         for family, *_, target in found:
             self._endpoint = (str(target[0]), port)
             try:
-                async with asyncio.timeout(CONNECT_S):
+                async with self._clock.timeout(CONNECT_S):
                     connected = await SocketAddress(family, target).connect()
                 self._streams = await open_streams(connected, self.address, self._tls, REPLY_S)
                 return
@@ -133,7 +136,9 @@ class Probe:
             return False
         if self._is_open:
             # This connection may have logged in, and would not notice a new password.
-            with contextlib.closing(Probe(self.address, None, self._tls, None)) as other:
+            with contextlib.closing(
+                Probe(self.address, None, self._tls, None, self._clock)
+            ) as other:
                 await other._connect()
                 self._is_open = await other._serves_anybody()
         return self._is_open
@@ -145,18 +150,18 @@ class Probe:
             check.receive(reply)
 
     async def _log_in(self) -> None:
-        if self._login is None or not self._needs_login or time.monotonic() < self._login_due_s:
+        if self._login is None or not self._needs_login or self._clock.now_s() < self._login_due_s:
             return
         (reply,) = await self.exchange([(b"AUTH", *self._login)])
         self._needs_login = isinstance(reply, Exception)
         self._login_error = _text(reply) if self._needs_login else ""
         # A node without a leader rejects a password with the same words, as CLUSTERDOWN.
         if "invalid username-password pair" in str(reply):
-            self._login_due_s = time.monotonic() + LOGIN_RETRY_S
+            self._login_due_s = self._clock.now_s() + LOGIN_RETRY_S
 
     async def _ask(self) -> ProbeAnswer:
         await self._log_in()
-        asked_s = time.monotonic()
+        asked_s = self._clock.now_s()
         questions = [*_QUESTIONS, ASK_PROTECTED] if self.is_exposed else _QUESTIONS
         reply, members, routing, *protection = await self.exchange(questions)
         is_protected = bool(protection) and await self._is_protected(protection[0])
@@ -194,7 +199,7 @@ class Probe:
         writer.write(payload)
         parser, received = ReplyReader(), 0
         replies: list[Any] = []
-        async with asyncio.timeout(REPLY_S):
+        async with self._clock.timeout(REPLY_S):
             while len(replies) < reply_count:
                 if (reply := parser.next_reply()) is not NOT_READY:
                     replies.append(reply)

@@ -125,7 +125,7 @@ class Gateway:
         if resume:
             self._resumer = Resumer(
                 self._discovery,
-                Linker(login, tls, hold_s),
+                Linker(login, tls, self._discovery.clock, hold_s),
                 self._counters,
                 listen_tls=listen_tls,
                 hold_s=hold_s,

@@ -7,6 +7,10 @@ from functools import partial
 import hiredis
 
 from raftkv.client.protocol import split_address
+from raftkv.gateway.discovery import Discovery
+from raftkv.gateway.resume.linker import Linker
+from raftkv.gateway.resume.resumer import Resumer
+from raftkv.gateway.statistics import Counters
 from raftkv.resp.gateway_frames import MARK, PROTOCOL
 from tests.support import waiting
 from tests.support.cluster.wire import AsyncWire
@@ -166,6 +170,14 @@ class FakeNodes:
             streams = await asyncio.open_connection(*split_address(address), **options)
         self._clients.append(AsyncWire(*streams, WAIT_S))
         return self._clients[-1]
+
+
+def resumer_without_nodes():
+    discovery = Discovery([], None, None, is_exposed=False)
+    return Resumer(
+        discovery, Linker(None, None, discovery.clock, 30), Counters(),
+        listen_tls=None, hold_s=30, clients_max=10, read_ahead_bytes_max=1000,
+    )  # fmt: skip
 
 
 until = partial(waiting.until, limit_s=WAIT_S)

@@ -8,6 +8,7 @@ import os
 import socket
 from typing import Final
 
+from raftkv.gateway.clock import Clock
 from raftkv.gateway.resume.unsent_output import UnsentOutput
 from raftkv.transport.keepalive import keep_alive
 from raftkv.transport.output_stall import OutputStall, close_or_reset
@@ -137,10 +138,10 @@ class ClientSocket:
             with contextlib.suppress(OSError):
                 self.transport.write_eof()
 
-    def close(self) -> None:
+    def close(self, clock: Clock) -> None:
         """Close after the output so far."""
         if not self.is_gone:
-            close_or_reset(self.transport, asyncio.get_running_loop().call_later)
+            close_or_reset(self.transport, clock.call_later)
 
     def abort(self) -> None:
         if not self.is_gone:

@@ -11,6 +11,7 @@ import contextlib
 import socket
 from typing import Final
 
+from raftkv.gateway.clock import Clock
 from raftkv.gateway.resume.client_socket import ClientSocket
 from raftkv.gateway.resume.notices import Notices
 from raftkv.gateway.resume.request_queue import RequestQueue
@@ -42,11 +43,13 @@ class Dismissal:
     fails to write does not read its errors.
     """
 
-    def __init__(self, client: ClientSocket, queue: RequestQueue, refusal: bytes) -> None:
+    def __init__(
+        self, client: ClientSocket, queue: RequestQueue, refusal: bytes, clock: Clock
+    ) -> None:
         self._socket = client
         self._queue: RequestQueue | None = queue  # None after the last error
         self._refusal = refusal
-        self._loop = asyncio.get_running_loop()
+        self._clock = clock
         self._owed = self._ticks = 0
         self._may_be_sending = not client.is_reading
         self._has_input = self._is_due = False
@@ -54,7 +57,7 @@ class Dismissal:
         self._may_be_sending |= queue.has_partial_request
         client.set_reading(is_wanted=True)
         self.advance()
-        self._loop.call_later(_TICK_S, self._tick)
+        self._clock.call_later(_TICK_S, self._tick)
 
     def held_bytes(self) -> int:
         return 0 if self._queue is None else self._queue.held_bytes()
@@ -79,7 +82,7 @@ class Dismissal:
             self._queue = None
             client.end_output()
         if client.has_ended:
-            client.close()
+            client.close(self._clock)
 
     def _parse(self) -> None:
         queue = self._queue
@@ -90,7 +93,7 @@ class Dismissal:
                 return
             self._owed += count
         self._is_due = self._may_be_sending = True
-        self._loop.call_soon(self._parse_on)
+        asyncio.get_running_loop().call_soon(self._parse_on)
 
     def _parse_on(self) -> None:
         self._is_due = False
@@ -104,11 +107,11 @@ class Dismissal:
         if self._ticks >= TICKS_MAX and had_input:
             client.abort()
         elif self._ticks >= TICKS_MAX or (self._queue is None and not client.unsent_bytes):
-            client.close()
+            client.close(self._clock)
         else:
             self._may_be_sending &= had_input
             self.advance()
-            self._loop.call_later(_TICK_S, self._tick)
+            self._clock.call_later(_TICK_S, self._tick)
 
 
 def dismiss_saved(connection: socket.socket, saved: SavedClient) -> None:

@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import logging
 import os
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
@@ -18,6 +17,7 @@ from typing import Any, Final
 from raftkv.client.protocol import unreachable
 from raftkv.errors import ProtocolError
 from raftkv.gateway import previous_release
+from raftkv.gateway.clock import Clock
 from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.probe import Probe
 from raftkv.gateway.resume.restore_report import RestoreReport
@@ -50,6 +50,7 @@ class LeadPoll:
 
     def __init__(self, discovery: Discovery) -> None:
         self._discovery = discovery
+        self._clock = discovery.clock
         self._offered: dict[WatchedNode, Probe] = {}
         discovery.companions.append(self._keep_polling)
 
@@ -62,39 +63,39 @@ class LeadPoll:
             if node.may_lead_next:
                 with contextlib.suppress(OSError, ProtocolError, UnicodeError):
                     await self._poll(node)
-            await asyncio.sleep(_POLL_RETRY_S)
+            await self._clock.sleep(_POLL_RETRY_S)
 
     async def _poll(self, node: WatchedNode) -> None:
         probe = self._discovery.probe_of(node.address)
         is_taken = False
         try:
-            if await _is_elected(node, probe):
+            if await _is_elected(node, probe, self._clock):
                 self._offered[node] = probe
                 try:
-                    await asyncio.sleep(_POLL_RETRY_S)
+                    await self._clock.sleep(_POLL_RETRY_S)
                 finally:
                     is_taken = self._offered.pop(node, None) is None
                 return
         finally:
             if not is_taken:
                 probe.close()
-        await asyncio.sleep(_REFUSED_S)
+        await self._clock.sleep(_REFUSED_S)
 
 
-async def _is_elected(node: WatchedNode, probe: Probe) -> bool:
+async def _is_elected(node: WatchedNode, probe: Probe, clock: Clock) -> bool:
     """Poll a node until it leads; return False if it refuses."""
     # Without a leader, the node may be holding the poll only until one has confirmed the login.
     is_accepted = not (await probe.ask()).is_leaderless
     try:
         while True:
-            asked_s = time.monotonic()
+            asked_s = clock.now_s()
             node.polled_since_s = asked_s if is_accepted else None
             if (leads := await _ask(probe, b"AWAIT")) != 0:
                 return bool(leads == 1)
             is_accepted = True
             # A node that is stopping ends each poll at once.
-            if (pause_s := asked_s + _POLL_RETRY_S - time.monotonic()) > 0:
-                await asyncio.sleep(pause_s)
+            if (pause_s := asked_s + _POLL_RETRY_S - clock.now_s()) > 0:
+                await clock.sleep(pause_s)
     finally:
         node.polled_since_s = None
         node.wake.set()
@@ -140,6 +141,7 @@ class LeaderWatch:
         self.restore_report = RestoreReport(self._wake.set)
         self._id = int.from_bytes(os.urandom(8)) >> 1
         self._discovery = discovery
+        self._clock = discovery.clock
         self._poll = LeadPoll(discovery)
         self._on_leader = on_leader
         self._previous: Leader | None = None
@@ -174,7 +176,7 @@ class LeaderWatch:
             # Only an attempt that confirmed no leader is not repeated at once.
             pause_s = _RETRY_S if self.leader is None else 0
             self.leader = self._address = None
-            await asyncio.sleep(pause_s)
+            await self._clock.sleep(pause_s)
 
     def _leader_found(self, address: str) -> None:
         """Leave a node as soon as another leads: fences make it unnecessary to wait for it."""
@@ -191,7 +193,7 @@ class LeaderWatch:
             report = await probe.ask()
             while report.status is None or report.status.is_leader:
                 self._wake.clear()
-                asked_s = time.monotonic()
+                asked_s = self._clock.now_s()
                 reply = await _ask(probe, b"INFO", self._id)
                 leader = _leader_in(reply, node, report, self._id)
                 is_unnamed = leader.refusal or previous_release.names_no_keepalive(reply)
@@ -207,7 +209,7 @@ class LeaderWatch:
                     await self._renew_sessions(probe)
                     await self._open_sessions(probe)
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(_HEARTBEAT_S):
+                    async with self._clock.timeout(_HEARTBEAT_S):
                         await self._wake.wait()
                 if leader.refusal:
                     report = await probe.ask()
@@ -231,13 +233,13 @@ class LeaderWatch:
 
     async def _open_sessions(self, probe: Probe) -> None:
         if count := self.pool.wanted:
-            asked_s = time.monotonic()
+            asked_s = self._clock.now_s()
             results = _results(await _ask(probe, b"OPEN", count))
             self.pool.add([one for one in results if isinstance(one, int)], asked_s)
         self.pool.serve_waiting()
 
     async def _renew_sessions(self, probe: Probe) -> None:
-        asked_s = time.monotonic()
+        asked_s = self._clock.now_s()
         due = sorted(self.pool.due(asked_s), key=lambda one: one.renewed_s)[:BATCH_REQUESTS_MAX]
         if not due:
             return

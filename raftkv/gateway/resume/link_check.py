@@ -13,6 +13,7 @@ from typing import Final
 
 from raftkv.client.protocol import unreachable
 from raftkv.client.tls import explained
+from raftkv.gateway.clock import Clock
 from raftkv.gateway.resume.leader_watch import Leader
 from raftkv.gateway.resume.linker import OWN_ADDRESSES, Linker
 
@@ -28,9 +29,10 @@ class LinkCheck:
         problem: Why the last check failed; empty if it succeeded.
     """
 
-    def __init__(self, linker: Linker) -> None:
+    def __init__(self, linker: Linker, clock: Clock) -> None:
         self.problem = ""
         self._linker = linker
+        self._clock = clock
         self._doubt = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         linker.on_outcome = self._note_outcome
@@ -59,9 +61,9 @@ class LinkCheck:
         while True:
             self.problem, may_share = await self._check(leader, may_share=may_share), False
             self._doubt.clear()
-            await asyncio.sleep(_PAUSE_S)
+            await self._clock.sleep(_PAUSE_S)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_INTERVAL_S - _PAUSE_S):
+                async with self._clock.timeout(_INTERVAL_S - _PAUSE_S):
                     await self._doubt.wait()
 
     async def _check(self, leader: Leader, *, may_share: bool) -> str:

@@ -11,6 +11,7 @@ from typing import Final
 from raftkv.client.protocol import Login, decode_text, encode_request
 from raftkv.client.tls import Tls, server_name
 from raftkv.gateway import previous_release
+from raftkv.gateway.clock import Clock
 from raftkv.gateway.probe import REPLY_S
 from raftkv.gateway.resume.leader_watch import Leader
 from raftkv.gateway.resume.node_link import NodeLink
@@ -38,13 +39,16 @@ class Linker:
         trunks: The connections that links share, at the nodes that accept them.
     """
 
-    def __init__(self, login: Login | None, tls: Tls | None, deadline_s: float = 0.0) -> None:
+    def __init__(
+        self, login: Login | None, tls: Tls | None, clock: Clock, deadline_s: float
+    ) -> None:
         """`deadline_s` is how long a search may wait at the gateway for its index."""
         self.login = login
         self._deadline_ms = int(min(deadline_s * 1000, _DEADLINE_MS_MAX))
         self._tls = tls
+        self._clock = clock
         self.on_outcome: Callable[[bool], None] = lambda _is_served: None
-        self.trunks = Trunks(self._open_trunk, lambda: (self.login, tls and tls.context()))
+        self.trunks = Trunks(self._open_trunk, lambda: (self.login, tls and tls.context()), clock)
 
     def refusal(self, leader: Leader, verified_by: ssl.SSLContext | None) -> str:
         """Return why a client that was accepted with this context must not be served, or ""."""
@@ -82,7 +86,7 @@ class Linker:
         self, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool, may_share: bool
     ) -> NodeLink | str:
         address, endpoint, trunk = leader.node.address, leader.endpoint, None
-        async with asyncio.timeout(REPLY_S):
+        async with self._clock.timeout(REPLY_S):
             if may_share:
                 # If the leader refuses a trunk, a socket tells the client why, or serves it.
                 trunk = await self.trunks.to_leader(address, endpoint)
@@ -129,7 +133,7 @@ class Linker:
 
     async def _open_trunk(self, address: str, endpoint: Endpoint) -> NodeLink | None:
         """Return a connection on which a node has accepted a trunk; None if the node refuses."""
-        async with asyncio.timeout(REPLY_S):
+        async with self._clock.timeout(REPLY_S):
             link, replies, expected = await self._ask(None, address, endpoint, _TRUNK)
         if replies[expected - 1 :] == [b"+OK"]:
             return link
@@ -144,7 +148,7 @@ class Linker:
         """Return a link on which a node answers only a client's setup; raise `OSError` if not."""
         request = (b"RAFT", b"GATEWAY", b"SETUP", node.cluster_id.encode(), *addresses)
         trunk = self.trunks.existing(node.address, node.endpoint)
-        async with asyncio.timeout(REPLY_S):
+        async with self._clock.timeout(REPLY_S):
             link, replies, expected = await self._ask(trunk, node.address, node.endpoint, request)
         if replies[expected - 1 :] != [b"+OK"]:
             link.abort()

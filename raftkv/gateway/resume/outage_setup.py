@@ -14,12 +14,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
 from raftkv.client.protocol import encode_request
+from raftkv.gateway.clock import Clock
 from raftkv.gateway.probe import REPLY_S
 from raftkv.gateway.resume.conversation import Conversation
 from raftkv.gateway.resume.leader_watch import Leader
@@ -94,17 +94,20 @@ class _Newcomer:
 class OutageSetup:
     """The new clients of one gateway."""
 
-    def __init__(self, linker: Linker, reports: Callable[[], list[ProbeAnswer]]) -> None:
+    def __init__(
+        self, linker: Linker, reports: Callable[[], list[ProbeAnswer]], clock: Clock
+    ) -> None:
         """Use the nodes for which `reports` returns a recent answer."""
         self._linker = linker
         self._reports = reports
+        self._clock = clock
         self._leader: Leader | None = None  # the latest; it sets the terms of admission
         self._clients: dict[NewClient, _Newcomer] = {}
         self._links = asyncio.Semaphore(_LINKS_MAX)
         self._outage_s: float | None = None
 
     def opened(self, client: NewClient) -> None:
-        self._clients[client] = _Newcomer(time.monotonic())
+        self._clients[client] = _Newcomer(self._clock.now_s())
 
     def forget(self, client: NewClient) -> None:
         if (newcomer := self._clients.pop(client, None)) and newcomer.task:
@@ -154,15 +157,15 @@ class OutageSetup:
             node = nodes[newcomer.failures % len(nodes)]
             try:
                 link = await self._linker.open_for_setup(node, pending.addresses)
-                with contextlib.closing(_Exchange(link)) as exchange:
-                    await _converse(client, leader, exchange)
+                with contextlib.closing(_Exchange(link, self._clock)) as exchange:
+                    await _converse(client, leader, exchange, self._clock)
             except _DeclinedError:
                 newcomer.failures = _FAILURES_MAX
             except OSError:
                 newcomer.failures += 1
 
 
-async def _converse(client: NewClient, leader: Leader, exchange: _Exchange) -> None:
+async def _converse(client: NewClient, leader: Leader, exchange: _Exchange, clock: Clock) -> None:
     """Pass on requests and answers, for as long as the node has the client's present state."""
     pending = client.pending_setup(leader)
     if pending and pending.state:
@@ -173,9 +176,9 @@ async def _converse(client: NewClient, leader: Leader, exchange: _Exchange) -> N
         if client.pending_setup(leader) != pending:
             return
         state = client.setup_answered(leader, answer)
-        end_s = time.monotonic() + _LINGER_S
-        while not (pending := client.pending_setup(leader)) and time.monotonic() < end_s:
-            await asyncio.sleep(_POLL_S)
+        end_s = clock.now_s() + _LINGER_S
+        while not (pending := client.pending_setup(leader)) and clock.now_s() < end_s:
+            await clock.sleep(_POLL_S)
         if pending and pending.state != state:
             return
 
@@ -189,8 +192,9 @@ class _Exchange:
 
     needs_this_link = False
 
-    def __init__(self, link: NodeLink) -> None:
+    def __init__(self, link: NodeLink, clock: Clock) -> None:
         self._link = link
+        self._clock = clock
         self._frames: asyncio.Queue[Frame | None] = asyncio.Queue()
         link.serve(self)
 
@@ -198,7 +202,7 @@ class _Exchange:
         """Send frames, and return the node's, up to one of this kind."""
         self._link.send(data)
         answer = []
-        async with asyncio.timeout(REPLY_S):
+        async with self._clock.timeout(REPLY_S):
             while frame := await self._frames.get():
                 if frame[0] not in (last_kind, frames.SETTINGS, frames.OPTIONS):
                     raise _DeclinedError

@@ -7,7 +7,6 @@ import contextlib
 import logging
 import socket
 import ssl
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -63,10 +62,11 @@ class Resumer:
         clients_max: int,
         read_ahead_bytes_max: int,
     ) -> None:
+        self.clock = clock = discovery.clock
         self.watch = LeaderWatch(discovery, self._leader_changed)
         self.linker = linker
         self.link_turns = asyncio.Semaphore(_LINKS_OPENING_MAX)
-        self.link_check = LinkCheck(linker)
+        self.link_check = LinkCheck(linker, clock)
         self.counters = counters
         self.read_ahead_bytes_max = read_ahead_bytes_max
         self.clients: set[ResumedClient] = set()
@@ -87,7 +87,7 @@ class Resumer:
         self._tasks: list[asyncio.Task[None]] = []
         self._inherited_from: set[str | None] = set()  # clusters; until a leader is confirmed
         self._setup = OutageSetup(
-            linker, lambda: discovery.answers_since(time.monotonic() - _SILENT_S)
+            linker, lambda: discovery.answers_since(clock.now_s() - _SILENT_S), clock
         )
 
     @property
@@ -146,12 +146,12 @@ class Resumer:
         for client in tuple(self.clients):
             (client.leave if hands_over else client.finish)()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_DRAIN_S):
+            async with self.clock.timeout(_DRAIN_S):
                 # The event loop sends what the links were given only after this iteration.
-                await asyncio.sleep(0.001)
+                await self.clock.sleep(0.001)
                 # A list, because each client must be asked each time.
                 while [one for one in self.clients if not (hands_over and one.has_left(_POLL_MS))]:
-                    await asyncio.sleep(_POLL_MS / 1000)
+                    await self.clock.sleep(_POLL_MS / 1000)
         has_subscribers = any(client.is_resumable_subscriber for client in self.clients)
         kept = await self._hand_over() if hands_over else []
         carrier = next((saved for _, saved in kept if saved.cluster_id is not None), None)
@@ -164,11 +164,11 @@ class Resumer:
                 client.abort(STOPPING)
         self.watch.finish()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_HURRIED_S if kept else _DRAIN_S):
+            async with self.clock.timeout(_HURRIED_S if kept else _DRAIN_S):
                 if self.watch.leader is not None:
                     await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
                 while any(client.is_dismissed for client in self.clients):
-                    await asyncio.sleep(_POLL_MS / 1000)
+                    await self.clock.sleep(_POLL_MS / 1000)
         for client in tuple(self.clients):
             client.abort()
         self.link_check.stop()
@@ -182,7 +182,7 @@ class Resumer:
         kept = {client: one for client in tuple(self.clients) if (one := client.hand_over())}
         # Only a transport that has closed can tell which output is left.
         while not self.clients.isdisjoint(kept):
-            await asyncio.sleep(0)
+            await self.clock.sleep(0)
         return [*kept.values()]
 
     def opened(self, client: ResumedClient) -> None:
@@ -216,7 +216,7 @@ class Resumer:
         self._warn(command, f"after {command}, a failover will close the client at {client}{hint}")
 
     def _warn(self, subject: str, text: str) -> None:
-        now_s = time.monotonic()
+        now_s = self.clock.now_s()
         if now_s - self._warned_s.get(subject, -_WARNING_INTERVAL_S) >= _WARNING_INTERVAL_S:
             self._warned_s[subject] = now_s
             _log.warning("%s", text)
@@ -232,7 +232,7 @@ class Resumer:
         self._setup.leader_changed(leader)
         if refusal := self.refusal(leader):
             _log.error("the gateway cannot serve clients: %s", refusal)
-        self._elected_s = time.monotonic()
+        self._elected_s = self.clock.now_s()
         for client in tuple(self.clients):
             client.leader_changed(leader)
         subscribers = (client for client in self.clients if client.is_resumable_subscriber)
@@ -251,8 +251,8 @@ class Resumer:
         """Close the clients that have waited too long, and link the idle ones."""
         recheck = self._listen_tls and CertificateRecheck(self._listen_tls, lambda: self.clients)
         while True:
-            await asyncio.sleep(_SWEEP_S)
-            now_s = time.monotonic()
+            await self.clock.sleep(_SWEEP_S)
+            now_s = self.clock.now_s()
             if recheck:
                 recheck.second_passed(int(now_s))
             # Idle clients that queued for a turn would make later requests miss their deadline.
@@ -275,7 +275,7 @@ class Resumer:
                 elif client.stalled_since_s is None:
                     client.stalled_since_s = now_s
                 elif now_s - client.stalled_since_s >= self.hold_s:
-                    why = self._cause_of_stall(client.failure)
+                    why = self._cause_of_stall(client.route.failure)
                     client.close("no_leader", f"CLUSTERDOWN no leader serves the gateway ({why})")
 
     def _cause_of_stall(self, link_failure: str) -> str:

@@ -3,7 +3,7 @@
 This is a released format: a mark and a version, and then records, each a length and a MessagePack
 map. The first lists the gateway's addresses, and each further one is a client. It holds passwords.
 
-Times are those of the monotonic clock, which all processes of a machine share.
+Times are those of `gateway.clock`, which all processes of a machine share.
 """
 
 from __future__ import annotations

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Awaitable, Callable
 from typing import Final, cast
 
+from raftkv.gateway.clock import Clock
 from raftkv.gateway.discovery import WatchedNode
 from raftkv.gateway.resume.node_link import NodeLink
 from raftkv.transport.trunk import Stream, Trunk
@@ -45,8 +45,9 @@ class _TrunkEvents:
         pinged_s: When the first ping was sent that no input has followed.
     """
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, clock: Clock) -> None:
         self.pinged_s: float | None = None
+        self._clock = clock
         self._address = address
         self._loop = asyncio.get_running_loop()
 
@@ -54,7 +55,7 @@ class _TrunkEvents:
         return self._loop.call_soon(callback)
 
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> object:
-        return self._loop.call_later(delay_s, callback)
+        return self._clock.call_later(delay_s, callback)
 
     def flush_soon(self, flush: Callable[[], None]) -> object:
         return self._loop.call_soon(flush)
@@ -83,20 +84,20 @@ class _NodeTrunk:
     """
 
     def __init__(
-        self, link: NodeLink, address: str, endpoint: Endpoint, credentials: object
+        self, link: NodeLink, address: str, endpoint: Endpoint, credentials: object, clock: Clock
     ) -> None:
         self.endpoint = endpoint
         self.credentials = credentials
         self._address = address
-        self._events = _TrunkEvents(address)
+        self._events = _TrunkEvents(address, clock)
         self._is_reported = False
         self.trunk = Trunk(link.transport, self._events, is_gateway=True)
         if early := link.take_early_input():
             self.trunk.data_received(early)
 
-    def look(self, node: WatchedNode) -> None:
+    def look(self, node: WatchedNode, now_s: float) -> None:
         """Ping the node, and move the clients off the trunk if only probes reach the node."""
-        trunk, report, now_s = self.trunk, node.report, time.monotonic()
+        trunk, report = self.trunk, node.report
         pinged_s = self._events.pinged_s = self._events.pinged_s or now_s
         trunk.ping()
         if report is None and not trunk.streams:
@@ -116,12 +117,15 @@ class _NodeTrunk:
 class _NodeTrunks:
     """The trunks to one node, of which at most one is not retired."""
 
-    def __init__(self, address: str, connect: Connect, credentials: Callable[[], object]) -> None:
+    def __init__(
+        self, address: str, connect: Connect, credentials: Callable[[], object], clock: Clock
+    ) -> None:
         self.all: list[_NodeTrunk] = []
         self.refused_s = -_FOLLOWER_REFUSAL_S
         self._address = address
         self._connect = connect
         self._credentials = credentials
+        self._clock = clock
         self._attempt: asyncio.Task[OSError | None] | None = None
         self._attempted_s = 0.0
 
@@ -131,15 +135,18 @@ class _NodeTrunks:
             return None
         return newest.trunk
 
+    def has_refused(self, within_s: float) -> bool:
+        return self._clock.now_s() - self.refused_s < within_s
+
     def attempt(self, endpoint: Endpoint) -> asyncio.Task[OSError | None]:
         """Begin to open a trunk, unless that is under way. The task returns why it has failed."""
         if self._attempt is None or self._attempt.done():
             self._attempt = asyncio.create_task(self._open(endpoint))
-            self._attempted_s = time.monotonic()
+            self._attempted_s = self._clock.now_s()
         return self._attempt
 
     def cancel_attempt(self, *, older_than_s: float = 0.0) -> None:
-        if self._attempt is not None and time.monotonic() - self._attempted_s >= older_than_s:
+        if self._attempt is not None and self._clock.now_s() - self._attempted_s >= older_than_s:
             self._attempt.cancel()
             self._attempt = None
 
@@ -150,10 +157,10 @@ class _NodeTrunks:
         except OSError as error:
             return error.with_traceback(None)
         if link is None:
-            self.refused_s = time.monotonic()
+            self.refused_s = self._clock.now_s()
         elif not link.is_lost:
             self.retire()
-            self.all.append(_NodeTrunk(link, self._address, endpoint, credentials))
+            self.all.append(_NodeTrunk(link, self._address, endpoint, credentials, self._clock))
         return None
 
     def retire(self) -> None:
@@ -165,7 +172,7 @@ class _NodeTrunks:
         if self.all and self.all[-1].credentials != self._credentials():
             self.retire()
         for one in self.all:
-            one.look(node)
+            one.look(node, self._clock.now_s())
 
 
 class Trunks:
@@ -175,9 +182,10 @@ class Trunks:
         credentials: Returns a value that changes with the gateway's login and certificates.
     """
 
-    def __init__(self, connect: Connect, credentials: Callable[[], object]) -> None:
+    def __init__(self, connect: Connect, credentials: Callable[[], object], clock: Clock) -> None:
         self._connect = connect
         self._credentials = credentials
+        self._clock = clock
         self._nodes: dict[str, _NodeTrunks] = {}
 
     def existing(self, address: str, endpoint: Endpoint) -> Trunk | None:
@@ -194,15 +202,13 @@ class Trunks:
         trunks = self._nodes.get(address)
         if trunks is None:
             return None
-        if trunks.usable(endpoint) is None and not _is_recent(trunks.refused_s, _LEADER_REFUSAL_S):
+        if trunks.usable(endpoint) is None and not trunks.has_refused(_LEADER_REFUSAL_S):
             attempt = trunks.attempt(endpoint)
             # Unlike `await attempt`, this leaves the attempt to the others if a client leaves.
             await asyncio.wait([attempt])
             if not attempt.cancelled() and (error := attempt.result()):
                 raise ConnectionError(str(error))
-            if trunks.usable(endpoint) is None and not _is_recent(
-                trunks.refused_s, _LEADER_REFUSAL_S
-            ):
+            if trunks.usable(endpoint) is None and not trunks.has_refused(_LEADER_REFUSAL_S):
                 raise ConnectionError("the trunk has closed")
         return trunks.usable(endpoint)
 
@@ -214,16 +220,16 @@ class Trunks:
 
     async def keep_at(self, node: WatchedNode) -> None:
         """Look after the trunks to a node, until cancelled."""
-        trunks = _NodeTrunks(node.address, self._connect, self._credentials)
+        trunks = _NodeTrunks(node.address, self._connect, self._credentials, self._clock)
         self._nodes[node.address] = trunks
         try:
             while True:
-                await asyncio.sleep(_PING_S)
+                await self._clock.sleep(_PING_S)
                 trunks.look(node)
                 report = node.report
                 if report is None or trunks.usable(report.endpoint) or not node.may_lead_next:
                     continue
-                if not _is_recent(trunks.refused_s, _FOLLOWER_REFUSAL_S):
+                if not trunks.has_refused(_FOLLOWER_REFUSAL_S):
                     trunks.attempt(report.endpoint)
         finally:
             trunks.cancel_attempt()
@@ -238,7 +244,3 @@ class Trunks:
             trunks.cancel_attempt()
             for one in trunks.all:
                 one.trunk.abort()
-
-
-def _is_recent(time_s: float, limit_s: float) -> bool:
-    return time.monotonic() - time_s < limit_s

@@ -5,30 +5,14 @@ import time
 
 import pytest
 
-from raftkv.gateway.resume import client
+from raftkv.gateway.resume import input_end
 from tests.support.cluster.gateways import serving
-from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.wire import Wire, encode
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 INCR = encode("INCR", "n")
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with RealCluster(tmp_path_factory.mktemp("half"), size=1) as cluster:
-        cluster.start_upgraded()
-        yield cluster
-
-
-@pytest.fixture
-def node(cluster):
-    cluster.heal()
-    node = cluster.wait_for_leader()
-    node.call("FLUSHALL")
-    return node
 
 
 @pytest.fixture
@@ -91,7 +75,7 @@ def test_a_client_that_has_timed_out_is_dropped_although_a_fork_holds_its_socket
 def test_a_client_on_another_machine_has_timed_out_if_its_input_ends_late(
     node, served, monkeypatch
 ):
-    monkeypatch.setattr(client, "has_departed", lambda _: None)
+    monkeypatch.setattr(input_end, "has_departed", lambda _: None)
     gateway, statistics = served
     with connect(gateway) as prompt, connect(gateway) as late:
         node.kill()

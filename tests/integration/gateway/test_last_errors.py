@@ -17,7 +17,7 @@ from raftkv.client.protocol import split_address
 from raftkv.contrib import redis as contrib
 from raftkv.gateway.resume import conversation, resumer, session_pool
 from tests.support.cluster.gateways import ClusterGateway, serving
-from tests.support.cluster.processes import WAIT_S, RealCluster
+from tests.support.cluster.processes import WAIT_S
 from tests.support.cluster.wire import Wire, encode, take_replies
 from tests.support.programs import require_node_package
 from tests.support.waiting import wait_until
@@ -43,20 +43,9 @@ process.stdin.once("data", async () => {
 """
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with RealCluster(tmp_path_factory.mktemp("errors"), size=1) as cluster:
-        cluster.start_upgraded()
-        cluster.wait_for_leader().call("ACL", "SETUSER", "gateway", "on", "nopass", "+raft")
-        yield cluster
-
-
-@pytest.fixture
-def node(cluster):
-    cluster.heal()
-    node = cluster.wait_for_leader()
-    node.call("FLUSHALL")
-    return node
+@pytest.fixture(scope="module", autouse=True)
+def gateway_user(cluster):
+    cluster.wait_for_leader().call("ACL", "SETUSER", "gateway", "on", "nopass", "+raft")
 
 
 @contextlib.contextmanager

@@ -36,14 +36,6 @@ def cluster(tmp_path_factory):
 
 
 @pytest.fixture
-def node(cluster):
-    cluster.heal()
-    node = cluster.wait_for_leader()
-    node.call("FLUSHALL")
-    return node
-
-
-@pytest.fixture
 def stack():
     with contextlib.ExitStack() as stack:
         yield stack

@@ -26,21 +26,6 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(scope="module")
-def shared(tmp_path_factory):
-    with RealCluster(tmp_path_factory.mktemp("resumed"), size=1) as cluster:
-        cluster.start_upgraded()
-        yield cluster
-
-
-@pytest.fixture
-def node(shared):
-    shared.heal()
-    node = shared.wait_for_leader()
-    node.call("FLUSHALL")
-    return node
-
-
 @pytest.fixture
 def config_set(node):
     """Return a function that turns durable Pub/Sub on or off until the test ends."""
@@ -426,7 +411,7 @@ def send_until_closed(wire, request):
 
 
 def test_a_client_that_is_stuck_at_the_limit_is_closed(node, monkeypatch, caplog):
-    monkeypatch.setattr("raftkv.gateway.resume.client.DEADLOCKED_MS", 750)
+    monkeypatch.setattr("raftkv.gateway.resume.read_pacer.DEADLOCKED_MS", 750)
     monkeypatch.setattr("raftkv.gateway.resume.dismissal.TICKS_MAX", 2)
     with serving([node.client], read_ahead_bytes_max=4 << 20) as (gateway, statistics):
         with Wire(gateway.address) as wire:
@@ -436,7 +421,7 @@ def test_a_client_that_is_stuck_at_the_limit_is_closed(node, monkeypatch, caplog
 
 
 def test_a_client_that_got_only_errors_is_not_read_ahead(served, monkeypatch, caplog):
-    monkeypatch.setattr("raftkv.gateway.resume.client.DEADLOCKED_MS", 750)
+    monkeypatch.setattr("raftkv.gateway.resume.read_pacer.DEADLOCKED_MS", 750)
     monkeypatch.setattr("raftkv.gateway.resume.dismissal.TICKS_MAX", 2)
     with Wire(served[0].address) as wire:
         send_until_closed(wire, encode("x" * 128, "y" * 128) * 100)

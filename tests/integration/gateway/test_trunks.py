@@ -45,10 +45,7 @@ def cluster(tmp_path_factory):
 
 
 @pytest.fixture
-def node(cluster):
-    cluster.heal()
-    node = cluster.wait_for_leader()
-    node.call("FLUSHALL")
+def node(node):
     node.call("ACL", "SETUSER", "gateway", "on", ">GATEWAY_PASSWORD")
     return node
 

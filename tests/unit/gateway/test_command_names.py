@@ -17,7 +17,7 @@ def test_the_blocking_commands_are_those_of_the_table():
 
 
 def test_the_cluster_version_is_that_of_the_catalogue():
-    assert routing.OLDEST_SERVED == cluster_version.VERSION_8
+    assert routing.OLDEST_SERVED == cluster_version.OLDEST_SERVED
 
 
 def test_only_known_names_are_logged():

@@ -1,24 +1,19 @@
 """What a restarting gateway waits for before it hands a client over."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from raftkv.gateway.resume.client import ResumedClient
-from raftkv.gateway.resume.memory_limit import MemoryLimit
-from raftkv.gateway.resume.session_pool import SessionPool
+from tests.support.gateway_nodes import resumer_without_nodes
 from tests.support.server.harness import FakeTransport
 
 pytestmark = pytest.mark.pure
 
 
 def leaving_client(unsent_bytes):
-    watch = SimpleNamespace(pool=SessionPool(None), leader=None)
-    client = ResumedClient(SimpleNamespace(watch=watch, memory=MemoryLimit((), 0, 0, None)))
+    client = ResumedClient(resumer_without_nodes())
     transport = FakeTransport()
     transport.buffered = unsent_bytes
     client._socket.attach(transport, 1 << 20)
-    client._verified_by = None
     client.leave()
     return client, transport
 

@@ -2,18 +2,16 @@
 
 import asyncio
 import time
-from types import SimpleNamespace
 
 import pytest
 
 from raftkv.client.status import NodeStatus
+from raftkv.gateway.clock import SYSTEM_CLOCK
 from raftkv.gateway.resume.client import ResumedClient
 from raftkv.gateway.resume.leader_watch import Leader
-from raftkv.gateway.resume.linker import Linker
-from raftkv.gateway.resume.memory_limit import MemoryLimit
 from raftkv.gateway.resume.outage_setup import OutageSetup, PendingSetup
-from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.gateway.routing import ProbeAnswer
+from tests.support.gateway_nodes import resumer_without_nodes
 
 STATUS = NodeStatus(address="", fields={"cluster_id": "a"})
 REPORTS = [ProbeAnswer(address=one, endpoint=(one, 1), asked_s=0, status=STATUS) for one in "xy"]
@@ -31,7 +29,7 @@ class Nodes:
 
     def __init__(self, *, hangs=False):
         self.asked, self._hangs = [], hangs
-        self.setup = OutageSetup(self, lambda: REPORTS)
+        self.setup = OutageSetup(self, lambda: REPORTS, SYSTEM_CLOCK)
         self.setup.leader_changed(Leader(None, ("", 0), "a"))
 
     async def open_for_setup(self, node, _addresses):
@@ -94,11 +92,7 @@ def test_links_are_limited_and_end_with_the_outage():
 
 @pytest.mark.parametrize(("client_cas", "is_served"), [(None, True), (frozenset([b"ca"]), False)])
 def test_a_client_needs_the_certificate_that_the_last_leader_required(client_cas, is_served):
-    watch = SimpleNamespace(pool=SessionPool(None))
-    client = ResumedClient(
-        SimpleNamespace(watch=watch, linker=Linker(None, None), memory=MemoryLimit((), 0, 0, None))
-    )
-    client._verified_by, client._addresses = None, ()
+    client = ResumedClient(resumer_without_nodes())
     client._conversation.queue.ahead.add(b"HELLO 3\r\n")
     leader = Leader(None, ("", 0), "a", limits=(99, 99), client_cas=client_cas)
     assert (client.pending_setup(leader) is not None) == is_served

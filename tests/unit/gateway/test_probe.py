@@ -6,6 +6,7 @@ import struct
 
 import pytest
 
+from raftkv.gateway.clock import SYSTEM_CLOCK
 from raftkv.gateway.probe import Probe
 
 
@@ -18,7 +19,9 @@ async def test_the_error_of_a_reset_does_not_refer_back_to_its_reader():
         writer.transport.abort()
 
     async with await asyncio.start_server(reset, "127.0.0.1", 0) as server:
-        probe = Probe(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", None, None, None)
+        probe = Probe(
+            f"127.0.0.1:{server.sockets[0].getsockname()[1]}", None, None, None, SYSTEM_CLOCK
+        )
         with pytest.raises(ConnectionResetError) as caught:
             await probe.ask()
     held = [value for entry in caught.traceback for value in entry.locals.values()]

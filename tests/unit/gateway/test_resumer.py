@@ -3,14 +3,13 @@
 import asyncio
 import contextlib
 import math
+from types import SimpleNamespace
 
 import pytest
 
-from raftkv.gateway.discovery import Discovery, WatchedNode
+from raftkv.gateway.discovery import WatchedNode
 from raftkv.gateway.resume.leader_watch import Leader
-from raftkv.gateway.resume.linker import Linker
-from raftkv.gateway.resume.resumer import Resumer
-from raftkv.gateway.statistics import Counters
+from tests.support.gateway_nodes import resumer_without_nodes
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.pure, pytest.mark.asyncio]
@@ -36,7 +35,7 @@ class IdleClient:
 class OverdueClient(IdleClient):
     is_stalled = True
     stalled_since_s = -math.inf
-    failure = error = ""
+    route, error = SimpleNamespace(failure=""), ""
 
     def close(self, _reason, error):
         self.error = error
@@ -44,10 +43,7 @@ class OverdueClient(IdleClient):
 
 @contextlib.contextmanager
 def resumer_without_free_turn(client, leader):
-    resumer = Resumer(
-        Discovery([], None, None, is_exposed=False), Linker(None, None), Counters(),
-        listen_tls=None, hold_s=30, clients_max=10, read_ahead_bytes_max=1000,
-    )  # fmt: skip
+    resumer = resumer_without_nodes()
     resumer.watch.leader = leader
     resumer.clients.add(client)
     resumer.link_turns = asyncio.Semaphore(0)
