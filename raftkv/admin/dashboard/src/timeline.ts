@@ -154,8 +154,6 @@ function describe(group: ClusterEvent[], event: ClusterEvent): Description {
       return ["node", `${nodes} started, version ${fields.version}`];
     case "formats_raised":
       return ["member", "All nodes are upgraded: the cluster uses the new formats from now on"];
-    case "must_be_upgraded":
-      return ["fault", `${node} must be upgraded before ${peer} can connect to it`];
     case "stopping":
       return ["node", `${node} began to shut down`];
     case "peer_link_up":
