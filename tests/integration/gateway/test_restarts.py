@@ -337,7 +337,7 @@ def test_sigusr2_is_refused_after_a_typo_in_the_profile(cluster, node, stack, co
     port = free_port()
     for cause, typo in {
         "WRONGPASS": {"user": "gatewya"},
-        "log in.*WRONGPASS": {"password_file": str(tmp_path / "other")},
+        "cannot serve clients.*WRONGPASS": {"password_file": str(tmp_path / "other")},
         f"127.0.0.1:{port}": {"nodes": [f"rediss://127.0.0.1:{port}"]},
         "not to the pinned": {"cluster_id": "f" * 32},
     }.items():
