@@ -109,7 +109,8 @@ def invariant(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_a_planted_lease_time_bug_is_detected(invariant: str) -> None:
-    assert next(filter(None, map(broken_invariant, SEEDS)), None) == invariant
+    # In some seeds, slow lease time first makes a lease end late.
+    assert invariant in map(broken_invariant, SEEDS)
 
 
 @pytest.mark.long
