@@ -23,13 +23,13 @@ def test_a_command_that_the_ceiling_undoes_has_no_effect(monkeypatch, seed):
         # With so high a capacity, no command is refused for its opcode.
         return (int(Opcode.LIMIT_MEMORY), 1 << 30, store.dataset.used + dice.choice([1, 1, 600]))
 
-    def counted(message):
-        undone.append(message)
-        return abort(message)
+    def counted(*arguments):
+        undone.append(exceeds_ceiling(*arguments))
+        return undone[-1]
 
-    abort = growth.AbortError
-    monkeypatch.setattr(growth, "AbortError", counted)
+    exceeds_ceiling = growth.exceeds_ceiling
+    monkeypatch.setattr(growth, "exceeds_ceiling", counted)
     monkeypatch.setattr(DatasetLimit, "_wanted", wanted)
     monkeypatch.setattr(DatasetLimit, "gap_ms", 500)
     run_seed(seed, duration_ms=15_000)
-    assert undone or seed != FIRST_SEED
+    assert any(undone) or seed != FIRST_SEED

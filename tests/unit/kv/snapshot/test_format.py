@@ -202,8 +202,8 @@ def test_version_3_snapshot_records_the_cluster_version() -> None:
     golden = (GOLDEN_KV / "image-3.bin").read_bytes()
     assert released_bytes(store) == golden
     assert loaded(golden).cluster_version == 3
-    with pytest.raises(ProtocolError, match="unsupported cluster version 9"):
-        loaded(replaced(golden, b"\xa5level\x03", b"\xa5level\x09"))
+    with pytest.raises(ProtocolError, match="unsupported cluster version 99"):
+        loaded(replaced(golden, b"\xa5level\x03", b"\xa5level\x63"))
 
 
 def loaded(golden: bytes) -> KvStore:
