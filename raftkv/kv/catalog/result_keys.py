@@ -20,7 +20,6 @@ from raftkv.kv.catalog.key_specs import (
     name_of,
     transaction_parts,
 )
-from raftkv.kv.catalog.opcodes import ErrorReply
 
 _POPS: Final = frozenset(
     (b"BLPOP", b"BRPOP", b"BZPOPMIN", b"BZPOPMAX", b"LMPOP", b"BLMPOP", b"ZMPOP", b"BZMPOP")
@@ -41,8 +40,6 @@ def client_result(args: Sequence[bytes], result: Any, database: int) -> Any:
         return result
     if isinstance(result, list):
         return _of_list(name_of(args), args, result, database) if result else result
-    if type(result) is ErrorReply:
-        return _of_error(args, result)
     if type(result) is bytes and prefix_in(result):
         return client_name(result) if name_of(args) in (b"RANDOMKEY", b"KV|RANDOMKEY") else result
     return result
@@ -81,22 +78,6 @@ def _of_list(name: bytes, args: Sequence[bytes], result: list[Any], database: in
 def _keys(args: Sequence[bytes]) -> dict[bytes, bytes]:
     """Map each prefixed key of a request to its name without the database prefix."""
     return {args[at]: client_name(args[at]) for at in key_positions(args)}
-
-
-def _of_error(args: Sequence[bytes], error: ErrorReply) -> ErrorReply:
-    """Remove database prefixes from an error.
-
-    Only NOGROUP quotes a prefixed key, and only before cluster version 4.
-    """
-    message = error.message
-    if message.isascii() or not message.startswith("NOGROUP"):
-        return error
-    for key in filter(prefix_in, _keys(args)):
-        stored, own = (one.decode("utf-8", "surrogateescape") for one in (key, client_name(key)))
-        for before in ("key '", "key name '"):
-            if f"{before}{stored}'" in message:
-                return ErrorReply(message.replace(f"{before}{stored}'", f"{before}{own}'", 1))
-    return error
 
 
 def _replaced(result: list[Any], at: int, element: object) -> list[Any]:

@@ -8,7 +8,7 @@ from typing import Any
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
-from raftkv.kv.catalog.cluster_version import JSON_DOCUMENTS
+from raftkv.kv.catalog.cluster_version import VERSION_7
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.rdb import dump_restore
 from raftkv.kv.snapshot.loader import SnapshotLoader
@@ -73,7 +73,7 @@ def _json_batch() -> bytes:
         "GET d $.a[:1]",
     )
     commands = [parsed(*f"JSON.{line}".split()) for line in lines]
-    return encode_batch(6, 7, 8, [(Opcode.SET_LEVEL, JSON_DOCUMENTS), *commands])
+    return encode_batch(6, 7, 8, [(Opcode.SET_LEVEL, VERSION_7), *commands])
 
 
 def batch_seeds() -> list[bytes]:

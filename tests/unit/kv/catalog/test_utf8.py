@@ -68,7 +68,7 @@ def test_the_error_quotes_the_name_and_the_batch_goes_on(line, name, shown):
         store, [count, command, multi(count, command), count]
     )
     assert (first, second, third) == (1, 2, 3)
-    assert name in alone.message.encode("utf-8", "surrogateescape")
+    assert client_name(name) in alone.message.encode("utf-8", "surrogateescape")
     assert inside == alone
     assert not store.alarms
     check_invariants(store)
