@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.errors import CommandError
 from raftkv.kv.apply.batch_codec import encode_batch
-from raftkv.kv.catalog.cluster_version import SEARCH_INDEXES
+from raftkv.kv.catalog.cluster_version import SEARCH_INDEXES, VERSION_8
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.index_schema import arguments_of, parse_schema
 from raftkv.kv.commands.indexes import INDEX_EXISTS, UNKNOWN_INDEX
@@ -70,7 +70,7 @@ def test_the_number_of_aliases_is_limited(log):
 
 
 def test_aliases_are_logged_and_saved_as_in_the_golden_files():
-    log = Log()
+    log = Log(VERSION_8)
     log.send("ACL SETUSER u +@all ~a:* ~b:*", CREATE, "FT.CREATE j SCHEMA t TAG")
     requests = ("FT.ALIASADD b i", "FT.ALIASUPDATE a i", "FT.ALIASUPDATE c j", "FT.ALIASDEL c")
     commands = [*map(log.parse, requests), (*log.parse("FT.ALIASDEL a"), b"nobody")]
