@@ -18,9 +18,10 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
+from raftkv import __version__
 from raftkv.deploy.cluster_files import ALL_VOTERS, RoleCounts, write_cluster
 from raftkv.deploy.node_process import Process
-from raftkv.kv.catalog.cluster_version import NEWEST
+from raftkv.kv.catalog.cluster_version import LAST_RELEASED, NEWEST
 from raftkv.lab.nodes import ManagedNode
 from tests.support.cluster.fork_server import fork_server_of, is_in_use
 from tests.support.cluster.wire import Wire, access_of, call, url_of
@@ -362,11 +363,15 @@ class RealCluster:
         self.wait_until(lambda: self.try_to_make_leader(node), f"{node.id} leads")
 
     def wait_until_upgraded(self) -> None:
-        """Wait until the cluster version allows all commands."""
+        """Wait until the cluster version allows all commands of the leader's release."""
 
         def upgraded() -> bool:
-            status = self.wait_for_leader().call("RAFT", "STATUS")
-            return dict(zip(status[::2], status[1::2], strict=True))[b"raft_level"] == NEWEST
+            leader = self.wait_for_leader()
+            status = leader.call("RAFT", "STATUS")
+            level = dict(zip(status[::2], status[1::2], strict=True))[b"raft_level"]
+            if level == LAST_RELEASED != NEWEST:
+                return leader.info("server")["raftkv_version"] != __version__
+            return level == NEWEST
 
         self.wait_until(upgraded, "the newest formats")
 
