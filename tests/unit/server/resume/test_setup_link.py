@@ -226,11 +226,13 @@ def test_only_a_gateway_of_this_cluster_gets_a_link_and_no_more(outage):
     assert outage.cluster.ask(outage.link, "RAFT GATEWAY INFO")[0].startswith("CLUSTERDOWN no lead")
 
 
-@pytest.mark.parametrize("obstacle", ["is_witness", "is_new"])
-def test_a_node_without_users_refuses(outage, monkeypatch, obstacle):
+@pytest.mark.parametrize("obstacle", ["is_witness", "is_new", "is_too_early"])
+def test_a_node_without_users_or_below_the_oldest_version_refuses(outage, monkeypatch, obstacle):
     outage.begin()
     if obstacle == "is_new":
         monkeypatch.setattr(type(outage.server.replica), "is_new", True)
+    elif obstacle == "is_too_early":
+        monkeypatch.setattr(type(outage.server.service.leader_tracker), "is_too_early", True)
     else:
         outage.server.service.leader_tracker.is_witness = True
     assert outage.connect().startswith("NOTAPPLIED")
