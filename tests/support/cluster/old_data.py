@@ -60,7 +60,7 @@ SAMPLES = (
     Sample(1, 1, ("SADD @:set a b",), "SMISMEMBER @:set a b c", [1, 1, 0]),
     Sample(1, 1, ("ZADD @:zset 2.5 a 1 b",), "ZMSCORE @:zset a b", [b"2.5", b"1"]),
     Sample(1, 1, ("MULTI", "INCR @:exec", "INCR @:exec", "EXEC"), "GET @:exec", b"2"),
-    Sample(2, 2, (), "GET @:leased", b"v"),
+    Sample(2, None, (), "GET @:leased", b"v"),
     Sample(3, 3, ("SET @:string other",), "GET @:string", b"other", database=3),
     Sample(3, 3, ("PFADD @:visitors a b c",), "PFCOUNT @:visitors", 3),
     Sample(3, 3, ("GEOADD @:geo 1 2 a",), "GEOSEARCH @:geo FROMLONLAT 1 2 BYRADIUS 5 m", [b"a"]),
