@@ -1,7 +1,8 @@
 """Lets real processes of a release store every kind of data, in every kind of file that it had.
 
 Each sample is written twice: once before a snapshot and the archive's backup, and once in the log
-behind them. The password of `default` is set last, so a node must replay its log to learn it.
+behind them. The backup and the archive hold a password for `default`. In the directories, it is the
+last acknowledged write: one node lacks it, and another may not know that it is committed.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from tests.support.cluster.writers import Load
 SESSIONS, USERS, ENCRYPTION, BACKUPS = 2, 3, 3, 4
 SETTINGS = ("timing.election_timeout_ms=[1000, 2000]", "writes.on_follower=proxy")
 PASSWORD = "set-by-the-release"
+SET_PASSWORD = ("ACL", "SETUSER", "default", "resetpass", f">{PASSWORD}")
 HALVES = ("early", "late")
 FAR_MS = 4_000_000_000_000
 SCRIPT = "return '@'"
@@ -204,7 +206,7 @@ class OldData:
             if self.version >= BACKUPS:
                 accepted(wire, "CONFIG", "SET", "notify-keyspace-events", "Ex")
             if self.version >= USERS:
-                accepted(wire, "ACL", "SETUSER", "default", "resetpass", f">{PASSWORD}")
+                accepted(wire, *SET_PASSWORD)
                 # A follower that lacks the password would refuse the login for good.
                 self.cluster.wait_until(
                     lambda: all(node.status() is None for node in self.cluster.nodes), "a password"
@@ -238,9 +240,13 @@ class OldData:
                 status = wire.call("RAFT", "STATUS")
                 return int(status[status.index(b"raft_last_index") + 1])
 
+            if self.version >= USERS:
+                accepted(wire, "ACL", "SETUSER", "default", "nopass")
             write_more()
             first.kill()
             write_more()
+            if self.version >= USERS:
+                accepted(wire, *SET_PASSWORD)
             second.pause()
             before = last_index()
             late_writer.send(encode("SET", "in doubt", "v"))
