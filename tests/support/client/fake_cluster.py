@@ -242,6 +242,7 @@ class Keys(MutableMapping[bytes, bytes]):
 
     def __init__(self) -> None:
         self._store = KvStore()
+        self._store.raise_to_served_version()
         self._lock = threading.Lock()
 
     def execute(self, *words: bytes) -> Any:

@@ -18,7 +18,6 @@ from raftkv.cli.shell.command_help import CommandHelp, load_command_help
 from raftkv.cli.shell.evaluator import Shell
 from raftkv.cli.shell.prompt import CommandCompleter, open_history, prompt_loop
 from raftkv.errors import CommandError
-from raftkv.kv.catalog import cluster_version
 from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import Failing, FakeCluster
 from tests.support.repo import ROOT
@@ -79,7 +78,6 @@ def test_a_transaction_is_one_request_wherever_the_leader_is(
 
 @pytest.mark.parametrize(("is_denied", "reply"), [(False, "null"), (True, "[]")])
 def test_a_watch_notices_a_key_that_came_and_went(run: Run, cluster: FakeCluster, is_denied, reply):
-    cluster.keys._store._keyspace.raise_cluster_version(cluster_version.TOMBSTONES)
     if is_denied:
         cluster.nodes[0].acts.append("NOPERM this user may not run 'kv|tokens'")
     result = run("cli", "--json", stdin="WATCH a\nSET a 1\nDEL a\nMULTI\nEXEC\n")

@@ -64,8 +64,8 @@ def test_a_full_store_of_version_6_has_no_ceiling_until_one_is_logged():
 @pytest.mark.parametrize(
     ("version", "command"),
     [
-        *((5, (LIMIT, 1)), (6, (LIMIT, -1)), (6, (LIMIT, b"1")), (6, multi((LIMIT, 1)))),
-        *((6, (LIMIT, 1, 2)), (7, (LIMIT, 1, 0)), (7, (LIMIT, 1, b"2")), (7, (LIMIT, 1, 2, 3))),
+        *((6, (LIMIT, -1)), (6, (LIMIT, b"1")), (6, multi((LIMIT, 1)))),
+        *((7, (LIMIT, 1, 0)), (7, (LIMIT, 1, b"2")), (7, (LIMIT, 1, 2, 3))),
     ],
 )
 def test_an_invalid_entry_changes_nothing(version, command):

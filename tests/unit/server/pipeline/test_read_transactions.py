@@ -28,6 +28,8 @@ def shared() -> ServedCluster:
 @pytest.fixture
 def cluster(shared) -> ServedCluster:
     shared.ask(shared.client("leader"), "FLUSHALL", "SET k 1", "HSET kh f v")
+    # A follower that applies the flush later would report it to a client that tracks keys.
+    shared.sim.run_until(shared.sim.converged)
     return shared
 
 
