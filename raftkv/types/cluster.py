@@ -43,7 +43,6 @@ class MemberRole(enum.StrEnum):
     WITNESS = "witness"
 
 
-# The roles that releases before cluster version 4 do not know.
 OBSERVER_AND_WITNESS = frozenset((MemberRole.OBSERVER, MemberRole.WITNESS))
 # How log entries and snapshots store a member's `role` and `joining`.
 ROLE_CODES = {

@@ -16,10 +16,6 @@ from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.system.backup_times import BackupKind, BackupTimes
 
-NOT_UPGRADED: Final = (
-    "ERR RAFT BACKUP DONE is not available before all members of the cluster have been upgraded: "
-    "see raft_upgrade_waits_for in RAFT STATUS"
-)
 _KINDS: Final = {kind.name.encode(): int(kind) for kind in BackupKind}
 _DIGITS_MAX: Final = 18
 

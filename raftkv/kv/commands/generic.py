@@ -264,7 +264,7 @@ def parse_copy(arguments: list[bytes], limits: Limits) -> Command:
         position += 1
     if source == target:
         raise CommandError(SAME_OBJECTS)
-    # Copies between databases have their own opcode, because older members know only database 0.
+    # Copies between databases have their own opcode, as logs of every release have it.
     opcode = Opcode.COPY if prefix_in(source) == prefix_in(target) else Opcode.COPY_TO
     return (int(opcode), source, target, int(flags))
 
