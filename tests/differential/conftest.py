@@ -9,6 +9,7 @@ import pytest
 from tests.support.differential.oracles import Oracle, Servers
 from tests.support.differential.pair import Pair
 from tests.support.differential.redis_process import RedisConnection, running_redis
+from tests.support.differential.store_under_test import STREAMS_OF_7_0, StoreUnderTest
 
 
 @pytest.fixture(scope="session")
@@ -26,13 +27,19 @@ def pair(redis_connection: RedisConnection) -> Pair:
 
 
 @pytest.fixture
+def pair_with_old_streams(pair: Pair) -> Pair:
+    """The same, with the rules by which old logs replay commands on streams."""
+    pair.ours = StoreUnderTest(version=STREAMS_OF_7_0)
+    return pair
+
+
+@pytest.fixture
 def pair_of(oracles: Servers) -> Callable[[Oracle], Pair]:
     """Returns a server and a store of the newest cluster version, both empty."""
 
     def pair_of(oracle: Oracle) -> Pair:
         pair = Pair(oracles(oracle))
         pair.redis.pipeline([(b"RESET",), (b"FLUSHALL",)])
-        pair.ours.upgrade()
         return pair
 
     return pair_of

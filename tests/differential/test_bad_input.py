@@ -319,11 +319,9 @@ def test_an_element_that_is_too_long_is_refused() -> None:
         )
 
 
-@pytest.mark.parametrize(("aggregate", "before"), [("SUM", b"-5"), ("MAX", b"0"), ("MIN", b"-5")])
-def test_infinity_times_zero_in_an_intersection_changes_with_version_6(pair, aggregate, before):
+@pytest.mark.parametrize("aggregate", ["SUM", "MAX", "MIN"])
+def test_infinity_times_zero_in_an_intersection(pair, aggregate):
     request = words(f"ZINTER 2 a b WEIGHTS 1 0 AGGREGATE {aggregate} WITHSCORES")
     pair.check(*words("ZADD a -5 m"))
     pair.check(*words("ZADD b inf m 1 n"))
-    assert pair.ours.call(*request) == [b"m", before]
-    pair.ours.upgrade()
     pair.check(*request)

@@ -56,7 +56,10 @@ def content(call: Callable[..., Any], key: bytes) -> Any:
 
 @pytest.mark.parametrize("kind", ["string", "list", "set", "hash", "zset", "stream"])
 @pytest.mark.parametrize("number", range(len(SETTINGS)))
-def test_dump_payloads_round_trip_through_redis(pair: Pair, kind: str, number: int) -> None:
+def test_dump_payloads_round_trip_through_redis(
+    pair_with_old_streams: Pair, kind: str, number: int
+) -> None:
+    pair = pair_with_old_streams
     settings = SETTINGS[number]
     before = {name: pair.redis.call(b"CONFIG", b"GET", name)[1] for name in settings}
     source = random.Random(f"{kind} {number}")
@@ -88,7 +91,8 @@ KNOWN_TO_BOTH = [name for name, body in PAYLOADS.items() if body[0] <= 0x13]
 
 
 @pytest.mark.parametrize("name", KNOWN_TO_BOTH)
-def test_old_encodings_are_restored_as_in_redis(pair: Pair, name: str) -> None:
+def test_old_encodings_are_restored_as_in_redis(pair_with_old_streams: Pair, name: str) -> None:
+    pair = pair_with_old_streams
     payload = seal(PAYLOADS[name], 10)
     assert pair.check(b"RESTORE", b"k", b"0", payload) == Simple("OK")
     assert content(pair.ours.call, b"k") == content(pair.redis.call, b"k")

@@ -27,7 +27,6 @@ def check(request, oracles):
     """Return a function that sends one request to both sides and compares the replies."""
     server, ours = oracles(Oracle.REDIS_7_4), StoreUnderTest()
     ours.protocol = request.param
-    ours.upgrade()
     server.pipeline([(b"FLUSHALL",), (b"HELLO", b"%d" % ours.protocol)])
 
     def check(*args):

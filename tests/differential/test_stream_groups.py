@@ -34,7 +34,8 @@ def without_times(request: Words, reply: Any) -> Any:
 @pytest.mark.slow
 @pytest.mark.long_except("0")
 @pytest.mark.parametrize("seed", range(3))
-def test_replies_are_those_of_redis(pair: Pair, seed: int) -> None:
+def test_replies_are_those_of_redis(pair_with_old_streams: Pair, seed: int) -> None:
+    pair = pair_with_old_streams
     draw = Draw(seed, lambda _: "stream")
     failures = 0
     for number in range(6000):
@@ -82,7 +83,8 @@ XLEN str; XREAD STREAMS str 0; XGROUP CREATE str g 0; XACK str g 1; COPY s s2; X
 """
 
 
-def test_errors_are_those_of_redis(pair: Pair) -> None:
+def test_errors_are_those_of_redis(pair_with_old_streams: Pair) -> None:
+    pair = pair_with_old_streams
     for line in filter(None, map(str.strip, SCRIPT.replace("\n", " ").split(";"))):
         request = line.encode().split()
         theirs = without_times(request, pair.redis.call(*request))

@@ -4,11 +4,9 @@ from io import BytesIO
 
 import pytest
 
-from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.table import ROWS, Opcode
+from raftkv.kv.catalog.table import ROWS
 from tests.support.differential.replies import Failed, Simple, read_reply
 from tests.support.differential.store_under_test import StoreUnderTest
-from tests.support.kv.driver import apply
 from tests.support.sweep.cases import NOT_UTF8, PREFIXED, Case, cases_of
 from tests.support.sweep.checker import faults
 from tests.support.sweep.client import Outcome
@@ -23,7 +21,6 @@ GET = next(row for row in ROWS if row.name == "GET")
 def test_the_examples_of_commands_on_keys_succeed():
     """One that is refused would keep its odd variations from reaching the handler."""
     store, failed = StoreUnderTest(), {}
-    apply(store.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
     for row in ON_KEYS:
         for case in cases_of(row, varied=False):
             *_, reply = store.pipeline([(b"FLUSHALL",), *case.fixtures(), case.words])

@@ -15,7 +15,7 @@ from tests.support.differential.draw import BLOCKING, Words
 from tests.support.differential.oracles import Oracle
 from tests.support.differential.redis_process import RedisConnection
 from tests.support.differential.replies import Failed
-from tests.support.differential.store_under_test import StoreUnderTest
+from tests.support.differential.store_under_test import STREAMS_OF_7_0, StoreUnderTest
 
 _COPY = b"copy of the chosen key"
 _SCANS = frozenset(("scan", "hscan", "sscan", "zscan"))
@@ -78,9 +78,8 @@ class SideBySide:
     ) -> None:
         self.redis = redis
         self.oracle = oracle
-        self.ours = StoreUnderTest()
-        if oracle is not Oracle.REDIS_7_0:
-            self.ours.upgrade()
+        is_7_0 = oracle is Oracle.REDIS_7_0
+        self.ours = StoreUnderTest(version=STREAMS_OF_7_0) if is_7_0 else StoreUnderTest()
         self.compared = 0
         self.protocol = 2
 

@@ -28,11 +28,14 @@ from tests.support.kv.driver import apply, apply_scripts, scripting
 from tests.support.server.command_table import TABLE
 from tests.support.server.harness import Node
 
+# The last cluster version whose streams follow Redis 7.0. Today's follow Redis 7.2 and later.
+STREAMS_OF_7_0 = 3
+
 
 class StoreUnderTest:
     """A store that executes each request in its own batch."""
 
-    def __init__(self, limits: Limits | None = None) -> None:
+    def __init__(self, limits: Limits | None = None, version: int = NEWEST) -> None:
         self.store = KvStore()
         self.limits = limits or Limits()
         self.table = TABLE
@@ -40,10 +43,7 @@ class StoreUnderTest:
         self.database = 0
         self.seeds = Random(1)
         self.scripts = scripting(self.limits)
-
-    def upgrade(self) -> None:
-        """Move to the newest cluster version."""
-        apply(self.store, [(int(Opcode.SET_LEVEL), NEWEST)])
+        apply(self.store, [(int(Opcode.SET_LEVEL), version)])
 
     def call(self, *arguments: bytes) -> Any:
         """Execute one request at the current wall time and return its reply."""

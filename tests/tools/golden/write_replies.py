@@ -15,8 +15,6 @@ from pathlib import Path
 
 import msgspec
 
-from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.acl import PreparedRequest
 from raftkv.resp.encoder import encode
 from raftkv.search.engine import SearchEngine
@@ -29,7 +27,6 @@ from raftkv.types import EncodedReply
 from tests.support.differential.catalog import CATALOG
 from tests.support.differential.draw import Draw
 from tests.support.differential.store_under_test import StoreUnderTest
-from tests.support.kv.driver import apply
 from tests.tools.golden import json_requests
 
 START_MS = 1_700_000_000_000
@@ -342,7 +339,6 @@ def replies(asked=None):
     The store is at the newest cluster version, as in an upgraded cluster.
     """
     store = StoreUnderTest()
-    apply(store.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
     # The bytes, as a client gets them.
     store._reply = lambda value: encode(value, store.protocol)
     understand = store._understand

@@ -46,7 +46,6 @@ def test_every_read_command_reports_an_overdue_key_that_it_names():
             continue
         case = next(iter(cases_of(row, varied=False)))
         node, keys = StoreUnderTest(), [key for key, kind in case.keys if kind]
-        node.upgrade()
         read = node._understand(list(case.words)) if keys and key_positions(case.words) else None
         if read is None or is_write(read) or read[0] == Opcode.EVAL_RO:
             continue

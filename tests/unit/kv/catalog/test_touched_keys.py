@@ -47,7 +47,6 @@ class WatchedBucket(dict):
 def execute(request, fixtures):
     """Return the stored names of the keys that a request touches, and of those that it changes."""
     ours = StoreUnderTest()
-    ours.upgrade()
     ours.database = DATABASE
     ours.pipeline([b"KV SESSION OPEN".split(), b"KV LEASE GRANT 900000 ID 9".split(), *fixtures])
     keyspace = ours.store._keyspace
