@@ -146,6 +146,8 @@ def test_the_data_of_a_release_opens_whole(case, tmp_path):
     with RealCluster(tmp_path / "old", overrides=SETTINGS) as cluster:
         old = OldData(cluster, source, version, is_encrypted=kind == "encrypted")
         old.write()
+        # Once its many files have reached the disk, removing them takes seconds.
+        shutil.rmtree(source)
         if version < USERS:
             password_file = write(tmp_path / "password", PASSWORD.encode())
             cluster.overrides += (f"security.password_file={password_file}",)

@@ -18,13 +18,19 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.support.cluster.gateways import PlainAccess
-from tests.support.cluster.processes import WAIT_S, ClusterNode, RealCluster, node_environment
+from tests.support.cluster.processes import (
+    SMALL_SEGMENTS,
+    WAIT_S,
+    ClusterNode,
+    RealCluster,
+    node_environment,
+)
 from tests.support.cluster.wire import Endpoint, ReplyError, Wire, encode
 from tests.support.cluster.writers import Load
 
 # The first cluster versions whose releases had these.
 SESSIONS, USERS, ENCRYPTION, BACKUPS = 2, 3, 3, 4
-SETTINGS = ("timing.election_timeout_ms=[1000, 2000]", "writes.on_follower=proxy")
+SETTINGS = ("timing.election_timeout_ms=[1000, 2000]", "writes.on_follower=proxy", *SMALL_SEGMENTS)
 PASSWORD = "set-by-the-release"
 SET_PASSWORD = ("ACL", "SETUSER", "default", "resetpass", f">{PASSWORD}")
 HALVES = ("early", "late")
@@ -53,7 +59,7 @@ class Sample(NamedTuple):
 
 SAMPLES = (
     Sample(1, 1, ("SET @:string old", "APPEND @:string er"), "GET @:string", b"older"),
-    Sample(1, 1, ("SETRANGE @:long 200000 end",), "GETRANGE @:long 199999 -1", b"\0end"),
+    Sample(1, 1, ("SETRANGE @:long 60000 end",), "GETRANGE @:long 59999 -1", b"\0end"),
     Sample(1, 1, (f"SET @:ttl v PXAT {FAR_MS}",), "PEXPIRETIME @:ttl", FAR_MS),
     Sample(1, 1, ("SET @:expired v PX 1",), "EXISTS @:expired", 0),
     Sample(1, 1, ("SET @:deleted v", "DEL @:deleted"), "EXISTS @:deleted", 0),
