@@ -18,10 +18,10 @@ from typing import Any
 from raftkv.config.toml_text import parse_toml
 from raftkv.errors import ConfigError
 from raftkv.system.file_writing import replace_file
-from raftkv.system.text_files import LINE_END, checked_text, decode, encoding_of
+from raftkv.system.text_files import LINE_END, checked_text, encoding_of
 from raftkv.types.cluster_ids import parse_cluster_id
 
-_PIN = re.compile(r"(?:^|[\r\n])[^#\r\n]*cluster_id\W+([0-9a-fA-F]{32})\b")
+_PIN = re.compile(rb"(?:^|[\r\n])[^#\r\n]*cluster_id\W+([0-9a-fA-F]{32})\b")
 # The comments and blank lines before a table's header.
 _BEFORE_TABLE = re.compile(r"^((?:[ \t]*(?:#.*|\r)?\n)*)(?=[ \t]*\[)", re.MULTILINE)
 
@@ -104,8 +104,9 @@ def _pin_in(path: Path) -> str:
     with contextlib.suppress(ConfigError):
         return read_pin_file(path).pin
     with contextlib.suppress(OSError):
-        if path.is_file() and (found := _PIN.search(decode(path.read_bytes(), "replace"))):
-            return found[1]
+        # Without its zero bytes, the line is the same in every encoding.
+        if path.is_file() and (found := _PIN.search(path.read_bytes().replace(b"\0", b""))):
+            return found[1].decode()
     return ""
 
 
@@ -150,7 +151,7 @@ def _edited(text: str, table: str, key: str, value: str | bool) -> str:
 
     ends = set(LINE_END.findall(text))
     end = ends.pop() if len(ends) == 1 else "\n"
-    parts = _BEFORE_TABLE.split(text.replace(end, "\n"))
+    parts = _BEFORE_TABLE.split(re.sub(r"\r(?!\n)", "\n", text.replace(end, "\n")))
     at = next((at for at, part in enumerate(parts) if table in parse_toml(part)), -1)
     document = tomlkit.parse(parts[at])
     (document.setdefault(table, tomlkit.table()) if table else document)[key] = value

@@ -6,10 +6,10 @@ import re
 import tomllib
 from typing import Any, Final
 
-from raftkv.system.text_files import LINE_END
+from raftkv.system.text_files import BYTE_ORDER_MARK, LINE_END
 
 # The quotes and spaces that word processors and web pages put into text.
-_PASTED: Final = re.compile("[\u00a0\u2000-\u200b\u2018-\u201f\u202f\ufeff]")
+_PASTED: Final = re.compile("[\u00a0\u2000-\u200b\u2018-\u201f\u202f]")
 _BARE_QUANTITY: Final = re.compile(r"[=\[,] *([0-9][0-9_.]* ?[A-Za-z]+)\b")
 
 
@@ -32,5 +32,7 @@ def parse_toml(text: str) -> dict[str, Any]:
 def _advice(text: str) -> str:
     if _PASTED.search(text):
         return "; replace typographic quotes and no-break spaces"
+    if BYTE_ORDER_MARK in text:
+        return "; remove the byte order mark inside the text"
     found = _BARE_QUANTITY.search(text)
     return f'; write "{found[1]}" in quotes' if found else ""

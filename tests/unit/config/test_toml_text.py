@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.cli.profile import read_profile
 from raftkv.config.loader import load_config, parse_config
-from raftkv.config.pins import first_pin, read_pin_file
+from raftkv.config.pins import first_pin, read_pin_file, write_settings
 from raftkv.config.writer import quoted, render_config
 from raftkv.errors import ConfigError
 from tests.support.repo import ROOT
@@ -38,6 +38,7 @@ def test_a_refusal_names_its_cause(tmp_path, text, read):
         (("# \u201cquoted\u201d\nsize = 1mb\n" + text).encode(), 'write "1mb" in quotes'),
         (("\r" + text).encode("cp1252"), "line 2 is not UTF-8"),
         (text.replace("é", "e").encode("utf-16-le"), "save the file as UTF-8"),
+        (("\ufeff" + text).encode("utf-8-sig"), "remove the byte order mark"),
         (text.encode("utf-32"), "save the file as UTF-8"),
     ):
         path.write_bytes(data)
@@ -45,11 +46,19 @@ def test_a_refusal_names_its_cause(tmp_path, text, read):
             read(path)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "utf-16-le", "utf-32", "cp1252"])
 def test_the_pin_of_an_invalid_file_is_found(tmp_path, encoding):
     path = tmp_path / "file.toml"
     path.write_bytes(f'# é\r[node\rcluster_id = "{"ab" * 16}"\r'.encode(encoding))
     assert first_pin([path]) == "ab" * 16
+
+
+@pytest.mark.parametrize("end", ["\r", "\r\r\n"])
+def test_a_file_with_mixed_line_ends_can_be_pinned(tmp_path, end):
+    path = tmp_path / "file.toml"
+    path.write_bytes((CONFIG.replace("\n", end) + "\n").encode())
+    write_settings(path, {"cluster_id": "ab" * 16})
+    assert read_pin_file(path).pin == "ab" * 16
 
 
 def test_control_characters_are_written_so_that_they_can_be_read():
