@@ -410,6 +410,12 @@ class TestFirstPassword:
         node.replica.turn()
         assert client.replies() == [b"OK"]
 
+    def test_a_user_that_exists_does_not_wait_for_the_users_file(self, file):
+        plain = Node()
+        assert plain.client().ask("ACL SETUSER ann on >old") == b"OK"
+        later = Node(shared=plain.shared, security=self.with_users(file, "user ann on\n"))
+        assert later.client().ask("AUTH ann old") == b"OK"
+
     def test_a_user_may_be_bound_to_a_database(self, file):
         node = Node(security=self.with_users(file, "user ann on nopass +@all db=5\n"))
         node.wait(50)
