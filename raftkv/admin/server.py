@@ -100,7 +100,8 @@ def unready_reasons(
     if status.member_role is MemberRole.WITNESS and not allow_witness:
         reasons.append("witness: it holds no data; check its health with /readyz?allow_witness")
     if status.lag_warning or status.lag_entries > lag_entries_max:
-        reasons.append(f"behind: {status.lag_entries} committed entries are not applied yet")
+        lag = f"behind: {status.lag_entries} committed entries are not applied yet"
+        reasons.append(status.lag_warning if status.is_too_early and status.lag_warning else lag)
     elif status.is_behind and not reasons:
         reasons.append("behind: waiting for the leader's commit index")
     # Only after a start: all nodes build a new index at once.

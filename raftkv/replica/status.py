@@ -88,6 +88,7 @@ def build_status(
         headroom_bytes=store.caches.headroom_bytes,
         search_indexes=search.statuses(),
         search_warning=search_warning(search.statuses()),
+        is_too_early=store.cluster_version < cluster_version.OLDEST_SERVED,
         is_warming=search.is_warming,
         disk_full=space.full,
         disk_missing_bytes=space.missing_bytes,

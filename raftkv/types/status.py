@@ -29,6 +29,10 @@ CLOCK_ERROR_MS_MAX = 1000
 # Using this share of `maxmemory`, or of the process's memory limit, triggers a warning.
 NEAR_LIMIT_SHARE = 0.9
 
+_TOO_EARLY = (
+    "behind: this node serves no client until the leader has raised the cluster version; that "
+    "needs free disk space, and a leader of 0.7.0 needs every member to be up and upgraded"
+)
 TOO_OLD_ADVICE = "upgrade all nodes to 0.7.0 first, or stop them and upgrade them together"
 # Why there is no link to a member that this release does not run beside.
 TOO_OLD_CAUSE = f"it is older than 0.7.0: {TOO_OLD_ADVICE}"
@@ -203,6 +207,7 @@ class Status:
         settings_warning: Set if the cluster ignores a changed value or the cache rules of the file.
         restore_warning: Set while a restore in place is unfinished.
         search_warning: Set if one of `search_indexes` is unavailable.
+        is_too_early: Its store has yet to reach a cluster version at which clients are served.
         is_warming: Since its start, this node has always been behind or building an index.
         saving: Snapshot statistics.
         ttl_ms_average: Estimated average TTL of the keys that have one.
@@ -282,6 +287,7 @@ class Status:
     evicted_keys: int = 0
     search_indexes: tuple[IndexStatus, ...] = ()
     search_warning: str = ""
+    is_too_early: bool = False
     is_warming: bool = False
 
     @property
@@ -392,9 +398,9 @@ class Status:
 
     @property
     def lag_warning(self) -> str:
-        """A warning if this node has too much to apply to take over; otherwise empty."""
+        """A warning if this node has too much to apply, or too old a store; otherwise empty."""
         if not self.is_behind or not self.lag_entries:
-            return ""
+            return _TOO_EARLY if self.is_too_early and self.has_leader else ""
         return (
             f"behind: {self.lag_entries} committed entries are not applied yet; stop no other node "
             "until it has caught up"

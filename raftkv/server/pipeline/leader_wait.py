@@ -24,9 +24,10 @@ _TOO_EARLY_REPLY: Final = encode_error(
 
 def leaderless_reply(node: LeaderTracker) -> bytes:
     """Return the error for a request that has waited in vain for a leader to serve it."""
-    if node.replica.is_leader and node.is_catching_up:
-        return _CATCHING_UP_REPLY
-    return _TOO_EARLY_REPLY if node.is_too_early and node.leader is not None else NO_LEADER_REPLY
+    leads = node.replica.is_leader
+    if node.is_too_early and (leads or node.leader is not None):
+        return _TOO_EARLY_REPLY
+    return _CATCHING_UP_REPLY if leads and node.is_catching_up else NO_LEADER_REPLY
 
 
 class HeldPipeline(Protocol):

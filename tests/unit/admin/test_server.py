@@ -134,6 +134,8 @@ def test_readyz_follows_the_node() -> None:
         ({"commit_index": 90 + READY_LAG_ENTRIES_MAX}, False, []),
         ({"commit_index": 91 + READY_LAG_ENTRIES_MAX}, False, ["behind"]),
         ({"leader_commit_index": 91 + READY_LAG_ENTRIES_MAX}, False, ["behind"]),
+        ({"is_too_early": True}, False, ["behind: this node serves no client"]),
+        ({"is_too_early": True, "leader_id": None}, False, ["no leader"]),
         (
             {"leader_id": None, "waiting_for": (NodeId("n2"), NodeId("n3"))},
             False,

@@ -84,5 +84,5 @@ def test_a_store_below_the_oldest_served_version_serves_only_its_status(name, li
     cluster.lead(None)
     node.replica.store._keyspace.cluster_version = cluster_version.OLDEST_SERVED - 1
     cluster.lead("n1")
-    assert last_reply_after_the_wait(node, *lines) == (CATCHING_UP if name == "n1" else TOO_EARLY)
+    assert last_reply_after_the_wait(node, *lines) == TOO_EARLY
     assert f"raft_level:{cluster_version.OLDEST_SERVED - 1}".encode() in node.client().ask("INFO")
