@@ -359,9 +359,18 @@ def test_leadership_moves_and_clients_are_disconnected_by_hand(
     page.get_by_role("button", name=f"Make leader: {follower.id}").click()
     dialog = page.get_by_role("dialog", name=f"Transfer leadership to {follower.id}?")
     dialog.get_by_text("none is lost").wait_for()
+    # The next click comes before the browser reports that this dialog has closed.
+    page.get_by_role("button", name=f"Snapshot: {leader.id}", include_hidden=True).evaluate(
+        """button => {
+            const dialog = document.querySelector("dialog");
+            dialog.close = () => {
+                HTMLDialogElement.prototype.close.call(dialog);
+                queueMicrotask(() => button.click());
+            };
+        }"""
+    )
     dialog.get_by_role("button", name="Transfer").click()
     page.get_by_role("row", name=re.compile(f"{follower.id}.*leader")).wait_for()
-    page.get_by_role("button", name=f"Snapshot: {leader.id}").click()
     page.get_by_role("dialog").get_by_role("button", name="Take the snapshot").click()
     page.get_by_text(f"{leader.id} has taken a snapshot").wait_for()
 

@@ -1,6 +1,7 @@
 // A confirmation dialog: describes an action, runs it and shows any error.
 
 import { useEffect, useId, useRef, useState } from "react";
+import { flushSync } from "react-dom";
 
 import { Failure } from "./channel";
 
@@ -22,21 +23,24 @@ export function Confirm(props: { plan: Plan; close(done: string): void }) {
   const [isBusy, setBusy] = useState(false);
   const [problem, setProblem] = useState("");
   const dialog = useRef<HTMLDialogElement>(null);
-  const result = useRef("");
   const id = useId();
 
   useEffect(() => {
     dialog.current?.showModal();
   }, []);
 
+  const finish = (done: string) => {
+    // Closing the dialog makes the browser restore the focus. Its event comes later, and would end
+    // a plan that the user has chosen meanwhile.
+    dialog.current?.close();
+    flushSync(() => close(done));
+  };
   const act = async () => {
     setBusy(true);
     setProblem("");
     try {
       await plan.run();
-      // Closing the dialog makes the browser restore the focus.
-      result.current = plan.done;
-      dialog.current?.close();
+      finish(plan.done);
     } catch (error) {
       setProblem(describeFailure(error));
       setBusy(false);
@@ -47,7 +51,7 @@ export function Confirm(props: { plan: Plan; close(done: string): void }) {
       ref={dialog}
       aria-labelledby={id}
       onCancel={(event) => isBusy && event.preventDefault()}
-      onClose={() => close(result.current)}
+      onClose={() => dialog.current && close("")}
     >
       <h2 id={id}>{plan.title}</h2>
       <p>{plan.meaning}</p>
@@ -58,7 +62,7 @@ export function Confirm(props: { plan: Plan; close(done: string): void }) {
         <button
           type="button"
           aria-disabled={isBusy}
-          onClick={() => !isBusy && dialog.current?.close()}
+          onClick={() => !isBusy && finish("")}
         >
           Cancel
         </button>
