@@ -9,8 +9,9 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.store import INTERNAL_ERROR, KvStore
 from tests.support.kv.commands import command, multi
-from tests.support.kv.driver import reload, snapshot_bytes, store_at
+from tests.support.kv.driver import reload, store_at
 from tests.support.kv.edits import content, entry_at
+from tests.support.kv.old_formats import released_bytes
 
 KEYS = [kind + number for kind in (b"l", b"s", b"z") for number in (b"0", b"1")]
 # The marker, its halves, and what would match across two members.
@@ -95,14 +96,13 @@ def digest(version, seed, count, visit=lambda _store: None):
         queued = []
         results = store.apply(store.applied_index + 1, batch)
         assert INTERNAL_ERROR not in results, request
-        # Also runs with the package of older commits, whose store has no `dataset`.
-        seen = [results, store.state_hash, store._keyspace.dataset.used, store.history.byte_count]
+        seen = [results, store.state_hash, store.dataset.used, store.history.byte_count]
         if not chooser.randrange(100):
             revision = max(store.history.compacted, store.revision - 20)
             seen += [content(entry_at(store, key, revision)) for key in KEYS]
-            summary.update(snapshot_bytes(store))
+            summary.update(released_bytes(store))
             visit(store)
             store = reload(store)
         summary.update(repr(seen).encode())
-    summary.update(snapshot_bytes(store))
+    summary.update(released_bytes(store))
     return summary.hexdigest()[:16]

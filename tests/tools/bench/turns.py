@@ -30,6 +30,7 @@ from typing import TypeVar
 
 from raftkv.config.loader import load_config
 from raftkv.deploy.cluster_files import write_cluster
+from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.event_loop import SystemClock
 from raftkv.replica.recovery import recover
@@ -153,8 +154,11 @@ class Group:
 
     def leader(self) -> Replica:
         """Wait for a leader that is ready to serve, and return it."""
-        self.run(lambda: any(replica.is_leader for replica in self.replicas.values()))
-        return next(replica for replica in self.replicas.values() if replica.is_leader)
+        replicas = self.replicas.values()
+        self.run(
+            lambda: any(one.is_leader and one.store.cluster_version == NEWEST for one in replicas)
+        )
+        return next(replica for replica in replicas if replica.is_leader)
 
 
 def load(group: Group, leader: Replica, commands: int, *, reads: bool) -> float:
