@@ -34,6 +34,7 @@ from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
 from raftkv.replica.snapshots.schedule import SnapshotSchedule
 from raftkv.seams import (
     DISK_FULL,
+    NO_LEADER,
     SNAPSHOT_DAMAGED,
     STATES_DIFFER,
     Clock,
@@ -232,7 +233,12 @@ class Snapshotter:
             # Ask early: the leader sends only so much to a node that acknowledges nothing.
             self.wants_checkpoint |= self._repair_lacks_checkpoint()
             return
-        if self._compactor.is_clearing or self._may_go_back(store):
+        if self._may_go_back(store):
+            requests, self._requests = self._requests, []
+            for completion in requests:
+                completion.fail(NO_LEADER)
+            return
+        if self._compactor.is_clearing:
             return
         is_short = self._space.missing_bytes > 0 and self._compactor.frees_log_space(store, now_ms)
         # In the middle of a chunked command, a snapshot would add load and save half a value.

@@ -15,6 +15,7 @@ from raftkv.kv.state import views
 from raftkv.replica.snapshots import snapshotter
 from raftkv.replica.snapshots.interval import UNKNOWN_REPLAY_MS
 from raftkv.replica.snapshots.snapshotter import PACED_MAX, PIECE_INTERVAL_MS, PRESSED_PIECES
+from raftkv.seams import NO_LEADER
 from raftkv.storage.encryption_keys import KeyRing, make_key
 from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshots import SnapshotWriter
@@ -414,3 +415,14 @@ def test_status_describes_the_last_snapshot() -> None:
     assert saving.saved_ms > before.saved_ms
     assert (saving.in_progress, saving.changes, saving.failed) == (False, 2, False)
     assert saving.duration_ms >= 0
+
+
+def test_a_node_that_may_return_to_an_older_release_refuses_a_request() -> None:
+    cluster = SimCluster(0)
+    cluster.start()
+    (alone, *others), answers = cluster.nodes.values(), []
+    for node in others:
+        node.crash(power_cut=False)
+    request(alone, answers)
+    cluster.run(1000)
+    assert answers == [NO_LEADER]
