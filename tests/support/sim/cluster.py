@@ -85,6 +85,8 @@ class SimCluster:
         self.crashes = 0
         # Clients send nothing before this time.
         self.quiet_until_ms = 0.0
+        # The last moment at which a leader could log no entry for lack of disk space.
+        self.full_ms = -1.0
         self.stops: list[tuple[str, Stopped]] = []
         unused = (f"n{number}" for number in count(1) if f"n{number}" not in roles)
         self.versions = Versions(seed)

@@ -313,6 +313,8 @@ class SimNode:
         def watched_step(*arguments: Any, **named: Any) -> Ready:
             ready = step(*arguments, **named)
             invariants.stepped(self, ready)
+            if replica.is_leader and not replica._core.takes_entries:
+                self.cluster.full_ms = self.world.now_ms
             return ready
 
         def watched_append(

@@ -165,7 +165,8 @@ class ExpiryReaders:
                     f"{node.name} returns {value}, which had been reported missing",
                     invariant="expired_keys_do_not_come_back",
                 )
-            elif request[0] not in (Opcode.KEYS, Opcode.SCAN) or not self._has_full_disk():
+            elif request[0] not in (Opcode.KEYS, Opcode.SCAN) or self._cluster.full_ms < began_ms:
+                # While the disks are full, a listing goes on without an entry.
                 self._judge_live(node, value, began_ms)
 
         def arrive() -> None:
@@ -201,13 +202,6 @@ class ExpiryReaders:
             reads.read([request], completion)
         else:
             node.replica.writes.propose([request], completion)
-
-    def _has_full_disk(self) -> bool:
-        """Whether listings may go on without an entry."""
-        leaders = [
-            one for one in self._cluster.nodes.values() if one.alive and one.replica.is_leader
-        ]
-        return any(not one.replica._core.takes_entries for one in leaders)
 
     def _judge_live(self, node: SimNode, value: _Expiring, began_ms: float) -> None:
         self.counts["expiry_live"] += 1
