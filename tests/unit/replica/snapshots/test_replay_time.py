@@ -112,9 +112,11 @@ def test_a_node_that_may_have_to_return_to_an_old_release_writes_no_snapshot(mon
     cluster.run_until(lambda: node.replica.status().leader_id is None)
     with monkeypatch.context() as patch:
         patch.setattr(cluster_version, "OLDEST_SERVED", cluster_version.NEWEST + 1)
-        answers = submit(node.replica.snapshots.take)
+        refused = submit(node.replica.snapshots.take)
         cluster.run(3000)
+        assert refused
         assert (node.disk.names("snapshots"), node.replica.snapshots.at_shutdown()) == ([], None)
+    answers = submit(node.replica.snapshots.take)
     cluster.run(3000)
     assert node.disk.names("snapshots")
     assert node.replica.snapshots.at_shutdown() is not None
