@@ -18,6 +18,8 @@ KIB = 1024
 FIRST_JSON_SEED = 1000
 # Lower seeds do not search.
 FIRST_SEARCH_SEED = 7_600_000
+# Lower seeds have no departing workers, old copies of directories or corrected clocks.
+FIRST_MISHAP_SEED = 10_500_000
 
 
 @dataclass(frozen=True)
