@@ -39,6 +39,7 @@ from raftkv.kv.commands import (
     sorted_set_value,
     sorted_sets,
     strings,
+    wall_offset,
 )
 from raftkv.kv.commands.json import reads, requests, writes
 from raftkv.kv.commands.json.value import Document
@@ -74,6 +75,7 @@ _DATA: Final = (
 )  # fmt: skip
 _OTHERS: Final = (
     exec_reads, mvcc_reads, ranges, leases, settings, backup_times, caches, messages, reads, writes,
+    wall_offset,
 )  # fmt: skip
 
 # Request parsers by uppercase command name.

@@ -122,6 +122,7 @@ class Opcode(enum.IntEnum):
     CONFIGURE = 109  # change settings of the whole cluster
     BACKUP_DONE = 110  # submitted by a node for RAFT BACKUP DONE
     LIMIT_MEMORY = 111  # proposed by the leader: the dataset size that the nodes have memory for
+    SET_WALL_OFFSET = 112  # proposed by the leader: the wall clocks have been corrected
     EXEC_TIME = 115  # this and the next two: only inside EXEC and TXN
     EXEC_KEYS = 116
     EXEC_SCAN = 117

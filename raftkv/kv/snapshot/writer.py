@@ -136,6 +136,7 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         level: The cluster version; from format 3.
         capacity: The replicated capacity; from cluster version 6, and absent if 0.
         ceiling: The replicated ceiling; from cluster version 7, and absent if 0.
+        wall_offset_ms: Wall time minus log time; from cluster version 9, and absent if 0.
     """
 
     format: int = FORMAT_VERSION
@@ -151,10 +152,12 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     level: int = 0
     capacity: int = 0
     ceiling: int = 0
+    wall_offset_ms: int = 0
 
     def body(self) -> dict[str, Any]:
         """Return the header fields that are written, in order."""
-        missing = {name for name in ("capacity", "ceiling") if not getattr(self, name)}
+        optional = ("capacity", "ceiling", "wall_offset_ms")
+        missing = {name for name in optional if not getattr(self, name)}
         return {name: getattr(self, name) for name in self.__struct_fields__ if name not in missing}
 
 
@@ -207,6 +210,7 @@ class StateSnapshot:
             dataset_bytes_max=keyspace.dataset.maxmemory,
             capacity=keyspace.dataset.capacity,
             ceiling=keyspace.dataset.stored_ceiling,
+            wall_offset_ms=keyspace.wall_offset_ms,
             history=HistoryMeta(
                 compacted=history.compacted,
                 revisions_kept=history.revisions_kept,

@@ -28,7 +28,7 @@ NO_DATA: Final = ErrorReply("ERR this node is a witness, which holds no data")
 
 _KEPT: Final = frozenset(
     map(int, (*USER_OPCODES, Opcode.SET_LEVEL, Opcode.CONFIGURE, Opcode.LIMIT_DATASET))
-) | {*map(int, (Opcode.BACKUP_DONE, Opcode.LIMIT_MEMORY, *CACHE_OPCODES))}
+) | {*map(int, (Opcode.BACKUP_DONE, Opcode.LIMIT_MEMORY, Opcode.SET_WALL_OFFSET, *CACHE_OPCODES))}
 _READS: Final = frozenset(
     map(int, (Opcode.ACL_GETUSER, Opcode.ACL_LIST, Opcode.ACL_USERS, Opcode.ACL_DRYRUN))
 )
@@ -49,6 +49,7 @@ class WitnessStore(KvStore):
         witness, source = cls(), store._keyspace
         keyspace = witness._keyspace
         keyspace.begin_batch(source.log_time_ms, source.lease_time_ms, 0, source.cluster_version)
+        keyspace.set_wall_offset(source.wall_offset_ms)
         keyspace.dataset.set_limit(source.dataset.maxmemory)
         keyspace.dataset.set_capacity(source.dataset.capacity, source.dataset.stored_ceiling)
         keyspace.system.users = source.system.users

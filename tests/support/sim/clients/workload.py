@@ -52,7 +52,7 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.KV_GET_AT, Opcode.HISTORY, Opcode.STREAM_HELP, Opcode.DUMP, Opcode.RESTORE),
     *(Opcode.LEASE_GRANT, Opcode.LEASE_SET, Opcode.LEASE_ATTACH, Opcode.LEASED),
     *(Opcode.EXEC_TIME, Opcode.EXEC_KEYS, Opcode.EXEC_SCAN, Opcode.BACKUP_DONE),
-    *(Opcode.LIMIT_MEMORY, Opcode.JSON_HELP),
+    *(Opcode.LIMIT_MEMORY, Opcode.SET_WALL_OFFSET, Opcode.JSON_HELP),
     *(Opcode.SCRIPTED, Opcode.SCRIPT_LOAD, Opcode.SCRIPT_EXISTS, Opcode.SCRIPT_FLUSH),
     *(Opcode.EVAL_RO, Opcode.MOVE, Opcode.SWAPDB, Opcode.WATCH_TOKENS),
     *(Opcode.FUNCTION_LOAD, Opcode.FUNCTION_DELETE, Opcode.FUNCTION_FLUSH),
