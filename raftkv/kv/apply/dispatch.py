@@ -10,6 +10,7 @@ from raftkv.kv.apply import (
     forward_markers,
     gateway_sessions,
     registry,
+    returned_pops,
     transactions,
 )
 from raftkv.kv.apply.batch_codec import MALFORMED
@@ -17,7 +18,14 @@ from raftkv.kv.catalog.opcodes import SLICED_OPCODES, Command, Opcode
 from raftkv.kv.commands.operation import Cost, Handler, Operation
 from raftkv.kv.state.keyspace import Keyspace
 
-_WRAPPERS: Final = (transactions, exactly_once, gateway_sessions, chunked_commands, forward_markers)
+_WRAPPERS: Final = (
+    transactions,
+    exactly_once,
+    gateway_sessions,
+    chunked_commands,
+    forward_markers,
+    returned_pops,
+)
 OPERATIONS: Final[dict[int, Operation]] = {
     int(opcode): one for part in (registry, *_WRAPPERS) for opcode, one in part.OPERATIONS.items()
 }

@@ -8,6 +8,9 @@ From cluster version 4, a session belongs to the user who opened it. The *sessio
 plain id for user 0, and otherwise the value of `session_of_user`. Such a session stores results
 without database prefixes, for OUTCOME; ONCE always returns stored key names, like any command.
 
+From cluster version 9, the value of `attempt_of_user` in that field marks an attempt of a blocking
+command. The session's owner may undo such a pop with SESSION_RETURN; see `returned_pops`.
+
 The layouts in the handlers' docstrings are part of the log format.
 """
 
@@ -22,6 +25,7 @@ from raftkv.kv.acl.checker import SESSION, AclRefusal
 from raftkv.kv.apply import transactions
 from raftkv.kv.apply.event_recording import RECORDING
 from raftkv.kv.apply.growth import execute_within_limits
+from raftkv.kv.apply.returned_pops import origin_of, return_kept
 from raftkv.kv.catalog.databases import client_name, prefix_of
 from raftkv.kv.catalog.opcodes import (
     INTERNAL_ERROR,
@@ -44,7 +48,7 @@ from raftkv.kv.commands.exec_reads import LISTING_OPCODES, rename_listed
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.guard import GUARD, uninterruptible
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.system.sessions import FENCED, RESULT_BYTES_MAX, OnceSession, size_of
+from raftkv.kv.state.system.sessions import FENCED, RESULT_BYTES_MAX, KeptPop, OnceSession, size_of
 from raftkv.types import NullArray, Pairs
 
 EXPIRED: Final = "UNKNOWN session expired"
@@ -60,6 +64,7 @@ RESULT_TOO_LARGE: Final = ErrorReply(
 ONCE_HEAD: Final = 4
 
 _SESSION_OF_USER: Final = struct.Struct("<qQ")
+_ATTEMPT_BYTES: Final = _SESSION_OF_USER.size + 1
 _POPS: Final = frozenset(
     map(int, (Opcode.LIST_POP_FIRST, Opcode.ZPOP_FIRST, Opcode.LMPOP, Opcode.ZMPOP))
 )
@@ -75,6 +80,21 @@ _INSIDE: Final = transactions.WRAPPABLE & frozenset(map(int, ONCE_OPCODES))
 def session_of_user(session_id: int, user: int) -> bytes:
     """Pack a session id and the requesting user's number into one command field."""
     return _SESSION_OF_USER.pack(session_id, user)
+
+
+def attempt_of_user(session_id: int, user: int) -> bytes:
+    """Return the session field for the attempts of a blocking command, from cluster version 9."""
+    return _SESSION_OF_USER.pack(session_id, user) + b"\x01"
+
+
+def is_empty_attempt(result: object) -> bool:
+    """Whether an attempt of a blocking command has taken nothing, so its number stays unused."""
+    return result is None or isinstance(result, (NullArray, ErrorReply))
+
+
+def result_in(kept: object) -> object:
+    """Return the reply to a repeated write, for which a session has kept this."""
+    return FENCED_REPLY if kept is FENCED else kept.result if isinstance(kept, KeptPop) else kept
 
 
 def execute_once(keyspace: Keyspace, command: Command) -> object:
@@ -96,15 +116,19 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     sessions.free_below(session, lowest)
     kept = _answer_of(session, number)
     if kept is not None:
-        answer = FENCED_REPLY if kept[0] is FENCED else kept[0]
+        answer = result_in(kept[0])
         return answer if session.owner is None else _rename_keys(inner, answer, to_stored=True)
     if not sessions.has_room(session, number):
         raise CommandError(WINDOW_FULL)
     revision = keyspace.revision
+    is_attempt = type(command[1]) is bytes and len(command[1]) == _ATTEMPT_BYTES
+    origin = origin_of(keyspace, inner) if is_attempt else None
     result, size_bytes = execute_wrapped(keyspace, inner, session, number)
+    if is_attempt and is_empty_attempt(result):
+        return result
     if size_bytes > RESULT_BYTES_MAX:
         keyspace.roll_back(revision)
-        result, size_bytes = RESULT_TOO_LARGE, 0
+        result, size_bytes, origin = RESULT_TOO_LARGE, 0, None
     elif size_bytes and result is not OK and (stored := utf8_result(result)) != result:
         # Keep what a snapshot will hold, or a node that loads one would count another size and
         # answer a retry differently. The limit above applies to the original, as in 0.2.0.
@@ -115,6 +139,8 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
         kept_result = _rename_keys(inner, result, to_stored=False)
         if kept_result is not result:
             size_bytes = size_of(kept_result)
+    if origin is not None:
+        kept_result = KeptPop(kept_result, origin)
     sessions.keep(session, number, kept_result, size_bytes)
     return result
 
@@ -180,8 +206,33 @@ def outcome(keyspace: Keyspace, command: Command) -> object:
     if kept[0] is FENCED:
         return ["fenced"]
     if session.owner is None and len(command) > 3:
-        return ["applied", of_unknown_command(kept[0], command[3])]
-    return ["applied", kept[0]]
+        return ["applied", of_unknown_command(result_in(kept[0]), command[3])]
+    return ["applied", result_in(kept[0])]
+
+
+@uninterruptible
+def return_pop(keyspace: Keyspace, command: Command) -> object:
+    """Make sure that a numbered blocking pop has no effect, by fencing it or by undoing it.
+
+    Return the number of elements that came back, or -1 if the number belongs to a write that cannot
+    be undone. A repetition finds the number fenced, and returns 0.
+
+    Operands: session id, write number.
+    """
+    number = command[2]
+    if number < 1:
+        raise TypeError("a logged SESSION_RETURN has a write number below 1")
+    sessions = keyspace.system.sessions
+    session = _renewed(keyspace, command[1])
+    kept = _answer_of(session, number)
+    if kept is None and not sessions.is_in_window(session, number):
+        raise CommandError(WINDOW_FULL)
+    result = FENCED if kept is None else kept[0]
+    if not (result is FENCED or isinstance(result, KeptPop)):
+        return -1
+    count = return_kept(keyspace, result) if isinstance(result, KeptPop) else 0
+    sessions.fence(session, number)
+    return count
 
 
 def _own_session(keyspace: Keyspace, field: object) -> OnceSession | None:
@@ -194,8 +245,8 @@ def _own_session(keyspace: Keyspace, field: object) -> OnceSession | None:
         CommandError: It belongs to another user.
     """
     session_id, user = field, 0
-    if type(field) is bytes and len(field) == _SESSION_OF_USER.size:
-        session_id, user = _SESSION_OF_USER.unpack(field)
+    if type(field) is bytes and len(field) in (_SESSION_OF_USER.size, _ATTEMPT_BYTES):
+        session_id, user = _SESSION_OF_USER.unpack_from(field)
     session = keyspace.system.sessions.find(session_id, keyspace.lease_time_ms)
     if session is None or session.owner is None or session.owner == user:
         return session
@@ -317,6 +368,7 @@ def session_list(keyspace: Keyspace, command: Command) -> object:
 # `gateway_sessions` has the handler of ONCE, which calls `execute_once`.
 OPERATIONS: Final = {
     Opcode.OUTCOME: Operation(outcome, NO_KEYS, Cost.SMALL),
+    Opcode.SESSION_RETURN: Operation(return_pop, NO_KEYS, Cost.SMALL | Cost.MAP),
     Opcode.SESSION_OPEN: Operation(open_session, NO_KEYS, Cost.SMALL),
     Opcode.SESSION_KEEPALIVE: Operation(keep_alive, NO_KEYS, Cost.SMALL),
     Opcode.SESSION_CLOSE: Operation(close_session, NO_KEYS, Cost.SMALL),

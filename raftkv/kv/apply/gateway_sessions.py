@@ -18,19 +18,20 @@ from raftkv.errors import CommandError
 from raftkv.kv.apply import transactions
 from raftkv.kv.apply.exactly_once import (
     EXPIRED,
-    FENCED_REPLY,
     ONCE_HEAD,
     execute_once,
     execute_wrapped,
+    is_empty_attempt,
     opcode_error,
+    result_in,
 )
+from raftkv.kv.apply.returned_pops import origin_of
 from raftkv.kv.catalog.opcodes import (
     OK,
     ONCE_OPCODES,
     RESULT_LOST,
     WRITE_OPCODES,
     Command,
-    ErrorReply,
     Opcode,
 )
 from raftkv.kv.catalog.utf8 import utf8_result
@@ -46,10 +47,10 @@ from raftkv.kv.state.system.sessions import (
     SESSIONS_MAX,
     TOTAL_BYTES_MAX,
     WINDOW_NUMBERS_MAX,
+    KeptPop,
     OnceSession,
     size_of,
 )
-from raftkv.types import NullArray
 
 # The session id, and whether the command is an attempt of a blocking command.
 _FIELD: Final = struct.Struct("<q?")
@@ -111,9 +112,10 @@ def execute_numbered(keyspace: Keyspace, command: Command) -> object:
         raise CommandError(EXPIRED)
     kept = session.answers.get(number)
     if kept is not None:
-        return FENCED_REPLY if kept[0] is FENCED else kept[0]
+        return result_in(kept[0])
+    origin = origin_of(keyspace, inner) if field[-1] else None
     result, size_bytes = execute_wrapped(keyspace, inner, session, number)
-    if field[-1] and (result is None or isinstance(result, (NullArray, ErrorReply))):
+    if field[-1] and is_empty_attempt(result):
         return result
     sessions = keyspace.system.sessions
     stored = result
@@ -121,6 +123,9 @@ def execute_numbered(keyspace: Keyspace, command: Command) -> object:
         if keyspace.rules.keeps_large_results and only_reads(inner):
             return result
         stored = RESULT_LOST
+    elif origin is not None:
+        sessions.keep(session, number, KeptPop(result, origin), size_bytes)
+        return result
     elif size_bytes and result is not OK:
         stored = utf8_result(result)  # As a snapshot will hold it.
     sessions.keep(session, number, stored, size_bytes if stored is result else size_of(stored))

@@ -49,6 +49,9 @@ _TAKING: Final = frozenset(
 _WRAPPERS: Final = frozenset(
     (Opcode.EXEC, Opcode.TXN, Opcode.ONCE, Opcode.WHOLE, Opcode.EVAL, Opcode.SCRIPTED)
 )
+# These add only what a pop has removed, and an element would be lost if they were refused.
+_RETURNS: Final = frozenset((Opcode.POP_RETURN, Opcode.SESSION_RETURN))
+_NEVER_REFUSED: Final = _WRAPPERS | _RETURNS
 # Their results are not counted against the memory limit: they count those of their inner commands
 # themselves, or return nothing that could be a copy.
 _CHARGED_INSIDE: Final = frozenset(
@@ -57,7 +60,7 @@ _CHARGED_INSIDE: Final = frozenset(
 # These change state that `Keyspace.roll_back` does not restore.
 _NEVER_ABORTED: Final = frozenset(
     map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.SESSION_FENCE, Opcode.WHOLE, *INDEX_OPCODES))
-)
+) | frozenset(map(int, _RETURNS))
 _GROWING: Final = frozenset(map(int, GROWING_OPCODES))
 
 
@@ -138,7 +141,7 @@ def check_growth(keyspace: Keyspace, command: Command, used_before: int) -> None
     Raises:
         AbortError: The command must be undone.
     """
-    if command[0] not in _WRAPPERS and exceeds_ceiling(keyspace, (command,), used_before):
+    if command[0] not in _NEVER_REFUSED and exceeds_ceiling(keyspace, (command,), used_before):
         raise AbortError(OUT_OF_MEMORY)
 
 

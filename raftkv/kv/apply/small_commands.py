@@ -49,6 +49,7 @@ _DELEX: Final = int(Opcode.DELEX)
 _EVAL: Final = int(Opcode.EVAL)
 _LEASE_REVOKE: Final = int(Opcode.LEASE_REVOKE)
 _ONCE: Final = int(Opcode.ONCE)
+_POP_TRACED: Final = int(Opcode.POP_TRACED)
 _SETBIT: Final = int(Opcode.SETBIT)
 _TXN: Final = int(Opcode.TXN)
 _XADD: Final = int(Opcode.XADD)
@@ -75,6 +76,8 @@ def _cost_by_operands(command: Command) -> int:
         if command[ONCE_HEAD] in _ALWAYS_SMALL:
             return SMALL
         return UNKNOWN if command[ONCE_HEAD] == _EVAL else cost_of((command[ONCE_HEAD:],))
+    if opcode == _POP_TRACED:
+        return cost_of((command[1:],))
     if opcode in _TRANSACTIONS:
         inner = commands_inside(command)
         cost = cost_of(inner) if len(inner) <= COMMANDS_MAX else UNKNOWN

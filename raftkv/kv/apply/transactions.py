@@ -81,7 +81,7 @@ _NEVER_INSIDE: Final = frozenset(
         *(Opcode.EXEC, Opcode.TXN, Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET),
         *(Opcode.SET_LEVEL, Opcode.CONFIGURE, Opcode.SCAN, *SLICED_OPCODES, *SESSION_OPCODES),
         *(Opcode.BACKUP_DONE, Opcode.EVICT, Opcode.LIMIT_MEMORY, *CACHE_OPCODES, *INDEX_OPCODES),
-        Opcode.SET_WALL_OFFSET,
+        *(Opcode.SET_WALL_OFFSET, Opcode.POP_TRACED, Opcode.POP_RETURN),
     )
 )
 

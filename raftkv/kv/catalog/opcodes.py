@@ -48,6 +48,7 @@ _LEADER_OPCODES: Final = frozenset(
         *(Opcode.PART, Opcode.WHOLE, Opcode.MARK, Opcode.BACKUP_DONE, Opcode.SESSION_FENCE),
         *(Opcode.CACHE_SEED, Opcode.CACHE_FULL, Opcode.EVICT, Opcode.LIMIT_MEMORY),
         *(Opcode.FT_DELETE, Opcode.SET_WALL_OFFSET),
+        *(Opcode.POP_TRACED, Opcode.POP_RETURN, Opcode.SESSION_RETURN),
     )
 )
 # Found only in old logs: no request is parsed into these any more.
@@ -83,6 +84,7 @@ SESSION_OPCODES: Final = frozenset(
         Opcode.SESSION_INFO,
         Opcode.SESSION_LIST,
         Opcode.SESSION_FENCE,
+        Opcode.SESSION_RETURN,
     )
 )
 

@@ -186,6 +186,8 @@ class Opcode(enum.IntEnum):
     LINDEX = 190
     LPOS = 191
     LIST_POP_FIRST = 192
+    POP_TRACED = 193  # a blocking pop that also tells how to undo it
+    POP_RETURN = 194  # proposed by the leader: that pop has reached nobody
 
     # Sorted sets: 210 to 249.
     ZADD = 210
@@ -284,6 +286,7 @@ class Opcode(enum.IntEnum):
     SESSION_INFO = 315
     SESSION_LIST = 316
     SESSION_FENCE = 317  # proposed by the leader for a resuming gateway
+    SESSION_RETURN = 318
 
     # Leases: 300 to 309.
     LEASE_GRANT = 300

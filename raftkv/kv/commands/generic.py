@@ -35,9 +35,11 @@ from raftkv.kv.commands.events import Effect, EventRule, Events, deletion_events
 from raftkv.kv.commands.operation import ALL_KEYS, NO_KEYS, ONE_KEY, TWO_KEYS, Cost, Operation
 from raftkv.kv.state.database_counts import stored_keys
 from raftkv.kv.state.entries import DEADLINE, VALUE
+from raftkv.kv.state.flushing import set_generations
 from raftkv.kv.state.history.edits import type_name as type_name
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory.memory_accounting import bytes_of
+from raftkv.kv.state.system.generations import after_swap
 from raftkv.kv.state.undo import Move
 
 # Limit: SWAPDB renames every key of both databases, and blocks other clients meanwhile.
@@ -224,6 +226,7 @@ def swap(
         raise CommandError(TOO_MANY_TO_SWAP)
     if 0 in databases and any(is_reserved(key) for keys in live for key in keys):
         raise CommandError(RESERVED_NAME)
+    set_generations(keyspace, after_swap(keyspace.system.generations, first, second))
     revision = keyspace.revision
     moved = []
     for keys, database in zip(live, (second, first), strict=True):

@@ -42,8 +42,15 @@ from raftkv.kv.state.database_counts import (
     summaries,
 )
 from raftkv.kv.state.entries import DEADLINE, VALUE, Bucket
-from raftkv.kv.state.flushing import drop_indexes, flush_all, flush_database, leave_tombstones
+from raftkv.kv.state.flushing import (
+    drop_indexes,
+    flush_all,
+    flush_database,
+    leave_tombstones,
+    set_generations,
+)
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.system.generations import after_flush
 
 SlicedHandler: TypeAlias = Callable[[Keyspace, Command], Generator[None, None, object]]
 
@@ -332,7 +339,9 @@ def parse_flush(arguments: list[bytes], _limits: Limits) -> Command:
 def flush(keyspace: Keyspace, command: Command) -> object:
     """Execute FLUSHALL or FLUSHDB. Operands: optionally the database (default: all databases)."""
     revision = keyspace.revision
-    leave_tombstones(keyspace, command[1] if len(command) > 1 else None)
+    flushed = command[1] if len(command) > 1 else None
+    leave_tombstones(keyspace, flushed)
+    set_generations(keyspace, after_flush(keyspace.system.generations, flushed))
     if len(command) > 1:
         flush_database(keyspace, command[1])
     elif flush_all(keyspace):

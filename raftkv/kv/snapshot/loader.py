@@ -26,6 +26,7 @@ from raftkv.kv.snapshot.writer import (
     PIECE_BACKUP_TIMES,
     PIECE_CACHES,
     PIECE_END,
+    PIECE_GENERATIONS,
     PIECE_HEADER,
     PIECE_HISTORY,
     PIECE_INDEX,
@@ -50,6 +51,7 @@ from raftkv.kv.state.expiry.leases import Lease, fits_snapshot
 from raftkv.kv.state.history.history import History
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.system.backup_times import BackupTimes
+from raftkv.kv.state.system.generations import checked_generations
 from raftkv.kv.state.system.indexes import Definition, Schema
 from raftkv.kv.state.system.script_cache import digest_of, unpack_library
 from raftkv.kv.state.system.sessions import OnceSession, unpack_result
@@ -86,6 +88,7 @@ _TOMBSTONES: Final = msgspec.msgpack.Decoder(
     list[tuple[int, int | None, int, list[int], list[int]]]
 )
 _PART: Final = msgspec.msgpack.Decoder(tuple[int, tuple[int | bytes | None, ...]])
+_GENERATIONS: Final = msgspec.msgpack.Decoder(tuple[int, ...])
 _END: Final = msgspec.msgpack.Decoder(tuple[int])
 
 
@@ -254,6 +257,8 @@ class SnapshotLoader:
             index, system = _INDEX.decode(body), self._keyspace.system
             definition = Definition(index.schema, index.dropped_at, index.aliases)
             system.indexes = {**system.indexes, index.name: definition}
+        elif kind == PIECE_GENERATIONS and meta.level >= cluster_version.RETURNED_POPS:
+            self._keyspace.system.generations = checked_generations(_GENERATIONS.decode(body))
         elif kind == PIECE_TOMBSTONES and meta.level >= cluster_version.TOMBSTONES:
             for row in _TOMBSTONES.decode(body):
                 self._keyspace.tombstones.load(row)

@@ -53,6 +53,7 @@ from raftkv.kv.state.history.edits import Edits, Moved
 from raftkv.kv.state.history.history import Change, Chunk
 from raftkv.kv.state.history.tombstones import Row
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.system.generations import FIRST_GENERATIONS
 from raftkv.kv.state.system.script_cache import ScriptCache, pack_library
 from raftkv.kv.state.system.sessions import OnceSession, SessionsView, pack_result
 from raftkv.kv.state.views import View
@@ -73,6 +74,7 @@ PIECE_BACKUP_TIMES: Final = 11
 PIECE_CACHES: Final = 12
 PIECE_TOMBSTONES: Final = 13
 PIECE_INDEX: Final = 14
+PIECE_GENERATIONS: Final = 15
 # Marks a library in a scripts piece.
 SCRIPT_LIBRARY: Final = 2
 # Type code of the previous entry in a change that created its key.
@@ -272,6 +274,8 @@ class StateSnapshot:
             # Without aliases, the piece has three elements.
             fields = definition if definition.aliases else definition[:-1]
             yield from self._piece(PIECE_INDEX, (name, *fields))
+        if self._view.generations != FIRST_GENERATIONS:
+            yield from self._piece(PIECE_GENERATIONS, self._view.generations)
         for shards in _grouped(map(_tombstone_part, self._tombstones)):
             yield from self._piece(PIECE_TOMBSTONES, shards)
         for ends_ms, parts, _ in self._view.command_chunks.values():

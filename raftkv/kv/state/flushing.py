@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
+from raftkv.kv.catalog.cluster_version import RETURNED_POPS
 from raftkv.kv.catalog.databases import DATABASES, database_of
 from raftkv.kv.guard import uninterruptible
 from raftkv.kv.state.buckets import BUCKET_COUNT, bucket_of
@@ -13,6 +15,7 @@ from raftkv.kv.state.entries import DEADLINE, MODIFY_REVISION, VALUE, Bucket
 from raftkv.kv.state.expiry.deadline_index import DeadlineIndex, FieldDeadlines
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory.memory_accounting import bytes_of
+from raftkv.kv.state.system.generations import Generations
 from raftkv.kv.state.undo import BeforeFlush
 
 # Up to this many keys are removed one by one, so that the history records each removal.
@@ -36,6 +39,16 @@ def leave_tombstones(keyspace: Keyspace, flushed: int | None) -> None:
         for number in keyspace.buckets_of(database, range(BUCKET_COUNT)):
             for key in keyspace.keys_in(database, number):
                 removals[key] = keyspace.buckets[number][key][MODIFY_REVISION]
+
+
+@uninterruptible
+def set_generations(keyspace: Keyspace, generations: Generations) -> None:
+    """Record a flush or a swap for pops that may be returned, in a way that a rollback undoes."""
+    if keyspace.cluster_version >= RETURNED_POPS:
+        system = keyspace.system
+        # The undo records of keys would need a revision, which an empty database does not take.
+        keyspace.leases.undo.append(partial(setattr, system, "generations", system.generations))
+        system.generations = generations
 
 
 @uninterruptible

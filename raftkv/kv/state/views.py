@@ -37,8 +37,8 @@ class View:
     """The store as it was when `Keyspace.view` was called, while writes continue.
 
     Read the buckets in order, each once, then close the view. The attributes `log_time_ms`,
-    `leases`, `sessions`, `scripts`, `users`, `settings`, `caches`, `indexes`, `backup_times` and
-    `command_chunks` are frozen at the same moment.
+    `leases`, `sessions`, `scripts`, `users`, `settings`, `caches`, `indexes`, `backup_times`,
+    `generations` and `command_chunks` are frozen at the same moment.
 
     Attributes:
         noted: Number of replaced entries retained for this view.
@@ -55,6 +55,7 @@ class View:
         "backup_times",
         "caches",
         "command_chunks",
+        "generations",
         "indexes",
         "leases",
         "log_time_ms",
@@ -93,6 +94,7 @@ class View:
         self.backup_times = system.backup_times
         self.caches = system.caches
         self.indexes = system.indexes
+        self.generations = system.generations
         self.command_chunks = system.chunks
 
     def note(self, buckets: list[Bucket], number: int, key: bytes, before: Entry | None) -> None:

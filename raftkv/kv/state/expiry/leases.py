@@ -14,6 +14,7 @@ no result depends on the order of a set.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from heapq import nsmallest
 from itertools import islice
 from typing import Final, NamedTuple, TypeAlias
@@ -162,7 +163,8 @@ class Leases:
         keys: Bound keys by lease id, for leases that have any.
         bindings: The inverse of `keys`.
         bound: Number of bound keys; 0 in most stores.
-        undo: Undo records of the running command, oldest first.
+        undo: Undo records of the running command, oldest first. A function among them restores
+            other state that takes no revision.
         counted: The last count of lost keys, if still valid; see `lost_keys`.
         views: Open views.
     """
@@ -177,7 +179,7 @@ class Leases:
         self.keys: LeaseKeys = {}
         self.bindings: Bindings = [{} for _ in range(bucket_count)]
         self.bound = 0
-        self.undo: list[_Rebound | _Changed | _Released] = []
+        self.undo: list[_Rebound | _Changed | _Released | Callable[[], None]] = []
         self.counted: LostCount | None = None
         self.views: list[LeaseView] = []
 
@@ -292,6 +294,8 @@ class Leases:
                 self._rebind(one.number, stored_key(buckets[one.number], one.key), one.lease_id)
             elif isinstance(one, _Changed):
                 self._change(*one)
+            elif callable(one):
+                one()
             else:
                 self.bindings, self.keys, self.bound = one
         self.undo = undo

@@ -6,15 +6,15 @@ later arrives with it is refused. A client that got no reply can therefore alway
 of its write.
 
 Invariants: session ids are never reused; a live session drops a result only when its client reports
-a higher lowest unfinished number; a session is expired, for every command on every node, exactly
-when its deadline is at or before lease time. Expired sessions are dropped whole, a bounded number
-per batch.
+a higher lowest unfinished number, or has a pop undone; a session is expired, for every command on
+every node, exactly when its deadline is at or before lease time. Expired sessions are dropped
+whole, a bounded number per batch.
 """
 
 from __future__ import annotations
 
 import heapq
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.utf8 import utf8_text
@@ -48,6 +48,8 @@ _LIST_CODES: Final[dict[type[Any], int]] = {
 _LIST_KINDS: Final = {code: kind for kind, code in _LIST_CODES.items()}
 _ERROR_CODE: Final = 5
 _FENCED_CODE: Final = 6
+_POP_CODE: Final = 10
+_ORIGIN_TYPES: Final = [int, int, bytes, int, int, int]
 _PLAIN: Final = frozenset((int, float, bool, type(None)))
 
 
@@ -59,6 +61,27 @@ class Fenced:
 
 FENCED: Final = Fenced()
 
+# Where a blocking pop took its elements from: its opcode and side, the key, the generation of the
+# key's database, the key's deadline or 0, and its lease id or 0.
+Origin: TypeAlias = tuple[Any, ...]
+
+
+class KeptPop:
+    """Stored in place of the result of a blocking pop that the session's owner may still undo."""
+
+    __slots__ = ("origin", "result")
+
+    def __init__(self, result: object, origin: Origin) -> None:
+        self.result = result
+        self.origin = origin
+
+    def __eq__(self, other: object) -> bool:
+        is_pop = isinstance(other, KeptPop)
+        return is_pop and pack_result(self) == pack_result(other)
+
+    def __hash__(self) -> int:
+        return hash(self.origin)
+
 
 class OnceSession:
     """One client's session.
@@ -69,7 +92,7 @@ class OnceSession:
         deadline_ms: Lease time at which it expires.
         lowest: The client's lowest unfinished write number; results below it are dropped.
         owner: Number of the user who opened it; None if opened before cluster version 4.
-        answers: (result or `FENCED`, accounted size) by write number.
+        answers: (result, `KeptPop` or `FENCED`, accounted size) by write number.
         size_bytes: Sum of these sizes.
     """
 
@@ -274,6 +297,13 @@ class Sessions:
         session.size_bytes += size_bytes
         self.size_bytes += size_bytes
 
+    def fence(self, session: OnceSession, number: int) -> None:
+        """Fence a number, and drop its result if it has one. Call `renew` first."""
+        _, size_bytes = session.answers.pop(number, (None, 0))
+        session.size_bytes -= size_bytes
+        self.size_bytes -= size_bytes
+        self.keep(session, number, FENCED)
+
     def drop(self, session: OnceSession) -> None:
         """Remove a session and its results."""
         self._note(session)
@@ -365,9 +395,11 @@ def size_of(result: Any) -> int:
 
 
 def pack_result(result: Any) -> Any:
-    """Convert a result, or `FENCED`, to a form whose types survive MessagePack."""
+    """Convert what a session keeps to a form whose types survive MessagePack."""
     if result is FENCED:
         return [_FENCED_CODE]
+    if type(result) is KeptPop:
+        return [_POP_CODE, pack_result(result.result), *result.origin]
     if type(result) is ErrorReply:
         return [_ERROR_CODE, utf8_text(result.message)]
     if isinstance(result, list):
@@ -383,6 +415,11 @@ def unpack_result(packed: Any) -> tuple[Any, int]:
     """
     if packed == [_FENCED_CODE]:
         return FENCED, 0
+    if type(packed) is list and packed and packed[0] == _POP_CODE:
+        if [type(field) for field in packed[2:]] != _ORIGIN_TYPES:
+            raise ValueError("stored pop has an invalid origin")
+        popped = _unpacked(packed[1])
+        return KeptPop(popped, tuple(packed[2:])), size_of(popped)
     result = _unpacked(packed)
     return result, size_of(result)
 

@@ -8,6 +8,7 @@ from typing import Any, TypeAlias
 from raftkv.kv.acl.users import Users
 from raftkv.kv.state.system.backup_times import BackupTimes
 from raftkv.kv.state.system.caches import Caches
+from raftkv.kv.state.system.generations import FIRST_GENERATIONS
 from raftkv.kv.state.system.indexes import Definitions
 from raftkv.kv.state.system.script_cache import ScriptCache
 from raftkv.kv.state.system.sessions import Sessions
@@ -31,6 +32,7 @@ class SystemState:
         backup_times: What backup tools have reported; changed by `commands.backup_times`.
         caches: Cache rules; changed through `Keyspace.set_caches`.
         indexes: Definitions of search indexes; changed by `commands.indexes` and by flushes.
+        generations: Those of the databases; changed through `flushing.set_generations`.
         chunks: Large commands that are still incomplete; changed by `apply.chunked_commands`.
     """
 
@@ -38,6 +40,7 @@ class SystemState:
         "backup_times",
         "caches",
         "chunks",
+        "generations",
         "indexes",
         "scripts",
         "sessions",
@@ -53,4 +56,5 @@ class SystemState:
         self.backup_times = BackupTimes()
         self.caches = Caches()
         self.indexes: Definitions = {}
+        self.generations = FIRST_GENERATIONS
         self.chunks: CommandChunks = {}

@@ -51,7 +51,15 @@ STORE_DERIVED = {
 }
 KEYSPACE_IN_IMAGE = {
     *("buckets", "rules", "dataset", "history"),
-    *("lease_time_ms", "leases", "log_time_ms", "revision", "system", "tombstones"),
+    *(
+        "lease_time_ms",
+        "leases",
+        "log_time_ms",
+        "revision",
+        "system",
+        "tombstones",
+        "wall_offset_ms",
+    ),
 }
 KEYSPACE_DERIVED = {
     *("handlers", "_switch_to"),  # from the store and the cluster version
