@@ -24,7 +24,8 @@ def set_wall_offset(keyspace: Keyspace, command: Command) -> object:
     _, offset_ms = command
     if type(offset_ms) is not int or abs(offset_ms) > WALL_OFFSET_MS_MAX:
         raise TypeError("the logged offset of wall time is not an integer within its limit")
-    keyspace.set_wall_offset(offset_ms)
+    if offset_ms != keyspace.wall_offset_ms:
+        keyspace.set_wall_offset(offset_ms, keyspace.log_time_ms)
     return OK
 
 

@@ -202,7 +202,7 @@ class SnapshotLoader:
             raise ProtocolError("snapshot has no default user")
         keyspace.dataset.set_limit(meta.dataset_bytes_max)
         keyspace.dataset.set_capacity(meta.capacity, meta.ceiling)
-        keyspace.set_wall_offset(meta.wall_offset_ms)
+        keyspace.set_wall_offset(meta.wall_offset_ms, meta.wall_stepped_ms)
         return KvStore.restored(keyspace, meta)
 
     def _take(self, kind: int, body: memoryview) -> None:
@@ -291,7 +291,9 @@ class SnapshotLoader:
             raise ProtocolError("corrupt snapshot: its capacity is negative or unexpected")
         if meta.ceiling and (meta.ceiling < 0 or meta.level < cluster_version.MEMORY_CEILING):
             raise ProtocolError("corrupt snapshot: its ceiling is negative or unexpected")
-        if meta.wall_offset_ms and meta.level < cluster_version.WALL_OFFSET:
+        if (
+            meta.wall_offset_ms or meta.wall_stepped_ms
+        ) and meta.level < cluster_version.WALL_OFFSET:
             raise ProtocolError("corrupt snapshot: its offset of wall time is unexpected")
         self.meta = meta
 

@@ -139,6 +139,7 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         capacity: The replicated capacity; from cluster version 6, and absent if 0.
         ceiling: The replicated ceiling; from cluster version 7, and absent if 0.
         wall_offset_ms: Wall time minus log time; from cluster version 9, and absent if 0.
+        wall_stepped_ms: Log time at which that offset last changed; absent if it never has.
     """
 
     format: int = FORMAT_VERSION
@@ -155,10 +156,11 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     capacity: int = 0
     ceiling: int = 0
     wall_offset_ms: int = 0
+    wall_stepped_ms: int = 0
 
     def body(self) -> dict[str, Any]:
         """Return the header fields that are written, in order."""
-        optional = ("capacity", "ceiling", "wall_offset_ms")
+        optional = ("capacity", "ceiling", "wall_offset_ms", "wall_stepped_ms")
         missing = {name for name in optional if not getattr(self, name)}
         return {name: getattr(self, name) for name in self.__struct_fields__ if name not in missing}
 
@@ -213,6 +215,7 @@ class StateSnapshot:
             capacity=keyspace.dataset.capacity,
             ceiling=keyspace.dataset.stored_ceiling,
             wall_offset_ms=keyspace.wall_offset_ms,
+            wall_stepped_ms=keyspace.wall_stepped_ms,
             history=HistoryMeta(
                 compacted=history.compacted,
                 revisions_kept=history.revisions_kept,

@@ -21,7 +21,7 @@ class Savepoint:
         self._keyspace = keyspace
         # What commands change besides keys, leases and sessions, which have their own undo.
         self._times = keyspace.log_time_ms, keyspace.lease_time_ms
-        self._wall_offset_ms = keyspace.wall_offset_ms
+        self._wall_offset = keyspace.wall_offset_ms, keyspace.wall_stepped_ms
         self._cluster_version = keyspace.cluster_version
         self._dataset_bytes_max = keyspace.dataset.maxmemory
         self._capacity = keyspace.dataset.capacity, keyspace.dataset.stored_ceiling
@@ -64,7 +64,7 @@ class Savepoint:
         keyspace.tombstones.of_entry.clear()
         batch, local, system = keyspace.batch, keyspace.local, keyspace.system
         keyspace.log_time_ms, keyspace.lease_time_ms = self._times
-        keyspace.set_wall_offset(self._wall_offset_ms)
+        keyspace.set_wall_offset(*self._wall_offset)
         keyspace.cluster_version = self._cluster_version
         keyspace.dataset.set_capacity(*self._capacity)
         keyspace.dataset.set_limit(self._dataset_bytes_max)

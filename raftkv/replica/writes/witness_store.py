@@ -49,7 +49,7 @@ class WitnessStore(KvStore):
         witness, source = cls(), store._keyspace
         keyspace = witness._keyspace
         keyspace.begin_batch(source.log_time_ms, source.lease_time_ms, 0, source.cluster_version)
-        keyspace.set_wall_offset(source.wall_offset_ms)
+        keyspace.set_wall_offset(source.wall_offset_ms, source.wall_stepped_ms)
         keyspace.dataset.set_limit(source.dataset.maxmemory)
         keyspace.dataset.set_capacity(source.dataset.capacity, source.dataset.stored_ceiling)
         keyspace.system.users = source.system.users

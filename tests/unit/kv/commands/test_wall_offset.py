@@ -17,7 +17,7 @@ BACK = (STEP, -3_600_000)
 
 def stepped_store():
     store = store_at(9)
-    assert apply(store, [BACK, BACK]) == [OK, OK]
+    assert store.apply(store.applied_index + 1, encode_batch(1 << 41, 0, 0, [BACK])) == [OK]
     return store
 
 
@@ -26,6 +26,14 @@ def test_the_entry_and_the_snapshot_are_those_of_the_golden_files():
     image = (GOLDEN / "kv/image-5-wall-offset.bin").read_bytes()
     assert snapshot_bytes(stepped_store()) == image
     assert load_snapshot(image).wall_offset_ms == BACK[1]
+
+
+def test_only_a_change_of_the_offset_counts_as_a_step():
+    store, times = store_at(9), []
+    for time_ms, command in enumerate((BACK, BACK, (STEP, 0)), 1 << 41):
+        store.apply(store.applied_index + 1, encode_batch(time_ms, 0, 0, [command]))
+        times.append(load_snapshot(snapshot_bytes(store)).wall_stepped_ms - (1 << 41))
+    assert times == [0, 0, 2]
 
 
 def test_a_snapshot_holds_the_offset_only_while_it_is_not_zero():
@@ -54,5 +62,6 @@ def test_the_offset_survives_a_dry_run_and_on_a_witness():
     savepoint.roll_back()
     witness = WitnessStore.of(store)
     assert store.wall_offset_ms == witness.wall_offset_ms == BACK[1]
+    assert store.wall_stepped_ms == witness.wall_stepped_ms == 1 << 41
     apply(witness, [(STEP, 7)])
     assert witness.wall_offset_ms == 7
