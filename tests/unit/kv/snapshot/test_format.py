@@ -73,6 +73,7 @@ KEYSPACE_DERIVED = {
     "views",  # of this process
 }
 SYSTEM_IN_IMAGE = {
+    "generations",
     "indexes",
     "caches",
     "backup_times",
