@@ -15,21 +15,30 @@ import hiredis
 from raftkv.config.schema import Limits, WritesConfig
 from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.server.listener import TICK_S, ClientListener
+from raftkv.server.net.connection import ClientConnection
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import REPLICA_FRAMES
 from tests.support.fakes import FakeObserver
 from tests.support.server.harness import Client
+from tests.support.sim.cluster import SimCluster, Violation
 from tests.support.sim.faults.versions import EVERY_SEEDS
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of
 from tests.support.sim.network import NodeNetwork
 from tests.support.sim.node import SimNode
+from tests.support.sim.sockets import SimSocket, SortedSet
 
 Request = str | Sequence[bytes]
+_SILENT_MS = 1000
 
 
 class _Links(NodeNetwork):
     def queued_bytes(self, _node: NodeId) -> int:
         return 0
+
+    def is_silent(self, node: NodeId) -> bool:
+        """Simulated links have no pings, so only a frozen process counts as silent."""
+        server = self._node.cluster.network.servers.get(node)
+        return server is not None and self._node.world.now_ms - server.ticked_ms > _SILENT_MS
 
 
 def _before(owner: object, method: str, call: Callable[..., object]) -> None:
@@ -47,6 +56,7 @@ class Server:
 
     Attributes:
         read_rounds: Rounds that it has begun as the leader, or asked for as a follower.
+        ticked_ms: When its timer last ran.
     """
 
     def __init__(self, node: SimNode) -> None:
@@ -61,15 +71,52 @@ class Server:
         self.service = self.listener.service
         self.service.flush_queue.call_soon = lambda call: self._later(0.00001, call)
         self.service.flush_queue.call_later = self._later
+        self.service.context.holding.pipelines = SortedSet(lambda one: one.client.number)
         node.receive = self._receive
-        _before(self.replica.peers, "peer_up", lambda peer, _hello: self.listener.peer_up(peer))
-        _before(self.replica.peers, "peer_down", self.listener.peer_down)
-        _before(self.replica.reads.rounds, "begin", self._count_round)
-        _before(self.replica.reads.follower._reads, "begin", self._count_round)
+        node.cluster.network.servers[node.name] = self
+        self._sockets: list[SimSocket] = []
+        node.cluster.crash_listeners.append(self._reset_sockets)
         for peer in node.cluster.network.linked(node.name):
             self.listener.peer_up(NodeId(peer))
         self.service.leader_changed()
         self._tick()
+
+    @property
+    def is_alive(self) -> bool:
+        return self.node.alive and self.node.replica is self.replica
+
+    @property
+    def frozen_for_ms(self) -> float:
+        return self.node.frozen_for_ms
+
+    def run(self, call: Callable[[], None]) -> None:
+        """Call a function in a new pass of the node's event loop."""
+        self.service.clients.throttle.give_turns()
+        self.node.guarded(call)
+
+    def accept(self, client: Any, delay_ms: Callable[[], float]) -> SimSocket:
+        """Return the end that another process has of a new connection."""
+        if not self.is_alive:
+            raise ConnectionRefusedError("Connection refused")
+        near, far = SimSocket.pair(self.node.world, client, self, delay_ms)
+        self._sockets = [*(one for one in self._sockets if not one.closed), far]
+        self._later(0, lambda: far.attach(ClientConnection(self.service)))
+        return near
+
+    def _reset_sockets(self, node: SimNode) -> None:
+        if node is self.node:
+            for one in self._sockets:
+                one.reset()
+
+    def link_changed(self, peer: NodeId, *, is_up: bool) -> None:
+        if self.is_alive:
+            (self.listener.peer_up if is_up else self.listener.peer_down)(peer)
+
+    def count_rounds(self) -> Server:
+        """Keep `read_rounds` from now on, which needs the pure build."""
+        _before(self.replica.reads.rounds, "begin", self._count_round)
+        _before(self.replica.reads.follower._reads, "begin", self._count_round)
+        return self
 
     def _count_round(self, *_: object) -> None:
         self.read_rounds += 1
@@ -87,6 +134,7 @@ class Server:
         return True
 
     def _tick(self) -> None:
+        self.ticked_ms = self.node.world.now_ms
         self.service.tick()
         self._later(TICK_S, self._tick)
 
@@ -95,6 +143,24 @@ class Server:
             self.node.guarded(lambda: self.node.replica.peers.receive(source, kind, body))
         elif self.node.replica is self.replica:
             self.node.guarded(lambda: self.listener.received(source, kind, body))
+
+
+class Servers:
+    """Gives every process of a simulated cluster a server, at the end of its first turn."""
+
+    def __init__(self, sim: SimCluster) -> None:
+        self.sim = sim
+        self.servers: dict[str, Server] = {}
+        sim.turn_listeners.append(self.of)
+        sim.witness_listeners.append(self.of)
+
+    def of(self, node: SimNode) -> Server:
+        server = self.servers.get(node.name)
+        if server is None or server.replica is not node.replica:
+            server = self.servers[node.name] = Server(node)
+        if failed := [one for one in server.observer.events if one[0].endswith("_failed")]:
+            raise Violation(str(failed), invariant="servers_do_not_fail")
+        return server
 
 
 class ServedCluster:
@@ -107,7 +173,7 @@ class ServedCluster:
         self.sim = healthy(seed * EVERY_SEEDS, limits=limits)
         nodes = self.sim.nodes.values()
         self.sim.run_until(lambda: all(n.replica.store.cluster_version == NEWEST for n in nodes))
-        self.servers = {node.name: Server(node) for node in nodes}
+        self.servers = {node.name: Server(node).count_rounds() for node in nodes}
 
     def server(self, via: str) -> Server:
         """Return the server of the `leader` or of a `follower`."""
@@ -123,7 +189,7 @@ class ServedCluster:
     def restart(self, node: SimNode) -> None:
         node.start()
         self.sim.run_until(lambda: node.alive)
-        self.servers[node.name] = Server(node)
+        self.servers[node.name] = Server(node).count_rounds()
 
     def set_user(self, name: str, rules: str) -> None:
         assert self.ask(self.client("leader"), f"ACL SETUSER {name} on nopass {rules}") == [b"OK"]

@@ -15,16 +15,22 @@ from raftkv.gateway.resume.linker import Linker
 from raftkv.gateway.resume.node_link import NodeLink
 from raftkv.gateway.resume.resumer import Resumer
 from raftkv.gateway.statistics import Counters
-from tests.support.server.harness import Client, FakeTransport
+from tests.support.server.harness import FakeTransport
+from tests.support.sim.sockets import OUTSIDE, SimSocket, SortedSet
 
 _DELAY_MS = 5
 
 
 class SimGatewayClock:
-    """Implements `gateway.clock.Clock`."""
+    """Implements `gateway.clock.Clock`, and is the gateway's process for its sockets."""
 
     def __init__(self, world):
         self._world, self.loop = world, asyncio.new_event_loop()
+        self.is_alive, self.paused_until_ms = True, 0.0
+
+    @property
+    def frozen_for_ms(self):
+        return max(0.0, self.paused_until_ms - self._world.now_ms)
 
     def now_s(self):
         return self._world.now_ms / 1000
@@ -39,7 +45,15 @@ class SimGatewayClock:
 
     def call_later(self, delay_s, callback):
         due = [callback]
-        self._world.after(1000 * delay_s, lambda: due and self.run(*due))
+
+        def expire():
+            if due and self.frozen_for_ms:
+                self._world.after(self.frozen_for_ms + 0.01, expire)
+            elif due:
+                self.run(*due)
+
+        if self.is_alive:
+            self._world.after(1000 * delay_s, expire)
         return SimpleNamespace(cancel=due.clear)
 
     async def sleep(self, delay_s):
@@ -54,37 +68,6 @@ class SimGatewayClock:
                 yield
             finally:
                 timer.cancel()
-
-
-class _Wire(FakeTransport):
-    """The gateway's end of a connection to a node. A crash loses what is on its way."""
-
-    def __init__(self, server, protocol, clock):
-        if not server.node.alive:
-            raise ConnectionRefusedError("Connection refused")
-        super().__init__()
-        self._server, self._clock, self._far = server, clock, Client(server)
-        self.protocol, self._far.transport.protocol = protocol, self._far.connection
-        protocol.connection_made(self)
-        self._carry()
-
-    def _carry(self, arriving=b""):
-        node, far = self._server.node, self._far.transport
-        is_up = node.alive and node.replica is self._server.replica and not far.closed
-        data, self.written = bytes(self.written), bytearray()
-        if data and is_up:
-            self._server.service.clients.throttle.give_turns()
-            node.guarded(lambda: far.protocol.data_received(data))
-        if arriving and node.alive and not self.closed:
-            self._clock.run(self.protocol.data_received, arriving)
-        if (is_up or far.written) and not self.closed:
-            sent, far.written = bytes(far.written), bytearray()
-            node.world.after(_DELAY_MS, lambda: self._carry(sent))
-            return
-        self.closed = far.closed = True
-        if node.alive:
-            node.guarded(lambda: far.protocol.connection_lost(None))
-        self._clock.run(self.protocol.connection_lost, None)
 
 
 class _Probe(Probe):
@@ -106,14 +89,30 @@ class _ClientEnd(FakeTransport):
         return False
 
 
-class SimGateway:
-    """Runs within its `with` block."""
+class _RemoteSocket:
+    """Stands in for the socket of a client on another machine, of which the kernel knows little."""
 
-    def __init__(self, cluster, deadline_s=30):
+    def setsockopt(self, *_):
+        pass
+
+    def fileno(self):
+        raise OSError("a simulated socket has no descriptor")
+
+
+class SimGateway:
+    """Runs within its `with` block, or from `start` to `end`.
+
+    Args:
+        cluster: A `ServedCluster`, or `Servers`.
+        deadline_s: Its `--deadline`.
+        delay_ms: Returns the time that the next bytes take to or from a node.
+    """
+
+    def __init__(self, cluster, deadline_s=30, delay_ms=lambda: _DELAY_MS):
         self._cluster, self.clock = cluster, SimGatewayClock(cluster.sim.world)
-        members = cluster.server("leader").replica.configuration.members
-        self._names = {member.client: member.id for member in members}
-        self._discovery = Discovery([*self._names], None, None, is_exposed=False, clock=self.clock)
+        self._delay_ms, self.links, self._client_ends = delay_ms, [], []
+        addresses = [member.client for member in cluster.sim.members]
+        self._discovery = Discovery(addresses, None, None, is_exposed=False, clock=self.clock)
         self._discovery.probe_of = self._probe_of
         linker = Linker(None, None, self.clock, deadline_s)
         linker._connect = self._link_to
@@ -121,12 +120,20 @@ class SimGateway:
             self._discovery, linker, Counters(), listen_tls=None, hold_s=deadline_s,
             clients_max=100, read_ahead_bytes_max=1 << 20,
         )  # fmt: skip
+        self.resumer.clients = SortedSet(lambda one: one.route.addresses)
+        self.resumer.watch.pool._all = SortedSet(lambda one: one.id)
         self._errors = []
         self.clock.loop.set_exception_handler(lambda _, context: self._errors.append(context))
         self._socket = socket.socket()  # It only takes the options of keepalive.
 
     def _dial(self, address, protocol):
-        return _Wire(self._cluster.servers[self._names[address]], protocol, self.clock)
+        server = self._cluster.servers.get(address.partition(":")[0])
+        if server is None:
+            raise ConnectionRefusedError("Connection refused")
+        link = server.accept(self.clock, self._delay_ms)
+        self.links = [*(one for one in self.links if not one.closed), link]
+        link.attach(protocol)
+        return link
 
     def _probe_of(self, address):
         probe = _Probe(address, None, None, None, self.clock)
@@ -137,19 +144,44 @@ class SimGateway:
         self._dial(address, link := NodeLink())
         return link
 
-    def __enter__(self):
+    def start(self):
         self.clock.run(self._discovery.start)
         self.clock.run(self.resumer.start)
+
+    def end(self, *, resets=False):
+        """End it at once. Its peers learn of that only with `resets`."""
+        clock = self.clock
+        if not clock.is_alive:
+            return
+        for one in (*self.links, *self._client_ends):
+            if resets:
+                one.reset()
+            one.closed = True
+        clock.is_alive = False
+        self.resumer.watch.finish()
+        for task in asyncio.all_tasks(clock.loop):
+            task.cancel()
+        clock.run(self._socket.close)
+        clock.loop.close()
+        assert not self._errors, self._errors
+
+    def __enter__(self):
+        self.start()
         self._cluster.sim.run_until(lambda: not self.resumer.unready_reason)
         return self
 
     def __exit__(self, *_):
-        self.resumer.watch.finish()
-        for task in asyncio.all_tasks(self.clock.loop):
-            task.cancel()
-        self.clock.run(self._socket.close)
-        self.clock.loop.close()
-        assert not self._errors
+        self.end()
+
+    def accept(self, port, delay_ms):
+        """Return the end that a client on another machine has of a new connection."""
+        if not self.clock.is_alive:
+            raise ConnectionRefusedError("Connection refused")
+        near, far = SimSocket.pair(self._cluster.sim.world, OUTSIDE, self.clock, delay_ms)
+        far.extra |= {"peername": ("10.0.0.9", port), "socket": _RemoteSocket()}
+        self._client_ends = [*(one for one in self._client_ends if not one.closed), far]
+        self.clock.call_later(0, lambda: far.attach(ResumedClient(self.resumer)))
+        return near
 
     def connect(self):
         """Return a client's transport, whose `send` takes requests."""

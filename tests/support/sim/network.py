@@ -21,7 +21,7 @@ from __future__ import annotations
 import random
 from collections import Counter, deque
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from raftkv.encoding.framing import HEADER_SIZE
 from raftkv.engine.ready import PeerHello
@@ -70,6 +70,7 @@ class SimNetwork:
     """The links between all nodes.
 
     Attributes:
+        servers: The front ends of the nodes that have one, which also hear of links.
         delay_ms: Range of frame delays.
         late_share: Fraction of a broken link's queued frames that arrive late.
         copied_share: Fraction of a broken link's recent frames that arrive again.
@@ -85,6 +86,7 @@ class SimNetwork:
     def __init__(self, world: World, *, delay_ms: tuple[float, float] = (0.1, 3.0)) -> None:
         self.world = world
         self.nodes: dict[str, SimNode] = {}
+        self.servers: dict[str, Any] = {}
         self.delay_ms = delay_ms
         self.late_share = 0.0
         self.copied_share = 0.0
@@ -153,6 +155,8 @@ class SimNetwork:
             if self._links.get(self._pair(here, there)) is link and self.nodes[here].alive:
                 link.announced.add((there, here))
                 node = self.nodes[here]
+                if server := self.servers.get(here):
+                    server.link_changed(NodeId(there), is_up=True)
                 node.guarded(lambda: node.replica.peers.peer_up(NodeId(there), hello))
 
         # Nothing may arrive on the link before it is announced.
@@ -168,6 +172,8 @@ class SimNetwork:
             self._settle(link, one, other)
             for here, there in ((one, other), (other, one)):
                 if self.nodes[here].alive:
+                    if server := self.servers.get(here):
+                        server.link_changed(NodeId(there), is_up=False)
                     self.nodes[here].replica.peers.peer_down(NodeId(there))
                     self._dial_at_once(here, there)
         self.connect_soon(one, other)

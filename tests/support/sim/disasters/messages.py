@@ -16,7 +16,7 @@ from raftkv.resp import gateway_frames as frames
 from raftkv.server.push import event_delivery
 from tests.support.cluster.wire import take_replies
 from tests.support.server.harness import Client
-from tests.support.server.simulated import Server
+from tests.support.server.simulated import Servers
 from tests.support.sim.cluster import Violation
 from tests.support.sim.disasters.life import Mixture, converge, start
 from tests.support.sim.disasters.role_checks import RoleChecks
@@ -47,17 +47,7 @@ class Story:
         self.pool = SessionPool(lambda: None)
         self.publishers, self.subscribers = [], []
         self.is_running = True
-        self._servers = {}
-        cluster.turn_listeners.append(self.server_of)
-        cluster.witness_listeners.append(self.server_of)
-
-    def server_of(self, node):
-        server = self._servers.get(node.name)
-        if server is None or server.replica is not node.replica:
-            server = self._servers[node.name] = Server(node)
-        if failed := [one for one in server.observer.events if one[0].endswith("_failed")]:
-            raise Violation(str(failed), invariant="servers_do_not_fail")
-        return server
+        self.server_of = Servers(cluster).of
 
     def begin(self):
         self.cluster.run(300)
