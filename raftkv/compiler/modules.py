@@ -34,7 +34,7 @@ COMPILED: Final = _names("""
     kv.old: legacy_checker
     kv.scripts: eval
     kv.state: batch buckets collection database_counts entries flushing hot_loops keyspace
-    kv.state: savepoints undo
+    kv.state: savepoints undo wall_time
     kv.state.expiry: deadline_index leases
     kv.state.history: edits history tombstones
     kv.state.local: event_queue node_local recent_messages

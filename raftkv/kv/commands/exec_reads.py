@@ -22,6 +22,7 @@ from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.database_counts import stored_count
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.wall_time import to_wall_time
 
 # The commands that list keys. Their last operand is a user name if that user may not see all keys.
 LISTING_OPCODES: Final = frozenset(map(int, (Opcode.EXEC_KEYS, Opcode.EXEC_SCAN)))
@@ -40,8 +41,9 @@ TOO_MUCH_LISTED: Final = (
 
 
 def time(keyspace: Keyspace, _command: Command) -> object:
-    """Execute TIME inside a transaction. Operands: none."""
-    seconds, milliseconds = divmod(keyspace.read_time_ms, 1000)
+    """Execute TIME inside a transaction or a script. Operands: none."""
+    now_ms = to_wall_time(keyspace.read_time_ms, keyspace.wall_offset_ms)
+    seconds, milliseconds = divmod(now_ms, 1000)
     return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
 
 

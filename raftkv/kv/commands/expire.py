@@ -1,7 +1,7 @@
 """Key expiration commands (EXPIRE, TTL, PERSIST, ...).
 
 Only log time is used: a key is expired, for every command on every node, exactly when its deadline
-is at or before the log time of the batch.
+is at or before the log time of the batch. Absolute times in operands and results are wall times.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from raftkv.kv.commands.strings import deadline_after, string_of
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline, with_deadline
 from raftkv.kv.state.history.edits import UNCHANGED
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.wall_time import FAR_MS, to_log_time, to_wall_time
 
 EXPIRE_NX_CONFLICT: Final = "ERR NX and XX, GT or LT options at the same time are not compatible"
 EXPIRE_GT_CONFLICT: Final = "ERR GT and LT options at the same time are not compatible"
@@ -78,7 +79,9 @@ def expire(keyspace: Keyspace, command: Command) -> object:
     """
     _, key, ttl_ms, deadline_ms, flags, name = command
     if ttl_ms is not None:
-        deadline_ms = deadline_after(keyspace.log_time_ms, ttl_ms, name)
+        deadline_ms = deadline_after(keyspace, ttl_ms, name)
+    else:
+        deadline_ms = to_log_time(deadline_ms, keyspace.wall_offset_ms)
     entry = keyspace.find_for_write(key)
     if entry is None:
         return 0
@@ -119,12 +122,11 @@ def expire_if(keyspace: Keyspace, command: Command) -> object:
     entry = keyspace.find_for_write(key)
     if entry is None or string_of(entry) != compared:
         return 0
-    base_ms = keyspace.log_time_ms
     if extension != Extension.REPLACE and not entry[DEADLINE]:
         return 0
     if extension == Extension.ADD:
-        base_ms = entry[DEADLINE]
-    deadline_ms = deadline_after(base_ms, ttl_ms, b"pexpire")
+        ttl_ms += _left_ms(keyspace, entry[DEADLINE], keyspace.log_time_ms)
+    deadline_ms = deadline_after(keyspace, ttl_ms, b"pexpire")
     revision = keyspace.revision + 1
     if deadline_ms <= keyspace.log_time_ms:
         keyspace.remove(key)
@@ -146,6 +148,11 @@ def persist(keyspace: Keyspace, command: Command) -> object:
     return 1
 
 
+def _left_ms(keyspace: Keyspace, deadline_ms: int, now_ms: int) -> int:
+    """Return the time from a log time to a deadline, which is in wall time if it is far ahead."""
+    return deadline_ms - now_ms - (0 if deadline_ms < FAR_MS else keyspace.wall_offset_ms)
+
+
 def _deadline_of(entry: Entry | None) -> int:
     """Return the key's deadline, `NO_KEY` or `NO_DEADLINE`."""
     if entry is None:
@@ -159,7 +166,7 @@ def ttl(keyspace: Keyspace, command: Command) -> object:
     if deadline_ms < 0:
         return deadline_ms
     # Redis rounds to the nearest second.
-    return (deadline_ms - keyspace.read_time_ms + 500) // 1000
+    return (_left_ms(keyspace, deadline_ms, keyspace.read_time_ms) + 500) // 1000
 
 
 def pttl(keyspace: Keyspace, command: Command) -> object:
@@ -167,7 +174,7 @@ def pttl(keyspace: Keyspace, command: Command) -> object:
     deadline_ms = _deadline_of(keyspace.inspect(command[1]))
     if deadline_ms < 0:
         return deadline_ms
-    return deadline_ms - keyspace.read_time_ms
+    return _left_ms(keyspace, deadline_ms, keyspace.read_time_ms)
 
 
 def expiretime(keyspace: Keyspace, command: Command) -> object:
@@ -175,12 +182,12 @@ def expiretime(keyspace: Keyspace, command: Command) -> object:
     deadline_ms = _deadline_of(keyspace.inspect(command[1]))
     if deadline_ms < 0:
         return deadline_ms
-    return (deadline_ms + 500) // 1000
+    return (to_wall_time(deadline_ms, keyspace.wall_offset_ms) + 500) // 1000
 
 
 def pexpiretime(keyspace: Keyspace, command: Command) -> object:
     """Execute PEXPIRETIME. Operands: key."""
-    return _deadline_of(keyspace.inspect(command[1]))
+    return to_wall_time(_deadline_of(keyspace.inspect(command[1])), keyspace.wall_offset_ms)
 
 
 def _expire_events(_command: Command, result: Any, effects: list[Effect]) -> Events:

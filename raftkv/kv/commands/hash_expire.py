@@ -29,6 +29,7 @@ from raftkv.kv.commands.operation import ONE_KEY, Operation
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.history.edits import UNCHANGED, Edit
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.wall_time import to_log_time, to_wall_time
 
 # Source: t_hash.c of Redis 7.4 and 8.0.
 NO_FIELDS: Final = "ERR Mandatory argument FIELDS is missing or not at the right position"
@@ -79,7 +80,7 @@ def with_options_first(request: list[bytes]) -> list[bytes]:
 
 
 def _expiry(text: bytes, unit_ms: int, *, absolute: bool, name: bytes) -> Expiry:
-    """Parse a TTL or a timestamp. The handler rechecks a TTL's range against the log time."""
+    """Parse a TTL or a timestamp. The handler rechecks a TTL's range against the present."""
     time = integer_argument(text)
     if time < 0:
         raise CommandError(NEGATIVE_TIME)
@@ -211,11 +212,13 @@ def _deadline(keyspace: Keyspace, ttl_ms: int | None, deadline_ms: int | None, n
     Raises:
         CommandError: The deadline exceeds `DEADLINE_MAX_MS`.
     """
-    now_ms = keyspace.log_time_ms
+    now_ms, offset_ms = keyspace.log_time_ms, keyspace.wall_offset_ms
     if ttl_ms is not None:
-        if ttl_ms > DEADLINE_MAX_MS - now_ms:
+        if ttl_ms > DEADLINE_MAX_MS - to_wall_time(now_ms, offset_ms):
             raise expire_time_error(name)
         deadline_ms = now_ms + ttl_ms
+    elif deadline_ms is not None:
+        deadline_ms = to_log_time(deadline_ms, offset_ms)
     return deadline_ms if deadline_ms is not None and deadline_ms > now_ms else _DELETE
 
 
@@ -356,12 +359,17 @@ def hgetdel(keyspace: Keyspace, command: Command) -> object:
 
 
 def _times(keyspace: Keyspace, command: Command, since_ms: int, unit_ms: int) -> list[int]:
-    """Return the time from `since_ms` to each field's expiry, rounded up to units of `unit_ms`."""
+    """Return the time from `since_ms` to each field's expiry, rounded up to units of `unit_ms`.
+
+    `since_ms` is a log time, or 0 for the Unix epoch.
+    """
     _, key, *fields = command
+    offset_ms = keyspace.wall_offset_ms
+    since_ms = to_wall_time(since_ms, offset_ms)
     value = hash_of(keyspace, keyspace.find(key))
     results = []
     for field in fields:
-        deadline_ms = value.deadline_of(field)
+        deadline_ms = to_wall_time(value.deadline_of(field), offset_ms)
         if value.get(field) is None:
             results.append(NO_FIELD)
         elif not deadline_ms:

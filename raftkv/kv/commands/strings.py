@@ -44,6 +44,7 @@ from raftkv.kv.state.entries import WRONG_TYPE as WRONG_TYPE
 from raftkv.kv.state.history.edits import UNCHANGED, Edit
 from raftkv.kv.state.hot_loops import get, mget
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.wall_time import FAR_MS, to_log_time
 from raftkv.types import Pairs
 
 NOT_A_FLOAT: Final = "ERR value is not a valid float"
@@ -96,15 +97,20 @@ def stored_string(entry: Entry | None) -> String:
     raise CommandError(WRONG_TYPE)
 
 
-def deadline_after(log_time_ms: int, ttl_ms: int, command_name: bytes) -> int:
+def deadline_after(keyspace: Keyspace, ttl_ms: int, command_name: bytes) -> int:
     """Convert a TTL into a deadline.
 
     Raises:
         CommandError: The deadline does not fit in 64 bits.
     """
-    if ttl_ms > INT64_MAX - log_time_ms:
+    deadline_ms = keyspace.log_time_ms + ttl_ms
+    if deadline_ms < FAR_MS:
+        return deadline_ms
+    # So far ahead, deadlines are stored in wall time.
+    deadline_ms += keyspace.wall_offset_ms
+    if deadline_ms > INT64_MAX:
         raise CommandError(f"ERR invalid expire time in '{command_name.decode()}' command")
-    return log_time_ms + ttl_ms
+    return deadline_ms
 
 
 def parse_set(arguments: list[bytes], limits: Limits) -> Command:
@@ -191,9 +197,11 @@ def set_with(keyspace: Keyspace, command: Command) -> object:
     _, key, value, flags, ttl_ms, deadline_ms, name = command
     entry = keyspace.find_for_write(key)
     if ttl_ms is not None:
-        deadline_ms = deadline_after(keyspace.log_time_ms, ttl_ms, name)
+        deadline_ms = deadline_after(keyspace, ttl_ms, name)
     elif deadline_ms is None:
         deadline_ms = own_deadline(entry) if flags & _KEEPTTL and entry is not None else 0
+    else:
+        deadline_ms = to_log_time(deadline_ms, keyspace.wall_offset_ms)
     before = string_of(entry) if flags & _GET_OLD else None
     if (flags & _NX and entry is not None) or (flags & _XX and entry is None):
         if flags & _INTEGER:
@@ -287,7 +295,9 @@ def msetex(keyspace: Keyspace, command: Command) -> object:
     """
     _, flags, ttl_ms, deadline_ms, *pairs = command
     if ttl_ms is not None:
-        deadline_ms = deadline_after(keyspace.log_time_ms, ttl_ms, b"msetex")
+        deadline_ms = deadline_after(keyspace, ttl_ms, b"msetex")
+    elif deadline_ms is not None:
+        deadline_ms = to_log_time(deadline_ms, keyspace.wall_offset_ms)
     values = dict(zip(pairs[::2], pairs[1::2], strict=True))
     found = {key: entry for key in values if (entry := keyspace.find_for_write(key)) is not None}
     if (flags & _NX and found) or (flags & _XX and len(found) < len(values)):
@@ -380,9 +390,11 @@ def getex(keyspace: Keyspace, command: Command) -> object:
     if error_text is not None:
         raise CommandError(error_text.decode())
     if ttl_ms is not None:
-        deadline_ms = deadline_after(keyspace.log_time_ms, ttl_ms, b"getex")
+        deadline_ms = deadline_after(keyspace, ttl_ms, b"getex")
     elif flags & GetexFlag.PERSIST:
         deadline_ms = 0
+    elif deadline_ms is not None:
+        deadline_ms = to_log_time(deadline_ms, keyspace.wall_offset_ms)
     if deadline_ms is None or deadline_ms == entry[DEADLINE]:
         return value
     if 0 < deadline_ms <= keyspace.log_time_ms:

@@ -27,6 +27,7 @@ from raftkv.kv.catalog.arguments import (
 from raftkv.kv.catalog.opcodes import OK, Command, CopyFlag, Opcode
 from raftkv.kv.commands.events import Effect, Events, key_events
 from raftkv.kv.commands.hash_value import ExpiringHash, Hash
+from raftkv.kv.commands.inner_times import value_in_log_time, value_in_wall_time
 from raftkv.kv.commands.json.value import Document
 from raftkv.kv.commands.operation import ONE_KEY, Operation
 from raftkv.kv.commands.streams.value import Stream
@@ -47,6 +48,7 @@ from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.state.collection import charge
 from raftkv.kv.state.entries import VALUE, Value, value_bytes, with_deadline
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.wall_time import to_log_time
 
 WRONG_CHECKSUM: Final = "ERR DUMP payload version or checksum are wrong"
 BAD_DATA: Final = "ERR Bad data format"
@@ -269,8 +271,11 @@ def restore(keyspace: Keyspace, command: Command) -> object:
     if entry is not None and not flags & CopyFlag.REPLACE:
         raise CommandError(BUSY_KEY)
     if ttl_ms is not None:
-        deadline_ms = deadline_after(keyspace.log_time_ms, ttl_ms, b"restore")
-    value, deadline_ms = with_deadline(_build(type_code, packed), deadline_ms)
+        deadline_ms = deadline_after(keyspace, ttl_ms, b"restore")
+    else:
+        deadline_ms = to_log_time(deadline_ms, keyspace.wall_offset_ms)
+    value = value_in_log_time(_build(type_code, packed), keyspace.wall_offset_ms)
+    value, deadline_ms = with_deadline(value, deadline_ms)
     revision = keyspace.revision + 1
     if 0 < deadline_ms <= keyspace.log_time_ms:
         # The new value would expire immediately.
@@ -299,7 +304,7 @@ def dump(keyspace: Keyspace, command: Command) -> object:
     if isinstance(value, Hash):
         value = value.at(keyspace.log_time_ms).without_expired()
     charge(keyspace, 0, value_bytes(value))
-    body = write_value(value)
+    body = write_value(value_in_wall_time(value, keyspace.wall_offset_ms))
     if body[0] == STREAM_5:
         return seal(body, _VERSION_OF_RELEASED_ENTRIES)
     return seal(body, _VERSIONS.get(type(value), _VERSION))

@@ -21,11 +21,15 @@ class SaveTracker:
         self._replica = replica
         self._clock = clock
         self._completed_ms = 0
+        # The time of the newest snapshot when `completed` was called.
+        self._saved_ms: int | None = None
 
     @property
     def last_ms(self) -> int:
         """Wall clock time at which a snapshot was last known to be up to date."""
-        return max(self._completed_ms, self._replica.status().saving.saved_ms)
+        saved_ms = self._replica.status().saving.saved_ms
+        # The later event need not have the higher time, since the clock may have been set back.
+        return self._completed_ms if saved_ms == self._saved_ms else saved_ms
 
     def begin(self, completion: Completion | None = None) -> None:
         """Take a snapshot, and resolve `completion`, if given, with `OK` once it is written."""
@@ -34,6 +38,7 @@ class SaveTracker:
     def completed(self) -> None:
         """Record that the newest snapshot is up to date now."""
         self._completed_ms = self._clock.wall_ms()
+        self._saved_ms = self._replica.status().saving.saved_ms
 
 
 class _Save:

@@ -42,6 +42,7 @@ from raftkv.kv.commands.streams.group_value import Delivery, Group
 from raftkv.kv.commands.streams.packing import LOWEST, Id, StreamEntry
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.wall_time import to_log_time
 
 COUNT_TOO_SMALL: Final = "ERR COUNT must be > 0"
 
@@ -51,7 +52,7 @@ class _Claim(NamedTuple):
 
     Attributes:
         idle_ms: Claim only entries that have been idle for at least this long.
-        since_ms: TIME, the new delivery time in log time; or nil.
+        since_ms: TIME, the new delivery time in wall time; or nil.
         ago_ms: IDLE, the new delivery time as ms before now; or nil.
         times: RETRYCOUNT, the new delivery count; or nil.
         is_forced: 1 to claim entries that are not pending.
@@ -119,7 +120,9 @@ def xclaim(keyspace: Keyspace, command: Command, rules: GroupRules = GROUP_RULES
     claim = _Claim(*fields[:8])
     stream, group = group_of(keyspace, key, name)
     consumer, now_ms = group.own_name(consumer), keyspace.log_time_ms
-    since_ms = now_ms if claim.since_ms is None else claim.since_ms
+    since_ms = now_ms
+    if claim.since_ms is not None:
+        since_ms = to_log_time(claim.since_ms, keyspace.wall_offset_ms)
     if claim.ago_ms is not None:
         since_ms = now_ms - claim.ago_ms
     if not 0 <= since_ms <= now_ms:

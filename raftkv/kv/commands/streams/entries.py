@@ -33,6 +33,7 @@ from raftkv.kv.commands.streams.value import Edited, Stream, stream_of
 from raftkv.kv.state.collection import change, charge
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.wall_time import to_wall_time
 from raftkv.types import NullArray, Table
 
 BAD_ID: Final = "ERR Invalid stream ID specified as stream command argument"
@@ -235,7 +236,7 @@ def _add(keyspace: Keyspace, command: Command, policy: int) -> object:
         if not makes_stream:
             return None
         stream = Stream.empty()
-    id_ = _next_id(stream, ms, number, keyspace.log_time_ms)
+    id_ = _next_id(stream, ms, number, to_wall_time(keyspace.log_time_ms, keyspace.wall_offset_ms))
     stream, edit = stream.with_entry(id_, command[9:])
     if kind and (shorter := _trim(stream, kind, threshold, threshold_number, limit, policy)):
         stream, trimming = shorter

@@ -27,6 +27,7 @@ from raftkv.kv.commands.streams.packing import LOWEST
 from raftkv.kv.commands.streams.value import Stream, stream_of
 from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.wall_time import to_wall_time
 from raftkv.types import NullArray, Pairs
 
 _GROUP_HELP: Final = (
@@ -207,7 +208,7 @@ def xinfo(keyspace: Keyspace, command: Command, rules: GroupRules = GROUP_RULES)
         return described
     entries = charged(keyspace, stream.page(0, max_count))
     groups = [
-        _describe_group(rules, stream, one, group, max_count)
+        _describe_group(rules, stream, one, group, max_count, keyspace.wall_offset_ms)
         for one, group in sorted(stream.groups.items())
     ]
     described += (b"entries", entries_result(entries), b"groups", groups)
@@ -228,9 +229,12 @@ def _describe_consumer(
 
 
 def _describe_group(
-    rules: GroupRules, stream: Stream, name: bytes, group: Group, max_count: int
+    rules: GroupRules, stream: Stream, name: bytes, group: Group, max_count: int, offset_ms: int
 ) -> Pairs:
     """Describe a group for XINFO STREAM FULL."""
+
+    def wall(time_ms: int) -> int:
+        return to_wall_time(time_ms, offset_ms)
 
     def first(source: persistent_list.Node) -> list[Delivery]:
         size = persistent_list.size_of(source)
@@ -239,10 +243,10 @@ def _describe_group(
 
     consumers = [
         Pairs((
-            b"name", one, b"seen-time", consumer.seen_ms,
-            *(() if (at_ms := rules.active_ms(consumer)) is None else (b"active-time", at_ms)),
+            b"name", one, b"seen-time", wall(consumer.seen_ms),
+            *(() if (ms := rules.active_ms(consumer)) is None else (b"active-time", wall(ms))),
             b"pel-count", persistent_list.size_of(consumer.pending),
-            b"pending", [[format_id(held[:2]), held.since_ms, held.times]
+            b"pending", [[format_id(held[:2]), wall(held.since_ms), held.times]
                          for held in first(consumer.pending)],
         ))
         for one, consumer in in_order(group.consumers.items())
@@ -254,7 +258,7 @@ def _describe_group(
         b"entries-read", group.read, b"lag", rules.lag(stream, group),
         b"pel-count", persistent_list.size_of(group.pending),
         *((b"nacked-count", released) if released else ()),
-        b"pending", [[format_id(held[:2]), held.consumer, held.delivered_ms, held.times]
+        b"pending", [[format_id(held[:2]), held.consumer, wall(held.delivered_ms), held.times]
                      for held in first(group.pending)],
         b"consumers", consumers,
     ))  # fmt: skip

@@ -248,6 +248,13 @@ class Stream(Collection):
             return changed, None
         return changed, (_GROUP_CHANGED, name, self.groups[name].edit(consumers, gone, added))
 
+    def with_equal_groups(self, groups: dict[bytes, Group]) -> Stream:
+        """Replace all groups by others with the same names, sizes and weights."""
+        return Stream(
+            self.root, self.content_bytes, self.length, self.size, self.last, self.added,
+            self.removed, persistent_dict.updated({}, groups),
+        )  # fmt: skip
+
     def without_group(self, name: bytes) -> Edited:
         """Remove a group."""
         group = self.groups[name]

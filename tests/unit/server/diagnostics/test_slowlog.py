@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
 from raftkv.seams import LEADERSHIP_LOST
+from raftkv.types.status import SnapshotStats
 from tests.support.cluster.wire import encode
 from tests.support.server.harness import FrontEnds, Node, pipeline
 from tests.support.server.requests import ask_slowly
@@ -202,6 +204,16 @@ def test_save_updates_lastsave_and_info() -> None:
     assert client.ask("SAVE") == b"OK"
     assert client.ask("LASTSAVE") == before + 5
     assert b"rdb_last_save_time:%d\r\n" % (before + 5) in client.ask("INFO persistence")
+
+
+def test_lastsave_follows_a_clock_that_was_set_back(monkeypatch) -> None:
+    client = Node().client()
+    replica, before = client.node.replica, client.node.clock.wall_ms() // 1000
+    assert client.ask("SAVE") == b"OK"
+    status = replica.status()
+    saving = SnapshotStats(saved_ms=(before - 3600) * 1000)
+    monkeypatch.setattr(replica, "status", lambda: replace(status, saving=saving))
+    assert client.ask("LASTSAVE") == before - 3600
 
 
 def test_slow_reader_of_a_large_reply_gets_all_replies() -> None:
