@@ -21,6 +21,7 @@ from raftkv.backup.records import BackupError, EarlyEndError, FileKind, RecordRe
 from raftkv.encoding.framing import HEADER_SIZE
 from raftkv.engine.ready import KINDS, LogEntry
 from raftkv.errors import DamagedDataError
+from raftkv.kv.state.wall_time import to_wall_time
 from raftkv.seams import DataKeys
 from raftkv.storage.snapshot_format import SnapshotFormatError, decode_chunk, encode_chunk
 
@@ -85,12 +86,13 @@ class Span(msgspec.Struct, frozen=True, kw_only=True):
         base_index: Index of the backup with which it began.
         last_index: Index of its last entry; `base_index` if it has none.
         last_term: Term at `last_index`; 0 if unknown.
-        until_ms: Every write acknowledged before this time is at or below `last_index`.
+        until_ms: Every write acknowledged before this log time is at or below `last_index`.
         revision: A revision that includes those writes, at or below the one at `last_index`.
         state_hash: The state hash at `last_index`; empty if unknown.
         newest_base: Index of the backup since which continuity is proved; 0 if there is none, as
             in an archive of 0.3.0 or a rebuilt manifest.
         replay_bytes: The cost of replaying the log after it.
+        wall_offset_ms: Wall time minus log time, at `until_ms`.
     """
 
     base_index: int
@@ -101,6 +103,11 @@ class Span(msgspec.Struct, frozen=True, kw_only=True):
     state_hash: bytes = b""
     newest_base: int = 0
     replay_bytes: int = 0
+    wall_offset_ms: int = 0
+
+    @property
+    def until_wall_ms(self) -> int:
+        return to_wall_time(self.until_ms, self.wall_offset_ms)
 
     @classmethod
     def at(cls, header: BackupHeader) -> Span:
@@ -113,6 +120,7 @@ class Span(msgspec.Struct, frozen=True, kw_only=True):
             until_ms=header.origin.taken_ms,
             revision=meta.revision,
             state_hash=meta.state_hash,
+            wall_offset_ms=header.wall_offset_ms,
         )
 
 

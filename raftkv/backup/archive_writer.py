@@ -324,22 +324,31 @@ class ArchiveWriter:
     # ------------------------------------------------------------ the log
 
     def append(
-        self, block: Block, *, until_ms: int = 0, revision: int = 0, apply_ms: int = 0
+        self,
+        block: Block,
+        *,
+        until_ms: int = 0,
+        revision: int = 0,
+        apply_ms: int = 0,
+        wall_offset_ms: int = 0,
     ) -> Span:
         """Durably add the next entries, if any, and advance the span's time and revision.
 
         `apply_ms` is the processor time that a node needed for them, as far as it is known.
+        `wall_offset_ms` is the offset at `until_ms`.
         """
         cost = max(block.replay_bytes, apply_ms * _REPLAY_BYTES_PER_MS)
         try:
-            return self._append(block, until_ms, revision, cost)
+            return self._append(block, until_ms, wall_offset_ms, revision, cost)
         except OSError:
             # The file may end with an interrupted write.
             with contextlib.suppress(OSError):
                 self.close_log()
             raise
 
-    def _append(self, block: Block, until_ms: int, revision: int, cost: int) -> Span:
+    def _append(
+        self, block: Block, until_ms: int, offset_ms: int, revision: int, cost: int
+    ) -> Span:
         span = self.span
         assert span is not None
         self._check_directory()
@@ -355,6 +364,7 @@ class ArchiveWriter:
         span = replace(
             span,
             until_ms=max(span.until_ms, until_ms),
+            wall_offset_ms=offset_ms if until_ms else span.wall_offset_ms,
             revision=max(span.revision, revision),
             state_hash=block.state_hash or span.state_hash,
             replay_bytes=span.replay_bytes + cost,

@@ -8,17 +8,28 @@ from __future__ import annotations
 
 import contextlib
 import re
+import struct
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from hashlib import blake2b
+from itertools import chain, islice
 from typing import BinaryIO, cast
 
 import msgspec
 
 from raftkv import __version__
-from raftkv.backup.records import BackupError, FileKind, NodeFailedError, RecordReader, RecordWriter
-from raftkv.errors import ProtocolError
+from raftkv.backup.records import (
+    UNREADABLE,
+    BackupError,
+    FileKind,
+    NodeFailedError,
+    RecordReader,
+    RecordWriter,
+)
+from raftkv.errors import ProtocolError, RaftKvError
 from raftkv.kv.snapshot.loader import LaterVersionError, SnapshotLoader
+from raftkv.kv.snapshot.writer import PIECE_HEADER
+from raftkv.kv.state.wall_time import to_wall_time
 from raftkv.kv.store import KvStore
 from raftkv.seams import DataKeys, DiskFile
 from raftkv.storage.damage import UnknownVersionError
@@ -38,7 +49,7 @@ class Origin(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         node: Id of the node that took the snapshot.
         version: That node's version of raftkv.
-        taken_ms: The cluster's time when the backup was requested. Every write acknowledged before
+        taken_ms: The log time when the backup was requested. Every write acknowledged before
             then is included. On an idle cluster, this is later than the snapshot's log time.
         snapshot_bytes: Size of the snapshot file that follows.
     """
@@ -62,18 +73,36 @@ class Origin(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
+class SnapshotClock(msgspec.Struct, frozen=True):
+    """The fields of a snapshot's `StateHeader` that relate log time to wall time."""
+
+    wall_offset_ms: int = 0
+    wall_stepped_ms: int = 0
+
+    @classmethod
+    def of(cls, first_piece: bytes) -> SnapshotClock | None:
+        """Read them from the start of the snapshot data; return None if that is invalid."""
+        try:
+            size, _ = PIECE_HEADER.unpack_from(first_piece)
+            return msgspec.msgpack.decode(first_piece[PIECE_HEADER.size :][:size], type=cls)
+        except (struct.error, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return None
+
+
 @dataclass(frozen=True, slots=True)
 class BackupHeader:
-    """What is known about a backup without reading its data.
+    """What is known about a backup without reading more than the start of its data.
 
     Attributes:
         meta: Index, term, revision, times and members; `image_hash` is empty.
         key_id: Id of the key that encrypts the file, or `plain`.
+        clock: None if the start of the data is damaged.
     """
 
     origin: Origin
     meta: SnapshotMeta
     key_id: str
+    clock: SnapshotClock | None
 
     @property
     def cluster_id(self) -> str:
@@ -81,8 +110,17 @@ class BackupHeader:
 
     @property
     def time_ms(self) -> int:
-        """The time at which the store had this state."""
+        """The log time at which the store had this state."""
         return max(self.origin.taken_ms, self.meta.log_time_ms)
+
+    @property
+    def wall_offset_ms(self) -> int:
+        return self.clock.wall_offset_ms if self.clock else 0
+
+    @property
+    def wall_ms(self) -> int:
+        """The wall time at which the store had this state."""
+        return to_wall_time(self.time_ms, self.wall_offset_ms)
 
     @property
     def load_bytes(self) -> int:
@@ -144,7 +182,9 @@ def write_backup(
 
     try:
         snapshot = _Snapshot(copy_block, origin.snapshot_bytes)
-        for _ in snapshot.pieces():
+        pieces = snapshot.pieces()
+        clock = SnapshotClock.of(next(pieces, b""))
+        for _ in pieces:
             pass
     except SnapshotFormatError as error:
         raise NodeFailedError(f"the snapshot of {origin.node} is damaged at {error}") from error
@@ -153,7 +193,7 @@ def write_backup(
             f"the snapshot of {origin.node} has the later {error}; {origin.upgrade_advice}"
         ) from error
     writer.write(held)
-    return BackupHeader(origin, snapshot.meta, keys.newest_id)
+    return BackupHeader(origin, snapshot.meta, keys.newest_id, clock)
 
 
 class BackupReader:
@@ -169,10 +209,23 @@ class BackupReader:
         self._origin = origin = self._records.read_as(Origin)
         with self._reporting():
             self._snapshot = _Snapshot(self._records.read, origin.snapshot_bytes)
-        self.header = BackupHeader(origin, self._snapshot.meta, self._records.key_id)
+        self._pieces = self._verified_pieces()
+        self._failure: RaftKvError | None = None
+        try:
+            self._first = list(islice(self._pieces, 1))
+        except UNREADABLE as error:
+            # The header of a file with damaged data still tells whose file it is.
+            self._first, self._failure = [], error
+        clock = SnapshotClock.of(b"".join(self._first))
+        self.header = BackupHeader(origin, self._snapshot.meta, self._records.key_id, clock)
 
     def pieces(self) -> Iterator[bytes]:
         """Yield the snapshot data; it is known to be intact only once the iterator is exhausted."""
+        if self._failure is not None:
+            raise self._failure
+        yield from chain(self._first, self._pieces)
+
+    def _verified_pieces(self) -> Iterator[bytes]:
         with self._reporting():
             yield from self._snapshot.pieces()
         self._records.expect_end()

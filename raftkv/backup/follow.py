@@ -20,6 +20,7 @@ from raftkv.backup.continuity import Continuity, continuity_by_replay, continuit
 from raftkv.backup.nodes import Nodes
 from raftkv.backup.records import NodeFailedError
 from raftkv.errors import DamagedDataError
+from raftkv.kv.state.wall_time import to_log_time
 
 # A log of this size replays in about a second, so no base is worth taking for less.
 BASE_AFTER_BYTES: Final = 8 * 1024 * 1024
@@ -205,7 +206,8 @@ class ArchiveFollower:
         if not keep_ms or span is None:
             return None
         # One clock that jumps ahead must not empty the archive.
-        present_ms = min(self._cluster_ms or span.until_ms, self._wall_ms())
+        own_ms = to_log_time(self._wall_ms(), span.wall_offset_ms)
+        present_ms = min(self._cluster_ms or span.until_ms, own_ms)
         files = self._writer.prune(present_ms - keep_ms, meanwhile)
         self._prune_due_s = self._now_s() + min(PRUNE_S_MAX, keep_ms / 20_000)
         return Pruned(files) if files else None
@@ -273,7 +275,11 @@ class ArchiveFollower:
             span = writer.append(block, apply_ms=apply_ms)
         else:
             span = writer.append(
-                block, until_ms=reply.time_ms, revision=reply.revision, apply_ms=apply_ms
+                block,
+                until_ms=reply.time_ms,
+                revision=reply.revision,
+                apply_ms=apply_ms,
+                wall_offset_ms=reply.wall_offset_ms,
             )
         return Followed(span, lag_entries, max(0, reply.time_ms - span.until_ms))
 

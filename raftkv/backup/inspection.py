@@ -23,6 +23,7 @@ from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.catalog.opcodes import WRITE_OPCODES, Command, Opcode
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.state.entries import DEADLINE, VALUE
+from raftkv.kv.state.wall_time import to_wall_time
 from raftkv.kv.store import KvStore
 
 _CONTAINERS: Final[dict[int, str]] = {
@@ -60,7 +61,7 @@ class Finding(NamedTuple):
     """A flush, or a change of the observed key.
 
     Attributes:
-        time_ms: Its log time.
+        time_ms: Its wall time.
         revision_before: Restoring to this revision gives the state just before it.
         command: Its name, and the transaction or script that it was part of.
         effect: `flushed`; or for the key, `created`, `changed`, `deleted` or `expired`.
@@ -137,9 +138,13 @@ def _may_flush(batch: DecodedBatch) -> bool:
     )
 
 
+def _wall_ms(store: KvStore, batch: DecodedBatch) -> int:
+    return to_wall_time(max(batch.log_time_ms, store.log_time_ms), store.wall_offset_ms)
+
+
 def _flushes(store: KvStore, batch: DecodedBatch) -> list[Finding]:
     steps = store.steps_of(batch, b"")
-    time_ms = max(batch.log_time_ms, store.log_time_ms)
+    time_ms = _wall_ms(store, batch)
     return [
         Finding(
             time_ms,
@@ -162,7 +167,7 @@ def _flushed_database(command: Command) -> int | None:
 def _changes(store: KvStore, batch: DecodedBatch, key: bytes) -> list[Finding]:
     existed = store.find(key) is not None
     steps = store.steps_of(batch, key)
-    time_ms = max(batch.log_time_ms, store.log_time_ms)
+    time_ms = _wall_ms(store, batch)
     findings = []
     if existed and steps[0].entry is None:
         findings.append(Finding(time_ms, store.revision, "-", "expired"))

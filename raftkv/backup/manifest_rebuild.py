@@ -89,7 +89,12 @@ def _replayed_span(directory: Location, keys: DataKeys, header: BackupHeader) ->
             span = replace(span, last_index=index, last_term=term, state_hash=block.state_hash)
             if is_good := is_good and _applies(store, block):
                 until_ms = max(span.until_ms, store.log_time_ms - 1)
-                span = replace(span, until_ms=until_ms, revision=store.revision)
+                span = replace(
+                    span,
+                    until_ms=until_ms,
+                    revision=store.revision,
+                    wall_offset_ms=store.wall_offset_ms,
+                )
     except DamagedDataError:
         # Unless it lies in a file that ended before this backup, it hides at least one entry.
         first = header.meta.index + 1

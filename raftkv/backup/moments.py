@@ -14,7 +14,10 @@ _MILLISECOND: Final = timedelta(milliseconds=1)
 
 
 class Range(NamedTuple):
-    """A part of the history in which every moment can be restored; both ends are included."""
+    """A part of the history in which every moment can be restored; both ends are included.
+
+    Its times are log times, until `Timeline.in_wall_time` translates them for display.
+    """
 
     first_revision: int
     last_revision: int
@@ -50,7 +53,9 @@ def format_time(time_ms: int) -> str:
 
 def format_moment(moment: Moment) -> str:
     """Describe a moment that has a revision or a time."""
-    return f"revision {moment.revision}" if moment.time_ms is None else format_time(moment.time_ms)
+    if moment.time_ms is None:
+        return f"revision {moment.revision}"
+    return format_time(moment.time_ms + moment.offset_ms)
 
 
 def ranges_of(backups: Sequence[Backup]) -> list[Range]:

@@ -20,10 +20,11 @@ from raftkv.backup.source import BackupHistory
 from raftkv.encoding.text import printable
 from raftkv.errors import RaftKvError
 from raftkv.kv.acl.users import User, Users
+from raftkv.kv.state.wall_time import to_wall_time
 
 
 class _NewestUsers(NamedTuple):
-    """The users at `time_ms`; `problem` says why later ones cannot be read."""
+    """The users at the wall time `time_ms`; `problem` says why later ones cannot be read."""
 
     users: Users
     time_ms: int
@@ -77,11 +78,12 @@ def _newest_users(history: BackupHistory) -> _NewestUsers | None:
             continue
         replay.run(backup.last_index)
         store = replay.store
+        time_ms = max(backup.until_ms, store.log_time_ms)
         if replay.failure:
-            return _NewestUsers(store.users, store.log_time_ms, replay.failure)
-        if backup.last_index == history[-1].last_index:
+            time_ms, problem = store.log_time_ms, replay.failure
+        elif backup.last_index == history[-1].last_index:
             problem = history.lost_end
-        return _NewestUsers(store.users, max(backup.until_ms, store.log_time_ms), problem)
+        return _NewestUsers(store.users, to_wall_time(time_ms, store.wall_offset_ms), problem)
     return None
 
 

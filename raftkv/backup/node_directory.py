@@ -17,7 +17,7 @@ from functools import cached_property
 from typing import Final
 
 from raftkv.backup.archive import Block
-from raftkv.backup.backup_file import BackupHeader, Origin
+from raftkv.backup.backup_file import BackupHeader, Origin, SnapshotClock
 from raftkv.backup.offline.data_dir_reader import locked
 from raftkv.backup.offline.replay import ReplayError, replay
 from raftkv.backup.offline.survey import DirectorySurvey, intact_snapshots, survey_from
@@ -58,12 +58,14 @@ class NodeBackup:
         if meta is None:
             self.name, meta = disk.path(WAL), self._empty_meta()
             label = next(segment_headers(disk)).label
+            clock: SnapshotClock | None = SnapshotClock()
         else:
             self.name = disk.path(snapshot_name(meta))
             label = read_label(disk, snapshot_name(meta)) or b""
+            clock = SnapshotClock.of(found.first_piece())
         node = found.identity.node_id or "unknown"
         origin = Origin(node=node, version="unknown", taken_ms=meta.log_time_ms, snapshot_bytes=0)
-        self.header = BackupHeader(origin, meta, key_id(label))
+        self.header = BackupHeader(origin, meta, key_id(label), clock)
         self.until_ms = max(meta.log_time_ms, max(self._times_ms(), default=0))
 
     def _empty_meta(self) -> SnapshotMeta:

@@ -79,6 +79,7 @@ class LogReply(msgspec.Struct, frozen=True, kw_only=True):
     previous_hash: bytes
     last_hash: bytes
     apply_ms: int
+    wall_offset_ms: int = 0
 
     def block(self, first: int) -> Block:
         """Return the entries, which were requested from index `first` on."""
@@ -252,7 +253,7 @@ class Nodes:
         return offer
 
     def report(self, kind: Literal["BACKUP", "ARCHIVE"], time_ms: int) -> None:
-        """Tell the cluster up to which time it is backed up, if it can record that now."""
+        """Tell the cluster up to which log time it is backed up, if it can record that now."""
         # A refusal closes the connection, on which a proof of continuity may rest.
         with contextlib.suppress(BackupError), contextlib.closing(self.twin()) as twin:
             twin._reply_s = max(self._log_reply_s, CONNECT_S_MAX)

@@ -13,6 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from raftkv.backup.backup_file import BackupHeader
+from raftkv.backup.clock_steps import Timeline, timeline_of
 from raftkv.backup.log_replay import LogReplay, Position
 from raftkv.backup.moments import format_moment, ranges_of
 from raftkv.backup.offline.new_cluster import NewCluster, Token, begin_cluster
@@ -25,7 +26,9 @@ from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.kv.acl.users import pack_user
 from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog.cluster_version import WALL_OFFSET
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.state.wall_time import to_log_time, to_wall_time
 from raftkv.kv.store import KvStore
 from raftkv.types import Member
 
@@ -35,11 +38,14 @@ class PastState(NamedTuple):
 
     Attributes:
         revision: The last revision included.
-        time_ms: The time of the moment; on an idle cluster, later than the store's log time.
+        time_ms: The log time of the moment; on an idle cluster, later than the store's.
         header: That of the backup from which the state was rebuilt.
         warnings: What the user should know before relying on it.
         unverified_from: The first revision that no state hash of the cluster confirms, if any.
-        users_ms: The time from which the users come, if that is not the moment.
+        users_ms: The wall time from which the users come, if that is not the moment.
+        offset_ms: Wall time minus log time, at the moment.
+        newest_offset_ms: The same at the end of the history. It translates the deadlines, so that
+            they keep their length across later steps, as they did in the cluster.
     """
 
     store: KvStore
@@ -49,6 +55,12 @@ class PastState(NamedTuple):
     warnings: tuple[str, ...] = ()
     unverified_from: int | None = None
     users_ms: int | None = None
+    offset_ms: int = 0
+    newest_offset_ms: int = 0
+
+    @property
+    def wall_ms(self) -> int:
+        return to_wall_time(self.time_ms, self.offset_ms)
 
 
 class Changes(NamedTuple):
@@ -73,9 +85,8 @@ class Changes(NamedTuple):
         users = state.store.users
         packed = [pack_user(name, users.by_name[name]) for name in sorted(users.by_name)]
         since_ms = state.time_ms if self.keeps_ttls else None
-        return msgspec.msgpack.encode(
-            (since_ms, sorted(self.passwords), self.waits_for_all, packed, users.last_number)
-        )
+        options = (since_ms, sorted(self.passwords), self.waits_for_all, packed, users.last_number)
+        return msgspec.msgpack.encode((*options, *filter(None, [state.newest_offset_ms])))
 
 
 def state_at(backups: Sequence[Backup], moment: Moment = NEWEST) -> PastState:
@@ -83,15 +94,68 @@ def state_at(backups: Sequence[Backup], moment: Moment = NEWEST) -> PastState:
 
     Args:
         backups: The result of `open_backups`.
-        moment: What to restore.
+        moment: What to restore; a time is a wall time.
 
     Raises:
-        BackupError: The backups do not cover the moment, or cover it in two histories, or the
-            replay gives another state than the cluster had. Also as `Backup` does.
+        BackupError: The backups do not cover the moment, or cover it twice, or the replay gives
+            another state than the cluster had. Also as `Backup` does.
         DamagedDataError: A file that is needed is damaged.
     """
     newest = backups if isinstance(backups, BackupHistory) else BackupHistory(backups)
     history = history_of(newest, moment)
+    if moment == NEWEST:
+        return _state_in(history, newest, moment)
+    timeline = timeline_of(history)
+    reading = _only_reading(history, newest, timeline, moment)
+    state = _state_in(history, newest, reading)
+    warnings = state.warnings
+    if moment.time_ms is not None:
+        state = state._replace(offset_ms=reading.offset_ms)
+        near = timeline.steps_near(moment.time_ms)
+        warnings += tuple(
+            f"{step}; this is the moment by the clock "
+            f"{'after' if step.after_ms == reading.offset_ms else 'before'} that"
+            for step in timeline.steps
+            if step in near or step.at_ms > state.time_ms
+        )
+    return state._replace(warnings=warnings, newest_offset_ms=timeline.newest_offset_ms)
+
+
+def _only_reading(
+    history: BackupHistory, newest: BackupHistory, timeline: Timeline, moment: Moment
+) -> Moment:
+    """Translate a moment into log time; raise if the clock has skipped it, or shown it twice."""
+    if moment.time_ms is None:
+        return moment
+    readings, near = timeline.readings(moment), timeline.steps_near(moment.time_ms)
+    problem = "occurs twice"
+    if readings:
+        choices = [one for one in readings if _covers(history, one)]
+        if len(choices) < 2:
+            return (choices or readings)[-1]
+        labels = ["the first time", *["again"] * (len(choices) - 1)]
+    else:
+        problem, step = "never occurred", near[0]
+        possible = {
+            "by the corrected clock": Moment(time_ms=moment.time_ms - step.after_ms),
+            "just before the step": Moment(time_ms=step.at_ms - 1),
+        }
+        labels = [label for label, one in possible.items() if _covers(history, one)]
+        choices = [possible[label] for label in labels]
+    revisions = [_state_in(history, newest, one).revision for one in choices]
+    if readings and len(set(revisions)) == 1:
+        return choices[-1]
+    because = f"{problem}, because {' and '.join(map(str, near))}"
+    if not revisions:
+        raise _not_covered(newest, moment, because)
+    options = (f"--at {one} ({label})" for one, label in zip(revisions, labels, strict=True))
+    raise BackupError(
+        f"{format_moment(moment)} {because}. Give a revision instead: {' or '.join(options)}"
+    )
+
+
+def _state_in(history: BackupHistory, newest: BackupHistory, moment: Moment) -> PastState:
+    """Like `state_at`, for one history and a moment in log time."""
     warnings = list(history.warnings)
     if history is not newest:
         warnings.append(f"this moment is in history {history.number}, which the cluster has left")
@@ -136,11 +200,19 @@ def _covers(backups: Sequence[Backup], moment: Moment) -> bool:
     return any(one.covers(moment) for one in ranges_of(backups))
 
 
+def _readings(history: BackupHistory, moment: Moment) -> list[Moment]:
+    return [moment] if moment.time_ms is None else timeline_of(history).readings(moment)
+
+
 def history_of(newest: BackupHistory, moment: Moment) -> BackupHistory:
     """Return the history that covers a moment, or else the newest; raise if several cover it."""
     if not newest.others:
         return newest
-    found = [one for one in (*newest.others, newest) if _covers(one, moment)]
+    found = [
+        one
+        for one in (*newest.others, newest)
+        if any(_covers(one, reading) for reading in _readings(one, moment))
+    ]
     if len(found) > 1:
         options = " or ".join(f"--history {one.number}" for one in found)
         raise _not_covered(newest, moment, f"is in more than one history; give {options}")
@@ -197,7 +269,10 @@ def _replayed(backup: Backup, moment: Moment) -> PastState | RaftKvError | None:
         if one.dropped_at is not None
     )
     time_ms = moment.time_ms or time_ms
-    return PastState(store, revision, time_ms, backup.header, tuple(warnings), unverified_from)
+    return PastState(
+        store, revision, time_ms, backup.header, tuple(warnings), unverified_from,
+        offset_ms=store.wall_offset_ms, newest_offset_ms=store.wall_offset_ms,
+    )  # fmt: skip
 
 
 def _not_covered(newest: BackupHistory, moment: Moment, where: str) -> RaftKvError:
@@ -215,7 +290,9 @@ def _with_ranges(
         if verifies:
             ranges = [run.range for run in verify_history(history, replays=replays).runs]
         title = f"--history {history.number}: " if newest.others else ""
-        lines += [f"\n  {title}{one}" for one in ranges]
+        timeline = timeline_of(history)
+        lines += [f"\n  {title}{timeline.in_wall_time(one)}" for one in ranges]
+        lines += [f"\n  {title}{step}" for step in timeline.steps if ranges]
     listed = f"These can be restored{'' if verifies else ' if their files are intact'}:"
     text = f". {listed}{''.join(lines)}" if lines else ". Nothing can be restored"
     if isinstance(error, DamagedDataError):
@@ -224,7 +301,8 @@ def _with_ranges(
 
 
 def settle_deadlines(state: PastState, now_ms: int, *, keeps_ttls: bool) -> None:
-    """Remove what has expired by now; or postpone all deadlines by the time since the moment."""
+    """Remove what has expired by this wall time; or postpone all deadlines by the time since."""
+    now_ms = to_log_time(now_ms, state.newest_offset_ms)
     if keeps_ttls:
         state.store.settle_deadlines(state.time_ms, max(0, now_ms - state.time_ms))
     else:
@@ -240,6 +318,11 @@ def restored_cluster(
         RaftKvError: A password cannot be set, or as `begin_cluster` does.
     """
     state.store.raise_to_served_version()
+    if state.newest_offset_ms != state.store.wall_offset_ms:
+        # The step shows that the cluster has reached this version since.
+        level = (int(Opcode.SET_LEVEL), max(WALL_OFFSET, state.store.cluster_version))
+        step = (int(Opcode.SET_WALL_OFFSET), state.newest_offset_ms)
+        state.store.apply(state.store.applied_index + 1, encode_batch(0, 0, 0, [level, step]))
     for name, password in sorted(changes.passwords.items()):
         _set_password(state.store, name, password, token)
     settle_deadlines(state, token.time_ms, keeps_ttls=changes.keeps_ttls)

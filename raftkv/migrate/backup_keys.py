@@ -9,6 +9,7 @@ from typing import NamedTuple
 from raftkv.backup.restore import PastState, settle_deadlines
 from raftkv.kv.algorithms.glob_match import Matcher
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
+from raftkv.kv.commands.inner_times import entry_in_wall_time
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.state.entries import VALUE, Entry, own_deadline
 from raftkv.migrate.indexes import Indexes
@@ -80,7 +81,8 @@ class BackupKeys:
             if name and lease_id:
                 self.outcomes["leased"].append(name)
             elif name:
-                self.by_database.setdefault(name.db, []).append((name.key, entry))
+                copy = entry_in_wall_time(entry, state.newest_offset_ms)
+                self.by_database.setdefault(name.db, []).append((name.key, copy))
         self.outcomes["expired"] += wanted.values()
         self.total = sum(map(len, self.by_database.values()))
         self.covering = [

@@ -15,11 +15,13 @@ from raftkv import Client
 from raftkv.errors import CommandError, NotAppliedError
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.catalog.databases import DATABASES, client_name, database_of, prefix_in
+from raftkv.kv.commands.inner_times import value_in_wall_time
 from raftkv.kv.snapshot.key_reader import KeyReader
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline
 from raftkv.kv.state.history.edits import type_name
 from raftkv.kv.state.system.indexes import Definitions
 from raftkv.kv.state.system.script_cache import ScriptCache
+from raftkv.kv.state.wall_time import to_wall_time
 from raftkv.kv.store import KvStore
 from raftkv.migrate.indexes import UNNAMED, Named, about, named_in, read_indexes
 from raftkv.migrate.jsonl import staging_key
@@ -77,6 +79,9 @@ class State(NamedTuple):
     """The whole store at one moment.
 
     Attributes:
+        time_ms: Its log time.
+        wall_ms: Its wall time.
+        offset_ms: Translates the times in `entries` into wall time.
         sizes: The number of keys in each database that has any.
         leased: The stored names of leased keys.
         entries: Reads the keys whose stored names a function accepts.
@@ -85,6 +90,8 @@ class State(NamedTuple):
 
     revision: int
     time_ms: int
+    wall_ms: int
+    offset_ms: int
     sizes: Counter[int]
     leased: set[bytes]
     scripts: ScriptCache
@@ -96,8 +103,10 @@ class State(NamedTuple):
     def of_store(cls, store: KvStore, time_ms: int) -> State:
         sizes = Counter(database_of(prefix_in(key)) for key, _, _ in store.entries())
         leased = {key for key, _, lease_id in store.entries() if lease_id}
+        offset_ms = store.wall_offset_ms
         return cls(
-            store.revision, time_ms, sizes, leased, store.scripts, store.indexes,
+            store.revision, time_ms, to_wall_time(time_ms, offset_ms), offset_ms, sizes, leased,
+            store.scripts, store.indexes,
             lambda wanted: ((key, entry) for key, entry, _ in store.entries() if wanted(key)),
         )  # fmt: skip
 
@@ -116,8 +125,10 @@ class State(NamedTuple):
         survey = KeyReader(count)
         list(survey.entries(read()))
         assert survey.meta is not None
+        offset_ms = survey.meta.wall_offset_ms
         return cls(
-            survey.meta.revision, time_ms, sizes, survey.leased, survey.scripts, survey.indexes,
+            survey.meta.revision, time_ms, to_wall_time(time_ms, offset_ms), offset_ms, sizes,
+            survey.leased, survey.scripts, survey.indexes,
             lambda wanted: KeyReader(wanted).entries(read()),
         )  # fmt: skip
 
@@ -159,7 +170,9 @@ class State(NamedTuple):
                 continue
             if kind == "hash":
                 value = value.at(self.time_ms).without_expired()
-            yield WholeKey(client_name(key), value, own_deadline(entry), database)
+            value = value_in_wall_time(value, self.offset_ms)
+            deadline_ms = to_wall_time(own_deadline(entry), self.offset_ms)
+            yield WholeKey(client_name(key), value, deadline_ms, database)
 
 
 class Scan(NamedTuple):

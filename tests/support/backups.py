@@ -13,6 +13,7 @@ from raftkv.backup.backup_file import Origin, write_backup
 from raftkv.backup.nodes import Nodes
 from raftkv.engine.ready import KIND_COMMANDS, KIND_NOOP, LogEntry
 from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog.cluster_version import WALL_OFFSET
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.store import KvStore
 from raftkv.storage.encryption_keys import NO_KEYS, KeyRing, make_key
@@ -60,6 +61,12 @@ class LoggedStore:
         self.store.apply(index, payload)
         self.entries.append((bytes((KIND_COMMANDS,)) + payload, index, self.term))
         self.hashes[index] = self.store.state_hash
+
+    def step(self, by_ms: int, *commands: str) -> None:
+        """Apply one entry that begins with a step of the cluster's clock."""
+        offset_ms = self.store.wall_offset_ms + by_ms
+        level = (int(Opcode.SET_LEVEL), WALL_OFFSET)
+        self.write(level, (int(Opcode.SET_WALL_OFFSET), offset_ms), *commands)
 
     def replayed(self, last: int, skipped: int = 0) -> LoggedStore:
         """Return another store with these entries up to an index, one of which may be skipped."""
@@ -110,7 +117,8 @@ class LoggedStore:
     def append_to(self, writer: ArchiveWriter) -> None:
         """Add the entries that the archive lacks, as one block."""
         block = Block(self.entries[writer.span.last_index :], self.store.state_hash)
-        writer.append(block, until_ms=self.time_ms, revision=self.store.revision)
+        revision, offset_ms = self.store.revision, self.store.wall_offset_ms
+        writer.append(block, until_ms=self.time_ms, revision=revision, wall_offset_ms=offset_ms)
 
 
 class StoreNodes(Nodes):
@@ -152,6 +160,7 @@ class StoreNodes(Nodes):
             }  # fmt: skip
             hashes = logged.hashes if self.knows_hashes else {}
             fields |= {"apply_ms": 0, "previous_hash": hashes.get(first - 1, b"")}
+            fields["wall_offset_ms"] = store.wall_offset_ms
             fields["last_hash"] = hashes.get(entries[-1][1], b"") if entries else b""
         return [one for name, value in fields.items() for one in (name.encode(), value)]
 

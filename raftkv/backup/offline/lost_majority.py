@@ -135,9 +135,12 @@ def committed_index(log: StoredLog, others: Sequence[StoredLog]) -> int:
     return max((log.commit_index, *shown))
 
 
-def safe_time_ms(log_time_ms: int, surveys: Sequence[DirectorySurvey]) -> int:
-    """Return a wall clock time that is not after the entry with this log time was proposed."""
-    lead_ms = max(one.clock_lead_ms for one in surveys)
+def safe_time_ms(log_time_ms: int, leads_ms: Sequence[int]) -> int:
+    """Return a wall clock time that is not after the entry with this log time was proposed.
+
+    `leads_ms` has each known estimate of how far log time was ahead of the wall clocks.
+    """
+    lead_ms = max(leads_ms)
     return max(0, log_time_ms - lead_ms - CLOCK_ERROR_MS_MAX)
 
 
@@ -172,7 +175,9 @@ def rebuild(plan: Plan) -> Rebuilt:
     log, store = plan.log, plan.best.load_snapshot()
     skipped = {entry for one in plan.surveys for entry in one.identity.skipped}
     apply_log(store, log, plan.committed_index, skipped)
-    revision, time_ms = store.revision, safe_time_ms(store.log_time_ms, plan.surveys)
+    leads_ms = [one.clock_lead_ms for one in plan.surveys if one.clock_lead_ms is not None]
+    revision = store.revision
+    time_ms = safe_time_ms(store.log_time_ms, [-store.wall_offset_ms, *leads_ms])
     apply_log(store, log, entries_to_keep(plan), skipped)
     held = sorted(
         (one.identity.disk_id, one.wal.sequence, one.wal.position, one.log.position)

@@ -28,15 +28,17 @@ class ReplayError(RaftKvError):
 
 
 class Moment(NamedTuple):
-    """A point in a cluster's history. At most one field is set; none means the newest state.
+    """A point in a cluster's history: a revision, a time, or with neither the newest state.
 
     Attributes:
         revision: The last revision to include.
-        time_ms: The last log time to include, as a Unix time.
+        time_ms: The last log time to include; a wall time until `Timeline.readings` translates it.
+        offset_ms: What to add to get the wall time.
     """
 
     revision: int | None = None
     time_ms: int | None = None
+    offset_ms: int = 0
 
     def precedes(self, revision: int, time_ms: int) -> bool:
         """Whether a state with this revision and log time is later than this point in history."""

@@ -6,6 +6,7 @@ covers it; otherwise the log ends at the damage. Nothing is changed. All functio
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Container, Iterator
 from dataclasses import dataclass, replace
 
@@ -54,7 +55,7 @@ class DirectorySurvey:
         configurations: Those in the snapshot and the WAL, oldest first.
         damage: What could not be read.
         has_diverged: Whether the node stopped because its state differed from the cluster's.
-        clock_lead_ms: How far log time was ahead of the machine's wall clock, or 0.
+        clock_lead_ms: How far log time was ahead of the machine's wall clock; None if unknown.
     """
 
     disk: Disk
@@ -64,7 +65,7 @@ class DirectorySurvey:
     configurations: tuple[Configuration, ...] = ()
     damage: tuple[DamagedDataError, ...] = ()
     has_diverged: bool = False
-    clock_lead_ms: int = 0
+    clock_lead_ms: int | None = None
 
     @property
     def cluster_id(self) -> str:
@@ -96,6 +97,13 @@ class DirectorySurvey:
         if wal.term_at(start.base_index) != start.base_term:
             return start
         return replace(wal, commit_index=max(wal.commit_index, start.base_index))
+
+    def first_piece(self) -> bytes:
+        """Return the start of the data of `snapshot`, which must exist."""
+        assert self.snapshot is not None
+        reader = SnapshotStore(ScratchDisk(self.disk)).reader(self.snapshot)
+        with contextlib.closing(reader):
+            return next(iter(reader), b"")
 
     def load_snapshot(self) -> KvStore:
         """Return the state before `log`.
@@ -149,7 +157,7 @@ def survey_from(
         configurations=tuple(configurations),
         damage=tuple(damage),
         has_diverged=disk.exists(REPORT_NAME),
-        clock_lead_ms=max(0, anchor.log_time_ms - anchor.wall_ms) if anchor else 0,
+        clock_lead_ms=anchor.log_time_ms - anchor.wall_ms if anchor else None,
     )
 
 

@@ -165,7 +165,7 @@ def _new_start(release: Release, config: Config, data_keys: DataKeys) -> NewClus
         state = state_with_newest_users(backups, moment, backups)
     for warning in (*state.warnings, *key_file_warnings(source, state.header.key_id, keys)):
         terminal.echo_warning(warning)
-    click.echo(f"Read revision {state.revision} ({format_time(state.time_ms)}).")
+    click.echo(f"Read revision {state.revision} ({format_time(state.wall_ms)}).")
     for user, rules in USER_RULES.items():
         if user.encode() not in state.store.users.by_name:
             set_user(state.store, user.encode(), f"on {rules}".encode().split())

@@ -1,7 +1,8 @@
 """Finds the keys in which a cluster differs from a past state: first the plan, then the verdict.
 
 Invariants: a key is `extra` only if the past state lacks it or it has expired there; a key that has
-a lease on either side is never a difference. All keys have their stored names.
+a lease on either side is never a difference. All keys have their stored names, and are compared
+in wall time.
 """
 
 from __future__ import annotations
@@ -9,12 +10,15 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
 
+from raftkv.backup.backup_file import BackupHeader
 from raftkv.backup.restore import PastState, settle_deadlines
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
 from raftkv.kv.commands.hash_value import Hash
+from raftkv.kv.commands.inner_times import entry_in_wall_time
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline, value_bytes
 from raftkv.kv.state.system.caches import Caches
+from raftkv.kv.state.wall_time import to_log_time
 from raftkv.migrate.backup_keys import TargetKey
 from raftkv.migrate.compare.values import EQUAL, Timing, compare, decoded
 from raftkv.migrate.in_place.markers import ProgressBits, is_marker, read_marker
@@ -107,28 +111,33 @@ class PastKeys:
             else:
                 self._entries[key] = entry
 
-    def advance(self, now_ms: int) -> None:
+    def advance(self, now_ms: int, cluster: BackupHeader | None = None) -> None:
         """Drop what has expired by the cluster's time, or let the kept TTLs start then."""
         state, self._now_ms = self._state, now_ms
+        if cluster and cluster.cluster_id == state.header.cluster_id:
+            # Its clock may have stepped since the source ended.
+            state = state._replace(newest_offset_ms=cluster.wall_offset_ms)
+        offset_ms = state.newest_offset_ms
         settle_deadlines(state, now_ms, keeps_ttls=self._keeps_ttls)
-        self._state = state._replace(time_ms=max(now_ms, state.time_ms))
+        self._state = state._replace(time_ms=max(to_log_time(now_ms, offset_ms), state.time_ms))
         for key in list(self._entries):
             if entry := state.store.held(key):
-                self._entries[key] = entry
+                self._entries[key] = entry_in_wall_time(entry, offset_ms)
             else:
                 del self._entries[key]
                 self.expired.append(key)
 
     def compare(self, cluster: ClusterSnapshot) -> Differences:
         """Compare both sides as they are at the time of the snapshot."""
-        now_ms = max(self._now_ms, cluster.header.time_ms)
+        now_ms = max(self._now_ms, cluster.header.wall_ms)
         found = Differences(leased=self._leased | set(filter(self._covers, cluster.leased)))
         unseen = {
             key: entry
             for key, entry in self._entries.items()
             if key not in found.leased and not _has_expired(entry, now_ms)
         }
-        for key, entry in cluster.entries(self._covers):
+        for key, stored in cluster.entries(self._covers):
+            entry = entry_in_wall_time(stored, cluster.header.wall_offset_ms)
             if key in found.leased or _has_expired(entry, now_ms):
                 continue
             past = unseen.pop(key, None)

@@ -277,6 +277,7 @@ class Backups:
             revision=store.revision,
             state_hash=store.state_hash,
             time_ms=time_ms,
+            wall_offset_ms=store.wall_offset_ms,
         )
         if not is_held or first > last:
             send([])

@@ -11,6 +11,8 @@ from dataclasses import replace
 from raftkv.engine.configuration import encode_configuration
 from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION, EntryRecord, SnapshotRecord
 from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog.cluster_version import WALL_OFFSET
+from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.store import KvStore
 from raftkv.replica.replay import replay_entry
 from raftkv.replica.snapshots.snapshotter import snapshot_meta
@@ -40,14 +42,18 @@ def time_of(index):
     return START_MS + 10_000 * index
 
 
-def _record(index, term, configuration):
+def _record(index, term, configuration, offset_ms):
     if index == 1:
         return bytes((KIND_CONFIGURATION,)) + encode_configuration(configuration)
     commands = [command("SET", f"k{index}", term), command("EXISTS", "padding" * 40)]
+    if offset_ms and index == 2:
+        commands += [(int(Opcode.SET_LEVEL), WALL_OFFSET), (int(Opcode.SET_WALL_OFFSET), offset_ms)]
     return bytes((KIND_COMMANDS,)) + encode_batch(time_of(index), 0, 0, commands)
 
 
-def write_directory(disk, node, terms, *, commit=None, snapshots=(), base=0, cluster="c" * 32):
+def write_directory(
+    disk, node, terms, *, commit=None, snapshots=(), base=0, cluster="c" * 32, offset_ms=0
+):
     """Write a node's directory, and return the disk.
 
     Args:
@@ -58,6 +64,7 @@ def write_directory(disk, node, terms, *, commit=None, snapshots=(), base=0, clu
         snapshots: Indexes at which it has snapshots.
         base: Its WAL starts after this index.
         cluster: The cluster id.
+        offset_ms: The offset of wall time from entry 2 on.
     """
     configuration = Configuration(cluster, MEMBERS)
     identity = Identity(
@@ -78,7 +85,7 @@ def write_directory(disk, node, terms, *, commit=None, snapshots=(), base=0, clu
     )
     store = KvStore()
     for index, term in enumerate(map(int, terms), 1):
-        record = _record(index, term, configuration)
+        record = _record(index, term, configuration, offset_ms)
         if node == "w":
             store.skip(index)
         else:

@@ -31,7 +31,18 @@ def write_histories(directory: Path) -> None:
                 pass
 
 
+def write_stepped(directory: Path) -> None:
+    """Write two spans. The clock goes back an hour in the gap, and again in the second span."""
+    logged = sample()
+    with contextlib.closing(ArchiveWriter(directory, NO_KEYS)) as writer:
+        for _ in range(2):
+            logged.start_span(writer)
+            logged.step(-3_600_000, "INCR n")
+        logged.append_to(writer)
+
+
 def main(directory: Path) -> None:
+    write_stepped(directory / "stepped")
     write_histories(directory / "histories")
     for name, keys in (("plain", NO_KEYS), ("encrypted", sample_keys())):
         write_sample_archive(directory / name, keys)

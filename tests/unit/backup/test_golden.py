@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.backup.archive import read_manifest
+from raftkv.backup.clock_steps import timeline_of
 from raftkv.backup.offline.replay import check_state, replay
 from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
@@ -42,6 +43,16 @@ def test_an_archive_replays_to_the_recorded_state_hashes(name):
         values = store.execute(parsed("MGET a b missed"))
         found.append((backup.header.meta.index, store.applied_index, values))
     assert found == [(3, 7, [None, b"2", None]), (9, 10, [None, None, b"2"])]
+
+
+def test_an_archive_with_steps_of_the_clock_opens():
+    directory, hour_ms = GOLDEN / "archive-stepped", 3_600_000
+    history = open_backups(str(directory), sample_keys())
+    assert timeline_of(history).steps == [
+        (START_MS + 4000, 0, -hour_ms), (START_MS + 5000, -hour_ms, -2 * hour_ms),
+    ]  # fmt: skip
+    until_ms = read_manifest(directory, sample_keys()).spans[-1].until_wall_ms
+    assert until_ms == state_at(history).wall_ms == START_MS + 5000 - 2 * hour_ms
 
 
 def test_an_archive_with_retention_and_two_histories_opens():

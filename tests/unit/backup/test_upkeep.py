@@ -344,6 +344,19 @@ def test_retention_trusts_no_damaged_base_no_single_clock_and_no_other_cluster(a
     assert foreign.exists()
 
 
+@pytest.mark.parametrize("by_ms", [-3_600_000, 3_600_000])
+def test_retention_keeps_its_period_across_a_step_of_the_clock(archive, by_ms):
+    logged = archive.nodes.logged
+    archive.start(keep_ms=8000)
+    logged.step(by_ms)
+    for _ in range(8):
+        archive.wall_ms = logged.time_ms + 3000 + by_ms
+        archive.follow(3)
+    ((first, last),) = archive.ranges()
+    assert 8 <= last - first <= 12
+    assert archive.writer.span.until_wall_ms == archive.wall_ms
+
+
 def test_verification_ignores_what_retention_deletes_meanwhile(archive):
     archive.start(keep_ms=4000)
     archive.follow(3)

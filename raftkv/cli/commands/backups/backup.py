@@ -138,6 +138,7 @@ def create(
     tried again.
     """
     from raftkv.backup.create import create_file, create_stream
+    from raftkv.kv.state.wall_time import to_log_time
 
     is_piped, started_ms = file == "-", _wall_ms()
     if is_piped and terminal.is_terminal():
@@ -158,7 +159,8 @@ def create(
             with contextlib.suppress(KeyboardInterrupt):
                 # A node with a new disk does not know the cluster's time until the next write.
                 if is_recorded:
-                    nodes.report("BACKUP", header.origin.taken_ms or started_ms)
+                    own_ms = to_log_time(started_ms, header.wall_offset_ms)
+                    nodes.report("BACKUP", header.origin.taken_ms or own_ms)
     except KeyboardInterrupt:
         raise RaftKvError("interrupted; no complete backup was written") from None
     with contextlib.redirect_stdout(sys.stderr if is_piped else sys.stdout):

@@ -17,6 +17,7 @@ from raftkv.cli import terminal
 from raftkv.cli.commands.backups.progress import Reporter
 from raftkv.cli.target import Target
 from raftkv.errors import ConfigError, RaftKvError
+from raftkv.kv.state.wall_time import to_log_time
 from raftkv.seams import DataKeys
 from raftkv.storage.encryption_keys import load_data_keys
 
@@ -81,7 +82,7 @@ class Following:
 
     def _complete_ms(self, writer: ArchiveWriter) -> int | None:
         """Return the time from which the lag counts until the first progress."""
-        return self._wall_ms() if writer.span is None else writer.span.until_ms
+        return self._wall_ms() if writer.span is None else writer.span.until_wall_ms
 
     def _step(self, follower: ArchiveFollower) -> Outcome:
         return follower.step()
@@ -93,7 +94,8 @@ class Following:
         reporter.report(outcome)
         is_due = time.monotonic() >= self._record_due_s
         if is_due and isinstance(outcome, Followed) and not outcome.lag_entries:
-            self._nodes.report("ARCHIVE", outcome.span.until_ms or self._wall_ms())
+            own_ms = to_log_time(self._wall_ms(), outcome.span.wall_offset_ms)
+            self._nodes.report("ARCHIVE", outcome.span.until_ms or own_ms)
             self._record_due_s = time.monotonic() + RECORD_S
 
     def _read_key_file(self) -> bytes:

@@ -12,6 +12,7 @@ from raftkv.cli import terminal
 from raftkv.cli.commands.backups.reading import header_fields, summary
 from raftkv.encoding.text import count_of
 from raftkv.errors import DamagedDataError
+from raftkv.kv.state.wall_time import to_wall_time
 
 # Time between two reports that say the same.
 REPORT_S: Final = 10.0
@@ -44,7 +45,7 @@ class Reporter:
             # Under load, many replies leave the archive behind for a moment; that is no change.
             is_behind = lag_entries and self._state != "current"
             if self._is_due("behind" if is_behind else "current", now_s):
-                until = format_time(span.until_ms)
+                until = format_time(span.until_wall_ms)
                 self._say(
                     f"complete up to revision {span.revision} at {until}; "
                     f"lag {lag_entries} entries, {lag_ms / 1000:.1f} s",
@@ -90,7 +91,8 @@ class Reporter:
                 after_revision=span and span.revision,
             )
         elif span is not None:
-            first, last = format_time(span.until_ms), format_time(header.meta.log_time_ms)
+            first = format_time(span.until_wall_ms)
+            last = format_time(to_wall_time(header.meta.log_time_ms, header.wall_offset_ms))
             self._say(
                 f"no node has a log that is known to continue the archive; the span after "
                 f"revision {span.revision} at {first} and before revision {header.meta.revision} "

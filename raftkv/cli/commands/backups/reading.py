@@ -85,7 +85,7 @@ def header_fields(header: BackupHeader) -> dict[str, Any]:
     meta = header.meta
     return {
         "revision": meta.revision,
-        "time": format_time(header.time_ms),
+        "time": format_time(header.wall_ms),
         "keys": meta.keys,
         "key_id": header.key_id,
         "cluster_id": header.cluster_id,
@@ -407,13 +407,18 @@ def _show_findings(
 def _show_ranges(
     ranges: list[Range], history: BackupHistory, newest: BackupHistory, *, as_json: bool
 ) -> None:
+    from raftkv.backup.clock_steps import timeline_of
     from raftkv.backup.moments import format_time
 
-    for warning in (*history.warnings, *history.caveats(history[-1].last_index if history else 0)):
+    timeline, caveats = (
+        timeline_of(history),
+        history.caveats(history[-1].last_index if history else 0),
+    )
+    for warning in (*history.warnings, *caveats, *map(str, timeline.steps)):
         terminal.echo_warning(warning)
     named = {"history": history.number} if newest.number > 1 else {}
     option = f", with --history {history.number}" if named else ""
-    for number, one in enumerate(ranges):
+    for number, one in enumerate(map(timeline.in_wall_time, ranges)):
         if as_json:
             times = [format_time(one.first_ms), format_time(one.last_ms)]
             revisions = [one.first_revision, one.last_revision]

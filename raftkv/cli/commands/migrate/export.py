@@ -357,7 +357,7 @@ def _show(
     if report.indexes:
         phrases.append(f"search indexes: {report.indexes}")
     if isinstance(source, State):
-        time = format_time(source.time_ms)
+        time = format_time(source.wall_ms)
         facts |= {"consistency": "store", "revision": source.revision, "time": time}
         phrases.append(f"all as of revision {source.revision} ({time})")
     else:

@@ -97,7 +97,8 @@ def open_backup(
             echo_warning(warning)
         return _state_in(file, source, keys, header.time_ms)
     past = state_loader(source, at, history)(keys)
-    return State.of_store(past.store, past.time_ms)
+    state = State.of_store(past.store, past.time_ms)
+    return state._replace(wall_ms=past.wall_ms, offset_ms=past.newest_offset_ms)
 
 
 def open_data_dir(directory: str, key_file: str, destination: Destination) -> State:

@@ -478,7 +478,7 @@ def _begin(
         "leases": store.status.lease_count,
         "cluster_id": cluster.configuration.cluster_id,
         "first_revision": store.revision,
-        "users_time": format_time(state.users_ms or state.time_ms),
+        "users_time": format_time(state.users_ms or state.wall_ms),
         "old_passwords": [
             name for name, user in users if user.passwords and name not in changes.passwords
         ],
@@ -526,7 +526,7 @@ def _moment_of(state: PastState) -> dict[str, Any]:
 
     return {
         "revision": state.revision,
-        "time": format_time(state.time_ms),
+        "time": format_time(state.wall_ms),
         "warnings": list(state.warnings),
         "unverified_from": state.unverified_from,
     }

@@ -170,7 +170,7 @@ class _InPlaceRun:
                     f"FT.DROPINDEX DD is still deleting the documents of {quoted(name)}; "
                     "wait until FT._LIST no longer shows it"
                 )
-        self._past.advance(_time_ms(self._clients))
+        self._past.advance(_time_ms(self._clients), cluster.header)
         is_continued = any(map(self._is_own, cluster.markers.values()))
         self._past.progress.resume(cluster.progress if is_continued else {})
         return self._past.compare(cluster)

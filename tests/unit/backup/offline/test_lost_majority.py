@@ -147,6 +147,14 @@ def test_the_moment_is_earlier_if_log_time_was_ahead_of_the_wall_clock():
         assert rebuilt_from(disk).safe_time_ms == time_of(3) - 1000 - earlier_ms
 
 
+@pytest.mark.parametrize("offset_ms", [-3_600_000, 3_600_000])
+def test_the_moment_follows_a_step_of_the_clock(offset_ms):
+    disk = node("a", "111", offset_ms=offset_ms)
+    assert rebuilt_from(disk).safe_time_ms == time_of(3) + offset_ms - 1000
+    save_anchor(disk, ClockAnchor(time_of(4), 5, time_of(4) + offset_ms - 7, "boot"))
+    assert rebuilt_from(disk).safe_time_ms == time_of(3) + offset_ms - 1007
+
+
 def test_a_witness_alone_and_two_clusters_are_refused():
     with pytest.raises(RaftKvError, match="restore from a backup"):
         rebuilt_from(node("w", "111"))
