@@ -51,6 +51,10 @@ class PeerLinks(Network, Protocol):
         """Return the bytes queued for `node` that the operating system has not yet accepted."""
         ...
 
+    def is_silent(self, node: NodeId) -> bool:
+        """Whether a node has missed two pings, although its link is still open."""
+        ...
+
     def descriptors(self) -> list[int]:
         """Return the descriptors of the links' sockets. May be called on any thread."""
         ...

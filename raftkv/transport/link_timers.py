@@ -60,6 +60,10 @@ class LinkTimers:
         times = self._times
         return self.age_ticks >= (times.dial_ticks if is_dialing else times.accept_ticks)
 
+    def is_silent(self) -> bool:
+        """Whether two pings are unanswered; after `ping_ticks`, one is sent at each tick."""
+        return self.silent_ticks >= self._times.ping_ticks + 2
+
     def is_dead(self) -> bool:
         return self.silent_ticks >= self._times.dead_ticks
 

@@ -16,7 +16,7 @@ from raftkv.gateway.discovery import WatchedNode
 from raftkv.gateway.resume.node_link import NodeLink
 from raftkv.transport.trunk import Stream, Trunk
 
-# The node takes a gateway for dead after seven times as long without input.
+# The node passes over the blocked clients of a gateway that misses two pings.
 _PING_S: Final = 0.5
 # A trunk is silent if its node has answered a probe that was sent this long after a ping, but not
 # the ping. That leaves TCP time for three retransmissions.

@@ -110,6 +110,11 @@ class BlockedRun(Run):
             replies = [encode(self.ends_with, self.protocol)]
         super().resolve_encoded(replies)
 
+    def look_later(self) -> None:
+        """Have its keys checked for elements at the next tick."""
+        for key in self.keys:
+            self._clients.look_later(key)
+
     def leave(self) -> None:
         """Cancel the wait because the connection is closing."""
         self._clients.leave(self)
@@ -199,7 +204,8 @@ class BlockedClients:
             command: Pops from any of the keys.
         """
         takes_element = run.type_name != "stream" and not run.is_replay
-        if takes_element and self._waits.await_any(run.keys, run.type_name) and self._fits(run):
+        must_queue = run.is_absent or self._waits.await_any(run.keys, run.type_name)
+        if takes_element and must_queue and self._fits(run):
             # An immediate attempt could take an element meant for an earlier waiter.
             run.saw_empty = self._filled_key(run) is None
             self.wait(run)
@@ -349,7 +355,9 @@ class BlockedClients:
     def tick(self, now_ms: int) -> None:
         """Time out waits, serve due claims and retry rejected attempts; called every 50 ms."""
         for run in self._waits.due(now_ms):
-            if not run.saw_empty and run.tried is None and not run.is_absent:
+            if not run.saw_empty and run.tried is None:
+                if run.is_absent and self._filled_key(run) is not None:
+                    continue
                 self._try_at_last(run)
             if run.number:
                 self.end(run, NullArray())

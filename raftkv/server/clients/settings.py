@@ -69,7 +69,7 @@ class ConnectionSettings:
         gateway_deadline_ms: How long a search may wait at that gateway; 0 without a gateway.
         gateway_id: Names that gateway in its heartbeats.
         is_setting_up: That gateway sends only the client's setup, which any node may answer.
-        is_absent: That gateway is silent, so blocking commands pass the client over.
+        is_absent: Its gateway or its node is silent, so blocking commands pass the client over.
     """
 
     __slots__ = (

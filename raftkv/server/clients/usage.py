@@ -16,6 +16,7 @@ class ClientUsage:
         opened_second: Clock second at which it connected.
         active_second: Clock second of the last input.
         last_command: Command name of the latest request.
+        trunk_reads: For a trunk, how often input has arrived. Its streams count the bytes.
     """
 
     __slots__ = (
@@ -25,11 +26,12 @@ class ClientUsage:
         "last_command",
         "opened_second",
         "request_count",
+        "trunk_reads",
     )
 
     def __init__(self, seconds: int) -> None:
         self.opened_second = self.active_second = seconds
-        self.bytes_received = self.bytes_sent = self.request_count = 0
+        self.bytes_received = self.bytes_sent = self.request_count = self.trunk_reads = 0
         self.last_command = b"NULL"
 
     @property

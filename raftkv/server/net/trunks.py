@@ -182,7 +182,9 @@ class TrunkEnd:
         self._flush_queue.after_replies(flush)
 
     def trunk_was_read(self) -> None:
-        self.connection.usage.active_second = self.service.clients.seconds
+        usage = self.connection.usage
+        usage.active_second = self.service.clients.seconds
+        usage.trunk_reads += 1
 
     def trunk_failed(self, problem: str) -> None:
         self.service.statistics.protocol_errors += 1

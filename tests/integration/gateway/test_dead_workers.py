@@ -13,6 +13,7 @@ from tests.support.chaos import network
 from tests.support.cluster.gateways import ClusterGateway
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import Wire
+from tests.support.releases import RELEASES, check_out
 
 pytestmark = pytest.mark.slow
 
@@ -88,6 +89,41 @@ def test_later_jobs_reach_living_workers_and_the_machine_may_return(tmp_path, ca
             far.wait_until(lambda: blocked() == WORKERS)
             store.lpush("jobs", *range(JOBS))
             far.wait_until(lambda: store.llen("far") == JOBS)
+
+
+@pytest.mark.parametrize("silent", ["gateway", "follower", *long(["released gateway"])])
+def test_a_job_passes_over_a_frozen_machine_whose_worker_keeps_waiting(tmp_path, silent):
+    with contextlib.ExitStack() as stack:
+        size = 3 if silent == "follower" else 1
+        cluster = stack.enter_context(ProductionCluster(tmp_path, size=size))
+        cluster.start()
+        leader = cluster.wait_for_leader()
+        if silent == "follower":
+            machine = cluster.others(leader)[0]
+            stopped = stack.enter_context(Wire(cluster.entry(machine)))
+        else:
+            source = (
+                check_out(RELEASES["0.7.0"].commit, tmp_path / "old")
+                if "released" in silent
+                else None
+            )
+            machine = stack.enter_context(ClusterGateway(cluster, source=source))
+            machine.wait_until_ready()
+            stopped = stack.enter_context(Wire(machine.app_entry))
+        healthy = stack.enter_context(Wire(cluster.entry(leader)))
+        for count, worker in enumerate((stopped, healthy), 1):
+            worker.send(b"BRPOP jobs 0\r\n")
+            cluster.wait_until(
+                lambda n=count: int(leader.info("clients")["blocked_clients"]) == n, "it waits"
+            )
+        with frozen(machine.process):
+            # The jobs arrive before the leader would close any link.
+            assert leader.call("BLPOP", "none", "1.4" if silent == "follower" else "2") is None
+            leader.call("LPUSH", "jobs", "first", "second")
+            assert healthy.read() == [b"jobs", b"first"]
+            assert leader.call("LLEN", "jobs") == 1
+        if silent != "follower":
+            assert stopped.read() == [b"jobs", b"second"]
 
 
 @pytest.mark.long

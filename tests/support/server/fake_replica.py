@@ -75,6 +75,7 @@ class FakeNetwork:
         self._node = node
         self._nodes = nodes
         self.is_holding = False
+        self.silent: set[NodeId] = set()
         self.frames: list[tuple[NodeId, int, bytes]] = []
 
     def send(self, node: NodeId, kind: int, body: bytes) -> None:
@@ -89,6 +90,9 @@ class FakeNetwork:
 
     def descriptors(self) -> list[int]:
         return []
+
+    def is_silent(self, node: NodeId) -> bool:
+        return node in self.silent
 
     def queued_bytes(self, node: NodeId) -> int:
         return sum(len(body) for target, _, body in self.frames if target == node)

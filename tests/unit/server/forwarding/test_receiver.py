@@ -289,3 +289,22 @@ class TestReusedPipelines:
             assert sum(one.context is service.peers.receiver.context for one in pipelines) == 3
         finally:
             gc.enable()
+
+
+def test_the_workers_of_a_silent_follower_are_passed_over_until_it_is_heard():
+    proxy = Proxy()
+    leader = proxy.leader
+    (far,) = proxy.send("BLPOP jobs 0")
+    proxy.round()
+    near = leader.client()
+    near.send("BLPOP jobs 0")
+    leader.network.silent.add(N2)
+    leader.service.tick()
+    assert leader.client().ask("RPUSH jobs a b") == 2
+    proxy.round()
+    assert (near.replies(), far.replies()) == ([[b"jobs", b"a"]], [])
+    leader.network.silent.clear()
+    leader.service.tick()
+    leader.service.tick()
+    proxy.round()
+    assert far.replies() == [[b"jobs", b"b"]]

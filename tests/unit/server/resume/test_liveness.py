@@ -56,6 +56,54 @@ def test_only_the_silent_gateway_loses_its_links_and_its_clients_resume(cluster)
     assert (living.replies(), silent.replies()) == ([JOB], [[b"jobs", b"b"]])
 
 
+@pytest.mark.parametrize(
+    ("wait", "add"),
+    [
+        ("BRPOP jobs 0", "LPUSH jobs {}"),
+        ("BLMPOP 0 1 jobs LEFT", "LPUSH jobs {}"),
+        ("BLMOVE jobs doing LEFT LEFT 0", "LPUSH jobs {}"),
+        ("BZPOPMIN jobs 0", "ZADD jobs 1 {}"),
+        ("XREADGROUP GROUP g c BLOCK 0 NOACK STREAMS s >", "XADD s * f {}"),
+    ],
+)
+def test_a_silent_gateway_is_passed_over_at_once_and_served_when_it_is_heard(cluster, wait, add):
+    direct(cluster, "XGROUP CREATE s g $ MKSTREAM")
+    own, silent = heartbeat(cluster), worker_of(cluster, request=wait)
+    healthy = cluster.client("leader")
+    cluster.send(healthy, wait)
+    cluster.sim.run(1500)
+    direct(cluster, add.format("first"))
+    direct(cluster, add.format("second"))
+    cluster.sim.run(100)
+    assert "first" in str(healthy.replies())
+    transport = silent.link.transport
+    assert (transport.closed, transport.written) == (False, b"")
+    cluster.ask(own, "RAFT GATEWAY INFO g")
+    cluster.sim.run(100)
+    assert b"second" in transport.written
+
+
+def test_a_pop_that_was_pipelined_takes_nothing_while_its_gateway_is_silent(cluster):
+    direct(cluster, "LPUSH jobs a")
+    request = b"BRPOP none 2\r\nBRPOP jobs 1\r\n"
+    transport = worker_of(cluster, "relayed", request=request).link.transport
+    cluster.sim.run(4000)
+    assert direct(cluster, "LLEN jobs") == 1
+    # Null would be wrong, because the list was never empty.
+    assert transport.written == b"*-1\r\n"
+    heartbeat(cluster)
+    cluster.sim.run_until(lambda: b"jobs" in transport.written)
+
+
+def test_a_gateway_that_is_heard_each_second_keeps_its_turn(cluster):
+    own, worker = heartbeat(cluster), worker_of(cluster)
+    for _ in range(100):
+        if cluster.sim.world.now_ms % 1000 < 100:
+            cluster.ask(own, "RAFT GATEWAY INFO g")
+        cluster.sim.run(50)
+        assert not worker.link.connection.settings.is_absent
+
+
 @pytest.mark.parametrize("kind", ["relayed", "without a session"])
 def test_a_link_that_cannot_be_resumed_is_passed_over_until_its_gateway_is_back(cluster, kind):
     transport = worker_of(cluster, kind).link.transport
@@ -109,9 +157,11 @@ def test_a_gateway_that_waits_for_the_node_keeps_its_links(cluster, delay):
 
 def test_a_stall_of_the_node_is_no_silence(cluster):
     worker, server = worker_of(cluster), cluster.server("leader")
-    cluster.sim.run(1000)
+    cluster.sim.run(400)
     server.service._gateway_liveness.tick(server.node.clock.now_ms() + 60_000)
     assert not worker.link.transport.closed
+    direct(cluster, "LPUSH jobs a")
+    assert worker.replies() == [JOB]
 
 
 def test_a_long_id_is_refused(cluster):
