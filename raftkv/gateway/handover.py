@@ -23,7 +23,13 @@ from typing import Final
 
 from raftkv.errors import ProtocolError
 from raftkv.gateway.resume.dismissal import dismiss_saved
-from raftkv.gateway.resume.saved_state import SavedClient, decode_state, encode_state
+from raftkv.gateway.resume.saved_state import (
+    SavedClient,
+    SavedReturn,
+    decode_state,
+    encode_state,
+    return_for,
+)
 
 IS_SUPPORTED: Final = sys.platform == "linux"
 _MFD_CLOEXEC: Final = 1
@@ -42,15 +48,22 @@ class Handover:
 
     Attributes:
         addresses: Where the gateway that accepted them listened.
+        returns: The pops that are still to be undone.
     """
 
     addresses: list[str] = field(default_factory=list)
     clients: list[tuple[socket.socket, SavedClient]] = field(default_factory=list)
+    returns: list[SavedReturn] = field(default_factory=list)
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.clients or self.returns)
 
     def close(self) -> None:
         """Give up the clients, after an error for each of their unanswered requests."""
         for connection, saved in self.clients:
             dismiss_saved(connection, saved)
+            self.returns += return_for(saved)
         self.clients.clear()
 
 
@@ -66,7 +79,7 @@ def pack(handover: Handover) -> socket.socket:
         with sender, open(_create_memory_file("raftkv-gateway"), "wb") as state:
             sender.setblocking(False)
             saved = (one for _, one in handover.clients)
-            state.writelines(encode_state(handover.addresses, saved))
+            state.writelines(encode_state(handover.addresses, saved, handover.returns))
             state.flush()
             # systemd drops a socket whose other end has closed. This way, it does so once the
             # parcel is opened, and no sooner.
@@ -106,7 +119,7 @@ def unpack(parcel: socket.socket) -> Handover:
     unused = {one for _, descriptors in messages for one in descriptors}
     try:
         if messages:
-            handover.addresses, saved = _read_state(*messages[0])
+            handover.addresses, saved, handover.returns = _read_state(*messages[0])
             for number, (_, descriptors) in enumerate(messages[1:]):
                 # At its limit on descriptors, this process gets only the first of a message.
                 group = saved[number * _DESCRIPTORS_MAX : (number + 1) * _DESCRIPTORS_MAX]
@@ -116,6 +129,9 @@ def unpack(parcel: socket.socket) -> Handover:
                     unused.remove(descriptor)
             if missing := len(saved) - len(handover.clients):
                 _log.warning("closing %d clients of the previous process: too many files", missing)
+                taken = {id(one) for _, one in handover.clients}
+                for client in saved:
+                    handover.returns += [] if id(client) in taken else return_for(client)
     except (OSError, ProtocolError) as error:
         _log.warning("closing the clients of the previous process: %s", error)
         handover.close()
@@ -125,7 +141,9 @@ def unpack(parcel: socket.socket) -> Handover:
     return handover
 
 
-def _read_state(kind: bytes, descriptors: list[int]) -> tuple[list[str], list[SavedClient]]:
+def _read_state(
+    kind: bytes, descriptors: list[int]
+) -> tuple[list[str], list[SavedClient], list[SavedReturn]]:
     if kind != _STATE or not descriptors:
         raise ProtocolError("another process has taken their state")
     with open(descriptors[0], "rb", closefd=False) as state:

@@ -17,6 +17,11 @@ def names_no_keepalive(info: list[object]) -> bool:
     return len(info) < 7
 
 
+def cannot_return_pops(info: list[object]) -> bool:
+    """Whether a reply to RAFT GATEWAY INFO names no cluster version, or that of 0.7.0."""
+    return info[7:8] in ([], [8])
+
+
 def lacks_protected_mode(reply: object) -> bool:
     """Whether a node has refused `ASK_PROTECTED`, so that the gateway must judge in its place."""
     return not isinstance(reply, int)
@@ -29,8 +34,8 @@ def would_admit_outsiders(report: ProbeAnswer | None) -> bool:
 
 # ---------------------------------------------------------------- restarts from and into 0.7.0
 
-# It reads no other version of the saved state. It ignores the fields `served` and `follows_others`,
-# and does not write them.
+# It reads no other version of the saved state. It ignores the fields `served`, `follows_others`
+# and `returns`, and does not write them.
 STATE_VERSION: Final = 7
 # It resumes only with this option, so a restart adds it to a command that names no mode.
 OPTIONS_TO_RESUME: Final = ("--resume",)

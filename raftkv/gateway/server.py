@@ -207,11 +207,13 @@ class Gateway:
             relayed=relayed + len(self._clients.difference(self._waiting)),
             waiting=len(self._waiting) + sum(client.is_stalled for client in clients),
             sessions=0 if resumer is None else len(resumer.watch.pool),
+            pending_returns=0 if resumer is None else len(resumer.watch.pool.to_return),
             buffer_bytes=sum(client.held_bytes() for client in clients),
             accepted_total=counters.accepted,
             resumed_total=counters.resumed,
             subscribers_resumed_total=counters.subscribers_resumed,
             subscribers_closed_total=counters.subscribers_closed,
+            returned_total=0 if resumer is None else resumer.watch.pool.returned_count,
             unprotected_total=counters.unprotected,
             relayed_total=dict(counters.relayed),
             closed_total=dict(counters.closed),
@@ -259,8 +261,16 @@ class Gateway:
         await self._take_over(inherited())
 
     async def _take_over(self, handover: Handover) -> None:
+        has_clients = self._adopt_clients(handover)
+        if self._resumer is not None:
+            self._resumer.take_over_returns(handover.returns)
+            if has_clients:
+                await self._resumer.take_over(handover.clients)
+
+    def _adopt_clients(self, handover: Handover) -> bool:
+        """Return whether there are clients to serve; close them if that must not happen."""
         if not handover.clients:
-            return
+            return False
         states = [saved for _, saved in handover.clients]
         served = states[0].served
         if previous_release.saves_no_served_cluster(served):
@@ -271,9 +281,9 @@ class Gateway:
         if self._resumer is None or self._listen_tls is not None or is_moved:
             _log.warning("closing the clients of the previous process: it listened differently")
             handover.close()
-        else:
-            _log.info("taking over %d clients", len(handover.clients))
-            await self._resumer.take_over(handover.clients)
+            return False
+        _log.info("taking over %d clients", len(handover.clients))
+        return True
 
     def copy_sockets(self) -> list[socket.socket]:
         """Return copies of the listening sockets, which keep them open after `close`."""
@@ -301,12 +311,15 @@ class Gateway:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self.address)
 
-    async def hand_over(self, *, keeps_clients: bool, keeps_listening: bool) -> Handover:
+    async def hand_over(
+        self, *, keeps_clients: bool, keeps_listening: bool, has_successor: bool = False
+    ) -> Handover:
         """Stop serving, and close the connections that no other process is to continue.
 
         Args:
             keeps_clients: Return those that another can continue.
             keeps_listening: Somebody holds the listening sockets, so no connection need fail.
+            has_successor: Another process may undo the pops that no leader has undone yet.
         """
         server = self._server
         if server is None:
@@ -325,7 +338,10 @@ class Gateway:
             task.cancel()
         await asyncio.gather(*self._waiting.values(), return_exceptions=True)
         if self._resumer is not None:
-            handover.clients = await self._resumer.close(hands_over=keeps_clients)
+            handover.clients = await self._resumer.close(
+                hands_over=keeps_clients, has_successor=has_successor
+            )
+            handover.returns = self._resumer.unreturned
             for _, saved in handover.clients[:1]:
                 saved.served = self.served_cluster
         await self._discovery.close()

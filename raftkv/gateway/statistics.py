@@ -50,11 +50,13 @@ class Statistics:
         relayed: Connections that close with their node.
         waiting: Connections that wait for a node.
         sessions: Sessions in the pool, lent or not.
+        pending_returns: Blocking pops of closed clients that no leader has undone yet.
         buffer_bytes: Requests, replies and state held for resumable connections.
         accepted_total: Connections accepted.
         resumed_total: Times that a connection continued on a new link.
         subscribers_resumed_total: Those of them in which it had subscriptions.
         subscribers_closed_total: Subscribers that were closed instead.
+        returned_total: Elements that were put back because they had reached no client.
         unprotected_total: Batches sent without a session.
         relayed_total: Connections that became relays, by reason.
         closed_total: Connections that the gateway closed or refused, by reason.
@@ -64,11 +66,13 @@ class Statistics:
     relayed: int
     waiting: int
     sessions: int
+    pending_returns: int
     buffer_bytes: int
     accepted_total: int
     resumed_total: int
     subscribers_resumed_total: int
     subscribers_closed_total: int
+    returned_total: int
     unprotected_total: int
     relayed_total: Mapping[str, int]
     closed_total: Mapping[str, int]

@@ -56,3 +56,39 @@ def test_without_a_leader_each_request_gets_its_error_at_the_deadline(
     cluster.sim.run(1200)
     assert [line.split()[0] for line in client.written.splitlines()] == codes
     assert client.closed
+
+
+@pytest.mark.parametrize(
+    ("requests", "is_sent", "codes"),
+    [
+        (b"BRPOP q 0\r\n", True, []),
+        (b"BRPOP q 0\r\nPING\r\n", True, [b"-UNKNOWN"] * 2),
+        (b"BLMOVE q r LEFT LEFT 0\r\n", True, [b"-UNKNOWN"]),
+        (b"BLMOVE q r LEFT LEFT 0\r\n", False, []),
+    ],
+)
+def test_at_the_deadline_a_lone_pop_needs_no_error_and_its_job_returns(
+    cluster, client, requests, is_sent, codes
+):
+    sim = cluster.sim
+    send_until_executed(cluster, client, b"RPUSH q job\r\n")
+    sim.run_until(lambda: bool(client.written))
+    store = sim.leader().replica.store
+    revision = store.revision
+    if is_sent:
+        client.send(requests)
+        while store.revision == revision:
+            sim.run(1)
+    for node in sim.nodes.values():
+        node.crash(power_cut=True)
+    sim.run(100)
+    if not is_sent:
+        client.send(requests)
+    sim.run(31_000)
+    assert [line.split()[0] for line in client.written.splitlines()] == [b":1", *codes]
+    assert client.closed
+    for node in sim.nodes.values():
+        cluster.restart(node)
+    key = b"r" if is_sent and b"BLMOVE" in requests else b"q"
+    sim.run(10_000)
+    assert [one for one, _, _ in sim.leader().replica.store.entries()] == [key]

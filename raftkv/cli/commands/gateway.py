@@ -201,7 +201,7 @@ async def _load_later(metrics: str | None) -> None:
 
 def _inherited(parcels: list[socket.socket]) -> handover.Handover:
     """Return the clients of the previous process. Only one parcel can still hold any."""
-    found = [one for one in map(handover.unpack, parcels) if one.clients]
+    found = [one for one in map(handover.unpack, parcels) if not one.is_empty]
     for one in found[1:]:
         one.close()
     return found[0] if found else handover.Handover()
@@ -269,7 +269,8 @@ class _GatewayService:
         if certificate is not None:
             server.listener_problem = lambda: certificate.expired(_now_s())
         self._resume = resume
-        self._can_keep_clients = resume and certificate is None and handover.IS_SUPPORTED
+        self._can_hand_over = resume and handover.IS_SUPPORTED
+        self._can_keep_clients = self._can_hand_over and certificate is None
         self._as_json = as_json
         self._next_options = next_options
 
@@ -316,7 +317,7 @@ class _GatewayService:
                 task.cancel()
             if stop.is_set():
                 notifier.stopping()
-                if self._can_keep_clients and restart.has_store(os.environ):
+                if self._can_hand_over and restart.has_store(os.environ):
                     self._store(await self._pack(keeps_listening=not server.owns_sockets))
                 return
             _log.info("restarting")
@@ -350,12 +351,14 @@ class _GatewayService:
                 return
 
     async def _pack(self, *, keeps_listening: bool) -> socket.socket | None:
-        """Stop serving, and return a parcel with the clients that can continue, if any."""
+        """Stop serving, and return a parcel with the clients and the pending returns, if any."""
         kept = await self._server.hand_over(
-            keeps_clients=self._can_keep_clients, keeps_listening=keeps_listening
+            keeps_clients=self._can_keep_clients,
+            keeps_listening=keeps_listening,
+            has_successor=self._can_hand_over,
         )
         try:
-            return handover.pack(kept) if kept.clients else None
+            return None if kept.is_empty else handover.pack(kept)
         except OSError as error:
             _log.error("closing the clients, which cannot be handed over: %s", error)
             return None

@@ -6,7 +6,7 @@ after the errors of `dismissal`. `client_state` has its states, and it leaves th
 * `client_route` finds the leader that may serve it, and opens links.
 * `client_output` passes on replies, and tells it of outages.
 * `read_pacer` decides when its socket is read.
-* `input_end` judges whether it still waits once it sends no more.
+* `input_end` judges whether it still waits once it sends no more, and may get an element.
 * `client_restart` has the steps by which it passes to the next process.
 """
 
@@ -31,10 +31,10 @@ from raftkv.gateway.resume.client_state import (
     ClientState,
     state_after,
 )
-from raftkv.gateway.resume.command_names import logged_name
+from raftkv.gateway.resume.command_names import is_returnable, logged_name
 from raftkv.gateway.resume.conversation import Conversation
 from raftkv.gateway.resume.dismissal import Dismissal, errors_for
-from raftkv.gateway.resume.input_end import InputEnd
+from raftkv.gateway.resume.input_end import InputEnd, may_have_left
 from raftkv.gateway.resume.leader_watch import Leader
 from raftkv.gateway.resume.memory_limit import MemoryLimit
 from raftkv.gateway.resume.node_link import NodeLink
@@ -50,6 +50,7 @@ from raftkv.resp.gateway_frames import encode_frame
 # A search that waits for its index is sent again after this share of its wait, up to a limit.
 _PAUSE_SHARE: Final = 0.1
 _PAUSE_S_MAX: Final = 0.5
+_WITH_REPLIES: Final = frozenset((frames.ANSWER, frames.REPLIES, frames.CLOSE))
 STOPPING: Final = "it is stopping or restarting"
 # How a TLS handshake begins, and no request.
 _TLS_HELLO: Final = b"\x16\x03"
@@ -318,6 +319,8 @@ class ResumedClient(asyncio.Protocol):
             return
         now_s = self._clock.now_s()
         if batch is None:
+            if conversation.follows_others and self._holds_back_pop():
+                return
             session = self._pool.lend(now_s, self.advance)
             if session is None:
                 return
@@ -331,9 +334,25 @@ class ResumedClient(asyncio.Protocol):
         self._awaits_node = True
         link.send(conversation.frames_of(batch, now_s))
 
+    def _holds_back_pop(self) -> bool:
+        """Let a pop wait for the output before it. Behind that, it could not be returned."""
+        is_pop = self._pool.can_return and is_returnable(self._conversation.queue.requests[0])
+        return is_pop and self._socket.drain()
+
+    def _withholds_element(self, kind: int, body: bytes) -> bool:
+        """Whether a frame may bring an element for a worker that may have left."""
+        conversation = self._conversation
+        if kind not in _WITH_REPLIES or not self._pool.can_return:
+            return False
+        waited_s = self._clock.now_s() - (conversation.sent_s or 0.0)
+        return conversation.may_hold_element(body) and may_have_left(self._socket, waited_s)
+
     def frame_received(self, kind: int, count: int, body: bytes) -> None:
         conversation = self._conversation
-        if kind == frames.CLOSE and self._is_unblocking:
+        batch = conversation.batch
+        if batch is not None and batch.may_return and self._withholds_element(kind, body):
+            self.close()
+        elif kind == frames.CLOSE and self._is_unblocking:
             reply = client_restart.reply_to_wait(conversation, body, has_ended=count > 0)
             self._output.write(reply)
             self.link_lost()
@@ -362,7 +381,6 @@ class ResumedClient(asyncio.Protocol):
         else:
             for part in conversation.release_before(kind, body):
                 self._output.write(part)
-            batch = conversation.batch
             self._output.write(conversation.receive(kind, count, body))
             if kind == frames.ANSWER:
                 self._awaits_node = False
@@ -598,9 +616,15 @@ class ResumedClient(asyncio.Protocol):
             self._socket.abort()
 
     def _dismiss(self, why: str, error: str) -> bool:
-        """Close after an error for each unanswered request; return False if there can be none."""
+        """Close after the errors that unanswered requests need; False if there can be none."""
         if self.is_relayed or not self._socket.is_open:
             return False
+        is_refused = bool(error) and not error.startswith("CLUSTERDOWN")
+        if not is_refused and self._conversation.has_only_harmless_pop():
+            # An error would stop most workers. Now they reconnect, and ask again.
+            self._release()
+            self._socket.close(self._clock)
+            return True
         in_doubt, queue = self._conversation.give_up(), self._conversation.queue
         if in_doubt is None or not (in_doubt or queue.has_request()):
             return False

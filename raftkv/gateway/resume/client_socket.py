@@ -34,16 +34,16 @@ class ClientSocket:
         self.is_gone = self.has_ended = False
         self.is_reading = self.is_writable = True
         self.stall: OutputStall | None = None
-        self._has_read_ahead = self._is_tls = False
+        self._has_read_ahead = self._is_tls = self._is_draining = False
         self._last_output: OutputStall | None = None
         self._unsent: UnsentOutput | None = None
         self._left: list[bytes] | None = None  # see `detach`
-        self._dropped_bytes = 0
+        self._dropped_bytes = self._buffer_bytes = 0
         self._keepalive_seconds = -1
 
     def attach(self, transport: asyncio.Transport, buffer_bytes: int) -> None:
         """Use this transport, which stays writable until it holds `buffer_bytes` of output."""
-        self.transport = transport
+        self.transport, self._buffer_bytes = transport, buffer_bytes
         self._is_tls = transport.get_extra_info("sslcontext") is not None
         transport.set_write_buffer_limits(high=buffer_bytes)
 
@@ -81,6 +81,22 @@ class ClientSocket:
     def set_writable(self, *, is_writable: bool) -> None:
         self.is_writable = is_writable
         self.stall = None if is_writable else OutputStall(self.transport)
+        if is_writable and self._is_draining:
+            self._end_drain()
+
+    def drain(self) -> bool:
+        """Stop being writable until the kernel has all output; return False if it has already."""
+        if self.unsent_bytes and self.is_open:
+            self._is_draining = True
+            self.transport.set_write_buffer_limits(high=1, low=0)
+            if self.is_writable:
+                self._end_drain()
+        return not self.is_writable
+
+    def _end_drain(self) -> None:
+        self._is_draining = False
+        if self.is_open:
+            self.transport.set_write_buffer_limits(high=self._buffer_bytes)
 
     @property
     def unsent_bytes(self) -> int:

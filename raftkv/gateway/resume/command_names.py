@@ -10,6 +10,8 @@ BLOCKING: Final = frozenset((
     b"BLMOVE", b"BLMPOP", b"BLPOP", b"BRPOP", b"BRPOPLPUSH", b"BZMPOP", b"BZPOPMAX", b"BZPOPMIN",
     b"XREAD", b"XREADGROUP",
 ))  # fmt: skip
+# Those whose elements the cluster can put back. A move loses nothing.
+RETURNABLE: Final = frozenset((b"BLMPOP", b"BLPOP", b"BRPOP", b"BZMPOP", b"BZPOPMAX", b"BZPOPMIN"))
 
 
 def may_block(request: Sequence[bytes]) -> bool:
@@ -18,6 +20,10 @@ def may_block(request: Sequence[bytes]) -> bool:
 
 def is_blocking_pop(request: Sequence[bytes]) -> bool:
     return may_block(request) and not request[0].upper().startswith(b"XREAD")
+
+
+def is_returnable(request: Sequence[bytes]) -> bool:
+    return request[0].upper() in RETURNABLE
 
 
 def may_close(request: Sequence[bytes]) -> bool:

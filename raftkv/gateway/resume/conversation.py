@@ -4,6 +4,7 @@ Invariants:
 * At most one batch is in flight. Its replies and its changes of state take effect together, when
   its answer is complete.
 * A batch whose answer was lost is only ever resent under the same session and numbers.
+* A blocking pop is returned only if no byte of its reply has been passed on, or ever will be.
 * A subscriber's position is saved exactly when the messages up to it are passed on.
 """
 
@@ -13,7 +14,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.errors import ProtocolError
-from raftkv.gateway.resume.command_names import may_block, may_close
+from raftkv.gateway.resume.command_names import is_blocking_pop, is_returnable, may_block, may_close
 from raftkv.gateway.resume.reply_counter import ReplyCounter
 from raftkv.gateway.resume.request_queue import RequestQueue
 from raftkv.gateway.resume.saved_state import SavedBatch, SavedConversation
@@ -42,11 +43,14 @@ class RequestBatch:
         is_in_doubt: Its link was lost, so it may have been executed.
         is_passed_on: The client has got a part of its answer.
         passed: Counts the replies in that part, if the answer may still break off.
+        may_return: It begins with a blocking pop that can be undone, and the client has got nothing
+            of its reply. The leader executes such a pop without the requests behind it.
     """
 
-    __slots__ = ("body", "count", "is_in_doubt", "is_passed_on", "passed", "session")
+    __slots__ = ("body", "count", "is_in_doubt", "is_passed_on", "may_return", "passed", "session")
 
-    def __init__(self, session: Session, count: int, body: bytes) -> None:
+    def __init__(self, session: Session, count: int, body: bytes, first: Sequence[bytes]) -> None:
+        self.may_return = is_returnable(first) and session is not NO_SESSION
         self.session = session
         self.count = count
         self.body = body
@@ -58,6 +62,7 @@ class RequestBatch:
         passed = self.passed = self.passed or ReplyCounter()
         passed.add(part)
         self.is_passed_on = True
+        self.may_return = self.may_return and not part
         return part
 
 
@@ -67,6 +72,7 @@ class Conversation:
     Attributes:
         batch: The batch that has no answer yet.
         losses: Links lost since the last progress.
+        follows_others: The first request arrived before the previous reply left.
         has_logged_in: A reply has shown that the client has logged in, or needs no login.
         flags: Those of the last OPTIONS frame.
         subscriptions: The bodies of the SUBSCRIPTION frames in force.
@@ -78,7 +84,7 @@ class Conversation:
         self.batch: RequestBatch | None = None
         self._ended: RequestBatch | None = None  # by the node's close, with some replies or none
         self._is_settled = False
-        self._follows_others = False  # the first request arrived before the previous reply left
+        self.follows_others = False
         self.losses = 0
         self.has_logged_in = False
         self._pool = pool
@@ -109,7 +115,7 @@ class Conversation:
 
     def begin(self, session: Session) -> RequestBatch:
         count, body = self.queue.next_batch()
-        batch = self.batch = RequestBatch(session, count, body)
+        batch = self.batch = RequestBatch(session, count, body, self.queue.requests[0])
         return batch
 
     def frames_of(self, batch: RequestBatch, now_s: float) -> bytes:
@@ -164,11 +170,15 @@ class Conversation:
         if self._reply_bytes <= _JOINED_BYTES_MAX or batch is None or batch.is_in_doubt:
             return ()
         if kind == frames.ANSWER:
-            batch.is_passed_on = True
+            batch.is_passed_on, batch.may_return = True, False
             return self._take_parts()
         if kind == frames.REPLIES and self._reply_bytes + len(body) > ANSWER_BYTES_MAX:
             return [batch.pass_on(part) for part in self._take_parts()]
         return ()
+
+    def may_hold_element(self, body: bytes) -> bool:
+        """Whether a pop's answer, up to this frame, is more than a null, an error or QUEUED."""
+        return bool(self._replies) or body.find(b"\n") < len(body) - 1
 
     def _take_parts(self) -> list[bytes]:
         parts, self._replies, self._reply_bytes = self._replies, [], 0
@@ -187,7 +197,7 @@ class Conversation:
             queue = self.queue
             queue.remove(answered, batch.count)
             has_more = bool(queue.requests or queue.unparsed)
-            self._follows_others = has_more or queue.has_partial_request
+            self.follows_others = has_more or queue.has_partial_request
             self.sent_s, self._blocked = None, b""
             if self.losses:
                 self._note_progress()
@@ -252,6 +262,9 @@ class Conversation:
             return b""
         replies = self._take_replies(rest)
         if has_ended:
+            if batch.may_return and not replies and self._pool.can_return:
+                # The node may have dropped a reply that was ready.
+                self._pool.return_pop(batch.session)
             # Otherwise each QUIT would cost a session.
             self._complete(batch, 0, replies)
             first = self.queue.requests[0]
@@ -261,12 +274,21 @@ class Conversation:
             if not replies and may_block(first):
                 # Its wait has ended. An error would stop most workers, but a silent close would
                 # have a library resend the whole pipeline, with the writes before the wait.
-                is_harmless = not (may_resend and self._follows_others)
+                is_harmless = not (may_resend and self.follows_others)
                 self._is_settled = is_harmless and (has_no_input or batch.count == 1)
                 if self._is_settled or has_no_input:
                     return replies
             self._ended = batch
         return batch.pass_on(replies)
+
+    def has_only_harmless_pop(self) -> bool:
+        """Whether all that a client could resend is a pop that was not sent, or will be undone."""
+        queue, batch = self.queue, self.batch or self._ended
+        if self.follows_others or not (self._pool.can_return and queue.has_request()):
+            return False
+        if len(queue.requests) > 1 or queue.unparsed or queue.has_partial_request:
+            return False
+        return is_blocking_pop(queue.requests[0]) if batch is None else batch.may_return
 
     def give_up(self) -> int | None:
         """Drop the batch's requests from the queue, and return how many of them lack a reply.
@@ -317,7 +339,7 @@ class Conversation:
             saved = SavedBatch(session.id, session.renewed_s, session.first, batch.count)
         return SavedConversation(
             self.saved_state(), self.flags, self.has_logged_in, self.queue.requests,
-            self.queue.take_unparsed(), saved, self.sent_s, self._blocked, self._follows_others,
+            self.queue.take_unparsed(), saved, self.sent_s, self._blocked, self.follows_others,
         )  # fmt: skip
 
     def take_over(self, saved: SavedConversation) -> None:
@@ -330,16 +352,20 @@ class Conversation:
         self._save_changes()
         self.flags, self.has_logged_in = saved.flags, saved.has_logged_in
         self.sent_s, self._blocked = saved.sent_s, saved.blocked
-        self.queue.requests, self._follows_others = saved.requests, saved.follows_others
+        self.queue.requests, self.follows_others = saved.requests, saved.follows_others
         for block in saved.unparsed:
             self.queue.ahead.add(block)
         if (batch := saved.batch) is not None:
             session = Session(batch.session, batch.renewed_s, batch.first)
             self._pool.take_over(session)
             body = self.queue.encode_first(batch.count)
-            self.batch = RequestBatch(session, batch.count, body)
+            self.batch = RequestBatch(session, batch.count, body, saved.requests[0])
             self.batch.is_in_doubt = True
 
     def abandon(self) -> None:
-        if self.batch is not None:
-            self._pool.discard(self.batch.session)
+        """End it for good. Nothing more of the batch's answer may reach the client."""
+        batch = self.batch
+        if batch is not None and batch.may_return:
+            self._pool.return_pop(batch.session)
+        elif batch is not None:
+            self._pool.discard(batch.session)

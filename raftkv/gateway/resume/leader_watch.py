@@ -12,6 +12,7 @@ import logging
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any, Final
 
 from raftkv.client.protocol import unreachable
@@ -198,6 +199,9 @@ class LeaderWatch:
                 leader = _leader_in(reply, node, report, self._id)
                 is_unnamed = leader.refusal or previous_release.names_no_keepalive(reply)
                 self.keepalive_seconds = KEEPALIVE_SECONDS if is_unnamed else int(reply[6])
+                self.pool.can_return = not (
+                    leader.refusal or previous_release.cannot_return_pops(reply)
+                )
                 self._confirm(leader, asked_s)
                 if self._is_closing:
                     self.pool.clear()
@@ -205,6 +209,7 @@ class LeaderWatch:
                     return
                 if not leader.refusal:
                     await self._report_restored(probe)
+                    await self._return_pops(probe)
                     await self._close_sessions(probe)
                     await self._renew_sessions(probe)
                     await self._open_sessions(probe)
@@ -230,6 +235,18 @@ class LeaderWatch:
         while due := self.restore_report.due:
             _results(await _ask(probe, b"RESTORED", *due[:BATCH_REQUESTS_MAX]))
             del due[:BATCH_REQUESTS_MAX]
+
+    async def _return_pops(self, probe: Probe) -> None:
+        pool = self.pool
+        while due := [*islice(pool.to_return, BATCH_REQUESTS_MAX // 2)]:
+            counts: list[object] = [0] * len(due)
+            if pool.can_return:
+                numbers = [number for one in due for number in (one.id, one.first)]
+                counts = _results(await _ask(probe, b"RETURN", *numbers))[1::2]
+            if not counts:
+                return
+            for session, count in zip(due, counts, strict=False):
+                pool.note_returned(session, max(count, 0) if isinstance(count, int) else 0)
 
     async def _open_sessions(self, probe: Probe) -> None:
         if count := self.pool.wanted:

@@ -20,7 +20,7 @@ from raftkv.gateway.resume.link_check import LinkCheck
 from raftkv.gateway.resume.linker import Linker
 from raftkv.gateway.resume.memory_limit import MemoryLimit
 from raftkv.gateway.resume.outage_setup import OutageSetup
-from raftkv.gateway.resume.saved_state import SavedClient, SavedSession
+from raftkv.gateway.resume.saved_state import SavedClient, SavedReturn, SavedSession, return_for
 from raftkv.gateway.resume.session_pool import Session
 from raftkv.gateway.statistics import CLOSE_REASONS, Counters
 from raftkv.transport.tls_recheck import CertificateRecheck
@@ -36,6 +36,8 @@ _LINKS_OPENING_MAX: Final = 256
 _DRAIN_S: Final = 1.0
 # The latter while clients wait for the next process. Sessions also expire.
 _HURRIED_S: Final = 0.2
+# How long a gateway without a successor waits for a leader to undo pops, which takes an election.
+_RETURNS_S: Final = 5.0
 _POLL_MS: Final = 10
 # Nodes are probed twice a second.
 _SILENT_S: Final = 1.0
@@ -84,6 +86,8 @@ class Resumer:
         self._clients_max = clients_max
         self._elected_s = 0.0
         self._warned_s: dict[str, float] = {}
+        self.unreturned: list[SavedReturn] = []  # set by `close`
+        self._cluster_id = ""  # that of the pool's sessions
         self._tasks: list[asyncio.Task[None]] = []
         self._inherited_from: set[str | None] = set()  # clusters; until a leader is confirmed
         self._setup = OutageSetup(
@@ -127,18 +131,34 @@ class Resumer:
                 connecting.append(connect(connection, ResumedClient(self, saved)))
             except ProtocolError:
                 dismiss_saved(connection, saved)
+                self.take_over_returns(return_for(saved))
             if (free := saved.session) is not None:
                 session = Session(free.id, free.renewed_s, free.first)
                 self.watch.pool.take_over(session, is_free=True)
             if saved.conversation.batch is not None or free is not None:
-                self._inherited_from.add(saved.cluster_id)
+                self._inherit_from(saved.cluster_id)
         await asyncio.gather(*connecting)
         self.memory.measure()
 
-    async def close(self, *, hands_over: bool = False) -> list[tuple[socket.socket, SavedClient]]:
+    def take_over_returns(self, returns: list[SavedReturn]) -> None:
+        """Have the pops undone that the previous process has left, at once after `start`."""
+        for one in returns:
+            session = Session(one.id, one.renewed_s, one.first)
+            self.watch.pool.take_over(session)
+            self.watch.pool.return_pop(session)
+            self._inherit_from(one.cluster_id)
+
+    def _inherit_from(self, cluster_id: str | None) -> None:
+        self._inherited_from.add(cluster_id)
+        self._cluster_id = cluster_id or self._cluster_id
+
+    async def close(
+        self, *, hands_over: bool = False, has_successor: bool = False
+    ) -> list[tuple[socket.socket, SavedClient]]:
         """Deliver the answers in flight, and close the clients and the sessions.
 
         With `hands_over`, return the clients that can continue in another process instead.
+        With `has_successor`, that process undoes the pops that `unreturned` lists afterwards.
         """
         tasks, self._tasks = self._tasks, []
         count = sum(not client.is_ending for client in self.clients)
@@ -162,6 +182,7 @@ class Resumer:
         for client in tuple(self.clients):
             if not client.is_dismissed:
                 client.abort(STOPPING)
+        await self._settle_returns(has_successor=has_successor)
         self.watch.finish()
         with contextlib.suppress(TimeoutError):
             async with self.clock.timeout(_HURRIED_S if kept else _DRAIN_S):
@@ -177,6 +198,22 @@ class Resumer:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         return kept
+
+    async def _settle_returns(self, *, has_successor: bool) -> None:
+        """Wait until the pops of closed clients are undone, and keep the others from closing."""
+        pool = self.watch.pool
+        with contextlib.suppress(TimeoutError):
+            async with self.clock.timeout(_HURRIED_S if has_successor else _RETURNS_S):
+                # An inherited pop may be waiting for the first leader of this process.
+                while pool.to_return and (pool.can_return or self._inherited_from):
+                    await self.clock.sleep(_POLL_MS / 1000)
+        self.unreturned = [
+            SavedReturn(one.id, one.renewed_s, one.first, self._cluster_id)
+            for one in pool.hand_over_returns()
+        ]
+        if self.unreturned and not has_successor:
+            count = len(self.unreturned)
+            _log.warning("no leader has undone %d blocking pops, which may lose elements", count)
 
     async def _hand_over(self) -> list[tuple[socket.socket, SavedClient]]:
         kept = {client: one for client in tuple(self.clients) if (one := client.hand_over())}
@@ -227,6 +264,7 @@ class Resumer:
             self.watch.pool.clear()
             self.watch.pool.to_close.clear()
         self._inherited_from.clear()
+        self._cluster_id = leader.cluster_id
         self.link_check.follow(leader)
         self.linker.trunks.leader_changed(leader.node.address)
         self._setup.leader_changed(leader)

@@ -1,7 +1,8 @@
 """The format in which a restarting gateway saves its clients' state. Does no I/O.
 
 This is a released format: a mark and a version, and then records, each a length and a MessagePack
-map. The first lists the gateway's addresses, and each further one is a client. It holds passwords.
+map. The first has the gateway's addresses and pending returns, and each further one is a client. It
+holds passwords.
 
 Times are those of `gateway.clock`, which all processes of a machine share.
 """
@@ -16,6 +17,7 @@ import msgspec
 
 from raftkv.errors import ProtocolError
 from raftkv.gateway import previous_release
+from raftkv.gateway.resume.command_names import is_returnable
 from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX
 
 VERSION: Final = previous_release.STATE_VERSION
@@ -95,14 +97,31 @@ class SavedClient(msgspec.Struct, omit_defaults=True):
         return "SavedClient(...)"
 
 
-class _Gateway(msgspec.Struct):
+class SavedReturn(SavedSession):
+    """A session whose number `first` may hold a pop that has reached nobody."""
+
+    cluster_id: str
+
+
+def return_for(client: SavedClient) -> list[SavedReturn]:
+    """Return the pop to undo, if any, for a client that is closed between two processes."""
+    state, batch = client.conversation, client.conversation.batch
+    if batch is None or client.cluster_id is None or not is_returnable(state.requests[0]):
+        return []
+    return [SavedReturn(batch.session, batch.renewed_s, batch.first, client.cluster_id)]
+
+
+class _Gateway(msgspec.Struct, omit_defaults=True):
     addresses: list[str]
+    returns: list[SavedReturn] = []
 
 
-def encode_state(addresses: list[str], clients: Iterable[SavedClient]) -> Iterator[bytes]:
+def encode_state(
+    addresses: list[str], clients: Iterable[SavedClient], returns: Iterable[SavedReturn] = ()
+) -> Iterator[bytes]:
     """Yield the state in parts, so that no more than one client is copied at a time."""
     yield _HEAD.pack(_MARK, VERSION)
-    yield from _record(_Gateway(addresses))
+    yield from _record(_Gateway(addresses, [*returns]))
     for client in clients:
         yield from _record(client)
 
@@ -112,8 +131,8 @@ def _record(value: msgspec.Struct) -> tuple[bytes, bytes]:
     return _LENGTH.pack(len(body)), body
 
 
-def decode_state(file: BinaryIO) -> tuple[list[str], list[SavedClient]]:
-    """Return the addresses and the clients.
+def decode_state(file: BinaryIO) -> tuple[list[str], list[SavedClient], list[SavedReturn]]:
+    """Return the addresses, the clients and the pending returns.
 
     Raises:
         ProtocolError: The state is damaged, or of a version that this release cannot read.
@@ -139,4 +158,4 @@ def decode_state(file: BinaryIO) -> tuple[list[str], list[SavedClient]]:
     except (struct.error, msgspec.DecodeError, UnicodeError, RecursionError):
         # Their messages may quote the state.
         raise ProtocolError("the state is damaged") from None
-    return gateway.addresses, clients
+    return gateway.addresses, clients, gateway.returns

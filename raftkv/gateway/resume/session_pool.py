@@ -1,9 +1,10 @@
 """The gateway's exactly-once sessions. A client borrows one while it has a batch in flight.
 
 Invariants: a session is lent to one client at a time, and none of its numbers is used twice. A
-session whose batch was never answered is closed, because that batch may still be running.
+session whose batch was never answered is closed, because that batch may still be running. If it
+began with a blocking pop, the session stays open until the cluster has undone that pop.
 
-Does no I/O; `leader_watch` opens, renews and closes the sessions.
+Does no I/O; `leader_watch` opens, renews and closes the sessions, and has the pops undone.
 """
 
 from __future__ import annotations
@@ -51,6 +52,10 @@ class SessionPool:
     Attributes:
         waiting: Callbacks of the clients that wait for a session, in order.
         to_close: Ids of the sessions that have left the pool.
+        to_return: The sessions whose first number may hold a pop that has reached nobody. They
+            count against `SESSIONS_MAX`.
+        can_return: The latest leader undoes such pops.
+        returned_count: The elements that leaders have reported as put back.
         is_refused: The cluster did not grant the last request for sessions.
     """
 
@@ -61,7 +66,9 @@ class SessionPool:
         self._free: list[Session] = []
         self.waiting: dict[Callable[[], None], None] = {}
         self.to_close: list[int] = []
-        self.is_refused = False
+        self.to_return: dict[Session, None] = {}
+        self.returned_count = 0
+        self.is_refused = self.can_return = False
 
     def __len__(self) -> int:
         return len(self._all)
@@ -86,7 +93,7 @@ class SessionPool:
 
     def give_back(self, session: Session, numbers: int, reply_bytes: int) -> None:
         """Take back a session whose batch of this many requests has been answered."""
-        if session in self._all:
+        if session in self._all and session not in self.to_return:
             session.first += numbers
             session.holds_much |= reply_bytes > _LARGE_BYTES
             self._free.append(session)
@@ -95,8 +102,26 @@ class SessionPool:
         """Have a session closed that is not free."""
         if session in self._all:
             self._all.remove(session)
+            self.to_return.pop(session, None)
             self.to_close.append(session.id)
             self._wake()
+
+    def return_pop(self, session: Session) -> None:
+        """Have a lent session's pop undone, and the session closed after that."""
+        if session in self._all:
+            self.to_return[session] = None
+            self._wake()
+
+    def note_returned(self, session: Session, count: int) -> None:
+        """Record that a session's pop has no effect any more."""
+        self.returned_count += count
+        self.discard(session)
+
+    def hand_over_returns(self) -> list[Session]:
+        """Leave the sessions whose pops are not undone yet open, and return them."""
+        sessions, self.to_return = [*self.to_return], {}
+        self._all.difference_update(sessions)
+        return sessions
 
     def hand_over(self, session: Session) -> None:
         """Leave a lent session open for the gateway's next process."""
@@ -120,6 +145,7 @@ class SessionPool:
         self.to_close += [session.id for session in self._all]
         self._all.clear()
         self._free.clear()
+        self.to_return.clear()
 
     @property
     def wanted(self) -> int:

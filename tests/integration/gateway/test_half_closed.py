@@ -99,6 +99,6 @@ def test_a_half_closed_client_is_closed_if_it_waits_in_a_pop_or_for_nothing(node
         wait_until(lambda: gateway.leader is None)
         for wire in (worker, idle):
             wire.socket.shutdown(socket.SHUT_WR)
-        assert (worker.read_to_end()[:8], idle.read_to_end()) == (b"-UNKNOWN", b"")
+        assert (worker.read_to_end(), idle.read_to_end()) == (b"", b"")
     node.start()
     assert (node.call("LPUSH", "jobs", "a"), node.call("LLEN", "jobs")) == (1, 1)

@@ -135,7 +135,7 @@ def test_an_open_notice_is_ended_by_the_next_process():
 
 def test_the_state_of_version_7_keeps_its_format():
     data, pool = golden("gateway-handover-v7.txt"), SessionPool(lambda: None)
-    addresses, (busy, new) = decode_state(io.BytesIO(data))
+    addresses, (busy, new), _ = decode_state(io.BytesIO(data))
     assert (addresses, new.cluster_id, busy.cluster_id) == (["127.0.0.1:6379"], None, "c1")
     assert (busy.unsent, busy.notices) == ([b"K\r\n"], 3)
     conversation = conversation_of(busy.conversation, pool)
@@ -160,6 +160,27 @@ def test_a_free_session_in_the_state_keeps_its_format():
 def test_the_served_cluster_and_the_place_in_a_pipeline_keep_their_format():
     (client,) = decode_state(io.BytesIO(golden("gateway-handover-v9.txt")))[1]
     assert (client.served, client.conversation.follows_others) == ("c1:1799000000000000", True)
+
+
+def test_pending_returns_keep_their_format_and_need_no_client():
+    data, returns = golden("gateway-returns-v9.txt"), [saved_state.SavedReturn(17, 5.0, 1000, "c1")]
+    assert decode_state(io.BytesIO(data)) == ([], [], returns)
+    assert b"".join(encode_state([], [], returns)) == data
+
+
+def test_a_pop_that_is_handed_over_is_returned_only_if_its_client_is_given_up():
+    pool, (near, far) = SessionPool(lambda: None), socket.socketpair()
+    pool.take_over(session := Session(17, 5.0, 1000))
+    conversation = conversation_of(pool=pool)
+    conversation.queue.ahead.add(encode("BRPOP", "q", 0))
+    conversation.queue.fill()
+    conversation.begin(session)
+    between = Handover([], [(near, SavedClient("c1", conversation.hand_over(), [], 0))])
+    conversation.abandon()
+    assert (pool.to_return, between.returns) == ({}, [])
+    with far:
+        between.close()
+    assert between.returns == [saved_state.SavedReturn(17, 5.0, 1000, "c1")]
 
 
 def test_an_incomplete_state_is_refused_or_lacks_whole_clients():
@@ -240,7 +261,7 @@ def test_a_conversation_has_no_field_that_a_handover_forgets():
     before.receive(frames.PUSHES, 0, b"")
     before.frames_of(before.begin(Session(17, 5.0)), 10.0)
     before.receive(frames.BLOCKED, 0, b"ids")
-    before.has_logged_in = before._follows_others = True
+    before.has_logged_in = before.follows_others = True
     assert before.link_lost(1) == ""
     apart = {"queue", "batch", "_pool", "losses", "_terms"}
     after = conversation_of(before.hand_over())

@@ -362,7 +362,9 @@ async def test_a_restart_closes_the_clients_that_are_out_of_place(runner, cluste
         assert await receive(far, 1) == b""
         await until(lambda: not gateway.unready_reason)
         await gateway.close()
-    assert not [one for one in cluster.nodes[1].session_requests if b"17" in one]
+    # In the same cluster, a gateway that resumes still settles the session of the pop.
+    is_settled = any(b"17" in one for one in cluster.nodes[1].session_requests)
+    assert is_settled == (change in ("address", "TLS"))
 
 
 @on_the_loop

@@ -604,7 +604,7 @@ def test_a_value_that_looks_like_a_batch_and_arrives_alone_is_not_executed(clien
 
 @pytest.mark.parametrize("announced", ["", "6 g", "7 g"], ids=["0.4.0", "0.5.0", "0.6.0"])
 def test_an_older_gateway_is_told_to_upgrade(direct, announced):
-    ((cluster_id, *_, protocol, _),) = direct("RAFT GATEWAY INFO")
+    ((cluster_id, *_, protocol, _, _),) = direct("RAFT GATEWAY INFO")
     assert protocol == frames.PROTOCOL
     assert direct(f"RAFT GATEWAY CONNECT {cluster_id.decode()} 6379 10.0.0.9 7 0 {announced}") == [
         "ERR the gateway is too old for this cluster: upgrade it to 0.7.0 or later"
