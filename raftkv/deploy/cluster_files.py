@@ -10,12 +10,14 @@ loads without errors or warnings.
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
 
+from raftkv.config.join_record import record_path
 from raftkv.config.peer_secret_file import ensure_peer_secret
 from raftkv.config.pins import first_pin, keeping_pin
 from raftkv.config.schema import (
@@ -27,7 +29,9 @@ from raftkv.config.schema import (
 from raftkv.config.validation import check_roles
 from raftkv.config.writer import FILE_HEADER, quoted, render_members
 from raftkv.deploy.git_ignore import ignore
-from raftkv.errors import ConfigError
+from raftkv.errors import ConfigError, StorageError
+from raftkv.storage.identity import read_identity
+from raftkv.storage.read_only import ReadOnlyDisk
 from raftkv.types import Member, MemberRole, NodeId
 
 LOCAL_HOST = "127.0.0.1"
@@ -233,6 +237,8 @@ def write_cluster(
 ) -> ClusterFiles:
     """Write `node1.toml`, `node2.toml`, ... and the peer secret for a local cluster.
 
+    A node without data loses its join record, so that it can found this cluster.
+
     Args:
         directory: Directory for the config files; created if missing.
         nodes: Number of nodes, 1..15.
@@ -276,12 +282,26 @@ def write_cluster(
     secret_path = Path(working_directory) / secret_file
     write_files(texts, secret_path, overwrite=overwrite)
     data_dirs = [Path(working_directory) / data_path / member.id for member in members]
+    for path, data_dir in zip(texts, data_dirs, strict=True):
+        if not holds_a_cluster(data_dir):
+            # If it stays, the node names it.
+            with contextlib.suppress(OSError):
+                record_path(path).unlink()
     return ClusterFiles(
         configs=tuple(texts),
         peer_secret=secret_path,
         members=members,
         used_data_directories=tuple(path for path in data_dirs if (path / "identity").exists()),
     )
+
+
+def holds_a_cluster(data_dir: Path) -> bool:
+    """Whether a data directory has joined a cluster, or may have because it cannot be read."""
+    try:
+        identity = read_identity(ReadOnlyDisk(str(data_dir))) if data_dir.is_dir() else None
+    except (StorageError, OSError):
+        return True
+    return identity is not None and bool(identity.cluster_id)
 
 
 def write_for_hosts(

@@ -136,7 +136,7 @@ def main() -> int:
     given = parser.parse_args()
     plant(FaultFlags(Path(os.environ[FAULT_FLAGS_VARIABLE])))
     loaded = load_config(given.config, environment=os.environ, overrides=given.set)
-    return node.run(loaded.config)
+    return node.run(loaded.config, given.config)
 
 
 if __name__ == "__main__":

@@ -18,8 +18,8 @@ from collections.abc import Awaitable, Callable, Iterator
 
 from raftkv import __version__
 from raftkv.admin.recovery_probes import answering_probes
+from raftkv.config.join_record import JoinRecordFile
 from raftkv.config.peer_secret_file import ensure_local_peer_secret
-from raftkv.config.pins import read_pin_file
 from raftkv.config.schema import Config
 from raftkv.errors import (
     ConfigError,
@@ -83,7 +83,7 @@ def run(config: Config, path: str | None = None) -> int:
 
     Args:
         config: Its settings.
-        path: The file that they came from, if any.
+        path: The file that they came from, if any. The join record is kept beside it.
 
     Returns:
         The process exit code, as listed in docs/reference/cli.md.
@@ -281,8 +281,9 @@ class Node:
             self._notifier.recovering(self._count_progress),
         ):
             recovered = recover(
-                config, self._disk, clock=self._clock, observer=observer, random=source
-            )
+                config, self._disk, clock=self._clock, observer=observer, random=source,
+                join_record=JoinRecordFile(config.node.data_dir, self._config_path),
+            )  # fmt: skip
         if config.security.data_key_file:
             in_use = ",".join(keys_in_use(self._disk))
             observer.event("data_keys", newest=self._disk.keys.newest_id, in_use=in_use)
@@ -442,20 +443,14 @@ class Node:
         )
 
     def _tick(self) -> None:
-        """Poll the certificates, the peer secret and the pin for changes."""
+        """Poll the certificates, the peer secret, the pin and the join record for changes."""
         self._reload_credentials(at_once=False)
         asyncio.get_running_loop().call_later(RELOAD_POLL_S, self._tick)
 
     def _reload_credentials(self, *, at_once: bool = True) -> None:
         self._credentials.poll(at_once=at_once)
         self.replica.warnings.report("certificate", self._credentials.warning)
-        self._reload_pin()
-
-    def _reload_pin(self) -> None:
-        """Notice a `raftkv pin` since the start, so that the node does not ask for one."""
-        if self._config_path and not self._config.node.cluster_id:
-            with contextlib.suppress(ConfigError):
-                self.replica.cluster.file_pin = read_pin_file(self._config_path).pin
+        self.replica.cluster.founding.update()
 
     async def _finish_repair(self) -> None:
         """Look for missing files, and wait for their repair: the memory is about to be lost."""

@@ -126,6 +126,7 @@ class PeerInput:
         if (
             cluster_id != core.configuration.cluster_id
             and (core.admitted or core.hello().founding)
+            and not self._cluster.founding.waits_to_join
             and is_cluster_id(cluster_id)
             and belonging.yields_to(
                 node, context.config, core.configuration, context.store.revision

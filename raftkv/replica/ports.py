@@ -25,6 +25,22 @@ class RandomSource(Protocol):
         ...
 
 
+class JoinRecord(Protocol):
+    """A note outside the data directory that this node has been a member of a cluster."""
+
+    def exists(self) -> bool:
+        """Whether there is one; the node then founds no cluster."""
+        ...
+
+    def why_wait(self) -> str:
+        """Tell the operator of a node with a record and no data how to go on."""
+        ...
+
+    def keep(self, cluster_id: str) -> str:
+        """Make sure that it exists durably and names this cluster, or return the obstacle."""
+        ...
+
+
 class ReplicaListener(Protocol):
     """Callbacks into the server that serves this replica's clients."""
 

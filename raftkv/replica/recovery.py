@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from raftkv.config.join_record import JoinRecordFile
 from raftkv.config.schema import Config
 from raftkv.engine.core import EngineSettings, RaftCore, SafetyViolationError, join_log
 from raftkv.engine.ready import (
@@ -27,7 +28,7 @@ from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.replica.cluster import belonging
 from raftkv.replica.log.admission import Admission
-from raftkv.replica.ports import RandomSource
+from raftkv.replica.ports import JoinRecord, RandomSource
 from raftkv.replica.replay import replay_entry
 from raftkv.replica.snapshots.corruption_check import check_not_diverged
 from raftkv.replica.snapshots.interval import UNKNOWN_REPLAY_MS
@@ -58,6 +59,7 @@ class Recovered:
 
     disk: Disk
     identity: Identity
+    join_record: JoinRecord
     snapshots: SnapshotStore
     wal: Wal
     store: KvStore
@@ -91,6 +93,7 @@ def recover(
     clock: Clock,
     observer: Observer,
     random: RandomSource,
+    join_record: JoinRecord | None = None,
     core_class: type[RaftCore] = RaftCore,
 ) -> Recovered:
     """Load and verify a data directory's identity, snapshot and WAL, and rebuild the state.
@@ -101,6 +104,7 @@ def recover(
         clock: Provides the start time.
         observer: Receives log events about what was dropped or created.
         random: Used for new ids and by the engine.
+        join_record: That of this node, if it has a place for one.
         core_class: Replacement engine, for tests that plant a bug.
 
     Raises:
@@ -113,6 +117,8 @@ def recover(
     check_not_diverged(disk)
     identity = _identity(config, disk, random, observer)
     pin = config.node.cluster_id
+    join_record = join_record or JoinRecordFile(config.node.data_dir, None)
+    may_found = not (pin or join_record.exists())
     snapshots = SnapshotStore(
         disk,
         chunk_bytes=config.limits.snapshot_chunk_bytes,
@@ -166,10 +172,10 @@ def recover(
         recovered=log,
         snapshot=loaded,
         # A founding that was interrupted before the pin was set must not go on.
-        admitted=identity.admitted and not (pin and is_new),
+        admitted=identity.admitted and (may_found or not is_new),
         settings=settings,
         random=random,
-        new_cluster_id="" if pin else f"{random.getrandbits(128):032x}",
+        new_cluster_id=f"{random.getrandbits(128):032x}" if may_found else "",
         now_ms=clock.now_ms(),
         is_witness=identity.witness,
         readdressing=identity.readdressing,
@@ -177,8 +183,6 @@ def recover(
     belonging.check_directory(
         disk, pin, identity.cluster_id or core.configuration.cluster_id, store.revision
     )
-    if warning := belonging.pin_warning(config, core.configuration):
-        observer.event("pin_warning", reason=warning)
     identity = _note_cluster(disk, identity, wal, core, observer)
     observer.event(
         "recovered",
@@ -190,6 +194,7 @@ def recover(
     return Recovered(
         disk=disk,
         identity=identity,
+        join_record=join_record,
         snapshots=snapshots,
         wal=wal,
         store=store,

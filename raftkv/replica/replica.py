@@ -140,7 +140,7 @@ class Replica:
         self._incremental = incremental = IncrementalWork()
         self.log = log = DurableLog(context, recovered.identity, syncer, inbox_bytes_max)
         self.cluster = cluster = ClusterChanges(
-            context, log.admission, newest_cluster_version, on_configuration
+            context, log.admission, recovered.join_record, newest_cluster_version, on_configuration
         )
         self.writes = WritePath(
             context, cluster.version_upgrade, random, group_commit_clients_min, stopwatches.write

@@ -5,7 +5,6 @@ from __future__ import annotations
 from raftkv.kv.catalog import cluster_version
 from raftkv.replica.caches.eviction import CacheEviction
 from raftkv.replica.caches.seed import rules_warning
-from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster.changes import ClusterChanges
 from raftkv.replica.cluster.slow_disk import SlowDisk
 from raftkv.replica.context import ReplicaContext
@@ -127,7 +126,7 @@ def build_status(
         password_warning=warnings.text("password"),
         memory_warning=memory.warning or warnings.text("memory"),
         peer_warning=warnings.text("peer"),
-        pin_warning=belonging.pin_warning(config, core.configuration, cluster.file_pin),
+        pin_warning=cluster.founding.warning,
         voters_warning=_TWO_VOTERS if len(core.configuration.voters) == 2 else "",
         waits_to_be_added=waits_to_be_added,
     )

@@ -188,7 +188,7 @@ class Status:
         certificate_warning: Set if the certificate expires soon, or a new one failed to load.
         memory_warning: Set if the process is near its memory limit, or `memory_full`.
         peer_warning: Set if members are too old, or unreachable for some seconds; names the causes.
-        pin_warning: Set if the node waits for its pinned cluster, or needs a pin.
+        pin_warning: Set if an empty node waits for its cluster, or the node needs a pin.
         voters_warning: Set if exactly two members vote, witnesses included.
         waits_to_be_added: Whether this node is new and found a cluster that has not added it.
         upgrade_waits_for: Members that delay a cluster version upgrade because they are down or

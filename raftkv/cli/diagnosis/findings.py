@@ -150,7 +150,7 @@ def strays(survey: Survey, target: Target) -> list[Note]:
         for node in survey.nodes
         if node.failure and node.status.address not in target.addresses
     ]
-    # A node that waits for its pinned cluster knows only the members in its file.
+    # An empty node that waits for its cluster knows only the members in its file.
     is_known = not all(one.error or _awaits_pinned(one) for one in survey.statuses)
     notes = []
     for stray in survey.strays:

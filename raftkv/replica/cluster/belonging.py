@@ -1,7 +1,8 @@
 """Keeps a node that lost its disk from running a second cluster (ADR 74).
 
-A pinned node never founds a cluster. An unpinned one may, so it warns beforehand, and stops when
-members of the real cluster claim it. The claim is saved, or a restart would serve again.
+A node with a pin or a join record (`founding`) never founds a cluster. One that has lost these too
+may, so it stops when members of the real cluster claim it. The claim is saved, or a restart would
+serve again.
 
 Copies of a cluster share its id, and are told apart by their address tokens (ADR 87).
 """
@@ -111,27 +112,3 @@ def _claimed(disk: Disk, own: str, other: str) -> IdentityRefusedError:
             "written to it; to keep running that one, pin its id instead"
         )
     return IdentityRefusedError(text)
-
-
-def pin_warning(config: Config, configuration: Configuration, file_pin: str = "") -> str:
-    """Say why a pinned node waits, or why an unpinned one needs a pin; otherwise return "".
-
-    `file_pin` was written to the config file since the start. That is enough, because a node
-    can only found a cluster after another start.
-    """
-    pin, cluster_id = config.node.cluster_id, configuration.cluster_id
-    if pin and not cluster_id:
-        return (
-            f"waiting to join cluster {pin}: with node.cluster_id, a node never founds one. Start "
-            "the members that have its data; if none is left, restore a backup, or remove the "
-            "setting to begin an empty cluster"
-        )
-    if pin or cluster_id in ("", file_pin):
-        return ""
-    founders = {member.id for member in config.members}
-    if sum(voter.id in founders for voter in configuration.voters) >= configuration.quorum:
-        return ""
-    return (
-        "with an empty disk, this node could found a second cluster, because its config file lists "
-        f"no majority of the voters: run `raftkv pin --cluster-id {cluster_id} CONFIG_FILE`"
-    )

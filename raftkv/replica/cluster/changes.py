@@ -9,11 +9,13 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.catch_up import CatchUp
 from raftkv.replica.cluster.fitness import Fitness
+from raftkv.replica.cluster.founding import FoundingGuard
 from raftkv.replica.cluster.leader_transfer import TransferTracker
 from raftkv.replica.cluster.membership import MembershipTracker, new_role_refusal
 from raftkv.replica.cluster.step_aside import StepAside
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.admission import Admission
+from raftkv.replica.ports import JoinRecord
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.replica.writes.version_upgrade import VersionUpgrade
 from raftkv.seams import SHUTTING_DOWN, Completion
@@ -26,13 +28,13 @@ class ClusterChanges:
 
     Attributes:
         last_leader: The latest leader known to have served clients.
-        file_pin: The pin that the config file has received since the start, or empty.
     """
 
     def __init__(
         self,
         context: ReplicaContext,
         admission: Admission,
+        join_record: JoinRecord,
         newest_cluster_version: int,
         on_configuration: Callable[[Configuration], None],
     ) -> None:
@@ -42,7 +44,6 @@ class ClusterChanges:
         self._admission = admission
         self._on_configuration = on_configuration
         self.last_leader: NodeId | None = None
-        self.file_pin = ""
         self.leader_transfer = TransferTracker(core, config.timing.request_timeout_ms)
         self.catch_up = CatchUp(core, config.timing.heartbeat_ms)
         self.membership = MembershipTracker(core, observer, config.timing.request_timeout_ms)
@@ -53,6 +54,7 @@ class ClusterChanges:
         # No peer is linked yet, and every hello will carry the result.
         self.address_check.take_unannounced()
         self.fitness = Fitness(context)
+        self.founding = FoundingGuard(context, join_record, self.fitness)
         self.step_aside = StepAside(context, self.fitness, self.leader_transfer, self.address_check)
         self.version_upgrade = VersionUpgrade(
             config.node.id, observer, newest_cluster_version, core.log.last_index
@@ -83,6 +85,7 @@ class ClusterChanges:
             completion.fail(SHUTTING_DOWN)
             return
         refusal = new_role_refusal(change, self._core.configuration)
+        refusal = refusal or self.founding.refusal(change)
         if refusal and self._core.serves:
             completion.resolve([ErrorReply(f"ERR {refusal}")])
             return
@@ -116,7 +119,8 @@ class ClusterChanges:
         )
 
     def contacts_changed(self, contacts: tuple[Member, ...]) -> None:
-        """Tell the node which peers to keep links with."""
+        """Record that the cluster has grown, and tell the node which peers to keep links with."""
+        self.founding.update()
         self._on_configuration(Configuration(self._admission.identity.cluster_id, contacts))
 
     def leader_changed(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import shlex
 import shutil
 import signal
 import socket
@@ -319,6 +320,27 @@ def detached(tmp_path):
     yield (cluster := Detached(tmp_path))
     cluster.run("down")
     assert are_free([cluster.port])
+
+
+@pytest.mark.parametrize("is_pinned", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_up_names_the_command_that_lets_a_grown_cluster_begin_again(start, is_pinned):
+    up = start("--nodes", "1")
+    up.wait_for("Ready:")
+    node, port = up.nodes.split(",")[0], free_base_port(1)
+    with Client(node, deadline_s=WAIT_S) as client:
+        client.member_add("n2", f"127.0.0.1:{port}", f"127.0.0.1:{port + 100}")
+    if is_pinned:
+        assert raftkv("pin", str(up.directory / "node1.toml"), nodes=node)[0] == 0
+    assert up.stop() == 0
+    shutil.rmtree(up.directory / "data")
+    # By the second time, the node has a directory again.
+    for _ in range(2):
+        up = start()
+        command = up.wait_for("have no data").split("`")[1]
+        wait_until(lambda: "waiting to join" in raftkv("status", nodes=node)[1])
+        up.stop()
+    subprocess.run(shlex.split(command), check=True)
+    start("--nodes", "1").wait_for("Ready:")
 
 
 def test_up_serves_a_new_cluster_after_a_wipe_that_the_gateway_has_outlived(detached):

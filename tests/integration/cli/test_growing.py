@@ -4,6 +4,7 @@ import signal
 
 import pytest
 
+from raftkv.config.join_record import record_path
 from tests.support.cli.runner import run_command
 from tests.support.cluster.members import join, remove
 from tests.support.cluster.processes import WAIT_S, RealCluster
@@ -35,12 +36,12 @@ def test_two_voters_fail_strict_health_until_a_witness_votes(pair):
     assert "only two" in run(pair, "health").stdout
 
 
-def test_a_node_that_is_pinned_while_it_runs_asks_for_no_pin(pair):
+def test_the_founder_asks_for_no_pin_and_restores_a_deleted_record(pair):
     node = pair["n1"]
-    assert "raftkv pin" in node.status(WAIT_S)["pin_warning"]
-    assert run(pair, "pin", node.config).exit_code == 0
+    assert not node.status(WAIT_S)["pin_warning"]
+    record_path(node.config).unlink()
     node.signal(signal.SIGHUP)
-    pair.wait_until(lambda: not node.status(WAIT_S)["pin_warning"], "the end of the warning")
+    pair.wait_until(record_path(node.config).exists, "a new record")
 
 
 def test_force_replaces_only_the_config_of_the_same_member(pair, tmp_path):

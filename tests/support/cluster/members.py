@@ -52,7 +52,7 @@ def join(cluster: RealCluster, number: int, role: str, *, client_port: int) -> C
     cluster.nodes.append(node)
     node.start()
     cluster.wait_until_caught_up(node)
-    if role != "observer":
+    if role not in ("observer", "learner"):
         change_until(
             cluster, node.id, lambda it: it.member_promote(node.id) if role == "voter" else None,
             lambda member: member["voter"] == 1,

@@ -102,6 +102,28 @@ class SimCompletion:
         self._answered(None, failure)
 
 
+class SimJoinRecord:
+    """A node's join record, which outlives its disk.
+
+    Attributes:
+        obstacle: Why it cannot be written, or empty.
+    """
+
+    def __init__(self) -> None:
+        self.cluster_id = self.obstacle = ""
+
+    def exists(self) -> bool:
+        return bool(self.cluster_id)
+
+    def why_wait(self) -> str:
+        return f"waiting to join cluster {self.cluster_id}"
+
+    def keep(self, cluster_id: str) -> str:
+        if not self.obstacle:
+            self.cluster_id = cluster_id
+        return self.obstacle
+
+
 class _WatchedNetwork(NodeNetwork):
     """Reports every outgoing frame to the invariants."""
 
@@ -141,6 +163,7 @@ class SimNode:
         slow_until_ms: End time of the last job on its slow disk.
         is_witness: The operator set it up as a witness.
         is_destroyed: Its machine is gone, and it never starts again.
+        keeps_config: The operator does not update its list of members for an empty disk.
         keeper: Provides its encryption keys; None without encryption.
         stalled_ms: Upper bound on its total time in long commands
             (`tests.support.sim.faults.stalls`).
@@ -172,6 +195,8 @@ class SimNode:
         self.retired = False
         self.is_witness = False
         self.is_destroyed = False
+        self.keeps_config = False
+        self.join_record = SimJoinRecord()
         self.debts: set[SimCompletion] = set()
         self.outside_since_ms = float("inf")
         self.keeper: KeyKeeper | None = None
@@ -238,7 +263,8 @@ class SimNode:
             if self.disk.is_ill:
                 self.wipe()
             # The operator configures a fresh node with the current members.
-            self.config = replace(self.config, members=self.cluster.members_with(self.name))
+            if not self.keeps_config:
+                self.config = replace(self.config, members=self.cluster.members_with(self.name))
         self.config = with_other_timeouts(self.config, self.world.seed, self.life)
         self.disk.effect = self.effect
         background = SimWorker(self, (0.2, 8.0))
@@ -254,6 +280,7 @@ class SimNode:
                 clock=self.clock,
                 observer=observer,
                 random=source,
+                join_record=self.join_record,
                 core_class=self.core_class,
             )
         self.replica = Replica(

@@ -21,7 +21,9 @@ from pathlib import Path
 
 from raftkv import Client
 from raftkv.client.protocol import decode_text, split_address
+from raftkv.config.join_record import record_path
 from raftkv.config.loader import SETTINGS, load_config, parse_config
+from raftkv.config.pins import first_pin
 from raftkv.deploy.cluster_files import (
     ADMIN_PORT_STEP,
     BASE_PORT,
@@ -29,6 +31,7 @@ from raftkv.deploy.cluster_files import (
     RoleCounts,
     check_shared,
     default_gateway_port,
+    holds_a_cluster,
     local_members,
     write_cluster,
 )
@@ -116,7 +119,7 @@ class LocalMember(LocalProcess):
         *, data_dir: str = "", client_tls: str = "", durable_pubsub: bool | None = None,
     ) -> None:  # fmt: skip
         super().__init__(node_id, config.parent, Path(config.name))
-        self._data_dir = config.parent / data_dir
+        self.data_dir = config.parent / data_dir
         self.client = client
         self.client_tls = client_tls
         self.addresses = addresses
@@ -125,7 +128,7 @@ class LocalMember(LocalProcess):
         self.durable_pubsub = durable_pubsub
 
     def has_data(self) -> bool:
-        return (self._data_dir / IDENTITY_NAME).exists()
+        return (self.data_dir / IDENTITY_NAME).exists()
 
 
 def _login_variables(nodes: Sequence[LocalMember]) -> dict[str, str]:
@@ -227,6 +230,23 @@ class ClusterDirectory:
         is_default = self.directory == DIRECTORY_DEFAULT
         place = "" if is_default else f" --dir {shlex.quote(str(self.directory))}"
         return f"raftkv up --restart{place}"
+
+    def why_empty_nodes_wait(self) -> str:
+        """Say how to go on if no node has data, and not all may found a cluster; else return ""."""
+        if any(holds_a_cluster(node.data_dir) for node in self.nodes):
+            return ""
+        configs = [self.directory / node.config for node in self.nodes]
+        if first_pin(configs):
+            files, effect = configs, ", which then writes new configs"
+        else:
+            files, effect = [*filter(os.path.lexists, map(record_path, configs))], ""
+        if not files:
+            return ""
+        return (
+            f"the nodes in {self.directory} have no data, and wait for the other members of their "
+            "cluster. To begin an empty cluster instead, stop them, and run "
+            f"`{shlex.join(['rm', *map(str, files)])}` before the next `raftkv up`{effect}"
+        )
 
     def open_client(self) -> Client[bytes]:
         """Return a client that logs in as the gateway does.

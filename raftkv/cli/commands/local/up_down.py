@@ -177,6 +177,8 @@ def up(
         )
         cluster.check_free(gateway)
     _set_profile_aside(cluster)
+    if reason := cluster.why_empty_nodes_wait():
+        terminal.echo_warning(reason)
     with _stop_signals():
         try:
             cluster.start(overrides, gateway, default_gateway=not (gateway or no_gateway))
@@ -271,6 +273,8 @@ def _restart(directory: Path) -> None:
     _say(f"Starting {names} again" if names else f"Every node in {directory} is running")
     if not started:
         return
+    if reason := cluster.why_empty_nodes_wait():
+        terminal.echo_warning(reason)
     view = _ClusterWatch(cluster)
     failure = _await_leader(view)
     if failure and names:

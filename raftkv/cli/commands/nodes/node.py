@@ -87,8 +87,11 @@ def _warn(loaded: LoadedConfig) -> None:
         click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
 
 
-def _load_without_file(overrides: tuple[str, ...]) -> LoadedConfig:
+def _load_without_file(overrides: tuple[str, ...]) -> tuple[LoadedConfig, str | None]:
     """Build a config from flags and environment variables, defaulting to a single node.
+
+    Returns:
+        The config and, for the single node, the path after which its join record is named.
 
     Raises:
         ConfigError: A setting is invalid, or the user probably forgot `--config`.
@@ -103,12 +106,13 @@ def _load_without_file(overrides: tuple[str, ...]) -> LoadedConfig:
         ])  # fmt: skip
     if single_node.describes_a_member(os.environ, overrides):
         try:
-            return parse_config("", source="(none)", environment=os.environ, overrides=overrides)
+            loaded = parse_config("", source="(none)", environment=os.environ, overrides=overrides)
         except ConfigError as error:
             advice = (
                 "--config: is missing; with a node or member setting, give a file or all of these"
             )
             raise ConfigError([advice, *error.problems]) from None
+        return loaded, None
     loaded = single_node.single_node_config(os.environ, overrides)
     node, listen = loaded.config.node, loaded.config.listen
     _check_owner(node.data_dir, node.id)
@@ -117,7 +121,7 @@ def _load_without_file(overrides: tuple[str, ...]) -> LoadedConfig:
         f"{node.data_dir}. Nothing is replicated; `raftkv up` starts a cluster.",
         err=True,
     )
-    return loaded
+    return loaded, node.data_dir
 
 
 def _check_owner(data_directory: str, node_id: str) -> None:
@@ -177,7 +181,7 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
     """
     if path is None:
         try:
-            loaded = _load_without_file(overrides)
+            loaded, path = _load_without_file(overrides)
         except ConfigError as error:
             refuse(error)
         _warn(loaded)

@@ -21,6 +21,7 @@ from raftkv.cli.diagnosis.survey import Survey, survey
 from raftkv.cli.options import Target, offline_if
 from raftkv.cli.profile import read_profile
 from raftkv.client.protocol import parse_addresses
+from raftkv.config.join_record import record_path
 from raftkv.config.pins import PinFile, read_pin_file, write_pin
 from raftkv.deploy.machine_directories import pinnable_files
 from raftkv.errors import ConfigError, RaftKvError
@@ -69,6 +70,9 @@ def pin(paths: tuple[str, ...], replaces: bool, waits: bool | None, target: Targ
             )
     for file in files:
         write_pin(file.path, cluster_id)
+        # The pin does its work now, and is all that has to go before an empty cluster can begin.
+        with contextlib.suppress(OSError):
+            record_path(file.path).unlink()
         if not target.json:
             state = "was already" if file.pin == cluster_id else "is now"
             click.echo(f"{file.path} {state} pinned to cluster {cluster_id}")

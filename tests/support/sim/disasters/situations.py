@@ -308,6 +308,70 @@ def dead_data_voter_replaced(run: Run) -> None:
     life.finish()
 
 
+def _founders_return_empty(life: Life, founders: list[SimNode]) -> None:
+    """All nodes stop, and the founders start first: without data, and with their first configs."""
+    cluster = life.cluster
+    cluster.run_until(lambda: all_disks_are_admitted(cluster))
+    others = [node for node in cluster.nodes.values() if node not in founders]
+    for node in (*others, *founders):
+        node.crash(power_cut=True)
+    for node in founders:
+        node.keeps_config = True
+        node.wipe()
+        node.start()
+
+    def check(node: SimNode) -> None:
+        if node in founders and node.replica.cluster.hello().admitted:
+            raise Violation(cluster.describe(), invariant="no_second_cluster")
+
+    # Such a disk may vote, so the next election would found the cluster.
+    cluster.turn_listeners.append(check)
+    cluster.run(SERVE_MS)
+    cluster.turn_listeners.remove(check)
+    for node in others:
+        node.start()
+
+
+def founder_loses_its_disk(run: Run) -> None:
+    """One node grows to three, loses its disk, and starts before the others."""
+    life = _started(run, Mixture(1))
+    for _ in range(2):
+        lost_majority.add_member(life, MemberRole.VOTER)
+    _founders_return_empty(life, [life.cluster.nodes["n1"]])
+    life.finish()
+
+
+def founders_without_join_records(run: Run) -> None:
+    """Two founders cannot write their records. A later member leads, and is asked to grow."""
+    life = _started(run, Mixture(2))
+    cluster = life.cluster
+    founders = list(cluster.nodes.values())
+    for node in founders:
+        node.join_record.obstacle = "simulated: read-only"
+    lost_majority.add_member(life, MemberRole.VOTER)
+
+    def third_leads() -> bool:
+        leader = leader_of(cluster)
+        if leader in founders:
+            leader.replica.cluster.transfer_leadership(NodeId("n3"), SimCompletion(lambda *_: None))
+            cluster.run(500)
+        return leader not in founders
+
+    cluster.run_until(third_leads)
+    lost_majority.add_member(life, MemberRole.LEARNER)
+    cluster.run(1000)
+    for kind, name in ((ChangeKind.PROMOTE, "n4"), (ChangeKind.REMOVE, "n1")):
+        if _change(cluster, kind, name):
+            raise Violation(cluster.describe(), invariant="exposed_founders_keep_the_majority")
+    for node in founders:
+        node.join_record.obstacle = ""
+        node.replica.cluster.founding.update()
+    cluster.run(500)
+    if not _change(cluster, ChangeKind.PROMOTE, "n4"):
+        raise Violation(cluster.describe(), invariant="members_can_be_added")
+    life.finish()
+
+
 def member_commands(run: Run) -> None:
     """Changes that must be refused, and those that must give the roles of earlier releases."""
     life = _started(run, Mixture(2, 1, 1))
@@ -350,4 +414,6 @@ SITUATIONS = (
     new_disk_behind_a_write_that_the_witness_refused,
     dead_data_voter_replaced,
     member_commands,
+    founder_loses_its_disk,
+    founders_without_join_records,
 )

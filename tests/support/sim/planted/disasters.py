@@ -31,6 +31,8 @@ from raftkv.kv.catalog.opcodes import USER_OPCODES, Opcode
 from raftkv.kv.state.history.history import History
 from raftkv.kv.store import KvStore
 from raftkv.replica.cluster import membership
+from raftkv.replica.cluster.fitness import Fitness
+from raftkv.replica.cluster.founding import FoundingGuard
 from raftkv.replica.snapshots import compactor
 from raftkv.replica.snapshots.backups import Backups
 from raftkv.replica.writes.witness_store import WitnessStore
@@ -362,6 +364,21 @@ BUGS = {
         "a member that is added without a role is a learner",
         replacing(membership_changes, changed=_add_as_observer),
         situations.member_commands, 0, "member_commands_keep_their_meaning",
+    ),
+    "no join record": Bug(
+        "a node whose config lacks a member keeps a join record",
+        replacing(FoundingGuard, update=lambda _guard: None),
+        situations.founder_loses_its_disk, 0, "no_second_cluster",
+    ),
+    "exposed founders outvoted": Bug(
+        "no change takes the majority from founders without a pin or a join record",
+        replacing(FoundingGuard, refusal=lambda _guard, _change: ""),
+        situations.founders_without_join_records, 0, "exposed_founders_keep_the_majority",
+    ),
+    "exposed founders silent": Bug(
+        "a node without a pin or a join record tells the leader",
+        replacing(Fitness, report_founders=lambda _fitness, _founders: None),
+        situations.founders_without_join_records, 0, "exposed_founders_keep_the_majority",
     ),
     "recover longest": Bug(
         "`recover` starts from the highest last term, not from the longest log",

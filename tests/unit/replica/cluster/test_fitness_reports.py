@@ -15,6 +15,7 @@ from tests.support.repo import GOLDEN
     [
         (6, [Report((), 3_600_000, False), Report(("disk", "lua"), 0, True)]),
         (7, [Report((), 3_600_000, False, 0), Report(("slow",), 0, False, 800)]),
+        (9, [Report((), 0, False, 3, ("n1", "n2")), Report((), 0, False, None, ("n1",))]),
     ],
 )
 def test_the_frame_keeps_its_format(version: int, expected: list[Report]) -> None:
@@ -25,7 +26,7 @@ def test_the_frame_keeps_its_format(version: int, expected: list[Report]) -> Non
 
 
 def test_a_cause_of_a_later_version_makes_a_node_unfit() -> None:
-    assert not is_fit(decode(pack([["heat"], 0, False, 0, "more"])), needs_lua=False)
+    assert not is_fit(decode(pack([["heat"], 0, False, 0, [], "more"])), needs_lua=False)
 
 
 @pytest.mark.parametrize(
