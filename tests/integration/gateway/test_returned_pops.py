@@ -1,14 +1,22 @@
 """A job that the gateway has not sent to its departed worker goes back to its list."""
 
+import contextlib
+import os
 import signal
 import socket
+import ssl
 import struct
+import subprocess
+import sys
 
 import pytest
 
 from raftkv.gateway.resume import session_pool
 from tests.support.cluster.gateways import ClusterGateway, serving
+from tests.support.cluster.processes import RealCluster
+from tests.support.cluster.tls import make_certificates
 from tests.support.cluster.wire import Wire, encode
+from tests.support.programs import require_application, require_release
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -188,3 +196,85 @@ def test_a_pending_return_outlasts_the_process(cluster, node, ending):
         else:
             gateway.wait_until(lambda: not gateway.is_running)
     assert jobs(node) == JOBS
+
+
+@pytest.mark.long
+def test_the_jobs_of_many_workers_return(node):
+    many = [b"%d" % number for number in range(600)]
+    node.call("RPUSH", "many", *many)
+    with serving([node.client]) as (gateway, statistics), contextlib.ExitStack() as stack:
+        workers = [stack.enter_context(connect(gateway.address)) for _ in many]
+        # This has the gateway open a session for each.
+        for worker in workers:
+            worker.send(encode("BRPOP", "none", 0))
+        wait_until(lambda: int(node.info("clients")["blocked_clients"]) == len(many))
+        node.call("RPUSH", "none", *many)
+        assert all(worker.read() for worker in workers)
+        for worker in workers:
+            send_to_frozen(
+                node, worker, lambda: statistics().buffer_bytes, encode("BLPOP", "many", 0)
+            )
+        stack.close()
+        node.resume()
+        wait_until(lambda: statistics().resumable == statistics().pending_returns == 0)
+    assert sorted(node.call("LRANGE", "many", 0, -1)) == sorted(many)
+
+
+@pytest.mark.long
+def test_with_tls_a_pipeline_gets_its_jobs_and_a_return_outlasts_a_restart(cluster, node, tmp_path):
+    files, job = make_certificates(tmp_path), bytes(50_000)
+    node.call("RPUSH", "large", *[job] * 300)
+    options = ("--listen-cert", f"{files}/node1.pem", "--listen-key", f"{files}/node1-key.pem")
+    context = ssl.create_default_context(cafile=f"{files}/ca.pem")
+    with ClusterGateway(cluster, *options) as gateway:
+        gateway.wait_until_ready()
+        with Wire(gateway.address) as worker:
+            worker.socket = context.wrap_socket(worker.socket, server_hostname="127.0.0.1")
+            assert worker.pipeline([("BRPOP", "large", 0)] * 300) == [[b"large", job]] * 300
+            send_to_frozen(node, worker, lambda: gateway.metric("buffer_bytes"))
+            gateway.restart()
+            assert (worker.read_to_end(), gateway.metric("pending_returns")) == (b"", 1)
+        node.resume()
+        gateway.wait_until(lambda: gateway.metric("pending_returns") == 0)
+    assert jobs(node) == JOBS
+
+
+@pytest.mark.long
+def test_before_the_switch_a_pop_in_doubt_is_unknown_and_its_session_closes(tmp_path):
+    with RealCluster(tmp_path / "cluster", size=1) as cluster:
+        (old,) = cluster.nodes
+        old.environment = {"PYTHONPATH": str(require_release("0.7.0", tmp_path / "source"))}
+        cluster.start()
+        with (
+            serving([old.client], hold_s=2) as (gateway, statistics),
+            connect(gateway.address) as worker,
+        ):
+            worker.send(BRPOP)
+            wait_until(lambda: int(old.info("clients")["blocked_clients"]))
+            old.kill()
+            assert worker.read_to_end().startswith(b"-UNKNOWN")
+            old.start()
+            wait_until(lambda: not (statistics().pending_returns or gateway.unready_reason))
+
+
+@pytest.mark.long
+def test_a_celery_worker_outlasts_the_deadline(node, tmp_path):
+    require_application("celery")
+    python, log = os.environ.get("PYTHON_OF_APPS", sys.executable), tmp_path / "log"
+
+    def is_waiting():
+        assert worker.poll() is None, log.read_text()
+        return " ready." in log.read_text() and int(node.info("clients")["blocked_clients"])
+
+    with serving([node.client], hold_s=2) as (gateway, statistics), log.open("w") as output:
+        command = [python, "-m", "celery", "-b", f"redis://{gateway.address}", "worker"]
+        command += ["--pool=solo", "--loglevel=info"]
+        with subprocess.Popen(command, cwd=tmp_path, stdout=output, stderr=output) as worker:
+            try:
+                wait_until(is_waiting, limit_s=60)
+                node.kill()
+                wait_until(lambda: statistics().closed_total["no_leader"] >= 2, limit_s=60)
+                node.start()
+                wait_until(is_waiting, limit_s=60)
+            finally:
+                worker.kill()
