@@ -14,6 +14,7 @@ from tests.chaos import (
     bit_rot,
     cache_flood,
     exactly_once,
+    impatient_workers,
     job_queues,
     kill_storm,
     locks,
@@ -91,6 +92,12 @@ def test_job_queues_lose_no_job(library: str, assert_passes) -> None:
     require = {"sidekiq": require_tool, "rq": require_application, "bullmq": require_node_package}
     require[library](library)
     assert_passes(job_queues, f"--only {library} --seed 4500000")
+
+
+@pytest.mark.long
+def test_sidekiq_loses_no_job_when_its_workers_time_out(assert_passes) -> None:
+    require_tool("sidekiq")
+    assert_passes(impatient_workers, "--seed 1")
 
 
 @pytest.mark.parametrize("faults", ["1 --only kill", *long(["10"])])

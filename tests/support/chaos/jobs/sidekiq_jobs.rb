@@ -6,7 +6,7 @@
 require "sidekiq"
 
 url, query = ENV.fetch("REDIS_URL").split("?")
-options = {url: url, network_timeout: 60, pool_timeout: 60}
+options = {url: url, network_timeout: Integer(ENV.fetch("NETWORK_TIMEOUT", 60)), pool_timeout: 60}
 options[:ssl_params] = {ca_file: URI.decode_www_form(query).to_h.fetch("ssl_ca_certs")} if query
 Redis.silence_deprecations = true if defined?(Redis)
 Sidekiq.configure_client { |config| config.redis = options }
