@@ -300,6 +300,10 @@ class RaftCore:
         """Median wall clock of the voters; None until a quorum has reported its clocks."""
         return self._engine.clocks.voters_wall_ms()
 
+    def wall_offsets(self, since_ms: int) -> list[tuple[int, int]]:
+        """Return the voters' recent wall clocks; see `VoterClocks.wall_offsets`."""
+        return self._engine.clocks.wall_offsets(since_ms)
+
     @property
     def all_wall_clocks_known(self) -> bool:
         """Whether every voter has reported its wall clock."""

@@ -48,6 +48,8 @@ class PeerState:
         wants_snapshot: Its next entry is no longer in the log.
         reading: First index being read from the WAL for it, or 0.
         wall_offset_ms: Its last reported wall clock minus this node's boot clock, or None.
+        wall_asked_ms: Start of the round that this report answered; 0 if that is unknown.
+        wall_delay_ms: Time from then until the report arrived. The offset may be so much too low.
         busy_until_ms: End of the time that it announced as busy; its silence counts from here.
         applied_index: What it last reported as applied over the current link, or 0.
         keeps_up: That index was close to the commit index.
@@ -68,6 +70,8 @@ class PeerState:
     wants_snapshot: bool = False
     reading: int = 0
     wall_offset_ms: int | None = None
+    wall_asked_ms: int = 0
+    wall_delay_ms: int = 0
     busy_until_ms: int = -(1 << 62)
     applied_index: Index = Index(0)
     keeps_up: bool = False

@@ -57,7 +57,9 @@ class Replication:
         self._rounds.note_reply(state, message.round)
         state.full = message.full
         if message.wall_ms:
-            state.wall_offset_ms = message.wall_ms - self._local.now_ms
+            now_ms, asked_ms = self._local.now_ms, self._rounds.start_of(message.round)
+            state.wall_offset_ms, state.wall_asked_ms = message.wall_ms - now_ms, asked_ms
+            state.wall_delay_ms = now_ms - asked_ms
         index, inflight = message.index, state.inflight
         if message.success:
             if index > self._log.last_index:

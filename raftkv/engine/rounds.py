@@ -52,6 +52,13 @@ class Rounds:
         self.latest += 1
         self.begun_ms[self.latest % ROUNDS_KEPT] = self._local.now_ms
 
+    def start_of(self, round_: int) -> int:
+        """Return the time at which a round began; 0 if that is not known."""
+        if round_ == 0 or self.latest - round_ >= ROUNDS_KEPT:
+            return 0
+        begun_ms: int = self.begun_ms[round_ % ROUNDS_KEPT]
+        return begun_ms
+
     def note_heartbeat(self) -> None:
         """Record that the latest round goes to every peer; its replies choose the quickest anew."""
         view = self._members.quorum_view

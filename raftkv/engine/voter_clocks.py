@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.engine.local_node import LocalNode
 from raftkv.engine.membership import Membership
 from raftkv.types import NodeId
+
+# How long a report of a wall clock counts, beyond the time between two heartbeats.
+REPORT_AGE_MS_MAX: Final = 3000
 
 
 class VoterClocks:
@@ -33,8 +38,26 @@ class VoterClocks:
         return _lower_median(offsets) + self._local.now_ms if offsets else 0
 
     def note_wall(self, node_id: NodeId, wall_ms: int) -> None:
-        """Record a peer's wall clock."""
-        self._members.peers[node_id].wall_offset_ms = wall_ms - self._local.now_ms
+        """Record a peer's wall clock from its vote, whose delay is unknown."""
+        state = self._members.peers[node_id]
+        state.wall_offset_ms, state.wall_asked_ms = wall_ms - self._local.now_ms, 0
+
+    def wall_offsets(self, since_ms: int) -> list[tuple[int, int]]:
+        """Return each voter's wall clock minus this node's boot clock, as (least, most).
+
+        A voter is left out unless its clock was read recently, and after `since_ms`.
+        """
+        local = self._local
+        since_ms = max(since_ms, 0, local.now_ms - REPORT_AGE_MS_MAX - local.settings.heartbeat_ms)
+        offsets: list[tuple[int, int]] = []
+        for state in self._members.quorum_view.peers:
+            offset_ms = state.wall_offset_ms
+            if offset_ms is not None and state.wall_asked_ms > since_ms:
+                offsets.append((offset_ms, offset_ms + state.wall_delay_ms))
+        if self._members.may_vote and local.now_ms > since_ms:
+            own_ms = local.wall_ms - local.now_ms
+            offsets.append((own_ms, own_ms))
+        return offsets
 
     def voters_wall_ms(self) -> int | None:
         """Return the median of the voters' wall clocks, or None until a quorum has reported."""

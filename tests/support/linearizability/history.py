@@ -130,6 +130,8 @@ class History:
         least_ahead_us: Minimum lead of the store's clock over the history's; negative if it lags.
             Absolute deadlines use the store's clock.
         most_ahead_us: Maximum lead of the store's clock.
+        offsets_us: Steps of the store's clock, as (first time, last time, offset). An offset that
+            may hold during an operation adds to both leads. Steps move no existing deadline.
         lease_early_us: Like `early_us`, for leases.
         lease_late_us: Like `late_us`, for leases. Lease time pauses between leaders.
     """
@@ -141,6 +143,7 @@ class History:
     late_us: int = 0
     least_ahead_us: int = 0
     most_ahead_us: int = 0
+    offsets_us: tuple[tuple[int, int, int], ...] = ()
     lease_early_us: int = 0
     lease_late_us: int = 0
 
@@ -161,6 +164,8 @@ class History:
             "lease_early_us": self.lease_early_us,
             "lease_late_us": self.lease_late_us,
         }
+        if self.offsets_us:
+            header["offsets_us"] = self.offsets_us
         with path.open("w", encoding="utf-8") as file:
             file.write(json.dumps(header, ensure_ascii=False) + "\n")
             for operation in self.operations:
@@ -184,7 +189,8 @@ class History:
                 number += 1
                 if line.strip():
                     operations.append(_decode(json.loads(line)))
-            return cls(operations=tuple(operations), **header)
+            offsets_us = tuple(map(tuple, header.pop("offsets_us", ())))
+            return cls(operations=tuple(operations), offsets_us=offsets_us, **header)
         except (ValueError, TypeError, KeyError, AttributeError) as error:
             raise HistoryError(f"{path}:{number}: {error}") from error
 

@@ -59,6 +59,7 @@ KEYSPACE_IN_IMAGE = {
         "system",
         "tombstones",
         "wall_offset_ms",
+        "wall_stepped_ms",
     ),
 }
 KEYSPACE_DERIVED = {
