@@ -419,6 +419,35 @@ class RaftCore:
         state = self._engine.members.peers.get(node_id)
         return Index(0 if state is None else self._engine.raft.match_indexes[state.node])
 
+    def synced_entries(self, *, syncs: bool) -> dict[str, tuple[int, int]]:
+        """Return, by disk id, term and index of the last committed entry that a voter has synced.
+
+        Only a leader knows any. `syncs` says whether this node's durable entries are synced.
+        """
+        engine = self._engine
+        raft, view = engine.raft, engine.members.quorum_view
+        entries: dict[str, tuple[int, int]] = {}
+        if not raft.is_leader:
+            return entries
+        held: dict[str, int] = {}
+        if view.own and syncs:
+            held[engine.local.disk_id] = engine.log.durable_index()
+        for state in view.peers:
+            if state.syncs and state.hello is not None:
+                held[state.hello.disk_id] = raft.match_indexes[state.node]
+        for disk_id, last in held.items():
+            # A later leader may truncate what is not committed.
+            index = min(last, raft.commit_index)
+            term = engine.log.term_at(index)
+            if term:
+                entries[disk_id] = (term, index)
+        return entries
+
+    def has_lost(self, term: int, index: int) -> bool:
+        """Whether this node lacks a committed entry, and has committed nothing that follows it."""
+        log, commit = self._engine.log, self._engine.raft.commit_index
+        return log.term_at(index) != term and (log.term_at(commit) or 0, commit) < (term, index)
+
     def rounds(self, node_id: NodeId) -> tuple[int, int]:
         """Return this leader's latest round, and the latest that a peer has answered."""
         state = self._engine.members.peers.get(node_id)

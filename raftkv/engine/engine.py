@@ -20,8 +20,10 @@ from raftkv.engine.ready import (
     DiskSpace,
     EntriesRead,
     Inbound,
+    NewDisk,
     PeerApplied,
     PeerBusy,
+    PeerDisk,
     PeerDown,
     PeerFitness,
     PeerGone,
@@ -147,6 +149,11 @@ class Engine:
             self.election.on_peer_gone(item.node)
         elif type(item) is PeerFitness:
             self.transfer.on_peer_fitness(item)
+        elif type(item) is PeerDisk:
+            self.members.on_peer_disk(item)
+        elif type(item) is NewDisk:
+            self.election.step_down()
+            self.members.replace_disk(item.disk_id)
         elif type(item) is DiskSpace:
             self.local.disk_full = item.full
             self.local.refuses_commands = item.full and not item.has_margin

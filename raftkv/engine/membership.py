@@ -12,7 +12,7 @@ because a node whose directory was wiped has forgotten its promises:
 * The first configuration of a restored cluster names no disks, and its leader adds them. A restored
   disk is admitted provisionally, from the start or as at bootstrap (ADR 94).
 * A wiped node follows the log without being counted, until a quorum without it has committed a
-  configuration that names its new disk (ADR 13).
+  configuration that names its new disk (ADR 13). So does an old copy of a directory (ADR 103).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 from raftkv.engine.configuration import ConfigurationHistory
 from raftkv.engine.library import Raft
 from raftkv.engine.local_node import LocalNode
-from raftkv.engine.ready import PeerHello
+from raftkv.engine.ready import PeerDisk, PeerHello
 from raftkv.types import Index, Member, MemberRole, NodeId
 
 # How long the leader keeps sending to a removed node after the removal is committed.
@@ -55,6 +55,7 @@ class PeerState:
         keeps_up: That index was close to the commit index.
         unfitness: Its last `PeerFitness` over the current link, or 0.
         sync_ms: The sync time that it last reported, or 0.
+        syncs: Since its latest handshake, it has said that it acknowledges only synced entries.
     """
 
     node: NodeId
@@ -77,6 +78,7 @@ class PeerState:
     keeps_up: bool = False
     unfitness: int = 0
     sync_ms: int = 0
+    syncs: bool = False
 
     def forget_inflight(self) -> None:
         self.inflight.clear()
@@ -206,9 +208,25 @@ class Membership:
         state.connected = True
         state.hello = hello
         state.admitted = state.admitted or hello.admitted
-        state.full = False
+        state.full = state.syncs = False
         state.applied_index, state.keeps_up, state.unfitness = Index(0), False, 0
         return state
+
+    def on_peer_disk(self, item: PeerDisk) -> None:
+        """Record what a peer says about its disk. A new id counts like a hello from a new disk."""
+        state = self.peers.get(item.node)
+        if state is None or state.hello is None:
+            return
+        state.syncs = item.syncs
+        if item.new_disk_id not in ("", state.hello.disk_id):
+            state.hello = state.hello._replace(disk_id=item.new_disk_id, admitted=False)
+            state.admitted = False
+            self._raft.match_indexes[item.node] = 0
+
+    def replace_disk(self, disk_id: str) -> None:
+        """Continue as a new disk, which has this log but counts for nothing yet."""
+        self._local.disk_id = disk_id
+        self._set_admitted(False)
 
     def on_peer_down(self, state: PeerState) -> None:
         """Record a lost link."""

@@ -224,6 +224,25 @@ class PeerFitness(NamedTuple):
     sync_ms: int = 0
 
 
+class PeerDisk(NamedTuple):
+    """Engine input: what a member has said about its disk since its hello.
+
+    Attributes:
+        new_disk_id: It was an old copy, and has taken this id; otherwise empty.
+        syncs: It acknowledges only entries that it has synced.
+    """
+
+    node: NodeId
+    new_disk_id: str
+    syncs: bool
+
+
+class NewDisk(NamedTuple):
+    """Engine input: this node's directory was an old copy, and has durably taken a new disk id."""
+
+    disk_id: str
+
+
 class Synced(Struct, frozen=True):
     """Engine input: every WAL write up to `sequence` is durable, after a sync of `took_ms`."""
 
@@ -284,6 +303,8 @@ Inbound = (
     | PeerSending
     | PeerApplied
     | PeerFitness
+    | PeerDisk
+    | NewDisk
     | Synced
     | DiskSpace
     | SnapshotTaken

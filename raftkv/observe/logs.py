@@ -99,6 +99,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "memory_near_limit": logging.WARNING,
     "no_password": logging.WARNING,
     "notify_failed": logging.WARNING,
+    "old_copy_detected": logging.ERROR,
     "peer_accept_failed": logging.ERROR,
     "peer_handshake_failed": logging.WARNING,
     "peer_link_down": logging.WARNING,

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.kv.catalog.cluster_version import VERSION_9
+
 # The baseline of `durable-pubsub` in a file that lacks the setting. It is the default of 0.7.0,
 # whose nodes would warn about any other.
 UNSET_DURABLE_PUBSUB: Final = b"no"
@@ -16,6 +18,11 @@ UNSET_DURABLE_PUBSUB: Final = b"no"
 def clears_durable_pubsub(override: bytes | None) -> bool:
     """Whether a leader of 0.7.0 whose file lacks `true` would undo the default's log entry."""
     return override == b"no"
+
+
+def has_floors(cluster_version: int) -> bool:
+    """Whether a peer that supports this version reads floors, and a cluster at it raises them."""
+    return cluster_version >= VERSION_9
 
 
 def forwards_without_term(frame_version: int) -> bool:

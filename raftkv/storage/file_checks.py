@@ -86,7 +86,7 @@ def _check_identity(disk: Disk, disk_id: str) -> None:
     identity = read_identity(disk)
     if identity is None:
         raise damaged(disk, IDENTITY_NAME, 0, MISSING)
-    if identity.disk_id != disk_id:
+    if identity.wal_disk_id != disk_id:
         raise damaged(disk, IDENTITY_NAME, 0, "the file is from another data directory")
 
 

@@ -4,7 +4,8 @@ The file is one checksummed frame, replaced atomically. It is synced before the 
 so a directory without it has never voted.
 
 The disk id identifies the directory, not the node. A node whose directory was wiped returns with a
-new disk id, which the cluster must admit before its votes and acknowledgements count.
+new disk id, which the cluster must admit before its votes and acknowledgements count. An old
+copy of a directory takes a new disk id too.
 
 Layout: docs/internals/formats/files.md.
 """
@@ -25,8 +26,10 @@ from raftkv.types.addresses import NOT_READDRESSED, Readdressing
 
 IDENTITY_NAME = "identity"
 KIND_IDENTITY = 64
+# Written once an old copy has taken a new disk id.
+VERSION = 5
 # Written after `member readdress`: an older release would dial the old addresses.
-VERSION = 4
+_VERSION_WITH_ADDRESSES = 4
 # Written for a witness, whose directory an older release would take for an empty store.
 _VERSION_OF_WITNESS = 3
 _VERSION_WITH_SKIPS = 2
@@ -42,7 +45,7 @@ _FLAG_WITNESS = 4
 # Far more than the addresses of all members that a config file may list.
 _ADDRESS_BYTES_MAX = 1 << 16
 # Ids are at most 255 bytes, so without addresses the whole file is about 1 KiB.
-_SIZE_MAX = HEADER_SIZE + _FIXED.size + 3 * 255 + SKIPPED_ENTRIES_MAX * _SKIPPED.size
+_SIZE_MAX = HEADER_SIZE + _FIXED.size + 4 * 256 + SKIPPED_ENTRIES_MAX * _SKIPPED.size
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +56,7 @@ class Identity:
         cluster_id: 32 hex digits, or empty during cluster bootstrap.
         node_id: Name of the node that owns this directory.
         disk_id: 32 random hex digits, generated with the directory.
+        first_disk_id: The id that it was generated with, if it has taken another since; else empty.
         admitted: Whether the cluster counts this disk's votes and acknowledgements.
         wal_created: Whether the WAL was created. If so, a missing WAL means data loss.
         skipped: Sorted entries that must not be applied (`raftkv wal skip`).
@@ -63,11 +67,17 @@ class Identity:
     cluster_id: str
     node_id: str
     disk_id: str
+    first_disk_id: str = ""
     admitted: bool = False
     wal_created: bool = False
     skipped: tuple[EntryId, ...] = ()
     witness: bool = False
     readdressing: Readdressing = NOT_READDRESSED
+
+    @property
+    def wal_disk_id(self) -> str:
+        """The disk id in the headers of the WAL, which never changes."""
+        return self.first_disk_id or self.disk_id
 
 
 def load_identity(disk: Disk, *, node_id: str) -> Identity | None:
@@ -134,12 +144,16 @@ def _encode(identity: Identity) -> bytes:
         version, flags = _VERSION_OF_WITNESS, flags | _FLAG_WITNESS
     change, addresses = identity.readdressing, b""
     if change.token:
-        version = VERSION
+        version = _VERSION_WITH_ADDRESSES
         addresses = "\n".join((change.token, *map(" ".join, change.addresses))).encode()
+    first = identity.first_disk_id.encode()
+    if first:
+        version, first = VERSION, bytes((len(first),)) + first
     lengths = (len(cluster_id), len(node_id), len(disk_id), len(identity.skipped))
     skipped = b"".join(_SKIPPED.pack(*entry) for entry in identity.skipped)
     fixed = _FIXED.pack(version, flags, *lengths)
-    return encode_frame(KIND_IDENTITY, fixed + cluster_id + node_id + disk_id + skipped + addresses)
+    parts = (fixed, cluster_id, node_id, disk_id, skipped, first, addresses)
+    return encode_frame(KIND_IDENTITY, b"".join(parts))
 
 
 def _decode(disk: Disk, data: bytes) -> Identity:
@@ -162,7 +176,10 @@ def _decode_body(body: bytes) -> Identity:
     version, flags, *lengths, count = _FIXED.unpack_from(body)
     skipped_bytes = count * _SKIPPED.size if version > _VERSION_WITHOUT_SKIPS else 0
     end = _FIXED.size + sum(lengths) + skipped_bytes
-    if len(body) < end or (len(body) > end) != (version == VERSION):
+    if len(body) < end or (len(body) > end) != (version >= _VERSION_WITH_ADDRESSES):
+        raise ValueError("field lengths do not match the frame size")
+    first_end = end + 1 + body[end] if version == VERSION else end
+    if len(body) < first_end:
         raise ValueError("field lengths do not match the frame size")
     texts = []
     position = _FIXED.size
@@ -173,11 +190,12 @@ def _decode_body(body: bytes) -> Identity:
         cluster_id=texts[0],
         node_id=texts[1],
         disk_id=texts[2],
+        first_disk_id=body[end + 1 : first_end].decode(),
         admitted=bool(flags & _FLAG_ADMITTED),
         wal_created=bool(flags & _FLAG_WAL_CREATED),
         skipped=tuple(_SKIPPED.iter_unpack(body[position:end])),
         witness=bool(flags & _FLAG_WITNESS),
-        readdressing=_decode_addresses(body[end:]) if version == VERSION else NOT_READDRESSED,
+        readdressing=_decode_addresses(body[first_end:]) if body[first_end:] else NOT_READDRESSED,
     )
 
 

@@ -189,6 +189,7 @@ class Status:
         memory_warning: Set if the process is near its memory limit, or `memory_full`.
         peer_warning: Set if members are too old, or unreachable for some seconds; names the causes.
         pin_warning: Set if an empty node waits for its cluster, or the node needs a pin.
+        old_copy_warning: Set while a directory that went back in time waits to be admitted again.
         voters_warning: Set if exactly two members vote, witnesses included.
         waits_to_be_added: Whether this node is new and found a cluster that has not added it.
         upgrade_waits_for: Members that delay a cluster version upgrade because they are down or
@@ -256,6 +257,7 @@ class Status:
     memory_warning: str = ""
     peer_warning: str = ""
     pin_warning: str = ""
+    old_copy_warning: str = ""
     voters_warning: str = ""
     waits_to_be_added: bool = False
     upgrade_waits_for: tuple[NodeId, ...] = ()

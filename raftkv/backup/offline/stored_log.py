@@ -54,7 +54,7 @@ class StoredLog:
             segment_bytes=SEGMENT_BYTES_MIN,
             observer=NullObserver(),
             cluster_id=identity.cluster_id,
-            disk_id=identity.disk_id,
+            disk_id=identity.wal_disk_id,
             must_exist=identity.wal_created,
             memory_bytes_max=0,
         )

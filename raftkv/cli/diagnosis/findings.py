@@ -183,6 +183,10 @@ def _awaits_pinned(status: NodeStatus) -> bool:
     return bool(status.fields.get("pin_warning")) and not status.cluster_id
 
 
+def _is_old_copy(status: NodeStatus) -> bool:
+    return bool(status.fields.get("old_copy_warning"))
+
+
 def _refuses_old_peers(status: NodeStatus) -> bool:
     """Whether the node's own warning explains its missing links, and says how to upgrade."""
     return TOO_OLD_ADVICE in str(status.fields.get("peer_warning"))
@@ -208,16 +212,21 @@ def leaderless(survey: Survey) -> list[Note]:
         for node in survey.nodes
         if node.failure and node.failure.cause.role in _NOT_VOTING and node.status.node_id in voters
     ]
-    missing = needed - (len(voters) - len(down))
+    old = [one.node_id for one in up if one.node_id in voters and _is_old_copy(one)]
+    missing = needed - (len(voters) - len(down) - len(old))
     if missing > 0:
-        which = " or ".join(down) if missing == 1 else f"{missing} of {', '.join(down)}"
-        return [
-            Note(
-                f"a leader needs {needed} of the {len(voters)} voters",
+        text = f"a leader needs {needed} of the {len(voters)} voters"
+        if old:
+            text += f", and an old copy does not count ({', '.join(old)})"
+        if missing > len(down):
+            advice = "No majority remains: stop all nodes, and see `raftkv recover --help`."
+        else:
+            which = " or ".join(down) if missing == 1 else f"{missing} of {', '.join(down)}"
+            advice = (
                 f"Bring back {which}. Only if their data is lost for good, see "
-                "`raftkv recover --help`.",
+                "`raftkv recover --help`."
             )
-        ]
+        return [Note(text, advice)]
     if _lost_disks(up) or _mixed_tokens(survey) or any(map(_awaits_pinned, up)):
         return []
     if any(map(_refuses_old_peers, up)):

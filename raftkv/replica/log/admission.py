@@ -96,6 +96,17 @@ class Admission:
         if self._save(replace(self.identity, cluster_id=cluster_id)):
             self._observer.event("cluster_joined", cluster_id=cluster_id)
 
+    def replace_disk(self, disk_id: str) -> None:
+        """Give this directory a new disk id, which is not admitted.
+
+        Raises:
+            StorageError: The id cannot be saved, so the node must not go on.
+        """
+        first = self.identity.wal_disk_id
+        identity = replace(self.identity, disk_id=disk_id, first_disk_id=first, admitted=False)
+        save_identity(self._disk, identity)
+        self.identity, self.admitted_with = identity, None
+
     def adopt_skipped(self, skipped: tuple[EntryId, ...]) -> None:
         """Adopt the list of skipped log entries from the cluster that this new node joins.
 

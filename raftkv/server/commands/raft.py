@@ -164,6 +164,7 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
         "raft_build": BUILD,
         "raft_fitness_warning": status.fitness_warning,
         "raft_lua_warning": status.lua_warning,
+        "raft_old_copy_warning": status.old_copy_warning,
         "raft_voters_warning": status.voters_warning,
         "raft_sync_ms": status.sync_ms,
         "raft_slow_disk_warning": status.slow_disk_warning,

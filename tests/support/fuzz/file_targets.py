@@ -24,8 +24,10 @@ from raftkv.migrate.aof_files import AppendOnlyLog
 from raftkv.migrate.etcd_consul import DumpFile, Maker
 from raftkv.migrate.jsonl import parts_of
 from raftkv.migrate.rdb_file import RdbFile
+from raftkv.replica.cluster.floors import decode_report
 from raftkv.storage.encrypted_file import EncryptedFile
 from raftkv.storage.encryption_keys import KeyRing, make_key, parse_keys
+from raftkv.storage.floors import FLOORS_NAME, load_floors, save_floors
 from raftkv.storage.identity import IDENTITY_NAME, Identity, load_identity, save_identity
 from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshot_format import FOOTER_SIZE, KIND_FOOTER
@@ -261,7 +263,27 @@ def identity_seeds() -> list[bytes]:
     other = _identity_bytes(Identity(cluster_id="", node_id="n2", disk_id=""))
     change = Readdressing("a" * 32, (("n1", "a:1", "a:2"),))
     moved = _identity_bytes(Identity(cluster_id="", node_id="n1", disk_id="", readdressing=change))
-    return [bytes((flags,)) + data for flags in (0, 1) for data in (mine, other, moved)]
+    old = _identity_bytes(Identity(cluster_id="", node_id="n1", disk_id="e", first_disk_id="d"))
+    return [bytes((flags,)) + data for flags in (0, 1) for data in (mine, other, moved, old)]
+
+
+def run_floors(data: bytes) -> None:
+    """Arbitrary floors, in a file or in a frame, must be rejected, or survive a round trip."""
+    disk = CrashingDisk()
+    disk.seen[FLOORS_NAME] = Content(signed(data))
+    found = [load_floors(disk)[1]]
+    with contextlib.suppress(ProtocolError):
+        found.append(decode_report(data).floors)
+    for floors in found:
+        disk = CrashingDisk()
+        save_floors(disk, 1, floors)
+        assert load_floors(disk) == (1, floors)
+
+
+def floors_seeds() -> list[bytes]:
+    disk = CrashingDisk()
+    save_floors(disk, 2, {"d" * 32: (2, 300)})
+    return [bytes(disk.seen[FLOORS_NAME].seen).rstrip(b"\0"), b"\x93\xa1e\xc3\x81\xa1d\x92\x01\x05"]
 
 
 # ---------------------------------------------------------------------- config
@@ -370,6 +392,7 @@ TARGETS = {
     "snapshot": Target(run_snapshot, snapshot_seeds),
     "encrypted snapshot": Target(run_encrypted_snapshot, encrypted_snapshot_seeds),
     "data keys": Target(run_data_keys, data_keys_seeds),
+    "floors": Target(run_floors, floors_seeds),
     "identity": Target(run_identity, identity_seeds),
     "config": Target(run_config, config_seeds),
     "rdb": Target(run_rdb, rdb_seeds),

@@ -106,9 +106,9 @@ def test_another_nodes_directory_is_refused() -> None:
 
 def test_a_later_version_is_named() -> None:
     disk = CrashingDisk()
-    body = (5).to_bytes(2, "little") + b"whatever a later version writes"
+    body = (6).to_bytes(2, "little") + b"whatever a later version writes"
     disk.open("identity", create=True).write(encode_frame(KIND_IDENTITY, body), 0)
-    with pytest.raises(DamagedDataError, match="format version 5; this raftkv reads up to 4"):
+    with pytest.raises(DamagedDataError, match="format version 6; this raftkv reads up to 5"):
         load_identity(disk, node_id="n1")
 
 
@@ -145,3 +145,19 @@ def test_the_bytes_with_new_addresses_never_change(tmp_path) -> None:
     save_identity(disk, READDRESSED)
     assert (tmp_path / "identity").read_bytes() == (GOLDEN / "identity-v4.bin").read_bytes()
     assert load_identity(disk, node_id="n1") == READDRESSED
+
+
+def test_the_bytes_of_an_old_copy_never_change(tmp_path) -> None:
+    disk = RealDisk(str(tmp_path))
+    renamed = replace(READDRESSED, disk_id="e" * 32, first_disk_id=READDRESSED.disk_id)
+    save_identity(disk, renamed)
+    assert (tmp_path / "identity").read_bytes() == (GOLDEN / "identity-v5.bin").read_bytes()
+    assert load_identity(disk, node_id="n1") == renamed
+    assert renamed.wal_disk_id == READDRESSED.wal_disk_id == READDRESSED.disk_id
+
+
+@pytest.mark.parametrize("other", [{}, {"witness": True}, {"skipped": ((3, 1),)}])
+def test_the_first_disk_id_is_saved_beside_any_other_field(other) -> None:
+    disk, identity = CrashingDisk(), replace(IDENTITY, first_disk_id="f" * 32, **other)
+    save_identity(disk, identity)
+    assert load_identity(disk, node_id="n1") == identity
