@@ -6,7 +6,7 @@ hellos.
 
 Unlike TCP, when a link between two live processes breaks, its frames may arrive after those of a
 newer link, or arrive twice (`late_share`, `copied_share`). Frames of a dead process may still
-arrive, but never on a newer link.
+arrive, but never on a newer link. As with TCP, no frame overtakes a frame of floors on its link.
 
 In a throttled direction, frames arrive piece by piece, and the receiver is told of each piece.
 
@@ -21,13 +21,16 @@ from __future__ import annotations
 import random
 from collections import Counter, deque
 from collections.abc import Iterable
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any
 
 from raftkv.encoding.framing import HEADER_SIZE
 from raftkv.engine.ready import PeerHello
 from raftkv.replica.runtime.stalls import decode_busy
 from raftkv.types import NodeId
+from raftkv.types.peer_frames import PEER_FLOORS
 from tests.support.sim.faults.versions import can_link
+from tests.support.sim.mix import FIRST_MISHAP_SEED
 from tests.support.sim.world import World
 
 if TYPE_CHECKING:
@@ -210,7 +213,8 @@ class SimNetwork:
             if not queue and not link.recent[way]:
                 continue
             if both_live:
-                self._scatter(way, queue, self.late_share, FRAME_LATE)
+                ahead = takewhile(lambda frame: frame[0] != PEER_FLOORS, queue)
+                self._scatter(way, ahead, self.late_share, FRAME_LATE)
                 self._scatter(way, link.recent[way], self.copied_share, FRAME_COPIED)
             elif self.nodes[way[1]].alive and way not in self.stalled:
                 self._last_words(way, queue)
@@ -266,6 +270,9 @@ class SimNetwork:
     def send(self, source: str, target: str, kind: int, body: bytes) -> None:
         link = self._links.get(self._pair(source, target))
         if link is None:
+            return
+        if (target, source) not in link.announced and self.world.seed >= FIRST_MISHAP_SEED:
+            # The sender does not know of this link yet.
             return
         self.sent += 1
         self.world.note(body)

@@ -28,6 +28,7 @@ from tests.support.sim.faults import (
     encryption_keys,
     guard,
     hardware,
+    old_copies,
     slow_appliers,
     slow_disks,
     slow_links,
@@ -180,6 +181,7 @@ def _run(
     links = slow_links.SlowLinkNemesis(cluster, forced=slow)
     appliers = slow_appliers.SlowApplierNemesis(cluster, forced=slow)
     disks = slow_disks.SlowDiskNemesis(cluster, forced=slow)
+    copies = old_copies.OldCopyNemesis(cluster)
     readers = Readers(cluster)
     expiry = ExpiryReaders(cluster)
     watchers = Watchers(cluster)
@@ -195,6 +197,7 @@ def _run(
     links.stop()
     appliers.stop()
     disks.stop()
+    copies.stop()
     limits.stop()
     for _ in range(2):
         machines.stop()
@@ -220,11 +223,13 @@ def _run(
     workload.read_everything()
     watchers.finish()
     cluster.run_until(cluster.converged, CONVERGE_MS, invariant="a_healed_cluster_converges")
+    copies.finish()
     if history is not None:
         workload.history().save(history)
     result = workload.judge()
     faults = nemesis.fired + changes.fired + machines.fired + cluster.noted + readers.counts
     faults += long_commands.fired + links.fired + appliers.fired + disks.fired + limits.fired
+    faults += copies.fired
     faults += expiry.counts
     faults += watchers.counts
     faults += past_readers.counts

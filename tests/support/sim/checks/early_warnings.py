@@ -244,12 +244,12 @@ class Foresight:
             record = self._record(name)
             if record is None or state.hello is None:
                 continue
-            if peer.replica.disk_id != state.hello.disk_id:
+            if self._cluster.invariants.record_of(state.hello.disk_id) is not record:
                 continue
             # A later leader may already have overwritten the follower's log.
             if peer.replica._core.term > core.term:
                 continue
-            if not record.holds(match, core.log.term_at(match)):
+            if not record.has_held(match, core.log.term_at(match)):
                 raise self._broken(
                     "acknowledged_means_held",
                     f"{node.name} counts on {name} for entry {match}, which is not durable there",
@@ -274,7 +274,8 @@ class Foresight:
         lacking = []
         for name, other in self._cluster.nodes.items():
             record = self._record(name)
-            if record is not None:
+            # An old copy is a lost disk, although it does not know that yet.
+            if record is not None and record.earlier is None:
                 records[name] = record
                 if not record.holds(index, term):
                     lacking.append(other)

@@ -10,6 +10,7 @@ successor.
 
 from __future__ import annotations
 
+import copy
 import zlib
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
@@ -23,8 +24,9 @@ from raftkv.engine.ready import (
     SnapshotRecord,
     TruncateRecord,
 )
+from raftkv.replica.cluster.floors import decode_report
 from raftkv.types import NodeId, Term
-from raftkv.types.peer_frames import PEER_RAFT
+from raftkv.types.peer_frames import PEER_FLOORS, PEER_RAFT
 from tests.support.sim.checks.histories import Histories
 
 if TYPE_CHECKING:
@@ -58,7 +60,12 @@ class _Cell(NamedTuple):
 
 
 class DiskRecord:
-    """What was written to one data directory, and how much of it is durable."""
+    """What was written to one data directory, and how much of it is durable.
+
+    Attributes:
+        earlier: If this is an old copy, the directory with the same disk id that it has replaced.
+        is_renamed: The directory has taken a new disk id, under which another record goes on.
+    """
 
     def __init__(self, disk: SimDisk) -> None:
         self._disk = disk
@@ -72,7 +79,18 @@ class DiskRecord:
         self.base_index = 0
         self.base_term = 0
         self.last_index = 0
-        self.is_lost = False
+        self.is_lost = self.is_renamed = False
+        self.earlier: DiskRecord | None = None
+
+    def copy(self) -> DiskRecord:
+        """Return the record of a copy of the directory, which may lack what is not durable."""
+        other = copy.copy(self)
+        other._writes, other._terms = deque(self._writes), deque(self._terms)
+        other.cells = dict(self.cells)
+        other.crashed()
+        # Until it is used, it does not follow the disk.
+        other.is_lost = True
+        return other
 
     def restarted(self, core: Any) -> None:
         """Adopt the recovered state, all of which must be durable."""
@@ -152,6 +170,10 @@ class DiskRecord:
             and term in (None, cell.term)
         )
 
+    def has_held(self, index: int, term: int | None = None) -> bool:
+        """Like `holds`, but also if the directory has gone back in time since."""
+        return self.holds(index, term) or bool(self.earlier and self.earlier.has_held(index, term))
+
     def has_snapshot_of(self, index: int) -> bool:
         """Return whether a durable snapshot covers the entry. It can be ahead of a slow WAL."""
         self.refresh()
@@ -177,11 +199,13 @@ class Invariants:
     Attributes:
         checks: Number of evaluations per invariant.
         leaders: Leader of each term.
+        has_old_copy: A node is on an old copy of its directory, and has not noticed yet.
     """
 
     def __init__(self, *, check_hashes: bool = True) -> None:
         self.checks: Counter[str] = Counter()
         self.leaders: dict[int, str] = {}
+        self.has_old_copy = False
         self.message_listeners: list[Callable[[SimNode, NodeId, messages.Message], None]] = []
         self.step_listeners: list[Callable[[SimNode, Ready], None]] = []
         self.apply_listeners: list[Callable[[KvStore], None]] = []
@@ -219,6 +243,8 @@ class Invariants:
     def restarted(self, node: SimNode) -> None:
         """Called when a node has recovered from its disk."""
         core, disk_id = node.replica._core, node.replica.disk_id
+        if disk_id not in self._disks and node.replica.log.admission.identity.first_disk_id:
+            self._took_new_id(node)
         before = self._disks.get(disk_id)
         if before is None:
             self._disks[disk_id] = DiskRecord(node.disk)
@@ -248,8 +274,26 @@ class Invariants:
         if record is not None:
             record.is_lost = True
 
+    def went_back(self, node: SimNode, disk_id: str, record: DiskRecord) -> None:
+        """Called before a stopped node's directory is replaced by a copy with this disk id."""
+        self.disk_lost(node)
+        record.earlier, record.is_lost = self._disks[disk_id], False
+        self._disks[disk_id] = self._records[node.name] = record
+
+    def _took_new_id(self, node: SimNode) -> None:
+        """Continue a record under the node's new disk id. Nothing later counts for the old id."""
+        record = self._records[node.name]
+        self.no_honest_node_is_an_old_copy(node, record)
+        (old_id,) = (disk_id for disk_id, one in self._disks.items() if one is record)
+        self._disks[old_id] = record.copy()
+        self._disks[old_id].is_renamed = True
+        record.earlier = None
+        self._disks[node.replica.disk_id] = record
+
     def stepped(self, node: SimNode, ready: Ready) -> None:
         """Called after an engine step, before any of its effects."""
+        if node.replica.disk_id not in self._disks:
+            self._took_new_id(node)
         record = self._records[node.name]
         for one in ready.records:
             if type(one) is EntryRecord:
@@ -299,6 +343,9 @@ class Invariants:
             self.no_message_before_its_write(node, target, message)
             for listener in self.message_listeners:
                 listener(node, target, message)
+        elif kind == PEER_FLOORS:
+            node.cluster.versions.gets_new_frame(target)
+            self.floors_are_true(node, decode_report(body).floors)
 
     def answered(self, node: SimNode) -> None:
         """Called before a node replies to a client."""
@@ -452,7 +499,7 @@ class Invariants:
         holders = []
         for voter in configuration.voters:
             record = self._disks.get(voter.disk_id) or self._records.get(voter.id)
-            if record is not None and record.holds(index, term):
+            if record is not None and record.has_held(index, term):
                 holders.append(voter.id)
         if len(holders) < configuration.quorum:
             raise self._broken(
@@ -495,6 +542,24 @@ class Invariants:
                     "restart_keeps_what_was_durable",
                     node,
                     f"had entry {index} of term {record.cells[index].term} and wakes without",
+                )
+
+    def no_honest_node_is_an_old_copy(self, node: SimNode, record: DiskRecord) -> None:
+        self.checks["no_honest_node_is_an_old_copy"] += 1
+        if record.earlier is None:
+            raise self._broken(
+                "no_honest_node_is_an_old_copy", node, "takes a new disk id, but never went back"
+            )
+
+    def floors_are_true(self, node: SimNode, floors: dict[str, tuple[int, int]]) -> None:
+        """A floor is committed and has been durable on its disk, so it accuses no honest node."""
+        self.checks["floors_are_true"] += 1
+        for disk_id, (term, index) in floors.items():
+            # A recovered directory still lists the disks of its former cluster.
+            record = self._disks.get(disk_id)
+            if record and (index > self._committed_to or not record.has_held(index, term)):
+                raise self._broken(
+                    "floors_are_true", node, f"says that {disk_id} holds committed entry {index}"
                 )
 
     def what_was_recovered_is_durable(self, node: SimNode) -> None:

@@ -122,6 +122,17 @@ class KeyKeeper:
                     raise Violation(detail, invariant="new_files_have_the_newest_key")
         self._files_before = {file for files in used.values() for file in files}
 
+    @property
+    def keys(self) -> list[DataKey]:
+        """The keys that a copy of the directory may need."""
+        return list(self._keys)
+
+    def went_back(self, disk: SimDisk, keys: list[DataKey]) -> None:
+        """Fetch the keys of a copy that has replaced the directory."""
+        known = {key.id for key in self._keys}
+        self._keys += [key for key in keys if key.id not in known]
+        self._files_before = {file for files in keys_in_use(disk).values() for file in files}
+
     def started(self) -> None:
         """Keep the other node's key if this node could start without its own."""
         if self.is_mixed_up:

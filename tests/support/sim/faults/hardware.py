@@ -119,7 +119,7 @@ class HardwareNemesis:
 
     def _rot(self, node: SimNode) -> bool:
         """Flip a synced bit while the node is down."""
-        if not all(
+        if self._cluster.invariants.has_old_copy or not all(
             one.alive and one.replica.status().admitted and not one.disk.rotten
             for one in self._cluster.nodes.values()
         ):

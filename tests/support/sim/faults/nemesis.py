@@ -294,7 +294,7 @@ class Nemesis:
 
     def _wipe(self) -> None:
         """Wipe one disk, only if all nodes are admitted, so that at most a minority is lost."""
-        if not all(
+        if self.cluster.invariants.has_old_copy or not all(
             node.alive and node.replica.status().admitted for node in self.cluster.nodes.values()
         ):
             return

@@ -83,6 +83,14 @@ class Versions:
                     node.crash(power_cut=False)
                     node.world.after(100, node.start)
 
+    def gets_new_frame(self, name: str) -> None:
+        """Check that a node knows a kind of frame that the previous release does not."""
+        if name in self._older:
+            raise Violation(
+                f"{name} was sent a frame that its version does not know",
+                invariant="older_members_read_everything",
+            )
+
     def seen(self, node: SimNode, store: KvStore) -> None:
         """Check that an old node's store stays at a cluster version that it supports."""
         if node.name in self._older and store.cluster_version > cluster_version.OLDEST_SERVED:
