@@ -66,12 +66,12 @@ def peers_known_to(node):
     return [one[one.index(b"peer") + 1].decode() for one in node.call("RAFT", "MEMBERS")]
 
 
-def assert_is_refused(node):
-    """Wait for a node's first handshake, which must fail because of the tokens."""
+def assert_is_refused(node, *, is_too_old=False):
+    """Wait for a node's first handshake, which must fail because of the tokens or a release."""
     node.cluster.wait_until(lambda: "peer_link_" in node.log_since_start(), "a handshake")
     log = node.log_since_start()
     assert "peer_link_up" not in log
-    assert ("malformed" if node.environment else "different address tokens") in log
+    assert ("must be upgraded" if is_too_old else "different address tokens") in log
 
 
 def test_corrected_files_alone_fail_the_check_and_the_node_names_the_step(new_cluster):
@@ -116,7 +116,8 @@ def test_copies_with_a_shared_address_never_link(new_cluster, tmp_path, release,
         for stranger in (other["n3"] for other in clusters if other is not cluster):
             for disk in ((), emptied):
                 stranger.start(*disk)
-                assert_is_refused(stranger)
+                is_too_old = bool(stranger.environment or cluster["n1"].environment)
+                assert_is_refused(stranger, is_too_old=is_too_old)
                 assert stranger.is_running
                 stranger.kill()
         for node in cluster.running:
