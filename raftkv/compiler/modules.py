@@ -45,7 +45,7 @@ COMPILED: Final = _names("""
     replica: applier context event_loop group_commit housekeeping incremental_work peer_input replay
     replica: replica tracing
     replica.caches: eviction seed
-    replica.clock: batch_clock time_keeper
+    replica.clock: batch_clock time_keeper wall_clocks
     replica.cluster: catch_up changes membership
     replica.log: admission disk_space durability durable_log inbox outbox
     replica.memory: dataset_limit
@@ -54,7 +54,7 @@ COMPILED: Final = _names("""
     replica.snapshots: checkpoints corruption_check lifecycle schedule snapshotter
     replica.writes: chunked_proposals delivery headroom history_compaction in_flight
     replica.writes: leader_proposals proposals script_barrier settings version_upgrade witness_store
-    replica.writes: write_path write_turns
+    replica.writes: wall_offset write_path write_turns
     resp: encoder gateway_frames multiplexer parser scanner trunk_frames
     server: command_table dispatch peer_services service statistics
     server.auth: accounts initial_password provisional

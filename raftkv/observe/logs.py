@@ -64,6 +64,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "clients_limited": logging.WARNING,
     "clients_refused": logging.WARNING,
     "clock_error": logging.WARNING,
+    "clock_stepped": logging.WARNING,
     "command_failed": logging.ERROR,
     "search_failed": logging.ERROR,
     "search_unavailable": logging.WARNING,

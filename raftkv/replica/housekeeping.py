@@ -24,6 +24,7 @@ from raftkv.replica.writes.settings import (
     MaxmemoryProposal,
     SettingsProposal,
 )
+from raftkv.replica.writes.wall_offset import WallOffsetProposal
 from raftkv.replica.writes.write_path import WritePath
 
 # Interval between checks for infrequent periodic work. Heartbeats wake the replica often enough.
@@ -71,7 +72,9 @@ class Housekeeping:
             DurablePubSubProposal(config),
             SeedProposal(config.caches),
         )
+        self.wall_offset = WallOffsetProposal(context.core, writes.clock)
         self._leader_proposals = (
+            self.wall_offset,
             snapshots.checkpoints,
             self.memory,
             HistoryCompaction(limits),
@@ -136,7 +139,7 @@ class Housekeeping:
         snapshots.backups.turn(now_ms, needs_space=self._log.space.missing_bytes > 0)
         self._log.durability.mark_if_quiet(now_ms)
         self.slow_disk.turn(now_ms)
-        context.time_keeper.turn(now_ms)
+        context.time_keeper.turn(now_ms, store)
         cluster.leader_transfer.turn(now_ms)
         self._check_fitness(now_ms)
         cluster.address_check.turn(core, context.network, cluster.leader_transfer, now_ms)
@@ -144,7 +147,7 @@ class Housekeeping:
             snapshots.checkpoints.compare_without_leader(store, now_ms)
         snapshots.checkpoints.turn(now_ms, leads=core.is_leader)
         if leads:
-            self._writes.clock.steer(now_ms)
+            self._writes.clock.steer(now_ms, store)
             configuration = core.configuration
             is_served = store.cluster_version >= cluster_version.OLDEST_SERVED
             for kind in (cluster.version_upgrade, *(self._leader_proposals if is_served else ())):

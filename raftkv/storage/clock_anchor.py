@@ -1,8 +1,8 @@
 """The `clock` file, which records log time together with this machine's clock readings.
 
 A restarted node continues from this anchor, so it can tell how much time has passed without relying
-on the wall clock. The file is only a hint: it is not synced, and it is ignored if it is missing,
-torn or of another version.
+on the wall clock. The file is only a hint: it is rarely synced, and it is ignored if it is
+missing, torn or of another version.
 
 Layout: docs/internals/formats/files.md.
 """
@@ -34,7 +34,8 @@ class ClockAnchor(NamedTuple):
         log_time_ms: This node's estimate of the cluster's clock, which timestamps log entries.
         boot_ms: Time since the machine booted.
         wall_ms: Wall clock time.
-        boot: The operating system's boot id, to detect a reboot; empty if there is none.
+        boot: The operating system's boot id, to detect a reboot; empty if there is none, or if
+            the log time is only a guess.
     """
 
     log_time_ms: int
@@ -65,8 +66,8 @@ def load_anchor(disk: Disk) -> ClockAnchor | None:
     )
 
 
-def save_anchor(disk: Disk, anchor: ClockAnchor) -> None:
-    """Replace the saved clock readings without syncing. Blocks.
+def save_anchor(disk: Disk, anchor: ClockAnchor, *, syncs: bool = False) -> None:
+    """Replace the saved clock readings. Blocks.
 
     Raises:
         DiskFullError: The old anchor may be lost.
@@ -79,6 +80,10 @@ def save_anchor(disk: Disk, anchor: ClockAnchor) -> None:
     file = disk.open(_TEMPORARY_NAME, create=True)
     try:
         file.write(encode_frame(KIND_ANCHOR, body), 0)
+        if syncs:
+            file.sync()
     finally:
         file.close()
     disk.rename(_TEMPORARY_NAME, ANCHOR_NAME)
+    if syncs:
+        disk.sync_directory("")

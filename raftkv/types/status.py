@@ -24,7 +24,7 @@ class PeerStatus:
     applied_index: Index = Index(0)
 
 
-# A wall clock that differs from log time by more than this triggers a warning.
+# A wall clock that differs from the cluster's time by more than this triggers a warning.
 CLOCK_ERROR_MS_MAX = 1000
 # Using this share of `maxmemory`, or of the process's memory limit, triggers a warning.
 NEAR_LIMIT_SHARE = 0.9
@@ -180,7 +180,8 @@ class Status:
         evicted_keys: Keys that the cluster has ever evicted.
         leases: Number of leases, including those being removed.
         level: The cluster version; see `raftkv.kv.catalog.cluster_version`.
-        clock_error_ms: This node's wall clock minus log time.
+        clock_error_ms: This node's wall clock minus the cluster's time.
+        wall_offset_ms: The cluster's time minus log time: the sum of all steps of the clocks.
         address_warning: Set if the config file and the cluster disagree on this node's addresses.
         fitness_warning: Set if this voter is unfit to lead; see `replica.cluster.fitness`.
         lua_warning: Set if this node cannot run scripts, and another member can.
@@ -249,6 +250,7 @@ class Status:
     leases: int = 0
     level: int = 0
     clock_error_ms: int = 0
+    wall_offset_ms: int = 0
     address_warning: str = ""
     fitness_warning: str = ""
     lua_warning: str = ""
@@ -350,8 +352,10 @@ class Status:
         way = "ahead of" if self.clock_error_ms > 0 else "behind"
         seconds = abs(self.clock_error_ms) / 1000
         return (
-            f"the clock of this machine is {seconds:,.0f} s {way} the cluster's time: set it, or "
-            "let NTP do it"
+            f"the clock of this machine is {seconds:,.0f} s {way} the cluster's time: if the "
+            "clock is wrong, set it, or let NTP do it. If it is right, correct the other clocks; "
+            "the cluster follows when most voters agree, unless an upgrade is unfinished or writes "
+            "have stopped"
         )
 
     @property

@@ -8,8 +8,8 @@ leader's last stamp is lost with that leader, which lengthens every lease.
 Every batch has two timestamps:
 * Log time decides expiry, and never decreases. A term starts at the electing quorum's estimate
   (never below an earlier stamp), and continues with the leader's boot clock. It slews slowly
-  towards the voters' wall clocks, never towards the leader's alone. So one wrong clock cannot
-  expire or freeze keys, and a new leader changes no TTL.
+  towards a majority of the voters' wall clocks, less the replicated offset of wall time. So one
+  wrong clock cannot expire or freeze keys, and a new leader changes no TTL.
 * Lease time advances only while there is a leader, so an election never shortens a lease. It also
   excludes long stalls of the leader, during which no renewal could be received.
 """
@@ -20,6 +20,7 @@ from typing import Final
 
 from raftkv.engine.core import RaftCore
 from raftkv.kv.store import KvStore
+from raftkv.replica.clock.wall_clocks import majority_error_ms
 from raftkv.seams import Clock
 from raftkv.types import LeaderTime, Term
 
@@ -68,19 +69,19 @@ class LogTime:
         self._started_ms = now_ms
         self.read_ms = now_ms
 
-    def advance(self, now_ms: int, wall_ms: int | None) -> None:
+    def advance(self, now_ms: int, aim_ms: int | None) -> None:
         """Advance log time by the elapsed monotonic time.
 
         Args:
             now_ms: Monotonic time.
-            wall_ms: Median wall clock of the voters, approached slowly; None if unknown.
+            aim_ms: The log time that fits the voters' wall clocks, approached slowly; or None.
         """
         elapsed = now_ms - self.read_ms
         if elapsed <= 0:
             return
         self.read_ms = now_ms
         steady = self._log_time + elapsed
-        error = wall_ms - steady if wall_ms is not None else 0.0
+        error = aim_ms - steady if aim_ms is not None else 0.0
         room = elapsed * SLEW_RATE
         self._log_time = steady + max(-room, min(room, error))
 
@@ -128,7 +129,8 @@ class BatchClock:
         self._is_awaited = False
         self._reading: LeaderTime | None = None
         self._reading_ms = 0
-        self._wall_offset_ms: int | None = None
+        # The log time that fits the voters' wall clocks, minus the boot clock.
+        self._aim_ms: int | None = None
         self._steered_ms = clock.now_ms() - STEERING_INTERVAL_MS
         self._waiting_term: Term | None = None
         self._waiting_ms = 0
@@ -139,35 +141,53 @@ class BatchClock:
         """Return whether this leader knows the current log time, and so can timestamp batches."""
         term = self._core.term
         if term != self.term:
-            present_ms = self._present_ms(now_ms)
+            present_ms = self._present_ms(now_ms, store)
             if not present_ms:
                 return False
             self.lead(term, present_ms, store)
         return True
 
-    def _present_ms(self, now_ms: int) -> int:
+    def _present_ms(self, now_ms: int, store: KvStore) -> int:
         """Return the log time at which this leader starts, or 0 if it is not known yet."""
         core = self._core
         known_ms = core.quorum_log_time_ms
         if known_ms:
             return known_ms
-        # No voter has an estimate: the cluster is new, or its data is from release 0.1.0.
+        # No voter has an estimate: the cluster is new or restored, or the clock files are lost.
         if core.term != self._waiting_term:
             self._waiting_term, self._waiting_ms = core.term, now_ms
+        if store.applied_index < core.log.last_index:
+            # The log may hold a step of the offset.
+            return 0
         if core.all_wall_clocks_known or now_ms - self._waiting_ms >= WALL_CLOCKS_WAIT_MS:
-            return self._wall_ms()
+            return self._by_wall_clocks_ms(store)
         return 0
 
-    def _wall_ms(self) -> int:
-        return self._core.voters_wall_ms or self._clock.wall_ms()
+    def _by_wall_clocks_ms(self, store: KvStore) -> int:
+        return (self._core.voters_wall_ms or self._clock.wall_ms()) - store.wall_offset_ms
 
-    def steer(self, now_ms: int) -> None:
-        """About once per second, adjust the log's clock towards the voters' median wall clock."""
+    def wall_errors(self, store: KvStore, since_ms: int) -> list[tuple[int, int]]:
+        """Return the errors of the voters' clocks that were read after `since_ms`.
+
+        See `replica.clock.wall_clocks`. There are none until this leader knows the log time.
+        """
+        if self.term != self._core.term:
+            return []
+        time = self._advance(store)
+        own_ms = time.log_time_ms + store.wall_offset_ms - time.read_ms
+        return [(low - own_ms, high - own_ms) for low, high in self._core.wall_offsets(since_ms)]
+
+    def steer(self, now_ms: int, store: KvStore) -> None:
+        """About once per second, adjust the log's clock towards a majority of the wall clocks."""
         if now_ms < self._steered_ms + STEERING_INTERVAL_MS:
             return
         self._steered_ms = now_ms
-        wall_ms = self._core.voters_wall_ms
-        self._wall_offset_ms = None if wall_ms is None else wall_ms - now_ms
+        error_ms = majority_error_ms(self.wall_errors(store, 0), self._core.configuration.quorum)
+        if error_ms:
+            time = self._advance(store)
+            self._aim_ms = time.log_time_ms + error_ms - time.read_ms
+        else:
+            self._aim_ms = None
 
     def lead(self, term: Term, present_ms: int, store: KvStore) -> None:
         """Start the clocks for a new term; does nothing if the term is unchanged.
@@ -193,7 +213,7 @@ class BatchClock:
     def read(self, now_ms: int, store: KvStore) -> LeaderTime:
         """Return the timestamps that a batch would get now. This node must be the leader."""
         if not self.begin(now_ms, store):
-            return LeaderTime(self._wall_ms(), store.lease_time_ms)
+            return LeaderTime(self._by_wall_clocks_ms(store), store.lease_time_ms)
         reading = self._reading
         if reading is None or now_ms != self._reading_ms:
             time = self._advance(store)
@@ -223,7 +243,7 @@ class BatchClock:
         """Stop the lease clock for a period in which this leader could not receive renewals."""
         if self._core.is_leader and self.term == self._core.term:
             # The voters' clocks may have been read before an earlier pause.
-            self._wall_offset_ms = None
+            self._aim_ms = None
             self._advance(store).pause_leases(paused_ms, self._stamped_lease_ms)
             self._reading = None
 
@@ -258,8 +278,8 @@ class BatchClock:
     def _advance(self, store: KvStore) -> LogTime:
         if self._time is None:
             raise AssertionError("cannot timestamp a batch: this node is not the leader")
-        now_ms, offset_ms = self._clock.now_ms(), self._wall_offset_ms
-        self._time.advance(now_ms, None if offset_ms is None else now_ms + offset_ms)
+        now_ms, aim_ms = self._clock.now_ms(), self._aim_ms
+        self._time.advance(now_ms, None if aim_ms is None else now_ms + aim_ms)
         # The log may hold later times than the store did when this term began.
         self._time.catch_up(store.log_time_ms, store.lease_time_ms)
         return self._time

@@ -4,10 +4,10 @@ Log time must advance with real time, whichever node leads next and whatever its
 Otherwise a ten-minute lock could end early, or never. So every node extrapolates the leaders'
 stamps with its monotonic boot clock, and sends the estimate with its votes. A saved anchor carries
 the estimate across a process restart. After a reboot, the elapsed time can only be taken from the
-node's own wall clock.
+node's own wall clock. So a jump of that clock is saved at once, or it would count as downtime.
 
-Otherwise the wall clock is only compared with the estimate, so that the node can log that it is
-wrong.
+Otherwise the wall clock is only compared with the cluster's time, which is the estimate plus the
+replicated offset, so that the node can log that it is wrong.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ DECAY: Final = 0.01
 # How often the anchor is saved. A crash loses only the slewing since the last save.
 SAVE_INTERVAL_MS: Final = 30_000
 WATCH_INTERVAL_MS: Final = 1000
+# Older steps of the offset are not logged, so a node that catches up does not report them as news.
+_STEP_AGE_MS_MAX: Final = 60_000
 
 
 class TimeKeeper:
@@ -51,7 +53,7 @@ class TimeKeeper:
             disk: The data directory.
             background: Saves the anchor.
             clock: This node's clock.
-            observer: Notified when the wall clock becomes wrong, and when it is right again.
+            observer: Notified when the wall clock becomes wrong or right again, and of each step.
             store: The recovered store.
             fail: Stops the node.
         """
@@ -61,11 +63,15 @@ class TimeKeeper:
         self._observer = observer
         self._fail = fail
         self._at_ms = clock.now_ms()
+        self._boot = clock.boot()
         anchor = load_anchor(disk)
         self._log_time_ms = float(_since(anchor, clock, store.log_time_ms))
         # The estimate is based on a wall clock or is missing, so the first timestamp replaces it.
-        self._is_guess = anchor is None or not anchor.boot or anchor.boot != clock.boot()
+        self._is_guess = anchor is None or not anchor.boot or anchor.boot != self._boot
         self._stamp_ms = store.log_time_ms
+        self._offset_ms = store.wall_offset_ms
+        # The wall clock minus log time in the saved anchor; None if there is no anchor.
+        self._saved_lead_ms = None if anchor is None else anchor.wall_ms - anchor.log_time_ms
         # Entries up to this index were stamped long before they are applied, so their stamps are
         # ignored.
         self._old_index = 0
@@ -83,9 +89,9 @@ class TimeKeeper:
         return self.log_time_ms(self._clock.now_ms())
 
     def error_ms(self, now_ms: int) -> int:
-        """Return how far this node's wall clock is ahead of the cluster's replicated clock."""
+        """Return how far this node's wall clock is ahead of the cluster's time."""
         log_time_ms = self.log_time_ms(now_ms)
-        return self._clock.wall_ms() - log_time_ms if log_time_ms else 0
+        return self._clock.wall_ms() - log_time_ms - self._offset_ms if log_time_ms else 0
 
     def note_old(self, last_index: int) -> None:
         """Ignore the timestamps of entries up to `last_index`, as they are too old to be useful."""
@@ -109,21 +115,39 @@ class TimeKeeper:
             self._log_time_ms = float(max(stamp_ms, self.log_time_ms(now_ms)))
             self._at_ms = max(now_ms, self._at_ms)
 
-    def turn(self, now_ms: int) -> None:
-        """Check the wall clock about once per second, and periodically save the clock readings."""
+    def turn(self, now_ms: int, store: KvStore) -> None:
+        """Note a step. About once per second, check the wall clock and save the readings if due."""
+        if store.wall_offset_ms != self._offset_ms:
+            by_ms, self._offset_ms = store.wall_offset_ms - self._offset_ms, store.wall_offset_ms
+            if abs(self.log_time_ms(now_ms) - store.wall_stepped_ms) <= _STEP_AGE_MS_MAX:
+                self._observer.event("clock_stepped", by_ms=by_ms, offset_ms=self._offset_ms)
         if now_ms < self._due_ms:
             return
         self._due_ms = now_ms + WATCH_INTERVAL_MS
         # A long command may have run since the turn began.
-        error_ms = self.error_ms(max(now_ms, self._clock.now_ms()))
+        now_ms = max(now_ms, self._clock.now_ms())
+        error_ms = self.error_ms(now_ms)
         if (abs(error_ms) > CLOCK_ERROR_MS_MAX) is not self._is_wrong:
             self._is_wrong = not self._is_wrong
             name = "clock_error" if self._is_wrong else "clock_corrected"
             self._observer.event(name, error_ms=error_ms)
-        if self._log_time_ms and now_ms >= self._save_due_ms and not self._is_saving:
+        if self._log_time_ms and not self._is_saving:
+            self._save_if_due(now_ms)
+
+    def _save_if_due(self, now_ms: int) -> None:
+        anchor = self._anchor()
+        has_jumped = self._has_jumped(anchor)
+        if has_jumped or now_ms >= self._save_due_ms:
             self._save_due_ms = now_ms + SAVE_INTERVAL_MS
+            self._saved_lead_ms = anchor.wall_ms - anchor.log_time_ms
             self._is_saving = True
-            self._background.submit(partial(save_anchor, self._disk, self._anchor()), self._saved)
+            save = partial(save_anchor, self._disk, anchor, syncs=has_jumped)
+            self._background.submit(save, self._saved)
+
+    def _has_jumped(self, anchor: ClockAnchor) -> bool:
+        """Whether the saved anchor would give another log time after a reboot than this one."""
+        saved_ms, lead_ms = self._saved_lead_ms, anchor.wall_ms - anchor.log_time_ms
+        return saved_ms is not None and abs(lead_ms - saved_ms) > CLOCK_ERROR_MS_MAX
 
     def close(self) -> None:
         """Save the clock readings to disk at an orderly shutdown. Blocks."""
@@ -133,9 +157,9 @@ class TimeKeeper:
 
     def _anchor(self) -> ClockAnchor:
         now_ms = self._clock.now_ms()
-        return ClockAnchor(
-            self.log_time_ms(now_ms), now_ms, max(0, self._clock.wall_ms()), self._clock.boot()
-        )
+        # Without a boot id, a guess is still a guess after a restart.
+        boot = "" if self._is_guess else self._boot
+        return ClockAnchor(self.log_time_ms(now_ms), now_ms, max(0, self._clock.wall_ms()), boot)
 
     def _saved(self, outcome: object) -> None:
         self._is_saving = False

@@ -115,6 +115,7 @@ def _status_fields(status: Status, leader_address: str) -> dict[str, str | int]:
         "raft_log_memory_bytes": status.log_memory_bytes,
         "raft_log_memory_entries": status.log_memory_entries,
         "raft_clock_error_ms": status.clock_error_ms,
+        "raft_wall_offset_ms": status.wall_offset_ms,
         "raft_clock_warning": status.clock_warning,
         "raft_address_warning": status.address_warning,
         "raft_certificate_warning": status.certificate_warning,

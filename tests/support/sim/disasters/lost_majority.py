@@ -53,10 +53,12 @@ def judge(life: Life, survivors: Sequence[SimNode], rebuilt: Rebuilt, *, clocks_
     safe = timeline.state(revision=rebuilt.safe_revision)
     # Entries that were never committed may follow, but they remove no receipt.
     lacking = [key for key, (value, _) in safe.keys.items() if key == value and key not in held]
+    offset_ms = timeline.state(index=rebuilt.plan.committed_index).offset_ms
     late = [
         one.key
         for one in missing
-        if (WALL_START_MS + one.at_ms if clocks_ok else one.time_ms) < rebuilt.safe_time_ms
+        if (WALL_START_MS + one.at_ms if clocks_ok else one.time_ms + offset_ms)
+        < rebuilt.safe_time_ms
     ]
     if safe.revision < rebuilt.safe_revision or lacking or late:
         raise Violation(

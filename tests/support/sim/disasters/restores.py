@@ -35,9 +35,11 @@ def some_moments(old: Life, backups: Sequence[Backup], dice: random.Random) -> l
     for moment in moments:
         old.cluster.invariants.checks["a_restore_gives_the_state_of_its_moment"] += 1
         try:
-            past = restore.state_at(backups, moment)
+            past = restore.state_at(backups, _in_wall_time(old, moment))
         except BackupError as error:
-            if any(_is_within(moment, *span) for span in spans):
+            # A step of the clocks may have repeated or skipped that time.
+            is_unique = moment.time_ms is None or not last.steps
+            if is_unique and any(_is_within(moment, *span) for span in spans):
                 raise Violation(str(error), invariant="archived_moments_can_be_restored") from error
             continue
         expected = _state_at(old, backups, moment)
@@ -45,6 +47,14 @@ def some_moments(old: Life, backups: Sequence[Backup], dice: random.Random) -> l
         old.cluster.invariants.checks["restored_across_evictions"] += bool(expected.evictions)
         restorable.append(moment)
     return restorable
+
+
+def _in_wall_time(old: Life, moment: Moment) -> Moment:
+    """Return a moment in log time as an operator would give it."""
+    if moment.time_ms is None:
+        return moment
+    offset_ms = old.ledger.timeline.state(time_ms=moment.time_ms).offset_ms
+    return Moment(time_ms=moment.time_ms + offset_ms)
 
 
 def _is_within(moment: Moment, first: State, last: State) -> bool:
@@ -86,23 +96,25 @@ def restore_cluster(
     now_ms = WALL_START_MS + int(start_ms)
     changes = restore.Changes(keeps_ttls, {})
     members = founders(mixture.roles)
-    past = restore.state_at(backups, moment)
+    asked = _in_wall_time(earlier[0], moment)
+    past = restore.state_at(backups, asked)
     options = changes.described(past)
     printed = str(new_token(past.store, members, wall_ms=now_ms, random=dice, options=options))
     # The others join empty.
     written = [one.id for one in members if one.voter][: dice.choice([len(members), 2])]
     founded = []
     for number in range(len(written)):
-        past = restore.state_at(backups, moment)
+        past = restore.state_at(backups, asked)
         token = parse_token(printed, past.store, members, wall_ms=now_ms + number, options=options)
         founded.append(restore.restored_cluster(past, members, token, changes))
     store = founded[0].store
+    log_now_ms = now_ms - store.wall_offset_ms
     expected = _with_deadlines(
-        _state_at(earlier[0], backups, moment), past.time_ms, now_ms, keeps_ttls=keeps_ttls
+        _state_at(earlier[0], backups, moment), past.time_ms, log_now_ms, keeps_ttls=keeps_ttls
     )
     expected.compare(store, "the new cluster", "a_new_cluster_has_the_restored_state")
     first = replace(expected, index=store.applied_index, revision=store.revision)
-    first.time_ms = store.log_time_ms
+    first.time_ms, first.offset_ms = store.log_time_ms, store.wall_offset_ms
     new = Life(run, mixture.roles, first=first, start_ms=start_ms)
     waits_for_all = dice.random() < 0.5
     for name, cluster in zip(written, founded, strict=True):

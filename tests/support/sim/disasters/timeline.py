@@ -27,6 +27,8 @@ class State:
         users: Names of the users besides `default`.
         modified: The revision at which each key last changed.
         evictions: The revisions that evictions have taken.
+        offset_ms: Wall time minus log time. All other times are log times.
+        steps: How often that offset has been set.
     """
 
     keys: dict[bytes, tuple[bytes, int]] = field(default_factory=dict)
@@ -37,6 +39,8 @@ class State:
     modified: dict[bytes, int] = field(default_factory=dict)
     rules: Rules = field(default_factory=Rules)
     evictions: tuple[int, ...] = ()
+    offset_ms: int = 0
+    steps: int = 0
 
     @classmethod
     def of(cls, store: KvStore) -> State:
@@ -45,7 +49,9 @@ class State:
         users = set(store.users.by_name) - {b"default"}
         position = store.applied_index, store.revision, store.log_time_ms
         modified = {key: store.held(key)[MODIFY_REVISION] for key in keys}
-        return cls(keys, users, *position, modified, Rules.of(store))
+        return cls(
+            keys, users, *position, modified, Rules.of(store), offset_ms=store.wall_offset_ms
+        )
 
     def copy(self) -> State:
         return replace(
@@ -88,6 +94,8 @@ class State:
             self.users.add(command[1])
         elif command[0] == Opcode.ACL_DELUSER:
             self.users.discard(command[1])
+        elif command[0] == Opcode.SET_WALL_OFFSET:
+            self.offset_ms, self.steps = command[1], self.steps + 1
 
     def apply(self, record: bytes, revision: int | None = None) -> bool:
         """Apply an entry, but no change after `revision`; return whether that was all of it."""

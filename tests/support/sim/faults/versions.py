@@ -43,6 +43,10 @@ class Versions:
         """Return the newest cluster version that a node supports."""
         return cluster_version.OLDEST_SERVED if name in self._older else cluster_version.NEWEST
 
+    def keep_older(self, names: Iterable[str]) -> None:
+        """Let exactly these nodes run the old version until `upgrade_all`, whatever the seed."""
+        self._is_mixed, self._older = False, set(names)
+
     def starting(self, name: str) -> None:
         """Choose the version that a node starts with."""
         if not self._is_mixed:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -21,6 +22,7 @@ from tests.support.fakes import FakeClock
 class FakeStore:
     log_time_ms = 0
     lease_time_ms = 0
+    wall_offset_ms = 0
     next_deadline_ms: int | None = None
     next_lease_deadline_ms: int | None = None
     lease_count = 0
@@ -29,7 +31,7 @@ class FakeStore:
     @property
     def applied_index(self) -> int:
         """Differs whenever the deadlines do, since only an applied entry changes them."""
-        return hash((self.next_deadline_ms, self.next_lease_deadline_ms))
+        return abs(hash((self.next_deadline_ms, self.next_lease_deadline_ms)))
 
 
 class FakeCore:
@@ -39,6 +41,12 @@ class FakeCore:
     quorum_log_time_ms = 0
     voters_wall_ms: int | None = None
     all_wall_clocks_known = False
+    log = SimpleNamespace(last_index=0)
+    configuration = SimpleNamespace(quorum=2)
+    offsets: tuple[int, ...] = ()
+
+    def wall_offsets(self, _since_ms: int) -> list[tuple[int, int]]:
+        return [(one, one) for one in self.offsets]
 
 
 def leading(core: Any = None) -> tuple[BatchClock, FakeClock, Any]:
@@ -149,8 +157,8 @@ def test_log_time_slews_toward_the_voters_clocks_not_the_local_clock() -> None:
     clock.wall += 3_600_000
     clock.advance(1000)
     assert clockwork.stamp(store)[0] == first + 1000
-    core.voters_wall_ms = clock.wall
-    clockwork.steer(clock.now)
+    core.offsets = (clock.wall - clock.now,) * 2
+    clockwork.steer(clock.now, store)
     clock.advance(1000)
     assert clockwork.stamp(store)[0] == first + 2000 + int(1000 * SLEW_RATE)
 

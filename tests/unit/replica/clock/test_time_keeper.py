@@ -22,8 +22,9 @@ class AtOnce:
 
 
 class FakeStore:
-    def __init__(self, log_time_ms=0):
+    def __init__(self, log_time_ms=0, wall_offset_ms=0, wall_stepped_ms=0):
         self.log_time_ms = log_time_ms
+        self.wall_offset_ms, self.wall_stepped_ms = wall_offset_ms, wall_stepped_ms
 
 
 @pytest.fixture
@@ -48,7 +49,7 @@ def keeper(disk, clock, *, log_time_ms=0, observer=None):
 def test_new_node_has_no_time_estimate_and_writes_no_anchor(disk):
     time = keeper(disk, FakeClock(now=5))
     assert time.log_time_ms(5) == time.error_ms(5) == 0
-    time.turn(5)
+    time.turn(5, FakeStore())
     time.close()
     assert not disk.exists(ANCHOR_NAME)
 
@@ -84,7 +85,7 @@ def test_estimate_survives_a_process_restart(disk):
     clock = FakeClock(now=1000, wall=STAMP)
     time = keeper(disk, clock)
     time.note(1, STAMP, 1000)
-    time.turn(1000)
+    time.turn(1000, FakeStore())
     clock.advance(30_000)
     clock.wall -= HOUR_MS
     assert keeper(disk, clock).log_time_ms(31_000) == STAMP + 30_000
@@ -131,7 +132,7 @@ def test_a_wall_clock_that_is_wrong_is_reported_and_so_is_its_end(disk):
     time.note(1, STAMP, 0)
     for error_ms in (CLOCK_ERROR_MS_MAX, -5000, -5000, 0):
         clock.wall = STAMP + clock.now + error_ms
-        time.turn(clock.now)
+        time.turn(clock.now, FakeStore())
         clock.now += WATCH_INTERVAL_MS
     assert observer.events == [
         ("clock_error", {"error_ms": -5000}),
@@ -139,12 +140,36 @@ def test_a_wall_clock_that_is_wrong_is_reported_and_so_is_its_end(disk):
     ]
 
 
+def test_a_step_is_logged_once_unless_it_is_old_and_ends_the_warning(disk):
+    clock, observer = FakeClock(now=0, wall=STAMP - HOUR_MS), FakeObserver()
+    time = keeper(disk, clock, observer=observer)
+    time.note(1, STAMP, 0)
+    stepped = FakeStore(STAMP, -HOUR_MS, STAMP)
+    for store in (FakeStore(STAMP, 7, STAMP - HOUR_MS), stepped, stepped):
+        time.turn(clock.now, store)
+        clock.advance(WATCH_INTERVAL_MS)
+    assert observer.events == [
+        ("clock_error", {"error_ms": -HOUR_MS - 7}),
+        ("clock_stepped", {"by_ms": -HOUR_MS - 7, "offset_ms": -HOUR_MS}),
+        ("clock_corrected", {"error_ms": 0}),
+    ]
+
+
+def test_a_guess_after_a_reboot_is_still_a_guess_after_a_restart(disk):
+    save_anchor(disk, ClockAnchor(STAMP, 0, STAMP, "an earlier boot"))
+    clock = FakeClock(now=0, wall=STAMP + HOUR_MS)
+    keeper(disk, clock).close()
+    again = keeper(disk, clock)
+    again.note(1, STAMP + 5000, 0)
+    assert again.log_time_ms(0) == STAMP + 5000
+
+
 def test_a_long_read_earlier_in_the_turn_is_no_clock_error(disk):
     clock, observer = FakeClock(now=0, wall=STAMP), FakeObserver()
     time = keeper(disk, clock, observer=observer)
     time.note(1, STAMP, 0)
     clock.now, clock.wall = 5000, STAMP + 5000
-    time.turn(0)
+    time.turn(0, FakeStore())
     assert not observer.events
 
 
