@@ -239,7 +239,9 @@ class Replica:
         context, core, log = self.context, self._core, self.log
         stalls, tracer, batches = context.stalls, log.tracer, self.writes.batches
         # Proposing may fail these requests.
-        has_news = bool(batches.chunked or (batches.queued and not core.is_leader))
+        has_news = bool(
+            batches.chunked or batches.effects or (batches.queued and not core.is_leader)
+        )
         ready, now_ms = self._step()
         if ready.records or ready.admission_changed or log.admission.admitted_with is not None:
             log.persist(ready)
@@ -293,7 +295,11 @@ class Replica:
         stalled_ms = self._end_stall() if stalls.current is not None or stalls.covered_ms else 0
         now_ms = context.clock.now_ms()
         proposals: Sequence[Proposal] = ()
-        if core.is_leader or batches.queued or batches.chunked:
+        if batches.effects is not None or stalls.held_since_ms is not None:
+            held_ms = stalls.hold_writes(is_held=self.writes.scripts.is_moving(now_ms))
+            if held_ms:
+                self._postpone(held_ms, held_ms)
+        if core.is_leader or batches.has_new:
             proposals = self.writes.take(now_ms, self.store)
             if stalls.current is not None:
                 # A dry run may have lasted for seconds.
@@ -340,10 +346,13 @@ class Replica:
         stalled_ms = self.context.stalls.take_ms()
         election_ms = self.context.config.timing.election_timeout_ms[0]
         if stalled_ms > election_ms:
-            self.writes.clock.pause_leases(stalled_ms - election_ms, self.store)
-            for waiting in (self.writes.batches, self.reads, self.cluster.membership):
-                waiting.postpone(stalled_ms)
+            self._postpone(stalled_ms, stalled_ms - election_ms)
         return stalled_ms
+
+    def _postpone(self, requests_ms: int, leases_ms: int) -> None:
+        self.writes.clock.pause_leases(leases_ms, self.store)
+        for waiting in (self.writes.batches, self.reads, self.cluster.membership):
+            waiting.postpone(requests_ms)
 
     def _spare_collector(self) -> None:
         """Prevent a pass over all that a long command allocated: it could not be interrupted."""
@@ -441,7 +450,7 @@ class Replica:
             others.append(self.writes.group_commit.until_ms)
         if self.reads.group_commit.active:
             others.append(self.reads.group_commit.until_ms)
-        if self._core.serves:
+        if self._core.serves and batches.effects is None:
             others.append(self.writes.clock.next_tick_ms(self.store))
         deadline = self._core.next_deadline_ms()
         for other in others:

@@ -27,6 +27,7 @@ from raftkv.types import SKIPPED_ENTRIES_MAX, EntryId
 _NEVER_SKIPPED = {
     Opcode.SET_LEVEL: "it raises the cluster version",
     Opcode.PART: "it is a chunk of a large command, which would be executed without it",
+    Opcode.SCRIPT_PART: "it is a chunk of a script's effects; skip the entry that applies them",
 }
 
 

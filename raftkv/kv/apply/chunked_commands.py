@@ -4,13 +4,16 @@ One entry with a large value would stall every node while it is copied, hashed a
 leader (`replica.writes.chunked_proposals`) splits the command and logs each chunk as a PART entry
 of its own, interleaved with other entries. No key changes until a final WHOLE command executes it.
 
+The effects of a script arrive in the same way (`replica.writes.chunked_effects`), but as
+SCRIPT_PART. They must meet the state that their dry run saw, so such an entry expires nothing.
+
 If the leader fails midway, the chunks are discarded after a minute of log time. The layouts in the
 handlers' docstrings are part of the log format.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from raftkv.encoding.byte_buffer import ByteAssembler
@@ -30,13 +33,18 @@ from raftkv.kv.state.system.system import CommandChunks
 # wait for the next chunk, in log time.
 KEPT_MS: Final = 60_000
 # Incomplete commands kept at a time; a leader sends one at a time, but several may await WHOLE.
+# The effects of one script are kept besides.
 KEPT_MAX: Final = 16
 
 TOO_LATE: Final = "ERR not executed: its parts were too long on their way"
 INCOMPLETE: Final = "ERR not executed: some of its parts did not reach the log"
+_PART: Final = int(Opcode.PART)
+_SCRIPT_PART: Final = int(Opcode.SCRIPT_PART)
 _NEVER_WHOLE: Final = frozenset(
-    map(int, (Opcode.PART, Opcode.WHOLE, Opcode.EVAL, Opcode.EVAL_RO, Opcode.CHECKPOINT))
+    map(int, (_PART, _SCRIPT_PART, Opcode.WHOLE, Opcode.EVAL, Opcode.EVAL_RO, Opcode.CHECKPOINT))
 )
+# The most that an argument takes in an entry, besides its length.
+HEADER_BYTES_MAX: Final = 9
 _KNOWN: Final = frozenset(map(int, Opcode))
 
 
@@ -92,6 +100,17 @@ def cut(command: Command, number: int, bytes_max: Callable[[], int]) -> Iterator
         number: Identifies the command; must never be reused.
         bytes_max: Returns the approximate size of the next chunk; at least 1.
     """
+    return _cut(command, _PART, number, bytes_max, 0)
+
+
+def cut_effects(command: Command, number: int, bytes_max: int) -> Iterator[Command]:
+    """Like `cut`, for a command with the effects of scripts, whose arguments may be countless."""
+    return _cut(command, _SCRIPT_PART, number, lambda: bytes_max, HEADER_BYTES_MAX)
+
+
+def _cut(
+    command: Command, opcode: int, number: int, bytes_max: Callable[[], int], header_bytes: int
+) -> Iterator[Command]:
     args: list[Any] = []
     room = bytes_max()
     for arg in command:
@@ -100,26 +119,32 @@ def cut(command: Command, number: int, bytes_max: Callable[[], int]) -> Iterator
             while len(arg) - position > room:
                 args.append(arg[position : position + room])
                 position += room
-                yield (int(Opcode.PART), number, len(arg) - position, *args)
+                yield (opcode, number, len(arg) - position, *args)
                 args, room = [], bytes_max()
             room -= len(arg) - position
         else:
             room -= 1
         args.append(arg[position:] if position else arg)
+        room -= header_bytes
         if room <= 0:
-            yield (int(Opcode.PART), number, 0, *args)
+            yield (opcode, number, 0, *args)
             args, room = [], bytes_max()
     if args:
-        yield (int(Opcode.PART), number, 0, *args)
+        yield (opcode, number, 0, *args)
+
+
+def holds_still(commands: Sequence[Command]) -> bool:
+    """Whether the entry with these commands must expire nothing."""
+    return len(commands) == 1 and len(commands[0]) > 3 and commands[0][0] == _SCRIPT_PART
 
 
 def discarding(number: int) -> Command:
     """Return a chunk that fits no command, and so makes every release discard the earlier ones."""
-    return (int(Opcode.PART), number, 1, None)
+    return (_PART, number, 1, None)
 
 
 def store_chunk(keyspace: Keyspace, command: Command) -> object:
-    """Execute PART, which stores one chunk of the large command with the given number.
+    """Execute PART or SCRIPT_PART, which store one chunk of the command with the given number.
 
     Operands: command number, number of bytes still missing from the last argument, argument, ...
     """
@@ -141,8 +166,10 @@ def keep(keyspace: Keyspace, command: Command, ends_ms: int) -> None:
         # The result that 0.3.0 has for it, without the alarm.
         raise CommandError(INTERNAL_ERROR.message)
     assembler.add(command)
-    while len(others) >= KEPT_MAX:
-        del others[next(iter(others))]
+    is_script = command[0] == _SCRIPT_PART
+    rivals = [key for key, one in others.items() if (one[1][0][0] == _SCRIPT_PART) is is_script]
+    while len(rivals) >= (1 if is_script else KEPT_MAX):
+        del others[rivals.pop(0)]
     keyspace.system.chunks = {**others, number: (ends_ms, (*chunks, command), assembler)}
 
 
@@ -193,5 +220,6 @@ def execute_whole(keyspace: Keyspace, command: Command) -> object:
 
 OPERATIONS: Final = {
     Opcode.PART: Operation(store_chunk, NO_KEYS, Cost.SMALL),
+    Opcode.SCRIPT_PART: Operation(store_chunk, NO_KEYS, Cost.SMALL),
     Opcode.WHOLE: Operation(execute_whole, NO_KEYS),
 }

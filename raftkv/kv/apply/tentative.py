@@ -20,7 +20,7 @@ from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.savepoints import Savepoint
 
 # A savepoint cannot undo these; they change no key.
-IRREVERSIBLE: Final = (Opcode.COMPACT, Opcode.PART)
+IRREVERSIBLE: Final = (Opcode.COMPACT, Opcode.PART, Opcode.SCRIPT_PART)
 # These reads need a history that is as new as the keys, and tentative changes are not in it. A
 # range read would also copy them into the sorted key index, which no rollback restores.
 NEEDS_HISTORY: Final = frozenset(map(int, (Opcode.KV_GET_AT, Opcode.KV_RANGE)))

@@ -47,7 +47,7 @@ _LEADER_OPCODES: Final = frozenset(
         *(Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET, Opcode.SET_LEVEL),
         *(Opcode.PART, Opcode.WHOLE, Opcode.MARK, Opcode.BACKUP_DONE, Opcode.SESSION_FENCE),
         *(Opcode.CACHE_SEED, Opcode.CACHE_FULL, Opcode.EVICT, Opcode.LIMIT_MEMORY),
-        *(Opcode.FT_DELETE, Opcode.SET_WALL_OFFSET),
+        *(Opcode.SCRIPT_PART, Opcode.FT_DELETE, Opcode.SET_WALL_OFFSET),
         *(Opcode.POP_TRACED, Opcode.POP_RETURN, Opcode.SESSION_RETURN),
     )
 )

@@ -323,6 +323,7 @@ class Opcode(enum.IntEnum):
     # Chunks of a command that is too large for one entry: 350 to 359.
     PART = 350
     WHOLE = 351
+    SCRIPT_PART = 352  # a PART of a script's effects
 
     # Precedes commands that the leader executes on behalf of another node.
     MARK = 360

@@ -4,10 +4,11 @@
 -- counts as one however long it takes. So no native call may take longer than one pass over
 -- the script's memory, and the hook is called right after any call that may have been slow.
 --
--- Takes the memory limit of a script in bytes. Returns the replacement functions by library
--- name, plus `check_time` and `int_of`. The pattern functions are in patterns.lua.
+-- Takes the limits on the memory that one step may add; see interpreter.py. Returns the
+-- replacement functions by library name, plus `check_time`, `int_of` and `is_too_much`. The
+-- pattern functions are in patterns.lua.
 
-local MEMORY_BYTES_MAX = ...
+local AT_ONCE_BYTES_MIN, GROWTH_FACTOR, AT_ONCE_BYTES_MAX = ...
 
 local gethook, gsub, concat, insert = debug.gethook, string.gsub, table.concat, table.insert
 local ceil, floor, min = math.ceil, math.floor, math.min
@@ -31,6 +32,11 @@ local function check_time()
   if hook then
     hook()
   end
+end
+
+-- Whether one native call may not handle so many bytes.
+local function is_too_much(size)
+  return size > AT_ONCE_BYTES_MIN and size > min(GROWTH_FACTOR * gcinfo() * 1024, AT_ONCE_BYTES_MAX)
 end
 
 -- Return the results of pcall on a native function, or raise its error at the script's line.
@@ -63,7 +69,7 @@ local function variadic(name, native)
       for position = 1, count do
         size = size + (type(arguments[position]) == "string" and #arguments[position] or 0)
       end
-      if size > MEMORY_BYTES_MAX then
+      if is_too_much(size) then
         error(NO_MEMORY, 0)
       end
     end
@@ -100,6 +106,9 @@ local function repeated(text, count)
     return count == 1 and text or rep(text, count)
   end
   local half = repeated(text, floor(count / 2))
+  if #half > LITTLE_KB * 1024 then
+    check_time()
+  end
   return count % 2 == 0 and half .. half or half .. half .. text
 end
 
@@ -110,7 +119,7 @@ function strings.rep(...)
     return finished("rep", pcall(rep, ...))
   end
   text = text .. ""
-  if #text * tonumber(wanted) > MEMORY_BYTES_MAX or #text * count > MEMORY_BYTES_MAX then
+  if #text * tonumber(wanted) > AT_ONCE_BYTES_MAX or #text * count > AT_ONCE_BYTES_MAX then
     error(NO_MEMORY, 0)
   end
   return finished("rep", true, text == "" and "" or repeated(text, count))
@@ -235,6 +244,7 @@ end
 return {
   check_time = check_time,
   int_of = int_of,
+  is_too_much = is_too_much,
   math = { max = variadic("max", math.max), min = variadic("min", math.min) },
   string = strings,
   table = tables,

@@ -32,6 +32,10 @@ class ScriptHost(Protocol):
         """Log a message of `redis.log`; levels range from 0 (debug) to 3 (warning)."""
         ...
 
+    def user(self) -> bytes:
+        """Return the name of the user whose script is running."""
+        ...
+
     def listener_for(self, script: Command) -> CallListener | None:
         """Return a callback that observes each command of this script, or None if not needed."""
         ...

@@ -9,6 +9,9 @@ fail only in Lua code:
   again after the next host call, which the sandbox's hook makes every few instructions.
 * Nothing else that lupa does under the limit allocates: host functions raise one exception that
   Lua already holds, and the registry has free slots for all tables that Lua can pass at once.
+
+Only a host call lets the node tell its peers that it is busy. So the limit also bounds how much Lua
+may grow between two of them, and a large heap is collected in steps.
 """
 
 from __future__ import annotations
@@ -23,13 +26,19 @@ from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR
+from raftkv.kv.guard import GUARD
+from raftkv.kv.scripts.eval import MEMORY_BYTES_MIN, UNDONE
 from raftkv.system.safe_point import safe_point
 
-# Limit: memory of a script, including cached scripts and uncollected garbage.
-MEMORY_BYTES_MAX: Final = 64 * 1024 * 1024
-NO_MEMORY: Final = (
-    f"ERR script needs more than {MEMORY_BYTES_MAX >> 20} MiB of memory: nothing of it was done"
-)
+# Limits: between two host calls, Lua may grow by this multiple of what it holds, up to a maximum.
+# The longer it has taken to get there, the longer the peers wait for the next busy frame.
+GROWTH_FACTOR: Final = 8
+AT_ONCE_BYTES_MAX: Final = 512 * 1024 * 1024
+TOO_MUCH_AT_ONCE: Final = f"ERR script needs too much memory in a single step{UNDONE}"
+# While Lua holds less, it may grow to `MEMORY_BYTES_MIN`.
+_LITTLE_BYTES: Final = MEMORY_BYTES_MIN // GROWTH_FACTOR
+# The work of one step of the collector, in Lua's unit.
+_COLLECTED_KB: Final = 2048
 # Bytes passed to Lua between two checks of time and memory.
 UNCHECKED_BYTES: Final = 64 * 1024
 # Accounted overhead per table element.
@@ -48,12 +57,25 @@ class ScriptStoppedError(Exception):
     """
 
 
+def no_memory(bytes_max: int) -> str:
+    """Return the error for a script that exceeds the memory limit of a command."""
+    return (
+        f"ERR script needs more than {bytes_max} bytes of memory "
+        f"(limits.command_memory_bytes_max, at most half of what is free){UNDONE}"
+    )
+
+
 class _HostError(Exception):
     """What Lua sees of an exception in a host function."""
 
 
 class Interpreter:
-    """Owns one Lua state. After a `ScriptStoppedError`, it can only be closed."""
+    """Owns one Lua state. After a `ScriptStoppedError`, it can only be closed.
+
+    Attributes:
+        memory_bytes: What it may hold, including cached scripts and uncollected garbage.
+        has_grown: It has held more than `MEMORY_BYTES_MIN`.
+    """
 
     def __init__(self, check_time: Callable[[], None]) -> None:
         """Start Lua. `check_time` raises `ScriptStoppedError` once a script's time is up."""
@@ -71,11 +93,21 @@ class Interpreter:
         self._error_text = ""
         self._error = self._lua.globals()[b"host_error"] = _HostError()
         self.reserve_references()
-        self._bytes_max: int = MEMORY_BYTES_MAX + self.used_bytes()
+        self._collect_garbage = self._lua.globals()[b"collectgarbage"]
+        self.memory_bytes, self.has_grown = MEMORY_BYTES_MIN, False
+        self._first_limit: int = MEMORY_BYTES_MIN + self.used_bytes()
+        self._bytes_max = self._first_limit
+
+    def limit_to(self, memory_bytes: int) -> None:
+        """Set `memory_bytes`, to at least `MEMORY_BYTES_MIN`."""
+        self.memory_bytes = memory_bytes
+        self._bytes_max = self._first_limit + memory_bytes - MEMORY_BYTES_MIN
 
     def close(self) -> None:
         """Break the reference cycle through the host functions, so that Lua can be freed."""
-        self._lua = None
+        if self.has_grown:
+            self.collect()
+        self._lua = self._collect_garbage = None
 
     def load(self, source: bytes, name: bytes) -> Any:
         """Compile trusted code. Calling the result directly applies no memory limit."""
@@ -90,7 +122,13 @@ class Interpreter:
 
     def collect(self) -> int:
         """Collect garbage, and return the memory that remains in use."""
-        self._lua.gccollect()
+        if self.used_bytes() <= self._first_limit:
+            self._lua.gccollect()
+        else:
+            # The first cycle may have begun before the garbage arose.
+            for _ in range(2):
+                while not self._collect_garbage(b"step", _COLLECTED_KB):
+                    safe_point()
         # Closing a full Lua may follow, which is another long call.
         safe_point()
         return self.used_bytes()
@@ -98,7 +136,20 @@ class Interpreter:
     def check_memory(self) -> None:
         """Raise `ScriptStoppedError` if Lua holds more than its limit."""
         if self.used_bytes() > self._bytes_max and self.collect() > self._bytes_max:
-            raise ScriptStoppedError(NO_MEMORY)
+            self.has_grown = True
+            raise ScriptStoppedError(no_memory(self.memory_bytes))
+
+    def memory_error(self) -> str:
+        """Return the error for an allocation that was refused."""
+        is_near = self._limit_at(self.used_bytes()) == self._bytes_max
+        return no_memory(self.memory_bytes) if is_near else TOO_MUCH_AT_ONCE
+
+    def _limit_at(self, used: int) -> int:
+        """Return the allocator's limit until the next host call."""
+        if used <= _LITTLE_BYTES:
+            return self._first_limit
+        self.has_grown = self.has_grown or used > self._first_limit
+        return min(used + min(GROWTH_FACTOR * used, AT_ONCE_BYTES_MAX), self._bytes_max)
 
     def reserve_references(self) -> None:
         """Refill the free slots of the registry; each Lua object that Python holds takes one."""
@@ -109,7 +160,8 @@ class Interpreter:
         """Return an allocator limit under which lupa can pass strings of this total length."""
         # A new string may resize Lua's table of all strings, to at most half of its memory.
         needed = used * 3 // 2 + string_bytes + _CALL_BYTES
-        return needed if needed > self._bytes_max else self._bytes_max
+        limit = self._first_limit if used <= _LITTLE_BYTES else self._limit_at(used)
+        return needed if needed > limit else limit
 
     # ------------------------------------------------------------ tables
 
@@ -168,7 +220,7 @@ class Interpreter:
         try:
             result = function(*args)
         except LuaMemoryError:
-            self._stop_reason = self._stop_reason or NO_MEMORY
+            self._stop_reason = self._stop_reason or self.memory_error()
         except (LuaError, _HostError) as error:
             self._stop_reason = self._stop_reason or f"ERR script failed: {error}"[:200]
         finally:
@@ -196,7 +248,7 @@ class Interpreter:
 
         @wraps(function)
         def exported(*args: Any) -> Any:
-            lua, limit = self._lua, self._bytes_max
+            lua, limit = self._lua, self._first_limit
             lua.set_max_memory(_UNLIMITED)
             try:
                 if self._stop_reason is None:
@@ -207,8 +259,10 @@ class Interpreter:
                             self._check_fits(result)
                             used = lua.get_memory_used()
                         limit = self._limit_for(used, len(result))
-                    elif used > limit:
-                        self.check_memory()
+                    elif used > _LITTLE_BYTES:
+                        if used > self._bytes_max:
+                            self.check_memory()
+                        limit = self._limit_at(used)
                     if lets_stack_grow:
                         limit += lua.get_memory_used()
                     return result
@@ -221,6 +275,7 @@ class Interpreter:
                 self._error_text = INTERNAL_ERROR.message
             finally:
                 lua.set_max_memory(limit)
+            lua.set_max_memory(self._limit_at(lua.get_memory_used()))
             # The traceback keeps this frame, and its arguments would keep their registry slots.
             del args
             raise self._error.with_traceback(None)
@@ -229,6 +284,11 @@ class Interpreter:
 
     def _check_fits(self, text: bytes) -> None:
         """Raise `ScriptStoppedError` unless Lua has room for a string, or holds it already."""
+        if len(text) > _LITTLE_BYTES:
+            # The guard's confinement must not fail this allocation. Its next tick confines again.
+            GUARD.meter.release()
+        if self.used_bytes() + len(text) <= self._bytes_max:
+            return
         held = [self._lua.table(text)]
         self.check_memory()
         held.clear()  # Compiled code frees a variable after its last use.
@@ -237,7 +297,7 @@ class Interpreter:
         """Return the error text for a Python object that Lua has caught."""
         if isinstance(thrown, MemoryError):
             # lupa could not copy the arguments of a host function.
-            raise ScriptStoppedError(NO_MEMORY)
+            raise ScriptStoppedError(no_memory(self.memory_bytes))
         text = self._error_text if thrown is self._error else INTERNAL_ERROR.message
         return text.encode("utf-8", "surrogateescape")
 

@@ -17,7 +17,7 @@ from raftkv.kv.algorithms.numbers import INT64_MAX
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.lua.runtime import Runtime
 from raftkv.kv.lua.script_state import TimeLimit
-from raftkv.kv.scripts.eval import UndoneError
+from raftkv.kv.scripts.eval import MEMORY_BYTES_MIN, UndoneError
 from raftkv.types import ByProtocol, Decimals, Members, NullArray, PairList, Pairs, Table
 
 TOO_DEEP: Final = "ERR reached lua stack limit"
@@ -30,6 +30,8 @@ DEPTH_MAX: Final = 100
 _ELEMENT_BYTES: Final = 16
 # Values fetched from Lua per call; its stack holds a few thousand.
 _UNPACKED_MAX: Final = 200
+# Limit: bytes of several strings that one such call copies.
+_UNPACKED_BYTES_MAX: Final = MEMORY_BYTES_MIN
 _MAPS: Final = (Pairs, Table)
 
 
@@ -158,7 +160,8 @@ class ReplyConverter:
     def _read_table(self, value: Any, depth: int) -> Any:
         if depth >= DEPTH_MAX:
             raise CommandError(TOO_DEEP)
-        shape = self._runtime.shape(value, _UNPACKED_MAX, self._bytes_max - self.used_bytes)
+        room = self._bytes_max - self.used_bytes
+        shape = self._runtime.shape(value, _UNPACKED_MAX, min(room, _UNPACKED_BYTES_MAX))
         what: bytes = shape[0]
         content = shape[1]
         if what == b"elements":
@@ -183,13 +186,21 @@ class ReplyConverter:
     def _read_elements(self, content: Any, length: int, depth: int) -> list[Any]:
         elements: list[Any] = []
         for first in range(1, length + 1, _UNPACKED_MAX):
-            self._time_limit.check()
             last = min(length, first + _UNPACKED_MAX - 1)
-            # Lua stores a repeated string only once, but unpacking copies every occurrence.
-            room = self._bytes_max - self.used_bytes
-            unpacked = self._runtime.unpack_within(content, first, last, room)
-            elements += self._read_values(unpacked[1:], unpacked[0], depth)
+            elements += self._read_range(content, first, last, depth)
         return elements
+
+    def _read_range(self, content: Any, first: int, last: int, depth: int) -> list[Any]:
+        self._time_limit.check()
+        # Lua stores a repeated string only once, but unpacking copies every occurrence.
+        room = self._bytes_max - self.used_bytes
+        at_once = room if first == last else min(room, _UNPACKED_BYTES_MAX)
+        unpacked = self._runtime.unpack_within(content, first, last, at_once)
+        if not at_once < unpacked[0] <= room:
+            return self._read_values(unpacked[1:], unpacked[0], depth)
+        middle = (first + last) // 2
+        front = self._read_range(content, first, middle, depth)
+        return front + self._read_range(content, middle + 1, last, depth)
 
     def _read_values(self, values: tuple[Any, ...], string_bytes: int, depth: int) -> list[Any]:
         self._charge(string_bytes + _ELEMENT_BYTES * len(values))

@@ -23,6 +23,7 @@ from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.system.script_cache import digest_of
 
 NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
+UNDONE: Final = ": nothing of it was done"
 # The names of the commands that run a script.
 SCRIPT_COMMANDS: Final = frozenset(
     (b"EVAL", b"EVALSHA", b"FCALL", b"EVAL_RO", b"EVALSHA_RO", b"FCALL_RO")
@@ -34,6 +35,8 @@ _DATABASE_BITS: Final = 8
 _KIND_MASK: Final = (1 << SCRIPT_KIND_BITS) - 1
 _DATABASE_MASK: Final = (1 << _DATABASE_BITS) - 1
 _DIGEST_LENGTH: Final = 40
+# Lua may always hold this much; below it, only the guard limits a script's memory.
+MEMORY_BYTES_MIN: Final = 64 * 1024 * 1024
 
 
 class UndoneError(CommandError):
@@ -46,10 +49,14 @@ class Budget(msgspec.Struct, frozen=True):
     Attributes:
         time_ms: The run time after which it is stopped.
         reply_bytes: The maximum size of its reply.
+        write_reply_bytes: The same if it has changed a key.
+        memory_bytes: What Lua may hold.
     """
 
     time_ms: int
     reply_bytes: int
+    write_reply_bytes: int
+    memory_bytes: int
 
 
 def run(keyspace: Keyspace, command: Command) -> object:

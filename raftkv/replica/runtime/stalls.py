@@ -5,6 +5,9 @@ engine step or the end of the event loop's pass, so idle time never counts. Duri
 sends busy frames, which make peers wait longer for it but confirm nothing. Past a time limit it
 stops sending them, and is replaced like a dead node.
 
+Writes also wait while a script's effects are sent in chunks. `hold_writes` announces and counts
+that time like a stall, although the node keeps running.
+
 Invariant: `tick` changes only this object, sends only what is true between any two steps, and never
 raises, because an exception would surface in the interrupted command on this node alone.
 
@@ -109,6 +112,7 @@ class Stalls:
         is_parsing: The last tick interrupted the parsing of a large value; set by the timer.
         current: The stall in progress, or None.
         covered_ms: What `take_ms` has yet to report of earlier stalls.
+        held_since_ms: When `hold_writes` began to hold; None if it does not.
         long_ms: Length above which a stall is long. Timers tolerate shorter ones.
     """
 
@@ -147,6 +151,8 @@ class Stalls:
         self._is_closed = False
         self._waited_ms = self._waited_until_ms = 0
         self._leader_said_ms: int | None = None
+        self.held_since_ms: int | None = None
+        self._hold_said_ms: int | None = None
 
     @property
     def _applying_ms_max(self) -> int:
@@ -234,7 +240,27 @@ class Stalls:
         finally:
             self.end()
 
+    def hold_writes(self, *, is_held: bool) -> int:
+        """Note whether writes still wait; return how much longer they have waited, if long."""
+        now_ms, since_ms, said_ms = self._clock.now_ms(), self.held_since_ms, self._hold_said_ms
+        if not is_held or since_ms is None:
+            self.held_since_ms, self._hold_said_ms = now_ms if is_held else None, None
+            if said_ms is not None:
+                self._announce(0)
+            return 0
+        if now_ms - since_ms <= self._timeout_ms:
+            return 0
+        if said_ms is None or now_ms - said_ms >= FRAME_INTERVAL_MS:
+            self._hold_said_ms = now_ms
+            self._announce(HOLD_MS_MAX)
+        before_ms = self._waited_ms
+        self._count_wait(since_ms, now_ms)
+        return self._waited_ms - before_ms
+
     def _announce(self, hold_ms: int) -> None:
+        if self._hold_said_ms is not None:
+            # The peers count only the time between two frames that ask for the longest hold.
+            hold_ms = HOLD_MS_MAX
         body = encode_busy(self._core.term, hold_ms, leads=self._core.is_leader)
         self._network.announce(PEER_BUSY, body)
 

@@ -32,7 +32,7 @@ _KEPT: Final = frozenset(
 _READS: Final = frozenset(
     map(int, (Opcode.ACL_GETUSER, Opcode.ACL_LIST, Opcode.ACL_USERS, Opcode.ACL_DRYRUN))
 )
-_PART: Final = int(Opcode.PART)
+_PARTS: Final = (int(Opcode.PART), int(Opcode.SCRIPT_PART))
 _WHOLE: Final = int(Opcode.WHOLE)
 # Position of the first argument in a PART; in a command's first chunk, that is its opcode.
 _CHUNK_START: Final = 3
@@ -96,7 +96,7 @@ class WitnessStore(KvStore):
 
     def _execute(self, command: Command) -> None:
         keyspace, opcode = self._keyspace, command[0]
-        if opcode == _PART:
+        if opcode in _PARTS:
             self._keep_chunk(command, keyspace.log_time_ms + chunked_commands.KEPT_MS)
         elif opcode == _WHOLE:
             chunks = keyspace.system.chunks
@@ -116,7 +116,7 @@ class WitnessStore(KvStore):
         kept = self._keyspace.system.chunks.get(number)
         first = chunk if kept is None else kept[1][0]
         if not self.keeps(first[_CHUNK_START]):
-            chunk = (_PART, number, 0, b"")
+            chunk = (chunk[0], number, 0, b"")
         chunked_commands.keep(self._keyspace, chunk, ends_ms)
 
     def execute_all(

@@ -10,6 +10,7 @@ from raftkv.seams import Observer
 from raftkv.server.client_control import ClientHandle
 from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.commands.context import CommandContext, NodeContext
+from raftkv.server.diagnostics.running_request import running_request
 from raftkv.server.push.client_tracking import Tracking
 from raftkv.server.push.monitor import Monitors
 
@@ -45,6 +46,10 @@ class NodeScriptHost:
     def log(self, level: int, text: bytes) -> None:
         """Write a message of `redis.log` to the node's log."""
         self._observer.event(_EVENTS[level], message=text.decode("utf-8", "backslashreplace"))
+
+    def user(self) -> bytes:
+        request = running_request()
+        return b"" if request is None else request.sender.user
 
     def listener_for(self, script: Command) -> CallListener | None:
         """Return a callback that reports a script's calls to those who follow them, if any."""

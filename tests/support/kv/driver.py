@@ -40,9 +40,10 @@ def rehearsed(
     scripts: Scripting,
     stamp: tuple[int, int, int],
     commands: Sequence[Command],
+    version: int = cluster_version.NEWEST,
 ) -> tuple[list[Command], dict[int, Any]]:
     """Dry-run scripts; return the commands as logged, and the scripts' results by position."""
-    rehearsal = store.start_dry_run(scripts, stamp, cluster_version.NEWEST)
+    rehearsal = store.start_dry_run(scripts, stamp, version)
     try:
         done = [rehearsal.perform(command) for command in commands]
     finally:

@@ -83,6 +83,7 @@ class SimCluster:
         self.events: dict[str, int] = {}
         self.noted: Counter[str] = Counter()
         self.crashes = 0
+        self._held_ms: dict[str, float] = {}
         # Clients send nothing before this time.
         self.quiet_until_ms = 0.0
         # The last moment at which a leader could log no entry for lack of disk space.
@@ -276,6 +277,10 @@ class SimCluster:
             return
         replica = node.replica
         self._note_members(replica)
+        # Lease time may pause while renewals wait for the chunks of a script.
+        node.stalled_ms += self.world.now_ms - self._held_ms.pop(node.name, self.world.now_ms)
+        if replica.writes.batches.is_held:
+            self._held_ms[node.name] = self.world.now_ms
         self.invariants.turned(node)
         self.foresight.turned(node)
         if node.is_witness:

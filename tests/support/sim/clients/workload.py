@@ -59,7 +59,14 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.FUNCTION_LIST, Opcode.FUNCTION_DUMP, Opcode.FUNCTION_STATS),
     *(Opcode.ACL_SETUSER, Opcode.ACL_DELUSER, Opcode.ACL_GETUSER, Opcode.ACL_LIST),
     *(Opcode.ACL_USERS, Opcode.ACL_DRYRUN),
-    *(Opcode.PART, Opcode.WHOLE, Opcode.MARK, Opcode.POP_TRACED, Opcode.POP_RETURN),
+    *(
+        Opcode.PART,
+        Opcode.SCRIPT_PART,
+        Opcode.WHOLE,
+        Opcode.MARK,
+        Opcode.POP_TRACED,
+        Opcode.POP_RETURN,
+    ),
     # The stories in `caches` cover these.
     *(Opcode.CACHE_ADD, Opcode.CACHE_REMOVE, Opcode.CACHE_SEED, Opcode.CACHE_FULL, Opcode.EVICT),
     # `search` covers these.

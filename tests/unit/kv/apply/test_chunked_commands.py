@@ -8,20 +8,30 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.apply.chunked_commands import (
     INCOMPLETE,
     KEPT_MAX,
     KEPT_MS,
     TOO_LATE,
     cut,
+    cut_effects,
     execute_whole,
 )
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, ErrorReply, Opcode
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.witness_store import WitnessStore
 from tests.support.kv.commands import parsed, set_to
-from tests.support.kv.driver import apply_scripts, reload, scripting, snapshot_bytes, store_at
+from tests.support.kv.driver import (
+    apply,
+    apply_scripts,
+    load_snapshot,
+    reload,
+    scripting,
+    snapshot_bytes,
+    store_at,
+)
+from tests.support.repo import GOLDEN
 
 WORDS = st.one_of(st.integers(0, 1 << 40), st.none(), st.binary(max_size=40))
 
@@ -170,3 +180,47 @@ def test_a_witness_executes_only_a_whole_command(sent) -> None:
     assert len(parts) == 3
     node.take(*parts[:sent], (*whole(7), 3))
     assert (b"ada" in node.store.users.by_name) == (sent == 3)
+
+
+EFFECTS = (int(Opcode.SCRIPTED), b"\xc0", 2, 3, *set_to(b"v" * 50, b"a"), 3, *set_to(b"w", b"b"))
+
+
+def test_chunks_of_effects_are_those_of_the_golden_files() -> None:
+    first, *rest = cut_effects(EFFECTS, 7, 80)
+    assert encode_batch(0, 0, 0, [first]) == (GOLDEN / "kv/batch-2-effects.bin").read_bytes()
+    store, image = store_at(9), (GOLDEN / "kv/image-5-effects.bin").read_bytes()
+    apply(store, [first])
+    assert snapshot_bytes(store) == image
+    stores = [store, load_snapshot(image), WitnessStore.of(store)]
+    for one in stores:
+        for chunk in (*rest, (*whole(7), 1 + len(rest))):
+            apply(one, [chunk])
+        assert not one._keyspace.system.chunks
+    assert [one.status.key_count for one in stores] == [2, 2, 0]
+    assert stores[0].state_hash == stores[1].state_hash
+
+
+def test_a_chunk_of_effects_expires_neither_keys_nor_sessions() -> None:
+    store = store_at(9)
+    apply(store, [parsed("SET k v PX 1"), (int(Opcode.SESSION_OPEN), 1000)])
+    chunk = next(cut_effects(EFFECTS, 7, 80))
+    batch = decode_batch(encode_batch(5000, 5000, 0, [chunk]))
+    assert store.commands_up_to(batch, store.revision) == 1
+    apply(store, [chunk], at_ms=5000)
+    assert store.held(b"k") is not None
+    assert store._keyspace.system.sessions.by_id
+
+
+def test_the_effects_of_one_script_are_kept_beside_the_requests() -> None:
+    store = store_at(9)
+    for number in range(KEPT_MAX):
+        apply(store, [next(cut(set_to(b"v" * 50), number, lambda: 10))])
+    for number in (100, 101):
+        apply(store, [next(cut_effects(EFFECTS, number, 80))])
+    for one in (store, reload(store), WitnessStore.of(store)):
+        assert [*one._keyspace.system.chunks] == [*range(KEPT_MAX), 101]
+
+
+def test_empty_arguments_do_not_overfill_a_chunk_of_effects() -> None:
+    chunks = cut_effects((int(Opcode.SCRIPTED), *[b""] * 1000), 7, 100)
+    assert max(len(encode_batch(0, 0, 0, [chunk])) for chunk in chunks) < 100

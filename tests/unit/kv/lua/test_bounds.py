@@ -79,9 +79,9 @@ def test_long_library_calls_end_with_the_time_limit(script):
     ("script", "expected"),
     [
         ("for i = 1, 1000 do string.rep('', 2e9) end return 'done'", "done"),
-        ("return string.rep('x', '1e9')", "more than 64 MiB"),
-        ("return string.rep(1, 1e9)", "more than 64 MiB"),
-        (LONG + "return math.min(" + ",".join("s" * 100) + ")", "more than 64 MiB"),
+        ("return string.rep('x', '1e9')", "in a single step"),
+        ("return string.rep(1, 1e9)", "in a single step"),
+        (LONG + "return math.min(" + ",".join("s" * 100) + ")", "in a single step"),
         # These made Lua write behind its stack.
         ("return unpack({}, 0, 2^31 - 1)", "too many results to unpack"),
         ("return unpack({}, -2^31, '2147483647')", "too many results to unpack"),

@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.state.system.script_cache import EVAL_SCRIPTS_MAX, digest_of
@@ -21,6 +22,7 @@ from tests.support.kv.driver import (
     reload,
     scripting,
     snapshot_bytes,
+    store_at,
 )
 from tests.support.kv.leader import Leader
 
@@ -277,12 +279,17 @@ def test_a_script_that_is_in_the_log_runs_on_no_node() -> None:
     assert store.apply(1, payload) == [ErrorReply("ERR internal error")]
 
 
-def test_a_script_that_changes_too_much_is_undone() -> None:
-    limits = Limits(request_bytes_max=100_000, key_bytes_max=100, value_bytes_max=10_000)
-    leader = Leader(scripting(limits))
-    error = leader.run("for i = 1, 1000 do redis.call('SET', i, string.rep('x', 1000)) end")
-    assert "changes more than 100000 bytes" in error.message
-    assert leader.store.status.key_count == 0
+@pytest.mark.parametrize(
+    ("version", "limit"),
+    [(8, "100000 bytes (limits.request_"), (9, f"{65 << 20} bytes (limits.command_memory_")],
+)
+def test_a_script_that_changes_too_much_is_undone(version: int, limit: str) -> None:
+    limits = Limits(request_bytes_max=100_000, command_memory_bytes_max=65 << 20)
+    script = "local s = string.rep('x', 1e6) for i = 1, 1000 do redis.call('SET', i, s) end"
+    commands = [command("EVAL", script, 0)]
+    logged, answers = rehearsed(store_at(version), scripting(limits), (1, 1, 1), commands, version)
+    assert f"changes more than {limit}" in answers[0].message
+    assert commands_inside(logged[0]) == []
 
 
 def test_a_full_store_refuses_what_makes_it_larger(leader: Leader) -> None:

@@ -77,17 +77,18 @@ def test_a_call_with_very_many_arguments_is_bounded_and_leaves_nothing_behind():
         return grow(tonumber(ARGV[1]), unpack(t))"""
     assert leader.run(script, 0) == 7800
     assert leader.run("\n\nreturn redis.call('NOPE')").message.endswith("user_script:3.")
-    assert "more than 64 MiB of memory" in leader.run(script, 9).message
+    assert "in a single step" in leader.run(script, 65).message
 
 
 @pytest.mark.slow
 def test_a_returned_string_counts_towards_the_memory_of_a_script():
-    store, scripts = store_at(), scripting()
+    store, scripts = store_at(), scripting(Limits(command_memory_bytes_max=70 << 20))
     store.run_scripts_with(scripts)
     apply(store, [set_to(key * (40 << 20), key) for key in (b"a", b"b")])
     script = "local a = redis.call('GET', 'a') return #redis.call('GET', KEYS[1])"
     assert store.execute(command("EVAL_RO", script, 1, "a")) == 40 << 20
-    assert "more than 64 MiB" in store.execute(command("EVAL_RO", script, 1, "b")).message
+    error = store.execute(command("EVAL_RO", script, 1, "b"))
+    assert f"more than {70 << 20} bytes of memory" in error.message
 
 
 @pytest.mark.pure
