@@ -39,7 +39,7 @@ from tests.support.sim.faults.hardware import HardwareNemesis
 from tests.support.sim.faults.membership import MembershipNemesis
 from tests.support.sim.faults.nemesis import Nemesis
 from tests.support.sim.faults.stalls import StallNemesis
-from tests.support.sim.mix import FIRST_SEARCH_SEED, draw
+from tests.support.sim.mix import FIRST_MISHAP_SEED, FIRST_SEARCH_SEED, draw
 from tests.support.sim.node import EFFECTS
 from tests.support.sim.search.story import changing_documents
 from tests.support.sim.time_limits import (
@@ -81,8 +81,8 @@ class Report:
     commands: Counter[str] = field(default_factory=Counter)
 
 
-def fault_kinds() -> list[str]:
-    """Return the names of all faults of the default mix."""
+def fault_kinds(first_seed: int = 0) -> list[str]:
+    """Return the names of all faults that the default mix has from this seed on."""
     kinds = [fault.__name__.removeprefix("_") for fault in Nemesis(SimCluster(0))._faults]
     kinds += [f"member_{kind}" for kind in ChangeKind]
     kinds += [
@@ -94,6 +94,8 @@ def fault_kinds() -> list[str]:
     ]
     kinds += [*stalls.KINDS, *slow_links.KINDS, *slow_appliers.KINDS, *guard.KINDS]
     kinds += slow_disks.KINDS
+    if first_seed >= FIRST_MISHAP_SEED:
+        kinds += old_copies.KINDS
     return kinds + [f"crash_before_{kind}" for kind in EFFECTS]
 
 

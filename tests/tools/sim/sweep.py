@@ -298,8 +298,9 @@ def main() -> int:
         seeds = seeds[::-1]
     started_s = time.monotonic()
     totals = sweep(seeds, options.jobs, loud=True, slow=options.slow)
-    rows = rows_of(totals, fault_kinds(), time.monotonic() - started_s)
-    failures = totals.shortcomings(fault_kinds(), Goals(), len(seeds), command_names(seeds))
+    kinds = fault_kinds(options.first)
+    rows = rows_of(totals, kinds, time.monotonic() - started_s)
+    failures = totals.shortcomings(kinds, Goals(), len(seeds), command_names(seeds))
     print(text_table(rows))
     for failure in failures:
         print(f"NOT ENOUGH: {failure}")
