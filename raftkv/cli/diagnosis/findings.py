@@ -204,7 +204,9 @@ def leaderless(survey: Survey) -> list[Note]:
     """Explain why there is no leader, if the nodes that answer know of none."""
     up = [status for status in survey.statuses if not status.error]
     voters = [str(member["id"]) for member in _voters(survey)]
-    if not voters or any(one.leader_id or one.fields.get("waiting_for") for one in up):
+    # An old copy starts no election, so it still names a leader that is gone.
+    is_led = any(one.leader_id and not _is_old_copy(one) for one in up)
+    if not voters or is_led or any(one.fields.get("waiting_for") for one in up):
         return []
     needed = len(voters) // 2 + 1
     down = [
