@@ -9,6 +9,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.replica.caches.eviction import CacheEviction
 from raftkv.replica.caches.seed import SeedProposal
 from raftkv.replica.cluster.changes import ClusterChanges
+from raftkv.replica.cluster.floors import DiskFloors
 from raftkv.replica.cluster.slow_disk import SlowDisk
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.files.repair import FileRepair
@@ -49,6 +50,7 @@ class Housekeeping:
         writes: WritePath,
         incremental: IncrementalWork,
         search: SearchRunner,
+        floors: DiskFloors,
     ) -> None:
         config, limits = context.config, context.config.limits
         self._context = context
@@ -60,6 +62,7 @@ class Housekeeping:
         self._writes = writes
         self._incremental = incremental
         self._search = search
+        self.floors = floors
         self._upkeep_ms = 0
         self._stage = self._present_stage()
         self.is_freeing = False
@@ -139,6 +142,7 @@ class Housekeeping:
         snapshots.backups.turn(now_ms, needs_space=self._log.space.missing_bytes > 0)
         self._log.durability.mark_if_quiet(now_ms)
         self.slow_disk.turn(now_ms)
+        self.floors.turn(now_ms)
         context.time_keeper.turn(now_ms, store)
         cluster.leader_transfer.turn(now_ms)
         self._check_fitness(now_ms)

@@ -29,6 +29,7 @@ from raftkv.types.peer_frames import (
     PEER_BUSY,
     PEER_CACHES,
     PEER_FITNESS,
+    PEER_FLOORS,
     PEER_MEMORY,
     PEER_RAFT,
     PEER_SNAPSHOT,
@@ -67,6 +68,7 @@ class PeerInput:
 
     def peer_up(self, node: NodeId, hello: PeerHello) -> None:
         """Called when a link to a member is established."""
+        self._housekeeping.floors.linked(node, hello)
         if hello.skipped and hello.skipped != self._admission.identity.skipped:
             self._adopt_skipped(node, hello)
         self._cluster.membership.linked(node)
@@ -105,6 +107,7 @@ class PeerInput:
         self._cluster.address_check.lost(node)
         self._cluster.fitness.lost(node)
         self._housekeeping.memory.lost(node)
+        self._housekeeping.floors.lost(node)
         self._inbox.add(PeerDown(node))
         self._context.wake()
 
@@ -172,6 +175,8 @@ class PeerInput:
         elif kind == PEER_FITNESS:
             self._inbox.add(self._cluster.fitness.received(node, body))
             self._context.wake()
+        elif kind == PEER_FLOORS:
+            self._housekeeping.floors.received(node, body)
         elif kind == PEER_MEMORY:
             self._housekeeping.memory.receive(node, body)
         elif kind == PEER_STATE:

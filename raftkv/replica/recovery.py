@@ -137,7 +137,7 @@ def recover(
         segment_bytes=segment_bytes,
         observer=observer,
         cluster_id=identity.cluster_id,
-        disk_id=identity.disk_id,
+        disk_id=identity.wal_disk_id,
         must_exist=identity.wal_created,
         memory_bytes_max=config.limits.log_memory_bytes_max,
     )

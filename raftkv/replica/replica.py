@@ -24,6 +24,7 @@ from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.history.history import History
 from raftkv.replica.applier import Applier
 from raftkv.replica.cluster.changes import ClusterChanges
+from raftkv.replica.cluster.floors import DiskFloors
 from raftkv.replica.cluster.membership import PendingChange
 from raftkv.replica.context import GuardedWorker, ReplicaContext
 from raftkv.replica.files.repair import FileRepair
@@ -94,6 +95,7 @@ class Replica:
         device: Device | None = None,
         newest_cluster_version: int = cluster_version.NEWEST,
         stopwatches: Stopwatches | None = None,
+        keeps_floors: bool = True,
     ) -> None:
         """Build the replica's parts from the recovered state.
 
@@ -117,6 +119,7 @@ class Replica:
             device: The file system under the data directory, unless that is simulated.
             newest_cluster_version: Newest cluster version that this node claims to support.
             stopwatches: Receive latency measurements.
+            keeps_floors: False simulates the previous release, which notices no old copy.
         """
         stopwatches = stopwatches or Stopwatches()
         self.context = context = ReplicaContext(
@@ -178,7 +181,7 @@ class Replica:
             context,
             snapshots=recovered.snapshots,
             schedule=schedule,
-            disk_id=recovered.identity.disk_id,
+            disk_id=recovered.identity.wal_disk_id,
             worker=checker,
             device=device,
         )
@@ -202,6 +205,7 @@ class Replica:
             writes=self.writes,
             incremental=incremental,
             search=self.search,
+            floors=DiskFloors(context, log, random, is_on=keeps_floors),
         )
         self.memory = self._housekeeping.memory
         self.peers = PeerInput(context, log, cluster, snapshots, self._housekeeping)
@@ -472,6 +476,7 @@ class Replica:
 
     def close(self) -> None:
         """Release the files. The replica must be stopped or drained."""
+        self._housekeeping.floors.close()
         self.context.close()
         self.snapshots.close()
         self.reads.close()
@@ -591,4 +596,5 @@ class Replica:
             self.memory,
             self._housekeeping.slow_disk,
             self.search,
+            self._housekeeping.floors,
         )

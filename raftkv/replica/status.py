@@ -6,6 +6,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.replica.caches.eviction import CacheEviction
 from raftkv.replica.caches.seed import rules_warning
 from raftkv.replica.cluster.changes import ClusterChanges
+from raftkv.replica.cluster.floors import DiskFloors
 from raftkv.replica.cluster.slow_disk import SlowDisk
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.disk_space import DiskSpaceGuard
@@ -40,6 +41,7 @@ def build_status(
     memory: DatasetLimit,
     slow_disk: SlowDisk,
     search: SearchRunner,
+    floors: DiskFloors,
 ) -> Status:
     """Return what this node currently knows about itself and its peers."""
     config, core, store, clock = context.config, context.core, context.store, context.clock
@@ -127,6 +129,7 @@ def build_status(
         memory_warning=memory.warning or warnings.text("memory"),
         peer_warning=warnings.text("peer"),
         pin_warning=cluster.founding.warning,
+        old_copy_warning=floors.warning,
         voters_warning=_TWO_VOTERS if len(core.configuration.voters) == 2 else "",
         waits_to_be_added=waits_to_be_added,
     )

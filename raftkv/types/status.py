@@ -431,6 +431,7 @@ class Status:
             "settings": self.settings_warning,
             "restore": self.restore_warning,
             "pin": self.pin_warning,
+            "old_copy": self.old_copy_warning,
             "voters": self.voters_warning,
             "lag": self.lag_warning,
             "fitness": self.fitness_warning,

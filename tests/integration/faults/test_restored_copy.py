@@ -26,17 +26,19 @@ def write(cluster: RealCluster, key: str, value: str | int) -> None:
 
 
 def put_back(cluster: RealCluster) -> None:
-    """Let n1 and n3 acknowledge writes, put an old copy in n3's place, and lose n1."""
+    """Let n1 and n3 acknowledge writes, put an old copy in n3's place, and lose n1.
+
+    n2 is down from before the copy is made, so it cannot tell that the copy is old.
+    """
     first, second, third = cluster.nodes
     cluster.start()
     write(cluster, "old", "1")
     cluster.wait_until_converged()
+    second.stop()
     third.stop()
     copy = cluster.directory / "copy"
     shutil.copytree(third.data_dir, copy)
     third.start()
-    cluster.wait_until_caught_up(third)
-    second.stop()
     for number in range(20):
         write(cluster, f"new:{number}", number)
     cluster.wait_until_caught_up(third)

@@ -35,6 +35,7 @@ from tests.support.sim.disk import SimDisk
 from tests.support.sim.faults.encryption_keys import KeyKeeper
 from tests.support.sim.faults.guard import watch_reads
 from tests.support.sim.faults.timeouts import mix_promises, with_other_timeouts
+from tests.support.sim.mix import FIRST_MISHAP_SEED
 from tests.support.sim.network import NodeNetwork
 from tests.support.sim.workers import Crash, SimChecker, SimSyncer, SimWorker
 from tests.support.sim.world import SimClock
@@ -283,6 +284,7 @@ class SimNode:
                 join_record=self.join_record,
                 core_class=self.core_class,
             )
+        level = self.cluster.versions.level_of(self.name)
         self.replica = Replica(
             config=self.config,
             recovered=recovered,
@@ -300,7 +302,9 @@ class SimNode:
             group_commit_clients_min=1 if self.world.seed % 2 else GROUP_COMMIT_CLIENTS_MIN,
             # Messages are small here, so only a limit of one per turn makes some of them wait.
             inbox_bytes_max=INBOX_BYTES_MAX if self.world.seed % 3 else 0,
-            newest_cluster_version=self.cluster.versions.level_of(self.name),
+            newest_cluster_version=level,
+            # Their frames and writes would change the recorded runs of lower seeds.
+            keeps_floors=self.world.seed >= FIRST_MISHAP_SEED and level == cluster_version.NEWEST,
         )
         self.cluster.versions.seen(self, self.replica.store)
         election = self.replica._core._engine.election
