@@ -239,7 +239,7 @@ groups:
             or secret files.
           runbook: docs/howto/monitor.md#raftkvcredentialsrefused
 
-      # A stall can put the cluster's time a second or two behind, which it makes up slowly.
+      # The cluster follows a correction of most clocks within a minute, which `for` outlasts.
       - alert: RaftkvClockWrong
         expr: abs(raftkv_clock_error_seconds) > 5
         for: 5m
