@@ -11,7 +11,7 @@ from raftkv import Client, ConnectFailedError
 from raftkv.config.join_record import read_record, record_path
 from raftkv.config.pins import read_pin_file, write_pin
 from tests.support.cli.runner import run_command
-from tests.support.cluster.members import EXIT_REFUSED, join, remove
+from tests.support.cluster.members import EXIT_REFUSED, join
 from tests.support.cluster.processes import RealCluster
 from tests.support.releases import RELEASES, check_out
 
@@ -117,7 +117,9 @@ def test_a_founder_that_lost_its_record_too_stops_for_good_when_its_members_clai
 def test_after_a_deliberate_wipe_the_node_names_the_command_that_lets_it_begin_again(alone):
     n1, old = alone["n1"], id_of(alone["n1"])
     assert not record_path(n1.config).parent.exists()
-    remove(alone, join(alone, 2, "observer", client_port=alone.base_port + 1))
+    addresses = (f"127.0.0.1:{alone.base_port + step}" for step in (1, 101))
+    assert run(alone, "member", "add", "n2", *addresses, "--deadline", 60).exit_code == 0
+    assert run(alone, "member", "remove", "n2", "--deadline", 60).exit_code == 0
     wipe(n1)
     n1.start()
     command = f"`rm {shlex.quote(str(record_path(n1.config)))}`"
