@@ -151,7 +151,7 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
     ),
     "raftkv_log_time_seconds": (
         "Replicated clock used for key expiry, as Unix time",
-        lambda status: status.log_time_ms / 1000,
+        lambda status: (status.log_time_ms + status.wall_offset_ms) / 1000,
     ),
     "raftkv_members": (
         "Number of cluster members",

@@ -46,7 +46,7 @@ def build_status(
     """Return what this node currently knows about itself and its peers."""
     config, core, store, clock = context.config, context.core, context.store, context.clock
     # On a new disk, there is no estimate until the next write.
-    present_ms = context.time_keeper.present_ms() or clock.wall_ms()
+    present_ms = context.time_keeper.present_ms() or clock.wall_ms() - store.wall_offset_ms
     leader_commit_index = cluster.corruption_check.commit_index_of(core.leader_id)
     waits_to_be_added = cluster.membership.waits_to_be_added
     log, times, version = core.log, store.backup_times.reported(), store.cluster_version
@@ -121,6 +121,7 @@ def build_status(
         level=version,
         upgrade_waits_for=cluster.version_upgrade.held_back_by(version, core.configuration),
         clock_error_ms=context.time_keeper.error_ms(clock.now_ms()),
+        wall_offset_ms=store.wall_offset_ms,
         fitness_warning=cluster.fitness.warning,
         lua_warning=cluster.fitness.lua_warning,
         address_warning=cluster.address_check.advice or cluster.address_check.warning,

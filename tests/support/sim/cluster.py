@@ -26,6 +26,7 @@ from tests.support.sim.checks.invariants import Invariants, Violation
 from tests.support.sim.checks.lease_time import LeaseTimeWatch
 from tests.support.sim.checks.log_time import LogTimeWatch
 from tests.support.sim.checks.read_floors import Floors
+from tests.support.sim.checks.wall_time import WallTimeWatch
 from tests.support.sim.faults.versions import Versions
 from tests.support.sim.network import SimNetwork
 from tests.support.sim.node import SimCompletion, SimNode
@@ -80,6 +81,7 @@ class SimCluster:
         self.turn_listeners: list[Callable[[SimNode], None]] = []
         self.witness_listeners: list[Callable[[SimNode], None]] = []
         self.crash_listeners: list[Callable[[SimNode], None]] = []
+        self.wall_time = WallTimeWatch(self)
         self.events: dict[str, int] = {}
         self.noted: Counter[str] = Counter()
         self.crashes = 0

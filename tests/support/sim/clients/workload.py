@@ -376,6 +376,7 @@ class Workload:
             late_us=int((log_time.loss_ms + _ROUNDING_MS) * 1000),
             least_ahead_us=int(log_time.least_ms * 1000),
             most_ahead_us=int(log_time.most_ms * 1000),
+            offsets_us=self._cluster.wall_time.offsets_us(),
             lease_early_us=int((leases.gain_ms + _ROUNDING_MS) * 1000),
             lease_late_us=int((leases.loss_ms + _ROUNDING_MS) * 1000),
         )

@@ -17,7 +17,8 @@ from raftkv.engine.core import RaftCore
 from tests.support.engine.parts import core_with
 
 _MODULES = ("consensus", "reads", "history", "past_reads", "watches", "versions", "sessions",
-            "scripts", "acl", "encryption", "chunks", "stalls", "search", "old_copies")  # fmt: skip
+            "scripts", "acl", "encryption", "chunks", "stalls", "clocks", "search",
+            "old_copies")  # fmt: skip
 
 Plant = Callable[[], AbstractContextManager[type[RaftCore]]]
 
