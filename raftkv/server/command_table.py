@@ -28,6 +28,7 @@ from raftkv.kv.catalog.table import ROWS, Row
 # Takes a `commands.context.CommandContext` (a higher layer) and the request's arguments.
 Handler = Callable[[Any, list[bytes]], object]
 
+NOT_ONCE: Final = "ERR KV ONCE must wrap a write to keys or leases, got '{}'"
 _ARGUMENTS_MAX: Final = 1 << 62
 _TRANSACTIONS: Final = frozenset(("kv|exec", "kv|txn"))
 # Limit: Redis shows this much of an unknown command and of its arguments.
@@ -465,6 +466,8 @@ class CommandTable:
             inner.once_form.calls = 0
             inner.once_form.is_audited = inner.is_audited
             inner.once_form.names_index = inner.names_index
+            if inner.kind == _BLOCKING:
+                inner.once_form.kind = _BLOCKING
             self._forms.append(inner.once_form)
         return inner.once_form
 

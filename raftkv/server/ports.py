@@ -105,6 +105,10 @@ class Store(Protocol):
         """The cluster's time, as this node estimates it."""
         ...
 
+    def has_used(self, session_id: int, number: int) -> bool:
+        """Whether a session has a result or a fence for a write number, or has dropped it."""
+        ...
+
     def take_denied(self) -> Sequence[tuple[bytes, AclRefusal]]:
         """Return the store's ACL denials since the last call, each with its username."""
         ...

@@ -48,7 +48,7 @@ _LEADER_OPCODES: Final = frozenset(
         *(Opcode.PART, Opcode.WHOLE, Opcode.MARK, Opcode.BACKUP_DONE, Opcode.SESSION_FENCE),
         *(Opcode.CACHE_SEED, Opcode.CACHE_FULL, Opcode.EVICT, Opcode.LIMIT_MEMORY),
         *(Opcode.SCRIPT_PART, Opcode.FT_DELETE, Opcode.SET_WALL_OFFSET),
-        *(Opcode.POP_TRACED, Opcode.POP_RETURN, Opcode.SESSION_RETURN),
+        *(Opcode.POP_TRACED, Opcode.POP_RETURN),
     )
 )
 # Found only in old logs: no request is parsed into these any more.

@@ -1850,10 +1850,10 @@ KV|ONCE session number lowest command [argument ...]
 KV|OUTCOME session number
     Return the outcome of a numbered write, and fence it if it was not executed
     v2 sessions 0.2.0 O(1); write fast; log OUTCOME; own outside
-KV|SESSION OPEN|KEEPALIVE|CLOSE|INFO|LIST [argument ...]
-    Open, renew, close and inspect sessions
-    v2 sessions 0.2.0 O(1); write fast; log SESSION_OPEN SESSION_KEEPALIVE SESSION_CLOSE; \
-    own outside
+KV|SESSION OPEN|KEEPALIVE|CLOSE|INFO|LIST|RETURN [argument ...]
+    Open, renew, close and inspect sessions, or undo a blocking pop
+    v2 sessions 0.2.0 O(1); write fast; log SESSION_OPEN SESSION_KEEPALIVE SESSION_CLOSE \
+    SESSION_RETURN; own outside
 """
 
 

@@ -7,8 +7,9 @@ not known to other nodes. A leader that steps down fails its waiting clients so 
 rerouted; their pops were certainly not executed, unless an attempt is in flight.
 
 Delivery is at most once: an element is removed only for a client that was still waiting when its
-pop was proposed. If the connection closes after that, the element is lost, unless a gateway
-resumes the client.
+pop was proposed. If its connection ends before the result is known, the client gets no reply, and
+this node returns the element. That includes a forwarded pop, whose reply the follower cannot learn
+from the log. Only the owner of its session returns a numbered pop.
 
 `BlockedRun` is one client's wait, `BlockedClients` serves them all, and `wait_queues` keeps the
 order. Runs only on the event loop thread.
@@ -20,9 +21,11 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftkv.config.schema import Limits
+from raftkv.kv.apply.exactly_once import ONCE_HEAD, attempt_of_user
+from raftkv.kv.apply.returned_pops import is_returnable, return_command
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, InfoKind, Opcode
 from raftkv.resp.encoder import encode
-from raftkv.seams import NOT_LEADER, OVERLOADED, SHUTTING_DOWN, Failure
+from raftkv.seams import NOT_LEADER, OVERLOADED, SHUTTING_DOWN, Failure, Observer
 from raftkv.server.blocking.requests import BlockingPop
 from raftkv.server.blocking.wait_queues import WaitList
 from raftkv.server.clients.runs import Run, RunOwner
@@ -30,6 +33,7 @@ from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.types import NullArray
 
 _TYPE: Final = int(Opcode.TYPE)
+_TRACED: Final[Command] = (int(Opcode.POP_TRACED),)
 _SIZE_OPCODES: Final = {"list": int(Opcode.LLEN), "zset": int(Opcode.ZCARD)}
 # After these failures, waiting on this node is pointless.
 _FINAL_REASONS: Final = frozenset((NOT_LEADER.reason, SHUTTING_DOWN.reason))
@@ -41,13 +45,15 @@ class BlockedRun(Run):
     Attributes:
         ends_with: If set, the result to reply with instead of waiting any longer.
         size: Total size of the request's arguments.
-        wrapper: The fields that precede each attempt in the log, for a gateway's client.
+        wrapper: The fields that precede each attempt in the log, for a numbered pop.
+        is_traced: The latest attempt also reports how to undo it.
         is_replay: An earlier attempt has taken an element, which the next one returns.
         saw_empty: False while it has queued behind others without ever finding its keys empty.
     """
 
     wrapper: Command = ()
     is_replay = False
+    is_traced = False
 
     def __init__(
         self, asker: RunOwner, request: list[bytes], pop: BlockingPop, clients: BlockedClients
@@ -83,6 +89,8 @@ class BlockedRun(Run):
         tried, self.tried = self.tried, None
         if result is None or isinstance(result, NullArray) or self._lost(tried, result):
             self._keep_waiting()
+        elif self.is_traced and isinstance(result, list):
+            self._deliver(result[0], result[1])
         else:
             self.finish(result)
         if tried is not None:
@@ -129,6 +137,14 @@ class BlockedRun(Run):
         self._clients.forget(self)
         super().resolve_encoded([])
 
+    def _deliver(self, result: object, origin: object) -> None:
+        """Reply with the elements, or return them if the client may be gone; never both."""
+        if self.asker.quitting:
+            self._clients.give_back(return_command(origin, result))
+            self.drop()
+        else:
+            self.finish(result)
+
     def _keep_waiting(self) -> None:
         """Keep the client blocked, unless its wait ended while the pop attempt was in flight."""
         if self.asker.quitting:
@@ -161,11 +177,33 @@ class BlockedRun(Run):
         return args
 
 
+class _Return:
+    """The completion of a POP_RETURN. It is repeated only if it was certainly not executed."""
+
+    def __init__(self, command: Command, refused: list[Command], observer: Observer) -> None:
+        self._command = command
+        self._refused = refused
+        self._observer = observer
+
+    def resolve(self, results: Sequence[object]) -> None:
+        """Do nothing: the return has woken the other clients."""
+
+    def fail(self, failure: Failure) -> None:
+        if failure.definite and failure.reason not in _FINAL_REASONS:
+            self._refused.append(self._command)
+        else:
+            self._observer.event("pop_not_returned", reason=failure.reason)
+
+
 class BlockedClients:
     """The clients that are blocked on this node while it is the leader."""
 
     def __init__(
-        self, leader_tracker: LeaderTracker, limits: Limits, cancel: Callable[[BlockedRun], None]
+        self,
+        leader_tracker: LeaderTracker,
+        limits: Limits,
+        cancel: Callable[[BlockedRun], None],
+        observer: Observer,
     ) -> None:
         """Create an empty wait list.
 
@@ -173,7 +211,12 @@ class BlockedClients:
             leader_tracker: Leadership and drain state of this node.
             limits: Bound the number of awaited keys and the size of waiting requests.
             cancel: Cancels a forwarded blocking command on the leader.
+            observer: Is told of elements that may be lost.
         """
+        self._observer = observer
+        # Returns to propose before this replica turn ends, and at the next tick.
+        self._returns: list[Command] = []
+        self._refused_returns: list[Command] = []
         self._leader_tracker = leader_tracker
         self._replica = leader_tracker.replica
         self._cancel = cancel
@@ -196,13 +239,15 @@ class BlockedClients:
 
     # ------------------------------------------------------------ one wait
 
-    def begin(self, run: BlockedRun, command: Command) -> None:
-        """Attempt a pop, or queue the client after those that already wait.
+    def number_attempts(self, run: BlockedRun, once: Command) -> None:
+        """Give all attempts of a blocking command the number of the KV ONCE around it."""
+        opcode, session_id, number, lowest = once[:ONCE_HEAD]
+        field = attempt_of_user(session_id, run.asker.settings.user_number)
+        run.wrapper = (opcode, field, number, lowest)
+        run.is_replay = self._replica.store.has_used(session_id, number)
 
-        Args:
-            run: The client's wait.
-            command: Pops from any of the keys.
-        """
+    def begin(self, run: BlockedRun) -> None:
+        """Attempt a pop, or queue the client after those that already wait."""
         takes_element = run.type_name != "stream" and not run.is_replay
         must_queue = run.is_absent or self._waits.await_any(run.keys, run.type_name)
         if takes_element and must_queue and self._fits(run):
@@ -211,10 +256,23 @@ class BlockedClients:
             self.wait(run)
             self.serve()
         else:
-            self._attempt(run, command)
+            self._attempt(run, run.pop.command)
 
     def _attempt(self, run: BlockedRun, command: Command) -> None:
-        self._replica.writes.propose([run.wrapper + command], run)
+        replica = self._replica
+        run.is_traced = not run.wrapper and is_returnable(command, replica.store.cluster_version)
+        replica.writes.propose([(_TRACED if run.is_traced else run.wrapper) + command], run)
+
+    def give_back(self, command: Command) -> None:
+        """Have a pop undone, before any pop that is proposed later."""
+        self._returns.append(command)
+
+    def _propose_returns(self) -> None:
+        # The element that was popped last goes back first, so that a list keeps its order.
+        while self._returns:
+            command = self._returns.pop()
+            completion = _Return(command, self._refused_returns, self._observer)
+            self._replica.writes.propose([command], completion)
 
     def _fits(self, run: BlockedRun) -> bool:
         """Whether every key is missing or has the expected type."""
@@ -274,6 +332,8 @@ class BlockedClients:
 
     def serve(self) -> None:
         """Propose pops for blocked clients whose keys have elements, once per replica turn."""
+        if self._returns:
+            self._propose_returns()
         again, self._again = self._again, {}
         if not self._waits:
             return
@@ -365,7 +425,9 @@ class BlockedClients:
             if due_ms <= now_ms or key not in self._waits.keys:
                 del self._claims_due[key]
                 self.look_later(key)
-        if self._later:
+        while self._refused_returns:
+            self.give_back(self._refused_returns.pop())
+        if self._later or self._returns:
             self._again.update(self._later)
             self._later = {}
             self.serve()

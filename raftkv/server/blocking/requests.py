@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.catalog.arguments import parse_timeout
-from raftkv.kv.catalog.key_specs import block_position
+from raftkv.kv.catalog.key_specs import ONCE_ARGS, block_position
 from raftkv.kv.catalog.opcodes import Command, Opcode
 
+_ONCE: Final = int(Opcode.ONCE)
 # Opcode -> awaited type, number of fields before the keys, and whether the timeout is the first
 # argument instead of the last.
 _FORMS: Final = {
@@ -104,8 +106,11 @@ def blocking_pop(arguments: list[bytes], command: Command) -> BlockingPop | None
 
     Args:
         arguments: The request.
-        command: The parsed request.
+        command: The parsed request. Of a KV ONCE, only the command inside becomes the pop.
     """
+    if command[0] == _ONCE:
+        pop = blocking_pop(arguments[ONCE_ARGS:], command[ONCE_HEAD:])
+        return None if pop is None else pop._replace(timeout_at=ONCE_ARGS + pop.timeout_at)
     if command[0] in _KEYS_AT:
         return _reading(arguments, command)
     last = len(arguments) - 1

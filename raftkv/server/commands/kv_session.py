@@ -1,7 +1,8 @@
 """Parsers for KV SESSION, KV ONCE and KV OUTCOME: exactly-once writes.
 
 `KV ONCE <session> <number> <lowest> SET a b` wraps a whole request, so any client can send it, and
-it is routed like any write. It wraps one write, which may be a transaction.
+it is routed like any write. It wraps one write, which may be a transaction. Around a blocking
+command, it is routed like that command.
 
 `kv.apply.exactly_once` defines the command layouts.
 """
@@ -17,12 +18,11 @@ from raftkv.kv.catalog.arguments import NOT_AN_INTEGER, SYNTAX_ERROR
 from raftkv.kv.catalog.key_specs import ONCE_ARGS
 from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Command, Opcode
 from raftkv.kv.state.system.sessions import TTL_MS_DEFAULT, TTL_MS_MAX, TTL_MS_MIN
-from raftkv.server.command_table import CommandTable, Kind
+from raftkv.server.command_table import NOT_ONCE, CommandTable, Kind
 
 _ONCE: Final = int(Opcode.ONCE)
-_WRITE: Final = int(Kind.WRITE)
+_WRITES: Final = (int(Kind.WRITE), int(Kind.BLOCKING))
 _NEVER_WRAPPED: Final = ("acl|setuser", "acl|deluser", "kv|once")
-NOT_ONCE: Final = "ERR KV ONCE must wrap a write to keys or leases, got '{}'"
 _BY_ID: Final = {
     b"KEEPALIVE": Opcode.SESSION_KEEPALIVE,
     b"CLOSE": Opcode.SESSION_CLOSE,
@@ -44,7 +44,7 @@ def parse_once(table: CommandTable, args: list[bytes], limits: Limits) -> Comman
     spec = table.by_command.get(inner[0])
     if spec is None or not spec.low <= len(inner) <= spec.high:
         spec = table.resolve(inner)
-    if spec.kind != _WRITE or spec.name in _NEVER_WRAPPED:
+    if spec.kind not in _WRITES or spec.name in _NEVER_WRAPPED:
         raise CommandError(NOT_ONCE.format(spec.name))
     command = spec.parse(inner, limits)
     if command[0] not in ONCE_OPCODES:
@@ -58,7 +58,7 @@ def parse_outcome(args: list[bytes]) -> Command:
 
 
 def parse_session(args: list[bytes]) -> Command:
-    """KV SESSION OPEN [TTL ms] | KEEPALIVE id | CLOSE id | INFO id | LIST"""
+    """KV SESSION OPEN [TTL ms] | KEEPALIVE id | CLOSE id | INFO id | LIST | RETURN id number"""
     action = args[2].upper()
     if action == b"OPEN":
         return (int(Opcode.SESSION_OPEN), _ttl_ms(args[3:]))
@@ -66,6 +66,8 @@ def parse_session(args: list[bytes]) -> Command:
         if len(args) > 3:
             raise CommandError(SYNTAX_ERROR)
         return (int(Opcode.SESSION_LIST),)
+    if action == b"RETURN" and len(args) == 5:
+        return (int(Opcode.SESSION_RETURN), _integer(args[3]), _number(args[4]))
     opcode = _BY_ID.get(action)
     if opcode is None or len(args) != 4:
         raise CommandError(SYNTAX_ERROR)

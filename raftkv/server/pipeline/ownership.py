@@ -31,7 +31,7 @@ _WITH_DATABASES: Final = frozenset(
 )
 _FOR_THE_OWNER: Final = frozenset(
     map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.SESSION_KEEPALIVE, Opcode.SESSION_CLOSE))
-)
+) | {int(Opcode.SESSION_RETURN)}
 # Number of fields per condition, by transaction opcode.
 _CONDITION_FIELDS: Final = {int(Opcode.EXEC): 2, int(Opcode.TXN): 4}
 _RESTRICTED_OR_NESTED: Final = _WITH_USER_NAME | _WITH_DATABASES | frozenset(_CONDITION_FIELDS)

@@ -75,7 +75,7 @@ def handling_of(spec: CommandSpec, request: Request) -> Handling:
         return Handling.ALONE
     if spec.kind == Kind.LOCAL:
         return _LOCAL.get(spec.name) or _LOCAL.get(spec.name.partition("|")[0], Handling.RELAYED)
-    if spec.kind == _WRITE:
+    if spec.kind == _WRITE or spec.name == "kv|once":
         # ONCE cannot wrap the others.
         is_of_keys = spec.group != "sessions" and "admin" not in spec.flags
         return Handling.WRITES if is_of_keys else Handling.RELAYED

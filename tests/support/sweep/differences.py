@@ -87,7 +87,7 @@ def _is_answered_locally(case: Case, _context: Context) -> bool:
 
 
 def _is_no_write(case: Case, _context: Context) -> bool:
-    return not case.row.logged or "outside" in case.row.traits or "blocking" in case.row.flags
+    return not case.row.logged or "outside" in case.row.traits or "readonly" in case.row.flags
 
 
 def _is_full(_case: Case, context: Context) -> bool:
@@ -138,7 +138,7 @@ ACCEPTED = (
     Difference("a script calls no KV commands", "KV .*", _NOT_IN_SCRIPT, None),
     Difference("Redis 7.0 has no blocking commands in scripts", "B[LRZ].*|XREAD.*|WAIT",
                ANY, f"{_NOT_IN_SCRIPT}|ERR XREAD.* not allowed with BLOCK"),
-    Difference("KV ONCE takes only writes that do not block", ANY, _NOT_ONCE, None, _is_no_write),
+    Difference("KV ONCE takes only writes", ANY, _NOT_ONCE, None, _is_no_write),
     Difference("without their options these are reads, which KV ONCE does not take",
                "H?GETEX|SORT|GEORADIUS|GEORADIUSBYMEMBER", _NOT_ONCE, None),
 

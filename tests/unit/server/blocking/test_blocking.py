@@ -313,14 +313,14 @@ class TestEnd:
         assert client.transport.closed
         assert ask(node, "LLEN l", "EXISTS k") == [0, 0]
 
-    def test_an_element_on_its_way_to_a_closed_connection_is_gone(self) -> None:
+    def test_an_element_on_its_way_to_a_closed_connection_goes_back(self) -> None:
         node = Node()
         client = wait(node, "BLPOP l 0")
         node.client().send("RPUSH l 1")
         node.replica.turn()
         client.lose()
         settle(node)
-        assert ask(node, "LLEN l") == [0]
+        assert ask(node, "LLEN l") == [1]
         assert len(node.service.blocked) == 0
 
     def test_a_closed_connection_whose_attempt_finds_nothing_waits_no_longer(self) -> None:
