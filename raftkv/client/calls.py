@@ -4,7 +4,7 @@ The command catalog determines whether a request may be retried, whether it can 
 numbered (exactly-once) write, and whether its connection can be reused.
 
 Invariant: a command counts as a read only if it is in `READS`, and as an exactly-once write only if
-it is in `WRITES`. Any other command is treated as a write and never sent twice.
+it is in `WRITES` or `_TAKING`. Any other command is treated as a write and never sent twice.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ _BLOCKING = [row for row in _TOP if "blocking" in row.flags]
 _WAIT_LAST = frozenset(row.name.encode() for row in _BLOCKING if row.syntax.endswith("seconds"))
 _WAIT_BLOCK = frozenset({b"XREAD", b"XREADGROUP"})
 _WAIT_FIRST = frozenset(row.name.encode() for row in _BLOCKING) - _WAIT_LAST - _WAIT_BLOCK
+_TAKING = frozenset(row.name.encode() for row in _BLOCKING) - READS
 
 # Length, including the keyword, of each SORT option that takes values.
 _SORT_OPTION_LENGTHS = {b"BY": 2, b"GET": 2, b"LIMIT": 3}
@@ -94,7 +95,21 @@ def request_of(arguments: tuple[bytes, ...]) -> Request:
     reads = name in READS or (name == b"GETEX" and len(arguments) == 2)
     reads = reads or (name == b"SORT" and not _stores(arguments))
     once = name in WRITES and not reads and len(arguments) <= _ONCE_ARGS_MAX
-    return Request(arguments, reads, name in _STATEFUL, once, waits_s=_waits_s(name, arguments))
+    takes = name in _TAKING and len(arguments) <= _ONCE_ARGS_MAX
+    takes = takes and (name not in _WAIT_BLOCK or block_position(arguments) > 0)
+    waits_s = _waits_s(name, arguments)
+    return Request(arguments, reads, name in _STATEFUL, once, waits_s=waits_s, takes=takes)
+
+
+def with_timeout(request: Request, timeout_s: float) -> Request:
+    """Return a blocking request with another timeout, of at least a millisecond."""
+    arguments, timeout_ms = [*request.arguments], max(1, round(1000 * timeout_s))
+    name = arguments[0].upper()
+    if name in _WAIT_BLOCK:
+        arguments[block_position(arguments)] = b"%d" % timeout_ms
+    else:
+        arguments[1 if name in _WAIT_FIRST else -1] = b"%d.%03d" % divmod(timeout_ms, 1000)
+    return request._replace(arguments=tuple(arguments), waits_s=timeout_ms / 1000)
 
 
 def _stores(arguments: tuple[bytes, ...]) -> bool:

@@ -3,7 +3,7 @@
 Wraps the retry loop of `client.retry_policy`. It opens a session at the first write and numbers
 each write. Every numbered write ends in one of three ways: with its reply; shortly before the
 deadline, with the result of `KV OUTCOME`, which fences a write that was not executed; or with an
-error that carries the number, so the caller can ask later.
+error that carries the number, so the caller can ask later. Blocking commands go to `client.waits`.
 
 Invariant: a write that raises a definite error was not executed and never will be, even if a copy
 is still in flight. A rejection is therefore definite only if no earlier copy has an unknown
@@ -16,18 +16,18 @@ outcomes.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, Final
+from typing import Final
 
 from raftkv.client import read_levels as reads
+from raftkv.client import waits
 from raftkv.client.read_levels import ReadOptions
 from raftkv.client.replies import decoded
 from raftkv.client.retry_policy import (
     AFTER_UNKNOWN,
     Conversation,
-    Exchange,
-    ExchangeResult,
     Pause,
     Request,
+    is_retryable,
 )
 from raftkv.client.sessions import (
     REFUSED_S,
@@ -46,6 +46,7 @@ from raftkv.client.sessions import (
     reply_of,
 )
 from raftkv.client.topology import Route
+from raftkv.client.waits import KEEPALIVE_SHARE, RETRY_S, Step, outcome_request
 from raftkv.errors import (
     CommandError,
     DefiniteError,
@@ -54,8 +55,6 @@ from raftkv.errors import (
     OutcomeUnknownError,
     RequestError,
 )
-
-Step = Generator[Exchange | Pause, ExchangeResult, Any]
 
 # Maximum number of writes in one chunk of a pipeline, so that several callers fit into the
 # session's window.
@@ -66,9 +65,6 @@ RESERVE_S_MAX: Final = 1.0
 # Poll interval while another caller opens the session or the window is full.
 _WAIT_S: Final = 0.002
 
-# Send a keepalive when this share of the session's TTL has passed.
-_KEEPALIVE_SHARE: Final = 1 / 3
-_RETRY_S: Final = 1.0
 # Timeout of each background request.
 BACKGROUND_REQUEST_S_MAX: Final = 5.0
 
@@ -132,27 +128,31 @@ def converse(
     if (
         sessions is None
         or route.pinned
-        or not any(request.once for request in requests)
+        or not any(request.once or request.takes for request in requests)
         or any(request.stateful for request in requests)
     ):
         return (yield from ordinary(requests, end_s))
     context = _Context(sessions, ordinary, end_s, clock, caller)
-    if len(requests) <= CHUNK_WRITES_MAX:
+    if len(requests) == 1:
         return (yield from _converse_chunk(context, requests))
     results: list[object] = []
     for chunk in _chunks(requests):
         if any(isinstance(result, IndefiniteError) for result in results):
             results += [NotAppliedError(AFTER_UNKNOWN) for _ in chunk]
+        elif results and is_retryable(results[-1]):
+            # No request may overtake one that has found no leader.
+            results += [results[-1] for _ in chunk]
         else:
             results += yield from _converse_chunk(context, chunk)
     return results
 
 
 def _chunks(requests: Sequence[Request]) -> Generator[Sequence[Request], None, None]:
-    """Split a pipeline into chunks of at most `CHUNK_WRITES_MAX` writes."""
+    """Split a pipeline into chunks of at most `CHUNK_WRITES_MAX` writes; a wait goes alone."""
     first = count = 0
     for position, request in enumerate(requests):
-        if request.once and count == CHUNK_WRITES_MAX:
+        is_at_wait = position > 0 and (request.takes or requests[position - 1].takes)
+        if is_at_wait or (request.once and count == CHUNK_WRITES_MAX):
             yield requests[first:position]
             first, count = position, 0
         count += request.once
@@ -160,6 +160,11 @@ def _chunks(requests: Sequence[Request]) -> Generator[Sequence[Request], None, N
 
 
 def _converse_chunk(context: _Context, requests: Sequence[Request]) -> Conversation:
+    if requests[0].takes:
+        return (yield from waits.converse(
+            context.sessions.waits, requests[0], context.ordinary,
+            end_s=context.end_s, reserve_s=context.reserve_s, clock=context.clock,
+        ))  # fmt: skip
     if not any(request.once for request in requests):
         return (yield from context.ordinary(requests, context.end_s))
     while True:
@@ -228,10 +233,7 @@ def _session(context: _Context) -> Step:
 def _open(context: _Context) -> Step:
     sessions = context.sessions
     asked_s = context.clock()
-    args = (b"KV", b"SESSION", b"OPEN", b"TTL", b"%d" % sessions.ttl_ms)
-    # Safe to retry: a session whose reply was lost is never used and expires.
-    asked = Request(args, reads=False, stateful=False, repeats=True)
-    (reply,) = yield from context.ordinary([asked], context.end_s)
+    (reply,) = yield from context.ordinary([waits.open_request(sessions.ttl_ms)], context.end_s)
     if isinstance(reply, int):
         # A signal handler may have opened another one meanwhile.
         sessions.current = sessions.current or ClientSession(reply, asked_s)
@@ -331,12 +333,6 @@ def _as_error(result: object) -> RequestError:
     return result
 
 
-def outcome_request(session_id: int, number: int) -> Request:
-    """Build the idempotent KV OUTCOME request that determines whether a write was executed."""
-    args = (b"KV", b"OUTCOME", b"%d" % session_id, b"%d" % number)
-    return Request(args, reads=False, stateful=False, repeats=True, resolves_write=True)
-
-
 # ---------------------------------------------------------------- Client.outcome
 
 
@@ -386,16 +382,17 @@ def learn_outcome(
 def background_steps(
     sessions: SharedSessions, clock: Callable[[], float]
 ) -> Generator[Request | Pause, object, None]:
-    """Keep the session alive, and find out the outcome of writes that their callers abandoned.
+    """Keep the sessions alive, and find out the outcome of writes that their callers abandoned.
 
     This frees their sequence numbers. The generator yields either a request, and then receives its
     reply, or a pause, which ends early when a write is abandoned.
     """
     while True:
-        keepalive_s = sessions.ttl_ms / 1000 * _KEEPALIVE_SHARE
+        keepalive_s = sessions.ttl_ms / 1000 * KEEPALIVE_SHARE
+        pause_s = yield from waits.tend(sessions.waits, clock)
         session = sessions.current
         if session is None:
-            yield Pause(keepalive_s)
+            yield Pause(pause_s)
             continue
         number = session.next_given_up()
         due_s = session.renewed_s + keepalive_s - clock()
@@ -406,21 +403,15 @@ def background_steps(
             elif is_expired(outcome):
                 session.settle(number)
             else:
-                yield Pause(_RETRY_S)
+                yield Pause(RETRY_S)
         elif due_s <= 0:
             asked_s = clock()
-            args = (b"KV", b"SESSION", b"KEEPALIVE", b"%d" % session.id)
-            reply = yield Request(args, reads=False, stateful=False, repeats=True)
+            reply = yield waits.keepalive_request(session.id)
             if reply == 1:
                 session.renewed_s = asked_s
             elif reply == 0:
                 sessions.forget(session)
             else:
-                yield Pause(_RETRY_S)
+                yield Pause(RETRY_S)
         else:
-            yield Pause(due_s)
-
-
-def close_request(session: ClientSession) -> Request:
-    """Return the request that ends a session."""
-    return Request((b"KV", b"SESSION", b"CLOSE", b"%d" % session.id), reads=False, stateful=False)
+            yield Pause(min(due_s, pause_s))

@@ -145,6 +145,7 @@ class Request(NamedTuple):
         waits_s: Timeout of a blocking command, which is added to the deadline.
         resolves_write: It resolves a write that may have been executed, so it is retried for the
             whole deadline.
+        takes: It is a blocking command that takes what it returns; see `client.waits`.
     """
 
     arguments: tuple[bytes, ...]
@@ -154,6 +155,7 @@ class Request(NamedTuple):
     repeats: bool = False
     waits_s: float = 0.0
     resolves_write: bool = False
+    takes: bool = False
 
     @property
     def repeatable(self) -> bool:
@@ -355,7 +357,6 @@ def _converse(
     tried = False
     pauses = 0
     free_tries = FREE_TRIES_AT_FIRST
-    waits_s = sum([request.waits_s for request in requests])
     reached_s = clock()
     slow_connects: dict[str, float] = {}
     moved: str | None = None
@@ -373,6 +374,7 @@ def _converse(
             return _without_leader(results, first, route, clock())
         reply_s_max = remaining_s
         if all(request.repeatable for request in rest):
+            waits_s = sum([request.waits_s for request in rest])
             reply_s_max = min(remaining_s, READ_REPLY_S_MAX + waits_s)
         reach_left_s = reached_s + reach_s_max - now_s
         connect_s_max = max(CONNECT_S_MAX, min(slow_connects.get(address, 0.0), reach_left_s))

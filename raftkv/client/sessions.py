@@ -3,13 +3,14 @@
 A client opens one session on the cluster and numbers each write in it. The cluster executes a
 number once, however many copies arrive. `NumberedRequest` is one such write, `ClientSession` holds
 the numbers of one session, and `SharedSessions` is the state that a client's callers share.
+Blocking commands have sessions of their own, in `WaitSessions`.
 
 Invariants: a number is never reused. Every copy carries the lowest unfinished number, and the
 cluster frees the results below it, so a number is finished only once its outcome is known or no
 longer needed. A write with an unknown outcome is never sent under another session.
 
 No I/O. Safe for threads and signal handlers without a lock: each change of shared state is one
-idempotent operation on a dict or deque. client.exactly_once and client.session_keepalive decide
+idempotent operation on a dict or deque. client.exactly_once and client.waits decide
 what to send.
 """
 
@@ -36,6 +37,8 @@ TTL_MS_MIN: Final = 60_000
 TTL_MS_MAX: Final = 24 * 3600 * 1000
 # The cluster accepts this many numbers, counted from the lowest unfinished one.
 WINDOW_NUMBERS_MAX: Final = 8192
+# Blocking commands that one session serves. A wait that logs nothing does not move its window.
+_WAITS_MAX: Final = WINDOW_NUMBERS_MAX // 2
 # Maximum number of remembered outcomes of abandoned writes.
 OUTCOMES_MAX: Final = 4096
 # How long writes go unnumbered after the server refuses a session: because it has too many, or
@@ -84,7 +87,6 @@ class NumberedRequest:
     reads: Final = False
     stateful: Final = False
     repeatable: Final = True
-    waits_s: Final = 0.0
 
     def __init__(self, session: ClientSession, number: int, args: tuple[bytes, ...]) -> None:
         self.session = session
@@ -92,6 +94,11 @@ class NumberedRequest:
         self.args = args
         self.is_uncertain = False
         self.is_finished = False
+
+    @property
+    def waits_s(self) -> float:
+        """How long the next copy may block."""
+        return 0.0
 
     @property
     def resolves_write(self) -> bool:
@@ -223,6 +230,101 @@ class ClientSession:
             self._given_up.pop(number, None)
 
 
+class Claim:
+    """Decides, once and in one step, whether a caller gets the reply to a blocking command."""
+
+    def __init__(self) -> None:
+        self._decided: dict[None, bool] = {}
+
+    def deliver(self) -> bool:
+        """Give the reply to the caller; False if the wait has been abandoned."""
+        return self._decided.setdefault(None, True)
+
+    def abandon(self) -> bool:
+        """Keep the reply from the caller; False if it has been delivered."""
+        return not self._decided.setdefault(None, False)
+
+    @property
+    def is_abandoned(self) -> bool:
+        return not self._decided.get(None, True)
+
+
+class WaitSession(ClientSession):
+    """A session that serves one blocking command at a time.
+
+    Attributes:
+        number: The write number of the latest command.
+        claim: Whether that command's reply is delivered.
+        was_used: A command has begun since the session was last renewed.
+    """
+
+    def __init__(self, session_id: int, now_s: float) -> None:
+        super().__init__(session_id, now_s)
+        self.number = 0
+        self.claim = Claim()
+        self.was_used = False
+
+    def begin(self) -> Claim:
+        """Take the next number."""
+        self.number += 1
+        self.claim, self.was_used = Claim(), True
+        return self.claim
+
+
+class WaitSessions:
+    """The sessions of a client's blocking commands.
+
+    Attributes:
+        idle: Those that the next commands may take.
+        busy: Those whose command is waiting, or is abandoned and not yet undone.
+        spent: Those that are to be closed.
+        refused_until_s: Number no command before this time, because the server refused one.
+        is_closed: The client is closing, so no command may begin.
+        wake: Called when the background worker has something to do.
+    """
+
+    def __init__(self, ttl_ms: int) -> None:
+        self.ttl_ms = ttl_ms
+        self.idle: dict[WaitSession, bool] = {}
+        self.busy: dict[WaitSession, bool] = {}
+        self.spent: deque[WaitSession] = deque()
+        self.refused_until_s = float("-inf")
+        self.is_closed = False
+        self.wake: Callable[[], object] = lambda: None
+
+    def take_idle(self, now_s: float) -> WaitSession | None:
+        """Return a session that is far from expiring, if there is one."""
+        with suppress(KeyError):
+            while True:
+                session, _ = self.idle.popitem()
+                if now_s < session.renewed_s + self.ttl_ms / 2000:
+                    return session
+        return None
+
+    def release(self, session: WaitSession) -> None:
+        """Record that no copy of a session's command can have any further effect.
+
+        After an abandoned command it is not reused, so that no late return undoes another.
+        """
+        if not self.busy.pop(session, False):
+            return
+        if session.number < _WAITS_MAX and not session.claim.is_abandoned:
+            self.idle[session] = True
+        else:
+            self.spent.append(session)
+            self.wake()
+
+    def abandoned(self) -> list[WaitSession]:
+        """Return the sessions whose commands must be undone, the latest first."""
+        return [session for session in reversed(self.busy.copy()) if session.claim.is_abandoned]
+
+    def close(self) -> None:
+        """Abandon the commands that are still waiting."""
+        self.is_closed = True
+        for session in self.busy.copy():
+            session.claim.abandon()
+
+
 class SharedSessions:
     """Session state shared by all callers of a client.
 
@@ -236,6 +338,7 @@ class SharedSessions:
         refused_until_s: Open no session before this time, because the server refused one.
         wake: Called when a write is abandoned.
         keeper: Identifies the active background worker.
+        waits: The sessions of blocking commands.
     """
 
     def __init__(self, deadline_s: float) -> None:
@@ -245,6 +348,7 @@ class SharedSessions:
         self.refused_until_s = float("-inf")
         self.wake: Callable[[], object] = lambda: None
         self.keeper: object = None
+        self.waits = WaitSessions(self.ttl_ms)
         self._outcomes: dict[tuple[int, int], Outcome] = {}
 
     def may_open(self, caller: object) -> bool:

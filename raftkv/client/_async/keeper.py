@@ -2,11 +2,12 @@
 
 It runs while the client has a session, and ends on `stop` or some time after the client is garbage
 collected. It must therefore hold no reference to the client. The logic is in
-client.session_keepalive.
+client.exactly_once and client.waits.
 """
 
 from __future__ import annotations
 
+import contextlib
 import time
 import weakref
 from collections.abc import Awaitable, Callable
@@ -16,6 +17,7 @@ from raftkv.client._async.waiting import BackgroundJob, Wakeup, can_start_worker
 from raftkv.client.exactly_once import background_steps
 from raftkv.client.retry_policy import Pause, Request
 from raftkv.client.sessions import SharedSessions
+from raftkv.client.waits import note_return, return_request
 from raftkv.errors import RaftKvError
 from raftkv.system.threads import current_process
 
@@ -36,7 +38,7 @@ class AsyncKeeper:
         self._wakeup = Wakeup()
         self._worker: BackgroundJob | None = None
         self._process = current_process()
-        self.sessions.wake = self._wakeup.notify
+        self.sessions.wake = self.sessions.waits.wake = self._wakeup.notify
         weakref.finalize(self, self._wakeup.stop)
 
     def forget_worker(self) -> None:
@@ -44,9 +46,10 @@ class AsyncKeeper:
         self._worker = None
         self._wakeup.reset()
 
-    def start_if_needed(self) -> None:
-        """Start the worker if there is a session and no worker is running."""
-        if self.sessions.current is None or self._wakeup.is_stopping:
+    def start_if_needed(self, *, will_wait: bool = False) -> None:
+        """Start the worker, unless one is running, if there is a session or will be a wait."""
+        sessions = self.sessions
+        if not (sessions.current or will_wait or sessions.waits.busy) or self._wakeup.is_stopping:
             return
         # Without the worker, an idle session expires, and the next write opens another.
         if (self._worker is None or not self._worker.is_alive()) and can_start_workers():
@@ -55,10 +58,17 @@ class AsyncKeeper:
             self._worker = BackgroundJob(work, "raftkv-session")
 
     async def stop(self) -> None:
-        """Stop the worker, abandoning any request in flight."""
+        """Stop the worker, abandoning any request in flight, and undo all blocking pops."""
+        waits = self.sessions.waits
+        waits.close()
         self._wakeup.stop()
         if self._worker is not None:
             await self._worker.end()
+        if abandoned := waits.abandoned():
+            with contextlib.suppress(RaftKvError):
+                replies = await self._ask([return_request(session) for session in abandoned])
+                for session, reply in zip(abandoned, replies, strict=True):
+                    note_return(waits, session, reply)
 
 
 async def _keep(ask: Ask, sessions: SharedSessions, wakeup: Wakeup) -> None:

@@ -5,7 +5,7 @@ client.retry_policy decides where requests go and which are retried; client.comm
 Single-command methods are in client._sync.methods, connections in client._sync.pool.
 
 A cancelled or interrupted call closes its connection, so a later caller cannot read its reply. A
-write that was already sent may have been executed.
+write that was already sent may have been executed, but a blocking pop is undone.
 
 The connections and the session are reached only through a `PerProcess`, so a forked child has its
 own.
@@ -34,7 +34,7 @@ from raftkv.client._sync.refresher import Refresher
 from raftkv.client._sync.waiting import caller, finished, for_each, sleep
 from raftkv.client._sync.watch import Watch
 from raftkv.client.calls import Call
-from raftkv.client.exactly_once import BACKGROUND_REQUEST_S_MAX, close_request
+from raftkv.client.exactly_once import BACKGROUND_REQUEST_S_MAX
 from raftkv.client.pipeline import Commands, results_of
 from raftkv.client.protocol import (
     Argument,
@@ -55,6 +55,7 @@ from raftkv.client.sessions import Outcome, SharedSessions
 from raftkv.client.status import NodeStatus, merge_statuses, status_from_reply, unqueried
 from raftkv.client.topology import Route
 from raftkv.client.transactions import QueueCommands, Transaction, transact
+from raftkv.client.waits import close_request, outcome_request
 from raftkv.client.watching import WatchState
 from raftkv.errors import ConnectFailedError, ConnectionLostError, RequestError
 from raftkv.system.threads import PerProcess, current_process
@@ -280,11 +281,13 @@ class Client(Methods[V], Recipes[V]):
 
     def _close_session(self) -> None:
         """Send KV SESSION CLOSE without waiting; if that is lost, the session just expires."""
-        session = self._sessions.current if self._sessions is not None else None
-        if session is None:
+        sessions = self._sessions
+        if sessions is None:
             return
-        payload = encode_request(close_request(session).arguments)
-        self._pool.send_and_close(self._route.choose(time.monotonic()), payload)
+        unused = (sessions.current, *sessions.waits.idle.copy(), *sessions.waits.spent.copy())
+        requests = [close_request(session.id) for session in unused if session is not None]
+        if payload := b"".join(encode_request(request.arguments) for request in requests):
+            self._pool.send_and_close(self._route.choose(time.monotonic()), payload)
 
     def _view(
         self,
@@ -546,6 +549,8 @@ class Client(Methods[V], Recipes[V]):
                 clock=time.monotonic, rand=self._random.random, caller=me,
             )  # fmt: skip
 
+        if keeper is not None and any(request.takes for request in requests):
+            keeper.start_if_needed(will_wait=True)
         try:
             turn_s_max = None if self._in_background else max(0.0, self._deadline_s)
             return pool.converse(me, self._route, begin, turn_s_max=turn_s_max)
@@ -571,7 +576,7 @@ class Client(Methods[V], Recipes[V]):
         write = once.write_of(error)
         outcome = once.known_outcome(self._sessions, write)
         if outcome is None:
-            (reply,) = self.converse([once.outcome_request(*write)])
+            (reply,) = self.converse([outcome_request(*write)])
             outcome = once.learn_outcome(self._sessions, write, reply)
         return once.decoded_outcome(outcome, decode=self.decode)
 

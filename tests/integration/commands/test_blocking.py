@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import signal
+import socket
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -18,9 +20,11 @@ from raftkv import AsyncClient, Client, DefiniteError, IndefiniteError
 from tests.support.chaos.retries import ask_leader
 from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import RealCluster
+from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.proxied import proxied, proxied_redis
 from tests.support.cluster.stalls import STEADY
-from tests.support.cluster.wire import Wire
+from tests.support.cluster.wire import Wire, url_of
+from tests.support.releases import RELEASES, check_out
 from tests.support.threads import Threads
 
 pytestmark = pytest.mark.slow
@@ -161,12 +165,98 @@ def test_a_killed_leader_ends_the_waits_of_its_clients(cluster: RealCluster) -> 
     leader.start()
 
 
-def test_a_queue_through_kills_hands_out_nothing_twice(quick: RealCluster) -> None:
-    """What was pushed is popped once, or still there; an unknown pop may cost one element."""
+def test_our_client_waits_on_when_its_leader_dies(quick: RealCluster) -> None:
+    with Client(quick.addresses) as client, ThreadPoolExecutor() as pool:
+        quick.wait_until_upgraded()
+        popped = pool.submit(client.blpop, "l", timeout_s=60)
+        wait_until_blocked(quick, 1)
+        quick.wait_for_leader().kill()
+        client.rpush("l", "x", "y")
+        assert popped.result(WORK_LIMIT_S) == (b"l", b"x")
+        assert client.llen("l") == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("via", ["leader", "follower", "resume"])
+def test_our_client_pops_once_as_an_application_with_tls(tmp_path: Path, via: str) -> None:
+    with ProductionCluster(tmp_path) as cluster, ThreadPoolExecutor() as pool:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        with Client(url_of(cluster.entry(via))) as client:
+            popped = pool.submit(client.bzpopmin, "z", timeout_s=60)
+            wait_until_blocked(cluster, 1)
+            cluster.wait_for_leader().kill()
+            client.zadd("z", {"a": 1.5, "b": 2})
+            assert popped.result(WORK_LIMIT_S) == (b"z", b"a", 1.5)
+            closed = pool.submit(client.blpop, "l", timeout_s=60)
+            wait_until_blocked(cluster, 1)
+        assert isinstance(closed.exception(WORK_LIMIT_S), IndefiniteError)
+        assert ask_leader(cluster, [("RPUSH", "l", "x"), ("ZCARD", "z"), ("LLEN", "l")]) == [1] * 3
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("old_count", [1, 3])
+def test_our_client_pops_beside_the_previous_release(tmp_path: Path, old_count: int) -> None:
+    source = check_out(RELEASES["0.7.0"].commit, tmp_path / "old")
+    (tmp_path / "cluster").mkdir()
+    with RealCluster(tmp_path / "cluster") as cluster, ThreadPoolExecutor() as pool:
+        for node in cluster.nodes[:old_count]:
+            node.environment["PYTHONPATH"] = str(source)
+        cluster.start()
+        cluster.make_leader(cluster.nodes[-1])
+        with Client(cluster.addresses) as client:
+            popped = pool.submit(client.blpop, "l", timeout_s=60)
+            wait_until_blocked(cluster, 1)
+            client.rpush("l", "x")
+            assert popped.result(WORK_LIMIT_S) == (b"l", b"x")
+            assert client.blmove("l", "m", timeout_s=0.05) is None
+            assert "ERR" in str(client.info("errorstats"))
+
+
+@pytest.mark.parametrize("end", ["cancel", "cancel and close", "close"])
+def test_our_client_returns_an_element_that_its_caller_has_not_got(cluster: RealCluster, end: str):
+    leader = cluster.wait_for_leader()
+
+    async def work() -> None:
+        async with AsyncClient(cluster.addresses) as client:
+            waiting = asyncio.create_task(client.blpop("l", timeout_s=30))
+            await asyncio.to_thread(wait_until_blocked, cluster, 1)
+            # The event loop stands still, so the reply stays in the socket.
+            leader.call("RPUSH", "l", "x")
+            cluster.wait_until(lambda: not leader.call("LLEN", "l"), "the pop")
+            if end == "close":
+                await client.close()
+            else:
+                waiting.cancel()
+            with pytest.raises((asyncio.CancelledError, IndefiniteError)):
+                await waiting
+            if end == "cancel":
+                assert await client.blpop("l", timeout_s=30) == (b"l", b"x")
+
+    asyncio.run(work())
+    assert leader.call("LRANGE", "l", 0, -1) == ([] if end == "cancel" else [b"x"])
+
+
+def test_a_pop_is_undone_if_its_client_leaves_during_the_commit(cluster: RealCluster) -> None:
+    leader = cluster.wait_for_leader()
+    leader.call("RPUSH", "l", "x")
+    with Wire(leader.client) as wire:
+        for follower in cluster.others(leader):
+            follower.signal(signal.SIGSTOP)
+        wire.send(b"BLPOP l 0\r\n")
+        wire.socket.shutdown(socket.SHUT_WR)
+        leader.call("PING")
+        for follower in cluster.others(leader):
+            follower.signal(signal.SIGCONT)
+        assert wire.read_to_end() == b""
+    assert leader.call("BLPOP", "l", 10) == [b"l", b"x"]
+
+
+def test_a_queue_through_kills_hands_out_each_job_once(quick: RealCluster) -> None:
+    """What was pushed is popped once, or still there."""
     pushed: list[bytes] = []
     maybe_pushed: list[bytes] = []
     popped: list[bytes] = []
-    unknown_pops: list[int] = []
 
     def produce(name: str) -> None:
         number = 0
@@ -190,11 +280,10 @@ def test_a_queue_through_kills_hands_out_nothing_twice(quick: RealCluster) -> No
                     found = client.blpop("queue", timeout_s=0.5)
                     if found is not None:
                         popped.append(found[1])
-                except IndefiniteError:
-                    unknown_pops.append(1)
-                except DefiniteError:
+                except (DefiniteError, IndefiniteError):
                     time.sleep(0.02)
 
+    quick.wait_until_upgraded()
     threads = Threads([partial(produce, "p0"), partial(produce, "p1"), *[consume] * 4])
     with threads:
         for _ in range(3):
@@ -207,5 +296,5 @@ def test_a_queue_through_kills_hands_out_nothing_twice(quick: RealCluster) -> No
     seen = Counter(popped) + Counter(left)
     assert max(seen.values()) == 1
     assert set(seen) <= set(pushed) | set(maybe_pushed)
-    assert len(set(pushed) - set(seen)) <= len(unknown_pops)
+    assert set(pushed) <= set(seen)
     assert len(popped) > 60

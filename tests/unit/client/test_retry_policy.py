@@ -8,11 +8,11 @@ import pytest
 
 from raftkv.client import retry_policy
 from raftkv.client.calls import request_of
-from raftkv.client.exactly_once import outcome_request
 from raftkv.client.protocol import encode_request
 from raftkv.client.retry_policy import Exchange, ExchangeResult, ExchangeStatus, Pause
 from raftkv.client.sessions import ClientSession, NumberedRequest
 from raftkv.client.topology import ADDRESSES_MAX, Route
+from raftkv.client.waits import outcome_request
 from raftkv.errors import (
     CommandError,
     ConnectFailedError,
