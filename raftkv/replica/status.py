@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from raftkv.kv.catalog import cluster_version
+from raftkv.kv.state.wall_time import to_wall_time
 from raftkv.replica.caches.eviction import CacheEviction
 from raftkv.replica.caches.seed import rules_warning
 from raftkv.replica.cluster.changes import ClusterChanges
@@ -110,9 +111,9 @@ def build_status(
         peers=core.peer_statuses(),
         log_memory_bytes=log.memory_bytes,
         log_memory_entries=log.memory_count,
-        backup_time_ms=times.backup_ms,
+        backup_time_ms=to_wall_time(times.backup_ms, store.wall_offset_ms),
         backup_age_ms=backup_age_ms,
-        archive_time_ms=times.archive_ms,
+        archive_time_ms=to_wall_time(times.archive_ms, store.wall_offset_ms),
         archive_lag_ms=archive_lag_ms,
         backup_warning=late_backup if has_applied else "",
         archive_warning=late_archive if has_applied else "",

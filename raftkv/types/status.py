@@ -200,9 +200,9 @@ class Status:
         sync_ms: How long a sync of the log may take now: the longest of the typical, the last and
             the running one. 0 if writes do not wait for syncs.
         slow_disk_warning: Set if syncs hang or stay slow; see `replica.cluster.slow_disk`.
-        backup_time_ms: Log time of the newest reported backup; 0 if there is none.
+        backup_time_ms: Wall time of the newest reported backup; 0 if there is none.
         backup_age_ms: Time since then; -1 if there is none.
-        archive_time_ms: Log time up to which the archive was reported complete; 0 if never.
+        archive_time_ms: Wall time up to which the archive was reported complete; 0 if never.
         archive_lag_ms: Time since then; -1 if never.
         backup_warning: Set if `backup.age_seconds_max` is exceeded.
         archive_warning: Set if `backup.archive_lag_seconds_max` is exceeded.
