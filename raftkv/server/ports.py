@@ -109,6 +109,11 @@ class Store(Protocol):
         """Whether a session has a result or a fence for a write number, or has dropped it."""
         ...
 
+    @property
+    def wall_offset_ms(self) -> int:
+        """Wall time minus log time."""
+        ...
+
     def take_denied(self) -> Sequence[tuple[bytes, AclRefusal]]:
         """Return the store's ACL denials since the last call, each with its username."""
         ...

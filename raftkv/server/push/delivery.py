@@ -41,7 +41,12 @@ class PushDelivery:
         self._ticked_ms = context.clock.now_ms()
         self._watches_paused = False
         self.subscriptions = Subscriptions(context.clock.now_ms)
-        self.watches = WatchHub(lambda: replica.history, replica.held, self._wake_watches)
+        self.watches = WatchHub(
+            lambda: replica.history,
+            replica.held,
+            self._wake_watches,
+            lambda: replica.store.wall_offset_ms,
+        )
         self.count_delay = CountDelay(context)
         self.targets = RedirectTargets(context, clients, self.count_delay)
         self.tracking = Tracking(

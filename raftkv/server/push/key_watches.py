@@ -64,6 +64,7 @@ class WatchHub:
         history: Callable[[], History],
         held: Callable[[bytes], Entry | None],
         wake: Callable[[float], None],
+        wall_offset_ms: Callable[[], int] = lambda: 0,
     ) -> None:
         """Create a hub without watches.
 
@@ -71,10 +72,12 @@ class WatchHub:
             history: Returns the store's history, which is replaced when a snapshot is installed.
             held: Returns the entry of a key in that store, even if it has expired.
             wake: Schedules a call of `turn` after the given delay in seconds, and no earlier.
+            wall_offset_ms: Returns that store's offset between log time and wall time.
         """
         self._history = history
         self._strings = WatchedStrings(history, held)
         self._wake = wake
+        self._wall_offset_ms = wall_offset_ms
         self._on_change: Callable[[Change], None] | None = None
         self.on_gap: Callable[[], None] | None = None
         self.forget_all()
@@ -219,7 +222,7 @@ class WatchHub:
                     listener(change)
             found = self._find(changes) if self._live else None
             if found:
-                bodies = watch_messages.EventCache()
+                bodies = watch_messages.EventCache(self._wall_offset_ms())
                 for group, (watches, matching) in found.items():
                     if revision <= idle_until.get(group, 0):
                         continue
@@ -322,7 +325,8 @@ class WatchHub:
                 if completed is None:
                     self._wait(watch)
                     return count
-                self._push(watch, revision, completed, watch_messages.EventCache())
+                bodies = watch_messages.EventCache(self._wall_offset_ms())
+                self._push(watch, revision, completed, bodies)
             watch.position = revision
         if count < SLICE_CHANGES:
             watch.position = max(watch.position, history.revision)

@@ -22,6 +22,7 @@ from typing import Final
 from raftkv.kv.catalog.databases import client_name
 from raftkv.kv.state.entries import VALUE, Value, is_string
 from raftkv.kv.state.history.history import Change
+from raftkv.kv.state.wall_time import to_wall_time
 from raftkv.resp.encoder import NULL_2, NULL_3, encode_bulk
 
 _ACTIONS: Final = tuple(map(encode_bulk, (b"put", b"delete", b"expire")))
@@ -32,9 +33,10 @@ _MESSAGE: Final = b"*3\r\n$7\r\nmessage\r\n%b*%d\r\n"
 class EventCache:
     """Caches the encoded events of one revision, so that watches with equal options share them."""
 
-    __slots__ = ("_encoded",)
+    __slots__ = ("_encoded", "_wall_offset_ms")
 
-    def __init__(self) -> None:
+    def __init__(self, wall_offset_ms: int) -> None:
+        self._wall_offset_ms = wall_offset_ms
         self._encoded: dict[tuple[bytes, int, bool, bool], bytes] = {}
 
     def of(self, change: Change, protocol: int, *, values: bool, previous: bool) -> bytes:
@@ -42,7 +44,9 @@ class EventCache:
         name = (change[2], protocol, values, previous)
         data = self._encoded.get(name)
         if data is None:
-            data = _encode_event(change, protocol, values=values, previous=previous)
+            data = _encode_event(
+                change, protocol, self._wall_offset_ms, values=values, previous=previous
+            )
             self._encoded[name] = data
         return data
 
@@ -105,7 +109,9 @@ def _values_bytes(changes: list[Change], *, previous: bool) -> int:
     return size
 
 
-def _encode_event(change: Change, protocol: int, *, values: bool, previous: bool) -> bytes:
+def _encode_event(
+    change: Change, protocol: int, offset_ms: int, *, values: bool, previous: bool
+) -> bytes:
     _, kind, key, before, after = change
     null = NULL_3 if protocol == 3 else NULL_2
     parts = [b"*8\r\n", _ACTIONS[kind], encode_bulk(client_name(key))]
@@ -113,6 +119,7 @@ def _encode_event(change: Change, protocol: int, *, values: bool, previous: bool
         parts += (null, null, b":0\r\n:0\r\n:0\r\n")
     else:
         value, deadline_ms, create_revision, _, version = after
+        deadline_ms = to_wall_time(deadline_ms, offset_ms)
         parts.append(encode_bulk((value if type(value) is str else "string").encode()))
         parts.append(_encode_string(value, null) if values else null)
         parts.append(b":%d\r\n:%d\r\n:%d\r\n" % (deadline_ms, create_revision, version))

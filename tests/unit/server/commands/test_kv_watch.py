@@ -10,6 +10,7 @@ from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.server.push.key_watches import WatchHub
 from tests.support.cluster.wire import encode
+from tests.support.kv.driver import apply
 from tests.support.server.harness import Client, FrontEnds, Node, pipeline
 
 
@@ -48,6 +49,15 @@ class TestWatching:
             [b"kv-watch", 1, b"events", 4,
              [[b"delete", b"user:1", None, None, 0, 0, 0, b"eve"]]],
         ]  # fmt: skip
+
+    def test_a_deadline_comes_in_wall_time(self, node):
+        apply(node.replica.store, [(int(Opcode.SET_WALL_OFFSET), -3_600_000)])
+        deadline_ms = node.clock.wall_ms() + 5000
+        live, late = node.client_after("HELLO 3", "KV WATCH KEY k"), node.client_after("HELLO 3")
+        put(node, f"SET k v PXAT {deadline_ms}")
+        late.send(pipeline("KV WATCH KEY k FROM 1"))
+        for client in (live, late):
+            assert told_of(client)[-1][4][0][4] == deadline_ms
 
     def test_changes_come_as_messages_in_resp2(self, node, client):
         assert client.ask("KV WATCH KEY k") == [b"watch", 1, b"revision", 0]
