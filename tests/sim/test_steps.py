@@ -62,7 +62,7 @@ def play(
         seed_of_batch = world.random.getrandbits(63)
         stamp = log_time_ms, int(world.now_ms), seed_of_batch
         (reply,) = apply_scripts(store, scripts, stamp, [step.command])
-        asker.transactions.learn(step.command, reply)
+        asker.learn(step.command, reply)
         steps.append(step)
         replies.append(reply)
         operations.append(
@@ -133,6 +133,8 @@ WRONG: dict[str, tuple[Opcode, Callable[[Any], Any]]] = {
     "bits": (Opcode.SETBIT, lambda reply: 1 - reply),
     "bit group": (Opcode.BITOP, lambda reply: reply + 1),
     "watched group": (Opcode.DELEX, lambda reply: 1 - reply),
+    "returned list": (Opcode.POP_RETURN, lambda reply: reply + 1),
+    "returned set": (Opcode.POP_RETURN, lambda reply: reply + 1),
     "leased": (Opcode.LEASE_DETACH, lambda reply: 1 - reply),
     "stream": (Opcode.XADD, lambda reply: b"7" + reply if isinstance(reply, bytes) else reply),
     "sketch": (Opcode.PFCOUNT, lambda reply: reply + 1),

@@ -79,6 +79,7 @@ from tests.support.linearizability.rules.documents import DOCUMENT_KINDS
 from tests.support.linearizability.rules.hashes import HASH_KINDS, surviving
 from tests.support.linearizability.rules.leases import LEASE_KINDS
 from tests.support.linearizability.rules.lists import LIST_KINDS
+from tests.support.linearizability.rules.returns import RETURN_KINDS
 from tests.support.linearizability.rules.sets import SET_KINDS
 from tests.support.linearizability.rules.sorted_sets import SORTED_SET_KINDS
 from tests.support.linearizability.rules.streams import STREAM_KINDS
@@ -96,6 +97,7 @@ _KINDS: dict[str, Kind] = {
     **HASH_KINDS,
     **LEASE_KINDS,
     **LIST_KINDS,
+    **RETURN_KINDS,
     **SET_KINDS,
     **SORTED_SET_KINDS,
     **STREAM_KINDS,

@@ -38,8 +38,9 @@ from tests.support.linearizability.retirement import KeyRetirement
 from tests.support.sim.clients.read_levels import read_at_some_level
 from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 from tests.support.sim.faults.guard import STOPPED
-from tests.support.sim.mix import FIRST_JSON_SEED
+from tests.support.sim.mix import FIRST_JSON_SEED, FIRST_MISHAP_SEED
 from tests.support.sim.steps.commands import VALUE_BYTES_MAX, Asker, Step
+from tests.support.sim.steps.returns import RETURN_FAMILIES, held_of
 
 LIMIT = VALUE_BYTES_MAX
 # Opcodes that this workload does not send: constant texts, internal commands of leaders and
@@ -59,14 +60,7 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.FUNCTION_LIST, Opcode.FUNCTION_DUMP, Opcode.FUNCTION_STATS),
     *(Opcode.ACL_SETUSER, Opcode.ACL_DELUSER, Opcode.ACL_GETUSER, Opcode.ACL_LIST),
     *(Opcode.ACL_USERS, Opcode.ACL_DRYRUN),
-    *(
-        Opcode.PART,
-        Opcode.SCRIPT_PART,
-        Opcode.WHOLE,
-        Opcode.MARK,
-        Opcode.POP_TRACED,
-        Opcode.POP_RETURN,
-    ),
+    *(Opcode.PART, Opcode.SCRIPT_PART, Opcode.WHOLE, Opcode.MARK),
     # The stories in `caches` cover these.
     *(Opcode.CACHE_ADD, Opcode.CACHE_REMOVE, Opcode.CACHE_SEED, Opcode.CACHE_FULL, Opcode.EVICT),
     # `search` covers these.
@@ -83,7 +77,7 @@ FAMILIES = (
     "register", "register", "mortal", "counter", "text", "group", "float",
     "hash", "list", "list group", "set", "set group", "sorted set", "sorted set group",
     "names", "bits", "bit group", "watched group", "leased",
-    "stream", "sketch", "document", "document group",
+    "stream", "sketch", "document", "document group", *RETURN_FAMILIES,
 )  # fmt: skip
 # Few keys, so that each is used often. Strings reveal most lost writes. Exact float sums cost the
 # store ten times as much as other commands.
@@ -92,6 +86,8 @@ CLIENTS = 6
 # Seeds with JSON documents have more clients, so that no other command becomes rarer.
 _JSON_WEIGHTS = (20, 8)
 _JSON_CLIENTS = 2
+# Likewise for seeds with returned pops, which have one more client.
+_RETURN_WEIGHTS = (9, 6)
 # Client timeouts to choose from; the product replies within 4 s.
 PATIENCE_MS = (400, 1500, 6000)
 LEADER_WAIT_MS = 2000
@@ -102,7 +98,10 @@ _ROUNDING_MS = 2
 def command_names(seeds: Sequence[int]) -> list[str]:
     """Return the names of the commands that the clients send in at least half of these seeds."""
     has_json = median_high(seeds) >= FIRST_JSON_SEED
-    names = [opcode.name for opcode in Opcode if opcode not in NOT_ASKED]
+    later = (
+        () if median_high(seeds) >= FIRST_MISHAP_SEED else (Opcode.POP_TRACED, Opcode.POP_RETURN)
+    )
+    names = [opcode.name for opcode in Opcode if opcode not in (*NOT_ASKED, *later)]
     return [name for name in names if has_json or "JSON" not in name]
 
 
@@ -157,6 +156,9 @@ class Workload:
         if cluster.world.seed >= FIRST_JSON_SEED:
             self._weights += _JSON_WEIGHTS
             clients += _JSON_CLIENTS
+        if cluster.world.seed >= FIRST_MISHAP_SEED:
+            self._weights += _RETURN_WEIGHTS
+            clients += 1
         for number in range(clients):
             _Client(self, f"c{number}").rest()
 
@@ -300,7 +302,7 @@ class Workload:
         request.returned_us = self.now_us()
         request.results = results or []
         for step, result in zip(request.steps, request.results, strict=False):
-            self.asker.transactions.learn(step.command, result)
+            self.asker.learn(step.command, result)
         for step in request.steps:
             if step.is_write and outcome is Outcome.UNKNOWN:
                 for slot_key in {self._slot_key(key): None for key in step.keys}:
@@ -416,6 +418,8 @@ class Workload:
         for slot_key in slot_keys:
             family = self._families.get(slot_key)
             keys = self.asker.keys_of(family, slot_key)
+            if kind == "flush" and family in RETURN_FAMILIES:
+                keys += (held_of(slot_key),)
             results: list[Value] = ["OK" if kind == "flush" else int(key in told) for key in keys]
             if len(keys) == 1:
                 operations.append(_operation(request, kind, keys, (), results[0]))

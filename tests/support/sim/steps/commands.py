@@ -36,6 +36,7 @@ from tests.support.sim.steps.documents import DocumentSteps
 from tests.support.sim.steps.hashes import HashSteps
 from tests.support.sim.steps.leases import LeaseSteps
 from tests.support.sim.steps.lists import ListSteps
+from tests.support.sim.steps.returns import ReturnSteps
 from tests.support.sim.steps.sets import SetSteps
 from tests.support.sim.steps.sorted_sets import SortedSetSteps
 from tests.support.sim.steps.streams import StreamSteps
@@ -74,6 +75,8 @@ class Asker(Steps):
                 StreamSteps,
             )
         ]
+        self._returns = ReturnSteps(world.random)
+        self._collections.append(self._returns)
         self.transactions = TransactionAsker(world.random, self._value)
         families = dict(self.families())
         for steps in self._collections:
@@ -88,6 +91,11 @@ class Asker(Steps):
         makers, weights = self._mixes[family]
         (maker,) = self._dice.choices(makers, weights)
         return maker(key)
+
+    def learn(self, command: Command, reply: Any) -> None:
+        """Take a reply on which later commands may build."""
+        self.transactions.learn(command, reply)
+        self._returns.learn(command, reply)
 
     @staticmethod
     def keys_of(family: str | None, key: str) -> tuple[str, ...]:
