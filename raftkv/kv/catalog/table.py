@@ -1772,7 +1772,7 @@ RAFT|BUSY
 RAFT|KILL id
     Stop a long command on another node, unless it is in the log
     v6 raft 0.5.0 O(N); admin noscript loading stale; own audited
-RAFT|GATEWAY INFO|CONNECT|OPEN|RENEW|CLOSE|RESTORED|AWAIT|SETUP|TRUNK [argument ...]
+RAFT|GATEWAY INFO|CONNECT|OPEN|RENEW|RETURN|CLOSE|RESTORED|AWAIT|SETUP|TRUNK [argument ...]
     Serve the clients of a resuming gateway; used by `raftkv gateway`
     v5 raft 0.4.0 O(N); admin noscript loading stale; own ordered
 RAFT|ON node command [argument ...]
