@@ -127,6 +127,7 @@ def test_health_points_to_recover_if_a_majority_are_old_copies(tmp_path) -> None
         plan = json.loads(run_raftkv(*recover, "--json", directory=tmp_path).stdout)["plan"]
         done = run_raftkv(*recover, "--token", plan["token"], directory=tmp_path)
         assert done.returncode == 0, done.stderr
+        cluster.nodes[:] = [best]
         best.start()
         assert cluster.wait_for_leader().call("GET", "second") == b"written"
 
