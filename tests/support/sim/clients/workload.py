@@ -18,6 +18,7 @@ from statistics import median_high
 from typing import Any
 
 from raftkv.kv.algorithms.hash_slots import key_slot
+from raftkv.kv.catalog.cluster_version import INTRODUCED_IN
 from raftkv.kv.catalog.opcodes import (
     OUT_OF_MEMORY,
     SESSION_OPCODES,
@@ -252,8 +253,9 @@ class Workload:
         through_log = has_write or (several and self._world.chance(0.2))
 
         def deliver() -> None:
-            if node.is_witness:
-                # Its server redirects every command on keys.
+            level = self._cluster.versions.level_of(node.name)
+            if node.is_witness or any(INTRODUCED_IN.get(one[0], 0) > level for one in commands):
+                # A witness redirects every command on keys, and an old server proposes no new one.
                 slot.fail(NOT_LEADER)
             elif through_log:
                 node.replica.writes.propose(commands, slot)
