@@ -47,11 +47,11 @@ class LeaderWait:
     """The requests of one node that wait, or have waited, for a leader.
 
     Attributes:
-        pipelines: Pipelines with held requests.
+        pipelines: Pipelines with held requests, in the order in which they began to wait.
     """
 
     def __init__(self, leader_tracker: LeaderTracker, request_timeout_ms: int) -> None:
-        self.pipelines: set[HeldPipeline] = set()
+        self.pipelines: dict[HeldPipeline, None] = {}
         self._timed: list[TimedCompletion] = []
         self._leader_tracker = leader_tracker
         self._request_timeout_ms = request_timeout_ms

@@ -25,7 +25,7 @@ from tests.support.sim.faults.versions import EVERY_SEEDS
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of
 from tests.support.sim.network import NodeNetwork
 from tests.support.sim.node import SimNode
-from tests.support.sim.sockets import SimSocket, SortedSet
+from tests.support.sim.sockets import SimSocket
 
 Request = str | Sequence[bytes]
 _SILENT_MS = 1000
@@ -71,7 +71,6 @@ class Server:
         self.service = self.listener.service
         self.service.flush_queue.call_soon = lambda call: self._later(0.00001, call)
         self.service.flush_queue.call_later = self._later
-        self.service.context.holding.pipelines = SortedSet(lambda one: one.client.number)
         node.receive = self._receive
         node.cluster.network.servers[node.name] = self
         self._sockets: list[SimSocket] = []

@@ -177,7 +177,7 @@ class TestRefused:
         client.lose()
         cluster["n1"].replica.lead(None)
         cluster["n2"].network.deliver()
-        assert cluster["n2"].service.context.holding.pipelines == set()
+        assert not cluster["n2"].service.context.holding.pipelines
         assert cluster["n2"].service.statistics.forwards_sent == 1
 
     def test_refused_forward_ends_in_clusterdown_without_a_leader(self) -> None:
