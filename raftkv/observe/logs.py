@@ -68,6 +68,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "command_failed": logging.ERROR,
     "search_failed": logging.ERROR,
     "search_unavailable": logging.WARNING,
+    "script_refused": logging.WARNING,
     "gateway_silent": logging.WARNING,
     "trunk_failed": logging.WARNING,
     "handing_over": logging.WARNING,

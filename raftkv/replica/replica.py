@@ -597,4 +597,5 @@ class Replica:
             self._housekeeping.slow_disk,
             self.search,
             self._housekeeping.floors,
+            self.writes.scripts.warning,
         )

@@ -43,6 +43,7 @@ def build_status(
     slow_disk: SlowDisk,
     search: SearchRunner,
     floors: DiskFloors,
+    script_warning: str,
 ) -> Status:
     """Return what this node currently knows about itself and its peers."""
     config, core, store, clock = context.config, context.core, context.store, context.clock
@@ -90,6 +91,7 @@ def build_status(
         headroom_bytes=store.caches.headroom_bytes,
         search_indexes=search.statuses(),
         search_warning=search_warning(search.statuses()),
+        script_warning=script_warning,
         is_too_early=store.cluster_version < cluster_version.OLDEST_SERVED,
         is_warming=search.is_warming,
         disk_full=space.full,

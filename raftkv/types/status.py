@@ -208,6 +208,7 @@ class Status:
         archive_warning: Set if `backup.archive_lag_seconds_max` is exceeded.
         settings_warning: Set if the cluster ignores a changed value or the cache rules of the file.
         restore_warning: Set while a restore in place is unfinished.
+        script_warning: Set while this node keeps refusing a script for a limit.
         search_warning: Set if one of `search_indexes` is unavailable.
         is_too_early: Its store has yet to reach a cluster version at which clients are served.
         is_warming: Since its start, this node has always been behind or building an index.
@@ -291,6 +292,7 @@ class Status:
     evicted_keys: int = 0
     search_indexes: tuple[IndexStatus, ...] = ()
     search_warning: str = ""
+    script_warning: str = ""
     is_too_early: bool = False
     is_warming: bool = False
 
@@ -437,6 +439,7 @@ class Status:
             "fitness": self.fitness_warning,
             "lua": self.lua_warning,
             "search": self.search_warning,
+            "script": self.script_warning,
         }
 
     @property

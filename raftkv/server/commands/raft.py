@@ -171,6 +171,7 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
         "raft_slow_disk_warning": status.slow_disk_warning,
         "raft_search_builds": status.search_builds,
         "raft_search_warning": status.search_warning,
+        "raft_script_warning": status.script_warning,
     }
 
 

@@ -14,6 +14,7 @@ from raftkv.engine.core import RaftCore
 from raftkv.types import ChangeKind
 from tests.support.linearizability.history import Outcome
 from tests.support.sim import disk, network
+from tests.support.sim.clients import large_scripts
 from tests.support.sim.clients.acl import Rights
 from tests.support.sim.clients.expiry import ExpiryReaders
 from tests.support.sim.clients.odd_requests import OddRequests
@@ -96,6 +97,7 @@ def fault_kinds(first_seed: int = 0) -> list[str]:
     kinds += slow_disks.KINDS
     if first_seed >= FIRST_MISHAP_SEED:
         kinds += old_copies.KINDS
+        kinds += large_scripts.KINDS
     return kinds + [f"crash_before_{kind}" for kind in EFFECTS]
 
 
@@ -191,6 +193,7 @@ def _run(
     sessions = SessionClients(cluster, workload)
     rights = Rights(cluster, seed)
     odd_requests = OddRequests(cluster, seed)
+    scripts = large_scripts.LargeScripts(cluster, seed)
     cluster.run(duration_ms)
     while duration_ms >= DURATION_MS and workload.count() < OPERATIONS_MIN:
         cluster.run(1000)
@@ -201,6 +204,7 @@ def _run(
     disks.stop()
     copies.stop()
     limits.stop()
+    scripts.stop()
     for _ in range(2):
         machines.stop()
         nemesis.stop()
@@ -238,6 +242,7 @@ def _run(
     faults += sessions.counts
     faults += rights.counts
     faults += odd_requests.counts
+    faults += scripts.counts
     faults["memory_limit"] = workload.refused_for_memory()
     return Report(
         seed=seed,
