@@ -71,7 +71,7 @@ BUSY
     Return the commands that other nodes have been executing for over a second.
 KILL <id>
     Stop one of them, unless it is in the log. Used by `raftkv busy --stop`.
-GATEWAY INFO|CONNECT|OPEN|RENEW|CLOSE|RESTORED|AWAIT|SETUP|TRUNK [<arg> ...]
+GATEWAY INFO|CONNECT|OPEN|RENEW|RETURN|CLOSE|RESTORED|AWAIT|SETUP|TRUNK [<arg> ...]
     Serve the clients of a resuming gateway. Used by `raftkv gateway`.
 ON <id>|@leader|* <command> [<arg> ...]
     Run an administrative command, such as CLIENT LIST, on another member or on all.
