@@ -125,7 +125,7 @@ def converse(
             reply, is_known = yield from _execute(wait, ordinary, end_s, reserve_s)
             if not is_known:
                 return [reply]
-            if not claim.deliver():
+            if not claim.deliver() and reply is not None:
                 raise ConnectionLostError(CLOSED_DURING_CALL)
         finally:
             if claim.abandon():

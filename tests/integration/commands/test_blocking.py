@@ -190,8 +190,9 @@ def test_our_client_pops_once_as_an_application_with_tls(tmp_path: Path, via: st
             assert popped.result(WORK_LIMIT_S) == (b"z", b"a", 1.5)
             closed = pool.submit(client.blpop, "l", timeout_s=60)
             wait_until_blocked(cluster, 1)
+        ask_leader(cluster, [("RPUSH", "l", "x")])
         assert isinstance(closed.exception(WORK_LIMIT_S), IndefiniteError)
-        assert ask_leader(cluster, [("RPUSH", "l", "x"), ("ZCARD", "z"), ("LLEN", "l")]) == [1] * 3
+        assert ask_leader(cluster, [("ZCARD", "z"), ("LLEN", "l")]) == [1, 1]
 
 
 @pytest.mark.long

@@ -215,6 +215,13 @@ def test_a_reply_is_withheld_once_close_has_claimed_it(program):
     assert ask(program.node, "LLEN l") == [1]
 
 
+def test_a_wait_that_outlasts_close_may_still_time_out(program):
+    call = Call(program, "BLPOP l 10")
+    program.sessions.waits.close()
+    program.pass_time(10)
+    assert call.go_on() == [None]
+
+
 def test_a_wait_without_a_timeout_ends_at_the_deadline(program):
     call = Call(program, "BLPOP l 0")
     assert call.exchange.reply_s_max == 9
