@@ -110,6 +110,25 @@ def test_an_orderly_stop_saves_the_floors_that_a_full_disk_has_delayed():
     assert floors_on(node.disk) == floors_on(leader_of(cluster).disk)
 
 
+def test_a_file_that_is_deleted_during_a_save_is_written_again(monkeypatch):
+    cluster = running()
+    cluster.run(PROTECTED_MS)
+    node = followers_of(cluster)[0]
+    open_file = node.disk.open
+
+    def open_too_late(name, *, create=False):
+        if name == "floors" and not create:
+            node.disk.remove(name)
+            monkeypatch.undo()
+        return open_file(name, create=create)
+
+    monkeypatch.setattr(node.disk, "open", open_too_late)
+    write(cluster)
+    cluster.run(2 * PROTECTED_MS)
+    assert node.alive
+    assert floors_on(node.disk) == floors_on(leader_of(cluster).disk)
+
+
 def test_only_the_highest_floors_are_kept_and_the_nodes_agree_on_them():
     cluster = running()
     node, other = followers_of(cluster)

@@ -142,7 +142,7 @@ class DiskFloors:
         stopped = self._context.stopped
         is_unsaved = self._floors is not self._saved and not self._is_saving
         if is_unsaved and (stopped is None or stopped.orderly):
-            with contextlib.suppress(StorageError):
+            with contextlib.suppress(StorageError, FileNotFoundError):
                 save_floors(self._context.disk, self._saves + 1, self._floors)
 
     def _raise(self) -> None:
@@ -189,7 +189,8 @@ class DiskFloors:
         if not isinstance(outcome, BaseException):
             self._saves, self._saved = self._saves + 1, floors
             self._save()
-        elif not isinstance(outcome, DiskFullError):
+        elif not isinstance(outcome, (DiskFullError, FileNotFoundError)):
+            # After those, `turn` tries again: the file may have been deleted a moment ago.
             self._context.fail(outcome)
 
     def _become_new_disk(self, peer: NodeId, floor_index: int) -> None:
