@@ -29,7 +29,6 @@ _REMEDIES: Final = {
     "limits.": "raise that limit",
     "timing.": "raise that limit",
     "maxmemory": "raise that limit",
-    "a session keeps": "send it without KV ONCE",
 }
 
 

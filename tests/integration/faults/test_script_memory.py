@@ -7,6 +7,7 @@ import bisect
 
 import pytest
 
+from raftkv.kv.lua.interpreter import no_memory
 from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.wire import Wire
 
@@ -14,8 +15,12 @@ from tests.support.cluster.wire import Wire
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 MB = 1_000_000
-NO_MEMORY = "ERR script needs more than 64 MiB of memory: nothing of it was done"
-SETTINGS = (*PATIENT, "timing.script_timeout_ms=8000")
+NO_MEMORY = no_memory(64 << 20)
+SETTINGS = (
+    *PATIENT,
+    "timing.script_timeout_ms=8000",
+    f"limits.command_memory_bytes_max={64 << 20}",
+)
 KEYS = [f"key:{number}" for number in range(70)]
 # Executes a statement when Lua holds exactly ARGV[1] bytes.
 WHEN_FULL = """
@@ -63,6 +68,8 @@ DISTANCES = [0, 20, 60, 150, 1000, 50_000, 200_000, 500_000]
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
     with RealCluster(tmp_path_factory.mktemp("scripts"), overrides=SETTINGS) as cluster:
+        for node in cluster.nodes:
+            node.module = "tests.support.cluster.node_with_lua_limit"
         cluster.start_upgraded()
         with Wire(cluster.wait_for_leader().client, timeout_s=30) as wire:
             for key in KEYS:

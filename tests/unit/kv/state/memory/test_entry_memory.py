@@ -7,6 +7,7 @@ import tracemalloc
 
 import pytest
 
+from raftkv.config.schema import Limits
 from raftkv.kv import store as store_module
 from raftkv.kv.apply import transactions
 from raftkv.kv.apply.batch_codec import encode_batch
@@ -17,8 +18,8 @@ from raftkv.kv.state.history import history
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory.entry_memory import TOO_MUCH_RETURNED
 from tests.support.kv.commands import command, multi
-from tests.support.kv.driver import apply, check_invariants, rehearsed, snapshot_bytes
-from tests.support.kv.leader import MIB, leader_at
+from tests.support.kv.driver import apply, check_invariants, rehearsed, scripting, snapshot_bytes
+from tests.support.kv.leader import MIB, Leader, leader_at
 from tests.support.planted import assert_catches
 
 BITMAP = command("SETBIT", "b", 8 * MIB - 1, 1)
@@ -230,10 +231,23 @@ def test_the_replies_of_pipelined_scripts_count_together():
 
 
 def test_a_script_whose_reply_is_too_large_changes_nothing():
-    leader = leader_at()
+    leader = Leader(scripting(Limits(command_memory_bytes_max=80_000_000)))
     error = leader.run(LONG + "redis.call('set','k',1) for i=1,9 do t[i]=long end return t")
-    assert "too large" in error.message
+    assert "limits.command_memory_bytes_max" in error.message
     assert leader.get("k") is None
+
+
+@pytest.mark.slow
+def test_only_the_first_script_of_a_pipeline_that_writes_may_exceed_the_output_buffer():
+    reply = "for i=1,9 do t[i]=long end return t"
+    reads, writes = (
+        command("EVAL", LONG + one + reply, 0) for one in ("", "redis.call('incr','n') ")
+    )
+    leader = leader_at()
+    refused, answered, late = leader.take(reads, writes, writes)
+    assert list(map(len, answered)) == [10**7] * 9
+    assert all("limits.output_buffer_bytes_max" in one.message for one in (refused, late))
+    assert leader.get("n") == b"1"
 
 
 def test_bytes_published_by_a_script_are_limited():
@@ -241,14 +255,18 @@ def test_bytes_published_by_a_script_are_limited():
     assert "publishes more than" in error.message
 
 
-def test_the_scripts_of_a_transaction_fit_one_entry():
-    leader = leader_at()
+@pytest.mark.parametrize(
+    ("version", "limit"), [(8, "limits.request_bytes_max"), (9, "limits.command_memory_bytes_max")]
+)
+def test_the_scripts_of_a_transaction_share_one_limit(version, limit):
+    leader = Leader(scripting(Limits(command_memory_bytes_max=64 * MIB)), version)
     script = command("EVAL", "redis.call('incr','n') return string.rep('x', 1e6)", 0)
-    logged, _ = rehearsed(leader.store, leader.scripts, (1000, 1000, 0), [multi(*[script] * 50)])
+    commands = [multi(*[script] * 70)]
+    logged, _ = rehearsed(leader.store, leader.scripts, (1000, 1000, 0), commands, version)
     assert len(encode_batch(0, 0, 0, logged)) < 1000
     (error,) = apply(leader.store, logged, at_ms=1000)
     assert error.message.startswith("EXECABORT")
-    assert "limits.request_bytes_max" in error.message
+    assert limit in error.message
     assert leader.store.execute(command("GET", "n")) is None
 
 
