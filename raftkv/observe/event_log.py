@@ -47,7 +47,6 @@ RECORDED_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "member_removed": ("member",),
     "memory_cleared": (),
     "memory_near_limit": (),
-    "old_copy_detected": ("peer", "acknowledged", "last_index"),
     "peer_link_down": ("node", "reason"),
     "peer_link_refused": ("node", "reason"),
     "peer_link_up": ("node",),
