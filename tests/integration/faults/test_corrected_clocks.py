@@ -11,6 +11,7 @@ from raftkv.replica.writes.wall_offset import AGREED_MS
 from tests.support.cases import rest_long
 from tests.support.cluster.fake_clocks import WallClocks
 from tests.support.cluster.processes import PATIENT, ClusterNode, RealCluster
+from tests.support.releases import RELEASES, check_out
 
 pytestmark = pytest.mark.slow
 
@@ -77,3 +78,31 @@ def test_a_wrong_clock_on_the_leader_changes_nothing(tmp_path: Path, is_one_down
             warned = [node for node in cluster.running if node.info("raft")["raft_clock_warning"]]
             assert warned == [leader]
         assert leader.info("raft")["raft_wall_offset_ms"] == "0"
+
+
+@pytest.mark.long
+def test_an_error_from_the_previous_release_is_removed_by_the_upgrade(tmp_path: Path) -> None:
+    commit = [one.commit for one in RELEASES.values() if one.commit][-1]
+    source = check_out(commit, tmp_path / "previous")
+    (tmp_path / "cluster").mkdir()
+    with RealCluster(tmp_path / "cluster", overrides=PATIENT) as cluster:
+        clocks = WallClocks(cluster, HOUR_S)
+        for node in cluster.nodes:
+            node.environment["PYTHONPATH"] = str(source)
+        cluster.start()
+        cluster.wait_for_leader().call("SET", "relative", "v", "EX", TTL_S)
+        set_s = time.monotonic()
+        for node in cluster.nodes:
+            clocks[node].set(0)
+        assert cluster.wait_for_leader().call("SET", "k", "v", "EXAT", int(real_s()) + 60) == b"OK"
+        assert cluster.wait_for_leader().call("EXISTS", "k") == 0
+        for node in cluster.nodes:
+            assert node.stop() == 0
+            del node.environment["PYTHONPATH"]
+            node.start()
+            cluster.wait_for_leader()
+        clocks.correct(0)
+        leader = cluster.wait_for_leader()
+        assert ttl_of_a_new_deadline(leader, real_s()) == pytest.approx(TTL_S, abs=SLACK_S)
+        left_s = TTL_S - (time.monotonic() - set_s)
+        assert leader.call("TTL", "relative") == pytest.approx(left_s, abs=SLACK_S)

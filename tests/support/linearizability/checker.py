@@ -191,6 +191,7 @@ def check(
             late_us=history.late_us,
             least_ahead_us=history.least_ahead_us,
             most_ahead_us=history.most_ahead_us,
+            offsets_us=history.offsets_us,
             lease_early_us=history.lease_early_us,
             lease_late_us=history.lease_late_us,
         )

@@ -134,6 +134,7 @@ class Model:
     late_us: int = 0
     least_ahead_us: int = 0
     most_ahead_us: int = 0
+    offsets_us: tuple[tuple[int, int, int], ...] = ()
     lease_early_us: int = 0
     lease_late_us: int = 0
 
@@ -151,11 +152,16 @@ class Model:
             operation: Applied atomically. If its outcome is unknown, any result fits.
             window: Interval in which it takes effect.
         """
+        offsets_us = [
+            offset_us
+            for first_us, last_us, offset_us in self.offsets_us
+            if first_us <= window.last_us and last_us >= window.first_us
+        ] or [0]
         window = window._replace(
             early_us=self.early_us,
             late_us=self.late_us,
-            least_ahead_us=self.least_ahead_us,
-            most_ahead_us=self.most_ahead_us,
+            least_ahead_us=self.least_ahead_us + min(offsets_us),
+            most_ahead_us=self.most_ahead_us + max(offsets_us),
             lease_early_us=self.lease_early_us,
             lease_late_us=self.lease_late_us,
         )

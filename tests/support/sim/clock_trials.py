@@ -146,6 +146,12 @@ def restarted(trial: Trial) -> None:
 
 def rebooted(trial: Trial) -> None:
     """All machines lose power, before or after the step, but once they have noticed the jump."""
+    for node in trial.nodes:
+        # The kernel has long since written the clock file.
+        file = node.disk.open(ANCHOR_NAME)
+        file.sync()
+        file.close()
+        node.disk.sync_directory("")
     trial.correct()
     trial.cluster.run(trial.dice.uniform(1200, 5000))
     trial.restart_all(power_cut=True)

@@ -23,6 +23,7 @@ from tests.support.sim.clients.read_levels import Readers
 from tests.support.sim.clients.sessions import SessionClients
 from tests.support.sim.clients.watches import Watchers
 from tests.support.sim.clients.workload import Workload
+from tests.support.sim.clock_trials import run_trial
 from tests.support.sim.cluster import SimCluster, Violation
 from tests.support.sim.disasters.life import Run
 from tests.support.sim.faults import (
@@ -35,6 +36,7 @@ from tests.support.sim.faults import (
     slow_links,
     stalls,
 )
+from tests.support.sim.faults.clocks import CLOCK_KINDS, ClockNemesis
 from tests.support.sim.faults.encryption_keys import hand_out_keys
 from tests.support.sim.faults.hardware import HardwareNemesis
 from tests.support.sim.faults.membership import MembershipNemesis
@@ -97,6 +99,7 @@ def fault_kinds(first_seed: int = 0) -> list[str]:
     kinds += slow_disks.KINDS
     if first_seed >= FIRST_MISHAP_SEED:
         kinds += old_copies.KINDS
+        kinds += CLOCK_KINDS
         kinds += large_scripts.KINDS
     return kinds + [f"crash_before_{kind}" for kind in EFFECTS]
 
@@ -146,6 +149,10 @@ def run_seed(
     limits = guard.RandomGuard(seed)
     searched, started_s = None, time.process_time()
     try:
+        if seed >= FIRST_MISHAP_SEED:
+            trial = run_trial(seed, core_class, verbose=verbose)
+            cluster.invariants.checks.update(trial.invariants.checks)
+            cluster.note("clock_trial")
         if seed >= FIRST_SEARCH_SEED:
             searched = changing_documents(Run(seed, core_class, verbose))
             cluster.world.note(b"%d" % searched.world.trace_hash)
@@ -181,6 +188,7 @@ def _run(
     nemesis = Nemesis(cluster)
     changes = MembershipNemesis(cluster, pause_ms=nemesis.mix.changes_pause_ms)
     machines = HardwareNemesis(cluster)
+    clocks = ClockNemesis(cluster)
     long_commands = StallNemesis(cluster)
     links = slow_links.SlowLinkNemesis(cluster, forced=slow)
     appliers = slow_appliers.SlowApplierNemesis(cluster, forced=slow)
@@ -198,6 +206,7 @@ def _run(
     while duration_ms >= DURATION_MS and workload.count() < OPERATIONS_MIN:
         cluster.run(1000)
     changes.stop()
+    clocks.stop()
     long_commands.stop()
     links.stop()
     appliers.stop()
@@ -226,6 +235,7 @@ def _run(
     cluster.run_until(
         lambda: not sessions.under_way, ANSWER_MS, invariant="every_number_has_an_outcome"
     )
+    clocks.finish()
     workload.read_everything()
     watchers.finish()
     cluster.run_until(cluster.converged, CONVERGE_MS, invariant="a_healed_cluster_converges")
@@ -236,6 +246,7 @@ def _run(
     faults = nemesis.fired + changes.fired + machines.fired + cluster.noted + readers.counts
     faults += long_commands.fired + links.fired + appliers.fired + disks.fired + limits.fired
     faults += copies.fired
+    faults += clocks.fired
     faults += expiry.counts
     faults += watchers.counts
     faults += past_readers.counts

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from tests.support.linearizability.checker import Verdict, check
@@ -101,6 +103,23 @@ def test_a_deadline_that_is_a_time_comes_when_the_clock_of_the_store_shows_it() 
             operations=operations_of(*told), least_ahead_us=ahead_us, most_ahead_us=ahead_us
         )
         assert check(history).verdict is verdict
+
+
+def test_a_step_of_the_clock_moves_new_deadlines_but_no_existing_one(tmp_path: Path) -> None:
+    hour_us = 3_600_000_000
+    before = (("setat", ("1", 5_000_000), "OK"), ("pexpiretime", (), 5000))
+    step_us = operations_of(*before)[-1].returned_us
+    offsets_us = ((0, step_us, 0), (step_us + 1, 1 << 60, -hour_us))
+    for after, verdict in (
+        ((("pttl", (), 4998), ("pexpiretime", (), 5000 - 3_600_000)), Verdict.OK),
+        ((("setat", ("1", 5_000_000), "OK"), ("pttl", (), 3_604_997)), Verdict.OK),
+        ((("pttl", (), 3_604_998),), Verdict.ILLEGAL),
+        ((("pexpiretime", (), 5000),), Verdict.ILLEGAL),
+        ((("setat", ("1", 5_000_000), "OK"), ("pttl", (), 4997)), Verdict.ILLEGAL),
+    ):
+        history = History(operations=operations_of(*before, *after), offsets_us=offsets_us)
+        history.save(tmp_path / "history")
+        assert check(History.load(tmp_path / "history")).verdict is verdict, after
 
 
 @pytest.mark.parametrize("told", GOOD, ids=str)

@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     from tests.support.sim.cluster import SimCluster, SimNode
 
 INVARIANT = "a_step_follows_a_lasting_majority"
-# A clock counts if it was read at any time in one of these periods before the step. The second
-# allows for a leader that was paused.
-_PERIODS_MS = ((0, 3300), (2900, 20_000))
+# The ages of two periods before a step, and how many clocks of a quorum may be missing in each.
+# The earlier one allows for a leader that was paused, and for a change of members.
+_PERIODS = ((0, 3300, 0), (2900, 20_000, 1))
 # Covers the drift of clocks in those periods.
 _DRIFT_MS = 400
 # Covers the delay of reports.
@@ -89,24 +89,27 @@ class WallTimeWatch:
         def watched_take(store: KvStore, configuration: Configuration, now_ms: int) -> Any:
             command = take(store, configuration, now_ms)
             if command is not None:
-                self._check(node, configuration, command[1] - store.wall_offset_ms)
+                self._check(node, configuration, command[1] - store.wall_offset_ms, now_ms)
                 self._offsets.append(_Offset(self._world.now_ms, _NEVER_MS, command[1]))
             return command
 
         take = replace_method(node.replica._housekeeping.wall_offset, "take", watched_take)
 
-    def _check(self, leader: SimNode, configuration: Configuration, by_ms: int) -> None:
+    def _check(self, leader: SimNode, members: Configuration, by_ms: int, turn_ms: int) -> None:
         self._cluster.invariants.checks[INVARIANT] += 1
         old_ms, sign, size_ms = cluster_time_ms(leader), 1 if by_ms > 0 else -1, abs(by_ms)
-        clocks = [self._cluster.network.nodes[one.id].clock for one in configuration.voters]
+        clocks = [self._cluster.network.nodes[one.id].clock for one in members.voters]
         least_ms = max(size_ms / 5, 0.97 * size_ms - 500 - _DRIFT_MS)
         most_ms = 1.03 * size_ms + 1000 + _DRIFT_MS + _DELAY_MS
-        for period_ms in _PERIODS_MS:
+        # A long command may have run since the turn began.
+        stalled_ms = leader.clock.now_ms() - turn_ms
+        for newest_ms, oldest_ms, missing in _PERIODS:
+            period_ms = newest_ms, oldest_ms + stalled_ms
             count = sum(
                 any(least_ms <= sign * (wall - old_ms) <= most_ms for wall in one.walls(*period_ms))
                 for one in clocks
             )
-            if count < configuration.quorum:
+            if count < max(1, members.quorum - missing):
                 raise Violation(
                     f"{leader.name} steps the time by {by_ms} ms, but only {count} of "
                     f"{len(clocks)} clocks agreed {period_ms[0]} to {period_ms[1]} ms earlier",

@@ -245,7 +245,7 @@ class Asker(Steps):
 
     def _until_ms(self) -> tuple[int, int]:
         """Return a future time on the history's clock (microseconds) and on the store's (ms)."""
-        until_ms = int(self._world.now_ms) + self._ttl_ms()
+        until_ms = int(self._world.now_ms) + self._world.client_error_ms + self._ttl_ms()
         return until_ms * 1000, WALL_START_MS + until_ms
 
     def _set_until(self, key: str) -> Step:
