@@ -70,6 +70,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "search_unavailable": logging.WARNING,
     "script_refused": logging.WARNING,
     "gateway_silent": logging.WARNING,
+    "pop_not_returned": logging.WARNING,
     "trunk_failed": logging.WARNING,
     "handing_over": logging.WARNING,
     "handover_failed": logging.WARNING,
