@@ -433,8 +433,9 @@ class RaftCore:
         if view.own and syncs:
             held[engine.local.disk_id] = engine.log.durable_index()
         for state in view.peers:
-            if state.syncs and state.hello is not None:
-                held[state.hello.disk_id] = raft.match_indexes[state.node]
+            hello = state.hello
+            if state.syncs and hello is not None:
+                held[hello.disk_id] = raft.match_indexes[state.node]
         for disk_id, last in held.items():
             # A later leader may truncate what is not committed.
             index = min(last, raft.commit_index)

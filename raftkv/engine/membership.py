@@ -215,11 +215,11 @@ class Membership:
     def on_peer_disk(self, item: PeerDisk) -> None:
         """Record what a peer says about its disk. A new id counts like a hello from a new disk."""
         state = self.peers.get(item.node)
-        if state is None or state.hello is None:
+        if state is None:
             return
-        state.syncs = item.syncs
-        if item.new_disk_id not in ("", state.hello.disk_id):
-            state.hello = state.hello._replace(disk_id=item.new_disk_id, admitted=False)
+        state.syncs, hello = item.syncs, state.hello
+        if hello is not None and item.new_disk_id not in ("", hello.disk_id):
+            state.hello = hello._replace(disk_id=item.new_disk_id, admitted=False)
             state.admitted = False
             self._raft.match_indexes[item.node] = 0
 

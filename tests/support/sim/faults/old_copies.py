@@ -31,6 +31,8 @@ KINDS = (
     "old_copy_noticed",
 )  # fmt: skip
 PAUSE_MS = (200, 1200)
+# After a node has gone back. Clients get too few answers if that happens more often.
+REST_MS = (15_000, 45_000)
 
 # The term and the index of an entry.
 Floor = tuple[int, int]
@@ -103,6 +105,7 @@ class OldCopyNemesis:
         self._dice = random.Random(f"old copies of seed {cluster.world.seed}")
         self._copies: dict[str, Copy] = {}
         self._unnoticed: _Unnoticed | None = None
+        self._rests_until_ms = 0.0
         self.running = cluster.world.seed >= FIRST_MISHAP_SEED
         self.fired: Counter[str] = Counter()
         if self.running:
@@ -116,7 +119,7 @@ class OldCopyNemesis:
         if not self.running:
             return
         self._next()
-        if self._is_unnoticed():
+        if self._is_unnoticed() or self._cluster.world.now_ms < self._rests_until_ms:
             return
         copies = list(self._copies.values())
         self._dice.shuffle(copies)
@@ -169,8 +172,9 @@ class OldCopyNemesis:
         self.fired["old_copy_of_replaced_disk"] += copy.disk_id != node.replica.disk_id
         if leader is not None and self._dice.random() < 0.5:
             leader.crash(power_cut=self._dice.random() < 0.5)
-            self._restart_later(leader, 2500)
+            self._restart_later(leader, 1500)
         copy.put_back()
+        self._rests_until_ms = cluster.world.now_ms + self._dice.uniform(*REST_MS)
         self.fired["old_copy_without_leader"] += cluster.leader() is None
         self._unnoticed = _Unnoticed(copy, list(floors), min(floors.values()))
         cluster.invariants.has_old_copy = True
