@@ -75,6 +75,9 @@ class Meter:
     def release(self) -> None:
         """Undo `confine`."""
 
+    def trim(self) -> None:
+        """Return freed memory to the system now, while the peers know that this node is busy."""
+
     def refused(self, command: int | bytes, verdict: str) -> None:
         """Report the opcode or name of a stopped command, once it has been rolled back."""
 

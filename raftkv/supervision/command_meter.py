@@ -133,6 +133,9 @@ class CommandMeter(Meter):
         if limits is not None:
             resource.setrlimit(resource.RLIMIT_DATA, limits)
 
+    def trim(self) -> None:
+        trim_heap()
+
     def refused(self, command: int | bytes, verdict: str) -> None:
         # Memory that stayed resident would be free of charge for the next attempt.
         trim_heap()

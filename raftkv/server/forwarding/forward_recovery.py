@@ -102,6 +102,8 @@ class LostForwards:
         if sent.store is None:
             return False
         self._lost[number], sent.reason = sent, reason
+        # The time in long commands counts neither here, nor if the run is rerouted.
+        sent.run.arrived_ms += sent.paused_ms
         return True
 
     def settle(self, now_ms: int, timeout_ms: int) -> None:

@@ -30,3 +30,23 @@ def test_a_pipeline_of_chunked_commands_gets_true_replies_if_the_leader_dies(cou
     assert sorted(map(int, fields)) == [*range(len(fields))]
     acknowledged = [one for one in replies if not str(one).startswith(("UNKNOWN", "NOTAPPLIED"))]
     assert acknowledged == [1] * min(len(acknowledged), len(fields))
+
+
+@pytest.mark.slow
+def test_requests_that_have_waited_for_a_long_script_are_rerouted_if_the_leader_dies():
+    cluster = ServedCluster(limits=LIMITS)
+    script, *others = clients = [cluster.client("follower") for _ in range(3)]
+    for node in cluster.sim.nodes.values():
+        node.sync_delay_ms = 400
+    cluster.ask(script, "SET slow 1")
+    text = b"redis.call('SET', 'large', ('x'):rep(1e6)) return redis.call('INCR', 'n')"
+    cluster.send(script, (b"EVAL", text, b"0"))
+    cluster.sim.run(100)
+    for client in others:
+        cluster.send(client, "INCR n")
+    cluster.sim.run(6000)
+    assert cluster.server("leader").replica.writes.batches.is_held
+    for node in cluster.sim.nodes.values():
+        node.sync_delay_ms = 0
+    cluster.kill_leader()
+    assert sorted(reply for client in clients for reply in cluster.replies(client)) == [1, 2, 3]
