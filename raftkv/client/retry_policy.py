@@ -67,6 +67,9 @@ FREE_TRIES_AT_FIRST = 3
 FREE_TRIES_AFTER_PAUSE = 2
 # A live node replies to RAFT STATUS immediately.
 PROBE_S_MAX = 1.0
+# How often a long wait checks that it is still of use, and its error if it is not.
+WAIT_CHECK_S = 1.0
+WAIT_LEFT = "stopped waiting for the reply"
 
 # Error texts for calls in progress when the client is closed, and for later calls.
 CLOSED_DURING_CALL = "the client was closed"
@@ -101,6 +104,7 @@ class Exchange(NamedTuple):
         reply_s_max: Timeout for all replies, in seconds.
         reusable: Whether the connection may serve another call afterwards.
         connect_s_max: How much of `reply_s_max` a new connection may take.
+        may_leave: It is a long wait that can be resent, so it should end once another node leads.
     """
 
     address: str
@@ -109,6 +113,7 @@ class Exchange(NamedTuple):
     reply_s_max: float
     reusable: bool
     connect_s_max: float = CONNECT_S_MAX
+    may_leave: bool = False
 
 
 class Pause(NamedTuple):
@@ -385,6 +390,7 @@ def _converse(
             reply_s_max,
             not any(request.stateful for request in rest),
             connect_s_max,
+            may_leave=isinstance(rest[0], NumberedRequest) and rest[0].waits_s > 0,
         )
         waited_s = clock() - now_s
         # If the target of a redirect is frozen, the node that named it must be asked again.

@@ -16,12 +16,12 @@ import contextlib
 import socket
 import ssl
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, cast
 
 from raftkv.client.protocol import NOT_READY, ReplyReader, split_address
 from raftkv.client.readiness import is_ready
-from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
+from raftkv.client.retry_policy import WAIT_CHECK_S, WAIT_LEFT, ExchangeResult, ExchangeStatus
 from raftkv.client.tls import Tls, explained, server_name
 from raftkv.errors import ProtocolError
 from raftkv.system.resolver import HOST_CACHE
@@ -220,9 +220,14 @@ class AsyncConnection(asyncio.Protocol):
             self._transport.abort()
 
     async def exchange(
-        self, payload: bytes, reply_count: int, *, reply_s_max: float
+        self,
+        payload: bytes,
+        reply_count: int,
+        *,
+        reply_s_max: float,
+        is_futile: Callable[[], bool] | None = None,
     ) -> ExchangeResult:
-        """Send requests and collect their replies."""
+        """Send requests and collect their replies, unless `is_futile` ends the wait."""
         self._process.check()
         if self._transport is None or self._transport.is_closing():
             return ExchangeResult(
@@ -233,6 +238,11 @@ class AsyncConnection(asyncio.Protocol):
         self._transport.write(payload)
         try:
             async with asyncio.timeout(reply_s_max):
+                while is_futile and not self._done.done():
+                    await asyncio.wait([self._done], timeout=WAIT_CHECK_S)
+                    if not self._done.done() and is_futile():
+                        self._detail = WAIT_LEFT
+                        self._finish(ExchangeStatus.LOST)
                 fate = await self._done
         except TimeoutError:
             return ExchangeResult(

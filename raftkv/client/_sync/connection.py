@@ -16,13 +16,13 @@ from __future__ import annotations
 import contextlib
 import socket
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from raftkv.client._sync.waiting import Wakeup
 from raftkv.client.protocol import NOT_READY, ReplyReader, split_address, unreachable
 from raftkv.client.readiness import is_ready
-from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
+from raftkv.client.retry_policy import WAIT_CHECK_S, WAIT_LEFT, ExchangeResult, ExchangeStatus
 from raftkv.errors import ProtocolError
 from raftkv.system.resolver import HOST_CACHE, SocketAddress
 from raftkv.system.threads import ProcessIdentity, current_process, for_this_thread
@@ -194,8 +194,15 @@ class Connection:
         """
         return self._channel.is_silent()
 
-    def exchange(self, payload: bytes, reply_count: int, *, reply_s_max: float) -> ExchangeResult:
-        """Send requests and collect their replies."""
+    def exchange(
+        self,
+        payload: bytes,
+        reply_count: int,
+        *,
+        reply_s_max: float,
+        is_futile: Callable[[], bool] | None = None,
+    ) -> ExchangeResult:
+        """Send requests and collect their replies, unless `is_futile` ends the wait."""
         end_s = time.monotonic() + reply_s_max
         replies: list[object] = []
         unsent = memoryview(payload)
@@ -216,6 +223,11 @@ class Connection:
                     # The server may have sent an error before it closed.
                     unsent = unsent[:0]
             try:
+                while is_futile and not unsent and end_s - time.monotonic() > WAIT_CHECK_S:
+                    if self._channel.wait(WAIT_CHECK_S):
+                        break
+                    if is_futile():
+                        raise ConnectionError(WAIT_LEFT)
                 if not self._channel.wait(end_s - time.monotonic(), writes=bool(unsent)):
                     return ExchangeResult(
                         ExchangeStatus.TIMED_OUT, replies, f"{self.address}: no reply in time"

@@ -237,7 +237,10 @@ class Pool:
         is_idle = False
         try:
             exchanged = connection.exchange(
-                effect.payload, effect.reply_count, reply_s_max=end_s - time.monotonic()
+                effect.payload,
+                effect.reply_count,
+                reply_s_max=end_s - time.monotonic(),
+                is_futile=self._futility(effect.address, route) if effect.may_leave else None,
             )
             if retry_policy.may_reuse(effect, exchanged, keep_state=self._keep_state):
                 if not effect.reusable:
@@ -251,6 +254,11 @@ class Pool:
             if not is_idle:
                 connection.close()
             self._close_late()
+
+    def _futility(self, address: str, route: Route) -> Callable[[], bool]:
+        """Return a test of whether a wait should end. A machine that dies closes no connection."""
+        expected = (None, address, route.leader)
+        return lambda: self.lifetime.is_closed or route.leader not in expected
 
     def _take_idle(self, address: str, route: Route) -> Connection | None:
         """Return an idle connection that leads to the route's cluster, or None."""

@@ -177,6 +177,24 @@ def test_our_client_waits_on_when_its_leader_dies(quick: RealCluster) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("kind", ["threads", "asyncio"])
+def test_a_long_wait_of_our_client_leaves_a_frozen_leader(quick: RealCluster, kind: str) -> None:
+    async def wait() -> object:
+        async with AsyncClient(quick.addresses) as client:
+            return await client.blpop("l", timeout_s=100)
+
+    with Client(quick.addresses) as client, ThreadPoolExecutor() as pool:
+        quick.wait_until_upgraded()
+        work = partial(client.blpop, "l", timeout_s=100)
+        popped = pool.submit(work if kind == "threads" else lambda: asyncio.run(wait()))
+        wait_until_blocked(quick, 1)
+        frozen = quick.wait_for_leader()
+        frozen.signal(signal.SIGSTOP)
+        quick.wait_for_leader(other_than=frozen).call("RPUSH", "l", "x")
+        assert popped.result(WORK_LIMIT_S) == (b"l", b"x")
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("via", ["leader", "follower", "resume"])
 def test_our_client_pops_once_as_an_application_with_tls(tmp_path: Path, via: str) -> None:
     with ProductionCluster(tmp_path) as cluster, ThreadPoolExecutor() as pool:
@@ -190,8 +208,8 @@ def test_our_client_pops_once_as_an_application_with_tls(tmp_path: Path, via: st
             assert popped.result(WORK_LIMIT_S) == (b"z", b"a", 1.5)
             closed = pool.submit(client.blpop, "l", timeout_s=60)
             wait_until_blocked(cluster, 1)
+        assert isinstance(closed.exception(10), IndefiniteError)
         ask_leader(cluster, [("RPUSH", "l", "x")])
-        assert isinstance(closed.exception(WORK_LIMIT_S), IndefiniteError)
         assert ask_leader(cluster, [("ZCARD", "z"), ("LLEN", "l")]) == [1, 1]
 
 
