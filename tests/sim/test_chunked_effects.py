@@ -13,6 +13,7 @@ from raftkv.seams import NOT_LEADER
 from raftkv.types import MemberRole
 from tests.support.due_jobs import DELAYED, READY, WAKEUPS, job, promotion
 from tests.support.kv.commands import command, multi
+from tests.support.sim.cluster import SimCluster
 from tests.support.sim.healthy_cluster import call, followers_of, healthy, leader_of, submit
 
 JOBS = [job(number, 1000) for number in range(120)]
@@ -171,3 +172,16 @@ def test_chunks_that_take_longer_than_a_command_may_are_abandoned():
     assert ask(cluster, command("SET", "k", 1)) == ["OK"]
     check_all_have(cluster, WAITING)
     assert not leader_of(cluster).replica.store._keyspace.system.chunks
+
+
+@pytest.mark.slow
+def test_beside_the_previous_release_the_effects_take_one_entry():
+    cluster = SimCluster(2, limits=LIMITS)
+    cluster.versions.keep_older(["n3"])
+    cluster.start()
+    cluster.run_until(lambda: cluster.leader() is not None and cluster.converged())
+    ask(cluster, *(command("ZADD", DELAYED, at, one) for at, one in enumerate(JOBS)))
+    held = []
+    cluster.turn_listeners.append(lambda node: held.append(node.replica.writes.batches.is_held))
+    assert ask(cluster, PROMOTE) == [JOBS]
+    assert (leader_of(cluster).replica.store.cluster_version, any(held)) == (8, False)

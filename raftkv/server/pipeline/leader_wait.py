@@ -58,7 +58,8 @@ class LeaderWait:
 
     def timed(self, run: Run) -> TimedCompletion:
         """Wrap a group of requests so that they fail at their original deadline."""
-        completion = TimedCompletion(run, run.arrived_ms + self._request_timeout_ms)
+        begun_ms = run.arrived_ms - self._leader_tracker.replica.busy_ms
+        completion = TimedCompletion(run, begun_ms + self._request_timeout_ms)
         self._timed.append(completion)
         return completion
 
@@ -80,6 +81,8 @@ class LeaderWait:
     def expire(self, now_ms: int) -> None:
         """Fail the submitted requests whose original deadline has passed."""
         if self._timed:
+            # Their deadlines are on a clock that stands still during long commands.
+            now_ms -= self._leader_tracker.replica.busy_ms
             self._timed = [
                 completion for completion in self._timed if not completion.expire(now_ms)
             ]

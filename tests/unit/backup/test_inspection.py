@@ -13,12 +13,13 @@ from raftkv.backup.offline.replay import Moment
 from raftkv.backup.records import BackupError
 from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
-from raftkv.kv.apply.chunked_commands import cut
+from raftkv.kv.apply.chunked_commands import cut, cut_effects
+from raftkv.kv.apply.transactions import NO_REPLY
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.storage.encryption_keys import NO_KEYS
 from tests.support.backups import sample
-from tests.support.kv.commands import parsed
+from tests.support.kv.commands import counted, parsed
 
 FLUSHALL = (int(Opcode.FLUSH),)
 
@@ -96,3 +97,18 @@ def test_a_replay_that_gives_another_state_is_reported(tmp_path):
         writer.append(Block(logged.entries[-1:], bytes(16)))
     with pytest.raises(BackupError, match=r"cannot replay the log after .*state hash"):
         found_in(open_backups(str(tmp_path), NO_KEYS))
+
+
+def test_an_archive_has_the_chunked_effects_of_a_script_as_a_whole_or_not_at_all(tmp_path):
+    def chunks(number, value):
+        writes = [parsed(f"SET {key} {value}") for key in ("n", "x" * 100, "m")]
+        effects = (int(Opcode.SCRIPTED), NO_REPLY, *counted(writes))
+        return [[chunk] for chunk in cut_effects(effects, number, 50)]
+
+    abandoned, kept = chunks(7, "lost"), chunks(8, "new")
+    whole = (int(Opcode.WHOLE), 8, len(kept))
+    backups = archived(tmp_path, ["SET n old"], *abandoned[:-1], *kept, [whole], ["DEL n"])
+    assert found_in(backups, b"n", "MGET n m")[1:] == [
+        ("a large command", "changed", [b"old", None]),
+        ("DEL", "deleted", [b"new", b"new"]),
+    ]

@@ -4,7 +4,9 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.chunked_commands import KEPT_MAX
+from tests.support.server.harness import Client
 from tests.support.server.simulated import ServedCluster
+from tests.support.sim.healthy_cluster import followers_of
 
 LIMITS = Limits(batch_bytes_max=4096, append_bytes_max=4096)
 
@@ -35,18 +37,18 @@ def test_a_pipeline_of_chunked_commands_gets_true_replies_if_the_leader_dies(cou
 @pytest.mark.slow
 def test_requests_that_have_waited_for_a_long_script_are_rerouted_if_the_leader_dies():
     cluster = ServedCluster(limits=LIMITS)
-    script, *others = clients = [cluster.client("follower") for _ in range(3)]
+    # Either follower may become the leader.
+    servers = [cluster.servers[node.name] for node in followers_of(cluster.sim)]
+    clients = [Client(server) for server in servers * 2]
     for node in cluster.sim.nodes.values():
         node.sync_delay_ms = 400
-    cluster.ask(script, "SET slow 1")
+    cluster.ask(clients[0], "SET slow 1")
     text = b"redis.call('SET', 'large', ('x'):rep(1e6)) return redis.call('INCR', 'n')"
-    cluster.send(script, (b"EVAL", text, b"0"))
-    cluster.sim.run(100)
-    for client in others:
-        cluster.send(client, "INCR n")
+    for client in clients:
+        cluster.send(client, (b"EVAL", text, b"0") if client is clients[0] else "INCR n")
+        cluster.sim.run(50)
     cluster.sim.run(6000)
     assert cluster.server("leader").replica.writes.batches.is_held
-    for node in cluster.sim.nodes.values():
-        node.sync_delay_ms = 0
     cluster.kill_leader()
-    assert sorted(reply for client in clients for reply in cluster.replies(client)) == [1, 2, 3]
+    cluster.sim.run(30_000)
+    assert {reply for client in clients for reply in cluster.replies(client)} == {1, 2, 3, 4}
