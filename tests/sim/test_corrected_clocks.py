@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 
@@ -10,10 +11,12 @@ from raftkv.kv.catalog.cluster_version import OLDEST_SERVED
 from raftkv.replica.clock.wall_clocks import FAR_MS
 from raftkv.types import MemberRole
 from tests.support.cases import long
+from tests.support.linearizability.checker import Verdict, check
 from tests.support.sim import clock_trials as trials
+from tests.support.sim.clients.workload import FAMILIES, Workload
 from tests.support.sim.clock_trials import QUIET_MS, THREE, TRIALS, Trial
 from tests.support.sim.faults.clocks import HOUR_MS, wait_until_followed
-from tests.support.sim.healthy_cluster import followers_of, leader_of
+from tests.support.sim.healthy_cluster import followers_of, healthy, leader_of
 from tests.support.storage.crashing_disk import PLENTY_BYTES
 
 Events = Callable[[Trial], None]
@@ -106,3 +109,21 @@ def test_an_error_from_before_an_upgrade_is_removed_after_it() -> None:
     assert "upgrade" in leader_of(trial.cluster).replica.status().clock_warning
     trial.cluster.versions.upgrade_all(trial.nodes)
     trial.judge()
+
+
+@pytest.mark.slow
+def test_the_models_judge_deadlines_across_steps_and_need_the_offsets() -> None:
+    cluster = healthy(2)
+    workload = Workload(cluster)
+    workload._weights = tuple(int(one == "mortal") for one in FAMILIES)
+    for error_ms in (HOUR_MS, -HOUR_MS, 2000 - HOUR_MS):
+        cluster.world.client_error_ms = error_ms
+        for node in cluster.nodes.values():
+            node.clock.set_wall(error_ms)
+        cluster.run(QUIET_MS)
+    workload.running = False
+    cluster.run_until(workload.is_answered)
+    history = workload.history()
+    assert len(history.offsets_us) == 4
+    assert check(history).is_ok
+    assert check(replace(history, offsets_us=())).verdict is Verdict.ILLEGAL
