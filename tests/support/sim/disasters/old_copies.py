@@ -237,10 +237,13 @@ def an_idle_cluster_rests(run: Run) -> None:
     cluster = _started(run)
     _write_and_rest(cluster)
 
-    def activity() -> list[int]:
-        return [cluster.invariants.checks["floors_are_true"]] + [
-            node.disk.number for node in cluster.insiders()
+    def activity() -> list[object]:
+        # The next segment is preallocated once, at a random moment.
+        files = [
+            {name: bytes(one.seen) for name, one in node.disk.seen.items() if name != "wal/next"}
+            for node in cluster.insiders()
         ]
+        return [cluster.invariants.checks["floors_are_true"], *files]
 
     before = activity()
     cluster.run(4000)
