@@ -11,7 +11,7 @@ fail only in Lua code:
   Lua already holds, and the registry has free slots for all tables that Lua can pass at once.
 
 Only a host call lets the node tell its peers that it is busy. So the limit also bounds how much Lua
-may grow between two of them, and a large heap is collected in steps.
+may grow between two of them, and a large heap is freed in steps.
 """
 
 from __future__ import annotations
@@ -106,7 +106,11 @@ class Interpreter:
     def close(self) -> None:
         """Break the reference cycle through the host functions, so that Lua can be freed."""
         if self.has_grown:
-            self.collect()
+            # Only here may Python call the collector: a call clears the stack that lupa is using.
+            # The first cycle may have begun before the garbage arose.
+            for _ in range(2):
+                while not self._collect_garbage(b"step", _COLLECTED_KB):
+                    safe_point()
         self._lua = self._collect_garbage = None
 
     def load(self, source: bytes, name: bytes) -> Any:
@@ -122,13 +126,7 @@ class Interpreter:
 
     def collect(self) -> int:
         """Collect garbage, and return the memory that remains in use."""
-        if self.used_bytes() <= self._first_limit:
-            self._lua.gccollect()
-        else:
-            # The first cycle may have begun before the garbage arose.
-            for _ in range(2):
-                while not self._collect_garbage(b"step", _COLLECTED_KB):
-                    safe_point()
+        self._lua.gccollect()
         # Closing a full Lua may follow, which is another long call.
         safe_point()
         return self.used_bytes()

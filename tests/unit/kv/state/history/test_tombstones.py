@@ -116,7 +116,7 @@ def test_a_watch_outlasts_100_000_keys_that_come_and_go():
 
 def test_a_script_that_is_undone_leaves_no_tombstone_and_hides_none():
     store = store_at(cluster_version.TOMBSTONES)
-    undone = "redis.call('SET', 'w', 1) redis.call('DEL', 'w') return ('x'):rep(2^21)"
+    undone = "redis.call('SET', 'w', 1) redis.call('DEL', 'w') return ('x'):rep(2^30)"
     (probe,) = commands("EVAL 'return 7' 0")
     entry = [
         multi(*commands(f'SET v 1; DEL v; EVAL "{undone}" 0')),

@@ -291,7 +291,7 @@ REMOVALS = {
     "FLUSHALL": [LONG, ("FLUSHALL",)],
     "expiry": [LONG, ("PEXPIRE", "k", 1)],
     "script": [("EVAL", IN_SCRIPT, 0)],
-    "undone script": [("EVAL", IN_SCRIPT + "return string.rep('x', 2^27)", 0)],
+    "undone script": [("EVAL", IN_SCRIPT + "return string.rep('x', 2^30)", 0)],
 }
 
 
