@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.repo import ROOT
-from tests.support.sim.mix import FIRST_SEARCH_SEED
+from tests.support.sim.mix import FIRST_MISHAP_SEED, FIRST_SEARCH_SEED
 from tests.support.sim.planted.registry import all_mutants
 from tests.tools.sim.mutants import STORY_BUGS, caught_by, first_finding, listing
 from tests.tools.sim.short_hunt import finders, first_failure
@@ -64,6 +64,9 @@ QUICK = {
     "busy frees vote": 0,
     "index stale": FIRST_SEARCH_SEED,
     "index keeps deleted": FIRST_SEARCH_SEED,
+    "no return": FIRST_MISHAP_SEED,
+    "no direct return": FIRST_MISHAP_SEED,
+    "return after reply": FIRST_MISHAP_SEED,
 }
 MORE_SEEDS = 15
 

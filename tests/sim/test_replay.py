@@ -14,11 +14,11 @@ import pytest
 from tests.support.kv.commands import command
 from tests.support.repo import ROOT
 from tests.support.sim.cluster import SimCluster
-from tests.support.sim.mix import FIRST_SEARCH_SEED
+from tests.support.sim.mix import FIRST_MISHAP_SEED
 
 # The newest first, so that what is left out for want of time is the oldest.
 VERSIONS = tuple(f"3.{minor}" for minor in range(19, 10, -1))
-SEEDS = (1, 4, FIRST_SEARCH_SEED)
+SEEDS = (1, 4, FIRST_MISHAP_SEED)
 PROGRAM = """
 import sys
 from tests.support.sim.run import run_seed

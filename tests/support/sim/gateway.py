@@ -5,6 +5,7 @@ It has an event loop for its tasks, which runs only within the events of the sim
 
 import asyncio
 import contextlib
+import os
 import socket
 from types import SimpleNamespace
 
@@ -27,6 +28,8 @@ class SimGatewayClock:
     def __init__(self, world):
         self._world, self.loop = world, asyncio.new_event_loop()
         self.is_alive, self.paused_until_ms = True, 0.0
+        self._errors = []
+        self.loop.set_exception_handler(lambda _, context: self._errors.append(context))
 
     @property
     def frozen_for_ms(self):
@@ -42,6 +45,9 @@ class SimGatewayClock:
             while self.loop._ready:
                 self.loop.stop()
                 self.loop.run_forever()
+            if self._errors:
+                first, self._errors = self._errors[0], []
+                raise first.get("exception") or AssertionError(first)
 
     def call_later(self, delay_s, callback):
         due = [callback]
@@ -90,13 +96,23 @@ class _ClientEnd(FakeTransport):
 
 
 class _RemoteSocket:
-    """Stands in for the socket of a client on another machine, of which the kernel knows little."""
+    """Stands in for the socket of a client on another machine, of which the kernel knows little.
+
+    Attributes:
+        pair: Gives it a descriptor while its gateway restarts.
+    """
+
+    family = socket.AF_INET
+    pair = ()
 
     def setsockopt(self, *_):
         pass
 
     def fileno(self):
-        raise OSError("a simulated socket has no descriptor")
+        return self.pair[0].fileno() if self.pair else self.getpeername()
+
+    def getpeername(self):
+        raise OSError("the socket is simulated")
 
 
 class SimGateway:
@@ -122,8 +138,7 @@ class SimGateway:
         )  # fmt: skip
         self.resumer.clients = SortedSet(lambda one: one.route.addresses)
         self.resumer.watch.pool._all = SortedSet(lambda one: one.id)
-        self._errors = []
-        self.clock.loop.set_exception_handler(lambda _, context: self._errors.append(context))
+        self.is_restarting = False
         self._socket = socket.socket()  # It only takes the options of keepalive.
 
     def _dial(self, address, protocol):
@@ -163,7 +178,46 @@ class SimGateway:
             task.cancel()
         clock.run(self._socket.close)
         clock.loop.close()
-        assert not self._errors, self._errors
+
+    def restart(self, start_next):
+        """Pass the clients to the gateway that a function starts, as SIGUSR2 does."""
+        world, ends = self._cluster.sim.world, {}
+        self.is_restarting = True
+        for end in self._client_ends:
+            if not end.closed:
+                end.is_shared, end.extra["socket"].pair = True, socket.socketpair()
+                ends[os.fstat(end.extra["socket"].fileno()).st_ino] = end
+
+        async def leave():
+            kept = await self.resumer.close(hands_over=True, has_successor=True)
+            world.after(50, lambda: go_on(kept))
+
+        def go_on(kept):
+            for end in ends.values():
+                for one in end.extra["socket"].pair:
+                    one.close()
+                end.extra["socket"].pair = ()
+            clients = []
+            for copy, saved in kept:
+                with copy:
+                    clients.append((ends.pop(os.fstat(copy.fileno()).st_ino), saved))
+            for end in ends.values():
+                end.drop()
+            world.after(10, lambda: self.end() or start_next()._take_over(clients, self.resumer))
+
+        self.clock.run(lambda: self.clock.loop.create_task(leave()))
+
+    def _take_over(self, clients, previous):
+        async def connect(make_client, end):
+            end.pass_to(self.clock, make_client())
+
+        async def take_over():
+            self.resumer.take_over_returns(previous.unreturned)
+            await self.resumer.take_over(clients)
+
+        self._client_ends += [end for end, _ in clients]
+        self.clock.loop.connect_accepted_socket = connect
+        self.clock.run(lambda: self.clock.loop.create_task(take_over()))
 
     def __enter__(self):
         self.start()
@@ -175,7 +229,7 @@ class SimGateway:
 
     def accept(self, port, delay_ms):
         """Return the end that a client on another machine has of a new connection."""
-        if not self.clock.is_alive:
+        if not self.clock.is_alive or self.is_restarting:
             raise ConnectionRefusedError("Connection refused")
         near, far = SimSocket.pair(self._cluster.sim.world, OUTSIDE, self.clock, delay_ms)
         far.extra |= {"peername": ("10.0.0.9", port), "socket": _RemoteSocket()}

@@ -42,6 +42,8 @@ from tests.support.sim.faults.hardware import HardwareNemesis
 from tests.support.sim.faults.membership import MembershipNemesis
 from tests.support.sim.faults.nemesis import Nemesis
 from tests.support.sim.faults.stalls import StallNemesis
+from tests.support.sim.jobs.record import JOB_OUTCOMES
+from tests.support.sim.jobs.story import JOB_GOALS, departing_workers
 from tests.support.sim.mix import FIRST_MISHAP_SEED, FIRST_SEARCH_SEED, draw
 from tests.support.sim.node import EFFECTS
 from tests.support.sim.search.story import changing_documents
@@ -101,6 +103,7 @@ def fault_kinds(first_seed: int = 0) -> list[str]:
         kinds += old_copies.KINDS
         kinds += CLOCK_KINDS
         kinds += large_scripts.KINDS
+        kinds += JOB_GOALS
     return kinds + [f"crash_before_{kind}" for kind in EFFECTS]
 
 
@@ -120,7 +123,7 @@ def run_seed(
     history: Path | None = None,
     slow: bool = False,
 ) -> Report:
-    """Run one cluster under faults and check it; from `FIRST_SEARCH_SEED` on, two.
+    """Run a cluster under faults and check it. Higher seeds first run some smaller ones.
 
     Args:
         seed: Determines the whole run.
@@ -150,6 +153,10 @@ def run_seed(
     searched, started_s = None, time.process_time()
     try:
         if seed >= FIRST_MISHAP_SEED:
+            jobs = departing_workers(Run(seed, core_class, verbose))
+            cluster.world.note(b"%d" % jobs.world.trace_hash)
+            cluster.invariants.checks.update(jobs.invariants.checks)
+            cluster.noted.update({name: jobs.noted[name] for name in (*JOB_GOALS, *JOB_OUTCOMES)})
             trial = run_trial(seed, core_class, verbose=verbose)
             cluster.invariants.checks.update(trial.invariants.checks)
             cluster.note("clock_trial")

@@ -24,6 +24,7 @@ class SimSocket:
     Attributes:
         on_write: Called with all bytes that it takes.
         knows_of_end: Its protocol has been told that the peer sends no more.
+        is_shared: Another process may take it over, so closing it tells the peer nothing yet.
         extra: The values of `get_extra_info`.
     """
 
@@ -34,7 +35,7 @@ class SimSocket:
         self.protocol: Any = None
         self.on_write: Callable[[bytes], None] = lambda _data: None
         self.extra: dict[str, object] = dict.fromkeys(("peername", "sockname"), ("127.0.0.1", 7001))
-        self.closed = self.knows_of_end = False
+        self.closed = self.knows_of_end = self.is_shared = False
         self._is_reading = True
         self._input: deque[bytes | str] = deque()
         self._arrives_ms = 0.0
@@ -55,6 +56,16 @@ class SimSocket:
         if self._input:
             self._world.after(0, self._read)
 
+    def pass_to(self, process: Any, protocol: Any) -> None:
+        """Open a shared socket in another process, with the input that has arrived."""
+        self.process, self.closed, self.is_shared = process, False, False
+        self.attach(protocol)
+
+    def drop(self) -> None:
+        """End a shared socket that no process takes over."""
+        self.is_shared, self.closed = False, True
+        self._send(_END)
+
     def _send(self, what: bytes | str) -> None:
         now_ms, process, peer = self._world.now_ms, self.process, self.peer
         self._arrives_ms = max(now_ms + self._delay_ms(), self._arrives_ms + 0.001)
@@ -66,7 +77,7 @@ class SimSocket:
         self._world.after(self._arrives_ms - now_ms, arrive)
 
     def _receive(self, what: bytes | str) -> None:
-        if self.closed:
+        if self.closed and not self.is_shared:
             if isinstance(what, bytes) and self.process.is_alive:
                 self._send(_RESET)
             return
@@ -124,7 +135,8 @@ class SimSocket:
     def _close(self, how: str) -> None:
         if not self.closed:
             self.closed = True
-            self._send(how)
+            if not self.is_shared:
+                self._send(how)
             self._world.after(0, self._report_loss)
 
     def _report_loss(self) -> None:

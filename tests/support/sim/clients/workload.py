@@ -87,8 +87,8 @@ CLIENTS = 6
 # Seeds with JSON documents have more clients, so that no other command becomes rarer.
 _JSON_WEIGHTS = (20, 8)
 _JSON_CLIENTS = 2
-# Likewise for seeds with returned pops, which have one more client.
-_RETURN_WEIGHTS = (9, 6)
+# Likewise for seeds with returned pops, which have two more clients.
+_RETURN_WEIGHTS = (12, 12)
 # Client timeouts to choose from; the product replies within 4 s.
 PATIENCE_MS = (400, 1500, 6000)
 LEADER_WAIT_MS = 2000
@@ -159,7 +159,7 @@ class Workload:
             clients += _JSON_CLIENTS
         if cluster.world.seed >= FIRST_MISHAP_SEED:
             self._weights += _RETURN_WEIGHTS
-            clients += 1
+            clients += len(RETURN_FAMILIES)
         for number in range(clients):
             _Client(self, f"c{number}").rest()
 

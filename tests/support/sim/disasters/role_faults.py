@@ -27,7 +27,7 @@ def has_its_disk(node: SimNode) -> bool:
 def all_disks_are_admitted(cluster: SimCluster) -> bool:
     """Whether the committed configuration names every node's disk, so one may be lost."""
     named = {member.id: member.disk_id for member in cluster.members}
-    return all(
+    return not cluster.invariants.has_old_copy and all(
         has_its_disk(node)
         and node.replica.log.admission.identity.admitted
         and named.get(name) == node.replica.disk_id

@@ -18,7 +18,7 @@ from tests.support.engine.parts import core_with
 
 _MODULES = ("consensus", "reads", "history", "past_reads", "watches", "versions", "sessions",
             "scripts", "acl", "encryption", "chunks", "stalls", "clocks", "search",
-            "old_copies")  # fmt: skip
+            "old_copies", "returns")  # fmt: skip
 
 Plant = Callable[[], AbstractContextManager[type[RaftCore]]]
 

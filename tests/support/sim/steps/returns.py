@@ -10,7 +10,7 @@ from typing import Any
 from raftkv.kv.apply.returned_pops import return_command
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from tests.support.linearizability.history import Value
-from tests.support.sim.steps.base import Maker, Mix, Step, Steps, across, plain
+from tests.support.sim.steps.base import Maker, Mix, Step, Steps, across, on_key, plain
 from tests.support.sim.steps.lists import ListSteps
 from tests.support.sim.steps.sorted_sets import SortedSetSteps
 
@@ -29,14 +29,16 @@ class ReturnSteps(Steps):
         super().__init__(dice)
         self._lists, self._sets = ListSteps(dice), SortedSetSteps(dice)
         self._asked: list[tuple[Command, str, str]] = []
-        self._returns: defaultdict[str, list[Step]] = defaultdict(list)
+        self._returns: list[Step] = []
+        self._planned: defaultdict[str, list[Step]] = defaultdict(list)
 
     def families(self) -> dict[str, Mix]:
         def mix(add: Maker, read: Maker, one: Opcode, many: Opcode, *ends: str) -> Mix:
-            return [
-                (add, 16), (read, 22), (partial(self._take, one, many, ends), 30),
-                (partial(self._give_back, add), 22), (self._expire, 6), (self._del, 4),
+            makers: Mix = [
+                (add, 24), (read, 5), (partial(self._take, one, many, ends), 30),
+                (partial(self._give_back, add), 24), (self._expire, 15), (self._del, 2),
             ]  # fmt: skip
+            return [(partial(self._planned_or, maker), weight) for maker, weight in makers]
 
         lists, sets = self._lists, self._sets
         mixes = (
@@ -69,8 +71,23 @@ class ReturnSteps(Steps):
             key, ticket = next(asked[1:] for asked in reversed(self._asked) if asked[0] is command)
             undo = return_command(reply[1], reply[0])
             step = across("giveback", key, (held_of(key), ticket), undo, (held_of(key),))
-            self._returns[key].append(step)
+            self._returns.append(step)
+            if self._dice.random() < 0.3 and command[1] in (Opcode.ZPOP_FIRST, Opcode.ZMPOP):
+                # A member is added again before it returns.
+                again = self._sets._add_with(key, (), [(undo[-1].decode(), 10)])
+                self._planned[key] += [again, self._returns.pop(), self._sets._whole(key)]
+
+    def _ttl_ms(self) -> int:
+        return self._dice.choice((800, 20_000, 60_000))
+
+    def _planned_or(self, otherwise: Maker, key: str) -> Step:
+        return self._planned[key].pop(0) if self._planned[key] else otherwise(key)
 
     def _give_back(self, otherwise: Maker, key: str) -> Step:
-        due = self._returns[key]
-        return due.pop(self._dice.randrange(len(due))) if due else otherwise(key)
+        """Return an earlier pop from any key. Some are kept back, so that they outlast a flush."""
+        if len(self._returns) <= self._dice.randrange(4):
+            return otherwise(key)
+        step = self._returns.pop(self._dice.randrange(len(self._returns)))
+        if step.keys[0] == key and self._dice.random() < 0.5:
+            self._planned[key].append(on_key("pttl", key, (), (Opcode.PTTL, key.encode())))
+        return step
