@@ -106,6 +106,17 @@ def test_a_numbered_pop_keeps_its_job_until_its_owner_returns_it(run):
         assert "fenced" in ask(scene, *once(scene, session)).lower()
 
 
+def test_a_numbered_pop_gets_a_job_that_arrives_while_it_waits(run):
+    with scene_of(run) as scene:
+        session = ask(scene, "KV", "SESSION", "OPEN")
+        worker = Connection(scene, scene.cluster.leader())
+        worker.pop(QUEUE, ("KV", "ONCE", session, 1, 1, "BLPOP", QUEUE.key, 1))
+        scene.cluster.run(PAUSE_MS)
+        job = push(scene)
+        scene.cluster.run(PAUSE_MS)
+        assert worker.replies[-1] == [QUEUE.key, job]
+
+
 @pytest.mark.parametrize("silent", ["gateway", "follower"])
 def test_a_job_passes_a_silent_worker_which_gets_the_next(run, silent):
     with scene_of(run) as scene:

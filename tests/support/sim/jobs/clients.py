@@ -271,6 +271,7 @@ class NumberedWorker(_Client):
         elif not self._session:
             self._session = reply
         elif reply is not None:
+            site.record.require(reply != -1, "empty_attempts_use_no_number", self._session)
             if self._is_resent and reply:
                 site.cluster.note(f"numbered_pop_{'returned' if self._is_return else 'resent'}")
             if not self._is_return:

@@ -134,6 +134,8 @@ _bug("leader returns numbered", "only the owner of a session returns a numbered 
      BlockedRun, finish=_return_numbered)  # fmt: skip
 _bug("blocking pop unnumbered", "KV ONCE numbers every attempt of a blocking pop",
      BlockedClients, number_attempts=_nothing)  # fmt: skip
+_bug("empty attempt kept", "an attempt in KV ONCE that finds nothing leaves its number unused",
+     exactly_once, is_empty_attempt=_nothing)  # fmt: skip
 _bug("silent gateway served", "the workers of a silent gateway are passed over",
      liveness, _ABSENT_LOOKS=liveness._SILENT_LOOKS)  # fmt: skip
 _bug("silent for good", "a gateway's workers are served again after its silence",
