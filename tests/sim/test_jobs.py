@@ -13,6 +13,7 @@ from tests.support.sim.faults.scenarios import around
 from tests.support.sim.jobs.clients import WAYS_TO_LEAVE, Connection
 from tests.support.sim.jobs.story import JOB_GOALS, QUEUES, departing_workers, fall_silent, scene_of
 from tests.support.sim.mix import FIRST_MISHAP_SEED
+from tests.support.storage.crashing_disk import PLENTY_BYTES
 
 QUEUE = QUEUES[1]
 # Shorter than an election.
@@ -156,9 +157,24 @@ def test_a_worker_that_has_waited_longer_than_a_session_lives_loses_no_job(run):
     assert session_count(scene) == len(pool)
 
 
+def fill_disks(scene):
+    for node in scene.cluster.nodes.values():
+        node.disk.capacity_bytes = node.disk.used_bytes
+    while ask(scene, "SET", "filler", bytes(10_000)) == b"OK":
+        pass
+    leader = scene.cluster.leader()
+
+    def let_lease_time_pause():
+        leader.stalled_ms += 6
+        scene.world.after(3, let_lease_time_pause)
+
+    let_lease_time_pause()
+
+
 @pytest.mark.long
-def test_a_return_may_wait_for_a_leader_longer_than_a_session_lives(run):
-    with scene_of(run) as scene:
+@pytest.mark.parametrize("obstacle", ["no leader", "full disks"])
+def test_a_return_may_wait_longer_than_a_session_lives(obstacle):
+    with scene_of(Run(FIRST_MISHAP_SEED, limits={"disk_reserve_bytes_max": 1 << 18})) as scene:
         cluster, gateway = scene.cluster, scene.gateways[0]
         worker = Connection(scene, gateway)
         worker.pop(QUEUE)
@@ -168,8 +184,13 @@ def test_a_return_may_wait_for_a_leader_longer_than_a_session_lives(run):
         cluster.run(10)
         push(scene)
         cluster.run(50)
-        scene.stop_followers(LONGER_THAN_A_SESSION_MS)
+        if obstacle == "no leader":
+            scene.stop_followers(LONGER_THAN_A_SESSION_MS)
+        else:
+            fill_disks(scene)
         cluster.run(LONGER_THAN_A_SESSION_MS - 1000)
         assert gateway.resumer.watch.pool.to_return
-        cluster.run(1000)
+        for node in cluster.nodes.values():
+            node.disk.capacity_bytes = PLENTY_BYTES
+        cluster.run(2000)
     assert cluster.noted["job_returned"] == 1

@@ -11,7 +11,8 @@ Every batch has two timestamps:
   towards a majority of the voters' wall clocks, less the replicated offset of wall time. So one
   wrong clock cannot expire or freeze keys, and a new leader changes no TTL.
 * Lease time advances only while there is a leader, so an election never shortens a lease. It also
-  excludes long stalls of the leader, during which no renewal could be received.
+  excludes long stalls of the leader, during which no renewal could be received, and long periods
+  in which full disks refuse every renewal.
 """
 
 from __future__ import annotations
@@ -30,6 +31,9 @@ TICK_INTERVAL_MS: Final = 20
 FRESH_MS: Final = 1000
 # Maximum age of lease time while leases exist. An election may lengthen leases by this much extra.
 LEASE_FRESH_MS: Final = 200
+# Limit: lease time that passes after the last entry while the disks are full. A gateway's session
+# lives longer, and may hold a pop that is still to be returned.
+FULL_DISKS_LEASE_MS: Final = 30_000
 # How often the leader samples the voters' wall clocks.
 STEERING_INTERVAL_MS: Final = 1000
 # How long a cluster's first leader waits for the wall clocks of all voters.
@@ -281,5 +285,9 @@ class BatchClock:
         now_ms, aim_ms = self._clock.now_ms(), self._aim_ms
         self._time.advance(now_ms, None if aim_ms is None else now_ms + aim_ms)
         # The log may hold later times than the store did when this term began.
-        self._time.catch_up(store.log_time_ms, store.lease_time_ms)
+        logged_ms = store.lease_time_ms
+        self._time.catch_up(store.log_time_ms, logged_ms)
+        excess_ms = self._time.lease_time_ms - logged_ms - FULL_DISKS_LEASE_MS
+        if excess_ms > 0 and not self._core.takes_entries:
+            self._time.pause_leases(excess_ms, self._stamped_lease_ms)
         return self._time

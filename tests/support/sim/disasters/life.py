@@ -75,6 +75,7 @@ class Run:
             verbose=self.verbose,
             heartbeat_ms=HEARTBEAT_MS,
             start_ms=start_ms,
+            keeps_reserve="disk_reserve_bytes_max" in self.limits,
         )
         cluster.versions = Versions(0)
         self.clusters.append(cluster)

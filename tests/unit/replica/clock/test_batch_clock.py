@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.replica.clock.batch_clock import (
     FRESH_MS,
+    FULL_DISKS_LEASE_MS,
     LEASE_FRESH_MS,
     SLEW_RATE,
     TICK_INTERVAL_MS,
@@ -41,6 +42,7 @@ class FakeCore:
     quorum_log_time_ms = 0
     voters_wall_ms: int | None = None
     all_wall_clocks_known = False
+    takes_entries = True
     log = SimpleNamespace(last_index=0)
     configuration = SimpleNamespace(quorum=2)
     offsets: tuple[int, ...] = ()
@@ -174,6 +176,19 @@ def test_a_deadline_in_lease_time_is_met_when_it_is_due_and_asks_for_nothing_bef
     assert not clockwork.tick_due(clock.now, store)
     clock.advance(1)
     assert clockwork.tick_due(clock.now, store)
+
+
+def test_lease_time_stops_once_full_disks_have_refused_renewals_for_long() -> None:
+    core = FakeCore()
+    clockwork, clock, store = leading(core)
+    core.takes_entries, stamps = False, []
+    for _ in range(3):
+        clock.advance(20_000)
+        stamps.append(clockwork.stamp(store)[1])
+    assert stamps == [20_000, FULL_DISKS_LEASE_MS, FULL_DISKS_LEASE_MS]
+    core.takes_entries = True
+    clock.advance(100)
+    assert clockwork.stamp(store)[1] == FULL_DISKS_LEASE_MS + 100
 
 
 def test_the_earlier_of_two_deadlines_counts() -> None:
