@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from itertools import count
 from typing import Any
@@ -137,7 +138,7 @@ class Connection:
         self.leave()
 
 
-class _Client:
+class _Client(ABC):
     """Makes one request after another, and connects anew whenever its connection has ended.
 
     Attributes:
@@ -152,12 +153,13 @@ class _Client:
         self._turn = 0
         self._pause()
 
+    @abstractmethod
     def _ask(self, connection: Connection) -> float:
         """Send a request, and return how many milliseconds the client waits for its reply."""
-        raise NotImplementedError
 
+    @abstractmethod
     def _pause_ms(self) -> float:
-        raise NotImplementedError
+        """Return the time until its next request."""
 
     def _after(self, delay_ms: float, action: Callable[[], None]) -> None:
         """Act later, in place of what was planned."""
