@@ -168,7 +168,8 @@ class Housekeeping:
     def _check_fitness(self, now_ms: int) -> None:
         cluster, space = self._cluster, self._log.space
         cluster.fitness.report("disk", space.shortage)
-        if self.memory.is_due(now_ms):
+        # The memory of a script's effects is soon free again, and a transfer would undo them.
+        if self.memory.is_due(now_ms) and not self._writes.batches.is_held:
             self.memory.measure(now_ms, self.caches.evictable_bytes())
             cluster.fitness.report("memory", self.memory.unfit_reason(now_ms))
         cluster.fitness.report_indexes(

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
+from raftkv.config.schema import Limits
 from raftkv.encoding.byte_buffer import ByteAssembler
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.apply.event_recording import RECORDING
@@ -45,6 +46,10 @@ _NEVER_WHOLE: Final = frozenset(
 )
 # The most that an argument takes in an entry, besides its length.
 HEADER_BYTES_MAX: Final = 9
+# No other write waits between the chunks of effects, so this many appends may be in flight.
+_EFFECTS_APPENDS: Final = 16
+# The copies that splitting adds to an argument: its pieces, and the reassembled argument.
+SPLIT_COPIES: Final = 2
 _KNOWN: Final = frozenset(map(int, Opcode))
 
 
@@ -100,23 +105,41 @@ def cut(command: Command, number: int, bytes_max: Callable[[], int]) -> Iterator
         number: Identifies the command; must never be reused.
         bytes_max: Returns the approximate size of the next chunk; at least 1.
     """
-    return _cut(command, _PART, number, bytes_max, 0)
+    return _cut(command, _PART, number, bytes_max, 0, 0)
 
 
-def cut_effects(command: Command, number: int, bytes_max: int) -> Iterator[Command]:
-    """Like `cut`, for a command with the effects of scripts, whose arguments may be countless."""
-    return _cut(command, _SCRIPT_PART, number, lambda: bytes_max, HEADER_BYTES_MAX)
+def unchunked_bytes_max(limits: Limits) -> int:
+    """Return the size up to which a script's effects take one entry; as much may be in flight."""
+    at_once = max(limits.batch_bytes_max, _EFFECTS_APPENDS * limits.append_bytes_max)
+    return min(at_once, limits.request_bytes_max)
+
+
+def cut_effects(
+    command: Command, number: int, bytes_max: int, unsplit_bytes_max: int = 0
+) -> Iterator[Command]:
+    """Like `cut`, for a command with the effects of scripts, whose arguments may be countless.
+
+    An argument of up to `unsplit_bytes_max` overfills its chunk, because splitting copies it.
+    """
+    return _cut(
+        command, _SCRIPT_PART, number, lambda: bytes_max, HEADER_BYTES_MAX, unsplit_bytes_max
+    )
 
 
 def _cut(
-    command: Command, opcode: int, number: int, bytes_max: Callable[[], int], header_bytes: int
+    command: Command,
+    opcode: int,
+    number: int,
+    bytes_max: Callable[[], int],
+    header_bytes: int,
+    unsplit_bytes_max: int,
 ) -> Iterator[Command]:
     args: list[Any] = []
     room = bytes_max()
     for arg in command:
         position = 0
         if type(arg) is bytes:
-            while len(arg) - position > room:
+            while len(arg) > unsplit_bytes_max and len(arg) - position > room:
                 args.append(arg[position : position + room])
                 position += room
                 yield (opcode, number, len(arg) - position, *args)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftkv.config.schema import Limits
-from raftkv.kv.apply.chunked_commands import cut_effects
+from raftkv.kv.apply.chunked_commands import cut_effects, unchunked_bytes_max
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.replica.writes.chunked_proposals import REFUSED, WriteRun, before_whole
 from raftkv.replica.writes.in_flight import Batch, InFlight
@@ -22,14 +22,6 @@ from raftkv.seams import Failure
 Encode = Callable[[Sequence[Command]], bytes]
 
 _WHOLE: Final = int(Opcode.WHOLE)
-# No other write waits between these chunks, so there are more in flight than for a request.
-_IN_FLIGHT_MAX: Final = 16
-
-
-def unchunked_bytes_max(limits: Limits) -> int:
-    """Return the size up to which effects take one entry, since all chunks would be in flight."""
-    at_once = max(limits.batch_bytes_max, _IN_FLIGHT_MAX * limits.append_bytes_max)
-    return min(at_once, limits.request_bytes_max)
 
 
 class TriedEntry:
@@ -80,14 +72,14 @@ class ChunkedEffects:
         self.number = number
         self.failure: Failure | None = None
         self.committed = self._sent = 0
-        self._chunks = cut_effects(entry.commands.pop(), number, limits.append_bytes_max)
-        self._window = max(1, unchunked_bytes_max(limits) // limits.append_bytes_max)
+        self._window = window = unchunked_bytes_max(limits)
+        self._chunks = cut_effects(entry.commands.pop(), number, limits.append_bytes_max, window)
         self._in_flight = in_flight
         self._wake = wake
 
     def take_chunk(self, now_ms: int) -> tuple[bytes, Batch] | None:
         """Return the entry of the next chunk; None if there is none, or it must wait."""
-        if self._sent - self.committed >= self._window:
+        if self._sent > self.committed and self._in_flight.uncommitted_bytes >= self._window:
             return None
         chunk = next(self._chunks, None)
         if chunk is None:

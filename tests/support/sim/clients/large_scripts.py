@@ -12,11 +12,11 @@ import random
 from collections import Counter
 from typing import Any
 
+from raftkv.kv.apply.chunked_commands import unchunked_bytes_max
 from raftkv.kv.apply.transactions import with_commands
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.kv.state.entries import VALUE
-from raftkv.replica.writes.chunked_effects import unchunked_bytes_max
 from raftkv.seams import Failure
 from tests.support.kv.commands import command
 from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation

@@ -224,3 +224,10 @@ def test_the_effects_of_one_script_are_kept_beside_the_requests() -> None:
 def test_empty_arguments_do_not_overfill_a_chunk_of_effects() -> None:
     chunks = cut_effects((int(Opcode.SCRIPTED), *[b""] * 1000), 7, 100)
     assert max(len(encode_batch(0, 0, 0, [chunk])) for chunk in chunks) < 100
+
+
+def test_only_long_arguments_of_effects_are_copied() -> None:
+    short, long = bytes(300), bytes(301)
+    chunks = [*cut_effects((int(Opcode.SCRIPTED), short, long), 7, 100, 300)]
+    assert chunks[0][-1] is short
+    assert [len(chunk[-1]) for chunk in chunks] == [300, 100, 100, 100, 1]

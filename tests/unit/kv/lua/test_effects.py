@@ -321,3 +321,13 @@ def test_a_subcommand_that_the_node_answers_is_refused(leader: Leader, words: st
 def test_ping_takes_at_most_one_argument(leader: Leader) -> None:
     reply = leader.run("return redis.pcall('PING', 'a', 'b')")
     assert reply == ErrorReply("ERR wrong number of arguments for 'ping' command")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("version", "count", "fits"), [(8, 3, True), (9, 2, True), (9, 3, False)])
+def test_a_value_that_chunks_would_split_counts_with_its_copies(version, count, fits) -> None:
+    script = f"local s = ('x'):rep(1e7) for i = 1, {count} do redis.call('SET', i, s) end return 1"
+    scripts = scripting(Limits(command_memory_bytes_max=70_000_000))
+    commands = [command("EVAL", script, 0)]
+    _, answers = rehearsed(store_at(version), scripts, (1, 1, 1), commands, version)
+    assert (answers[0] == 1) is fits
