@@ -128,7 +128,11 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
         return result
     if size_bytes > RESULT_BYTES_MAX:
         keyspace.roll_back(revision)
-        result, size_bytes, origin = RESULT_TOO_LARGE, 0, None
+        result, size_bytes, origin = (
+            RESULT_TOO_LARGE,
+            _undone_bytes(keyspace, RESULT_TOO_LARGE),
+            None,
+        )
     elif size_bytes and result is not OK and (stored := utf8_result(result)) != result:
         # Keep what a snapshot will hold, or a node that loads one would count another size and
         # answer a retry differently. The limit above applies to the original, as in 0.2.0.
@@ -157,8 +161,14 @@ def execute_wrapped(
         raise
     except Exception:
         # The store rolls the command back and returns this error; a retry must get the same.
-        keyspace.system.sessions.keep(session, number, INTERNAL_ERROR)
+        size_bytes = _undone_bytes(keyspace, INTERNAL_ERROR)
+        keyspace.system.sessions.keep(session, number, INTERNAL_ERROR, size_bytes)
         raise
+
+
+def _undone_bytes(keyspace: Keyspace, error: ErrorReply) -> int:
+    """Return the accounted size of the error that a session keeps for an undone write."""
+    return size_of(error) if keyspace.rules.counts_errors_of_undone_writes else 0
 
 
 def _rename_keys(command: Command, result: Any, *, to_stored: bool) -> Any:

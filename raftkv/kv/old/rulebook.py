@@ -67,6 +67,9 @@ OLD_RULES: Final = (
         LAST_RELEASED,
         _wrapping(_DRYRUN, dry_run.without_later_commands),
     ),
+    OldRule(
+        "errors_of_undone_writes_are_free", 8, fields={"counts_errors_of_undone_writes": False}
+    ),
     OldRule("large_results_are_lost", 6, fields={"keeps_large_results": False}),
     OldRule("dryrun_without_implied_grants", 6, _passing(_DRYRUN, with_grants=dry_run.unchanged)),
     OldRule(

@@ -20,6 +20,7 @@ class Rules(msgspec.Struct, frozen=True):
         trusts_script_effects: Only the dry run checks a script against `maxmemory`.
         expires_once_per_transaction: A transaction removes expired keys for its scripts too.
         keeps_large_results: The sessions of gateways keep results of any size that fits.
+        counts_errors_of_undone_writes: A session counts them, as a snapshot's reader does.
         lists_one_database: SCAN and KEYS examine only the keys of their database.
         flushes_small_parts_by_key: FLUSHDB leaves the buckets alone if most keys stay.
         quoted_bytes_max: Errors quote this much of a name.
@@ -34,6 +35,7 @@ class Rules(msgspec.Struct, frozen=True):
     trusts_script_effects: bool = True
     expires_once_per_transaction: bool = True
     keeps_large_results: bool = True
+    counts_errors_of_undone_writes: bool = True
     lists_one_database: bool = True
     flushes_small_parts_by_key: bool = True
     quoted_bytes_max: int = QUOTED_BYTES_MAX

@@ -4,8 +4,8 @@
 
 It runs this file in a checkout of each release, so the release parses, applies and hashes its own
 logs. Every release with a rule logs it plainly, and the last one also inside each wrapper. The last
-release of all then adds logs in which SET_LEVEL shares an entry with the rule's commands. It ends
-every log with two entries: one raises the cluster version, and one reads the content back.
+release of all then adds logs in which SET_LEVEL shares an entry with an earlier rule's commands. It
+ends every log with two entries: one raises the cluster version, and one reads the content back.
 
 File format: an XZ-compressed MessagePack map from `RULE/VERSION/VARIANT` to `[[payload, state
 hash], ...]`. VERSION is the cluster version at which the log begins.
@@ -643,13 +643,24 @@ for _last in range(3, 8):
     )  # fmt: skip
 
 
+# ------------------------------------------------------------ until version 8
+
+
+@rule(2, 8, ())
+def errors_of_undone_writes_are_free(log):
+    (session,) = log.send("KV SESSION OPEN TTL 600000")
+    log.send("SETRANGE big 1100000 x")
+    log.probe(f"KV ONCE {session} 1 1 GETDEL big", f"KV SESSION INFO {session}")
+    log.send("DEL big")
+
+
 # ------------------------------------------------------------ recording
 
 
 def variants(first, last, wrappers, *, is_last_release):
     """Yield the version, wrapper and switch of each log that the running release records."""
     wrappers = ["plain", *(one for one in wrappers if WRAPPERS[one] <= last)]
-    if is_last_release:
+    if is_last_release and last < release.version:
         yield last, "plain", "after"
         yield from ((last, wrapper, "before") for wrapper in wrappers)
     elif release.version == last:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from raftkv.errors import ProtocolError
 from raftkv.kv.apply import exactly_once
 from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
+from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.kv.catalog.opcodes import (
     INTERNAL_ERROR,
     ONCE_OPCODES,
@@ -39,6 +40,7 @@ from tests.support.kv.driver import (
     load_snapshot,
     reload,
     snapshot_bytes,
+    store_at,
 )
 from tests.support.kv.old_formats import released_bytes
 from tests.support.repo import GOLDEN_KV
@@ -254,6 +256,18 @@ class TestWindow:
         one(store, (Opcode.SET, b"k", b"small"))
         assert one(store, take) == exactly_once.RESULT_TOO_LARGE
         assert value_of(store, b"k") == b"small"
+
+    @pytest.mark.parametrize(
+        "write", [(Opcode.GETDEL, b"large"), (Opcode.EXEC, 0, 1, 3, Opcode.SET, b"k", 5)]
+    )
+    def test_the_error_of_an_undone_write_keeps_its_size_in_a_snapshot(self, write) -> None:
+        store = store_at(NEWEST)
+        session = one(store, (Opcode.SESSION_OPEN, TTL_MS))
+        one(store, (Opcode.SET, b"large", bytes(RESULT_BYTES_MAX + 1)))
+        undone = one(store, once_of(session, 1, write))
+        assert undone in (exactly_once.RESULT_TOO_LARGE, INTERNAL_ERROR)
+        info = (Opcode.SESSION_INFO, session)
+        assert reload(store).execute(info) == store.execute(info)
 
     def test_a_large_list_as_result_is_undone_too(self) -> None:
         store, session = opened()
