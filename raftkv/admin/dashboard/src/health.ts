@@ -322,6 +322,8 @@ const WARNING_TITLES: Record<string, string> = {
   settings: "A configured setting is ignored on",
   restore: "A restore in place is unfinished, according to",
   pin: "Check node.cluster_id of",
+  old_copy: "The data directory is an old copy on",
+  script: "A script is refused again and again on",
   password: "No password protects",
   address: "The configured address is not the cluster's on",
 };

@@ -72,6 +72,16 @@ describe("what several nodes notice", () => {
     ).toEqual(["n1 and n2 took a snapshot at entry 9 with 2 keys"]);
   });
 
+  it("tells of a step of the clocks once, and of an old copy", () => {
+    const step = { by_ms: -3_600_000 };
+    expect(texts(event("n2", 10, "clock_stepped", step), event("n1", 20, "clock_stepped", step))).toEqual([
+      "n1 and n2 followed the clocks 3,600 s back",
+    ]);
+    expect(texts(event("n3", 10, "old_copy_detected", {}))).toEqual([
+      "n3 found that its data directory is an old copy, and stopped voting",
+    ]);
+  });
+
   it("tells a node that is gone from a cut between two", () => {
     const lost = (source: string, node: string) =>
       event(source, 10, "peer_link_down", { node, reason: "connection lost" });

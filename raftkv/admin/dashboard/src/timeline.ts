@@ -118,6 +118,8 @@ function subjectOf({ name, fields }: ClusterEvent): string | null {
       return `${name} ${fields.version}`;
     case "formats_raised":
       return `${name} ${fields.to}`;
+    case "clock_stepped":
+      return `${name} ${fields.by_ms}`;
     case "snapshot_taken":
       return `${name} ${fields.index}`;
     default:
@@ -225,6 +227,12 @@ function describe(group: ClusterEvent[], event: ClusterEvent): Description {
       return ["fault", `${node} stopped because its data differs from the majority`];
     case "peer_log_regressed":
       return ["fault", `${peer} lost log entries that it had already stored`];
+    case "old_copy_detected":
+      return ["fault", `${node} found that its data directory is an old copy, and stopped voting`];
+    case "clock_stepped": {
+      const by = Number(fields.by_ms);
+      return ["node", `${nodes} followed the clocks ${silence(Math.abs(by))} ${by < 0 ? "back" : "forward"}`];
+    }
     case "wal_tail_dropped":
       return ["node", `${node} truncated an incomplete write at the end of its log, as after a power loss`];
     case "clock_error":
