@@ -182,7 +182,7 @@ def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeRepo
                 same_hash_index=extras.matches.get(NodeId(node_id), 0),
             )
         )
-    warnings = {**status.warnings_by_kind, "address": status.address_warning}
+    warnings = {**status.without_user_names().warnings_by_kind, "address": status.address_warning}
     return NodeReport(
         id=status.node_id,
         started_ms=extras.started_ms,

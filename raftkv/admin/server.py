@@ -294,7 +294,7 @@ class AdminServer:
             "ready": not reasons,
             "reasons": reasons,
             # A full disk stops writes, not reads: routing away would not help.
-            "warnings": list(status.warnings),
+            "warnings": list(status.without_user_names().warnings),
             "node": status.node_id,
             "role": status.role.value,
             "member_role": status.member_role.value,
@@ -314,7 +314,7 @@ class AdminServer:
         self._check_browser(request)
         if self._authenticator is not None:
             await check_request(request, self._authenticator)
-        document = status_document(self._status())
+        document = status_document(self._status().without_user_names())
         document["version"] = self._version
         document["draining"] = self._is_draining()
         document["details"] = dict(self._details())

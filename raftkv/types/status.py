@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from raftkv.types.cluster import Configuration, Index, Member, MemberRole, NodeId, Role, Term
 
@@ -413,6 +413,13 @@ class Status:
             f"behind: {self.lag_entries} committed entries are not applied yet; stop no other node "
             "until it has caught up"
         )
+
+    def without_user_names(self) -> Status:
+        """Return this status for a reader who may not list the users."""
+        if not self.script_warning:
+            return self
+        advice = "the node's log names it, as does `raftkv health` with an administrator's login"
+        return replace(self, script_warning=f"a script is refused again and again: {advice}")
 
     @property
     def warnings_by_kind(self) -> dict[str, str]:

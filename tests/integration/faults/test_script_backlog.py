@@ -169,7 +169,7 @@ def test_health_names_the_user_of_a_script_that_is_refused_again_and_again(clust
     script, leader = "return string.rep('x', 1e9)", cluster.wait_for_leader()
     digest = sha1(script.encode()).hexdigest()
     for via in ("leader", "follower", "resume"):
-        assert digest not in leader.status(10)["script_warning"]
+        assert not leader.status(10)["script_warning"]
         with connect(cluster, via) as wire:
             assert "nothing of it was done" in str(wire.call("EVAL", script, 0))
     warning = (
@@ -180,5 +180,11 @@ def test_health_names_the_user_of_a_script_that_is_refused_again_and_again(clust
     options = map(str, ("--json", "--nodes", leader.client, *login))
     health = run_raftkv("health", *options, directory=cluster.directory)
     assert warning in health.stdout
+    # Other applications, and the probes that need no login, learn no user's name.
+    with connect(cluster, "leader") as wire:
+        seen = str(wire.call("RAFT", "STATUS"))
+    for text in (seen, leader.http("/readyz")[1]):
+        assert "a script is refused again and again" in text
+        assert "user app" not in text
     assert 'raftkv_warning{kind="script"} 1' in leader.http("/metrics")[1]
     cluster.wait_until(lambda: "script_refused" in leader.log_text(), "the warning is logged")
