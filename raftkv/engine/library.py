@@ -140,9 +140,10 @@ class Waiter:
         """Report that the proposal will never be committed."""
         self.local.ready.outcomes.append(ProposalOutcome(self.token, True, "entry discarded"))
 
-    def abandon(self) -> None:
-        """Report that the outcome is unknown."""
-        self.local.ready.outcomes.append(ProposalOutcome(self.token, False, "leadership lost"))
+    def abandon(self, position: tuple[int, int] | None = None) -> None:
+        """Report that the outcome is unknown, and where the log may still show it."""
+        outcome = ProposalOutcome(self.token, False, "leadership lost", position=position)
+        self.local.ready.outcomes.append(outcome)
 
 
 class Raft(_LIBRARY.SyncObj):  # type: ignore[misc, name-defined]

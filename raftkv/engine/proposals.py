@@ -118,7 +118,7 @@ class Proposals:
                 elif held is not None or (not is_committed and committed_term > term):
                     waiter.discard()
                 elif is_committed or is_late:
-                    waiter.abandon()
+                    waiter.abandon(None if is_committed else (index, term))
                 else:
                     kept.append((term, waiter))
                     self.has_undecided = True

@@ -366,12 +366,14 @@ class ProposalOutcome(NamedTuple):
         definite: The proposal was not executed and never will be.
         reason: Human-readable explanation.
         lasting: A retry would fail too.
+        position: The index and term of its entry, if this node may still apply that.
     """
 
     token: object
     definite: bool
     reason: str
     lasting: bool = False
+    position: tuple[int, int] | None = None
 
 
 class OutgoingMessage(Struct, frozen=True):

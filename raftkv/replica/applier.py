@@ -136,11 +136,15 @@ class Applier:
         except Exception as error:
             raise EntryFailedError((entry.index, entry.term), error) from error
         marker[0] = 0
+        is_awaited = False
         if type(batch) is Batch:
+            is_awaited = not batch.answered
             self._in_flight.resolve(batch, results)
             if batch.messages and listener is not None:
                 listener.publish(batch.messages)
-        elif store.forward_markers and listener is not None:
+        elif self._in_flight.undecided:
+            self._in_flight.note_applied(entry.index, entry.term, results)
+        if not is_awaited and store.forward_markers and listener is not None:
             listener.on_forwards_applied(store.forward_markers, results)
 
     def _apply_raft_entry(self, entry: CommittedEntry, store: KvStore) -> None:

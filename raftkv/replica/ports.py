@@ -61,7 +61,7 @@ class ReplicaListener(Protocol):
         ...
 
     def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
-        """Called when an entry proposed by another node contained these forwarded requests."""
+        """Called when an applied entry has these markers, and no completion gets its results."""
         ...
 
     def publish(self, messages: Sequence[list[bytes]]) -> None:

@@ -388,6 +388,7 @@ class Replica:
         self.store = store
         self.reads.store_replaced()
         self.writes.store_replaced()
+        self.writes.batches.in_flight.note_installed(meta.index)
         self.snapshots.note_installed(meta)
         self.cluster.note_committed(self._core.configuration_at(meta.index))
         self.context.observer.event("snapshot_installed", index=meta.index, keys=meta.keys)
@@ -402,7 +403,7 @@ class Replica:
                 # Definitely not executed, so the request can be routed to the next leader.
                 failure = NOT_LEADER
             if type(outcome.token) is Batch:
-                self.writes.batches.in_flight.fail(outcome.token, failure)
+                self.writes.batches.in_flight.fail(outcome.token, failure, outcome.position)
             elif type(outcome.token) is PendingChange:
                 outcome.token.fail(failure, lasting=outcome.lasting)
         has_ended |= self.reads.answer(ready, now_ms)

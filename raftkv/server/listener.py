@@ -45,6 +45,7 @@ from raftkv.types.peer_frames import (
     PEER_FORWARDS,
     PEER_LONG_COMMAND,
     PEER_PUBLISH,
+    PEER_RETURN,
     PEER_SUBSCRIPTIONS,
 )
 
@@ -252,6 +253,7 @@ class ClientListener:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+            self.service.peers.returns.stop()
         self.service.client_services.hand_back_to_gateways()
         clients = self.service.clients
         # Trunks go last, so that they carry the last frames of their streams.
@@ -280,6 +282,8 @@ class ClientListener:
             peers.remote_calls.received(node, body)
         elif kind == PEER_LONG_COMMAND:
             peers.long_commands.received(node, body)
+        elif kind == PEER_RETURN:
+            peers.returns.received(node, body)
 
     def peer_up(self, node: NodeId, client_tls: str = "", *, is_tls_only: bool = False) -> None:
         """Record a new peer link and the TLS client address that the peer advertised."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from raftkv.server.blocking.returns import Returns
 from raftkv.server.diagnostics.long_commands import LongCommands
 from raftkv.server.diagnostics.remote_clients import RemoteClients, Row
 from raftkv.server.forwarding.forwarder import Forwarder
@@ -28,6 +29,7 @@ class PeerServices:
         remote_calls: Carries the commands of RAFT ON.
         forwarder: Sends requests to the leader.
         receiver: Executes the requests that other nodes forward.
+        returns: Has pops undone through the leader.
         long_commands: What keeps other nodes busy.
     """
 
@@ -51,6 +53,9 @@ class PeerServices:
         self.remote_calls = RemoteCalls(context, network, execution)
         self.forwarder = Forwarder(context, network)
         self.receiver = ForwardReceiver(context, network, open_pipeline)
+        self.returns = Returns(
+            context.replica, network, context.config.limits, context.clock, context.observer
+        )
         self.long_commands = LongCommands(context, self.forwarder)
 
     def peer_up(self, node: NodeId) -> None:

@@ -19,6 +19,7 @@ PEER_FORWARD_REPLIES = 23
 PEER_COMMAND = 24
 PEER_SAMPLES = 25
 PEER_LONG_COMMAND = 26
+PEER_RETURN = 27
 # The kinds that the replica handles.
 REPLICA_FRAMES = frozenset(
     (

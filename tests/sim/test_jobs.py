@@ -81,6 +81,22 @@ def test_a_return_that_dies_with_its_leader_is_repeated(run):
     assert cluster.noted["job_returned"] == 1
 
 
+def test_a_deposed_leader_has_the_job_of_its_worker_returned_once(run):
+    with scene_of(run) as scene:
+        cluster, first = scene.cluster, scene.cluster.leader()
+        push(scene)
+        abandon(scene, first, outage_ms=2000)
+        cluster.run(1900)
+        first.paused_until_ms = scene.world.now_ms + 1200
+        cluster.run(1500)
+        second = cluster.leader()
+        assert second is not first
+        # A later term must not make the return due again.
+        second.paused_until_ms = scene.world.now_ms + 1200
+        cluster.run(1200)
+    assert cluster.noted["job_returned"] == 1
+
+
 def test_the_next_process_of_a_gateway_returns_the_job(run):
     with scene_of(run) as scene:
         push(scene)

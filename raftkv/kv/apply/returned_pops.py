@@ -2,7 +2,7 @@
 
 A pop's *origin* says where its elements go back to. A session keeps it beside the result, and
 SESSION_RETURN uses it at most once. For a pop without a number, POP_TRACED tells the origin to the
-node that has proposed it, and that node may propose one POP_RETURN.
+node that has proposed it, and that node may have one POP_RETURN committed.
 
 A return is a push: it has the same events, wakes blocked clients, and takes a revision. But no
 limit on memory and no permission applies to it, because it adds only what a pop has removed.
@@ -90,9 +90,13 @@ def traced_pop(keyspace: Keyspace, command: Command) -> object:
 def put_back(keyspace: Keyspace, command: Command) -> object:
     """Undo a blocking pop; return the number of elements that came back.
 
-    Operands: the six fields of an origin, then the operands of a push: elements, or scores as text
-    and members.
+    Operands: an optional marker, the six fields of an origin, then the operands of a push:
+    elements, or scores as text and members.
     """
+    if type(command[1]) is bytes:
+        # A MARK would not do, because an entry can end between two commands.
+        keyspace.local.forward_markers.append(command[1])
+        command = (command[0], *command[2:])
     _, opcode, end, popped_key, generation, deadline_ms, lease_id = command[:7]
     key = place_of(keyspace, popped_key, generation)
     if key is None:

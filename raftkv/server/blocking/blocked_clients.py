@@ -9,7 +9,8 @@ rerouted; their pops were certainly not executed, unless an attempt is in flight
 Delivery is at most once: an element is removed only for a client that was still waiting when its
 pop was proposed. If its connection ends before the result is known, the client gets no reply, and
 this node returns the element. That includes a forwarded pop, whose reply the follower cannot learn
-from the log. Only the owner of its session returns a numbered pop.
+from the log, and a pop that commits after its client was told UNKNOWN. Only the owner of its
+session returns a numbered pop.
 
 `BlockedRun` is one client's wait, `BlockedClients` serves them all, and `wait_queues` keeps the
 order. Runs only on the event loop thread.
@@ -25,8 +26,9 @@ from raftkv.kv.apply.exactly_once import ONCE_HEAD, attempt_of_user
 from raftkv.kv.apply.returned_pops import is_returnable, return_command
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, InfoKind, Opcode
 from raftkv.resp.encoder import encode
-from raftkv.seams import NOT_LEADER, OVERLOADED, SHUTTING_DOWN, Failure, Observer
+from raftkv.seams import NOT_LEADER, OVERLOADED, SHUTTING_DOWN, Completion, Failure
 from raftkv.server.blocking.requests import BlockingPop
+from raftkv.server.blocking.returns import Returns
 from raftkv.server.blocking.wait_queues import WaitList
 from raftkv.server.clients.runs import Run, RunOwner
 from raftkv.server.cluster.leader_tracker import LeaderTracker
@@ -82,6 +84,11 @@ class BlockedRun(Run):
     def may_write(self) -> bool:
         """Whether the command takes what it returns, which all but XREAD do."""
         return self.type_name != "stream" or self.pop.group is not None
+
+    @property
+    def heir(self) -> Completion | None:
+        """What gets the result of the attempt in flight, if that comes too late for the client."""
+        return self._clients.returns if self.is_traced else None
 
     def resolve(self, results: Sequence[object]) -> None:
         """Handle the result of a pop attempt; keep waiting if it found nothing."""
@@ -177,24 +184,6 @@ class BlockedRun(Run):
         return args
 
 
-class _Return:
-    """The completion of a POP_RETURN. It is repeated only if it was certainly not executed."""
-
-    def __init__(self, command: Command, refused: list[Command], observer: Observer) -> None:
-        self._command = command
-        self._refused = refused
-        self._observer = observer
-
-    def resolve(self, results: Sequence[object]) -> None:
-        """Do nothing: the return has woken the other clients."""
-
-    def fail(self, failure: Failure) -> None:
-        if failure.definite and failure.reason not in _FINAL_REASONS:
-            self._refused.append(self._command)
-        else:
-            self._observer.event("pop_not_returned", reason=failure.reason)
-
-
 class BlockedClients:
     """The clients that are blocked on this node while it is the leader."""
 
@@ -203,7 +192,7 @@ class BlockedClients:
         leader_tracker: LeaderTracker,
         limits: Limits,
         cancel: Callable[[BlockedRun], None],
-        observer: Observer,
+        returns: Returns,
     ) -> None:
         """Create an empty wait list.
 
@@ -211,12 +200,10 @@ class BlockedClients:
             leader_tracker: Leadership and drain state of this node.
             limits: Bound the number of awaited keys and the size of waiting requests.
             cancel: Cancels a forwarded blocking command on the leader.
-            observer: Is told of elements that may be lost.
+            returns: Has the pops undone that have reached nobody.
         """
-        self._observer = observer
-        # Returns to propose before this replica turn ends, and at the next tick.
-        self._returns: list[Command] = []
-        self._refused_returns: list[Command] = []
+        self.returns = returns
+        self._due_returns = returns.due
         self._leader_tracker = leader_tracker
         self._replica = leader_tracker.replica
         self._cancel = cancel
@@ -265,14 +252,7 @@ class BlockedClients:
 
     def give_back(self, command: Command) -> None:
         """Have a pop undone, before any pop that is proposed later."""
-        self._returns.append(command)
-
-    def _propose_returns(self) -> None:
-        # The element that was popped last goes back first, so that a list keeps its order.
-        while self._returns:
-            command = self._returns.pop()
-            completion = _Return(command, self._refused_returns, self._observer)
-            self._replica.writes.propose([command], completion)
+        self._due_returns.append(command)
 
     def _fits(self, run: BlockedRun) -> bool:
         """Whether every key is missing or has the expected type."""
@@ -332,8 +312,8 @@ class BlockedClients:
 
     def serve(self) -> None:
         """Propose pops for blocked clients whose keys have elements, once per replica turn."""
-        if self._returns:
-            self._propose_returns()
+        if self._due_returns:
+            self.returns.begin()
         again, self._again = self._again, {}
         if not self._waits:
             return
@@ -425,9 +405,8 @@ class BlockedClients:
             if due_ms <= now_ms or key not in self._waits.keys:
                 del self._claims_due[key]
                 self.look_later(key)
-        while self._refused_returns:
-            self.give_back(self._refused_returns.pop())
-        if self._later or self._returns:
+        self.returns.tick(now_ms)
+        if self._later or self._due_returns:
             self._again.update(self._later)
             self._later = {}
             self.serve()

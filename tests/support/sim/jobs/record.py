@@ -5,7 +5,8 @@ losses are excused, and counted:
 
 * `on_the_way`: its reply was written before the writer could know that the worker had gone.
 * `with_gateway`: a gateway died while it held the session that had taken the job.
-* `with_leader`: a leader took it for its own client, and committed nothing that it proposed later.
+* `with_leader`: a leader took it for its own client, committed nothing that it proposed later, and
+  then restarted, installed a snapshot or left the cluster.
 * `forwarded`: a leader took it for a client of another node, which cannot return it.
 
 A job that was never written needs a pop on its queue that got no job, and a pop excuses only as
@@ -97,6 +98,8 @@ class Record:
         self._written: dict[bytes, tuple[Pop, bool]] = {}
         self._proposed_ms: dict[tuple[int, int], float] = {}
         self._applied_ms: dict[int, list[tuple[int, float]]] = {}
+        # The store of each node, and since when: a restart or a snapshot replaces it.
+        self._stores: dict[str, tuple[object, float]] = {}
         cluster.invariants.step_listeners.append(self._stepped)
         cluster.turn_listeners.append(self._turned)
 
@@ -124,6 +127,8 @@ class Record:
                 self._proposed_ms.setdefault((one.index, one.term), self._world.now_ms)
 
     def _turned(self, node: SimNode) -> None:
+        if self._stores.get(node.name, (None,))[0] is not node.replica.store:
+            self._stores[node.name] = node.replica.store, self._world.now_ms
         if node.replica.is_leader:
             times = self._applied_ms.setdefault(node.replica._core.term, [(0, 0.0)])
             if times[-1][0] < node.replica.store.applied_index:
@@ -190,12 +195,18 @@ class Record:
             if take.session is not None:
                 excuse = "with_gateway" * (self.orphans.get(take.session) is pop.holder)
             elif isinstance(pop.holder, str) and taken_ms < pop.ended_ms + _CANCEL_MS:
-                is_own = pop.holder == leader
-                excuse = "with_leader" * self._failed(take.index, term) if is_own else "forwarded"
+                if pop.holder != leader:
+                    excuse = "forwarded"
+                elif self._failed(take.index, term) and self._has_forgotten(leader, taken_ms):
+                    excuse = "with_leader"
             if excuse:
                 pop.count -= 1
                 return excuse
         return ""
+
+    def _has_forgotten(self, name: str, since_ms: float) -> bool:
+        is_member = any(node.name == name for node in self._cluster.data_nodes())
+        return not is_member or self._stores[name][1] >= since_ms
 
     def _failed(self, index: int, term: int) -> bool:
         """Whether a term was over, or its leader's disk full, before a return could commit."""

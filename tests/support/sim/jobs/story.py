@@ -107,6 +107,10 @@ class Scene(Site):
         *_, jobs = self.ask(lambda connection: connection.send(queue.database, read))
         return jobs_in(b"".join(jobs))
 
+    def _owes_returns(self, node: SimNode) -> bool:
+        server = self.servers.servers.get(node.name)
+        return server is not None and server.is_alive and server.service.peers.returns.are_owed
+
     def finish(self) -> None:
         """Let all workers go, and check a cluster whose faults have ended."""
         cluster = self.cluster
@@ -125,6 +129,7 @@ class Scene(Site):
         for is_over, invariant in (
             (lambda: not any(one.resumer.clients for one in self.gateways), "workers_are_let_go"),
             (lambda: all(len(one.ids()) == len(one._free) for one in pools), "returns_complete"),
+            (lambda: not any(map(self._owes_returns, cluster.data_nodes())), "returns_complete"),
         ):
             cluster.run_until(is_over, CONVERGE_MS, invariant=invariant)
         cluster.run(200)

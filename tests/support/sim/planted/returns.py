@@ -12,6 +12,7 @@ from raftkv.kv.apply import exactly_once, returned_pops
 from raftkv.kv.catalog.databases import client_name
 from raftkv.kv.state.system.sessions import KeptPop, Sessions
 from raftkv.server.blocking.blocked_clients import BlockedClients, BlockedRun
+from raftkv.server.blocking.returns import Returns
 from raftkv.server.forwarding.receiver import ForwardReceiver
 from raftkv.server.resume import liveness
 from tests.support.sim.mix import FIRST_MISHAP_SEED
@@ -130,6 +131,10 @@ def _stay_absent(_liveness: Any, gateway: Any) -> None:
 
 _bug("no direct return", "a leader returns the pop of its own client that has left",
      BlockedClients, give_back=_nothing)  # fmt: skip
+_bug("late pop kept", "a node returns a pop that commits after its client was told UNKNOWN",
+     Returns, resolve=_nothing)  # fmt: skip
+_bug("return marker missed", "a node repeats a return only if the log does not show it",
+     Returns, on_applied=_nothing)  # fmt: skip
 _bug("leader returns numbered", "only the owner of a session returns a numbered pop",
      BlockedRun, finish=_return_numbered)  # fmt: skip
 _bug("blocking pop unnumbered", "KV ONCE numbers every attempt of a blocking pop",

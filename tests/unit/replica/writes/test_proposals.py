@@ -233,3 +233,24 @@ def test_discarded_proposal_fails_with_not_leader() -> None:
         Ready(WriteSequence(0), outcomes=[ProposalOutcome(batch, True, DISCARDED.reason)]), 0
     )
     assert completion.answer is NOT_LEADER
+
+
+def test_an_heir_gets_the_outcome_that_came_too_late() -> None:
+    one = batches()
+    runs: list[Any] = []
+    for position in (None, (5, 1), (6, 1), (7, 1)):
+        add(one, 1)
+        runs.append(run := add(one, 1))
+        runs[-1].heir = FakeCompletion()
+        batch = token(*one.take(0, encode))
+        one.expire(1000)
+        assert run.answer is TIMEOUT
+        if position is None:
+            one.in_flight.resolve(batch, ["other", "own"])
+        else:
+            one.in_flight.fail(batch, LEADERSHIP_LOST, position)
+    one.in_flight.note_installed(5)
+    one.in_flight.note_applied(6, 1, ["other", "late"])
+    one.in_flight.note_applied(7, 2, ["of a later", "leader"])
+    assert [run.heir.answer for run in runs] == [["own"], LEADERSHIP_LOST, ["late"], DISCARDED]
+    assert not one.in_flight.undecided

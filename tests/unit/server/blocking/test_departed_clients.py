@@ -81,7 +81,6 @@ def test_a_return_is_repeated_only_if_it_was_certainly_refused(failure, left):
         settle(node)
         node.service.tick()
     assert ask(node, "LLEN k") == [left]
-    assert [name for name, _ in node.observer.events].count("pop_not_returned") == 1 - left
 
 
 @pytest.mark.parametrize("how", ["closed", "end of input", "link lost"])
