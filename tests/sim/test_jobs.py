@@ -11,7 +11,14 @@ from raftkv.resp.gateway_frames import SESSION_TTL_S
 from tests.support.sim.disasters.life import Run
 from tests.support.sim.faults.scenarios import around
 from tests.support.sim.jobs.clients import WAYS_TO_LEAVE, Connection
-from tests.support.sim.jobs.story import JOB_GOALS, QUEUES, departing_workers, fall_silent, scene_of
+from tests.support.sim.jobs.story import (
+    JOB_GOALS,
+    QUEUES,
+    departing_workers,
+    fall_silent,
+    outlive_leader,
+    scene_of,
+)
 from tests.support.sim.mix import FIRST_MISHAP_SEED
 from tests.support.storage.crashing_disk import PLENTY_BYTES
 
@@ -83,18 +90,8 @@ def test_a_return_that_dies_with_its_leader_is_repeated(run):
 
 def test_a_deposed_leader_has_the_job_of_its_worker_returned_once(run):
     with scene_of(run) as scene:
-        cluster, first = scene.cluster, scene.cluster.leader()
-        push(scene)
-        abandon(scene, first, outage_ms=2000)
-        cluster.run(1900)
-        first.paused_until_ms = scene.world.now_ms + 1200
-        cluster.run(1500)
-        second = cluster.leader()
-        assert second is not first
-        # A later term must not make the return due again.
-        second.paused_until_ms = scene.world.now_ms + 1200
-        cluster.run(1200)
-    assert cluster.noted["job_returned"] == 1
+        outlive_leader(scene)
+    assert scene.cluster.noted["job_returned"] == 1
 
 
 def test_the_next_process_of_a_gateway_returns_the_job(run):

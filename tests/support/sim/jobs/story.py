@@ -41,6 +41,7 @@ _MISHAPS = (
 JOB_GOALS = (
     *_MISHAPS, *(f"worker_{how}" for how in WAYS_TO_LEAVE), "worker_told_unknown", "job_returned",
     "gateway_passed_over", "follower_passed_over", "numbered_pop_resent", "numbered_pop_returned",
+    "pop_outlived_its_leader",
 )  # fmt: skip
 _MIXTURES = (Mixture(3), Mixture(3), Mixture(2, 1))
 # Workers must be passed over after this silence.
@@ -180,6 +181,22 @@ def fall_silent(scene: Scene, silent: Target, silence_ms: float) -> None:
     cluster.note("gateway_passed_over" if is_gateway else "follower_passed_over")
 
 
+def outlive_leader(scene: Scene) -> None:
+    """A departed worker's pop commits under the next leader, which is soon replaced as well."""
+    cluster, first = scene.cluster, scene.cluster.leader()
+    scene.ask(lambda producer: producer.push(_LONE))
+    worker = Connection(scene, first)
+    scene.stop_followers(2000)
+    worker.pop(_LONE)
+    cluster.run(1950)
+    worker.leave()
+    for _ in range(2):
+        (cluster.leader() or first).paused_until_ms = scene.world.now_ms + 1200
+        cluster.run(1500)
+        cluster.run_until(cluster.leader, CONVERGE_MS, invariant="a_healed_cluster_elects")
+    cluster.note("pop_outlived_its_leader")
+
+
 class _Mishaps:
     """What happens to the gateways and the queues, beside the simulator's faults."""
 
@@ -262,6 +279,8 @@ def departing_workers(run: Run) -> SimCluster:
             # The leader resets the links of a gateway during the longer silence.
             silent = [(gateways[0], 2500), (gateways[0], 5000), (scene.follower(), 2500)]
             fall_silent(scene, *dice.choice(silent))
+        if random.Random(f"outage of seed {run.seed}").random() < 0.3:
+            outlive_leader(scene)
         through_gateway = partial(scene.dice.choice, gateways)
         for choose in (through_gateway, cluster.leader):
             Producer(scene, choose, QUEUES)
