@@ -252,11 +252,15 @@ class NumberedWorker(_Client):
 
     def _ask(self, connection: Connection) -> float:
         session, number = self._session, self._number
+        # A return that may be on its way would undo the pop, even if a resend had got the job.
+        must_return = self.is_in_doubt and self._is_return
         self._is_resent, self._is_return = self.is_in_doubt, False
         if not session:
             connection.send(0, ("KV", "SESSION", "OPEN", "TTL", 600_000))
             return 1000
-        if self.is_in_doubt and (not self._site.is_open or self._dice.random() < 0.5):
+        if self.is_in_doubt and (
+            must_return or not self._site.is_open or self._dice.random() < 0.5
+        ):
             self._is_return = True
             connection.send(self._queue.database, ("KV", "SESSION", "RETURN", session, number))
             return self._dice.choice((15, 500)) * self._dice.random()
