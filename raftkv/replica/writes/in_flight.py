@@ -151,11 +151,12 @@ class InFlight:
     def give_up(self, batch: Batch, failure: Failure) -> None:
         """Fail the requests of a batch, whose entry may stay in the log."""
         if self._close(batch):
-            batch.heirs, first = [], 0
+            heirs: list[tuple[Completion, int, int]] = []
+            batch.heirs, first = heirs, 0
             for completion, count in batch.runs:
                 heir = None if failure.definite else getattr(completion, "heir", None)
                 if heir is not None:
-                    batch.heirs.append((heir, first, first + count))
+                    heirs.append((heir, first, first + count))
                 first += count
                 completion.fail(failure)
 
