@@ -80,6 +80,7 @@ class Versions:
 
         An old node that was not a member at the switch cannot connect until then.
         """
+        self._is_mixed = False
         for node in nodes:
             if node.name in self._older:
                 self._older.discard(node.name)
