@@ -62,6 +62,11 @@ class PastState(NamedTuple):
     def wall_ms(self) -> int:
         return to_wall_time(self.time_ms, self.offset_ms)
 
+    def seen_by(self, cluster_id: str, offset_ms: int) -> PastState:
+        """Follow the steps that this state's own cluster has made since the source ended."""
+        is_own = cluster_id == self.header.cluster_id
+        return self._replace(newest_offset_ms=offset_ms) if is_own else self
+
 
 class Changes(NamedTuple):
     """How a restored cluster differs from the past state.

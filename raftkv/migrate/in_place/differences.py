@@ -114,9 +114,8 @@ class PastKeys:
     def advance(self, now_ms: int, cluster: BackupHeader | None = None) -> None:
         """Drop what has expired by the cluster's time, or let the kept TTLs start then."""
         state, self._now_ms = self._state, now_ms
-        if cluster and cluster.cluster_id == state.header.cluster_id:
-            # Its clock may have stepped since the source ended.
-            state = state._replace(newest_offset_ms=cluster.wall_offset_ms)
+        if cluster:
+            state = state.seen_by(cluster.cluster_id, cluster.wall_offset_ms)
         offset_ms = state.newest_offset_ms
         settle_deadlines(state, now_ms, keeps_ttls=self._keeps_ttls)
         self._state = state._replace(time_ms=max(to_log_time(now_ms, offset_ms), state.time_ms))

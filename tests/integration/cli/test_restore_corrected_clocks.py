@@ -74,6 +74,7 @@ def test_an_archive_across_a_correction_restores_the_moment_that_was_asked_for(t
         leader = scene.leader
         leader.call("SET", "timed", "v", "EX", TTL_S)
         moments = {"before": scene.moment_with("before")}
+        run("backup", "create", tmp_path / "early", *scene.nodes)
         for node in cluster.nodes:
             scene.clocks[node].set(0)
         moments["until the step"] = scene.moment_with("until the step")
@@ -90,10 +91,12 @@ def test_an_archive_across_a_correction_restores_the_moment_that_was_asked_for(t
         assert moments["after"] < recorded <= created["time"] < format_time(deadline_ms)
         source = (scene.archive, "--at", moments["before"])
         for options in (("--keys", "*"), ("--in-place", "--yes", "--undo-dir", tmp_path)):
-            leader.call("FLUSHALL")
-            run("restore", *source, *options, *scene.nodes)
-            assert leader.call("GET", "n") == b"before"
-            assert leader.call("PEXPIRETIME", "timed") == deadline_ms
+            # The early file knows nothing of the step.
+            for past, value in ((source, b"before"), ([tmp_path / "early"], b"in between")):
+                leader.call("FLUSHALL")
+                run("restore", *past, *options, *scene.nodes)
+                assert leader.call("GET", "n") == value
+                assert leader.call("PEXPIRETIME", "timed") == deadline_ms
 
     new, (port, claim) = str(tmp_path / "new"), claim_ports()
     with claim:

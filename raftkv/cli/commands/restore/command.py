@@ -574,7 +574,7 @@ def _copy_keys(
     load: Callable[[], PastState], selection: Selection, target: Target,
     *, keeps_ttls: bool, replaces: bool, dry_run: bool,
 ) -> None:  # fmt: skip
-    from raftkv.cli.commands.restore.keys import copy, preview, report
+    from raftkv.cli.commands.restore.keys import copy, preview, report, with_present_clock
     from raftkv.migrate.backup_keys import BackupKeys
 
     with contextlib.ExitStack() as stack:
@@ -583,7 +583,7 @@ def _copy_keys(
             ask_time = partial(clients(0).execute, "TIME")
             # Fail before the backup is read if the cluster cannot be used.
             ask_time()
-            state = load()
+            state = with_present_clock(load(), clients)
             seconds, microseconds = ask_time()
             now_ms = int(seconds) * 1000 + int(microseconds) // 1000
             keys = BackupKeys(state, selection, now_ms=now_ms, keeps_ttls=keeps_ttls)

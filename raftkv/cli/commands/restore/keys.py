@@ -7,10 +7,11 @@ from typing import Any, Final
 
 import click
 
+from raftkv.backup.restore import PastState
 from raftkv.cli import terminal
 from raftkv.cli.transfers import shown_progress
 from raftkv.encoding.text import count_of, printable
-from raftkv.errors import IndefiniteError, RaftKvError
+from raftkv.errors import CommandError, IndefiniteError, RaftKvError
 from raftkv.kv.commands.indexes import UNKNOWN_INDEX
 from raftkv.migrate.backup_keys import BackupKeys, TargetKey
 from raftkv.migrate.indexes import about, read_index
@@ -26,6 +27,15 @@ _OUTCOMES: Final = {
     "leased": "Not copied because they belong to leases: {}.",
     "refused": "Refused by the cluster: {}.",
 }
+
+
+def with_present_clock(state: PastState, clients: Clients) -> PastState:
+    """Let the deadlines follow later corrections of the clocks, if the user may ask for them."""
+    try:
+        info = clients(0).info("raft")
+    except CommandError:
+        return state
+    return state.seen_by(info.get("raft_cluster_id", ""), int(info.get("raft_wall_offset_ms", 0)))
 
 
 def copy(clients: Clients, keys: BackupKeys, *, replaces: bool) -> None:
