@@ -48,7 +48,14 @@ from raftkv.kv.commands.exec_reads import LISTING_OPCODES, rename_listed
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Operation
 from raftkv.kv.guard import GUARD, uninterruptible
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.system.sessions import FENCED, RESULT_BYTES_MAX, KeptPop, OnceSession, size_of
+from raftkv.kv.state.system.sessions import (
+    FENCED,
+    LARGE_RESULTS_BYTES_MAX,
+    RESULT_BYTES_MAX,
+    KeptPop,
+    OnceSession,
+    size_of,
+)
 from raftkv.types import NullArray, Pairs
 
 EXPIRED: Final = "UNKNOWN session expired"
@@ -126,7 +133,9 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     result, size_bytes = execute_wrapped(keyspace, inner, session, number)
     if is_attempt and is_empty_attempt(result):
         return result
-    if size_bytes > RESULT_BYTES_MAX:
+    if size_bytes > RESULT_BYTES_MAX and not (
+        is_attempt and sessions.size_bytes + size_bytes <= LARGE_RESULTS_BYTES_MAX
+    ):
         keyspace.roll_back(revision)
         result, size_bytes, origin = (
             RESULT_TOO_LARGE,

@@ -42,6 +42,7 @@ from raftkv.kv.state.hot_loops import execute_sets
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.system.sessions import (
     FENCED,
+    LARGE_RESULTS_BYTES_MAX,
     RESULT_BYTES_MAX,
     SESSION_BYTES_MAX,
     SESSIONS_MAX,
@@ -68,8 +69,6 @@ _OK_BYTES: Final = size_of(OK)
 _ALWAYS_KEPT_BYTES: Final = 64
 # The other half is left to KV ONCE, which refuses writes when there is no room.
 _TOTAL_BYTES_MAX: Final = TOTAL_BYTES_MAX // 2
-# A result beyond the limits of KV ONCE may fill the sessions up to here, so that others find room.
-LARGE_RESULTS_BYTES_MAX: Final = _TOTAL_BYTES_MAX * 3 // 4
 _INSIDE: Final = frozenset(
     opcode
     for opcode in transactions.WRAPPABLE

@@ -232,16 +232,18 @@ def test_our_client_pops_beside_the_previous_release(tmp_path: Path, old_count: 
             assert "ERR" in str(client.info("errorstats"))
 
 
-@pytest.mark.parametrize("end", ["cancel", "cancel and close", "close"])
-def test_our_client_returns_an_element_that_its_caller_has_not_got(cluster: RealCluster, end: str):
-    leader = cluster.wait_for_leader()
+@pytest.mark.parametrize(
+    ("end", "size"), [("cancel", 1), ("cancel and close", 1), ("close", 1), ("cancel", 2_000_000)]
+)
+def test_our_client_returns_an_element_that_its_caller_has_not_got(cluster: RealCluster, end, size):
+    leader, job = cluster.wait_for_leader(), b"x" * size
 
     async def work() -> None:
         async with AsyncClient(cluster.addresses) as client:
             waiting = asyncio.create_task(client.blpop("l", timeout_s=30))
             await asyncio.to_thread(wait_until_blocked, cluster, 1)
             # The event loop stands still, so the reply stays in the socket.
-            leader.call("RPUSH", "l", "x")
+            leader.call("RPUSH", "l", job)
             cluster.wait_until(lambda: not leader.call("LLEN", "l"), "the pop")
             if end == "close":
                 await client.close()
@@ -250,10 +252,10 @@ def test_our_client_returns_an_element_that_its_caller_has_not_got(cluster: Real
             with pytest.raises((asyncio.CancelledError, IndefiniteError)):
                 await waiting
             if end == "cancel":
-                assert await client.blpop("l", timeout_s=30) == (b"l", b"x")
+                assert await client.blpop("l", timeout_s=30) == (b"l", job)
 
     asyncio.run(work())
-    assert leader.call("LRANGE", "l", 0, -1) == ([] if end == "cancel" else [b"x"])
+    assert leader.call("LRANGE", "l", 0, -1) == ([] if end == "cancel" else [job])
 
 
 def test_a_pop_is_undone_if_its_client_leaves_during_the_commit(cluster: RealCluster) -> None:

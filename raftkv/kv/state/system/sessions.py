@@ -31,6 +31,9 @@ RESULT_BYTES_MAX: Final = 1024 * 1024
 # A new write is refused if its session, or all sessions together, already hold more than this.
 SESSION_BYTES_MAX: Final = 4 * 1024 * 1024
 TOTAL_BYTES_MAX: Final = 256 * 1024 * 1024
+# The larger results of gateways and of blocking commands may fill the sessions up to here, so that
+# others find room.
+LARGE_RESULTS_BYTES_MAX: Final = 96 * 1024 * 1024
 # Accounted overhead of a result, and of each element of a list.
 RESULT_BASE_BYTES: Final = 64
 _ELEMENT_BYTES: Final = 16

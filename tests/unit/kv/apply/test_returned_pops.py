@@ -3,6 +3,7 @@
 import pytest
 
 from raftkv.errors import ProtocolError
+from raftkv.kv.apply import exactly_once
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.apply.exactly_once import (
     FENCED_REPLY,
@@ -263,7 +264,14 @@ def test_only_the_owner_returns_a_pop():
     assert apply(store, [(int(Opcode.OUTCOME), 1, 1)]) == [["applied", [b"q", b"a"]]]
 
 
-def test_a_pop_that_was_rolled_back_is_not_returned():
+def test_a_large_pop_is_returned(way):
+    store = store_with(command("RPUSH", "q", *[bytes(600_000)] * 2))
+    assert way.pop(store, parsed("BLMPOP 0 1 q LEFT COUNT 2")) == [b"q", [bytes(600_000)] * 2]
+    assert (undo(store, way), len(elements(store))) == (2, 2)
+
+
+def test_a_pop_that_was_rolled_back_is_not_returned(monkeypatch):
+    monkeypatch.setattr(exactly_once, "LARGE_RESULTS_BYTES_MAX", 1_200_000)
     store, once = store_with(command("RPUSH", "q", *[bytes(600_000)] * 2)), SESSIONS["once"]
     assert once.pop(store, parsed("BLMPOP 0 1 q LEFT COUNT 2")) == RESULT_TOO_LARGE
     assert (apply(store, [once.undoing()]), len(elements(store))) == ([-1], 2)
