@@ -30,7 +30,7 @@ COMPILED: Final = _names("""
     kv.commands: sorted_set_value sorted_sets strings
     kv.commands.json: reads requests value writes
     kv.commands.streams: entries packing value
-    kv.lua: calls dry_run effects interpreter replies runner runtime script_state
+    kv.lua: calls dry_run effects interpreter replies runner runtime script_state stand_ins
     kv.old: legacy_checker
     kv.scripts: eval
     kv.state: batch buckets collection database_counts entries flushing hot_loops keyspace

@@ -24,6 +24,11 @@ def job(number: int, size: int) -> bytes:
     return (b"%d," % number * (size // 2))[:size]
 
 
+def similar_job(number: int, size: int) -> bytes:
+    """Return a job that differs from the others only in an id, which Lua's hash passes over."""
+    return (b'{"id":%d,' % number).ljust(size, b"x")
+
+
 def promotion(now: int) -> tuple[str | int, ...]:
     """Return the request that promotes the jobs that are due at `now`."""
     return ("EVAL", PROMOTE, len(KEYS), *KEYS, now)

@@ -27,6 +27,7 @@ from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR
 from raftkv.kv.guard import GUARD
+from raftkv.kv.lua.stand_ins import CROWD, StandIn, StandIns, only_passes_on
 from raftkv.kv.scripts.eval import MEMORY_BYTES_MIN, UNDONE
 from raftkv.system.safe_point import safe_point
 
@@ -74,7 +75,8 @@ class Interpreter:
 
     Attributes:
         memory_bytes: What it may hold, including cached scripts and uncollected garbage.
-        has_grown: It has held more than `MEMORY_BYTES_MIN`.
+        has_grown: It has held more than `MEMORY_BYTES_MIN`, or a stand-in.
+        source: That of the running script; empty for a function.
     """
 
     def __init__(self, check_time: Callable[[], None]) -> None:
@@ -89,6 +91,9 @@ class Interpreter:
         )
         self._check_time = check_time
         self._unchecked_bytes = 0
+        self.source, self.stand_ins = b"", StandIns()
+        # lupa may allocate when Lua collects a Python object, so these keep every stand-in.
+        self._anchors: list[Any] = []
         self._stop_reason: str | None = None
         self._error_text = ""
         self._error = self._lua.globals()[b"host_error"] = _HostError()
@@ -105,6 +110,7 @@ class Interpreter:
 
     def close(self) -> None:
         """Break the reference cycle through the host functions, so that Lua can be freed."""
+        self._anchors.clear()
         if self.has_grown:
             # Only here may Python call the collector: a call clears the stack that lupa is using.
             # The first cycle may have begun before the garbage arose.
@@ -133,7 +139,8 @@ class Interpreter:
 
     def check_memory(self) -> None:
         """Raise `ScriptStoppedError` if Lua holds more than its limit."""
-        if self.used_bytes() > self._bytes_max and self.collect() > self._bytes_max:
+        bytes_max = self._bytes_max - self.stand_ins.held_bytes
+        if self.used_bytes() > bytes_max and self.collect() > bytes_max:
             self.has_grown = True
             raise ScriptStoppedError(no_memory(self.memory_bytes))
 
@@ -178,11 +185,21 @@ class Interpreter:
                 self._unchecked_bytes = size
                 return self._lua.table_from(values)
         if isinstance(values, list):
+            if len(values) > CROWD and only_passes_on(self.source):
+                return self._table_with_stand_ins(values)
             return self._lua.table_from(self._checked(values))
         table = self._lua.table()
         flat = self._checked(chain.from_iterable(values.items()))
         for key in flat:
             table[key] = next(flat)
+        return table
+
+    def _table_with_stand_ins(self, values: list[Any]) -> Any:
+        added: list[StandIn] = []
+        table = self._lua.table_from(self.stand_ins.replace(self._checked(values), added))
+        if added:
+            self.has_grown = True
+            self._anchors.append(self._lua.table_from(self._checked(added)))
         return table
 
     def _checked(self, values: Iterable[Any]) -> Iterator[Any]:

@@ -17,6 +17,7 @@ from raftkv.kv.algorithms.numbers import INT64_MAX
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.lua.runtime import Runtime
 from raftkv.kv.lua.script_state import TimeLimit
+from raftkv.kv.lua.stand_ins import StandIn
 from raftkv.kv.scripts.eval import MEMORY_BYTES_MIN, UndoneError
 from raftkv.types import ByProtocol, Decimals, Members, NullArray, PairList, Pairs, Table
 
@@ -153,6 +154,9 @@ class ReplyConverter:
             if self._protocol == 3:
                 return value
             return 1 if value else None
+        if kind is StandIn:
+            self._charge(len(value.text))
+            return value.text
         if lua_type(value) != "table":
             return None
         return self._read_table(value, depth)

@@ -16,7 +16,7 @@ from raftkv.storage.read_only import ScratchDisk
 from tests.support.cluster.processes import run_raftkv
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import Wire
-from tests.support.due_jobs import DELAYED, KEYS, READY, WAKEUPS, job, promotion
+from tests.support.due_jobs import DELAYED, KEYS, READY, WAKEUPS, job, promotion, similar_job
 
 pytestmark = pytest.mark.slow
 
@@ -36,8 +36,8 @@ def connect(cluster, via):
     return Wire(cluster.entry(via), timeout_s=PATIENCE_S)
 
 
-def delay_jobs(cluster, count):
-    jobs = [job(number, JOB_BYTES) for number in range(count)]
+def delay_jobs(cluster, count, make=job, size=JOB_BYTES):
+    jobs = [make(number, size) for number in range(count)]
     with connect(cluster, "resume") as wire:
         wire.call("DEL", *KEYS)
         for first in range(0, count, GROUP):
@@ -103,6 +103,14 @@ def test_all_due_jobs_are_promoted_without_an_election(cluster, count, via):
     print(f"{leader.id} leads; MiB before {before}, at the peak {peaks}; writes waited {waits} s")
     check_promoted_once(cluster, jobs)
     assert [node.status(10)["term"] for node in cluster.nodes] == [term] * 3
+
+
+@pytest.mark.long
+def test_many_jobs_that_are_nearly_equal_are_promoted(cluster):
+    jobs = delay_jobs(cluster, 100_000, similar_job, 2000)
+    with connect(cluster, "resume") as wire:
+        check_reply(wire.call(*promotion(len(jobs))), jobs)
+    check_promoted_once(cluster, jobs)
 
 
 def opcodes_logged_after(node, index):
