@@ -87,6 +87,12 @@ class ConfigurationHistory:
         """Return the configuration at `index` and all later ones."""
         return [self.at(index), *(later for position, later in self._stack if position > index)]
 
+    def has_only_voter(self, node_id: NodeId, since: Index) -> bool:
+        """Whether this node is known to have been the only voter from that index on."""
+        return self._stack[0][0] <= since and all(
+            [voter.id for voter in one.voters] == [node_id] for one in self.since(since)
+        )
+
     def append(self, index: Index, configuration: Configuration) -> None:
         """Record a configuration entry that was appended to the log."""
         self._stack.append((index, configuration))

@@ -449,6 +449,30 @@ class RaftCore:
         log, commit = self._engine.log, self._engine.raft.commit_index
         return log.term_at(index) != term and (log.term_at(commit) or 0, commit) < (term, index)
 
+    def may_have_forked(self, term: int, index: int, peer: NodeId) -> bool:
+        """Whether a peer's floor for this disk shows that it may have committed on its own.
+
+        A floor comes from a time with several voters. A node that has been the only voter ever
+        since has forgotten them. Its terms prove nothing, because it may have used them twice.
+        """
+        log, members = self._engine.log, self._engine.members
+        if members.may_vote and members.configurations.has_only_voter(self.node_id, Index(index)):
+            return True
+        lacks = index >= log.base_index and log.term_at(index) != term
+        return lacks and not self.has_lost(term, index) and not members.is_member(peer)
+
+    def configuration_floor(self) -> tuple[int, int] | None:
+        """Return a committed and durable entry from the current configuration on, if any."""
+        log = self._engine.log
+        index = min(log.durable_index(), self._engine.raft.commit_index)
+        term = log.term_at(index)
+        is_covered = self._engine.members.configurations.last_index <= index
+        return (term, index) if term and is_covered else None
+
+    def replace_disk(self, disk_id: str) -> None:
+        """Continue as a new disk. Only before the first step; later, pass `NewDisk` to a step."""
+        self._engine.members.replace_disk(disk_id)
+
     def rounds(self, node_id: NodeId) -> tuple[int, int]:
         """Return this leader's latest round, and the latest that a peer has answered."""
         state = self._engine.members.peers.get(node_id)

@@ -64,7 +64,7 @@ class PeerInput:
 
     def may_be_new_member(self, hello: PeerHello) -> bool:
         """Whether an unknown peer may be a member that was added by entries this node lacks."""
-        return self._core.may_be_new_member(hello)
+        return self._core.may_be_new_member(hello) or self._housekeeping.floors.wants_to_hear(hello)
 
     def peer_up(self, node: NodeId, hello: PeerHello) -> None:
         """Called when a link to a member is established."""

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from raftkv.config.join_record import VoterRecord
 from raftkv.errors import DamagedDataError, DiskFullError, IdentityRefusedError
 
 EXIT_DAMAGED = 3
@@ -38,6 +39,14 @@ class JoinRecord(Protocol):
 
     def keep(self, cluster_id: str) -> str:
         """Make sure that it exists durably and names this cluster, or return the obstacle."""
+        ...
+
+    def voters(self) -> VoterRecord | None:
+        """Return the voter record, which lies beside it, if that is intact."""
+        ...
+
+    def keep_voters(self, record: VoterRecord) -> None:
+        """Replace the voter record durably, if there is a place for it."""
         ...
 
 

@@ -26,7 +26,7 @@ from raftkv.engine.ready import (
 from raftkv.errors import ConfigError, DamagedDataError, IdentityRefusedError, ProtocolError
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
-from raftkv.replica.cluster import belonging
+from raftkv.replica.cluster import belonging, floors
 from raftkv.replica.log.admission import Admission
 from raftkv.replica.ports import JoinRecord, RandomSource
 from raftkv.replica.replay import replay_entry
@@ -183,7 +183,10 @@ def recover(
     belonging.check_directory(
         disk, pin, identity.cluster_id or core.configuration.cluster_id, store.revision
     )
-    identity = _note_cluster(disk, identity, wal, core, observer)
+    admission = Admission(disk, identity, wal, observer)
+    if core.committed_configuration.cluster_id:
+        admission.note_committed(core.committed_configuration)
+    floors.check_voter_record(join_record.voters(), core, admission, random, observer)
     observer.event(
         "recovered",
         snapshot_index=newest.index if newest else 0,
@@ -193,7 +196,7 @@ def recover(
     )
     return Recovered(
         disk=disk,
-        identity=identity,
+        identity=admission.identity,
         join_record=join_record,
         snapshots=snapshots,
         wal=wal,
@@ -337,15 +340,3 @@ def _apply_evicted(
         if not entries:
             raise damaged(disk, DIRECTORY, 0, f"entry {first} is not in the WAL")
     return replace(log, configurations=tuple(configurations)), size
-
-
-def _note_cluster(
-    disk: Disk, identity: Identity, wal: Wal, core: RaftCore, observer: Observer
-) -> Identity:
-    """Save the cluster id if a committed configuration has one and the identity file does not."""
-    committed = core.committed_configuration
-    if not committed.cluster_id:
-        return identity
-    admission = Admission(disk, identity, wal, observer)
-    admission.note_committed(committed)
-    return admission.identity

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import msgspec
 import pytest
 
+from raftkv.config.join_record import VoterRecord
+from raftkv.config.schema import DurabilityConfig
 from raftkv.errors import ProtocolError
 from raftkv.kv.catalog import cluster_version
 from raftkv.replica.cluster.floors import FloorReport
 from raftkv.storage.floors import DISKS_MAX
+from raftkv.types import ChangeKind, MembershipChange
 from raftkv.types.peer_frames import PEER_FLOORS
 from tests.support.cases import rest_long
 from tests.support.sim.cluster import SimCluster
 from tests.support.sim.disasters.life import Run, converge, start
 from tests.support.sim.disasters.old_copies import PROTECTED_MS, STORIES
 from tests.support.sim.faults.old_copies import Copy, floors_on
-from tests.support.sim.healthy_cluster import followers_of, leader_of, write
+from tests.support.sim.healthy_cluster import followers_of, leader_of, submit, write
 from tests.support.sim.mix import FIRST_MISHAP_SEED
 from tests.support.sim.planted.old_copies import OLD_COPY_BUGS
 from tests.support.storage.crashing_disk import PLENTY_BYTES
@@ -77,6 +82,54 @@ def test_no_floor_is_raised_or_stored_before_the_switch():
     assert not any(node.disk.exists("floors") for node in cluster.insiders())
     cluster.versions.upgrade_all(cluster.insiders())
     cluster.run_until(lambda: all(len(floors_on(one.disk)) == 3 for one in cluster.insiders()))
+
+
+def test_voters_are_recorded_once_they_differ_from_the_config_and_are_committed_and_synced():
+    cluster = running()
+    leader, (unsynced, demoted) = leader_of(cluster), followers_of(cluster)
+    unsynced.replica.context.config = replace(
+        unsynced.config, durability=DurabilityConfig(sync="never")
+    )
+    ways = [(node.name, leader.name) for node in (unsynced, demoted)]
+    cluster.network.stall(ways)
+    change = MembershipChange(kind=ChangeKind.DEMOTE, node=demoted.name)
+    submit(leader.replica.cluster.change_membership, change)
+    cluster.run(60)
+    assert len(leader.replica.configuration.voters) == 2
+    assert not any(node.join_record.voters() for node in cluster.insiders())
+    cluster.network.release(ways)
+    cluster.run(500)
+    voters = tuple(sorted((leader.name, unsynced.name)))
+    assert leader.join_record.voters().voters == demoted.join_record.voters().voters == voters
+    assert unsynced.join_record.voters() is None
+
+
+@pytest.mark.parametrize("is_same_cluster", [True, False])
+def test_a_voter_record_counts_only_in_its_cluster(is_same_cluster):
+    node = followers_of(running())[0]
+    cluster_id = node.replica.cluster_id if is_same_cluster else "f" * 32
+    disk_id = node.replica.disk_id
+    Copy(node).put_back()
+    node.join_record.keep_voters(VoterRecord(cluster_id, ("n4",), 99, 99))
+    node.start()
+    assert (node.replica.disk_id != disk_id) == is_same_cluster
+
+
+def test_a_disk_that_is_not_admitted_yet_neither_answers_to_the_record_nor_replaces_it():
+    cluster = running()
+    node, other = followers_of(cluster)
+    record = VoterRecord(node.replica.cluster_id, ("n4",), 99, 99)
+    node.join_record.keep_voters(record)
+    node.crash(power_cut=False)
+    node.wipe()
+    other.crash(power_cut=False)
+    node.start()
+    cluster.run_until(lambda: node.replica.cluster_id, 1000)
+    disk_id = node.replica.disk_id
+    node.crash(power_cut=False)
+    node.start()
+    cluster.run(500)
+    assert (node.replica.disk_id, node.join_record.voters()) == (disk_id, record)
 
 
 def test_an_old_copy_on_a_full_disk_stops_until_it_can_save_its_new_id():

@@ -150,8 +150,10 @@ def strays(survey: Survey, target: Target) -> list[Note]:
         for node in survey.nodes
         if node.failure and node.status.address not in target.addresses
     ]
-    # An empty node that waits for its cluster knows only the members in its file.
-    is_known = not all(one.error or _awaits_pinned(one) for one in survey.statuses)
+    # A waiting empty node knows only the members in its file, and an old copy those of its time.
+    is_known = not all(
+        one.error or _awaits_pinned(one) or _is_old_copy(one) for one in survey.statuses
+    )
     notes = []
     for stray in survey.strays:
         status = stray.status
@@ -220,7 +222,13 @@ def leaderless(survey: Survey) -> list[Note]:
         text = f"a leader needs {needed} of the {len(voters)} voters"
         if old:
             text += f", and an old copy does not count ({', '.join(old)})"
-        if missing > len(down):
+        if missing > len(down) and all(map(_is_old_copy, up)):
+            text = f"only old copies answer ({', '.join(old)}), and they may not know all members"
+            advice = (
+                "Start the other members. Only if their data is lost for good, see "
+                "`raftkv recover --help`."
+            )
+        elif missing > len(down):
             advice = "No majority remains: stop all nodes, and see `raftkv recover --help`."
         else:
             which = " or ".join(down) if missing == 1 else f"{missing} of {', '.join(down)}"

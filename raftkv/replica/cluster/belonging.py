@@ -2,7 +2,7 @@
 
 A node with a pin or a join record (`founding`) never founds a cluster. One that has lost these too
 may, so it stops when members of the real cluster claim it. The claim is saved, or a restart would
-serve again.
+serve again. The same holds for an old copy that may have forked its own cluster (ADR 103).
 
 Copies of a cluster share its id, and are told apart by their address tokens (ADR 87).
 """
@@ -23,13 +23,16 @@ from raftkv.types.cluster_ids import RESTORED_REVISION_MIN
 
 # An empty file, whose name ends with the id of the claiming cluster.
 _CLAIM: Final = "claimed-by-"
+# Likewise, with the id of the directory's own cluster. `raftkv recover` changes that id.
+_FORK: Final = "forked-from-"
 
 
 def check_directory(disk: Disk, pin: str, cluster_id: str, revision: int) -> None:
     """Check that a node may start with a directory of this cluster, which is empty if it has none.
 
     Raises:
-        IdentityRefusedError: The pin names another cluster, or there is none and a claim was saved.
+        IdentityRefusedError: The pin names another cluster, or there is none and a claim was saved,
+            or a fork was saved.
     """
     if pin and cluster_id not in ("", pin):
         raise IdentityRefusedError(
@@ -37,6 +40,8 @@ def check_directory(disk: Disk, pin: str, cluster_id: str, revision: int) -> Non
             "the directory was restored or recovered, run `raftkv pin --replace --cluster-id "
             f"{cluster_id} CONFIG_FILE`. If the pin is right, move the directory away"
         )
+    if disk.exists(_FORK + cluster_id):
+        raise _forked(disk, cluster_id)
     if not pin and revision < RESTORED_REVISION_MIN:
         for name in disk.names(""):
             if name.startswith(_CLAIM) and name != _CLAIM + cluster_id:
@@ -94,10 +99,29 @@ def yields_to(
 
 def save_claim(disk: Disk, own: str, other: str) -> IdentityRefusedError:
     """Record that the cluster `other` claims this node; return the error that stops it."""
-    with contextlib.suppress(StorageError):
-        disk.open(_CLAIM + other, create=True).close()
-        disk.sync_directory("")
+    _mark(disk, _CLAIM + other)
     return _claimed(disk, own, other)
+
+
+def save_fork(disk: Disk, cluster_id: str) -> IdentityRefusedError:
+    """Record that this directory may have run apart; return the error that stops the node."""
+    _mark(disk, _FORK + cluster_id)
+    return _forked(disk, cluster_id)
+
+
+def _mark(disk: Disk, name: str) -> None:
+    with contextlib.suppress(StorageError):
+        disk.open(name, create=True).close()
+        disk.sync_directory("")
+
+
+def _forked(disk: Disk, cluster_id: str) -> IdentityRefusedError:
+    return IdentityRefusedError(
+        f"{disk.path('')} is an old copy from before the cluster grew, and may hold writes that "
+        "the other members never got. Save them with `raftkv export FILE --data-dir DIRECTORY`. To "
+        f"join the others again, run `raftkv pin --cluster-id {cluster_id} CONFIG_FILE` and move "
+        "the directory away. To go on without them instead, see `raftkv recover --help`"
+    )
 
 
 def _claimed(disk: Disk, own: str, other: str) -> IdentityRefusedError:

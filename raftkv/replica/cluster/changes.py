@@ -148,6 +148,7 @@ class ClusterChanges:
         for node in self.version_upgrade.take_outdated(store.cluster_version):
             self._context.network.drop(node, RefusalReason.TOO_OLD.text)
         self.membership.check_role()
+        self.founding.record_voters()
         if self.catch_up.turn(store.applied_index, now_ms):
             self.corruption_check.report_soon()
         if core.is_witness:

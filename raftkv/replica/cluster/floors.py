@@ -9,6 +9,9 @@ that peer, counts its vote, or acknowledges its entries.
 
 A node that lacks its own floor takes a new disk id, and announces that before any further message.
 It keeps its data, and is admitted like any new disk (ADR 13).
+
+A copy from before the cluster grew may need no peer to lead. So the start checks the voter record,
+which lies outside the directory. Without a record, such a copy stops for good once a peer tells it.
 """
 
 from __future__ import annotations
@@ -19,12 +22,17 @@ from typing import Final
 
 import msgspec
 
+from raftkv.config.join_record import VoterRecord
+from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import NewDisk, PeerDisk, PeerHello
 from raftkv.errors import DiskFullError, ProtocolError, StorageError
 from raftkv.replica import previous_release
+from raftkv.replica.cluster import belonging
 from raftkv.replica.context import ReplicaContext
+from raftkv.replica.log.admission import Admission
 from raftkv.replica.log.durable_log import DurableLog
 from raftkv.replica.ports import RandomSource
+from raftkv.seams import Observer
 from raftkv.storage.floors import DISKS_MAX, DiskId, FloorTable, load_floors, save_floors
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import PEER_FLOORS
@@ -68,6 +76,54 @@ def decode_report(body: bytes) -> FloorReport:
         raise ProtocolError(f"cannot decode the floors: {error}") from None
 
 
+def check_voter_record(
+    record: VoterRecord | None,
+    core: RaftCore,
+    admission: Admission,
+    random: RandomSource,
+    observer: Observer,
+) -> None:
+    """Make a starting node a new disk if it has gone back to before one of the voters joined.
+
+    Any other copy needs a peer to lead, and is left to the peers' floors. The record holds for
+    every disk of this node, because a later disk is admitted by a later entry.
+
+    Raises:
+        StorageError: The new id cannot be saved.
+    """
+    configuration = core.configuration
+    if (
+        record is not None
+        and record.cluster_id == configuration.cluster_id
+        and core.admitted
+        and not {voter.id for voter in configuration.voters}.issuperset(record.voters)
+        and core.has_lost(record.term, record.index)
+    ):
+        core.replace_disk(
+            _take_new_id(core.node_id, record.index, core, admission, random, observer)
+        )
+
+
+def _take_new_id(
+    peer: NodeId,
+    floor_index: int,
+    core: RaftCore,
+    admission: Admission,
+    random: RandomSource,
+    observer: Observer,
+) -> str:
+    disk_id = f"{random.getrandbits(128):032x}"
+    observer.event(
+        "old_copy_detected",
+        peer=peer,
+        acknowledged=floor_index,
+        last_index=core.log.last_index,
+        reason=_WARNING,
+    )
+    admission.replace_disk(disk_id)
+    return disk_id
+
+
 class DiskFloors:
     """The floors that this node knows."""
 
@@ -90,6 +146,9 @@ class DiskFloors:
         # For each link: whether the peer reads floors, and what it last said about its disk.
         self._links: dict[NodeId, bool] = {}
         self._disks: dict[NodeId, PeerDisk] = {}
+        # The disks of the peers that `wants_to_hear` lets in, before and after their floors.
+        self._callers: dict[NodeId, str] = {}
+        self._heard: set[str] = set()
 
     @property
     def warning(self) -> str:
@@ -97,10 +156,22 @@ class DiskFloors:
         identity = self._log.admission.identity
         return _WARNING if identity.first_disk_id and not identity.admitted else ""
 
+    def wants_to_hear(self, hello: PeerHello) -> bool:
+        """Whether a non-member may link once: only its floors can tell an only voter of others."""
+        return (
+            self._is_on
+            and hello.admitted
+            and previous_release.has_floors(hello.cluster_version)
+            and hello.disk_id not in self._heard
+            and [voter.id for voter in self._core.configuration.voters] == [self._core.node_id]
+        )
+
     def linked(self, node: NodeId, hello: PeerHello) -> None:
         """Send the first frame of a link. Call this before anything else is sent on it."""
         self._raise()
         self._disks.pop(node, None)
+        if self.wants_to_hear(hello) and not self._core.may_be_new_member(hello):
+            self._callers[node] = hello.disk_id
         self._links[node] = self._is_on and previous_release.has_floors(hello.cluster_version)
         self._send(node)
         self._context.network.flush()
@@ -133,8 +204,16 @@ class DiskFloors:
             self._log.inbox.add(disk)
             self._context.wake()
         floor = report.floors.get(self._log.admission.identity.disk_id)
+        if floor is not None and self._core.may_have_forked(*floor, node):
+            cluster_id = self._core.configuration.cluster_id
+            self._context.fail(belonging.save_fork(self._context.disk, cluster_id))
+            return
         if floor is not None and self._core.has_lost(*floor):
             self._become_new_disk(node, floor[1])
+        if node in self._callers:
+            self._heard.add(self._callers.pop(node))
+            if all(member.id != node for member in self._core.contacts):
+                self._context.network.drop(node, "not a member")
         self._adopt(report.floors)
 
     def close(self) -> None:
@@ -195,16 +274,10 @@ class DiskFloors:
 
     def _become_new_disk(self, peer: NodeId, floor_index: int) -> None:
         context, log = self._context, self._log
-        disk_id = f"{self._random.getrandbits(128):032x}"
-        context.observer.event(
-            "old_copy_detected",
-            peer=peer,
-            acknowledged=floor_index,
-            last_index=self._core.log.last_index,
-            reason=_WARNING,
-        )
         try:
-            log.admission.replace_disk(disk_id)
+            disk_id = _take_new_id(
+                peer, floor_index, self._core, log.admission, self._random, context.observer
+            )
         except StorageError as error:
             context.fail(error)
             return

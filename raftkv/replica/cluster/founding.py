@@ -5,29 +5,35 @@ the cluster has other members too, so a node then keeps a join record (ADR 104).
 neither a pin nor a place for the record is *exposed*. It tells its peers which members its file
 lists, and the leader refuses the change that would take the majority from those. As long as they
 have the majority, one of them is linked to the leader.
+
+Once the voters differ from those in its config, a node also keeps a voter record (ADR 103).
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
 
+from raftkv.config.join_record import VoterRecord
 from raftkv.engine.membership_changes import changed, role_refusal
+from raftkv.replica import previous_release
 from raftkv.replica.cluster.fitness import Fitness
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.ports import JoinRecord
-from raftkv.types import ChangeKind, Configuration, MembershipChange
+from raftkv.types import ChangeKind, Configuration, Member, MembershipChange
 
 
 class FoundingGuard:
-    """Keeps this node's join record, and judges changes of members by the exposed nodes."""
+    """Keeps this node's records, and judges changes of members by the exposed nodes."""
 
     def __init__(self, context: ReplicaContext, record: JoinRecord, fitness: Fitness) -> None:
         self._context = context
         self._record = record
         self._fitness = fitness
         self._listed = tuple(sorted(member.id for member in context.config.members))
+        self._listed_voters = _voters(context.config.members)
         self._why_wait = record.why_wait() if record.exists() else ""
         self._obstacle = ""
+        self._recorded: Configuration | None = None
         self.update()
         if self.warning:
             context.observer.event("pin_warning", reason=self.warning)
@@ -38,7 +44,9 @@ class FoundingGuard:
         return bool(self._why_wait) and not self._context.core.configuration.cluster_id
 
     def update(self) -> None:
-        """Write the record if it is needed, missing or outdated. May block on the disk."""
+        """Write each record that is needed, and missing or outdated. May block on the disk."""
+        self._recorded = None
+        self.record_voters()
         context, record = self._context, self._record
         configuration = context.core.configuration
         if context.config.node.cluster_id or not configuration.cluster_id:
@@ -47,6 +55,23 @@ class FoundingGuard:
         is_needed = has_grown or record.exists()
         self._obstacle = record.keep(configuration.cluster_id) if is_needed else ""
         self._fitness.report_founders(self._listed if self._obstacle else ())
+
+    def record_voters(self) -> None:
+        """Record new voters once their entry is committed and synced. May block on the disk."""
+        context, core = self._context, self._context.core
+        configuration = core.configuration
+        # A new disk replays early configurations before it is admitted.
+        if configuration is self._recorded or not core.admitted:
+            return
+        floor, syncs = core.configuration_floor(), context.config.durability.sync == "always"
+        if not (floor and syncs and previous_release.has_floors(context.store.cluster_version)):
+            return
+        self._recorded = configuration
+        cluster_id, voters = configuration.cluster_id, _voters(configuration.members)
+        old = self._record.voters()
+        known = (old.cluster_id, old.voters) if old else (cluster_id, self._listed_voters)
+        if known != (cluster_id, voters):
+            self._record.keep_voters(VoterRecord(cluster_id, voters, *floor))
 
     def refusal(self, change: MembershipChange) -> str:
         """Return why exposed nodes rule out a change, or "". The engine refuses invalid ones."""
@@ -88,6 +113,10 @@ class FoundingGuard:
             f"with an empty disk, this node could found a second cluster, and {self._obstacle}: "
             f"{_step(configuration.cluster_id)}"
         )
+
+
+def _voters(members: Collection[Member]) -> tuple[str, ...]:
+    return tuple(sorted(member.id for member in members if member.voter))
 
 
 def _have_majority(nodes: Collection[str], configuration: Configuration) -> bool:

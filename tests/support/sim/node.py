@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from raftkv.config.join_record import VoterRecord
 from raftkv.config.schema import Config
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import Ready, WalRecord
@@ -112,6 +113,7 @@ class SimJoinRecord:
 
     def __init__(self) -> None:
         self.cluster_id = self.obstacle = ""
+        self._voters: VoterRecord | None = None
 
     def exists(self) -> bool:
         return bool(self.cluster_id)
@@ -123,6 +125,13 @@ class SimJoinRecord:
         if not self.obstacle:
             self.cluster_id = cluster_id
         return self.obstacle
+
+    def voters(self) -> VoterRecord | None:
+        return self._voters
+
+    def keep_voters(self, record: VoterRecord) -> None:
+        if not self.obstacle:
+            self._voters = record
 
 
 class _WatchedNetwork(NodeNetwork):

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.config import join_record
-from raftkv.config.join_record import JoinRecordFile, read_record, record_path
+from raftkv.config.join_record import JoinRecordFile, VoterRecord, read_record, record_path
 from raftkv.config.pins import write_pin
 from raftkv.deploy.cluster_files import write_cluster
 from raftkv.storage.disk import RealDisk
@@ -16,6 +16,8 @@ from tests.support.repo import GOLDEN
 
 ID, OTHER = "0123456789abcdef" * 2, "f" * 32
 SAMPLE = GOLDEN / "join-record-v9.txt"
+VOTERS_SAMPLE = GOLDEN / "voter-record-v9.txt"
+VOTERS = VoterRecord(ID, ("n1", "n2", "n3"), 2, 14)
 
 
 @pytest.fixture
@@ -32,6 +34,32 @@ def test_the_file_keeps_its_format(configs):
     assert record_of(configs[0]).keep(ID) == ""
     assert Path("my configs/raftkv-joined/node1.toml.id").read_bytes() == SAMPLE.read_bytes()
     assert read_record(SAMPLE) == ID
+
+
+def test_the_voter_record_keeps_its_format_and_forbids_no_founding(configs):
+    record = record_of(configs[0])
+    assert record.voters() is None
+    record.keep_voters(VOTERS)
+    path = Path("my configs/raftkv-joined/node1.toml.voters")
+    assert path.read_bytes() == VOTERS_SAMPLE.read_bytes()
+    assert (record.voters(), record.exists()) == (VOTERS, False)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"), [(b"14", b'"14"'), (b"term", b"tern"), (b'"]', b""), (b"n2", b"\xff")]
+)
+def test_a_damaged_voter_record_counts_as_none(configs, old, new):
+    record = record_of(configs[0])
+    record.keep_voters(VOTERS)
+    path = record_path(configs[0]).with_suffix(".voters")
+    path.write_bytes(path.read_bytes().replace(old, new))
+    assert record.voters() is None
+
+
+def test_without_a_lasting_place_there_is_no_voter_record(configs):
+    for record in (record_of(None), JoinRecordFile(".", configs[0])):
+        record.keep_voters(VOTERS)
+        assert record.voters() is None
 
 
 def test_each_config_has_one_record_under_any_name(configs):

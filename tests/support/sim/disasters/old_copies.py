@@ -5,12 +5,15 @@ Their seeds must be at least `FIRST_MISHAP_SEED`, below which simulated nodes ke
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import contextlib
+from collections import Counter
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from raftkv.config.schema import DurabilityConfig
+from raftkv.errors import IdentityRefusedError
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.types import ChangeKind, MembershipChange, NodeId
+from raftkv.types import ChangeKind, MemberRole, MembershipChange, NodeId
 from tests.support.sim.cluster import SimCluster, SimNode, Violation
 from tests.support.sim.disasters.life import Mixture, Run, check_stops, converge, start
 from tests.support.sim.faults.old_copies import Copy
@@ -199,6 +202,132 @@ def one_of_two_voters_goes_back(run: Run) -> None:
     write(cluster, b"last")
 
 
+def _change(cluster: SimCluster, kind: ChangeKind, name: str, **fields: object) -> None:
+    change = MembershipChange(kind=kind, node=NodeId(name), **fields)
+
+    def is_made() -> bool:
+        answers = submit(leader_of(cluster).replica.cluster.change_membership, change)
+        cluster.run(200)
+        return answers == [["OK"]]
+
+    cluster.run_until(is_made, 5000)
+
+
+def _grow(cluster: SimCluster) -> None:
+    """Add voters until there are three."""
+    while len(cluster.members) < 3:
+        name = cluster.spares()[0]
+        cluster.join(name)
+        addresses = {"client": f"{name}:1", "peer": f"{name}:2"}
+        _change(cluster, ChangeKind.ADD, name, role=MemberRole.LEARNER, **addresses)
+        _change(cluster, ChangeKind.PROMOTE, name)
+    _write_and_rest(cluster)
+
+
+def _copied_and_grown(run: Run, voters: int, *, has_records: bool) -> tuple[SimCluster, list[Copy]]:
+    """Copy the founders, and grow to three voters. They are pinned, or they might not grow."""
+    cluster = _started(run, Mixture(voters))
+    copies = [Copy(node) for node in cluster.insiders()]
+    for copy in copies:
+        copy.node.join_record.obstacle = "" if has_records else "simulated: read-only"
+        copy.node.config = replace(
+            copy.node.config,
+            node=replace(copy.node.config.node, cluster_id=copy.node.replica.cluster_id),
+        )
+        copy.node.crash(power_cut=False)
+        copy.node.start()
+    converge(cluster)
+    _grow(cluster)
+    return cluster, copies
+
+
+def a_copy_from_before_the_growth(run: Run) -> None:
+    """The founder starts first. The second time, its disk id is long replaced."""
+    cluster, (copy,) = _copied_and_grown(run, 1, has_records=True)
+    for noticed in (1, 2):
+        _cut_power(cluster.insiders())
+        copy.put_back()
+        for _ in range(2):
+            _cut_power([copy.node])
+            copy.node.start()
+            cluster.run(LEADERLESS_MS)
+            _expect(cluster.leader() is None, cluster, "an_old_copy_promises_nothing")
+        _heal(cluster, b"second", noticed=noticed)
+
+
+class _Unwatched:
+    """Stands in for a checker, and ignores all that it is told."""
+
+    def __init__(self) -> None:
+        self.checks: Counter[str] = Counter()
+
+    def __getattr__(self, _name: str) -> Callable[..., None]:
+        return lambda *_, **__: None
+
+
+def _fork(cluster: SimCluster, copies: list[Copy], *, terms: int, writes: int) -> None:
+    """Let the copies run by themselves, start one other node, and expect the copies to stop."""
+    old = [copy.node for copy in copies]
+    _cut_power(cluster.insiders())
+    for copy in copies:
+        copy.put_back()
+    # A fork breaks every invariant.
+    cluster.invariants = cluster.log_time = cluster.lease_time = _Unwatched()
+    cluster.after_turn = lambda _node: None
+    for _ in range(terms):
+        _cut_power(old)
+        _start(old)
+        cluster.run_until(lambda: cluster.leader() is not None)
+        for _ in range(writes):
+            write(cluster, b"stray")
+    cluster.insiders()[-1].start()
+    cluster.run_until(lambda: not any(one.alive for one in old), 5000, invariant="a_fork_stops")
+    _cut_power(cluster.insiders())
+    for node in old:
+        with contextlib.suppress(IdentityRefusedError):
+            node.start()
+        _expect(not node.alive, cluster, "a_fork_stays_stopped")
+
+
+def a_copy_repeats_the_term_of_its_floor(run: Run) -> None:
+    """It seems to hold its floor, and no peer has a higher term or a longer log."""
+    _fork(*_copied_and_grown(run, 1, has_records=False), terms=1, writes=25)
+
+
+def two_copies_outrun_their_floors(run: Run) -> None:
+    cluster, copies = _copied_and_grown(run, 2, has_records=False)
+    for _ in range(25):
+        write(cluster, b"second")
+    cluster.run(PROTECTED_MS)
+    _fork(cluster, copies, terms=leader_of(cluster).replica.term + 1, writes=1)
+
+
+def a_copy_knows_all_voters(run: Run) -> None:
+    """Its record must not make it a new disk, which two voters could not admit."""
+    cluster, (first,) = _copied_and_grown(run, 1, has_records=True)
+    copy = Copy(first.node)
+    _change(cluster, ChangeKind.REMOVE, followers_of(cluster)[-1].name)
+    _write_and_rest(cluster)
+    copy.put_back()
+    _heal(cluster, b"second", noticed=0)
+
+
+def an_honest_cluster_shrinks_to_one_voter(run: Run) -> None:
+    """Its record is outdated, and a voter that missed its removal still has floors."""
+    cluster, (first,) = _copied_and_grown(run, 1, has_records=True)
+    node, (other, away) = first.node, followers_of(cluster)
+    node.join_record.obstacle = "simulated: read-only"
+    _cut_power([away])
+    for removed in (away, other):
+        _change(cluster, ChangeKind.REMOVE, removed.name)
+    _cut_power([node, other])
+    cluster.run(500)
+    _start([node, away])
+    cluster.run(2 * LEADERLESS_MS)
+    _expect(cluster.leader() is node, cluster, "no_honest_node_is_an_old_copy")
+    _expect(not node.knows(away), cluster, "a_removed_node_is_refused")
+
+
 def an_honest_log_is_truncated(run: Run) -> None:
     cluster = _started(run)
     _depose_with_a_tail(cluster)
@@ -255,5 +384,6 @@ STORIES = (
     a_follower_goes_back, the_leader_goes_back, a_witness_goes_back, only_a_witness_knows,
     a_longer_log_comes_back, only_a_distant_voter_knows, a_copy_meets_its_leader,
     one_of_two_voters_goes_back, an_honest_log_is_truncated, an_honest_node_does_not_sync,
-    an_idle_cluster_rests,
+    an_idle_cluster_rests, a_copy_from_before_the_growth, a_copy_repeats_the_term_of_its_floor,
+    two_copies_outrun_their_floors, a_copy_knows_all_voters, an_honest_cluster_shrinks_to_one_voter,
 )  # fmt: skip

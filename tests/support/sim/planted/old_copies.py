@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import msgspec
+
+from raftkv.engine.configuration import ConfigurationHistory
 from raftkv.engine.core import RaftCore
 from raftkv.engine.membership import Membership
-from raftkv.replica.cluster import floors
+from raftkv.replica.cluster import belonging, floors
 from raftkv.replica.cluster.floors import DiskFloors
+from raftkv.replica.cluster.founding import FoundingGuard
 from raftkv.replica.log.admission import Admission
 from tests.support.sim.disasters import old_copies as stories
 from tests.support.sim.mix import FIRST_MISHAP_SEED as SEED
@@ -17,6 +21,7 @@ from tests.support.sim.planted.registry import mutant
 _SYNCED_ENTRIES = RaftCore.synced_entries
 _ON_PEER_DISK = Membership.on_peer_disk
 _RECEIVED, _TURN = DiskFloors.received, DiskFloors.turn
+_CHECK_RECORD = floors.check_voter_record
 
 
 def _uncommitted(core, *, syncs):
@@ -76,6 +81,26 @@ def _by_the_clock(part, node, hello):
 def _lost_quietly(part, node):
     part._links.pop(node, None)
     part._disks.pop(node, None)
+
+
+def _reads_record_with(**changes):
+    def check(record, *arguments):
+        _CHECK_RECORD(record and msgspec.structs.replace(record, **changes), *arguments)
+
+    return replacing(floors, check_voter_record=check)
+
+
+def _is_only_voter_now(history, node_id, _since):
+    return [voter.id for voter in history.in_force.voters] == [node_id]
+
+
+def _only_if_alone(core, _term, index, _peer):
+    return core._engine.members.configurations.has_only_voter(core.node_id, index)
+
+
+def _hears_again(part, node, body):
+    _RECEIVED(part, node, body)
+    part._heard.clear()
 
 
 _LOST = "leader_completeness"
@@ -151,6 +176,51 @@ OLD_COPY_BUGS = {
         "unchanged floors are not saved",
         replacing(DiskFloors, turn=_saves_always),
         stories.an_idle_cluster_rests, SEED, "idle_disks_rest",
+    ),
+    "no voter record": Bug(
+        "a node records new voters outside its directory",
+        replacing(FoundingGuard, record_voters=lambda _guard: None),
+        stories.a_copy_from_before_the_growth, SEED, "an_old_copy_promises_nothing",
+    ),
+    "record without voters": Bug(
+        "the record accuses only a copy that lacks a voter",
+        _reads_record_with(voters=("nobody",)),
+        stories.a_copy_knows_all_voters, SEED, "a_healed_cluster_elects",
+    ),
+    "record without floor": Bug(
+        "the record accuses only a directory that lacks its entry",
+        _reads_record_with(term=1 << 40),
+        stories.an_honest_cluster_shrinks_to_one_voter, SEED, _HONEST,
+    ),
+    "fork judged by terms": Bug(
+        "a node that has been the only voter since its floor stops",
+        replacing(ConfigurationHistory, has_only_voter=lambda *_: False),
+        stories.a_copy_repeats_the_term_of_its_floor, SEED, "a_fork_stops",
+    ),
+    "fork of two goes on": Bug(
+        "a later commit is no excuse before a non-member",
+        replacing(RaftCore, may_have_forked=_only_if_alone),
+        stories.two_copies_outrun_their_floors, SEED, "a_fork_stops",
+    ),
+    "fork hears nobody": Bug(
+        "an only voter reads the floors of a non-member",
+        replacing(DiskFloors, wants_to_hear=lambda *_: False),
+        stories.a_copy_repeats_the_term_of_its_floor, SEED, "a_fork_stops",
+    ),
+    "fork not saved": Bug(
+        "a directory that may have forked does not start again",
+        replacing(belonging, _mark=lambda *_: None),
+        stories.a_copy_repeats_the_term_of_its_floor, SEED, "a_fork_stays_stopped",
+    ),
+    "shrunk cluster stops": Bug(
+        "a floor from before the last other voter left accuses nobody",
+        replacing(ConfigurationHistory, has_only_voter=_is_only_voter_now),
+        stories.an_honest_cluster_shrinks_to_one_voter, SEED, _HONEST,
+    ),
+    "non-member heard again": Bug(
+        "a removed node is refused once it has sent its floors",
+        replacing(DiskFloors, received=_hears_again),
+        stories.an_honest_cluster_shrinks_to_one_voter, SEED, "a_removed_node_is_refused",
     ),
 }  # fmt: skip
 
