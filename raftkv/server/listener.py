@@ -44,6 +44,7 @@ from raftkv.types.peer_frames import (
     PEER_FORWARD_REPLY,
     PEER_FORWARDS,
     PEER_LONG_COMMAND,
+    PEER_POP_ORIGIN,
     PEER_PUBLISH,
     PEER_RETURN,
     PEER_SUBSCRIPTIONS,
@@ -270,7 +271,7 @@ class ClientListener:
         peers = self.service.peers
         if kind in (PEER_FORWARDS, PEER_FORWARD):
             peers.receiver.received(node, kind, bytes(body))
-        elif kind in (PEER_FORWARD_REPLIES, PEER_FORWARD_REPLY):
+        elif kind in (PEER_FORWARD_REPLIES, PEER_FORWARD_REPLY, PEER_POP_ORIGIN):
             peers.forwarder.received(node, kind, bytes(body))
         elif kind == PEER_PUBLISH:
             peers.publications.received(node, body)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import select
+from typing import Any
 
 
 def has_unread_input(transport: asyncio.Transport) -> bool:
@@ -16,4 +17,17 @@ def has_unread_input(transport: asyncio.Transport) -> bool:
         return False
     poll = select.poll()
     poll.register(opened.fileno(), select.POLLIN)
+    return bool(poll.poll(0))
+
+
+def has_hung_up(opened: Any) -> bool:
+    """Whether a socket's input has ended or was reset, although nobody has read that yet."""
+    if opened is None:
+        return False
+    poll = select.poll()
+    try:
+        poll.register(opened.fileno(), getattr(select, "POLLRDHUP", select.POLLHUP))
+    except (OSError, ValueError):
+        # It is closed, and its transport says so.
+        return False
     return bool(poll.poll(0))

@@ -14,6 +14,7 @@ from tests.support.sim.jobs.clients import WAYS_TO_LEAVE, Connection
 from tests.support.sim.jobs.story import (
     JOB_GOALS,
     QUEUES,
+    cross_reply,
     departing_workers,
     fall_silent,
     outlive_leader,
@@ -91,6 +92,12 @@ def test_a_return_that_dies_with_its_leader_is_repeated(run):
 def test_a_deposed_leader_has_the_job_of_its_worker_returned_once(run):
     with scene_of(run) as scene:
         outlive_leader(scene)
+    assert scene.cluster.noted["job_returned"] == 1
+
+
+def test_a_follower_returns_the_job_that_reaches_it_too_late(run):
+    with scene_of(run) as scene:
+        cross_reply(scene)
     assert scene.cluster.noted["job_returned"] == 1
 
 

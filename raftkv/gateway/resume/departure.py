@@ -42,18 +42,6 @@ def has_departed(opened: Any) -> bool | None:
         return None
 
 
-def has_hung_up(opened: Any) -> bool:
-    """Whether a socket's input has ended or was reset, although nobody has read that yet."""
-    if sys.platform != "linux":
-        return False
-    try:
-        poll = select.poll()
-        poll.register(opened.fileno(), select.POLLRDHUP)
-        return any(events & select.POLLRDHUP for _, events in poll.poll(0))
-    except (OSError, ValueError):
-        return False
-
-
 def _is_orphan(opened: Any) -> bool | None:
     """Whether no process reads the other end of a TCP connection; None if it is elsewhere.
 

@@ -10,8 +10,9 @@ from typing import Final
 
 from raftkv.gateway.resume.client_socket import ClientSocket
 from raftkv.gateway.resume.command_names import is_blocking_pop
-from raftkv.gateway.resume.departure import has_departed, has_hung_up
+from raftkv.gateway.resume.departure import has_departed
 from raftkv.gateway.resume.request_queue import RequestQueue
+from raftkv.transport.unread_input import has_hung_up
 
 # An input that ends after so long a wait probably belongs to a client that has timed out.
 _PROMPT_S: Final = 0.25

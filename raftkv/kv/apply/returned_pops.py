@@ -64,7 +64,8 @@ def return_command(origin: Any, result: Any) -> Command:
         return (_POP_RETURN, *origin, *elements)
     operands: list[bytes] = []
     for member, score in [result[1:]] if opcode == _ZPOP_FIRST else result[1]:
-        operands += (repr(score).encode(), member)
+        # A result that was read from RESP2 has the text.
+        operands += (score if type(score) is bytes else repr(score).encode(), member)
     return (_POP_RETURN, *origin, *operands)
 
 

@@ -9,8 +9,9 @@ rerouted; their pops were certainly not executed, unless an attempt is in flight
 Delivery is at most once: an element is removed only for a client that was still waiting when its
 pop was proposed. If its connection ends before the result is known, the client gets no reply, and
 this node returns the element. That includes a forwarded pop, whose reply the follower cannot learn
-from the log, and a pop that commits after its client was told UNKNOWN. Only the owner of its
-session returns a numbered pop.
+from the log, and a pop that commits after its client was told UNKNOWN. Once the leader has sent the
+reply to a forwarded pop, only the follower returns it. Only the owner of its session returns a
+numbered pop.
 
 `BlockedRun` is one client's wait, `BlockedClients` serves them all, and `wait_queues` keeps the
 order. Runs only on the event loop thread.
@@ -20,6 +21,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from typing import Final
+
+import hiredis
 
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.exactly_once import ONCE_HEAD, attempt_of_user
@@ -49,11 +52,13 @@ class BlockedRun(Run):
         size: Total size of the request's arguments.
         wrapper: The fields that precede each attempt in the log, for a numbered pop.
         is_traced: The latest attempt also reports how to undo it.
+        origin: How to undo a forwarded pop, once the leader has said that it took something.
         is_replay: An earlier attempt has taken an element, which the next one returns.
         saw_empty: False while it has queued behind others without ever finding its keys empty.
     """
 
     wrapper: Command = ()
+    origin: object = None
     is_replay = False
     is_traced = False
 
@@ -121,6 +126,12 @@ class BlockedRun(Run):
 
     def resolve_encoded(self, replies: list[bytes]) -> None:
         """Handle the leader's reply, which is empty if the wait was cancelled."""
+        is_element = self.origin is not None and replies[0].startswith(b"*")
+        if is_element and not self.asker.takes_pop(self.origin):
+            reader = hiredis.Reader()
+            reader.feed(b"".join(replies))
+            self._undo(reader.gets(), self.origin)
+            return
         if self.ends_with is not None and not any(replies):
             replies = [encode(self.ends_with, self.protocol)]
         super().resolve_encoded(replies)
@@ -146,11 +157,15 @@ class BlockedRun(Run):
 
     def _deliver(self, result: object, origin: object) -> None:
         """Reply with the elements, or return them if the client may be gone; never both."""
-        if self.asker.quitting:
-            self._clients.give_back(return_command(origin, result))
-            self.drop()
-        else:
+        if self.asker.takes_pop(origin):
             self.finish(result)
+        else:
+            self._undo(result, origin)
+
+    def _undo(self, result: object, origin: object) -> None:
+        self._clients.give_back(return_command(origin, result))
+        self.drop()
+        self.asker.quit()
 
     def _keep_waiting(self) -> None:
         """Keep the client blocked, unless its wait ended while the pop attempt was in flight."""

@@ -1,4 +1,4 @@
-"""Has the pops undone that this node has proposed for nobody, by whichever node leads now.
+"""Has the pops undone whose replies this node has withheld, by whichever node leads now.
 
 A POP_RETURN is not idempotent. So each attempt carries a marker into the log, and is bound to one
 term. Another attempt begins only if this one was refused, or if this node has applied an entry of a
@@ -7,8 +7,8 @@ later term without having seen the marker. If a snapshot may hide the marker, th
 A follower sends one return at a time, and repeats the frame until the log shows the outcome. The
 leader ignores the copies, for which it needs only the highest number of each node.
 
-Memory is bounded by the pops in flight: a leader proposes returns before any later pop, and a
-follower proposes no pops. Runs only on the event loop thread.
+A leader proposes returns before any later pop, and a follower owes one only for a client that it
+has lost. Runs only on the event loop thread.
 """
 
 from __future__ import annotations

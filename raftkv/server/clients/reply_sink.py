@@ -28,6 +28,10 @@ class ReplySink(Protocol):
         """Whether input has arrived that the pipeline has not got yet."""
         ...
 
+    def takes_pop(self, origin: object) -> bool:
+        """Announce the reply to a pop that can be undone; return False if the client has left."""
+        ...
+
     def describe(self) -> bytes:
         """Return the client's CLIENT LIST line."""
         ...
@@ -63,6 +67,9 @@ class ClosedSink:
         self.writable = True
 
     def has_unread_input(self) -> bool:
+        return False
+
+    def takes_pop(self, origin: object) -> bool:
         return False
 
     def describe(self) -> bytes:

@@ -81,6 +81,7 @@ Reply = tuple[int, int, bytes]
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _FORWARDS: Final = msgspec.msgpack.Decoder(list[Forward])
 _REPLIES: Final = msgspec.msgpack.Decoder(list[Reply])
+_POP_ORIGIN: Final = msgspec.msgpack.Decoder(tuple[int, tuple[int, int, bytes, int, int, int]])
 
 T = TypeVar("T", Forward, Reply)
 
@@ -189,6 +190,19 @@ def decode_reply(body: bytes) -> tuple[Reply, bool]:
     if version != _VERSION:
         raise ValueError(f"unsupported forward reply version {version}")
     return (number, outcome, body[_REPLY.size :]), bool(more)
+
+
+def encode_origin(number: int, origin: object) -> bytes:
+    """Return the body of the frame that says how to undo a forwarded pop."""
+    return _ENCODER.encode((number, origin))
+
+
+def decode_origin(body: bytes) -> tuple[int, object]:
+    """Return the number of a forwarded pop, and its origin."""
+    try:
+        return _POP_ORIGIN.decode(body)
+    except msgspec.DecodeError as error:
+        raise ValueError(f"cannot decode the origin of a pop: {error}") from None
 
 
 def _unpack(layout: struct.Struct, body: bytes, start: int = 0) -> tuple[int, ...]:

@@ -38,7 +38,7 @@ from raftkv.server.service import Service
 from raftkv.transport.fd_limit import Port, is_reserved
 from raftkv.transport.keepalive import keep_alive
 from raftkv.transport.output_stall import DEADLOCKED_MS, STALLED_MS, OutputStall, close_or_reset
-from raftkv.transport.unread_input import has_unread_input
+from raftkv.transport.unread_input import has_hung_up, has_unread_input
 from raftkv.types.protected_mode import is_from_other_machine
 
 CLIENTS_MAX_REPLY: Final = encode_error("ERR max number of clients reached")
@@ -401,6 +401,10 @@ class ClientConnection(asyncio.Protocol):
             return False
         is_kept = bool(self._intake.waiting) or self._parser.carried or self._intake.is_paused
         return is_kept or has_unread_input(transport)
+
+    def takes_pop(self, origin: object) -> bool:
+        """Ask the kernel, because the client may have left while this node was busy."""
+        return not has_hung_up(self.opened_socket())
 
     def opened_socket(self) -> Any:
         """Return the transport's stand-in for its socket; None if there is none."""

@@ -48,6 +48,9 @@ class RemoteCaller:
     def has_unread_input(self) -> bool:
         return False
 
+    def takes_pop(self, origin: object) -> bool:
+        return True
+
     def describe(self) -> bytes:
         """Return the fields of a CLIENT LIST line that are known here, for ACL LOG."""
         address, _, node = self.origin.encode().partition(b" via ")

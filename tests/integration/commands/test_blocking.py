@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import signal
 import socket
 import time
@@ -271,6 +272,26 @@ def test_a_pop_is_undone_if_its_client_leaves_during_the_commit(cluster: RealClu
             follower.signal(signal.SIGCONT)
         assert wire.read_to_end() == b""
     assert leader.call("BLPOP", "l", 10) == [b"l", b"x"]
+
+
+def test_a_follower_returns_the_jobs_of_workers_that_left_while_it_stood_still(
+    cluster: RealCluster,
+) -> None:
+    leader = cluster.wait_for_leader()
+    follower, jobs = cluster.others(leader)[0], [b"%d" % number for number in range(10)]
+    with contextlib.ExitStack() as stack:
+        workers = [stack.enter_context(proxied(follower)) for _ in jobs]
+        for worker in workers:
+            worker.send(b"BLPOP l 0\r\n")
+        wait_until_blocked(cluster, len(jobs))
+        follower.signal(signal.SIGSTOP)
+    try:
+        leader.call("RPUSH", "l", *jobs)
+        cluster.wait_until(lambda: not leader.call("LLEN", "l"), "the pops")
+    finally:
+        follower.signal(signal.SIGCONT)
+    cluster.wait_until(lambda: leader.call("LLEN", "l") == len(jobs), "the returns")
+    assert sorted(leader.call("LRANGE", "l", 0, -1)) == jobs
 
 
 def test_a_queue_through_kills_hands_out_each_job_once(quick: RealCluster) -> None:

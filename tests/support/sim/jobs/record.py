@@ -7,7 +7,7 @@ losses are excused, and counted:
 * `with_gateway`: a gateway died while it held the session that had taken the job.
 * `with_leader`: a leader took it for its own client, committed nothing that it proposed later, and
   then restarted, installed a snapshot or left the cluster.
-* `forwarded`: a leader took it for a client of another node, which cannot return it.
+* `forwarded`: a leader took it for a client of another node, which failed or lost its link.
 
 A job that was never written needs a pop on its queue that got no job, and a pop excuses only as
 many jobs as it has asked for. The log is read only to learn who took a job that is missing.
@@ -84,6 +84,7 @@ class Record:
         acknowledged: The jobs that must not be lost.
         received: Those that a worker has read.
         orphans: The gateway of each session that it held when it died.
+        has_faults: Nodes and their links may have failed.
     """
 
     def __init__(self, cluster: SimCluster) -> None:
@@ -94,6 +95,7 @@ class Record:
         self.received: set[bytes] = set()
         self.pops: list[Pop] = []
         self.orphans: dict[int, object] = {}
+        self.has_faults = False
         # The pop that each job has answered, and whether its worker was known to have left.
         self._written: dict[bytes, tuple[Pop, bool]] = {}
         self._proposed_ms: dict[tuple[int, int], float] = {}
@@ -143,17 +145,14 @@ class Record:
                 self.require(is_once, NOT_TWICE, job, "is still in", queue)
                 self.require(self._queues[job] == queue, "jobs_stay_in_their_queue", job, queue)
                 kept.add(job)
-        leaders, (takes, returned) = self._cluster.invariants.leaders, self._read_log()
+        takes, returned = self._read_log()
         self._cluster.noted["job_returned"] += len(returned | (kept & set(takes)))
         for job in self.acknowledged:
             excuse = ""
             if job in self._written and job not in self.received:
                 pop, knew_of_end = self._written[job]
-                term = self._cluster.invariants.committed_term(takes[job].index)
-                is_forwarded = isinstance(pop.holder, str) and pop.holder != leaders[term]
-                invariant = "no_job_is_sent_to_a_departed_worker"
-                self.require(is_forwarded or not knew_of_end, invariant, job, pop)
-                excuse = "forwarded" if knew_of_end else "on_the_way"
+                self.require(not knew_of_end, "no_job_is_sent_to_a_departed_worker", job, pop)
+                excuse = "on_the_way"
             elif job not in self._written and job not in kept and job in takes:
                 excuse = self._excuse(self._queues[job], takes[job])
             is_there = job in self.received or job in kept
@@ -196,7 +195,7 @@ class Record:
                 excuse = "with_gateway" * (self.orphans.get(take.session) is pop.holder)
             elif isinstance(pop.holder, str) and taken_ms < pop.ended_ms + _CANCEL_MS:
                 if pop.holder != leader:
-                    excuse = "forwarded"
+                    excuse = "forwarded" * self.has_faults
                 elif self._failed(take.index, term) and self._has_forgotten(leader, taken_ms):
                     excuse = "with_leader"
             if excuse:

@@ -14,6 +14,7 @@ from tests.support.sim.disasters.life import Mixture, Run, converge, start
 from tests.support.sim.disasters.stories import suffer
 from tests.support.sim.faults.clocks import ClockNemesis
 from tests.support.sim.faults.old_copies import OldCopyNemesis
+from tests.support.sim.faults.scenarios import around
 from tests.support.sim.gateway import SimGateway
 from tests.support.sim.jobs.clients import (
     WAYS_TO_LEAVE,
@@ -41,7 +42,7 @@ _MISHAPS = (
 JOB_GOALS = (
     *_MISHAPS, *(f"worker_{how}" for how in WAYS_TO_LEAVE), "worker_told_unknown", "job_returned",
     "gateway_passed_over", "follower_passed_over", "numbered_pop_resent", "numbered_pop_returned",
-    "pop_outlived_its_leader",
+    "pop_outlived_its_leader", "reply_crossed_cancellation",
 )  # fmt: skip
 _MIXTURES = (Mixture(3), Mixture(3), Mixture(2, 1))
 # Workers must be passed over after this silence.
@@ -197,6 +198,21 @@ def outlive_leader(scene: Scene) -> None:
     cluster.note("pop_outlived_its_leader")
 
 
+def cross_reply(scene: Scene) -> None:
+    """The leader's reply to a forwarded pop crosses the follower's cancellation."""
+    cluster, follower = scene.cluster, scene.follower()
+    worker = Connection(scene, follower)
+    worker.pop(_LONE)
+    cluster.run(100)
+    cluster.network.stall(around(cluster, {follower.name}))
+    scene.ask(lambda producer: producer.push(_LONE))
+    worker.leave()
+    cluster.run(100)
+    cluster.network.heal()
+    cluster.run(200)
+    cluster.note("reply_crossed_cancellation")
+
+
 class _Mishaps:
     """What happens to the gateways and the queues, beside the simulator's faults."""
 
@@ -281,6 +297,8 @@ def departing_workers(run: Run) -> SimCluster:
             fall_silent(scene, *dice.choice(silent))
         if random.Random(f"outage of seed {run.seed}").random() < 0.3:
             outlive_leader(scene)
+        if len(cluster.data_nodes()) == 3 and random.Random(f"reply of {run.seed}").random() < 0.3:
+            cross_reply(scene)
         through_gateway = partial(scene.dice.choice, gateways)
         for choose in (through_gateway, cluster.leader):
             Producer(scene, choose, QUEUES)
@@ -295,7 +313,7 @@ def departing_workers(run: Run) -> SimCluster:
 
 
 def _suffer(run: Run, scene: Scene, *, changes_members: bool) -> None:
-    cluster = scene.cluster
+    cluster, scene.record.has_faults = scene.cluster, True
     others = [_Mishaps(scene), ClockNemesis(cluster)]
     if not changes_members and len(cluster.data_nodes()) == 3:
         others.append(OldCopyNemesis(cluster))

@@ -131,6 +131,8 @@ def _stay_absent(_liveness: Any, gateway: Any) -> None:
 
 _bug("no direct return", "a leader returns the pop of its own client that has left",
      BlockedClients, give_back=_nothing)  # fmt: skip
+_bug("no forwarded return", "a follower returns the pop of its own client that has left",
+     ForwardReceiver, send_origin=_nothing)  # fmt: skip
 _bug("late pop kept", "a node returns a pop that commits after its client was told UNKNOWN",
      Returns, resolve=_nothing)  # fmt: skip
 _bug("return marker missed", "a node repeats a return only if the log does not show it",

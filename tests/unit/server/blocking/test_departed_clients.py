@@ -1,4 +1,6 @@
-"""The leader returns what it has popped for a client that has left meanwhile."""
+"""A node returns what was popped for a client that has left meanwhile."""
+
+import socket
 
 import pytest
 
@@ -15,8 +17,7 @@ def leave(client, how):
         client.lose()
 
 
-@pytest.mark.parametrize("how", ["closed", "end of input"])
-@pytest.mark.parametrize(
+POPS = pytest.mark.parametrize(
     ("line", "add", "show"),
     [
         ("BLPOP none k 0", "RPUSH k a b", "LRANGE k 0 -1"),
@@ -26,6 +27,10 @@ def leave(client, how):
         ("BZMPOP 0 1 k MAX COUNT 2", "ZADD k 1 a 2 b", "ZRANGE k 0 -1"),
     ],
 )
+
+
+@pytest.mark.parametrize("how", ["closed", "end of input"])
+@POPS
 def test_a_pop_in_flight_is_undone_and_gets_no_reply(line, add, show, how):
     node = Node()
     ask(node, "SELECT 3", add, "EXPIRE k 100")
@@ -96,6 +101,25 @@ def test_a_forwarded_pop_is_undone_if_the_leader_has_not_sent_its_reply(how):
         leave(worker, how)
     nodes.turn(4)
     assert (worker.replies(), ask(leader, "LRANGE k 0 -1")) == ([], [[b"a"]])
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize("via", ["n1", "n2"])
+@POPS
+def test_a_pop_is_undone_if_a_busy_node_has_not_read_the_end_yet(line, add, show, via, protocol):
+    nodes = FrontEnds(on_follower="proxy")
+    leader, worker = nodes["n1"], nodes[via].client()
+    ask(leader, "SELECT 3", add.replace(" 2 ", " inf "), "EXPIRE k 100")
+    before = ask(leader, "SELECT 3", "DUMP k", "TTL k")
+    worker.ask(f"HELLO {protocol}"), worker.ask("SELECT 3")
+    near, far = socket.socketpair()
+    far.close()
+    with near:
+        worker.transport.get_extra_info = {"socket": near}.get
+        worker.send(line)
+        nodes.turn(6)
+    assert (worker.replies(), worker.transport.closed) == ([], True)
+    assert ask(leader, "SELECT 3", "DUMP k", "TTL k") == before
 
 
 def test_nothing_is_undone_until_the_cluster_version_is_raised():

@@ -10,12 +10,14 @@ from raftkv.kv.catalog.cluster_version import LAST_RELEASED
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import DISK_FULL, LEADERSHIP_LOST
 from raftkv.server.blocking.returns import encode_return
+from raftkv.server.forwarding.forward_frames import decode_origin, encode_origin
 from raftkv.types.peer_frames import PEER_RETURN
 from tests.support.repo import GOLDEN
 from tests.support.server.harness import FrontEnds
 from tests.support.server.requests import ask
 
-FRAME, BATCH = map(bytes.fromhex, (GOLDEN / "peer-return-v9.txt").read_text().splitlines()[1:])
+_, *_LINES = (GOLDEN / "peer-return-v9.txt").read_text().splitlines()
+FRAME, BATCH, ORIGIN_FRAME = map(bytes.fromhex, _LINES)
 ORIGIN = (Opcode.LIST_POP_FIRST, 0, b"k", 0, 0, 0)
 
 
@@ -92,6 +94,12 @@ def test_the_frame_and_its_entry_keep_their_format():
     )
     ((commands, _),) = leader.replica.proposed
     assert encode_batch(0, 0, 0, commands) == BATCH
+
+
+def test_the_origin_of_a_forwarded_pop_keeps_its_format():
+    assert (encode_origin(7, ORIGIN), decode_origin(ORIGIN_FRAME)) == (ORIGIN_FRAME, (7, ORIGIN))
+    with pytest.raises(ValueError, match="origin"):
+        decode_origin(ORIGIN_FRAME[:-1])
 
 
 @pytest.mark.parametrize("fault", ["truncated", "no element", "other term", "version"])
