@@ -179,6 +179,11 @@ class DiskRecord:
         self.refresh()
         return index <= self._snapshot_index
 
+    def has_had_snapshot_of(self, index: int) -> bool:
+        """Like `has_snapshot_of`, but also if the directory has gone back in time since."""
+        earlier = self.earlier
+        return self.has_snapshot_of(index) or bool(earlier and earlier.has_had_snapshot_of(index))
+
     def last_durable(self) -> int:
         """Return the highest durable index."""
         self.refresh()
@@ -557,7 +562,10 @@ class Invariants:
         for disk_id, (term, index) in floors.items():
             # A recovered directory still lists the disks of its former cluster.
             record = self._disks.get(disk_id)
-            if record and (index > self._committed_to or not record.has_held(index, term)):
+            if record is None:
+                continue
+            was_durable = record.has_held(index, term) or record.has_had_snapshot_of(index)
+            if index > self._committed_to or not was_durable:
                 raise self._broken(
                     "floors_are_true", node, f"says that {disk_id} holds committed entry {index}"
                 )

@@ -50,9 +50,9 @@ class LeaderClocks:
     def __init__(self, cluster: SimCluster) -> None:
         self._world = cluster.world
         self._samples: dict[Term, list[tuple[float, int, int]]] = {}
-        cluster.turn_listeners.append(self._sample)
+        cluster.turn_listeners.append(self.sample)
 
-    def _sample(self, node: SimNode) -> None:
+    def sample(self, node: SimNode) -> None:
         clock = node.replica.writes.clock
         if node.replica.is_leader and clock.term == node.replica.term:
             time = clock._time
@@ -206,6 +206,8 @@ class ExpiryReaders:
     def _judge_live(self, node: SimNode, value: _Expiring, began_ms: float) -> None:
         self.counts["expiry_live"] += 1
         of_leases = value.kind == "lease"
+        # The turn that answers may have set lease time back.
+        self._clocks.sample(node)
         clock_ms = self._clocks.at_least_ms(node.replica.term, began_ms, of_leases=of_leases)
         if clock_ms > value.deadline_ms + GRACE_MS:
             raise Violation(
