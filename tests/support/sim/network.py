@@ -6,7 +6,8 @@ hellos.
 
 Unlike TCP, when a link between two live processes breaks, its frames may arrive after those of a
 newer link, or arrive twice (`late_share`, `copied_share`). Frames of a dead process may still
-arrive, but never on a newer link. As with TCP, no frame overtakes a frame of floors on its link.
+arrive, but never on a newer link. As with TCP, no frame overtakes a frame of floors on its link,
+and no forward arrives twice.
 
 In a throttled direction, frames arrive piece by piece, and the receiver is told of each piece.
 
@@ -28,7 +29,7 @@ from raftkv.encoding.framing import HEADER_SIZE
 from raftkv.engine.ready import PeerHello
 from raftkv.replica.runtime.stalls import decode_busy
 from raftkv.types import NodeId
-from raftkv.types.peer_frames import PEER_FLOORS
+from raftkv.types.peer_frames import PEER_FLOORS, PEER_FORWARD, PEER_FORWARDS
 from tests.support.sim.faults.versions import can_link
 from tests.support.sim.mix import FIRST_MISHAP_SEED
 from tests.support.sim.world import World
@@ -325,7 +326,7 @@ class SimNetwork:
         if queue and node.alive:
             frame = queue.popleft()
             self.delivered_ms[source, target] = self.world.now_ms
-            if self.copied_share:
+            if self.copied_share and frame[0] not in (PEER_FORWARD, PEER_FORWARDS):
                 link.recent[source, target].append(frame)
             node.receive(NodeId(source), *frame)
 
