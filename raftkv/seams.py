@@ -10,12 +10,10 @@ Only the event loop thread may call them, unless a method says that a worker may
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Protocol, TypeVar, runtime_checkable
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 if TYPE_CHECKING:
     from raftkv.types import NodeId
-
-T = TypeVar("T")
 
 
 class Clock(Protocol):
@@ -237,7 +235,7 @@ class Network(Protocol):
 class Worker(Protocol):
     """Runs blocking jobs one at a time, off the main thread."""
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Run `job` on the worker, then call `done` with its result on the owning thread.
 
         If the job raises, `done` receives the exception as its argument.

@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from pathlib import Path
 from random import SystemRandom
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 from urllib.parse import quote
 
 from raftkv import Client
@@ -33,7 +33,6 @@ from raftkv.system.file_writing import create_file
 
 __all__ = ["LocalCluster", "LocalClusterError"]
 
-T = TypeVar("T")
 
 _SIZES = (1, 3, 5)
 _OBSERVERS_MAX = 4
@@ -357,7 +356,7 @@ class LocalCluster:
             time.sleep(_POLL_S)
         return found
 
-    def _await(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def _await[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 
     def _call(self, action: Callable[[], None]) -> None:
@@ -391,7 +390,7 @@ class LocalCluster:
             return self._inspect()
         return None
 
-    def _wait_for(self, problem: str, look: Callable[[], T | None]) -> T:
+    def _wait_for[T](self, problem: str, look: Callable[[], T | None]) -> T:
         """Poll the nodes' statuses until `look` returns a truthy value, and return that value."""
         lab = self._lab
         end_s = _real_time_s() + self._timeout_s

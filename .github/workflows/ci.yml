@@ -12,11 +12,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [static, user, lowest, newest, sdist, properties, slow, compiled, readme]
-        python: ["3.11"]
-        include:
-          - {step: readme, python: "3.13"}
-          - {step: user, python: "3.15"}
+        step: [static, user, sdist, properties, slow, compiled, readme]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -24,7 +20,6 @@ jobs:
       - uses: ./.github/actions/step
         with:
           step: ${{ matrix.step }}
-          python: ${{ matrix.python }}
   macos:
     runs-on: macos-latest
     timeout-minutes: 30
@@ -32,5 +27,5 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: python3 -m venv .venv && .venv/bin/pip install -c tests/constraints.txt '.[test]' && .venv/bin/python -m pytest

@@ -14,12 +14,12 @@ jobs:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel]
-        python: [cp311, cp312, cp313, cp314, cp315]
+        python: [cp315]
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: python -m pip install cibuildwheel==4.4.0
       # The tests give each node its own address, and macOS has only 127.0.0.1.
       - if: runner.os == 'macOS'
@@ -40,7 +40,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       # Builds the source distribution, and the wheel from that.
       - run: python -m pip install build && python -m build
       - run: python -m pip install -c tests/constraints.txt dist/*-py3-none-any.whl && raftkv --version

@@ -180,7 +180,7 @@ async def let_in(
             return None
         try:
             login = _DECODER.decode(message.data)
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             await _end(socket, NOT_UNDERSTOOD)
             return None
         try:
@@ -213,7 +213,7 @@ def _basic_login(header: str) -> tuple[str, str] | None:
         return None
     try:
         text = base64.b64decode(packed.strip(), validate=True).decode("utf-8", "surrogateescape")
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return None
     name, colon, password = text.partition(":")
     return (name or DEFAULT_USER, password) if colon else None

@@ -13,7 +13,7 @@ Runs only on the event loop thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 import msgspec
 
@@ -49,7 +49,7 @@ class SampleResponse(msgspec.Struct, tag="answer", frozen=True):
     series: SampleSeries
 
 
-_Message: TypeAlias = NewSample | SampleRequest | SampleResponse
+type _Message = NewSample | SampleRequest | SampleResponse
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final[msgspec.msgpack.Decoder[_Message]] = msgspec.msgpack.Decoder(_Message)
 

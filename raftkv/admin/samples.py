@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Final, NamedTuple, TypeAlias
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -23,11 +23,11 @@ SERIES_MAX: Final = 256
 # How far the clocks of two machines may drift apart between two samples.
 _DRIFT_S: Final = 0.001
 
-_Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**53)]
+type _Count = Annotated[int, msgspec.Meta(ge=0, le=2**53)]
 # Bucket number, count, ... for the buckets of `observe.latencies` that are not empty.
-_Histogram: TypeAlias = Annotated[tuple[_Count, ...], msgspec.Meta(max_length=128)]
+type _Histogram = Annotated[tuple[_Count, ...], msgspec.Meta(max_length=128)]
 # A node's id, and the Unix time in milliseconds at which the process started.
-ProcessId: TypeAlias = tuple[Annotated[str, msgspec.Meta(max_length=256)], _Count]
+type ProcessId = tuple[Annotated[str, msgspec.Meta(max_length=256)], _Count]
 
 
 class Reading(NamedTuple):

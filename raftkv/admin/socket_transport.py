@@ -154,7 +154,7 @@ class SocketTransport(asyncio.Transport):
         try:
             async with asyncio.timeout(_CLOSE_TIMEOUT_S):
                 await self._socket.close(code=closing.code, message=closing.reason.encode())
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             self.below.abort()
 
     def write(self, data: bytes | bytearray | memoryview) -> None:

@@ -12,7 +12,7 @@ import re
 from bisect import bisect_right
 from collections.abc import Iterator
 from io import BytesIO
-from typing import BinaryIO, Final, Literal, NamedTuple, Protocol, Self, TypeVar
+from typing import BinaryIO, Final, Literal, NamedTuple, Protocol, Self
 
 import msgspec
 
@@ -53,9 +53,6 @@ class Location(Protocol):
     def is_symlink(self) -> bool: ...
     def open(self, mode: Literal["rb"], /) -> BinaryIO: ...
     def unlink(self) -> None: ...
-
-
-AnyLocation = TypeVar("AnyLocation", bound=Location)
 
 
 class OutdatedManifestError(DamagedDataError):
@@ -176,7 +173,7 @@ def last_named_index(directory: Location) -> int:
     return max([0, *before_logs, *indexes_of(directory, BACKUP_PREFIX)])
 
 
-def histories_of(directory: AnyLocation) -> dict[int, AnyLocation]:
+def histories_of[AnyLocation: Location](directory: AnyLocation) -> dict[int, AnyLocation]:
     """Return the directories of an archive's histories by number, in order; 1 is its own."""
     pattern = re.compile(HISTORY_PREFIX + rf"([2-9]|[1-9][0-9]+)({re.escape(BEGUN_SUFFIX)})?")
     matches = (pattern.fullmatch(path.name) for path in directory.iterdir())

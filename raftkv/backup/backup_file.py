@@ -85,7 +85,7 @@ class SnapshotClock(msgspec.Struct, frozen=True):
         try:
             size, _ = PIECE_HEADER.unpack_from(first_piece)
             return msgspec.msgpack.decode(first_piece[PIECE_HEADER.size :][:size], type=cls)
-        except (struct.error, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except struct.error, msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return None
 
 

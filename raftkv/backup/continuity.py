@@ -59,6 +59,6 @@ def continuity_by_replay(base: Backup, nodes: Nodes) -> Continuity:
             replay.apply(block)
             if block.state_hash and not replay.failure:
                 return Continuity.PROVED
-    except (DamagedDataError, MemoryError):
+    except DamagedDataError, MemoryError:
         return Continuity.UNPROVED
     return Continuity.DIVERGED if replay.has_diverged else Continuity.UNPROVED

@@ -7,7 +7,7 @@ import os
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final
 
 from raftkv.backup.backup_file import BackupHeader, write_backup
 from raftkv.backup.new_file import new_file
@@ -19,8 +19,6 @@ from raftkv.seams import DataKeys
 from raftkv.system.file_writing import link_target
 
 RETRY_S: Final = 0.5
-
-T = TypeVar("T")
 
 
 def create_file(
@@ -117,7 +115,7 @@ def _upload(nodes: Nodes, target: Prefix, keys: DataKeys, *, replace: bool) -> B
         return write_backup(stream, offer.origin, nodes.blocks_of(offer), keys)
 
 
-def _on_any_node(
+def _on_any_node[T](
     nodes: Nodes, attempt: Callable[[], T], deadline_s: float, task: str = "serve a backup"
 ) -> T:
     """Try the nodes in turn: each at least once, and again until the deadline."""

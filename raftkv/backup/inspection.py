@@ -202,7 +202,7 @@ def _flattened(command: Command, place: str = "") -> Iterator[tuple[Command, str
     elif command[0] in _CONTAINERS:
         try:
             inside = commands_inside(command)
-        except (TypeError, IndexError):
+        except TypeError, IndexError:
             return  # It is malformed, and so changed nothing.
         for inner in inside:
             yield from _flattened(inner, _CONTAINERS[command[0]])

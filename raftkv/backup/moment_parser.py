@@ -54,7 +54,7 @@ def parse_moment(text: str) -> Moment:
     try:
         time = datetime.fromisoformat(f"{found['date']}T{found['clock'] or '00'}{zone}")
         first, second = sorted(time.replace(fold=fold).astimezone() for fold in (0, 1))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise invalid from None
     if first != second:
         problem = "occurs twice" if first.time() == second.time() else "does not exist"

@@ -6,7 +6,7 @@ import contextlib
 import copy
 import re
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 
@@ -40,8 +40,6 @@ _SLICE_S: Final = 0.25
 _CONFIGURATION: Final = bytes((KIND_CONFIGURATION,))
 _DENIALS: Final = ("NOAUTH", "NOPERM", "WRONGPASS")
 _BLOCKED: Final = re.compile(rb"\nrun_id:(\w+).*\nblocked_clients:(\d+)", re.DOTALL)
-
-T = TypeVar("T")
 
 
 class Offer(msgspec.Struct, frozen=True, kw_only=True):
@@ -406,7 +404,7 @@ class Nodes:
             raise NotPermittedError(f"{self.addresses[0]}: {reply}")
         raise self._failed(str(reply))
 
-    def _decode(self, reply: object, shape: type[T]) -> T:
+    def _decode[T](self, reply: object, shape: type[T]) -> T:
         try:
             flat = msgspec.convert(reply, list[Any])
             names = map(bytes.decode, flat[::2])

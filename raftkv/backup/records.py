@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import enum
 import struct
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final
 
 import msgspec
 
@@ -34,8 +34,6 @@ _NUMBER: Final = struct.Struct("<Q")
 _READ_BYTES: Final = 1 << 20
 _GZIP_MAGIC: Final = b"\x1f\x8b"
 _ADVICE: Final = "Nothing was changed. Use another copy of this file, or another backup."
-
-T = TypeVar("T")
 
 
 class BackupError(RaftKvError):
@@ -146,11 +144,11 @@ class RecordReader:
         self._count += 1
         return record
 
-    def read_as(self, shape: type[T]) -> T:
+    def read_as[T](self, shape: type[T]) -> T:
         """Return the next record, decoded from MessagePack. Raises like `read`."""
         return self.decode(self.read(), shape)
 
-    def decode(self, data: bytes, shape: type[T]) -> T:
+    def decode[T](self, data: bytes, shape: type[T]) -> T:
         try:
             return msgspec.msgpack.decode(data, type=shape)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

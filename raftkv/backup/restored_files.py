@@ -115,7 +115,7 @@ def check_first_restore(config: Config, cluster_id: str) -> None:
             found = (
                 None if (old / RESTORE_MARKER).exists() else read_identity(ReadOnlyDisk(str(old)))
             )
-        except (OSError, RaftKvError):
+        except OSError, RaftKvError:
             continue
         if found is not None and (found.node_id, found.cluster_id) == (config.node.id, cluster_id):
             raise RaftKvError(

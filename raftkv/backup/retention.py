@@ -14,7 +14,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from raftkv.backup import archive
-from raftkv.backup.archive import AnyLocation, Location, LogHeader, Manifest
+from raftkv.backup.archive import Location, LogHeader, Manifest
 from raftkv.backup.records import UNREADABLE, BackupError, FileKind, RecordReader
 from raftkv.backup.s3.bucket import ColdObjectError, ObjectStoreError, OutageError
 from raftkv.backup.s3.cache import Receipt
@@ -49,7 +49,7 @@ def oldest_needed_base(
     return manifest.kept_from
 
 
-def expired_files(
+def expired_files[AnyLocation: Location](
     directory: AnyLocation, keys: DataKeys, manifest: Manifest
 ) -> Iterator[AnyLocation]:
     """Yield the files before `manifest.kept_from`; bases first, so that none lacks its log."""
@@ -74,7 +74,7 @@ def _belongs(path: Location, keys: DataKeys, cluster_id: str) -> bool:
             return reader.read_as(LogHeader).cluster_id == cluster_id
     except DamagedDataError:
         return True
-    except (BackupError, ColdObjectError):
+    except BackupError, ColdObjectError:
         return False
 
 

@@ -17,7 +17,7 @@ import sys
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -56,8 +56,6 @@ _NEGATIVE = re.compile(r"-(\d|\.\d|inf)", re.IGNORECASE)
 # -n with an address in the same word.
 _ATTACHED_NODES = re.compile(r"-n(.*[:.]|localhost$)")
 _HYPHEN_ADVICE = "Write -- before arguments that begin with a hyphen."
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class ValueCommand(click.Command):
@@ -263,7 +261,9 @@ def _with_global_option(option: str, value: Any) -> Any:
     return own.process_value(context, given[option])
 
 
-def offline_if(*parameters: str, profile_in: str = "") -> Callable[[Function], Function]:
+def offline_if[Function: Callable[..., Any]](
+    *parameters: str, profile_in: str = ""
+) -> Callable[[Function], Function]:
     """Like `target_options`, for a command that needs no cluster if one of `parameters` is given.
 
     It then reads no profile, whose files may have been lost with the cluster.
@@ -271,7 +271,7 @@ def offline_if(*parameters: str, profile_in: str = "") -> Callable[[Function], F
     return functools.partial(target_options, offline=parameters, profile_in=profile_in)
 
 
-def data_options(function: Function) -> Function:
+def data_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Like `target_options`, for a command that works in one database, which a URL may select."""
     return target_options(function, allows_database=True)
 
@@ -283,7 +283,7 @@ def _profile_beside(paths: object) -> str | None:
     return next(filter(os.path.exists, candidates), None)
 
 
-def target_options(
+def target_options[Function: Callable[..., Any]](
     function: Function,
     offline: tuple[str, ...] = (),
     profile_in: str = "",

@@ -97,7 +97,7 @@ def is_pinned(path: str | Path) -> bool:
     """Whether a profile can be read and names a cluster id."""
     try:
         return "cluster_id" in _read_document(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -10,15 +10,13 @@ it is in `WRITES` or `_TAKING`. Any other command is treated as a write and neve
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from raftkv.client.replies import decoded
 from raftkv.client.retry_policy import Request
 from raftkv.errors import RequestError
 from raftkv.kv.catalog.key_specs import block_position
 from raftkv.kv.catalog.table import ROWS
-
-T = TypeVar("T")
 
 _TOP = [row for row in ROWS if "|" not in row.name]
 # Commands that never modify data, and so can be retried.
@@ -52,7 +50,7 @@ _TAKING = frozenset(row.name.encode() for row in _BLOCKING) - READS
 _SORT_OPTION_LENGTHS = {b"BY": 2, b"GET": 2, b"LIMIT": 3}
 
 
-class Call(NamedTuple, Generic[T]):
+class Call[T](NamedTuple):
     """A request and the converter for its reply.
 
     Attributes:
@@ -133,6 +131,6 @@ def _waits_s(name: bytes, arguments: tuple[bytes, ...]) -> float:
             seconds = float(arguments[position]) / 1000 if position else 0.0
         else:
             seconds = float(arguments[1 if name in _WAIT_FIRST else -1])
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return 0.0
     return seconds if 0 < seconds < float("inf") else 0.0

@@ -21,7 +21,7 @@ from raftkv.errors import ProtocolError
 ASK_CLUSTER_ID: Final = (b"HELLO", b"CLUSTERID")
 ASK_STATUS: Final = (b"RAFT", b"STATUS")
 _REMEDY: Final = "restore the lost data, or create a new client to use the other cluster"
-_Steps = Generator[tuple[bytes, ...], object, None]
+_Steps = Generator[tuple[bytes, ...], object]
 
 
 class WrongClusterError(ConnectionError):

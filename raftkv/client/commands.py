@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.client.calls import Call, request_of
 from raftkv.client.protocol import Argument, encode_argument, encode_arguments
@@ -36,7 +36,6 @@ from raftkv.client.replies import (
 )
 from raftkv.errors import DefiniteError
 
-T = TypeVar("T")
 Text = bytes | bytearray | memoryview | str
 Duration = int | timedelta
 Moment = int | datetime
@@ -51,7 +50,7 @@ _SUBSCRIBING = frozenset(
 )
 
 
-def make_call(
+def make_call[T](
     convert: Callable[[Any], T], *arguments: Argument, holds_text: bool = False
 ) -> Call[T]:
     """Build a `Call` from a command's arguments; see `Call` for `convert` and `holds_text`."""

@@ -8,14 +8,12 @@ either. client._async.driver runs it.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftkv.client.calls import Call
 from raftkv.client.retry_policy import CLOSED, Pause
 from raftkv.client.sessions import is_decided
 from raftkv.errors import CommandError, IndefiniteError, RequestError
-
-T = TypeVar("T")
 
 # Bounds of the polling interval.
 POLL_S_FIRST: Final = 0.02
@@ -34,7 +32,7 @@ class Ask(NamedTuple):
     deadline_s: float | None = None
 
 
-Steps: TypeAlias = Generator[Ask | Pause, Any, T]
+type Steps[T] = Generator[Ask | Pause, Any, T]
 
 
 class Environment(NamedTuple):
@@ -49,12 +47,12 @@ class Environment(NamedTuple):
     rand: Callable[[], float]
 
 
-def run(call: Call[T]) -> Steps[T]:
+def run[T](call: Call[T]) -> Steps[T]:
     result: T = yield Ask(call)
     return result
 
 
-def repeat(
+def repeat[T](
     call: Call[T],
     *,
     end_s: float,
@@ -109,7 +107,7 @@ def still_unknown(unknown: IndefiniteError | None, error: RequestError) -> Indef
     return unknown
 
 
-def poll(
+def poll[T](
     look: Callable[[], Steps[T | None]], *, end_s: float | None, env: Environment
 ) -> Steps[T | None]:
     """Run the check `look` repeatedly until it returns a value; return None on timeout.

@@ -147,7 +147,7 @@ def converse(
     return results
 
 
-def _chunks(requests: Sequence[Request]) -> Generator[Sequence[Request], None, None]:
+def _chunks(requests: Sequence[Request]) -> Generator[Sequence[Request]]:
     """Split a pipeline into chunks of at most `CHUNK_WRITES_MAX` writes; a wait goes alone."""
     first = count = 0
     for position, request in enumerate(requests):
@@ -381,7 +381,7 @@ def learn_outcome(
 
 def background_steps(
     sessions: SharedSessions, clock: Callable[[], float]
-) -> Generator[Request | Pause, object, None]:
+) -> Generator[Request | Pause, object]:
     """Keep the sessions alive, and find out the outcome of writes that their callers abandoned.
 
     This frees their sequence numbers. The generator yields either a request, and then receives its

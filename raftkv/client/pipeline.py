@@ -12,7 +12,7 @@ import inspect
 from collections.abc import Callable
 from functools import cache
 from inspect import Parameter, Signature
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate
 
 from raftkv.client import (
     collection_commands,
@@ -25,9 +25,6 @@ from raftkv.client.calls import Call
 from raftkv.client.protocol import Argument
 from raftkv.client.redis_py import explain_arguments, missing_method
 from raftkv.errors import RaftKvError
-
-P = ParamSpec("P")
-PipelineT = TypeVar("PipelineT", bound="Commands")
 
 
 def method_of(build: Callable[..., Any], run: Callable[..., Any]) -> Any:
@@ -51,7 +48,9 @@ def _signature_of(build: Callable[..., Any]) -> Signature:
     )
 
 
-def _queued(build: Callable[P, Call[Any]]) -> Callable[Concatenate[PipelineT, P], PipelineT]:
+def _queued[PipelineT: Commands, **P](
+    build: Callable[P, Call[Any]],
+) -> Callable[Concatenate[PipelineT, P], PipelineT]:
     """Return a method that queues the call that `build` creates."""
 
     def run(self: PipelineT, *arguments: P.args, **options: P.kwargs) -> PipelineT:
@@ -106,7 +105,7 @@ class Commands:
         taken, self.calls = self.calls, []
         return taken
 
-    def command(self: PipelineT, *arguments: Argument) -> PipelineT:
+    def command[PipelineT: Commands](self: PipelineT, *arguments: Argument) -> PipelineT:
         """Queue any command; its raw reply is returned."""
         self.calls.append(commands.build_execute(*arguments))
         return self

@@ -13,7 +13,7 @@ from __future__ import annotations
 import weakref
 from collections import deque
 from contextlib import suppress
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 # Connections that a pool opens to one node at a time. Hundreds of simultaneous TLS handshakes would
 # all time out, and so would their retries.
@@ -31,12 +31,7 @@ class _Connection(Protocol):
     def close(self) -> None: ...
 
 
-WakeupT = TypeVar("WakeupT", bound=_Notifiable)
-ConnectionT = TypeVar("ConnectionT", bound=_Connection)
-T = TypeVar("T")
-
-
-class Permits(Generic[WakeupT]):
+class Permits[WakeupT: _Notifiable]:
     """Limits concurrent callers to `count`, admitting them in order of arrival.
 
     Attributes:
@@ -61,7 +56,7 @@ class Permits(Generic[WakeupT]):
                     wakeup.notify()
 
 
-class ConnectPermits(Permits[WakeupT]):
+class ConnectPermits[WakeupT: _Notifiable](Permits[WakeupT]):
     """Limits the callers that are connecting to one node.
 
     Attributes:
@@ -73,7 +68,7 @@ class ConnectPermits(Permits[WakeupT]):
         self.failure = (0, "")
 
 
-class IdleConnections(Generic[ConnectionT]):
+class IdleConnections[ConnectionT: _Connection]:
     """Idle connections by address; the most recently used is taken first."""
 
     def __init__(self) -> None:
@@ -103,7 +98,7 @@ class IdleConnections(Generic[ConnectionT]):
                     connections.pop().close()
 
 
-class WeakRegistry(Generic[T]):
+class WeakRegistry[T]:
     """A set of weak references that is safe for threads and signal handlers."""
 
     def __init__(self) -> None:

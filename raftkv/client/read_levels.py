@@ -106,7 +106,7 @@ class ReadOptions:
         self._turns = itertools.count()
 
     def __getstate__(self) -> object:
-        # From Python 3.14 on, a counter cannot be pickled.
+        # A counter cannot be pickled.
         return self.level, self.args, self.seen
 
     def __setstate__(self, state: Any) -> None:

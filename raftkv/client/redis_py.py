@@ -8,13 +8,10 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Collection, Mapping
 from functools import wraps
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from raftkv.client.protocol import TLS_PARAMETERS
 from raftkv.kv.catalog.table import ROWS
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 NO_SUBSCRIPTIONS: Final = (
     "this client cannot receive messages: subscribe with redis-py or redis-cli, or watch a key"
@@ -79,7 +76,7 @@ def explain_arguments(
         raise TypeError("; ".join([f"{name}(): {problem}", *advice[:1], usage])) from None
 
 
-def explained(name: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
+def explained[**P, T](name: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
     """Decorate a function so that wrong arguments raise a `TypeError` with the correct usage."""
 
     def decorate(function: Callable[P, T]) -> Callable[P, T]:

@@ -468,7 +468,7 @@ def _is_without_leader(
     exchanged = yield Exchange(address, request, 1, min(remaining_s, PROBE_S_MAX), reusable=True)
     try:
         return not to_mapping(exchanged.replies[0])["raft_leader_id"]
-    except (IndexError, KeyError, ProtocolError):
+    except IndexError, KeyError, ProtocolError:
         return False
 
 

@@ -83,14 +83,12 @@ class Tls:
             context = ssl.create_default_context(cafile=self._cacert)
         except OSError as error:
             raise _file_error(error, self._cacert) from None
-        # Python 3.13 turned both flags on. As in OpenSSL's tools and in the nodes, a CA need not
-        # have every extension of RFC 5280; and a CA in the file is trusted even if it is no root.
+        # As in OpenSSL's tools and in the nodes, a CA need not have every extension of RFC 5280.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         if self._curve is not None:
             try:
                 context.set_ecdh_curve(self._curve)
-            except (ValueError, ssl.SSLError):
+            except ValueError, ssl.SSLError:
                 raise ValueError(
                     f"OpenSSL has no curve {self._curve!r}; try X25519 or prime256v1"
                 ) from None

@@ -16,7 +16,7 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 import hiredis
 
@@ -41,8 +41,6 @@ from raftkv.errors import (
     RequestError,
 )
 
-V = TypeVar("V")
-
 # Silence after which RAFT STALENESS is sent, and the timeout for its reply.
 SILENCE_S_MAX: Final = 2.0
 ANSWER_S_MAX: Final = 2.0
@@ -53,7 +51,7 @@ _COMPACTED: Final = re.compile(r"ERR revision \d+ is compacted; the oldest avail
 _KINDS: Final = {b"put": "put", b"delete": "delete", b"expire": "expire"}
 
 
-class WatchEvent(NamedTuple, Generic[V]):
+class WatchEvent[V](NamedTuple):
     """A change to one key.
 
     Attributes:
@@ -77,7 +75,7 @@ class WatchEvent(NamedTuple, Generic[V]):
     previous: V | None
 
 
-class Change(NamedTuple, Generic[V]):
+class Change[V](NamedTuple):
     """The changes that one command or transaction made to the watched keys.
 
     Attributes:
@@ -89,7 +87,7 @@ class Change(NamedTuple, Generic[V]):
     events: tuple[WatchEvent[V], ...]
 
 
-class WatchState(Generic[V]):
+class WatchState[V]:
     """State of one watch, kept across reconnections.
 
     Attributes:

@@ -42,7 +42,7 @@ _CACHED: Final = {
     "PyObject_VectorcallMethod": "RaftKv_CallMethod",
 }
 _LOOKUP: Final = re.compile(rf"= ({'|'.join(_CACHED)})\((\w+), (\w+)")
-# mypyc cancels what a coroutine awaits with `throw(type, value, traceback)`. Python 3.12 deprecates
+# mypyc cancels what a coroutine awaits with `throw(type, value, traceback)`. Python deprecates
 # that, so under `-W error`, a cancelled task would get a DeprecationWarning.
 _OLD_THROW: Final = "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)"
 _THROW: Final = "PyObject_CallOneArg(_m, value)"

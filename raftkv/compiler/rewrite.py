@@ -19,7 +19,7 @@ _FUTURE: Final = "from __future__ import annotations"
 _CORRECT_FILE: Final = (
     "globals()['__file__'] = 'raftkv/'.join(__file__.rsplit('raftkv/raftkv/', 1))"
 )
-_PLAIN_BASES: Final = frozenset({"ABC", "Generic", "asyncio.Protocol"})
+_PLAIN_BASES: Final = frozenset({"ABC", "asyncio.Protocol"})
 # These exhaust a generator at once, or mypyc compiles them to a loop that can end early.
 _CONSUMERS: Final = frozenset({
     "all", "any", "dict", "extend", "frozenset", "join", "list", "max", "min", "next", "set",
@@ -67,7 +67,7 @@ def rewrite(source: str, module: str, native: set[str]) -> Rewritten:
     """
     tree = ast.parse(source)
     for node in tree.body:
-        if isinstance(node, ast.AnnAssign) and ast.unparse(node.target) in modules.STORED_TUPLES:
+        if isinstance(node, ast.TypeAlias) and node.name.id in modules.STORED_TUPLES:
             node.value = _expression("tuple[_Any, ...]")
     head = f"{_FUTURE}\nfrom typing import TYPE_CHECKING, Any as _Any\n"
     head += "if TYPE_CHECKING: from mypy_extensions import mypyc_attr\n"

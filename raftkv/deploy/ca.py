@@ -90,7 +90,7 @@ def read_node_certificate(path: Path) -> tuple[str, NodeCertificate] | None:
     try:
         extensions = parse_certificates(path.read_bytes())[0].extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (OSError, IndexError, ValueError, x509.ExtensionNotFound):
+    except OSError, IndexError, ValueError, x509.ExtensionNotFound:
         return None
     hosts = [str(one.value) for one in names if isinstance(one, x509.DNSName | x509.IPAddress)]
     for uri in names.get_values_for_type(x509.UniformResourceIdentifier):

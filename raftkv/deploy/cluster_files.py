@@ -299,7 +299,7 @@ def holds_a_cluster(data_dir: Path) -> bool:
     """Whether a data directory has joined a cluster, or may have because it cannot be read."""
     try:
         identity = read_identity(ReadOnlyDisk(str(data_dir))) if data_dir.is_dir() else None
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return True
     return identity is not None and bool(identity.cluster_id)
 

@@ -90,7 +90,7 @@ def load_record(path: Path) -> ProcessRecord | None:
     try:
         stored = json.loads(path.read_text(encoding="utf-8"))
         return ProcessRecord(int(stored["pid"]), str(stored["identity"]))
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None
 
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import wraps
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from raftkv.errors import CommandError
 
@@ -25,11 +25,6 @@ NO_MEMORY: Final = (
     "or than this node has free"
 )
 STOPPED: Final = "ERR not executed: the command was stopped by an administrator (RAFT KILL)"
-
-Params = ParamSpec("Params")
-First = TypeVar("First")
-Second = TypeVar("Second")
-Result = TypeVar("Result")
 
 
 class CommandStopped(BaseException):
@@ -122,7 +117,7 @@ class Guard:
         verdict, self.verdict = self.verdict, None
         return verdict
 
-    def run(
+    def run[First, Second, Result](
         self, handler: Callable[[First, Second], Result], first: First, second: Second
     ) -> Result:
         """Call a function that may be abandoned; `may_stop` is false afterwards.
@@ -148,7 +143,7 @@ class Guard:
 GUARD: Final = Guard()
 
 
-def guarded(
+def guarded[First](
     handler: Callable[[First, Any], object], state: First, command: Sequence[Any]
 ) -> object:
     """Execute a read under the guard.
@@ -175,7 +170,9 @@ def guarded(
     raise CommandError(verdict)
 
 
-def uninterruptible(function: Callable[Params, Result]) -> Callable[Params, Result]:
+def uninterruptible[**Params, Result](
+    function: Callable[Params, Result],
+) -> Callable[Params, Result]:
     """Decorate a function that changes shared state, so that the guard waits for its end."""
 
     @wraps(function)

@@ -285,7 +285,7 @@ class AofReplay:
             payload = seal(value, VERSION_OF_IMPORTS)
             database.apply(_parse(b"RESTORE", key, b"%d" % deadline_ms, payload, b"ABSTTL"))
             database.keys[key] = None
-        except (CommandError, ProtocolError):
+        except CommandError, ProtocolError:
             database.keys[key] = _Lost(UNREADABLE)
 
     def _get(self, database: _Database, key: bytes) -> _Held:

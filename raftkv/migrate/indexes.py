@@ -7,7 +7,7 @@ supported.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -26,11 +26,11 @@ class Alias(Struct, frozen=True):
 
 
 # What a name stands for.
-Named: TypeAlias = Schema | Alias
+type Named = Schema | Alias
 # By name: what it stands for, or why that cannot be copied. An alias follows its index.
-Indexes: TypeAlias = dict[bytes, Named | str]
+type Indexes = dict[bytes, Named | str]
 # Sends one command, and returns its reply or error.
-Send: TypeAlias = Callable[[tuple[bytes, ...]], Any]
+type Send = Callable[[tuple[bytes, ...]], Any]
 
 # Stands for indexes whose names are unknown.
 UNNAMED: Final = b"*"
@@ -151,7 +151,7 @@ def _read(send: Send, name: bytes) -> tuple[Named | str, list[bytes]]:
         if name in aliases:
             return Alias(_word(info[b"index_name"])), []
         return schema_or_reason([*_schema_arguments(info)]), aliases
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         return "FT.INFO does not show its whole definition in a known form; try an RDB file", []
 
 

@@ -9,7 +9,7 @@ import struct
 from base64 import urlsafe_b64encode
 from collections.abc import Callable, Iterator
 from io import BytesIO
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftkv.errors import ProtocolError, RaftKvError
 from raftkv.kv.commands.index_schema import decimal
@@ -27,7 +27,6 @@ from raftkv.migrate.indexes import (
 )
 from raftkv.migrate.jsonl import read_command
 
-_T = TypeVar("_T")
 # An auxiliary field with one FT.CREATE or FT.ALIASADD in RESP. Redis ignores unknown fields.
 INDEX_FIELD: Final = b"raftkv-index"
 
@@ -59,7 +58,7 @@ def index_in_field(value: bytes) -> Indexes:
     """Return the index in the value of an `INDEX_FIELD`."""
     try:
         (verb, name, *rest), _ = read_command(BytesIO(value)) or ((), 0)
-    except (RaftKvError, ValueError):
+    except RaftKvError, ValueError:
         raise ProtocolError("malformed index definition") from None
     return {name: named_or_reason(arguments_in((verb, name, *rest)) or ())}
 
@@ -80,7 +79,7 @@ def indexes_in_module_data(reader: RdbReader) -> Indexes:
     try:
         # The first value says whether the data precedes the keys.
         return _Decoder(values[1:] or [0], version).indexes()
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         reason = f"RediSearch's encoding {version} cannot be read; import from the running server"
         names = [*_probable_names(values)]
         return dict.fromkeys(names + [UNNAMED] * (len(names) != values[1] or not names), reason)
@@ -109,7 +108,7 @@ class _Decoder:
             raise ValueError
         return found
 
-    def _take(self, kind: type[_T]) -> _T:
+    def _take[T](self, kind: type[T]) -> T:
         if not isinstance(value := self._values.pop(), kind):
             raise ValueError
         return value

@@ -17,7 +17,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 from math import inf
-from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, Literal, NamedTuple
 
 from raftkv import Client
 from raftkv.client.sessions import FENCED
@@ -28,10 +28,9 @@ from raftkv.migrate.jsonl import Part, fill_commands, library_command, set_comma
 from raftkv.migrate.redis_records import Command, LeftOut
 from raftkv.migrate.streams import flat_commands
 
-_T = TypeVar("_T")
 # Yields the commands for one round trip, and is sent their replies and errors.
-Steps: TypeAlias = Generator[list[Command], list[Any], _T]
-Outcome: TypeAlias = Literal["staged", "copied", "kept", "expired", "empty", "lost"] | RaftKvError
+type Steps[_T] = Generator[list[Command], list[Any], _T]
+type Outcome = Literal["staged", "copied", "kept", "expired", "empty", "lost"] | RaftKvError
 
 # The reason to report for the outcome `lost`.
 LOST: Final = (
@@ -292,7 +291,7 @@ def is_staged(part: Part) -> bool:
     return bool(part.expires_at_ms) if part.kind == "string" else part.kind != "library"
 
 
-def run_steps(client: Client[bytes], writes: Sequence[Steps[_T]]) -> list[_T]:
+def run_steps[_T, T](client: Client[bytes], writes: Sequence[Steps[_T]]) -> list[_T]:
     """Run the writes of different keys side by side, with one pipeline for each round trip.
 
     Raises:
@@ -346,7 +345,7 @@ def import_index(
     return not reason
 
 
-def repeated(ask: Callable[[], _T], tries: int = 1) -> _T:
+def repeated[_T, T](ask: Callable[[], _T], tries: int = 1) -> _T:
     """Call the idempotent function `ask`, retrying while its outcome is unknown."""
     try:
         return ask()

@@ -11,7 +11,7 @@ import contextlib
 from collections.abc import Callable
 from functools import partial
 from traceback import clear_frames
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.config.schema import Config
 from raftkv.engine.core import ContradictionError, RaftCore
@@ -26,8 +26,6 @@ from raftkv.storage.damage import FILE_DAMAGE, contradiction_advice
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_format import DIRECTORY as WAL_DIRECTORY
 
-T = TypeVar("T")
-
 
 class GuardedWorker:
     """A `seams.Worker` that wraps another, and stops the node if a job's callback raises.
@@ -41,7 +39,7 @@ class GuardedWorker:
         self._worker = worker
         self._fail = fail
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Run `job` on the worker, then `done` on the main thread."""
         self._worker.submit(job, partial(self._report, done))
 

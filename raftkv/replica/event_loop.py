@@ -18,11 +18,9 @@ import time
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftkv.replica.replica import Replica
-
-T = TypeVar("T")
 
 # Longest sleep of the scheduler. Deadlines rarely move, and `wake` is called whenever one moves
 # earlier.
@@ -57,7 +55,7 @@ class SystemClock:
         """Return the kernel's boot id, or "" if the system has none."""
         try:
             return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return ""
 
 
@@ -99,7 +97,7 @@ class ThreadWorker:
         """Whether a submitted job's callback has not run yet."""
         return self._unfinished > 0
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Run `job` on the thread, then `done` on the loop."""
         self._unfinished += 1
         self._jobs.put((job, done))
@@ -221,7 +219,7 @@ class SyncWorker(ThreadWorker):
         self._fastest_s = math.inf
         self._wary_until_s = 0.0
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Run `job` immediately or on the thread, then `done` on the loop."""
         if self._in_flight or self._slow_left > 0 or self._others_busy():
             self._in_flight = True
@@ -232,7 +230,7 @@ class SyncWorker(ThreadWorker):
         self._learn(seconds)
         done(outcome)
 
-    def _finished(self, done: Callable[[T | BaseException], None], result: Any) -> None:
+    def _finished[T](self, done: Callable[[T | BaseException], None], result: Any) -> None:
         self._in_flight = False
         outcome, seconds = result
         self._took(seconds)
@@ -263,7 +261,7 @@ class SyncWorker(ThreadWorker):
         self._fastest_s = math.inf
 
 
-def _timed(job: Callable[[], T]) -> tuple[T | BaseException, float]:
+def _timed[T](job: Callable[[], T]) -> tuple[T | BaseException, float]:
     """Run a job; return its result or exception, and how long it took."""
     started = time.monotonic()
     outcome: T | BaseException

@@ -233,7 +233,7 @@ def _take_shutdown_snapshot(
         ):
             return meta, load_store(disk, snapshots, meta, SHUTDOWN_NAME)
         reason = "it is outdated"
-    except (ConfigError, DamagedDataError):
+    except ConfigError, DamagedDataError:
         reason = "it is incomplete or unreadable"
     finally:
         disk.remove(SHUTDOWN_NAME)

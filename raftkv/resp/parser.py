@@ -178,7 +178,7 @@ class RequestParser:
                 # Anything but byte strings raises TypeError here.
                 _join(request)
                 requests.append(request)
-        except (hiredis.ProtocolError, TypeError, MemoryError):
+        except hiredis.ProtocolError, TypeError, MemoryError:
             self._reader = hiredis.Reader()
             return self._parse_slowly(data)
         if request == [] and not reader.has_data():

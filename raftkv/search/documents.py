@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from functools import lru_cache
 from operator import length_hint
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -41,7 +41,7 @@ _numbers: Final = msgspec.json.Decoder(list[float]).decode
 _INTEGER_RANGES: Final = {"INT8": frozenset(range(-128, 128)), "UINT8": frozenset(range(256))}
 
 # The strings, numbers, points or vectors of one field; None if the document lacks it.
-Values: TypeAlias = list[Any] | None
+type Values = list[Any] | None
 
 
 class InvalidDocumentError(Exception):
@@ -208,7 +208,7 @@ def _selected(outline: _LimitedOutline, steps: list[Any]) -> Steps[list[bytes]]:
     return [outline.text_of(span) for span in spans]
 
 
-Fields: TypeAlias = HashFields | JsonFields
+type Fields = HashFields | JsonFields
 
 
 def fields_of(schema: Schema, entry: Entry | None, now_ms: int) -> Fields | None:

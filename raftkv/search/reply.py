@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.commands.index_schema import decimal
@@ -15,7 +15,7 @@ _PART_BYTES: Final = 64 * 1024
 # A reply of up to this size is never refused.
 _SHORT_BYTES: Final = 1024 * 1024
 
-Content: TypeAlias = dict[bytes, bytes | None]
+type Content = dict[bytes, bytes | None]
 
 
 class ReplyMemory:

@@ -8,15 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
 from itertools import islice
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
-T = TypeVar("T")
-Steps: TypeAlias = Generator[int, None, T]
+type Steps[T] = Generator[int, None, T]
 
 CHUNK_ITEMS: Final = 512
 
 
-def chunks(items: Iterable[T], size: int = CHUNK_ITEMS) -> Iterator[list[T]]:
+def chunks[T](items: Iterable[T], size: int = CHUNK_ITEMS) -> Iterator[list[T]]:
     iterator = iter(items)
     while chunk := list(islice(iterator, size)):
         yield chunk

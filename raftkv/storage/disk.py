@@ -63,7 +63,7 @@ def _sync_failed(error: OSError, path: str) -> DiskFailedError:
 def _is_at(path: str, file: os.stat_result | None) -> bool:
     try:
         return file is not None and os.path.samestat(os.stat(path), file)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
 
 
@@ -315,7 +315,7 @@ class RealDisk:
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
         try:
             return RealFile(os.open(path, flags, 0o600), path, self._count_read)
-        except (FileNotFoundError, FileExistsError):
+        except FileNotFoundError, FileExistsError:
             raise
         except OSError as error:
             raise _translate(error, "cannot open", path) from error

@@ -27,7 +27,7 @@ from raftkv.storage.wal_format import (
 from raftkv.storage.wal_segments import ExpectedFile, Segment
 
 # Yields the number of bytes that each step has read, and raises one of `FILE_DAMAGE`.
-Check = Generator[int, None, None]
+Check = Generator[int]
 
 STEP_BYTES: Final = 256 * 1024
 MISSING: Final = "the file is missing"

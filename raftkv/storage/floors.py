@@ -49,7 +49,7 @@ def _decode(slot: bytes) -> tuple[int, FloorTable]:
     body = slot[HEADER_SIZE : HEADER_SIZE + header.length]
     try:
         version, number, floors = _DECODER.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return 0, {}
     return (number, floors) if version == VERSION and verify_frame(header, body) else (0, {})
 

@@ -185,7 +185,7 @@ def decode_segment_header(data: bytes) -> tuple[SegmentHeader, int] | None:
         raise UnknownVersionError(version)
     try:
         return _decode_header_body(body), end
-    except (struct.error, ValueError):
+    except struct.error, ValueError:
         return None
 
 

@@ -123,7 +123,7 @@ class CommandMeter(Meter):
         if data and (soft == resource.RLIM_INFINITY or ceiling < soft):
             try:
                 resource.setrlimit(resource.RLIMIT_DATA, (ceiling, hard))
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return  # A sandbox forbids it.
             # A tick may have called `release` meanwhile.
             self._data_limits, GUARD.is_confined = limits, True

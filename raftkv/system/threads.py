@@ -22,9 +22,7 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from types import ModuleType
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class _ThreadState(threading.local):
@@ -138,7 +136,7 @@ def _forget(pid: int) -> None:
         process._pid = None
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """A value of which each process has its own, made by `make` at its first use there.
 
     It takes no lock. If threads race, `make` may run twice, but all get the same value.

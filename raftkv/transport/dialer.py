@@ -222,8 +222,6 @@ class Dialer:
         for position, endpoint in enumerate(endpoints, 1):
             self._is_in_tls_handshake = False
             try:
-                # Not `wait_for`: in Python 3.11 it swallows a cancellation that arrives together
-                # with the connection.
                 async with asyncio.timeout(self._connect_timeout_s / len(endpoints)):
                     if not options:
                         # Not with a socket of ours: if the link closes at once, uvloop 0.23

@@ -129,5 +129,5 @@ def _ask(transport: asyncio.Transport, request: int) -> int:
         return -1
     try:
         return int(_COUNT.unpack(fcntl.ioctl(opened.fileno(), request, bytes(_COUNT.size)))[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return -1

@@ -64,7 +64,7 @@ def peer_expiry_s(transport: asyncio.BaseTransport) -> int | None:
     own = transport.get_extra_info("peercert")
     if not own:
         return None
-    # Python 3.11 has no public way to the verified chain. Without it, only the certificate counts.
+    # The public method gives undecoded certificates. Without a chain, only the certificate counts.
     session = getattr(transport.get_extra_info("ssl_object"), "_sslobj", None)
     chain: Sequence[Any] = getattr(session, "get_verified_chain", list)() or ()
     certificates = [own, *(one.get_info() for one in chain)]
@@ -136,7 +136,7 @@ def _signed(certificate: x509.Certificate, *, by: x509.Certificate) -> bool:
         certificate.verify_directly_issued_by(by)
     except InvalidSignature:
         return False
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         # The signature is of a kind that only OpenSSL knows, so the name has to do.
         return True
     return True

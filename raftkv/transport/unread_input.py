@@ -27,7 +27,7 @@ def has_hung_up(opened: Any) -> bool:
     poll = select.poll()
     try:
         poll.register(opened.fileno(), getattr(select, "POLLRDHUP", select.POLLHUP))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         # It is closed, and its transport says so.
         return False
     return bool(poll.poll(0))

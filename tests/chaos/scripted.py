@@ -113,7 +113,7 @@ class Shared:
                 self.ask(client) if dice.random() < 0.8 else self.lock(client, number)
             except LockError:
                 continue
-            except (RedisError, OSError):
+            except RedisError, OSError:
                 client.close()
                 client = self.client(dice)
                 time.sleep(0.05)

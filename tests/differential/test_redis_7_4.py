@@ -49,7 +49,7 @@ def comparable(args, reply):
 
 def without_times(reply, name=None):
     if isinstance(reply, list | Map):
-        return list(map(without_times, reply, [None, *reply]))
+        return list(map(without_times, reply, [None, *reply], strict=False))
     if name in LAYOUT:
         return None
     is_time = isinstance(reply, int) and reply >= 0 and (name in TIMES or reply > 10**12)

@@ -32,7 +32,7 @@ def tracked_files() -> tuple[Path, ...]:
         listing = subprocess.run(
             ["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, check=True, timeout=30
         )
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return tuple(_walk(ROOT))
     paths = [ROOT / name for name in listing.stdout.decode().split("\0") if name]
     return tuple(path for path in paths if path.is_file())

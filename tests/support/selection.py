@@ -7,13 +7,10 @@ A missing program or a shallow clone can then not look like success.
 from __future__ import annotations
 
 import os
-import platform
 import shutil
-import sys
 import time
 from collections.abc import Generator
 from fnmatch import fnmatchcase
-from typing import TypeVar
 
 import pytest
 
@@ -26,20 +23,17 @@ NEEDS_PURE = "needs the pure source"
 _LISTED_MAX = 10
 _CPU_S = "cpu_s"
 
-Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
-
 
 def expected_skips() -> set[str]:
     """Return the reasons for a skip that `.ci/run` cannot remove on this machine."""
     reasons = {
+        "atheris is not installed",  # it has no build for Python 3.15 yet
         "no IPv6 loopback on this machine",
         "the machine stalls too often for the default timeouts",
         "compared with no other interpreter; left out: nothing",
     }
     if shutil.which("micromamba") is None:
         reasons.update(MISSING_SERVERS.values())
-    if platform.machine() != "x86_64" or sys.version_info >= (3, 14):
-        reasons.add("atheris is not installed")
     if IS_COMPILED:
         reasons.add(NEEDS_PURE)
     return reasons
@@ -49,7 +43,9 @@ def expected_skips() -> set[str]:
 _EXPECTED = expected_skips() if os.environ.get("RAFTKV_REQUIRE_TOOLS") == "1" else None
 
 
-def _fail_unexpected_skip(report: Report) -> Report:
+def _fail_unexpected_skip[Report: (pytest.TestReport, pytest.CollectReport)](
+    report: Report,
+) -> Report:
     if _EXPECTED is not None and report.skipped and isinstance(report.longrepr, tuple):
         reason = report.longrepr[2].removeprefix("Skipped: ")
         if reason not in _EXPECTED:
@@ -83,7 +79,7 @@ def pytest_pycollect_makeitem():
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     started_s = time.process_time()
     yield
     used_s = time.process_time() - started_s

@@ -53,7 +53,7 @@ def write_until(ended: threading.Event, cluster: RealCluster) -> None:
             try:
                 fill(leader.client, prefix="picture", count=200, value_bytes=100)
                 leader.call("GET", "picture")
-            except (OSError, AssertionError):
+            except OSError, AssertionError:
                 continue  # The leader was killed during the request.
         ended.wait(0.05)
 

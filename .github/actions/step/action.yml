@@ -4,15 +4,15 @@ inputs:
   step:
     description: The name of the step.
     required: true
-  python:
-    description: The version of Python.
-    default: "3.11"
 runs:
   using: composite
   steps:
     - uses: actions/setup-python@v5
       with:
-        python-version: ${{ inputs.python }}
+        python-version: "3.15"
+    - uses: actions/setup-node@v4
+      with:
+        node-version: "26"
     - uses: mamba-org/setup-micromamba@v2
     - shell: bash
       env:

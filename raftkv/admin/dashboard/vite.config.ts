@@ -14,17 +14,19 @@ export default defineConfig({
     target: "es2022",
     modulePreload: false,
     assetsInlineLimit: 0,
-    rollupOptions: {
+    rolldownOptions: {
       input: { index: "index.html", lab: "lab.html" },
       output: {
         entryFileNames: "[name].js",
         // Modules outside these two folders go into the shared chunk.
-        manualChunks: (id) => (/\/src\/(lab|work)\/|\.html/.test(id) ? undefined : "page"),
+        codeSplitting: {
+          groups: [{ name: "page", test: (id) => !/\/src\/(lab|work)\/|\.html/.test(id) }],
+        },
+        comments: false,
         chunkFileNames: "[name].js",
         assetFileNames: ({ names }) => (names[0] === "main.css" ? "page.css" : "[name][extname]"),
       },
     },
   },
-  esbuild: { jsx: "automatic", legalComments: "none" },
   test: { include: ["src/**/*.test.ts"], environment: "node" },
 });

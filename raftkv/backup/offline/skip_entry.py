@@ -82,7 +82,7 @@ def _flattened(commands: Iterable[Command]) -> Iterator[Command]:
                 inside = [command[ONCE_HEAD:]]
             elif command[0] in (Opcode.EXEC, Opcode.TXN, Opcode.SCRIPTED):
                 inside = commands_inside(command)
-        except (TypeError, IndexError):
+        except TypeError, IndexError:
             # A malformed command may be the very reason for the skip.
             inside = []
         yield from _flattened(inside) if inside else (command,)

@@ -88,7 +88,7 @@ class WorkingCopy:
         try:
             # A rebuilt manifest would lack the spans that only the store has.
             archive.read_manifest(newest, keys)
-        except (DamagedDataError, BackupError):
+        except DamagedDataError, BackupError:
             return False
         return True
 

@@ -477,7 +477,7 @@ class LoadRun:
         while not self._is_over and self.clock() < self._end_s:
             try:
                 new = await self._connect(self._leader)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 # Try the next node; any live one redirects to the leader.
                 self._attempts += 1
                 self._leader = self._addresses[self._attempts % len(self._addresses)]

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 
@@ -40,8 +40,6 @@ POLL_S: Final = 2.0
 LOGIN_S_MAX: Final = 60.0
 _ADMIN_PORT_OFFSET: Final = 200
 _APP_USER: Final = "app"
-
-T = TypeVar("T")
 
 
 def backup_command(release: Release, *words: str) -> list[str]:
@@ -206,7 +204,7 @@ def _check_owner(url: str, found: str, cluster_id: str) -> None:
         )
 
 
-def _retried(attempt: Callable[[], T], timeout_s: float) -> T:
+def _retried[T](attempt: Callable[[], T], timeout_s: float) -> T:
     results: list[T] = []
 
     def obstacle() -> str:

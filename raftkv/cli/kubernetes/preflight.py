@@ -113,7 +113,7 @@ def _lost_keys(config_in_use: Path, config: Config) -> Iterator[str]:
     """Yield a problem if the nodes have a data key that the new settings would take away."""
     try:
         old = tomllib.loads(config_in_use.read_text())["security"]["data_key_file"]
-    except (OSError, KeyError, tomllib.TOMLDecodeError):
+    except OSError, KeyError, tomllib.TOMLDecodeError:
         return
     new = config.security.data_key_file
     if old and not new:

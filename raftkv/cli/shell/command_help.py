@@ -71,7 +71,7 @@ def load_command_help(client: Client[Any]) -> CommandHelp:
             name.upper(): str(to_mapping_text(document).get("summary", ""))
             for name, document in documents.items()
         })  # fmt: skip
-    except (RequestError, ProtocolError):
+    except RequestError, ProtocolError:
         return CommandHelp()
 
 

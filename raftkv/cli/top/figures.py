@@ -67,7 +67,7 @@ def fields_of(reply: Any) -> dict[str, Any]:
         is_flat = isinstance(reply, list)
         pairs = zip(reply[::2], reply[1::2], strict=True) if is_flat else reply.items()
         return {name.decode(): value for name, value in pairs}
-    except (AttributeError, ValueError):
+    except AttributeError, ValueError:
         raise ProtocolError(f"expected a map, got {reply!r:.200}") from None
 
 

@@ -20,7 +20,7 @@ import warnings
 from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, Self, cast, overload
 
 from raftkv.client import commands, retry_policy
 from raftkv.client import exactly_once as once
@@ -63,8 +63,6 @@ from raftkv.types.cluster_ids import parse_cluster_id
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
 
-T = TypeVar("T")
-V = TypeVar("V")
 
 # Attributes that `_open` sets, and that are not pickled.
 _UNPICKLED: Final = ("_pools", "_keepers", "_dicts", "_random")
@@ -74,7 +72,7 @@ _received: Final[dict[bytes, AsyncClient[Any]]] = {}
 _RECEIVED_MAX: Final = 16
 
 
-class AsyncPipeline(Commands, Generic[V]):
+class AsyncPipeline[V](Commands):
     """Commands to send in one round trip; created by `AsyncClient.pipeline`."""
 
     def __init__(self, client: AsyncClient[V], *, transaction: bool = False) -> None:
@@ -108,7 +106,7 @@ class AsyncPipeline(Commands, Generic[V]):
         return results_of(calls, replies, decode=self._client.decode, raise_first=raise_first)
 
 
-class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
+class AsyncClient[V](AsyncMethods[V], AsyncRecipes[V]):
     """A cluster client that any number of tasks may share.
 
     Args:
@@ -532,7 +530,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
                 if not tries or left_s <= 0 or not isinstance(error, ConnectFailedError):
                     return NodeStatus(address=address, error=str(error))
 
-    async def run(self, call: Call[T]) -> T:
+    async def run[T](self, call: Call[T]) -> T:
         """Send a `Call` built by `client.commands` and return its result."""
         (reply,) = await self.converse([call.request])
         return call.result(reply, decode=self.decode)

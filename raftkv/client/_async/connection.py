@@ -66,9 +66,9 @@ class _OwnWriter(asyncio.StreamWriter):
 
     process: ProcessIdentity
 
-    def __del__(self) -> None:
-        if self.process.is_current() and (finalize := getattr(super(), "__del__", None)):
-            finalize()
+    def __del__(self, *_: object) -> None:
+        if self.process.is_current():
+            super().__del__()
 
 
 class AsyncChannel:

@@ -12,7 +12,7 @@ from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, Va
 
 # sync: from collections.abc import MutableMapping
 from types import ModuleType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from raftkv.client._async.driver import AsyncCallRunner, drive
 from raftkv.client._async.pool import wait_for_turn
@@ -27,8 +27,6 @@ from raftkv.client.recipes.dicts import MISSING, DictSteps, Modification
 from raftkv.client.recipes.mirrors import LocalCopy
 from raftkv.errors import DecodeError
 from raftkv.system.threads import PerProcess
-
-T = TypeVar("T")
 
 # Timeout for releasing the turn of a `modify` that has failed.
 _GIVE_UP_S: Final = 1.0
@@ -68,15 +66,15 @@ class _Writable:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {decode_text(self._steps.name)!r}>"
 
-    async def _run(self, steps: Steps[T]) -> T:
+    async def _run[T](self, steps: Steps[T]) -> T:
         try:
             return await drive(self._writer, steps)
-        except (KeyError, DecodeError):
+        except KeyError, DecodeError:
             # These too tell the caller something about the dict, which no mirror may contradict.
             await self._update_mirrors()
             raise
 
-    async def _write(self, steps: Steps[T]) -> T:
+    async def _write[T](self, steps: Steps[T]) -> T:
         result = await self._run(steps)
         await self._update_mirrors()
         return result

@@ -6,15 +6,13 @@ They depend only on the `AsyncCallRunner` protocol, not on the client class.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from raftkv.client._async.waiting import sleep
 from raftkv.client.calls import Call
 from raftkv.client.conversations import Steps
 from raftkv.client.retry_policy import Pause
 from raftkv.errors import RaftKvError
-
-T = TypeVar("T")
 
 
 class AsyncCallRunner(Protocol):
@@ -28,7 +26,7 @@ class AsyncCallRunner(Protocol):
     def deadline_s(self) -> float:
         """Timeout of each call in seconds."""
 
-    async def run(self, call: Call[T]) -> T:
+    async def run[T](self, call: Call[T]) -> T:
         """Send a call and return its result."""
 
     def within_at_most(self, deadline_s: float | None) -> AsyncCallRunner:
@@ -38,7 +36,7 @@ class AsyncCallRunner(Protocol):
         """Return a client view whose calls never wait for a free connection."""
 
 
-async def drive(
+async def drive[T](
     client: AsyncCallRunner, steps: Steps[T], pause: Callable[[float], Awaitable[None]] = sleep
 ) -> T:
     """Execute the calls and pauses that a generator yields, and return its result.

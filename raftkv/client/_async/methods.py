@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate
 
 from raftkv.client import (
     collection_commands,
@@ -23,12 +23,8 @@ from raftkv.client.calls import Call
 from raftkv.client.pipeline import method_of
 from raftkv.client.redis_py import explain_arguments, missing_method
 
-P = ParamSpec("P")
-T = TypeVar("T")
-V = TypeVar("V")
 
-
-def _method(
+def _method[**P, T](
     build: Callable[P, Call[T]],
 ) -> Callable[Concatenate[AsyncMethods[Any], P], Coroutine[Any, Any, T]]:
     """Return a method that sends the call that `build` creates."""
@@ -47,7 +43,7 @@ def _method(
     return method
 
 
-def _value(
+def _value[V, **P](
     build: Callable[P, Call[bytes | None]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, V | None]]:
     """Create a command method that returns a value or None."""
@@ -56,7 +52,7 @@ def _value(
     return typed
 
 
-def _text(
+def _text[V, **P](
     build: Callable[P, Call[bytes]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, V]]:
     """Create a command method that returns a value."""
@@ -65,7 +61,7 @@ def _text(
     return typed
 
 
-def _values(
+def _values[V, **P](
     build: Callable[P, Call[list[bytes | None]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[V | None]]]:
     """Create a command method that returns a list of optional values."""
@@ -74,7 +70,7 @@ def _values(
     return typed
 
 
-def _texts(
+def _texts[V, **P](
     build: Callable[P, Call[list[bytes]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[V]]]:
     """Create a command method that returns a list of keys or values."""
@@ -83,7 +79,7 @@ def _texts(
     return typed
 
 
-def _page(
+def _page[V, **P](
     build: Callable[P, Call[tuple[int, list[bytes]]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, list[V]]]]:
     """Create a command method that returns a cursor and keys."""
@@ -94,7 +90,7 @@ def _page(
     return typed
 
 
-def _fields(
+def _fields[V, **P](
     build: Callable[P, Call[dict[bytes, bytes]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, dict[V, V]]]:
     """Create a command method that returns hash fields and values."""
@@ -103,7 +99,7 @@ def _fields(
     return typed
 
 
-def _members(
+def _members[V, **P](
     build: Callable[P, Call[set[bytes]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, set[V]]]:
     """Create a command method that returns set members."""
@@ -112,7 +108,7 @@ def _members(
     return typed
 
 
-def _scored(
+def _scored[V, **P](
     build: Callable[P, Call[list[tuple[bytes, float]]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[tuple[V, float]]]]:
     """Create a command method that returns members with scores."""
@@ -123,7 +119,7 @@ def _scored(
     return typed
 
 
-def _popped(
+def _popped[V, **P](
     build: Callable[P, Call[tuple[bytes, bytes] | None]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[V, V] | None]]:
     """Create a command method that returns (key, element) or None."""
@@ -134,7 +130,7 @@ def _popped(
     return typed
 
 
-def _popped_member(
+def _popped_member[V, **P](
     build: Callable[P, Call[tuple[bytes, bytes, float] | None]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[V, V, float] | None]]:
     """Create a command method that returns (key, member, score) or None."""
@@ -145,7 +141,7 @@ def _popped_member(
     return typed
 
 
-def _fields_page(
+def _fields_page[V, **P](
     build: Callable[P, Call[tuple[int, dict[bytes, bytes]]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, dict[V, V]]]]:
     """Create a command method that returns a cursor and hash fields."""
@@ -156,7 +152,7 @@ def _fields_page(
     return typed
 
 
-def _scored_page(
+def _scored_page[V, **P](
     build: Callable[P, Call[tuple[int, list[tuple[bytes, float]]]]],
 ) -> Callable[
     Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, list[tuple[V, float]]]]
@@ -169,11 +165,11 @@ def _scored_page(
     return typed
 
 
-class AsyncMethods(Generic[V]):
+class AsyncMethods[V]:
     """One method per command; keys and values are returned as `V`."""
 
     @abstractmethod
-    async def run(self, call: Call[T]) -> T:
+    async def run[T](self, call: Call[T]) -> T:
         """Send a call and return its result."""
 
     if not TYPE_CHECKING:  # Type checkers should still report unknown names.

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from raftkv.client._async.driver import AsyncCallRunner, drive
 from raftkv.client._async.lease import AsyncLease
@@ -32,8 +32,6 @@ from raftkv.errors import LeaseLostError, LockTimeoutError, RaftKvError, Request
 from raftkv.system.threads import current_process
 
 OnLost = Callable[[AsyncLease], object]
-T = TypeVar("T")
-V = TypeVar("V")
 
 
 def _end_s(wait_s: float | None) -> float | None:
@@ -65,7 +63,7 @@ class _Holder:
         self._notifier: BackgroundJob | None = None
         self.wait_s = wait_s
 
-    async def _drive(self, steps: Steps[T]) -> T:
+    async def _drive[T](self, steps: Steps[T]) -> T:
         return await drive(self._client, steps)
 
     @property
@@ -339,7 +337,7 @@ class AsyncSemaphore(_Guard):
         super().__init__(client, keys, ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
 
 
-class AsyncElection(_Holder, Generic[V]):
+class AsyncElection[V](_Holder):
     """A candidate in a leader election; created by `AsyncClient.election`."""
 
     def __init__(
@@ -441,7 +439,7 @@ class AsyncCounter:
         return int(await self._client.run(build_get(self._name)) or 0)
 
 
-class AsyncQueue(Generic[V]):
+class AsyncQueue[V]:
     """A work queue with at-least-once delivery; created by `AsyncClient.queue`."""
 
     def __init__(self, client: AsyncCallRunner, name: str) -> None:
@@ -495,7 +493,7 @@ class AsyncQueue(Generic[V]):
     # sync:     return self.size()
 
 
-class AsyncRecipes(Generic[V]):
+class AsyncRecipes[V]:
     """The lease and recipe methods of `AsyncClient`."""
 
     async def lease(

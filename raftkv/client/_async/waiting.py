@@ -11,10 +11,7 @@ import contextlib
 import inspect
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable
-from typing import Any, TypeVar
-
-T = TypeVar("T")
-S = TypeVar("S")
+from typing import Any
 
 # A task is interrupted only at an await, where no data is lost.
 INTERRUPTIONS: tuple[type[BaseException], ...] = ()
@@ -46,7 +43,7 @@ def at_loop_end(method: Callable[[], Awaitable[None]]) -> Callable[[], object]:
     reference = weakref.WeakMethod(method)
     is_wanted = True
 
-    async def wait() -> AsyncGenerator[None, None]:
+    async def wait() -> AsyncGenerator[None]:
         try:
             yield
         finally:
@@ -66,7 +63,7 @@ def at_loop_end(method: Callable[[], Awaitable[None]]) -> Callable[[], object]:
     return weakref.finalize(method.__self__, cancel)  # type: ignore[attr-defined]
 
 
-async def for_each(function: Callable[[S], Awaitable[T]], items: Iterable[S]) -> list[T]:
+async def for_each[S, T](function: Callable[[S], Awaitable[T]], items: Iterable[S]) -> list[T]:
     """Apply `function` to all items concurrently and return the results."""
     return list(await asyncio.gather(*map(function, items)))
 

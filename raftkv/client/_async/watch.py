@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, NoReturn, Self, TypeVar
+from typing import TYPE_CHECKING, NoReturn, Self
 
 from raftkv.client._async.connection import AsyncChannel, open_channel
 from raftkv.client._async.waiting import INTERRUPTIONS, sleep
@@ -21,8 +21,6 @@ from raftkv.system.threads import PerProcess
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
 
-V = TypeVar("V")
-
 
 class _Link:
     """The connection of a watch in one process."""
@@ -30,7 +28,7 @@ class _Link:
     channel: AsyncChannel | None = None
 
 
-class AsyncWatch(Generic[V]):
+class AsyncWatch[V]:
     """The changes of a key or prefix, in order; created by `AsyncClient.watch`.
 
     Iteration waits for changes and ends when the watch is closed. The loss of a node or of the

@@ -21,7 +21,7 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, Self, cast, overload
 
 from raftkv.client import commands, retry_policy
 from raftkv.client import exactly_once as once
@@ -64,8 +64,6 @@ from raftkv.types.cluster_ids import parse_cluster_id
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
 
-T = TypeVar("T")
-V = TypeVar("V")
 
 # Attributes that `_open` sets, and that are not pickled.
 _UNPICKLED: Final = ("_pools", "_keepers", "_dicts", "_random")
@@ -75,7 +73,7 @@ _received: Final[dict[bytes, Client[Any]]] = {}
 _RECEIVED_MAX: Final = 16
 
 
-class Pipeline(Commands, Generic[V]):
+class Pipeline[V](Commands):
     """Commands to send in one round trip; created by `Client.pipeline`."""
 
     def __init__(self, client: Client[V], *, transaction: bool = False) -> None:
@@ -109,7 +107,7 @@ class Pipeline(Commands, Generic[V]):
         return results_of(calls, replies, decode=self._client.decode, raise_first=raise_first)
 
 
-class Client(Methods[V], Recipes[V]):
+class Client[V](Methods[V], Recipes[V]):
     """A cluster client that any number of threads may share.
 
     Args:
@@ -526,7 +524,7 @@ class Client(Methods[V], Recipes[V]):
                 if not tries or left_s <= 0 or not isinstance(error, ConnectFailedError):
                     return NodeStatus(address=address, error=str(error))
 
-    def run(self, call: Call[T]) -> T:
+    def run[T](self, call: Call[T]) -> T:
         """Send a `Call` built by `client.commands` and return its result."""
         (reply,) = self.converse([call.request])
         return call.result(reply, decode=self.decode)

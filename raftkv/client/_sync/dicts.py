@@ -19,7 +19,7 @@ from collections.abc import (
     ValuesView,
 )
 from types import ModuleType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from raftkv.client._sync.driver import CallRunner, drive
 from raftkv.client._sync.pool import wait_for_turn
@@ -34,8 +34,6 @@ from raftkv.client.recipes.dicts import MISSING, DictSteps, Modification
 from raftkv.client.recipes.mirrors import LocalCopy
 from raftkv.errors import DecodeError
 from raftkv.system.threads import PerProcess
-
-T = TypeVar("T")
 
 # Timeout for releasing the turn of a `modify` that has failed.
 _GIVE_UP_S: Final = 1.0
@@ -75,15 +73,15 @@ class _Writable(MutableMapping[str, Any]):
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {decode_text(self._steps.name)!r}>"
 
-    def _run(self, steps: Steps[T]) -> T:
+    def _run[T](self, steps: Steps[T]) -> T:
         try:
             return drive(self._writer, steps)
-        except (KeyError, DecodeError):
+        except KeyError, DecodeError:
             # These too tell the caller something about the dict, which no mirror may contradict.
             self._update_mirrors()
             raise
 
-    def _write(self, steps: Steps[T]) -> T:
+    def _write[T](self, steps: Steps[T]) -> T:
         result = self._run(steps)
         self._update_mirrors()
         return result

@@ -7,15 +7,13 @@ They depend only on the `CallRunner` protocol, not on the client class.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from raftkv.client._sync.waiting import sleep
 from raftkv.client.calls import Call
 from raftkv.client.conversations import Steps
 from raftkv.client.retry_policy import Pause
 from raftkv.errors import RaftKvError
-
-T = TypeVar("T")
 
 
 class CallRunner(Protocol):
@@ -29,7 +27,7 @@ class CallRunner(Protocol):
     def deadline_s(self) -> float:
         """Timeout of each call in seconds."""
 
-    def run(self, call: Call[T]) -> T:
+    def run[T](self, call: Call[T]) -> T:
         """Send a call and return its result."""
 
     def within_at_most(self, deadline_s: float | None) -> CallRunner:
@@ -39,7 +37,7 @@ class CallRunner(Protocol):
         """Return a client view whose calls never wait for a free connection."""
 
 
-def drive(client: CallRunner, steps: Steps[T], pause: Callable[[float], None] = sleep) -> T:
+def drive[T](client: CallRunner, steps: Steps[T], pause: Callable[[float], None] = sleep) -> T:
     """Execute the calls and pauses that a generator yields, and return its result.
 
     The generator always receives keys and values as bytes, regardless of `decode`.

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate
 
 from raftkv.client import (
     collection_commands,
@@ -24,12 +24,8 @@ from raftkv.client.calls import Call
 from raftkv.client.pipeline import method_of
 from raftkv.client.redis_py import explain_arguments, missing_method
 
-P = ParamSpec("P")
-T = TypeVar("T")
-V = TypeVar("V")
 
-
-def _method(
+def _method[**P, T](
     build: Callable[P, Call[T]],
 ) -> Callable[Concatenate[Methods[Any], P], T]:
     """Return a method that sends the call that `build` creates."""
@@ -46,7 +42,7 @@ def _method(
     return method
 
 
-def _value(
+def _value[V, **P](
     build: Callable[P, Call[bytes | None]],
 ) -> Callable[Concatenate[Methods[V], P], V | None]:
     """Create a command method that returns a value or None."""
@@ -55,7 +51,7 @@ def _value(
     return typed
 
 
-def _text(
+def _text[V, **P](
     build: Callable[P, Call[bytes]],
 ) -> Callable[Concatenate[Methods[V], P], V]:
     """Create a command method that returns a value."""
@@ -64,7 +60,7 @@ def _text(
     return typed
 
 
-def _values(
+def _values[V, **P](
     build: Callable[P, Call[list[bytes | None]]],
 ) -> Callable[Concatenate[Methods[V], P], list[V | None]]:
     """Create a command method that returns a list of optional values."""
@@ -73,7 +69,7 @@ def _values(
     return typed
 
 
-def _texts(
+def _texts[V, **P](
     build: Callable[P, Call[list[bytes]]],
 ) -> Callable[Concatenate[Methods[V], P], list[V]]:
     """Create a command method that returns a list of keys or values."""
@@ -82,7 +78,7 @@ def _texts(
     return typed
 
 
-def _page(
+def _page[V, **P](
     build: Callable[P, Call[tuple[int, list[bytes]]]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[int, list[V]]]:
     """Create a command method that returns a cursor and keys."""
@@ -91,7 +87,7 @@ def _page(
     return typed
 
 
-def _fields(
+def _fields[V, **P](
     build: Callable[P, Call[dict[bytes, bytes]]],
 ) -> Callable[Concatenate[Methods[V], P], dict[V, V]]:
     """Create a command method that returns hash fields and values."""
@@ -100,7 +96,7 @@ def _fields(
     return typed
 
 
-def _members(
+def _members[V, **P](
     build: Callable[P, Call[set[bytes]]],
 ) -> Callable[Concatenate[Methods[V], P], set[V]]:
     """Create a command method that returns set members."""
@@ -109,7 +105,7 @@ def _members(
     return typed
 
 
-def _scored(
+def _scored[V, **P](
     build: Callable[P, Call[list[tuple[bytes, float]]]],
 ) -> Callable[Concatenate[Methods[V], P], list[tuple[V, float]]]:
     """Create a command method that returns members with scores."""
@@ -118,7 +114,7 @@ def _scored(
     return typed
 
 
-def _popped(
+def _popped[V, **P](
     build: Callable[P, Call[tuple[bytes, bytes] | None]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[V, V] | None]:
     """Create a command method that returns (key, element) or None."""
@@ -127,7 +123,7 @@ def _popped(
     return typed
 
 
-def _popped_member(
+def _popped_member[V, **P](
     build: Callable[P, Call[tuple[bytes, bytes, float] | None]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[V, V, float] | None]:
     """Create a command method that returns (key, member, score) or None."""
@@ -136,7 +132,7 @@ def _popped_member(
     return typed
 
 
-def _fields_page(
+def _fields_page[V, **P](
     build: Callable[P, Call[tuple[int, dict[bytes, bytes]]]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[int, dict[V, V]]]:
     """Create a command method that returns a cursor and hash fields."""
@@ -145,7 +141,7 @@ def _fields_page(
     return typed
 
 
-def _scored_page(
+def _scored_page[V, **P](
     build: Callable[P, Call[tuple[int, list[tuple[bytes, float]]]]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[int, list[tuple[V, float]]]]:
     """Create a command method that returns a cursor and members with scores."""
@@ -154,11 +150,11 @@ def _scored_page(
     return typed
 
 
-class Methods(Generic[V]):
+class Methods[V]:
     """One method per command; keys and values are returned as `V`."""
 
     @abstractmethod
-    def run(self, call: Call[T]) -> T:
+    def run[T](self, call: Call[T]) -> T:
         """Send a call and return its result."""
 
     if not TYPE_CHECKING:  # Type checkers should still report unknown names.

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from raftkv.client._sync.driver import CallRunner, drive
 from raftkv.client._sync.lease import Lease
@@ -33,8 +33,6 @@ from raftkv.errors import LeaseLostError, LockTimeoutError, RaftKvError, Request
 from raftkv.system.threads import current_process
 
 OnLost = Callable[[Lease], object]
-T = TypeVar("T")
-V = TypeVar("V")
 
 
 def _end_s(wait_s: float | None) -> float | None:
@@ -66,7 +64,7 @@ class _Holder:
         self._notifier: BackgroundJob | None = None
         self.wait_s = wait_s
 
-    def _drive(self, steps: Steps[T]) -> T:
+    def _drive[T](self, steps: Steps[T]) -> T:
         return drive(self._client, steps)
 
     @property
@@ -340,7 +338,7 @@ class Semaphore(_Guard):
         super().__init__(client, keys, ttl_s=ttl_s, wait_s=wait_s, lease=lease, on_lost=on_lost)
 
 
-class Election(_Holder, Generic[V]):
+class Election[V](_Holder):
     """A candidate in a leader election; created by `Client.election`."""
 
     def __init__(
@@ -442,7 +440,7 @@ class Counter:
         return int(self._client.run(build_get(self._name)) or 0)
 
 
-class Queue(Generic[V]):
+class Queue[V]:
     """A work queue with at-least-once delivery; created by `Client.queue`."""
 
     def __init__(self, client: CallRunner, name: str) -> None:
@@ -496,7 +494,7 @@ class Queue(Generic[V]):
         return self.size()
 
 
-class Recipes(Generic[V]):
+class Recipes[V]:
     """The lease and recipe methods of `Client`."""
 
     def lease(self: CallRunner, ttl_s: float, *, on_lost: OnLost | None = None) -> Lease:

@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from raftkv.system.threads import (
     ForkedError,
@@ -28,9 +28,6 @@ from raftkv.system.threads import (
     start_thread,
     unpatched,
 )
-
-T = TypeVar("T")
-S = TypeVar("S")
 
 POLL_S: Final = 0.5
 # Time for a new thread to reach its first wait, in a process that may fork in C.
@@ -70,7 +67,7 @@ def at_loop_end(method: Callable[[], None]) -> Callable[[], object]:
     return lambda: None
 
 
-def for_each(function: Callable[[S], T], items: Iterable[S]) -> list[T]:
+def for_each[S, T](function: Callable[[S], T], items: Iterable[S]) -> list[T]:
     """Apply `function` to all items concurrently and return the results."""
     asked = list(items)
     results: dict[int, T | BaseException] = {}

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import time
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, NoReturn, Self, TypeVar
+from typing import TYPE_CHECKING, NoReturn, Self
 
 from raftkv.client._sync.connection import Channel, open_channel
 from raftkv.client._sync.waiting import INTERRUPTIONS, sleep
@@ -22,8 +22,6 @@ from raftkv.system.threads import PerProcess
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
 
-V = TypeVar("V")
-
 
 class _Link:
     """The connection of a watch in one process."""
@@ -31,7 +29,7 @@ class _Link:
     channel: Channel | None = None
 
 
-class Watch(Generic[V]):
+class Watch[V]:
     """The changes of a key or prefix, in order; created by `Client.watch`.
 
     Iteration waits for changes and ends when the watch is closed. The loss of a node or of the

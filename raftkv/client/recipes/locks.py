@@ -17,7 +17,7 @@ import hashlib
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftkv.client.calls import Call
 from raftkv.client.commands import Text, build_delex, make_call
@@ -39,10 +39,7 @@ _CLEANUP_S: Final = 1.0
 _KEYS_PER_READ: Final = 1000
 
 
-V = TypeVar("V")
-
-
-class Holding(NamedTuple, Generic[V]):
+class Holding[V](NamedTuple):
     """The current holder of a key.
 
     Attributes:

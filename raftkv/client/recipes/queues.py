@@ -11,7 +11,7 @@ Unclaimed items are taken in FIFO order. No I/O.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftkv.client.collection_commands import build_lrange
 from raftkv.client.commands import build_delex, make_call
@@ -35,10 +35,9 @@ _PAGE_ITEMS_FIRST: Final = 64
 _PAGE_ITEMS_MAX: Final = 1024
 _SMALL_PAGE_BYTES: Final = 256 * 1024
 ID_BYTES: Final = 16
-V = TypeVar("V")
 
 
-class Taken(NamedTuple, Generic[V]):
+class Taken[V](NamedTuple):
     """An item claimed by a worker.
 
     Attributes:

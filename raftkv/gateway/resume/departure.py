@@ -38,7 +38,7 @@ def has_departed(opened: Any) -> bool | None:
         if poll.poll(0):
             return True
         return False if opened.family == socket.AF_UNIX else _is_orphan(opened)
-    except (OSError, ValueError, struct.error):
+    except OSError, ValueError, struct.error:
         return None
 
 

@@ -155,7 +155,7 @@ def decode_state(file: BinaryIO) -> tuple[list[str], list[SavedClient], list[Sav
         gateway, clients = msgspec.msgpack.decode(body(), type=_Gateway), []
         while file.tell() < size:
             clients.append(msgspec.msgpack.decode(body(), type=SavedClient))
-    except (struct.error, msgspec.DecodeError, UnicodeError, RecursionError):
+    except struct.error, msgspec.DecodeError, UnicodeError, RecursionError:
         # Their messages may quote the state.
         raise ProtocolError("the state is damaged") from None
     return gateway.addresses, clients, gateway.returns

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftkv.kv.acl.databases import InDatabase
 from raftkv.kv.algorithms.numbers import parse_integer
@@ -20,7 +20,7 @@ from raftkv.kv.catalog.remote_commands import ON_ARGS, is_remote_command
 from raftkv.kv.catalog.table import ROWS
 
 # A request and its command name in upper case.
-Named: TypeAlias = tuple[bytes, Sequence[bytes]]
+type Named = tuple[bytes, Sequence[bytes]]
 
 # Commands that any client may send, even before it logs in.
 WITHOUT_LOGIN: Final = frozenset(row.name.encode() for row in ROWS if "no_auth" in row.flags)

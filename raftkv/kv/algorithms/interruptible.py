@@ -10,13 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from heapq import merge
 from itertools import islice, pairwise
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 # Limit: elements per call of `sorted`; about 10 ms.
 RUN_MAX: Final = 8192
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
 
 
 def in_order(elements: Iterable[Any]) -> list[Any]:
@@ -34,11 +31,11 @@ def in_order(elements: Iterable[Any]) -> list[Any]:
     return [element for run in runs for element in run]
 
 
-def dict_from_keys(keys: Iterable[Key], value: Any = None) -> dict[Key, Any]:
+def dict_from_keys[Key](keys: Iterable[Key], value: Any = None) -> dict[Key, Any]:
     """Like `dict.fromkeys`, but without one long C call."""
     return {key: value for key in keys}  # noqa: C420
 
 
-def dict_from_pairs(keys: Iterable[Key], values: Iterable[Value]) -> dict[Key, Value]:
+def dict_from_pairs[Key, Value](keys: Iterable[Key], values: Iterable[Value]) -> dict[Key, Value]:
     """Like `dict(zip(keys, values, strict=True))`, but without one long C call."""
     return {key: value for key, value in zip(keys, values, strict=True)}  # noqa: C416

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 from sys import getrefcount
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from weakref import ref
 
 from raftkv.kv.guard import uninterruptible
@@ -34,7 +34,7 @@ IDLE_COPIES_BYTES_MAX: Final = 4 * 1024 * 1024
 _REFERENCES_OF_AN_ATTRIBUTE: Final = 2
 
 # A plain tuple of pieces, or a `_Branch`.
-_Node: TypeAlias = tuple[Any, ...]
+type _Node = tuple[Any, ...]
 
 
 class _Branch(tuple[Any, ...]):
@@ -111,7 +111,7 @@ class LongString:
         return reverted(self, edit)
 
 
-String: TypeAlias = bytes | LongString
+type String = bytes | LongString
 
 
 class JoinedCopies:

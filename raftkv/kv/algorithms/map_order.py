@@ -8,12 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from operator import indexOf
-from typing import TypeAlias
 
 from raftkv.kv.algorithms.persistent_map import Leaf, Node
 
 # The position of each removed key; or, for each key, its rank among the sorted keys; or no note.
-Order: TypeAlias = list[int] | bytes | None
+type Order = list[int] | bytes | None
 
 
 def before_removing(node: Node, keys: Collection[bytes]) -> Order:

@@ -7,12 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.kv.algorithms import persistent_map
 from raftkv.kv.algorithms.persistent_map import Branch
-
-Value = TypeVar("Value")
 
 
 class _Trie(Mapping[bytes, Any]):  # noqa: PLW1641
@@ -39,29 +37,33 @@ class _Trie(Mapping[bytes, Any]):  # noqa: PLW1641
         return [*persistent_map.leaves(self.root)] == [*persistent_map.leaves(other.root)]
 
 
-def updated(mapping: Mapping[bytes, Value], entries: dict[bytes, Value]) -> Mapping[bytes, Value]:
+def updated[Value](
+    mapping: Mapping[bytes, Value], entries: dict[bytes, Value]
+) -> Mapping[bytes, Value]:
     """Return the map with entries added or replaced."""
     if type(mapping) is dict and len(mapping) + len(entries) <= persistent_map.LEAF_MAX:
         return mapping | entries
     return _wrap(persistent_map.updated(_root_of(mapping), entries))
 
 
-def grown(mapping: Mapping[bytes, Value], entries: dict[bytes, Value]) -> Mapping[bytes, Value]:
+def grown[Value](
+    mapping: Mapping[bytes, Value], entries: dict[bytes, Value]
+) -> Mapping[bytes, Value]:
     """Like `updated`, but mutates `mapping`, which must not be shared."""
     return _wrap(persistent_map.grown(_root_of(mapping), entries))
 
 
-def without(mapping: Mapping[bytes, Value], key: bytes) -> Mapping[bytes, Value]:
+def without[Value](mapping: Mapping[bytes, Value], key: bytes) -> Mapping[bytes, Value]:
     """Return the map without a key, which must be present."""
     return _wrap(persistent_map.without_key(_root_of(mapping), key))
 
 
-def own_key(mapping: Mapping[bytes, Value], key: bytes) -> bytes:
+def own_key[Value](mapping: Mapping[bytes, Value], key: bytes) -> bytes:
     """Return the map's own object for a key, or `key` if it is missing."""
     return persistent_map.own_key(_root_of(mapping), key)
 
 
-def values(mapping: Mapping[bytes, Value]) -> Iterator[Value]:
+def values[Value](mapping: Mapping[bytes, Value]) -> Iterator[Value]:
     """Like `mapping.values()`, but without a lookup per key."""
     return chain.from_iterable(map(dict.values, persistent_map.leaves(_root_of(mapping))))
 

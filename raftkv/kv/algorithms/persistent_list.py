@@ -19,14 +19,14 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate, pairwise
-from typing import Any, Final, TypeAlias, cast, final
+from typing import Any, Final, cast, final
 
 from raftkv.kv.algorithms.interruptible import in_order
 
 LEAF_MAX: Final = 256
 FAN_MAX: Final = 64
 
-Leaf: TypeAlias = list[Any]
+type Leaf = list[Any]
 
 
 @final
@@ -53,9 +53,9 @@ class Branch:
 
 _allocate: Final = Branch.__new__
 
-Node: TypeAlias = "Leaf | Branch"
+type Node = "Leaf | Branch"
 # `updated`, or one of its equivalents in `old.legacy_persistent_list`.
-Update: TypeAlias = Callable[[Node, Sequence[Any], Sequence[Any]], Node]
+type Update = Callable[[Node, Sequence[Any], Sequence[Any]], Node]
 
 
 def size_of(node: Node) -> int:

@@ -21,7 +21,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from sys import getsizeof
-from typing import Any, Final, TypeAlias, final
+from typing import Any, Final, final
 from zlib import crc32
 
 from raftkv.kv.algorithms.stored_keys import stored_key
@@ -33,7 +33,7 @@ _FAN: Final = 1 << _FAN_BITS
 _FAN_MASK: Final = _FAN - 1
 _TOP_SHIFT: Final = 32 - _FAN_BITS
 
-Leaf: TypeAlias = dict[bytes, Any]
+type Leaf = dict[bytes, Any]
 
 
 class Irregularities:
@@ -79,7 +79,7 @@ class Branch:
         self.size = size
 
 
-Node: TypeAlias = "Leaf | Branch"
+type Node = "Leaf | Branch"
 
 
 def size_of(node: Node) -> int:

@@ -52,12 +52,12 @@ def _record(keyspace: Keyspace, command: Command) -> object:
     try:
         keys = declared.of(command)
         before = list(map(keyspace.peek, keys))
-    except (TypeError, IndexError):
+    except TypeError, IndexError:
         # The command is malformed, and must fail as it does on the other nodes.
         return handler(keyspace, command)
     result = handler(keyspace, command)
     try:
-        effects = list(map(Effect, keys, before, map(keyspace.peek, keys)))
+        effects = list(map(Effect, keys, before, map(keyspace.peek, keys), strict=False))
         for event in rule(command, result, effects):
             queue.add(*event)
     except MACHINE_ERRORS:

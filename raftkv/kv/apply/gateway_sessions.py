@@ -171,7 +171,7 @@ def _new_sets(keyspace: Keyspace, commands: Sequence[Command], first: int) -> It
                 return
             try:
                 session = _advance(keyspace, field, lowest, number)
-            except (CommandError, TypeError):
+            except CommandError, TypeError:
                 return
             batch_field, batch_first, expected = field, lowest, number
         if expected < session.lowest or number in session.answers:

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from fractions import Fraction
 from functools import lru_cache
 from math import ceil
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
@@ -29,10 +29,10 @@ from raftkv.kv.algorithms.numbers import (
 from raftkv.kv.catalog.databases import bare
 from raftkv.kv.catalog.opcodes import Command, Opcode
 
-Parser: TypeAlias = Callable[[list[bytes], Limits], Command]
+type Parser = Callable[[list[bytes], Limits], Command]
 # (requests, start, end, limits) -> the commands of the leading requests that have the same form as
 # the first and are valid. The request that stops it is left to the ordinary `Parser`.
-RunParser: TypeAlias = Callable[[list[list[bytes]], int, int, Limits], list[Command]]
+type RunParser = Callable[[list[list[bytes]], int, int, Limits], list[Command]]
 
 SYNTAX_ERROR: Final = "ERR syntax error"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"

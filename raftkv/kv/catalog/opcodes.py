@@ -8,7 +8,7 @@ lists its operands. "Field" positions below count the opcode as the first.
 from __future__ import annotations
 
 import enum
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -16,7 +16,7 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.catalog.table import Opcode as Opcode
 
-Command: TypeAlias = tuple[Any, ...]
+type Command = tuple[Any, ...]
 
 # The simple string that most writes return.
 OK: Final = "OK"

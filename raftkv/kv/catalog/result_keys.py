@@ -127,7 +127,9 @@ def of_transaction(
     """Remove key prefixes from a transaction's results, given the commands of each branch."""
     if len(branches) == 1:
         fits = len(branches[0]) == len(result)
-        return _refilled(result, map(convert, branches[0], result)) if fits else result
+        return (
+            _refilled(result, map(convert, branches[0], result, strict=False)) if fits else result
+        )
     if len(result) != 3 or not isinstance(result[1], list):
         return result
     return _replaced(result, 1, of_transaction(result[1], [branches[not result[0]]], convert))

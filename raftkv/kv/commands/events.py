@@ -7,7 +7,7 @@ pure, and handlers know nothing of them; `kv.apply.event_recording` connects the
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.state.entries import VALUE, Entry, own_deadline
@@ -27,10 +27,10 @@ class Effect(NamedTuple):
 
 
 # Each event is the flag of its class, its name and its key.
-Events: TypeAlias = Iterator[tuple[str, bytes, bytes]]
-EventRule: TypeAlias = Callable[[Command, Any, list[Effect]], Events]
+type Events = Iterator[tuple[str, bytes, bytes]]
+type EventRule = Callable[[Command, Any, list[Effect]], Events]
 # The name of an event, or the function that finds it in a command.
-_Name: TypeAlias = bytes | Callable[[Command], bytes]
+type _Name = bytes | Callable[[Command], bytes]
 
 
 def key_events(effect: Effect, event_class: str, *names: bytes) -> Events:

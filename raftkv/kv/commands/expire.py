@@ -61,7 +61,7 @@ def _expire_flags(options: list[bytes]) -> int:
     for option in options:
         try:
             flags |= ExpireFlag[option.upper().decode()]
-        except (KeyError, UnicodeDecodeError):
+        except KeyError, UnicodeDecodeError:
             text = option.split(b"\0", 1)[0].decode(errors="surrogateescape")
             raise CommandError(f"ERR Unsupported option {text}") from None
     others = ExpireFlag.XX | ExpireFlag.GT | ExpireFlag.LT

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from raftkv.kv.algorithms import map_order, packed_map, persistent_list, persistent_map
 from raftkv.kv.algorithms.interruptible import dict_from_keys, dict_from_pairs, in_order
@@ -47,7 +47,7 @@ _DEADLINES: Final = 1  # then the previous deadline or 0 of each field
 _SEVERAL: Final = 2  # then edits, in the order of their changes
 
 # A new hash and the edit that leads back to the old one; None if the old one is to be kept whole.
-Changed: TypeAlias = "tuple[Hash, Edit | None]"
+type Changed = "tuple[Hash, Edit | None]"
 
 
 class Hash(Collection):

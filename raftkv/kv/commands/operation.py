@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.commands.events import EventRule
 from raftkv.kv.state.keyspace import Keyspace
 
-Handler: TypeAlias = Callable[[Keyspace, Command], object]
+type Handler = Callable[[Keyspace, Command], object]
 
 
 class Keys(NamedTuple):

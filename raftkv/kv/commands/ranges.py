@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Generator, Iterator
 from heapq import heapify, heappop, heapreplace
 from itertools import chain, islice
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.databases import PREFIXES_END, PREFIXES_START, prefix_in
@@ -40,8 +40,8 @@ SLICE_CHANGES: Final = 1024
 EXPIRED_KEYS_MAX: Final = 4096
 
 # Inclusive start key and exclusive end key; an empty end is unbounded.
-_Span: TypeAlias = tuple[bytes, bytes]
-_Found: TypeAlias = list[tuple[bytes, Entry]]
+type _Span = tuple[bytes, bytes]
+type _Found = list[tuple[bytes, Entry]]
 
 
 class _Past:
@@ -83,7 +83,7 @@ class _Past:
         """Whether the key had not expired, by deadline or lease, at the time of this read."""
         return not 0 < entry[DEADLINE] <= self.now_ms and key not in self.lost
 
-    def follow(self, spare: int) -> Generator[None, None, None]:
+    def follow(self, spare: int) -> Generator[None]:
         """Undo newer writes in this reader's copy, which stays valid until the caller yields.
 
         Args:

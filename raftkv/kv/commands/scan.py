@@ -14,7 +14,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Generator
 from itertools import chain
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
@@ -52,7 +52,7 @@ from raftkv.kv.state.flushing import (
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.system.generations import after_flush
 
-SlicedHandler: TypeAlias = Callable[[Keyspace, Command], Generator[None, None, object]]
+type SlicedHandler = Callable[[Keyspace, Command], Generator[None, None, object]]
 
 # Limit: keys that one SCAN call returns or skips, regardless of COUNT.
 SCAN_KEYS_MAX: Final = 10_000

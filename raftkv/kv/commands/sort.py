@@ -8,7 +8,7 @@ separately; a missing one yields weight 0 or nil.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
@@ -44,7 +44,7 @@ _OPTION_LENGTHS: Final = {
 }  # fmt: skip
 
 # Takes the part of a pattern before its `*`, and a key that the pattern has formed.
-MayRead: TypeAlias = Callable[[bytes, bytes], bool]
+type MayRead = Callable[[bytes, bytes], bool]
 
 
 def _parse_sort(*, may_store: bool) -> Parser:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable
 from math import inf, nextafter
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
@@ -42,7 +42,7 @@ WITHSCORES_WITH_BYLEX: Final = (
 )
 
 # Finds the rank of a member in the order of a large sorted set.
-Search: TypeAlias = Callable[[persistent_list.Node, bytes], int]
+type Search = Callable[[persistent_list.Node, bytes], int]
 
 # Plain integers, because testing a member of `IntFlag` takes a microsecond.
 _BY_RANK: Final = int(RangeKind.RANK)

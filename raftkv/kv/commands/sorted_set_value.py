@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from math import isnan
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import packed_items, packed_scores, persistent_list, persistent_map
@@ -23,7 +23,7 @@ from raftkv.kv.state.entries import VALUE, Entry, Shared
 from raftkv.kv.state.history.edits import Edit
 from raftkv.types import PairList
 
-Ranked: TypeAlias = tuple[float, bytes]
+type Ranked = tuple[float, bytes]
 
 # Inserting one member into the packed form costs about as much as repacking this many.
 _REBUILD_RATIO: Final = 8

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
-Term: TypeAlias = Sequence[Any]
+type Term = Sequence[Any]
 
 # Selectors.
 NAME: Final = 0  # the canonical text of a name, with its colon

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
 
 from raftkv.errors import CommandError
 from raftkv.kv.json.limits import REPLY_BYTES_MAX, REPLY_TOO_LARGE
 from raftkv.kv.json.outline import CONTAINERS, OBJECT, Outline, Span
-
-Child = TypeVar("Child")
 
 
 class Printer:
@@ -34,7 +31,7 @@ class Printer:
             self._write(self._newline)
             self._write(self._indent, self._level)
 
-    def container(self, brackets: bytes, children: Iterable[Child]) -> Iterator[Child]:
+    def container[Child](self, brackets: bytes, children: Iterable[Child]) -> Iterator[Child]:
         """Write brackets and commas; the caller writes each child as it is yielded."""
         self.output += brackets[:1]
         self._level += 1

@@ -27,7 +27,7 @@ def string_parts(text: bytes, start: int, end: int) -> Iterator[str]:
             try:
                 yield _decode_string(b'"%b"' % text[start:cut])
                 break
-            except (msgspec.DecodeError, UnicodeDecodeError):
+            except msgspec.DecodeError, UnicodeDecodeError:
                 # The cut may be inside a character.
                 if cut == last_cut:
                     raise

@@ -84,7 +84,7 @@ def marks_of(text: bytes, level: int = 0) -> bytes:
             continue
         found: Iterator[int] = compress(levels, tokens.translate(_ANY_COMMA))
         if b";" in tokens:
-            found = map(mul, found, tokens.translate(_SEPARATOR, b"[]{}"))
+            found = map(mul, found, tokens.translate(_SEPARATOR, b"[]{}"), strict=False)
         marks.append(window.translate(_ONLY_COMMAS).replace(b",", b"%c") % tuple(found))
     return b"".join(marks)
 

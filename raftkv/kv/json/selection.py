@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from typing import TypeAlias
 
 from raftkv.errors import CommandError
 from raftkv.kv.json import paths
@@ -13,7 +12,7 @@ from raftkv.kv.json.outline import ARRAY, CONTAINERS, NUMBER, OBJECT, STRING, Ou
 from raftkv.kv.json.paths import Term
 from raftkv.kv.json.scalars import string_of
 
-_Values: TypeAlias = tuple[Outline, list[Span]]
+type _Values = tuple[Outline, list[Span]]
 
 
 def select(outline: Outline, steps: Sequence[Term]) -> list[Span]:

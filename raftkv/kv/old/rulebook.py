@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 from types import MappingProxyType
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftkv.kv.catalog.cluster_version import LAST_RELEASED
 from raftkv.kv.catalog.opcodes import Opcode
@@ -24,7 +24,7 @@ from raftkv.kv.state.memory.memory_accounting import UNLIMITED
 from raftkv.kv.state.rules import Rules
 
 # Makes an old handler out of that of the following version.
-Replacement: TypeAlias = Callable[[Callable[..., object]], Handler]
+type Replacement = Callable[[Callable[..., object]], Handler]
 
 
 class OldRule(NamedTuple):

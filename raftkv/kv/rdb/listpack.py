@@ -91,7 +91,7 @@ def _in_groups(items: Iterator[bytes]) -> Iterator[list[bytes]]:
     try:
         while group := list(islice(items, GROUP_ITEMS_MAX)):
             yield group
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         raise ProtocolError("truncated packed collection") from None
 
 

@@ -155,7 +155,7 @@ def _entries(reader: RdbReader, first: Id) -> Iterator[StreamEntry]:
             reader.claim(1 + len(fields), 0)
             if not flags & _IS_DELETED:
                 yield (first[0] + ms) % _WRAP, (first[1] + number) % _WRAP, fields
-    except (StopIteration, RuntimeError, ValueError):
+    except StopIteration, RuntimeError, ValueError:
         raise ProtocolError("malformed stream entry") from None
     if next(items, None) is not None:
         raise ProtocolError("a stream listpack has more entries than it declares")

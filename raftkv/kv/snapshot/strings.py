@@ -15,7 +15,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, islice
 from operator import add
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -26,9 +26,9 @@ from raftkv.kv.state.entries import Bucket
 BLOCK_KEYS: Final = 128
 
 # Entries in key order, and the length of each value.
-Block: TypeAlias = tuple[Bucket, list[int]]
+type Block = tuple[Bucket, list[int]]
 # A section's map of entries, which may be encoded already; its number of keys; and its bytes.
-Content: TypeAlias = tuple[Bucket | msgspec.Raw, int, int]
+type Content = tuple[Bucket | msgspec.Raw, int, int]
 
 # MessagePack's map header is one byte up to this many entries, and three bytes up to 65,535.
 _SHORT_MAP_MAX: Final = 15
@@ -50,7 +50,7 @@ def string_sections(
     for entries, lengths in blocks:
         size = sum(map(len, entries)) + sum(lengths)
         while section.count + len(entries) > keys_max or section.size + size > bytes_max:
-            totals = list(accumulate(map(add, map(len, entries), lengths)))
+            totals = list(accumulate(map(add, map(len, entries), lengths, strict=False)))
             count = min(keys_max - section.count, bisect_right(totals, bytes_max - section.size))
             if count or not section.count:
                 count = max(1, count)

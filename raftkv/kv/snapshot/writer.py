@@ -37,7 +37,7 @@ import struct
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from operator import itemgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -102,7 +102,6 @@ _STRINGS: Final = frozenset((bytes, LongString))
 _value_of: Final = itemgetter(VALUE)
 _ENCODER: Final = msgspec.msgpack.Encoder(enc_hook=LongString.__bytes__)
 
-T = TypeVar("T")
 LeaseRow = tuple[int, int, int, list[bytes]]
 Section = tuple[int, int, dict[bytes, Any] | msgspec.Raw]
 # A section, its weight in keys, and its bytes.
@@ -358,7 +357,7 @@ class StateSnapshot:
                 yield bit
 
 
-def _grouped(parts: Iterable[tuple[T, int, int]]) -> Iterator[list[T]]:
+def _grouped[T](parts: Iterable[tuple[T, int, int]]) -> Iterator[list[T]]:
     """Group items, in order, into lists that each fit the size limits of one snapshot piece.
 
     Each input is (item, cost as a number of keys, size in bytes).

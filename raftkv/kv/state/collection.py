@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
-from typing import Any, ClassVar, Final, TypeAlias
+from typing import Any, ClassVar, Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_map
@@ -39,7 +39,7 @@ PART_BYTES: Final = 256 * 1024
 LISTPACK_ENTRIES_MAX: Final = 128
 LISTPACK_BYTES_MAX: Final = 64
 
-Part: TypeAlias = list[Any]
+type Part = list[Any]
 
 
 class Collection(ABC):

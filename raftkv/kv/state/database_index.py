@@ -13,7 +13,7 @@ database 0, and reports every added or removed key.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftkv.kv.catalog.databases import MARK, database_of, prefix_of
 from raftkv.kv.guard import uninterruptible
@@ -26,7 +26,7 @@ NAMED_MAX: Final = 16_384
 _SMALL_PART: Final = 8
 
 # A database's keys by bucket. Omits buckets without any; None if they are not collected yet.
-_Names: TypeAlias = dict[int, dict[bytes, None] | None]
+type _Names = dict[int, dict[bytes, None] | None]
 
 
 class DatabaseIndex:

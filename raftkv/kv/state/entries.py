@@ -6,12 +6,12 @@ index it with the constants below.
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftkv.kv.algorithms.long_string import LongString
 
-Value: TypeAlias = Any  # immutable: a `long_string.String` or a `collection.Collection`
-Entry: TypeAlias = tuple[Value, int, int, int, int]
+type Value = Any  # immutable: a `long_string.String` or a `collection.Collection`
+type Entry = tuple[Value, int, int, int, int]
 VALUE: Final = 0
 DEADLINE: Final = 1  # log time in ms at which the key expires, or 0 for never
 CREATE_REVISION: Final = 2
@@ -19,9 +19,9 @@ MODIFY_REVISION: Final = 3
 VERSION: Final = 4
 
 # A number whose object is stored in several places. Compiled code would copy an `int` or a `float`.
-Shared: TypeAlias = Any
+type Shared = Any
 
-Bucket: TypeAlias = dict[bytes, Entry]
+type Bucket = dict[bytes, Entry]
 
 WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 

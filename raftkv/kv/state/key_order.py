@@ -100,7 +100,7 @@ class _SortingView(View):
         return keys
 
 
-def _build(keyspace: Keyspace) -> Generator[None, None, None]:
+def _build(keyspace: Keyspace) -> Generator[None]:
     """Build the index and give it to the keyspace, unless that is flushed meanwhile."""
     buckets = keyspace.buckets
     view = keyspace.open_view(_SortingView)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.state.database_index import DatabaseIndex
@@ -47,14 +47,14 @@ class Move:
 
 # How the history can do without the value before: a packed edit; several, oldest first, if records
 # were merged; a move; or None if it cannot.
-Inverse: TypeAlias = bytes | list[bytes] | Move | None
+type Inverse = bytes | list[bytes] | Move | None
 
 # One of:
 #   (key, entry before, 0, inverse)                        a write or deletion
 #   (key, entry before, revision, None)                    the key expired, under its own revision
 #   (key, entry before, (revision, entry after), inverse)  hash fields expired
 #   (None, BeforeFlush, 0, None)                           a flush
-UndoRecord: TypeAlias = tuple[bytes | None, Any, int | tuple[int, Entry | None], Inverse]
+type UndoRecord = tuple[bytes | None, Any, int | tuple[int, Entry | None], Inverse]
 
 
 class BeforeFlush(NamedTuple):

@@ -8,7 +8,7 @@ a comparison is what checks them.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftkv import Client
 from raftkv.errors import CommandError, RaftKvError
@@ -29,7 +29,7 @@ GONE: Final = -2
 _SCANS: Final = {"hash": "HSCAN", "set": "SSCAN", "zset": "ZSCAN"}
 
 # A key's value, None if it does not exist, or the reason why it cannot be read.
-Reading: TypeAlias = DecodedKey | CommandError | None
+type Reading = DecodedKey | CommandError | None
 
 
 def replies_to(client: Client[bytes], commands: Iterable[Sequence[Any]]) -> list[Any]:
@@ -69,7 +69,7 @@ def read_keys(client: Client[bytes], keys: Sequence[bytes]) -> Iterator[list[Rea
 
 def _dumped(client: Client[bytes], keys: Sequence[bytes]) -> list[Reading]:
     replies = replies_to(client, ((name, key) for key in keys for name in ("DUMP", "PEXPIRETIME")))
-    return list(map(_reading, keys, replies[::2], replies[1::2]))
+    return list(map(_reading, keys, replies[::2], replies[1::2], strict=False))
 
 
 def _reading(key: bytes, payload: Any, deadline: Any) -> Reading:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftkv.errors import RaftKvError
 from raftkv.kv.catalog.databases import prefix_of
@@ -22,7 +22,6 @@ from raftkv.migrate.redis_importer import RedisImporter
 from raftkv.migrate.redis_records import Clients, Command, ImportSource, Record
 from raftkv.migrate.staging import WriteGuard, repeated, transaction
 
-_T = TypeVar("_T")
 # A transaction for each key would take eight times as long. One may exceed `maxmemory` by its size.
 _GROUP_KEYS: Final = 100
 _GROUP_BYTES: Final = 32 * 1024
@@ -40,7 +39,7 @@ def lease_probe(name: bytes) -> Command:
     return b"KV", b"LEASED", name
 
 
-def in_groups(
+def in_groups[_T, T](
     execute: Callable[[Sequence[Command]], list[Any]], items: Sequence[_T],
     transaction_of: Callable[[Sequence[_T]], Command], size_of: Callable[[_T], int],
     probes_of: Callable[[_T], list[Command]],

@@ -85,7 +85,7 @@ def read_marker(stored_key: bytes, value: object) -> Marker | None:
     try:
         fields = json.loads(value)
         file, key_file, time = texts = fields["file"], fields["key_file"], fields["time"]
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return None
     if not (
         all(isinstance(one, str) and one.isprintable() for one in texts) and os.path.isabs(file)

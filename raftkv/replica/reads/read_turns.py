@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -30,7 +30,7 @@ USERS_CHANGED: Final = ErrorReply("NOTAPPLIED the ACL changed while the read wai
 _CLIENT_GONE: Final = Failure("the client has disconnected", definite=True)
 _GET: Final = int(Opcode.GET)
 # See `SearchRunner.read`.
-Search: TypeAlias = Callable[
+type Search = Callable[
     [Command, Completion, Callable[[KvStore], bool], Callable[[Command, KvStore], object]], None
 ]
 

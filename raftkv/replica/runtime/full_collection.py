@@ -133,9 +133,6 @@ class FullCollector:
             if untracked <= LAST_ROUND_OBJECTS * factor:
                 break
             factor *= 2
-        # Before Python 3.14, a write makes a dictionary tracked again.
-        for table in tables:
-            untrack(table)
 
     def _tables(self) -> list[object]:
         return [*self._store().tables(), *self._index_tables()]

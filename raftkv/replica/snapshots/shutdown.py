@@ -23,7 +23,7 @@ from raftkv.storage.snapshots import SnapshotStore
 from raftkv.types import Index, Term
 
 # Blocking jobs to run in order. The next may be requested while one runs.
-Jobs = Generator[Callable[[], object], None, None]
+Jobs = Generator[Callable[[], object]]
 
 _PIECES_PER_JOB = 16
 

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import SnapshotTaken
@@ -46,8 +46,6 @@ from raftkv.seams import (
 from raftkv.storage.damage import FILE_DAMAGE
 from raftkv.storage.snapshots import SnapshotStore, SnapshotWriter
 from raftkv.types import Configuration, Index, SnapshotMeta, SnapshotStats, Term
-
-T = TypeVar("T")
 
 # Minimum time between the starts of two pieces. A piece takes about 2 ms across two threads, so a
 # snapshot leaves three quarters of the time to clients, and takes about 1.5 s per 100,000 small
@@ -381,7 +379,7 @@ class Snapshotter:
             self._corruption_check.note_snapshot_hash(attempt.index, attempt.meta().image_hash)
         self._wake()
 
-    def _submit(
+    def _submit[T](
         self,
         attempt: _Attempt,
         job: Callable[[], T],

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.option_reader import shown, unsupported
@@ -40,7 +40,7 @@ _ESCAPE: Final = re.compile(rb"\\([\t-\r -/:-@\[-`{-~])")
 _CALL_BYTES: Final = 8192
 _BYTES_PER_COST: Final = 256
 
-_Evaluate: TypeAlias = Callable[[Row], Value]
+type _Evaluate = Callable[[Row], Value]
 
 
 class Expression:

@@ -145,7 +145,7 @@ def _moment(value: Value) -> datetime | None:
     number = number_or_none(value)
     try:
         return None if number is None else _EPOCH + timedelta(seconds=math.floor(number))
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return None
 
 

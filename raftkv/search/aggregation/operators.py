@@ -6,11 +6,11 @@ import math
 import operator
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftkv.search.aggregation.values import Value, number_of, number_or_none, text_of
 
-Operator: TypeAlias = Callable[[Value, Value], Value]
+type Operator = Callable[[Value, Value], Value]
 
 
 def _divided(left: float, right: float) -> float:

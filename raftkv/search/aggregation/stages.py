@@ -8,7 +8,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice, product
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftkv.search.aggregation.expressions import Expression
 from raftkv.search.aggregation.reducers import Reducer, Reduction, comparable
@@ -22,7 +22,7 @@ _GROUP_BYTES: Final = 250
 _LONG_BYTES: Final = 4096
 
 # The sort key, the position in the input, the size, and the row.
-_Ranked: TypeAlias = tuple[list[Any], int, int, Row]
+type _Ranked = tuple[list[Any], int, int, Row]
 
 
 def applied(rows: Stream, expression: Expression, name: bytes, memory: Allowance) -> Stream:

@@ -42,7 +42,7 @@ def parse_time(text: str, directives: str) -> float | None:
             return None
     try:
         return None if rest else _moment(fields).timestamp()
-    except (KeyError, ValueError, OverflowError):
+    except KeyError, ValueError, OverflowError:
         return None
 
 

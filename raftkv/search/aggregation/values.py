@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.option_reader import number_in, shown
 
-Scalar: TypeAlias = bytes | float | None
+type Scalar = bytes | float | None
 # Lists do not nest.
-Value: TypeAlias = Scalar | tuple[Scalar, ...]
+type Value = Scalar | tuple[Scalar, ...]
 # The values of a document or a group, by name. A missing value has no entry.
-Row: TypeAlias = dict[bytes, Value]
+type Row = dict[bytes, Value]
 # Rows, mixed with the costs of producing them; see `steps`.
-Stream: TypeAlias = Iterator[Row | int]
+type Stream = Iterator[Row | int]
 
 # Limit: the elements of a list.
 LIST_LENGTH_MAX: Final = 100_000

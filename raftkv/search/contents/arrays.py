@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from array import array
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-Mask: TypeAlias = NDArray[np.bool_]
-Numbers: TypeAlias = NDArray[Any]
+type Mask = NDArray[np.bool_]
+type Numbers = NDArray[Any]
 
 
 def picked(numbers: array[Any], where: Numbers | slice) -> Numbers:

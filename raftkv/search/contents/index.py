@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from array import array
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 import numpy as np
 
@@ -16,8 +16,7 @@ from raftkv.search.documents import Fields, InvalidDocumentError, Values, extrac
 from raftkv.search.steps import Steps
 from raftkv.search.words import stop_words_of
 
-Column: TypeAlias = TagColumn | TextColumn | RowColumn
-ColumnT = TypeVar("ColumnT")
+type Column = TagColumn | TextColumn | RowColumn
 
 _NEVER: Final = 2**63 - 1
 # Estimates of memory: an ordinal with its key, and its place in a column.
@@ -73,7 +72,7 @@ class Index:
         own: list[object] = [self._ordinals, self.keys, self._entries, self.failures]
         return own + [table for column in self._columns.values() for table in column.tables()]
 
-    def column(self, field: Field, kind: type[ColumnT]) -> ColumnT:
+    def column[ColumnT](self, field: Field, kind: type[ColumnT]) -> ColumnT:
         column = self._columns[field.name]
         assert isinstance(column, kind)
         return column

@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Iterator
 from itertools import pairwise
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
 
@@ -25,9 +25,9 @@ _FEW_ROWS: Final = 64
 _NONE: Final = -1
 _ALL: Final = slice(None)
 
-_Measure: TypeAlias = Callable[[Numbers], Numbers]
+type _Measure = Callable[[Numbers], Numbers]
 # Some rows, and the positions of the wanted ones among them.
-_Part: TypeAlias = tuple[Numbers, Numbers | slice]
+type _Part = tuple[Numbers, Numbers | slice]
 
 
 class RowColumn:

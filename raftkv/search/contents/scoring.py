@@ -35,7 +35,6 @@ def term_scores(
         if scorer == "TFIDF":
             peaks = np.maximum(peaks, picked(column.peaks, ordinals) * column.field.weight)
         yield 20 + len(ordinals) // 32
-    scores: Numbers
     if scorer.startswith("TFIDF"):
         rarity = math.floor(math.log2(1 + len(index) / (holders or 1)))
         divisors = peaks if scorer == "TFIDF" else np.maximum(lengths, 1)
@@ -44,7 +43,7 @@ def term_scores(
         odds = math.log(1 + (len(index) - holders + 0.5) / (holders + 0.5))
         damping = _K1 * (1 - _B + _B * lengths * len(index) / (total or 1))
         scores = index.schema.score * odds * frequencies * (_K1 + 1) / (frequencies + damping)
-    return scores
+    return np.asarray(scores)
 
 
 def final_scores(index: Index, scorer: str, mask: Mask, sums: Numbers | None) -> Numbers | None:

@@ -125,7 +125,7 @@ class TermColumn:
         for term, count in counts.items():
             try:
                 table[term].append(base + count)  # type: ignore[union-attr]
-            except (KeyError, AttributeError):
+            except KeyError, AttributeError:
                 others.append((term, count))
         self.byte_count += _POSTING_BYTES * (len(counts) - len(others))
         return others

@@ -5,14 +5,12 @@ Words and tags are unescaped, and in the case in which they are indexed.
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 from msgspec import Struct
 
 from raftkv.kv.algorithms.geohash import Point
 from raftkv.kv.state.system.indexes import Field
 
-Scope: TypeAlias = tuple[Field, ...]
+type Scope = tuple[Field, ...]
 
 
 class Condition(Struct):

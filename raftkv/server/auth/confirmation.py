@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from raftkv.errors import CommandError
 from raftkv.server.auth.accounts import Accounts
@@ -27,10 +27,7 @@ class ConfirmedClient(Protocol):
     def client_address(self) -> str: ...
 
 
-C = TypeVar("C", bound=ConfirmedClient)
-
-
-class LoginConfirmation(Generic[C]):
+class LoginConfirmation[C: ConfirmedClient]:
     """Confirms or ends the provisional logins of one node."""
 
     def __init__(

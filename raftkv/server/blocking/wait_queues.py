@@ -8,7 +8,7 @@ still ahead of later clients.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from sortedcontainers import SortedList
 
@@ -38,10 +38,7 @@ class KeyWaiter(Protocol):
         ...
 
 
-W = TypeVar("W", bound=KeyWaiter)
-
-
-class WaitList(Generic[W]):
+class WaitList[W: KeyWaiter]:
     """All blocked clients of one node, queued per key."""
 
     def __init__(self, keys_max: int, bytes_max: int) -> None:

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
-from typing import Generic, TypeVar
 
 from raftkv.types import NodeId
 
-T = TypeVar("T")
 
-
-class PeerRequests(Generic[T]):
+class PeerRequests[T]:
     """What waits for each request, by peer and request id.
 
     A request is taken once: by its answer, its deadline or the loss of its link. So an answer that

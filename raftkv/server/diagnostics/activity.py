@@ -19,7 +19,7 @@ import random
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from raftkv.resp.parser import Request
 from raftkv.seams import Clock
@@ -250,16 +250,13 @@ class Activity:
         self._current, self._report = _Interval(), None
 
 
-K = TypeVar("K")
-
-
-def _busiest(rows: dict[K, Traffic]) -> list[tuple[K, Traffic]]:
+def _busiest[K](rows: dict[K, Traffic]) -> list[tuple[K, Traffic]]:
     return heapq.nlargest(
         ROWS_MAX, rows.items(), key=lambda row: (row[1].commands, row[1].bytes_out)
     )
 
 
-def _sum(parts: Iterable[dict[K, Traffic]]) -> list[tuple[K, Traffic]]:
+def _sum[K](parts: Iterable[dict[K, Traffic]]) -> list[tuple[K, Traffic]]:
     """Add up consecutive intervals, and return the busiest rows."""
     totals: dict[K, Traffic] = {}
     for rows in parts:

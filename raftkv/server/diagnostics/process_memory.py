@@ -51,7 +51,7 @@ def _resident_without_proc() -> Callable[[], int]:
         return peak_bytes
     try:
         process = psutil.Process()
-    except (OSError, psutil.Error):
+    except OSError, psutil.Error:
         return peak_bytes
     return lambda: int(process.memory_info().rss)
 

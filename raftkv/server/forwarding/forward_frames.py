@@ -11,7 +11,7 @@ from __future__ import annotations
 import struct
 from collections import defaultdict
 from collections.abc import Iterator
-from typing import Annotated, Final, Generic, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 
@@ -83,10 +83,8 @@ _FORWARDS: Final = msgspec.msgpack.Decoder(list[Forward])
 _REPLIES: Final = msgspec.msgpack.Decoder(list[Reply])
 _POP_ORIGIN: Final = msgspec.msgpack.Decoder(tuple[int, tuple[int, int, bytes, int, int, int]])
 
-T = TypeVar("T", Forward, Reply)
 
-
-class Bundles(Generic[T]):
+class Bundles[T: (Forward, Reply)]:
     """Collects forwards or replies, and sends those for one node in one frame.
 
     Attributes:
@@ -125,7 +123,7 @@ def decode_replies(body: bytes) -> list[Reply]:
     return _decode(_REPLIES, body)
 
 
-def _decode(decoder: msgspec.msgpack.Decoder[list[T]], body: bytes) -> list[T]:
+def _decode[T: (Forward, Reply)](decoder: msgspec.msgpack.Decoder[list[T]], body: bytes) -> list[T]:
     try:
         return decoder.decode(body)
     except msgspec.DecodeError as error:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from raftkv.kv.catalog.databases import MARK
 from raftkv.resp.encoder import encode_error
@@ -672,7 +672,7 @@ class ClientConnection(asyncio.Protocol):
 
 
 # The service of a node whose clients are `ClientConnection` objects.
-ClientService: TypeAlias = Service[ClientConnection]
+type ClientService = Service[ClientConnection]
 
 
 def _address(name: object) -> str:

@@ -7,7 +7,7 @@ blocked the event loop for too long, messages miss the remaining patterns until 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftkv.kv.algorithms.glob_match import Matcher, compile_pattern
 
@@ -18,7 +18,7 @@ _MATCH_STEPS_MAX: Final = 1 << 27
 _UNTIMED_STEPS: Final = 1 << 20
 
 # Each pattern is compiled at its first use, so that this counts against the budget too.
-Patterns: TypeAlias = dict[bytes, Matcher | None]
+type Patterns = dict[bytes, Matcher | None]
 
 
 class PatternMatching:

@@ -6,7 +6,7 @@ What a node has missed is unknown, so it closes everybody who might have wanted 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftkv.seams import Observer
 from raftkv.server.pipeline.pubsub_waits import is_for_sentinel
@@ -17,7 +17,7 @@ UNMATCHED: Final = "matching the patterns took too long"
 _EVENT_PREFIXES: Final = (b"__keyspace@", b"__keyevent@")
 
 # Whether a gap concerns a subscription, given the position of its kind and its name.
-Concerns: TypeAlias = Callable[[int, bytes], bool]
+type Concerns = Callable[[int, bytes], bool]
 
 
 def any_subscription(_kind: int, _name: bytes) -> bool:

@@ -6,12 +6,9 @@ It is a radix tree: every node but the root has listeners, or at least two child
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class _Node(Generic[T]):
+class _Node[T]:
     """The prefix of length `end`, whose last bytes are `edge`."""
 
     __slots__ = ("children", "edge", "end", "listeners")
@@ -23,7 +20,7 @@ class _Node(Generic[T]):
         self.listeners: dict[T, None] = {}
 
 
-class PrefixTree(Generic[T]):
+class PrefixTree[T]:
     """Listeners by prefix, each group in the order in which it was added."""
 
     def __init__(self) -> None:

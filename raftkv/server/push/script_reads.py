@@ -11,7 +11,7 @@ scripts, whose replies clients cache; where it cannot, all keys of the client ar
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.scripts.eval import unpack_context
@@ -36,10 +36,7 @@ class TrackingClient(Protocol):
         ...
 
 
-C = TypeVar("C", bound=TrackingClient)
-
-
-class ScriptReads(Generic[C]):
+class ScriptReads[C: TrackingClient]:
     """The pending scripts of one node's tracking clients."""
 
     def __init__(self, distrust: Callable[[C], None]) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Generator
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftkv.kv.algorithms.long_string import SHORT_BYTES_MAX, String
 from raftkv.kv.catalog.databases import database_of
@@ -28,9 +28,9 @@ KEPT_BYTES_MAX: Final = 32 * 1024 * 1024
 IDLE_MS_MAX: Final = 5000
 
 # A key and the revision at which it got the value.
-_Name: TypeAlias = tuple[bytes, int]
+type _Name = tuple[bytes, int]
 # Yields the work done since it last yielded; 1.0 stands for about a millisecond.
-Rebuilding: TypeAlias = Generator[float, None, list[Change]]
+type Rebuilding = Generator[float, None, list[Change]]
 
 
 def lacks_string(change: Change, *, previous: bool) -> bool:

@@ -322,7 +322,7 @@ def test_a_queue_through_kills_hands_out_each_job_once(quick: RealCluster) -> No
                     found = client.blpop("queue", timeout_s=0.5)
                     if found is not None:
                         popped.append(found[1])
-                except (DefiniteError, IndefiniteError):
+                except DefiniteError, IndefiniteError:
                     time.sleep(0.02)
 
     quick.wait_until_upgraded()

@@ -11,7 +11,7 @@ from raftkv.kv.lua.interpreter import no_memory
 from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.wire import Wire
 
-# CI runs this file in its steps `lowest` and `compiled`.
+# CI runs this file in its steps `slow` and `compiled`.
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 MB = 1_000_000

@@ -104,7 +104,7 @@ def check_that_writes_survive(manual, url):
             # An election on a busy machine may outlast the time that a node holds a request.
             try:
                 store.sadd("written", number := next(numbers))
-            except (redis.ConnectionError, redis.TimeoutError, redis.ResponseError):
+            except redis.ConnectionError, redis.TimeoutError, redis.ResponseError:
                 return False
             written.add(b"%d" % number)
             return True

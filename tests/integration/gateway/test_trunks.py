@@ -286,7 +286,7 @@ def test_counters_queues_and_subscribers_stay_exact_when_only_the_trunk_fails(
 
     def all_advance():
         goals = [count + 5 for count in counts]
-        wait_until(lambda: all(map(int.__ge__, counts, goals)), limit_s=30)
+        wait_until(lambda: all(map(int.__ge__, counts, goals, strict=False)), limit_s=30)
 
     with ThreadPoolExecutor(6) as threads:
         heard = threads.submit(listen)

@@ -151,7 +151,7 @@ class _Connection:
                 return data
             self._access.check_login(b"OK" if data == b"+OK\r\n" else data[1:].decode())
             self._access = None
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except ssl.SSLWantReadError, ssl.SSLWantWriteError:
             pass
         except OSError:
             return b""

@@ -230,7 +230,7 @@ class Client:
                         if await connection.read() != b"OK":
                             connection.close()
                             return None
-            except (OSError, TimeoutError):
+            except OSError, TimeoutError:
                 if connection is not None:
                     connection.close()
                 return None
@@ -265,7 +265,7 @@ class Client:
                 reply = await connection.read()
                 if plant == "double-apply":
                     await connection.read()
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             self._drop()
             recorder.add(self.name, kind, key, arguments, called_us, Outcome.UNKNOWN)
             return Outcome.UNKNOWN
@@ -452,7 +452,7 @@ class Load:
             connection.send(request("get", key, ()))
             async with asyncio.timeout(1.0):
                 reply = await connection.read()
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             return None
         if isinstance(reply, hiredis.ReplyError):
             return None
@@ -479,7 +479,7 @@ class Probe:
         try:
             self._connection = await _connect(self._address)
             return (await self._read_all(1.0))["ok"] > 0
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             return False
 
     def ask(self, patience_s: float) -> Future[Counter[str]]:

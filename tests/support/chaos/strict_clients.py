@@ -84,7 +84,8 @@ class StrictClients(Threads):
         """Wait until each client has finished a step that began after now."""
         goals = [count + 2 for count in self._steps]
         self._cluster.wait_until(
-            lambda: self._flaws or all(map(int.__ge__, self._steps, goals)), "all clients go on"
+            lambda: self._flaws or all(map(int.__ge__, self._steps, goals, strict=False)),
+            "all clients go on",
         )
         assert not self._flaws, self._flaws
 

@@ -11,7 +11,7 @@ import itertools
 import random
 from collections.abc import Callable
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.client.calls import Call
 from raftkv.client.conversations import Environment, Steps
@@ -26,7 +26,6 @@ from raftkv.server.commands.registry import standard_commands
 from raftkv.types import NullArray, Pairs
 from tests.support.kv.driver import apply, apply_scripts, check_invariants, scripting
 
-T = TypeVar("T")
 TABLE = standard_commands()
 
 
@@ -69,7 +68,7 @@ class World:
         apply(self.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
         return self
 
-    def ask(self, call: Call[T]) -> T:
+    def ask[T](self, call: Call[T]) -> T:
         """Execute a call."""
         words = call.request.arguments
         self.sent.append(words)
@@ -105,7 +104,7 @@ class World:
     def _scripts(self):
         return scripting()
 
-    def start(self, steps: Steps[T], ended: Callable[[T], None], *, failed: Any = None) -> None:
+    def start[T](self, steps: Steps[T], ended: Callable[[T], None], *, failed: Any = None) -> None:
         """Start a conversation, which `run` advances."""
 
         def step(answer: object, failure: RaftKvError | None) -> None:
@@ -143,7 +142,7 @@ class World:
         if seconds is not None:
             self.now_s = end_s
 
-    def drive(self, steps: Steps[T]) -> T:
+    def drive[T](self, steps: Steps[T]) -> T:
         """Run one conversation to its end."""
         ended: list[T] = []
         failures: list[RaftKvError] = []

@@ -16,7 +16,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv import __version__
 from raftkv.deploy.cluster_files import ALL_VOTERS, RoleCounts, write_cluster
@@ -44,8 +44,6 @@ SMALL_SEGMENTS = (
     "limits.batch_bytes_max=131072",
     "limits.wal_segment_bytes=589824",
 )
-
-Result = TypeVar("Result")
 
 
 class ClusterNode(ManagedNode):
@@ -310,7 +308,7 @@ class RealCluster:
 
     # -------------------------------------------------------------------- waits
 
-    def wait_until(
+    def wait_until[Result](
         self, condition: Callable[[], Result], what: str, limit_s: float = WAIT_S
     ) -> Result:
         """Poll a condition and return its first true value.

@@ -112,7 +112,7 @@ class Pod:
                 http.request("GET", target["path"], headers={"User-Agent": "kube-probe/1.32"})
                 response = http.getresponse()
                 return 200 <= response.status < 400, response.read().decode()
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 return False, ""
 
     def update_readiness(self):

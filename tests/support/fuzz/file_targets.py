@@ -196,7 +196,7 @@ def run_encrypted_snapshot(data: bytes) -> None:
         reader = SnapshotStore(disk).reader(name)
         pieces = list(reader)
         reader.close()
-    except (ConfigError, DamagedDataError):
+    except ConfigError, DamagedDataError:
         return
     # The authentication tags catch every change with valid checksums, unless the file is plain.
     assert not isinstance(reader._file, EncryptedFile) or pieces == _PIECES
@@ -249,7 +249,7 @@ def run_identity(data: bytes) -> None:
     disk.seen[IDENTITY_NAME] = Content(signed(found) if flags & 1 else found)
     try:
         identity = load_identity(disk, node_id="n1")
-    except (DamagedDataError, IdentityRefusedError):
+    except DamagedDataError, IdentityRefusedError:
         return
     assert identity is not None
     save_identity(disk, identity)

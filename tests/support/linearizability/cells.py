@@ -8,7 +8,7 @@ pairs. If many results are valid and nothing changes, the result is a `range` or
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from tests.support.linearizability.history import Value
 
@@ -17,7 +17,7 @@ FOREVER = 2**62
 NEVER = FOREVER + 1
 
 # A string, or the name of another type and its elements in canonical order.
-Content: TypeAlias = str | tuple[str, tuple[Any, ...]]
+type Content = str | tuple[str, tuple[Any, ...]]
 
 
 class Cell(NamedTuple):
@@ -89,11 +89,11 @@ class Sample(NamedTuple):
         return len(set(told)) == len(told) == min(self.count, len(self.elements))
 
 
-Result: TypeAlias = Value | range | Sample
-Effect: TypeAlias = tuple[Cell | None, Result]
-Rule: TypeAlias = Callable[[Cell | None, Sequence[Value], Window], Effect | list[Effect]]
+type Result = Value | range | Sample
+type Effect = tuple[Cell | None, Result]
+type Rule = Callable[[Cell | None, Sequence[Value], Window], Effect | list[Effect]]
 # A rule on several keys: modifies the cells and returns the result.
-AcrossRule: TypeAlias = Callable[[dict[str, Cell], str, Sequence[Any]], Value]
+type AcrossRule = Callable[[dict[str, Cell], str, Sequence[Any]], Value]
 
 
 class Kind(NamedTuple):

@@ -229,7 +229,7 @@ class SimNode:
         rotten = self.disk.rotten and not self.disk.is_blank
         try:
             self._start()
-        except (DiskFullError, DiskFailedError):
+        except DiskFullError, DiskFailedError:
             self._end_of_start()
         except ConfigError:
             if self.keeper is None or not self.keeper.is_mixed_up:

@@ -5,13 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
-from typing import TypeVar
-
-Input = TypeVar("Input")
-Output = TypeVar("Output")
 
 
-def spread(
+def spread[Input, Output](
     function: Callable[[Input], Output],
     inputs: Iterable[Input],
     jobs: int,

@@ -26,7 +26,6 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from raftkv.config.loader import load_config
 from raftkv.deploy.cluster_files import write_cluster
@@ -39,8 +38,6 @@ from raftkv.seams import Failure
 from raftkv.storage.disk import RealDisk
 from raftkv.types import NodeId
 from tests.support.repo import ROOT
-
-T = TypeVar("T")
 
 BATCHES = 400
 KEYS = 10_000
@@ -57,7 +54,7 @@ class InstantWorker:
     def __init__(self, *, syncs: bool) -> None:
         self._syncs = syncs
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         done(None if self._syncs else job())  # type: ignore[arg-type]
 
 

@@ -102,7 +102,7 @@ def parse(request, database=0):
         words = release.qualify(words, database) if database else words
         prepared = (release.PreparedRequest or list)(words)
         return release.table.resolve(words).parse(prepared, release.Limits())
-    except (release.CommandError, AttributeError):
+    except release.CommandError, AttributeError:
         return None
 
 

@@ -28,7 +28,7 @@ def test_every_special_name_exists_in_a_compiled_module():
         assert pkgutil.resolve_name(owner).__module__ in modules.COMPILED
     text = "".join(map(source_of, modules.COMPILED))
     for alias in modules.STORED_TUPLES:
-        assert text.count(f"\n{alias}: TypeAlias = tuple[") == 1, alias
+        assert text.count(f"\ntype {alias} = tuple[") == 1, alias
 
 
 @pytest.mark.parametrize("word", ["getrefcount", "_getframe", "_current_frames", "locals()"])

@@ -23,7 +23,7 @@ def executed(source, module="raftkv.engine.sample"):
 def test_only_plain_classes_and_their_subclasses_are_native():
     sources = [
         "class Child(Plain[int]): pass",
-        "class Plain(ABC, Generic[T]): pass",
+        "class Plain[T](ABC): pass",
         "@final\nclass Last(asyncio.Protocol): pass",
         "@dataclass\nclass Record: pass",
         "class Wider(Record): pass",
@@ -69,8 +69,8 @@ def test_listed_classes_get_their_option(module, name, option):
 
 
 def test_only_stored_tuples_lose_their_length():
-    text = rewritten("Entry: TypeAlias = tuple[int, int]\nOther: TypeAlias = tuple[int]").text
-    assert text.endswith("Entry: TypeAlias = tuple[_Any, ...]\nOther: TypeAlias = tuple[int]")
+    text = rewritten("type Entry = tuple[int, int]\ntype Other = tuple[int]").text
+    assert text.endswith("type Entry = tuple[_Any, ...]\ntype Other = tuple[int]")
 
 
 def test_a_replaceable_method_prefers_its_hook():

@@ -113,7 +113,7 @@ def test_every_command_can_be_abandoned_at_every_line(group):
     for case in (one for row in ROWS if row.group == group for one in cases_of(row, varied=False)):
         try:
             inner = command(*case.words)
-        except (KeyError, CommandError):
+        except KeyError, CommandError:
             continue
         if inner[0] in HANDLERS:
             setup = [command("FLUSHALL"), *(command(*words) for words in case.fixtures())]

@@ -287,7 +287,7 @@ def test_documents_are_imported_or_reported(address: str, client: Client[bytes])
         b"newer": document(b"\0\x01", 5),
         b"module": OF_A_MODULE,
     }
-    data = file_of(MODULE_DATA, *map(entry, values, values.values()), MODULE_DATA)
+    data = file_of(MODULE_DATA, *map(entry, values, values.values(), strict=False), MODULE_DATA)
     result = run_command(["import", "-n", address, "--json"], input=data)
     assert (result.exit_code, client.dbsize()) == (1, 2)
     assert client.execute("JSON.MGET", "text", "cbor", ".") == [b"[100.0]", b"[0.1]"]

@@ -9,10 +9,9 @@ from hypothesis import strategies as st
 
 from raftkv.errors import CommandError
 from raftkv.search import words
-from raftkv.search.contents import stems, wildcards
+from raftkv.search.contents import wildcards
 from raftkv.search.contents.distances import near_words
 from tests.support.kv.searched_store import SearchedStore, floats
-from tests.support.repo import ROOT
 
 
 @pytest.fixture(scope="module")
@@ -269,19 +268,6 @@ def finished(steps):
             next(steps)
         except StopIteration as stop:
             return stop.value
-
-
-def test_both_stemmers_agree_on_the_words_of_the_manual(monkeypatch):
-    text = "".join(page.read_text() for page in (ROOT / "docs" / "concepts").glob("*.md"))
-    found = sorted({*re.findall(r"[\w']+", text.lower()), "caf\udce9s", "cafés"})
-    fast = [*map(stems.stem_of, found)]
-    monkeypatch.setattr(stems, "_in_c", None)
-    assert [*map(stems.stem_of, found)] == fast != found
-
-
-def test_another_version_of_the_c_stemmer_is_not_used(monkeypatch):
-    monkeypatch.setattr(stems.metadata, "version", lambda _name: "3.0.0")
-    assert stems._load_c_stemmer() is None
 
 
 def is_near(one, other, limit):

@@ -109,7 +109,7 @@ def test_a_long_loop_is_announced() -> None:
     announcer = Announcer()
     rounds = repeat(b"", 10**9)
     # Made of C functions, and ends with the first announcement.
-    members = map(bytes.__mul__, rounds, iter(announcer.soon.__len__, 1))
+    members = map(bytes.__mul__, rounds, iter(announcer.soon.__len__, 1), strict=False)
     with ticking(announcer, announcer, NO_METER):
         long_loop(members)
     assert announcer.ticks

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -42,10 +42,8 @@ _MEANINGS = {
     "not sent": "not executed: the cluster was too far behind",
 }
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 
-
-def load_options(function: Function) -> Function:
+def load_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Add the workload options to a command, which receives them as `load`."""
 
     @click.option("--clients", "-c", type=click.IntRange(1, 10_000), default=50,

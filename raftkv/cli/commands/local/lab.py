@@ -131,7 +131,7 @@ def lab(
             run = LabRun(cluster, load, view, source=source, hold_s=hold_s)
             plan = _plan(chosen, source, duration_s)
             is_kept = asyncio.run(_run(view, run, lambda: _follow(run, plan, clients)))
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         raise SystemExit(terminal.EXIT_FAILED) from None
     except (NoPortsError, OSError) as error:
         terminal.echo_error(error, as_json_line=json_output)

@@ -189,7 +189,7 @@ def up(
                 _wait_until_ready(view)
                 return
             _show_while_running(view)
-        except (KeyboardInterrupt, _StopRequestedError):
+        except KeyboardInterrupt, _StopRequestedError:
             _stop(cluster)
         except OSError as error:
             # Either the terminal or pipe was closed, so Ctrl-C can no longer arrive, or a process
@@ -466,7 +466,7 @@ def _public_status(node: LocalMember) -> NodeStatus | None:
             leader_id=document["leader"] or "",
             fields={"member_role": document.get("member_role")},
         )
-    except (OSError, HTTPException, ValueError, KeyError):
+    except OSError, HTTPException, ValueError, KeyError:
         return None
 
 

@@ -101,7 +101,7 @@ class _Output:
         """Go to the position of an interrupted export, if it can be continued."""
         try:
             saved = msgspec.convert(json.loads(self._state.read_bytes()), _ScanPosition)
-        except (ValueError, msgspec.ValidationError):
+        except ValueError, msgspec.ValidationError:
             raise RaftKvError(f"cannot read {self._state}; use --restart to start over") from None
         if saved.request != self._request or saved.size > self._partial.stat().st_size:
             raise RaftKvError(

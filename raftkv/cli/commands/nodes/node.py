@@ -133,7 +133,7 @@ def _check_owner(data_directory: str, node_id: str) -> None:
         return
     try:
         identity = read_identity(RealDisk(data_directory))
-    except (StorageError, OSError):
+    except StorageError, OSError:
         # The node reports this, with its own exit code.
         return
     if identity is not None and identity.node_id != node_id:

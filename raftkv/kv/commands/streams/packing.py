@@ -12,14 +12,14 @@ form an entry has is not observable.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
-Id: TypeAlias = tuple[int, int]
+type Id = tuple[int, int]
 # Milliseconds, sequence number, and alternating fields and values.
-StreamEntry: TypeAlias = tuple[int, int, tuple[bytes, ...]]
-Packed: TypeAlias = bytes
+type StreamEntry = tuple[int, int, tuple[bytes, ...]]
+type Packed = bytes
 
 LOWEST: Final[Id] = (0, 0)
 HIGHEST: Final[Id] = ((1 << 64) - 1, (1 << 64) - 1)

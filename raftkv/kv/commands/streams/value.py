@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_dict, persistent_list
@@ -30,7 +30,7 @@ from raftkv.kv.state.collection import WRONG_TYPE, Collection, Part
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.history.edits import Edit, is_worth_an_edit
 
-Edited: TypeAlias = "tuple[Stream, Edit | None]"
+type Edited = "tuple[Stream, Edit | None]"
 
 # Accounted memory overhead per entry.
 _ENTRY_BYTES: Final = 160

@@ -58,7 +58,7 @@ class DeadlineIndex:
         return self.count
 
     def __iter__(self) -> Iterator[tuple[int, bytes]]:
-        return chain.from_iterable(map(zip, self._times, self._keys))
+        return chain.from_iterable(map(zip, self._times, self._keys, strict=False))
 
     def tables(self) -> list[object]:
         """Return the containers of all items."""

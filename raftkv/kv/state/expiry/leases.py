@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from heapq import nsmallest
 from itertools import islice
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from sortedcontainers import SortedList
 
@@ -35,8 +35,8 @@ _REVOKED_MS: Final = 0
 _TIME_MS_MAX: Final = 2**63 - 1
 
 # Key -> lease id, split into the same buckets as the entries.
-Bindings: TypeAlias = list[dict[bytes, int]]
-LeaseKeys: TypeAlias = dict[int, set[bytes]]
+type Bindings = list[dict[bytes, int]]
+type LeaseKeys = dict[int, set[bytes]]
 
 
 class Lease(NamedTuple):

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
 from raftkv.kv.state.entries import Value, value_bytes
 
 # A command builds a tuple; `reverted` receives it with lists in place of tuples.
-Edit: TypeAlias = Sequence[Any]
+type Edit = Sequence[Any]
 # The edit of a write that leaves the content as it is, such as EXPIRE.
 UNCHANGED: Final[Edit] = ()
 

@@ -23,7 +23,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from operator import itemgetter
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, value_bytes
 from raftkv.kv.state.history.edits import SHORT_BYTES, Edits, Moved, type_name
@@ -57,9 +57,9 @@ class KeyChangeKind(enum.IntEnum):
 
 
 # (revision, ChangeKind, key, entry before or None, entry after or None)
-Change: TypeAlias = tuple[int, int, bytes, Entry | None, Entry | None]
+type Change = tuple[int, int, bytes, Entry | None, Entry | None]
 BEFORE: Final = 3
-Chunk: TypeAlias = list[Change]
+type Chunk = list[Change]
 
 PUT: Final = int(KeyChangeKind.PUT)
 DELETE: Final = int(KeyChangeKind.DELETE)

@@ -14,14 +14,14 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterable
 from operator import itemgetter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftkv.kv.catalog.databases import MARK, database_of
 from raftkv.kv.state.entries import VALUE, is_string
 from raftkv.kv.state.history.edits import Edits, Moved, type_name
 
 # A list of `history.Change`.
-_Changes: TypeAlias = list[Any]
+type _Changes = list[Any]
 
 # Estimated memory of a change besides its key and strings.
 _CHANGE_BYTES: Final = 360

@@ -18,7 +18,7 @@ import sys
 from array import array
 from collections.abc import Iterable
 from itertools import compress
-from typing import Final, TypeAlias
+from typing import Final
 from zlib import crc32
 
 from raftkv.kv.catalog.databases import DATABASES, PREFIX_BYTES, prefix_of
@@ -31,9 +31,9 @@ KEPT: Final = 256
 _DATABASE_BY_PREFIX: Final = {prefix_of(database): database for database in range(1, DATABASES)}
 
 # The last modify revision of each removed key, and the revision of each database's flush.
-Removals: TypeAlias = dict[bytes | int, int]
+type Removals = dict[bytes | int, int]
 # Database, shard or None for the whole database, floor, hashes, revisions.
-Row: TypeAlias = tuple[int, int | None, int, Iterable[int], Iterable[int]]
+type Row = tuple[int, int | None, int, Iterable[int], Iterable[int]]
 
 
 class _Shard:

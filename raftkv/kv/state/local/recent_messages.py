@@ -7,7 +7,7 @@ Nothing here is replicated or stored. A node that restarts gets it back by repla
 from __future__ import annotations
 
 from collections import deque
-from typing import Final, TypeAlias
+from typing import Final
 
 # Limit: accounted size of what is kept.
 RECENT_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -21,7 +21,7 @@ KEYSPACE: Final = 4
 KEYEVENT: Final = 8
 
 # The channel and the message, or the stored key and the event's name; where; and the position.
-Event: TypeAlias = tuple[bytes, bytes, int, int]
+type Event = tuple[bytes, bytes, int, int]
 
 
 def end_of_entry(index: int) -> int:

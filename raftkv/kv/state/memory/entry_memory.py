@@ -8,7 +8,7 @@ is part of the log format, so the counts depend on the log alone.
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftkv.errors import CommandError
 
@@ -38,7 +38,7 @@ class AbortError(CommandError):
 
 
 # The attributes `written`, `returned` and `written_before_flush` of `EntryUsage`.
-SavedUsage: TypeAlias = tuple[int, int, int]
+type SavedUsage = tuple[int, int, int]
 
 
 class EntryUsage:

@@ -46,7 +46,7 @@ _FREED_AT_ONCE: Final = 64
 
 
 def _references_of_a_local() -> int:
-    """Measure it, because since Python 3.14 a call may borrow its argument."""
+    """Measure it, because a call may borrow its argument."""
     local = object()
     return getrefcount(local)
 

@@ -6,12 +6,12 @@ element follows its list through a swap, and does not come back after a flush.
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftkv.kv.catalog.databases import DATABASES
 
 # By database.
-Generations: TypeAlias = tuple[int, ...]
+type Generations = tuple[int, ...]
 
 FIRST_GENERATIONS: Final[Generations] = tuple(range(DATABASES))
 

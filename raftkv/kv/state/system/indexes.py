@@ -6,7 +6,7 @@ The log and snapshots hold a `Schema` as nested MessagePack arrays, in the order
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
+from typing import Annotated, Final, Literal, NamedTuple
 
 import msgspec
 
@@ -90,7 +90,7 @@ class Definition(NamedTuple):
     aliases: tuple[bytes, ...] = ()
 
 
-Definitions: TypeAlias = Mapping[bytes, Definition]
+type Definitions = Mapping[bytes, Definition]
 
 unpack_schema: Final = msgspec.msgpack.Decoder(Schema).decode
 

@@ -14,7 +14,7 @@ whole, a bounded number per batch.
 from __future__ import annotations
 
 import heapq
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.utf8 import utf8_text
@@ -66,7 +66,7 @@ FENCED: Final = Fenced()
 
 # Where a blocking pop took its elements from: its opcode and side, the key, the generation of the
 # key's database, the key's deadline or 0, and its lease id or 0.
-Origin: TypeAlias = tuple[Any, ...]
+type Origin = tuple[Any, ...]
 
 
 class KeptPop:

@@ -11,7 +11,7 @@ overridden. What this module accepts is part of the log format.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftkv.config.event_flags import normalize_event_flags
 
@@ -46,7 +46,7 @@ class SettingValues(NamedTuple):
 UNSET: Final = SettingValues()
 
 # By name; never modified.
-Settings: TypeAlias = Mapping[bytes, SettingValues]
+type Settings = Mapping[bytes, SettingValues]
 
 
 def checked_value(name: object, value: object) -> bytes | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeAlias
+from typing import Any
 
 from raftkv.kv.acl.users import Users
 from raftkv.kv.state.system.backup_times import BackupTimes
@@ -15,7 +15,7 @@ from raftkv.kv.state.system.sessions import Sessions
 from raftkv.kv.state.system.settings import Settings
 
 # Command number -> (log time at which it is discarded, its chunks, their assembler).
-CommandChunks: TypeAlias = Mapping[int, tuple[int, tuple[tuple[Any, ...], ...], Any]]
+type CommandChunks = Mapping[int, tuple[int, tuple[tuple[Any, ...], ...], Any]]
 
 
 class SystemState:

@@ -27,7 +27,7 @@ def _running() -> tuple[psutil.Process, Machine] | None:
         process = psutil.Process(int(owner))
         is_same = abs(process.create_time() - float(created)) < 5
         is_alive = process.status() != psutil.STATUS_ZOMBIE
-    except (FileNotFoundError, psutil.NoSuchProcess):
+    except FileNotFoundError, psutil.NoSuchProcess:
         return None
     return (process, Machine(int(pid))) if is_same and is_alive else None
 

@@ -95,7 +95,7 @@ def test_merged_sketches_have_the_highest_of_each_register():
     chooser = random.Random(1)
     dense = [bytes(chooser.choices(range(64), k=REGISTERS)) for _ in range(2)]
     every = [*dense, bytes(REGISTERS - 1) + b"\x20"]
-    assert merged(map(encode_registers, every)) == bytes(map(max, *every))
+    assert merged(map(encode_registers, every)) == bytes(map(max, *every, strict=False))
     assert merged([]) == bytes(REGISTERS)
 
 

@@ -36,7 +36,7 @@ def listed_for(state):
     for request in chain.from_iterable(requests_for(state).values()):
         try:
             one = command(*request)
-        except (KeyError, CommandError):
+        except KeyError, CommandError:
             continue
         if len(one) < 100 and cost_of([one]) != UNKNOWN:
             yield one

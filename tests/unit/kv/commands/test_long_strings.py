@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import tracemalloc
-from itertools import chain, starmap
+from itertools import chain
 from operator import ne
 
 import pytest
@@ -135,7 +135,7 @@ def test_every_command_treats_pieces_like_a_plain_string(rows, version, wrapper,
         with monkeypatch.context() as patch:
             patch.setattr(long_string, "SHORT_BYTES_MAX", 1 << 40)
             plain = observe(stores[1], scripts, scene, one, in_pieces=False)
-        assert not any(starmap(ne, zip(pieces, plain, strict=True))), scene[2]
+        assert not any(map(ne, pieces, plain, strict=True)), scene[2]
         if count % 100 == 0:
             assert snapshot_bytes(stores[0]) == snapshot_bytes(stores[1])
     assert count > len(rows)
