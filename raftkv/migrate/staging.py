@@ -29,7 +29,7 @@ from raftkv.migrate.redis_records import Command, LeftOut
 from raftkv.migrate.streams import flat_commands
 
 # Yields the commands for one round trip, and is sent their replies and errors.
-type Steps[_T] = Generator[list[Command], list[Any], _T]
+type Steps[T] = Generator[list[Command], list[Any], T]
 type Outcome = Literal["staged", "copied", "kept", "expired", "empty", "lost"] | RaftKvError
 
 # The reason to report for the outcome `lost`.
@@ -291,13 +291,13 @@ def is_staged(part: Part) -> bool:
     return bool(part.expires_at_ms) if part.kind == "string" else part.kind != "library"
 
 
-def run_steps[_T, T](client: Client[bytes], writes: Sequence[Steps[_T]]) -> list[_T]:
+def run_steps[T, T](client: Client[bytes], writes: Sequence[Steps[T]]) -> list[T]:
     """Run the writes of different keys side by side, with one pipeline for each round trip.
 
     Raises:
         RequestError: The outcome of a command is unknown, or it was cancelled.
     """
-    results: dict[int, _T] = {}
+    results: dict[int, T] = {}
     answers: dict[int, Any] = dict.fromkeys(range(len(writes)))
     while answers:
         asked: dict[int, list[Command]] = {}
@@ -345,7 +345,7 @@ def import_index(
     return not reason
 
 
-def repeated[_T, T](ask: Callable[[], _T], tries: int = 1) -> _T:
+def repeated[T, T](ask: Callable[[], T], tries: int = 1) -> T:
     """Call the idempotent function `ask`, retrying while its outcome is unknown."""
     try:
         return ask()

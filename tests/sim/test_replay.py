@@ -17,7 +17,7 @@ from tests.support.sim.cluster import SimCluster
 from tests.support.sim.mix import FIRST_MISHAP_SEED
 
 # The newest first, so that what is left out for want of time is the oldest.
-VERSIONS = tuple(f"3.{minor}" for minor in range(19, 10, -1))
+VERSIONS = tuple(f"3.{minor}" for minor in range(19, 14, -1))
 SEEDS = (1, 4, FIRST_MISHAP_SEED)
 PROGRAM = """
 import sys

@@ -39,10 +39,10 @@ def lease_probe(name: bytes) -> Command:
     return b"KV", b"LEASED", name
 
 
-def in_groups[_T, T](
-    execute: Callable[[Sequence[Command]], list[Any]], items: Sequence[_T],
-    transaction_of: Callable[[Sequence[_T]], Command], size_of: Callable[[_T], int],
-    probes_of: Callable[[_T], list[Command]],
+def in_groups[T, T](
+    execute: Callable[[Sequence[Command]], list[Any]], items: Sequence[T],
+    transaction_of: Callable[[Sequence[T]], Command], size_of: Callable[[T], int],
+    probes_of: Callable[[T], list[Command]],
 ) -> list[tuple[Any, int]]:  # fmt: skip
     """Send the items in few transactions, and those of a refused transaction again one by one.
 
@@ -55,14 +55,14 @@ def in_groups[_T, T](
         RaftKvError: A lease could not be read.
     """
 
-    def send(groups: Sequence[Sequence[_T]]) -> list[Any]:
+    def send(groups: Sequence[Sequence[T]]) -> list[Any]:
         probes = [[one for item in group for one in probes_of(item)] for group in groups]
         leased = _finding_leases(execute, [one for some in probes for one in some])
         free = {at: groups[at] for at, some in enumerate(probes) if leased.isdisjoint(some)}
         replies = dict(zip(free, execute(list(map(transaction_of, free.values()))), strict=True))
         return [replies.get(at, _NOT_SENT) for at in range(len(groups))]
 
-    groups: list[list[_T]] = []
+    groups: list[list[T]] = []
     size = 0
     for item in items:
         size += size_of(item)

@@ -94,7 +94,6 @@ def test_survivors_of_a_pass_are_scanned_once_more(loop: FakeLoop) -> None:
 @pytest.mark.usefixtures("timer")
 def test_entries_are_untracked_after_the_first_pass(loop: FakeLoop) -> None:
     entries = {b"%d" % number: (b"value", 0, number, number, 1) for number in range(1000)}
-    # Later versions do not track such tuples in the first place.
     loop.run(1)
     assert not any(map(gc.is_tracked, entries.values()))
 
