@@ -83,8 +83,10 @@ class Tls:
             context = ssl.create_default_context(cafile=self._cacert)
         except OSError as error:
             raise _file_error(error, self._cacert) from None
-        # As in OpenSSL's tools and in the nodes, a CA need not have every extension of RFC 5280.
+        # Python turns both flags on. As in OpenSSL's tools and in the nodes, a CA need not
+        # have every extension of RFC 5280; and a CA in the file is trusted even if it is no root.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         if self._curve is not None:
             try:
                 context.set_ecdh_curve(self._curve)

@@ -291,7 +291,7 @@ def is_staged(part: Part) -> bool:
     return bool(part.expires_at_ms) if part.kind == "string" else part.kind != "library"
 
 
-def run_steps[T, T](client: Client[bytes], writes: Sequence[Steps[T]]) -> list[T]:
+def run_steps[T](client: Client[bytes], writes: Sequence[Steps[T]]) -> list[T]:
     """Run the writes of different keys side by side, with one pipeline for each round trip.
 
     Raises:
@@ -345,7 +345,7 @@ def import_index(
     return not reason
 
 
-def repeated[T, T](ask: Callable[[], T], tries: int = 1) -> T:
+def repeated[T](ask: Callable[[], T], tries: int = 1) -> T:
     """Call the idempotent function `ask`, retrying while its outcome is unknown."""
     try:
         return ask()

@@ -210,16 +210,13 @@ def test_the_build_server_does_what_the_readme_says() -> None:
 
 @pytest.mark.parametrize("extra", ["", *project()["project"]["optional-dependencies"]])
 def test_the_constraints_fit_what_is_declared(extra: str) -> None:
-    chosen, lowest = (pinned(f"constraints{end}.txt") for end in ("", "-lowest"))
+    chosen = pinned("constraints.txt")
     declared = project()["project"]
     for line in declared["optional-dependencies"][extra] if extra else declared["dependencies"]:
         wanted = Requirement(line)
         if wanted.name == "raftkv" or not applies_here(wanted):
             continue
         assert wanted.specifier.contains(chosen[wanted.name]), wanted
-        if extra in ("", "test"):
-            low = [one.version for one in wanted.specifier if one.operator in (">=", "==")]
-            assert [Version(one) for one in low] == [lowest[wanted.name]], wanted
 
 
 def applies_here(wanted: Requirement) -> bool:

@@ -39,7 +39,7 @@ def lease_probe(name: bytes) -> Command:
     return b"KV", b"LEASED", name
 
 
-def in_groups[T, T](
+def in_groups[T](
     execute: Callable[[Sequence[Command]], list[Any]], items: Sequence[T],
     transaction_of: Callable[[Sequence[T]], Command], size_of: Callable[[T], int],
     probes_of: Callable[[T], list[Command]],
