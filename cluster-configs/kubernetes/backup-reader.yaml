@@ -14,7 +14,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: reader
-      image: python:3.13-slim
+      image: python:3.15-slim
       workingDir: /var/backups/raftkv
       command: [sleep, "3600"]
       securityContext:
