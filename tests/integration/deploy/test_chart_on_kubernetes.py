@@ -25,6 +25,8 @@ mkdir -p 0.7.0/tests
 tar -x -C 0.7.0
 cp tests/constraints.txt 0.7.0/tests
 cd 0.7.0
+# The machine has stand-ins only for today's base images.
+sed -i s/python:3.13/python:3.15/ cluster-configs/container/Containerfile
 docker build --network none --provenance=false --output type=image,compression=uncompressed \
     -f cluster-configs/container/Containerfile --build-arg RAFTKV_COMPILE=0 \
     -t registry.example.net/raftkv:0.7.0 .

@@ -10,7 +10,7 @@ reach too. `images.sh` lists the images.
 These differ from a production cluster:
 
 * Network policies, and limits on processors, memory and volumes, are not enforced.
-* Debian's Python stands in for the base images, and raftkv is not compiled.
+* Debian with conda-forge's Python stands in for the base images, and raftkv is not compiled.
 """
 
 from tests.support.deploy.real_kubernetes.machine import Machine, real_kubernetes, why_impossible

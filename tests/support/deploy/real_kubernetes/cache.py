@@ -10,8 +10,6 @@ import sys
 import tomllib
 from pathlib import Path
 
-from packaging.requirements import Requirement
-
 from tests.support.repo import ROOT
 
 VARIABLE = "KUBERNETES_OF_TESTS"
@@ -24,15 +22,6 @@ def directory() -> Path:
     return Path(os.environ[VARIABLE]).resolve()
 
 
-def _pins() -> str:
-    """Return the constraints of the machine's Python; pip would pick those of the running one."""
-    lines = (ROOT / "tests" / "constraints.txt").read_text().splitlines()
-    pins = [Requirement(line) for line in lines if line[:1].isalnum()]
-    python = {"python_version": "3.13", "python_full_version": "3.13.0"}
-    applying = (one for one in pins if one.marker is None or one.marker.evaluate(python))
-    return "".join(f"{one.name}{one.specifier}\n" for one in applying)
-
-
 def build() -> Path:
     """Return the machine's root directory. It is built again if its inputs have changed."""
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
@@ -42,8 +31,8 @@ def build() -> Path:
         *settings["project"]["optional-dependencies"]["s3"],
         "redis",
     ]
-    script, constraints, pins = SCRIPTS / "build.sh", directory() / "constraints.txt", _pins()
-    inputs = "\n".join([script.read_text(), pins, *requirements])
+    script, constraints = SCRIPTS / "build.sh", ROOT / "tests" / "constraints.txt"
+    inputs = "\n".join([script.read_text(), constraints.read_text(), *requirements])
     digest = hashlib.sha256(inputs.encode()).hexdigest()
     directory().mkdir(parents=True, exist_ok=True)
     path = directory() / "digest"
@@ -51,7 +40,6 @@ def build() -> Path:
         fcntl.flock(file, fcntl.LOCK_EX)
         if path.read_text() != digest:
             file.truncate(0)
-            constraints.write_text(pins)
             command = ["bash", script, str(OWNER), sys.executable, constraints, *requirements]
             subprocess.run(command, cwd=directory(), stdin=subprocess.DEVNULL, check=True)
             file.write(digest)

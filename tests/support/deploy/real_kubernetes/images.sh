@@ -17,8 +17,7 @@ END
 
 build -t your-application:1 -t registry.example.net/your-application:1 - <<END
 FROM ${bases[0]}
-RUN python -m zipfile -e /wheels/redis-*.whl /usr/lib/python3/dist-packages \
-    && python -m compileall -q /usr/lib/python3/dist-packages
+RUN python -m pip install redis
 USER 10002:10002
 CMD ["catatonit", "-P"]
 END
@@ -32,4 +31,3 @@ container=$(docker create raftkv:built)
 docker cp "$container:/opt/raftkv" /opt
 docker rm "$container"
 ln -s /opt/raftkv/bin/raftkv /usr/local/bin
-ln -s python3 /usr/bin/python
