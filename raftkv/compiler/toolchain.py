@@ -40,7 +40,8 @@ def check(work: Path) -> None:
     except ToolchainError as error:
         raise ToolchainError(
             f"{error}\nThe compiled build needs gcc or clang, and Python's header files. "
-            "On Debian and Ubuntu: apt install gcc libc6-dev python3-dev"
+            "On Debian and Ubuntu: apt install gcc libc6-dev. The header files must be those of "
+            f"this Python, in {sysconfig.get_path('include')}"
         ) from None
 
 

@@ -4,7 +4,7 @@ import json
 
 from tests.support.guides import blocks, command_count
 
-_, _, INIT, START, PIN, SEND_GATEWAY, INSTALL_GATEWAY, CHANGE_BUILD = blocks("", page="deploy.md")
+*_, INIT, START, PIN, SEND_GATEWAY, INSTALL_GATEWAY, CHANGE_BUILD = blocks("", page="deploy.md")
 
 
 class Operator:

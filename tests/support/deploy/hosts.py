@@ -6,8 +6,9 @@ see the checkout; root's home has a wheel of it.
 
 These differ from a real machine:
 
-* `python3 -m venv` gives an environment that has pip and the dependencies already, because there is
-  no package index. To save time, only the first machine runs pip, and the others get a copy.
+* The Python of the tests is mounted where the guide has micromamba install one.
+* Its `-m venv` gives an environment that has pip and the dependencies already, because there is no
+  package index. To save time, only the first machine runs pip, and the others get a copy.
 * `scp` is `cp`, with HOST:PATH leading into the other machine's files.
 """
 
@@ -35,14 +36,13 @@ from tests.support.waiting import wait_until
 
 WAIT_S = 120
 ADMIN = "admin"
-COMPILE, INSTALL = blocks("1. Install", page="deploy.md")
+GET_PYTHON, COMPILE, INSTALL = blocks("1. Install", page="deploy.md")
 _LOG_TAIL_LINES = 15
-# The services cannot see a Python in a home directory.
-_PYTHON = Path(
-    "/opt/python", Path(sys.executable).resolve().relative_to(Path(sys.base_prefix).resolve())
-)
+_PREFIX = re.search(r"--prefix (\S+)", GET_PYTHON)[1]
+_TYPED_PYTHON = f"{_PREFIX}/bin/python3"
+_PYTHON = Path(_PREFIX, Path(sys.executable).resolve().relative_to(Path(sys.base_prefix).resolve()))
 _FOR_ALL = {
-    "LD_LIBRARY_PATH": "/opt/python/lib",
+    "LD_LIBRARY_PATH": f"{_PREFIX}/lib",
     "PYTHONPYCACHEPREFIX": "/opt/cache/bytecode",
     "AWS_EC2_METADATA_DISABLED": "true",
 }
@@ -56,8 +56,8 @@ _FOR_ROOT = _FOR_ALL | {
     "PIP_COMPILE": "0",
 }
 _STAND_INS = rf"""
-python3() {{
-    {_PYTHON} "$@" --without-pip
+{_TYPED_PYTHON}() {{
+    command {_PYTHON} "$@" --without-pip
     echo /opt/cache/packages > "$(echo "$3"/lib/python3.*/site-packages)/packages.pth"
     printf '#!/bin/sh\nexec %s/bin/python -m pip "$@"\n' "$3" > "$3/bin/pip"
     chmod 755 "$3/bin/pip"
@@ -88,13 +88,14 @@ def _build_pure_wheel(place):
 
 
 def _compile_wheel(place):
-    """Type the guide's first block on the test's own machine, which has a package index."""
-    environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    """Type the guide's block on the test's own machine, which has a package index."""
+    environment = dict(os.environ)
     environment.pop("PYTHONPATH", None)
     with tempfile.TemporaryDirectory() as copy:
         names = [path.relative_to(ROOT) for path in tracked_files()]
         subprocess.run(["cp", "--parents", *names, copy], cwd=ROOT, check=True)
-        script = f"{COMPILE}cp raftkv-*.whl {place}"
+        script = COMPILE.replace(_TYPED_PYTHON, shlex.quote(sys.executable))
+        script += f"cp raftkv-*.whl {place}"
         subprocess.run(["bash", "-euc", script], cwd=copy, env=environment, check=True)
 
 
@@ -124,7 +125,7 @@ class Host:
     def power_on(self):
         """Start it with empty disks."""
         shared = [
-            *(sys.base_prefix, "/opt/python", "ro"),
+            *(sys.base_prefix, _PREFIX, "ro"),
             *(site.getsitepackages()[0], "/opt/site", "ro"),
             *(self._hosts.shared, "/opt/cache", "rw"),
         ]
