@@ -2,25 +2,27 @@
 
 import itertools
 import json
+import os
+import re
 import shutil
 import subprocess
-import sys
 
 import pytest
 
 import raftkv
 from tests.support.deploy.application import COUNTERS_QUEUE_AND_SUBSCRIBER, Application
 from tests.support.deploy.deployment import INSTALL_GATEWAY, SEND_GATEWAY
-from tests.support.deploy.hosts import Hosts, shared_files
+from tests.support.deploy.hosts import Hosts
 from tests.support.guides import blocks, released_blocks
-from tests.support.programs import require_commit
+from tests.support.programs import report_absence, require_commit
 from tests.support.releases import RELEASES
 from tests.support.repo import ROOT
 
 pytestmark = pytest.mark.long
 
 SIGNALS = ("KILL", "STOP", "KILL", "TERM", "KILL")
-REINSTALL = "/opt/raftkv/bin/pip install --quiet --force-reinstall --no-deps"
+# The guide of 0.7.0 made its environment with the system's Python.
+OLD_PYTHON = "/usr/bin/python3"
 
 
 def health(host, options=""):
@@ -87,28 +89,71 @@ def test_a_gateway_that_gets_only_its_profile_hides_ten_leader_faults():
         strike_ten_leaders(hosts, admin, application, send=send, restart=restart)
 
 
-def build_wheel(commit, directory):
+def build_old_wheels(commit, directory):
+    """Return a directory with the wheels of a release, its dependencies and redis-py.
+
+    They are for `OLD_PYTHON`. This needs a package index.
+    """
     require_commit(commit)
+    is_older = "import ensurepip, sys; assert (3, 11) <= sys.version_info < (3, 15)"
+    if subprocess.run(["sh", "-c", f"{OLD_PYTHON} -c '{is_older}'"], check=False).returncode:
+        report_absence("a system's Python from 3.11 to 3.14, with venv,")
     source = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
     subprocess.run(["tar", "-x"], input=source, cwd=directory, check=True)
-    build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel"]
-    subprocess.run(build, cwd=directory, check=True)
-    return next(directory.glob("dist/*.whl"))
+    script = f"""
+        {OLD_PYTHON} -m venv .venv
+        .venv/bin/pip wheel -q --use-pep517 -w wheels -c tests/constraints.txt '.[s3]' redis
+    """
+    environment = os.environ | {"RAFTKV_COMPILE": "0", "PYTHONPATH": ""}
+    subprocess.run(["sh", "-ec", script], cwd=directory, env=environment, check=True)
+    return directory / "wheels"
 
 
-def test_a_deployment_of_0_7_0_is_upgraded_under_load_with_no_further_step(tmp_path):
-    old, (new,) = (
-        build_wheel(RELEASES["0.7.0"].commit, tmp_path),
-        shared_files(is_compiled=False).glob("*.whl"),
-    )
-    _, _, init, start, pin, *_ = released_blocks("", "deploy.md")
+def install_old_release(machines, wheels, install):
+    """Replace today's installation, and leave today's wheel as the newest in root's home."""
+    first, *others = machines
+    for host in machines:
+        host.type("rm -r /opt/raftkv /usr/local/bin/raftkv")
+    shutil.copytree(wheels, first.file("/run/wheels"))
+    script = f"cd /run/wheels\n{install}/opt/raftkv/bin/pip install redis"
+    first.type(f"(export PIP_FIND_LINKS=/run/wheels; {script})", {"python3": OLD_PYTHON})
+    first.type("tar -cf /run/old.tar -C / opt/raftkv usr/local/bin/raftkv")
+    for host in others:
+        host.type(f"tar -xf /run/hosts/{first.name}/run/old.tar -C /")
+
+
+def runs_old_python(host, unit="raftkv"):
+    process = f"/proc/$(systemctl show --property MainPID --value {unit})"
+    return not host.run(f"test {process}/exe -ef {OLD_PYTHON}").returncode
+
+
+def assert_equal_states(hosts, web):
+    """Pause the application, and compare the state hashes of all nodes at one index."""
+
+    def hashes_at_one_index():
+        infos = [one.type(f"raftkv exec INFO raft --nodes {one.name}:7001") for one in hosts.nodes]
+        ids, indexes, hashes = (
+            {re.search(rf"raft_{name}:(\w+)", info)[1] for info in infos}
+            for name in ("node_id", "state_hash_index", "state_hash")
+        )
+        assert len(ids) == len(hosts.nodes)
+        return hashes if len(indexes) == 1 else None
+
+    web.type("systemctl kill --signal=STOP shop")
+    assert len(hosts.wait_until(hashes_at_one_index, "one index on all nodes")) == 1
+    web.type("systemctl kill --signal=CONT shop")
+
+
+def test_a_deployment_of_0_7_0_on_an_older_python_is_upgraded_under_load(tmp_path):
+    _, install, init, start, pin, *_ = released_blocks("", "deploy.md")
     send_backup, _ = released_blocks("Back up", "back-up.md", directory="runbooks")
-    (units,) = blocks("The units", page="upgrade.md")
+    upgrade, go_back, units = blocks("", page="upgrade.md")
     with Hosts(nodes=3, others=("web", "vault")) as hosts:
-        admin, (web, vault) = hosts.admin, hosts.others
-        for host in (admin, *hosts.nodes, web, vault):
-            shutil.copy(old, host.file("/root"))
-            assert "0.7.0" in host.type(f"{REINSTALL} {old.name}; raftkv --version")
+        admin, (r1, *_), (web, vault) = hosts.admin, hosts.nodes, hosts.others
+        wheels = build_old_wheels(RELEASES["0.7.0"].commit, tmp_path)
+        install_old_release([admin, *hosts.nodes, web, vault], wheels, install)
+        refused = r1.run("/opt/raftkv/bin/pip install raftkv-*.whl --no-deps")
+        assert "requires a different Python" in refused.stderr
         admin.type(init)
         for number, node in enumerate(hosts.nodes, 1):
             node.type(start, {"n1": f"n{number}"})
@@ -117,13 +162,27 @@ def test_a_deployment_of_0_7_0_is_upgraded_under_load_with_no_further_step(tmp_p
         vault.type("raftkv install backup")
         application = Application(hosts, web, COUNTERS_QUEUE_AND_SUBSCRIBER)
 
-        upgrade = f"{REINSTALL} {new.name}\n"
-        for node in hosts.nodes:
-            node.type(f"systemctl stop raftkv\n{upgrade}{units}raftkv health --wait")
+        def change(node, block):
+            node.type(f"systemctl stop raftkv\n{block}{units}raftkv health --wait")
             application.wait_for_writes()
+
+        change(r1, upgrade)
+        r1.type("raftkv transfer n1")
+        application.wait_for_writes()
+        assert [runs_old_python(node) for node in hosts.nodes] == [False, True, True]
+        assert_equal_states(hosts, web)
+        change(r1, go_back)
+        assert runs_old_python(r1)
+        assert "0.7.0" in r1.type("raftkv --version")
+
+        for node in hosts.nodes:
+            change(node, upgrade)
+            assert not runs_old_python(node)
+            assert_equal_states(hosts, web)
         web.type(f"{upgrade}raftkv install gateway --force")
         application.wait_for_writes()
         assert "taking over" in web.log("raftkv-gateway")
+        assert not runs_old_python(web, "raftkv-gateway")
         vault.type(f"{upgrade}raftkv install backup --force; systemctl restart raftkv-archive")
         vault.type("systemctl start raftkv-backup raftkv-verify")
 
