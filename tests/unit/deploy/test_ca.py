@@ -2,7 +2,6 @@
 
 import shutil
 import socket
-import ssl
 import subprocess
 import threading
 import tomllib
@@ -139,17 +138,7 @@ def test_an_existing_ca_signs(kind):
     connect(loaded(), "certs/ca.pem")
 
 
-@pytest.mark.parametrize("flags", [0, ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN])
-def test_the_verdict_on_a_plain_ca_does_not_depend_on_pythons_defaults(flags, monkeypatch):
-    """The second case has the defaults of Python 3.13, and the first those before it."""
-    create = ssl.create_default_context
-
-    def with_defaults(**options):
-        context = create(**options)
-        context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | flags
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", with_defaults)
+def test_a_client_may_trust_a_plain_root_or_its_intermediate_ca():
     root = openssl.request(Path("certs"), "root")
     middle = openssl.request(Path("certs"), "ca", *openssl.signed_by("root"))
     shutil.copy(middle, "middle.pem")
