@@ -4,6 +4,7 @@ import contextlib
 import socket
 import subprocess
 import sys
+import urllib.error
 import urllib.request
 from pathlib import Path
 
@@ -82,12 +83,14 @@ def running_pod(directory, pod, workload, config_text):
 
 def is_ready(pod, port):
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with (
-        contextlib.suppress(OSError),
-        opener.open(f"http://{host_of(pod)}:{port}/readyz", timeout=5),
-    ):
-        return True
-    return False
+    try:
+        with opener.open(f"http://{host_of(pod)}:{port}/readyz", timeout=5):
+            return True
+    except urllib.error.HTTPError as refusal:
+        refusal.close()
+        return False
+    except OSError:
+        return False
 
 
 @pytest.mark.parametrize("has_ipv6", [True, False], ids=["only IPv6", "IPv6 switched off"])
