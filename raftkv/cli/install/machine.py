@@ -59,7 +59,7 @@ def program() -> str:
         for path in (sys.executable, os.path.realpath(sys.executable)):
             check_path("Python", path)
     except ConfigError as error:
-        advice = "install raftkv with the system's Python: python3 -m venv /opt/raftkv"
+        advice = "install raftkv in /opt/raftkv, with a Python that is outside any home directory"
         raise ConfigError([f"{error.problems[0]}; {advice}"]) from None
     script = Path(sys.executable).with_name("raftkv")
     return str(script) if script.exists() else f"{sys.executable} -P -m raftkv"

@@ -115,6 +115,7 @@ def wish(url: str, **wish: object) -> None:
                 assert answer.status == 204
                 return
         except urllib.error.HTTPError as error:
+            error.close()
             assert error.code == 409
             assert time.monotonic() < end_s
             time.sleep(0.05)
