@@ -13,6 +13,8 @@ between waits. Its threads survive a fork: in the child, their waits raise `Fork
 from __future__ import annotations
 
 import _thread
+import os
+import select
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterable
@@ -104,20 +106,52 @@ def finished(value: object) -> object:
     return value
 
 
-def _release(lock: _thread.LockType) -> None:
+class _Pipe:
+    """Replaces the lock of a waiter in a process that may fork in C.
+
+    Python lists the threads that wait for locks in one table, with entries on their stacks. A child
+    of such a fork keeps the entries but reuses the stacks, and then crashes in an unrelated lock.
+    """
+
+    _ends: tuple[int, ...] = ()
+
+    def __init__(self) -> None:
+        self._ends = os.pipe()
+
+    def __del__(self) -> None:
+        # Not earlier, because another thread may be about to release it.
+        for end in self._ends:
+            os.close(end)
+
+    def acquire(self, timeout: float) -> None:
+        poll = for_this_thread(select, "poll")()
+        poll.register(self._ends[0], select.POLLIN)
+        poll.poll(timeout * 1000)
+
+    def release(self) -> None:
+        os.write(self._ends[1], b".")
+
+
+def _new_lock() -> _thread.LockType | _Pipe:
+    """Return a lock that is held, of the kind that suits the calling thread."""
+    if may_fork_in_c():
+        return _Pipe()
+    lock: _thread.LockType = for_this_thread(_thread, "allocate_lock")()
+    lock.acquire()
+    return lock
+
+
+def _release(lock: _thread.LockType | _Pipe) -> None:
     with suppress(RuntimeError):  # It was released before.
         lock.release()
 
 
 class _Flag:
-    """A flag that threads and greenlets can wait for.
-
-    Each waiter blocks on a new lock, which is of the kind that suits it.
-    """
+    """A flag that threads and greenlets can wait for. Each waiter blocks on a new lock."""
 
     def __init__(self) -> None:
         self.is_set = False
-        self._waiters: dict[_thread.LockType, None] = {}
+        self._waiters: dict[_thread.LockType | _Pipe, None] = {}
 
     def set(self) -> None:
         self.is_set = True
@@ -130,8 +164,7 @@ class _Flag:
                 hub.loop.run_callback_threadsafe(_release, lock)
 
     def wait(self, seconds: float) -> None:
-        lock = for_this_thread(_thread, "allocate_lock")()
-        lock.acquire()
+        lock = _new_lock()
         try:
             self._waiters[lock] = None
             if not self.is_set and seconds > 0:

@@ -238,6 +238,37 @@ def test_uwsgi_starts_every_worker_right_after_the_client_was_busy(store, start,
     wait_until(lambda: store.get("started") == "8", "every worker starts", WAIT_S)
 
 
+THREADS_AFTER_FORK = """
+import os, threading, time, raftkv, uwsgi
+client = raftkv.Client(os.environ["STORE_URLS"])
+client.lock("lock", ttl_s=600).acquire()
+
+def wait_for_many_locks():
+    for lock in [threading.Lock() for _ in range(2000)]:
+        lock.acquire()
+        lock.acquire(timeout=1e-5)
+
+def start():
+    threads = [threading.Thread(target=wait_for_many_locks) for _ in range(4)]
+    [one.start() for one in threads]
+    [one.join() for one in threads]
+    client.incr("started")
+
+uwsgi.post_fork_hook = start
+application = print
+"""
+
+
+def test_a_worker_of_uwsgi_inherits_no_waiting_thread_that_breaks_its_locks(store, start, tmp_path):
+    require_uwsgi()
+    (tmp_path / "threads.py").write_text(THREADS_AFTER_FORK)
+    start(
+        f"uwsgi --processes 2 --enable-threads --socket 127.0.0.1:{free_port()} "
+        f"--wsgi-file {tmp_path}/threads.py --virtualenv {PREFIX}"
+    )
+    wait_until(lambda: store.get("started") == "2", "every worker starts", WAIT_S)
+
+
 @pytest.mark.long
 def test_celery_workers_lose_no_write_and_see_no_foreign_value(killable, store, start):
     require_application("celery")
