@@ -123,7 +123,7 @@ def test_a_script_that_reads_similar_strings_ends_near_its_time_limit(tmp_path):
         cluster.start()
         with Wire(cluster.wait_for_leader().client, timeout_s=WAIT_S) as wire:
             wire.pipeline([("RPUSH", "l", *jobs[first::60]) for first in range(60)])
-            reply = wire.call("EVAL", "return #redis.call('lrange', 'l', 0, -1)", 0)
+            reply = wire.call("EVAL", "return redis.call('lrange', 'l', 0, -1)[1]:len()", 0)
         assert "timing.script_timeout_ms" in str(reply)
 
 

@@ -9,6 +9,7 @@ import contextlib
 import json
 import re
 import subprocess
+import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
@@ -57,6 +58,9 @@ class Prometheus:
     def is_ready(self) -> bool:
         try:
             self.get("query", query="1")
+        except urllib.error.HTTPError as refusal:
+            refusal.close()
+            return False
         except OSError:
             return False
         return True
