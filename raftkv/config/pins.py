@@ -1,7 +1,8 @@
 """Writes a cluster id into a config file or a profile.
 
 Invariants: only the pin changes, which parsing the new text proves. Comments, encoding, line ends,
-owner and mode stay, and a crash leaves the old file or the new.
+owner and mode stay, and a crash leaves the old file or the new. An edit that is saved meanwhile
+stays too, because the unit `raftkv-pin` writes at a moment that the operator does not choose.
 """
 
 from __future__ import annotations
@@ -17,10 +18,11 @@ from typing import Any
 
 from raftkv.config.toml_text import parse_toml
 from raftkv.errors import ConfigError
-from raftkv.system.file_writing import replace_file
+from raftkv.system.file_writing import FileChangedError, replace_file
 from raftkv.system.text_files import LINE_END, checked_text, encoding_of
 from raftkv.types.cluster_ids import parse_cluster_id
 
+_ATTEMPTS = 5
 _PIN = re.compile(rb"(?:^|[\r\n])[^#\r\n]*cluster_id\W+([0-9a-fA-F]{32})\b")
 # The comments and blank lines before a table's header.
 _BEFORE_TABLE = re.compile(r"^((?:[ \t]*(?:#.*|\r)?\n)*)(?=[ \t]*\[)", re.MULTILINE)
@@ -84,15 +86,20 @@ def write_pin(path: str | Path, cluster_id: str) -> None:
 
 def write_settings(path: str | Path, settings: Mapping[str, str]) -> None:
     """Set keys of a profile, or of a config's [node], in one step. Raises like `write_pin`."""
-    file = before = read_pin_file(path)
-    for key, value in settings.items():
-        file = with_setting(file, key, value)
-    if file.document == before.document:
+    for _ in range(_ATTEMPTS):
+        file = before = read_pin_file(path)
+        for key, value in settings.items():
+            file = with_setting(file, key, value)
+        try:
+            if file.document != before.document:
+                mode = stat.S_IMODE(os.stat(path).st_mode)
+                replace_file(path, file.data, mode=mode, expected=before.data)
+        except FileChangedError:
+            continue
+        except OSError as error:
+            raise ConfigError([f"{path}: cannot be written: {error.strerror or error}"]) from None
         return
-    try:
-        replace_file(path, file.data, mode=stat.S_IMODE(os.stat(path).st_mode))
-    except OSError as error:
-        raise ConfigError([f"{path}: cannot be written: {error.strerror or error}"]) from None
+    raise ConfigError([f"{path}: cannot be written: another program keeps changing it"])
 
 
 def first_pin(paths: Iterable[Path]) -> str:

@@ -16,6 +16,10 @@ from typing import BinaryIO, Final
 PRIVATE: Final = 0o600
 
 
+class FileChangedError(Exception):
+    """Another program has changed a file since the caller read it."""
+
+
 def link_target(path: str | Path) -> Path:
     """Resolve a symbolic link, even a dangling one; return any other path unchanged."""
     return Path(os.path.realpath(path) if os.path.islink(path) else path)
@@ -26,13 +30,16 @@ def create_file(path: Path, mode: int = PRIVATE) -> BinaryIO:
     return open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb")
 
 
-def replace_file(path: str | Path, data: bytes, *, mode: int = PRIVATE) -> None:
+def replace_file(
+    path: str | Path, data: bytes, *, mode: int = PRIVATE, expected: bytes | None = None
+) -> None:
     """Write a whole file durably; a crash leaves the old content or the new.
 
     An existing file keeps its owner and group, and stays readable by that group if it was,
     because a node may depend on either to open it.
 
     Raises:
+        FileChangedError: `expected` is given, and the file no longer has that content.
         OSError: The file cannot be written, or its owner cannot be kept.
     """
     target = link_target(path)
@@ -46,6 +53,9 @@ def replace_file(path: str | Path, data: bytes, *, mode: int = PRIVATE) -> None:
             file.write(data)
             file.flush()
             full_sync(file.fileno())
+        # After the sync, which may take long. Editors take no lock that could close the last gap.
+        if expected is not None and target.read_bytes() != expected:
+            raise FileChangedError(path)
         temporary.replace(target)
     finally:
         temporary.unlink(missing_ok=True)

@@ -198,6 +198,8 @@ def test_mistakes_are_named_and_enable_nothing_and_a_late_mount_is_awaited():
         assert ("install all nodes first" in early, "password is wrong" in early) == (True, False)
 
         admin.type("raftkv install new/n2")
+        # Or `sed` could read a file before the pin, and save it afterwards.
+        hosts.wait_until(lambda: "is pinned" in host.log("raftkv-pin"), "the pin")
         for one in (admin, host):
             one.type(f"echo {hosts.admin_address} r2.example.net >> /etc/hosts")
         admin.type("sed -i s/exmaple/example/ new/n2/*.toml")

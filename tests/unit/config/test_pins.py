@@ -6,6 +6,7 @@ import pytest
 
 from raftkv.config.pins import read_pin_file, write_pin
 from raftkv.errors import ConfigError
+from raftkv.system import file_writing
 from tests.support.cli.runner import run_command
 
 ID, OTHER = "ab" * 16, "cd" * 16
@@ -63,6 +64,36 @@ def test_owner_mode_and_link_stay(tmp_path):
     write_pin(link, ID)
     assert (path.stat().st_uid, path.stat().st_mode) == (old.st_uid, old.st_mode)
     assert (link.is_symlink(), read_pin_file(path).pin) == (True, ID)
+
+
+def edit_during_syncs(monkeypatch, path, texts):
+    """Save the next of `texts` during each sync, as an operator might."""
+    texts, sync = iter(texts), file_writing.full_sync
+
+    def edit_and_sync(descriptor):
+        if text := next(texts, ""):
+            path.write_text(text)
+        sync(descriptor)
+
+    monkeypatch.setattr(file_writing, "full_sync", edit_and_sync)
+
+
+def test_an_edit_that_is_saved_meanwhile_stays(tmp_path, monkeypatch):
+    path = tmp_path / "profile.toml"
+    path.write_text('nodes = ["exmaple:1"]\n')
+    edit_during_syncs(monkeypatch, path, ['nodes = ["example:1"]\n'])
+    write_pin(path, ID)
+    assert path.read_text() == f'nodes = ["example:1"]\n{PIN}\n'
+    assert [*tmp_path.iterdir()] == [path]
+
+
+def test_a_file_that_keeps_changing_is_not_pinned(tmp_path, monkeypatch):
+    path = tmp_path / "profile.toml"
+    path.write_text("nodes = []\n")
+    edit_during_syncs(monkeypatch, path, (f'nodes = ["a:{port}"]\n' for port in range(1, 1000)))
+    with pytest.raises(ConfigError, match="another program keeps changing it"):
+        write_pin(path, ID)
+    assert read_pin_file(path).pin == ""
 
 
 @pytest.mark.parametrize("data", [b"", b"[project]", b"node = 1", b"[node", b"# \xe9\n[node]"])
