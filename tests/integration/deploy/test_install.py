@@ -178,6 +178,32 @@ def test_machines_rejoin_only_beside_a_healthy_majority_or_after_a_recovery():
         assert r2.type("raftkv append greeting !") == "6\n"
 
 
+def test_a_volume_from_before_the_growth_does_not_lead_alone():
+    with Hosts(nodes=3) as hosts:
+        admin, (r1, r2, r3), operator = hosts.admin, hosts.nodes, Operator(hosts)
+        admin.type("raftkv init --hosts r1.example.net --dir new-cluster")
+        admin.type("scp -r new-cluster/n1 r1.example.net:")
+        r1.type("raftkv install n1; raftkv set greeting old")
+        admin.type("raftkv pin new-cluster")
+        r1.type("systemctl stop raftkv; cp -a /var/lib/raftkv volume; systemctl start raftkv")
+        operator.add_node(2)
+        operator.add_node(3)
+        r1.type("raftkv set greeting new")
+        for host in (r2, r3, r1):
+            host.type("systemctl stop raftkv")
+
+        # As several runbooks do before they start a node.
+        r1.type("chown -R root:raftkv /etc/raftkv; chmod 0640 /etc/raftkv/*")
+        r1.type("rm -r /var/lib/raftkv; mv volume /var/lib/raftkv; systemctl start raftkv")
+        assert r1.run("raftkv --deadline 6 set greeting lost").returncode
+        assert "old_copy_detected" in r1.log()
+        for host in (r2, r3):
+            host.type("systemctl start raftkv")
+        assert r1.type("raftkv health --wait >&2; raftkv get greeting") == "new\n"
+        # The node may write its records, and no other file beside them.
+        assert r1.type("cd /etc/raftkv; find -maxdepth 1 -user raftkv") == "./raftkv-joined\n"
+
+
 def test_mistakes_are_named_and_enable_nothing_and_a_late_mount_is_awaited():
     require_tool("redis-server")
     (move,), (uninstall, delete) = blocks("Correct a host name"), blocks("Uninstall")
