@@ -8,9 +8,9 @@ and announces it. It is true in every later term too.
 Invariant: every quorum contains a data voter that holds all entries that any witness has dropped.
 An elected witness can therefore bring that voter up to date from its own log, and hand over.
 
-One exception: if full disks keep the leader from committing, a data voter's new disk counts as a
-copy before it is admitted, since the admission needs space on a witness. It still neither votes nor
-commits.
+One exception: while no entry can commit without a witness that is full or needs a snapshot, a data
+voter's new disk counts as a copy before it is admitted. Otherwise the admission and the witness
+would wait for each other. That disk still neither votes nor commits.
 
 See docs/adr/0059-witnesses.md.
 """
@@ -74,7 +74,8 @@ class Witnesses:
     def held_by_data_quorum(self) -> Index:
         """Return the highest committed index that a quorum's number of data voters hold durably."""
         configuration = self._members.configurations.in_force
-        held_by = self._held_by_any_disk if self._waits_for_space() else self._held_by
+        is_blocked = self._waits_for_space() or self._waits_for_snapshot()
+        held_by = self._held_by_any_disk if is_blocked else self._held_by
         held = sorted((held_by(one.id) for one in configuration.data_voters), reverse=True)
         if len(held) < configuration.quorum:
             return Index(0)
@@ -97,6 +98,15 @@ class Witnesses:
             state.full and state.hello is not None and state.hello.witness
             for state in self._members.quorum_view.peers
         )
+
+    def _waits_for_snapshot(self) -> bool:
+        """Whether nothing more can commit until a witness has got a snapshot."""
+        peers, own, quorum, _ = self._members.quorum_view
+        able = [
+            one for one in peers if one.connected and not one.full and self._detector.hears(one)
+        ]
+        waiting = sum(one.wants_snapshot and bool(one.hello and one.hello.witness) for one in able)
+        return waiting > 0 and own + len(able) - waiting < quorum
 
     def _held_by_any_disk(self, node_id: NodeId) -> int:
         """Like `_held_by`, but also for a new disk that is waiting to be admitted."""

@@ -324,6 +324,24 @@ def test_one_of_two_witnesses_may_not_skip_what_the_other_committed():
     assert not cluster["A"].core.may_skip_to("X", last)
 
 
+def test_a_new_disk_lets_a_witness_skip_if_a_change_of_members_waits_for_that_witness():
+    cluster = led("ABCWX")
+    for name in "CX":
+        cluster.isolate(name)
+    last = write(cluster)
+    snapshot(cluster, "A")
+    link(cluster, "X", "A")
+    assert ask(cluster, "remove", "W") is None
+    assert not cluster["A"].core.may_skip_to("X", last)
+    cluster.restart("C", wipe=True)
+    link(cluster, "C", "A")
+    cluster.step("C", [SnapshotReceived("A", cluster["A"].snapshot)])
+    cluster.beat(n=4)
+    assert cluster["A"].core.match_index("C") >= cluster["A"].core.commit_index == last
+    assert cluster["A"].core.may_skip_to("X", last)
+    assert not cluster["C"].core.admitted
+
+
 def test_a_witness_with_a_full_disk_stops_acknowledging():
     cluster = led("ABW")
     before = write(cluster)

@@ -192,6 +192,31 @@ def witness_needs_a_snapshot(run: Run) -> None:
     life.finish()
 
 
+def new_disk_beside_a_lagging_witness(run: Run) -> None:
+    """The removal of one witness, and with it an admission, waits for the other's snapshot."""
+    life = _started(run, Mixture(3, 2))
+    cluster = life.cluster
+    leader, lagging, removed = leader_of(cluster), cluster.nodes["n4"], cluster.nodes["n5"]
+    wiped = next(node for node in cluster.data_nodes() if node is not leader)
+    cluster.run_until(lambda: all_disks_are_admitted(cluster))
+    for node in (wiped, lagging):
+        node.crash(power_cut=False)
+    index = cluster.invariants.commit_index + 1
+    for _ in range(3):
+        _fill(cluster, run.mix.limits.snapshot_log_bytes)
+    cluster.run_until(lambda: leader.replica._core.log.base_index > index)
+    lagging.start()
+    cluster.run(500)
+    removal = MembershipChange(kind=ChangeKind.REMOVE, node=NodeId(removed.name))
+    leader.replica.cluster.change_membership(removal, SimCompletion(lambda *_: None))
+    cluster.run_until(lambda: leader.replica._core.configuration.member(removal.node) is None)
+    wiped.wipe()
+    wiped.start()
+    if not life.ledger.serves_within(SERVE_MS):
+        raise Violation(cluster.describe(), invariant="a_quorum_serves")
+    life.finish()
+
+
 def witness_fills_up(run: Run) -> None:
     """The disk of a witness fills up while a data voter is down; writes go on once it is back."""
     life = _started(run, Mixture(2, 1))
@@ -409,6 +434,7 @@ SITUATIONS = (
     deposed_leader_survives,
     shrinking_past_a_laggard,
     witness_needs_a_snapshot,
+    new_disk_beside_a_lagging_witness,
     witness_fills_up,
     new_disk_beside_a_full_witness,
     new_disk_behind_a_write_that_the_witness_refused,
