@@ -5,7 +5,7 @@ term. Another attempt begins only if this one was refused, or if this node has a
 later term without having seen the marker. If a snapshot may hide the marker, the node gives up.
 
 A follower sends one return at a time, and repeats the frame until the log shows the outcome. The
-leader ignores the copies, for which it needs only the highest number of each node.
+leader ignores the copies, for which it needs only the highest number of each process.
 
 A leader proposes returns before any later pop, and a follower owes one only for a client that it
 has lost. Runs only on the event loop thread.
@@ -31,6 +31,8 @@ from raftkv.types.peer_frames import PEER_RETURN
 
 _POP_RETURN: Final = int(Opcode.POP_RETURN)
 _RESEND_MS: Final = 500
+# The higher bits of an attempt's number tell the processes of a node apart.
+_COUNT_BITS: Final = 20
 # The position of the first element in a POP_RETURN.
 _ELEMENTS_AT: Final = 7
 
@@ -43,6 +45,9 @@ _FRAME: Final = msgspec.msgpack.Decoder(
         Annotated[list[bytes], msgspec.Meta(min_length=1)],
     ]
 )
+
+# A node, and the higher bits of the numbers of one of its processes.
+type _Process = tuple[NodeId, int]
 
 
 def encode_return(term: int, number: int, command: Command) -> bytes:
@@ -99,12 +104,13 @@ class Returns:
         self._limits = limits
         self._clock = clock
         self._observer = observer
-        # Greater than any number used by an earlier process on this node.
-        self._number = clock.wall_ms() << 20
+        # An earlier process on this node has used other numbers: higher ones, if the clock was set.
+        self._number = clock.wall_ms() << _COUNT_BITS
         self._attempts: dict[bytes, _Attempt] = {}  # by marker
         self._refused: list[Command] = []  # due again at the next tick
-        # For each node, the term and number up to which its attempts must not be proposed again.
-        self._proposed: dict[NodeId, tuple[int, int]] = {}
+        # For each process of a node, the number up to which this term has proposed its attempts.
+        self._proposed: dict[_Process, int] = {}
+        self._proposed_term = 0
 
     # ------------------------------------------------------------ late results of pops
 
@@ -203,13 +209,17 @@ class Returns:
             self._observer.event("forward_malformed", peer=node, error=str(error))
             return
         replica = self._replica
-        is_new = self._proposed.get(node, (0, 0)) < (term, number)
-        if is_new and term == replica.term and replica.store.cluster_version >= RETURNED_POPS:
-            self._proposed[node] = term, number
+        if term != replica.term or replica.store.cluster_version < RETURNED_POPS:
+            return
+        if term != self._proposed_term:
+            self._proposed, self._proposed_term = {}, term
+        process = node, number >> _COUNT_BITS
+        if self._proposed.get(process, 0) < number:
+            self._proposed[process] = number
             commands = [(_POP_RETURN, _marker(node, number), *origin, *operands)]
-            failed = partial(self._accept_copy, node, term, number)
+            failed = partial(self._accept_copy, process, number)
             replica.writes.propose(commands, _Callbacks(lambda _results: None, failed))
 
-    def _accept_copy(self, node: NodeId, term: int, number: int, failure: Failure) -> None:
-        if failure.definite and self._proposed[node] == (term, number):
-            self._proposed[node] = term, number - 1
+    def _accept_copy(self, process: _Process, number: int, failure: Failure) -> None:
+        if failure.definite and self._proposed.get(process) == number:
+            self._proposed[process] = number - 1

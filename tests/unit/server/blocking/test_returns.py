@@ -63,6 +63,17 @@ def test_the_leader_ignores_the_copies_of_a_return(add, pop, show):
     assert ask(nodes["n2"], show) == [[b"a", b"b"]]
 
 
+def test_a_sender_may_restart_with_its_clock_set_back():
+    leader = FrontEnds()["n1"]
+    before, after = ((wall_ms << 20) + 1 for wall_ms in (7_200_000, 3_600_000))
+    numbers = (before, after, after, before, after + 1, after)
+    for number in numbers:
+        body = encode_return(leader.replica.term, number, (0, *ORIGIN, b"a"))
+        leader.listener.received("n2", PEER_RETURN, body)
+    markers = [commands[0][1] for commands, _ in leader.replica.proposed]
+    assert markers == [b"n2 return %d" % number for number in (before, after, after + 1)]
+
+
 def test_a_return_that_the_leader_refused_is_sent_again():
     nodes = deposed()
     nodes["n2"].replica.fail_all(DISK_FULL)
