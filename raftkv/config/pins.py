@@ -1,8 +1,8 @@
 """Writes a cluster id into a config file or a profile.
 
 Invariants: only the pin changes, which parsing the new text proves. Comments, encoding, line ends,
-owner and mode stay, and a crash leaves the old file or the new. An edit that is saved meanwhile
-stays too, because the unit `raftkv-pin` writes at a moment that the operator does not choose.
+owner and mode stay, and a crash leaves the old file or the new. The unit `raftkv-pin` writes at a
+moment that nobody chooses, so an edit that is saved before the last look at the file stays too.
 """
 
 from __future__ import annotations
