@@ -22,6 +22,7 @@ from tests.support.sim.disasters.old_copies import PROTECTED_MS, STORIES
 from tests.support.sim.faults.old_copies import Copy, floors_on
 from tests.support.sim.healthy_cluster import followers_of, leader_of, submit, write
 from tests.support.sim.mix import FIRST_MISHAP_SEED
+from tests.support.sim.node import SimJoinRecord
 from tests.support.sim.planted.old_copies import OLD_COPY_BUGS
 from tests.support.storage.crashing_disk import PLENTY_BYTES
 from tests.tools.sim.mutants import seed_that_finds
@@ -84,7 +85,18 @@ def test_no_floor_is_raised_or_stored_before_the_switch():
     cluster.run_until(lambda: all(len(floors_on(one.disk)) == 3 for one in cluster.insiders()))
 
 
-def test_voters_are_recorded_once_they_differ_from_the_config_and_are_committed_and_synced():
+def test_a_new_machine_records_the_voters_although_its_config_lists_them():
+    cluster = running()
+    node = followers_of(cluster)[0]
+    node.crash(power_cut=True)
+    node.wipe()
+    node.join_record = SimJoinRecord()
+    node.start()
+    cluster.run_until(node.join_record.voters, 3000)
+    assert node.join_record.voters().voters == ("n1", "n2", "n3")
+
+
+def test_new_voters_are_recorded_once_they_are_committed_and_synced():
     cluster = running()
     leader, (unsynced, demoted) = leader_of(cluster), followers_of(cluster)
     unsynced.replica.context.config = replace(
@@ -96,12 +108,12 @@ def test_voters_are_recorded_once_they_differ_from_the_config_and_are_committed_
     submit(leader.replica.cluster.change_membership, change)
     cluster.run(60)
     assert len(leader.replica.configuration.voters) == 2
-    assert not any(node.join_record.voters() for node in cluster.insiders())
+    assert all(len(node.join_record.voters().voters) == 3 for node in cluster.insiders())
     cluster.network.release(ways)
     cluster.run(500)
     voters = tuple(sorted((leader.name, unsynced.name)))
     assert leader.join_record.voters().voters == demoted.join_record.voters().voters == voters
-    assert unsynced.join_record.voters() is None
+    assert len(unsynced.join_record.voters().voters) == 3
 
 
 @pytest.mark.parametrize("is_same_cluster", [True, False])

@@ -6,7 +6,8 @@ neither a pin nor a place for the record is *exposed*. It tells its peers which 
 lists, and the leader refuses the change that would take the majority from those. As long as they
 have the majority, one of them is linked to the leader.
 
-Once the voters differ from those in its config, a node also keeps a voter record (ADR 103).
+Once the cluster has several voters, a node also keeps a voter record (ADR 103). It does so even if
+its config lists them all: a replaced machine gets such a config, and may still get an old volume.
 """
 
 from __future__ import annotations
@@ -30,7 +31,6 @@ class FoundingGuard:
         self._record = record
         self._fitness = fitness
         self._listed = tuple(sorted(member.id for member in context.config.members))
-        self._listed_voters = _voters(context.config.members)
         self._why_wait = record.why_wait() if record.exists() else ""
         self._obstacle = ""
         self._recorded: Configuration | None = None
@@ -69,8 +69,9 @@ class FoundingGuard:
         self._recorded = configuration
         cluster_id, voters = configuration.cluster_id, _voters(configuration.members)
         old = self._record.voters()
-        known = (old.cluster_id, old.voters) if old else (cluster_id, self._listed_voters)
-        if known != (cluster_id, voters):
+        is_missing = old is None and len(voters) > 1
+        is_outdated = old is not None and (old.cluster_id, old.voters) != (cluster_id, voters)
+        if is_missing or is_outdated:
             self._record.keep_voters(VoterRecord(cluster_id, voters, *floor))
 
     def refusal(self, change: MembershipChange) -> str:

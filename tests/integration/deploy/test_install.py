@@ -15,7 +15,8 @@ from tests.support.repo import ROOT
 pytestmark = pytest.mark.slow
 
 STATE = """
-find /etc/raftkv /etc/systemd/system /etc/passwd -type f -exec sha256sum {} + 2>&1 | sort
+find /etc/raftkv /etc/systemd/system /etc/passwd -name raftkv-joined -prune -o \
+    -type f -exec sha256sum {} + 2>&1 | sort
 systemctl show --property MainPID raftkv raftkv-gateway
 systemctl show --property ActiveState raftkv-archive
 """
