@@ -33,9 +33,9 @@ QUICK = {
     "E check-quorum": 0,
     "read without no-op": 0,
     "read rounds": 0,
-    "lease refused": 0,
+    "lease refused": 31,
     "fresh on arrival": 9,
-    "stale transaction": 0,
+    "stale transaction": 24,
     "expiry by the log": 0,
     "session image": 0,
     "session copies": 0,
@@ -69,6 +69,17 @@ QUICK = {
     "return after reply": FIRST_MISHAP_SEED,
 }
 MORE_SEEDS = 15
+
+
+def test_every_bug_still_fits_the_code_that_it_replaces() -> None:
+    outdated = {}
+    for name, bug in (all_mutants() | STORY_BUGS).items():
+        try:
+            with bug.plant():
+                pass
+        except TypeError as error:
+            outdated[name] = str(error)
+    assert not outdated
 
 
 @pytest.mark.long

@@ -53,6 +53,11 @@ def judge(life: Life, survivors: Sequence[SimNode], rebuilt: Rebuilt, *, clocks_
     safe = timeline.state(revision=rebuilt.safe_revision)
     # Entries that were never committed may follow, but they remove no receipt.
     lacking = [key for key, (value, _) in safe.keys.items() if key == value and key not in held]
+    if rebuilt.plan.committed_index > life.cluster.invariants.commit_index:
+        raise Violation(
+            f"recover takes entry {rebuilt.plan.committed_index} for committed",
+            invariant="the_named_moment_is_true",
+        )
     offset_ms = timeline.state(index=rebuilt.plan.committed_index).offset_ms
     late = [
         one.key

@@ -110,7 +110,7 @@ def _acknowledge_without_space(follower: Any, node_id: Any, message: Any) -> Non
 
 def _keeps_without(*opcodes: int) -> Plant:
     return replacing(
-        WitnessStore, keeps=lambda store, one: _KEEPS(store, one) and one not in opcodes
+        WitnessStore, keeps=staticmethod(lambda one: _KEEPS(one) and one not in opcodes)
     )
 
 
@@ -243,6 +243,7 @@ def _read_to_the_end(backups: Any, name: str, first: int, completion: Any, time_
     """Serve the whole log, as if the store had applied it."""
     get_store, store = backups._store, backups._store()
     ahead = type("Ahead", (), {"revision": store.revision, "state_hash": b""})
+    ahead.wall_offset_ms = store.wall_offset_ms
     ahead.applied_index = backups._core.log.last_index
     backups._store = lambda: ahead
     try:

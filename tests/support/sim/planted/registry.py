@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import inspect
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
+from types import FunctionType
 from typing import Any
 
 from raftkv.engine.core import RaftCore
@@ -83,12 +85,27 @@ def patch_bug(name: str, rule: str, owner: Any, **replacements: Any) -> None:
     mutant(name, rule)(lambda: patched(owner, **replacements))
 
 
+def _check_parameters(original: object, replacement: object) -> None:
+    """Refuse an outdated replacement: its `TypeError` would fail tests as if they found the bug."""
+    if inspect.isfunction(original) and inspect.isfunction(replacement):
+        theirs, ours = _positional_counts(original), _positional_counts(replacement)
+        if not any(count in ours for count in theirs):
+            raise TypeError(f"{replacement.__name__} cannot replace {original.__qualname__}")
+
+
+def _positional_counts(function: FunctionType) -> range:
+    code = function.__code__
+    most = 255 if code.co_flags & inspect.CO_VARARGS else code.co_argcount
+    return range(code.co_argcount - len(function.__defaults__ or ()), most + 1)
+
+
 @contextlib.contextmanager
 def patched(owner: Any, **replacements: Any) -> Iterator[type[RaftCore]]:
     """Temporarily set attributes that a module or class has, or inherits."""
     own = dict(vars(owner))
     for name, value in replacements.items():
-        getattr(owner, name)
+        _check_parameters(inspect.getattr_static(owner, name), value)
+    for name, value in replacements.items():
         setattr(owner, name, value)
     try:
         yield RaftCore

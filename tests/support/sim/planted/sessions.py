@@ -17,11 +17,11 @@ _PARTS = writer._session_parts
 _KEPT = 1
 
 
-def _parts_without_answers(session: OnceSession, version: int) -> Any:
+def _parts_without_answers(session: OnceSession) -> Any:
     empty = OnceSession(
         session.id, session.ttl_ms, session.deadline_ms, session.lowest, session.owner
     )
-    return _PARTS(empty, version)
+    return _PARTS(empty)
 
 
 def _always_new(session: OnceSession, number: int) -> tuple[object, int] | None:

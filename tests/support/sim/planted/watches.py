@@ -50,11 +50,13 @@ def _half_revisions(history: History, after: int, limit: int) -> Any:
         yield revision, changes[: max(1, len(changes) // 2)]
 
 
-def _tells_again(hub: Any, change: Any, _revision: int, found: Any) -> None:
+def _tells_again(hub: Any, changes: Any, find: Any = WatchHub._find) -> Any:
     """Resend changes that a live watch already received while catching up."""
-    for watch in hub._live.all():
-        if watch.matches(change[2]):
-            found.setdefault(watch, []).append(change)
+    found = find(hub, changes)
+    for watches, _ in found.values():
+        for watch in watches:
+            watch.position = min(watch.position, hub.position)
+    return found
 
 
 def _progress_of_the_store(hub: Any, watch: KeyWatch) -> int:
