@@ -1,8 +1,8 @@
 """Writes a cluster id into a config file or a profile.
 
 Invariants: only the pin changes, which parsing the new text proves. Comments, encoding, line ends,
-owner and mode stay, and a crash leaves the old file or the new. The unit `raftkv-pin` writes at a
-moment that nobody chooses, so an edit that is saved before the last look at the file stays too.
+owner and mode stay, and a crash leaves the old file or the new. The unit `raftkv-pin` may run while
+an operator edits the file, so a write starts over if the file has changed before the rename.
 """
 
 from __future__ import annotations

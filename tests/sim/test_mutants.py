@@ -71,17 +71,6 @@ QUICK = {
 MORE_SEEDS = 15
 
 
-def test_every_bug_still_fits_the_code_that_it_replaces() -> None:
-    outdated = {}
-    for name, bug in (all_mutants() | STORY_BUGS).items():
-        try:
-            with bug.plant():
-                pass
-        except TypeError as error:
-            outdated[name] = str(error)
-    assert not outdated
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("name", QUICK)
 def test_a_planted_bug_is_found(name: str) -> None:
@@ -98,6 +87,7 @@ def test_a_planted_bug_fails_a_short_test(name: str) -> None:
 
 
 def test_every_bug_patches_code_that_exists() -> None:
+    """Planting raises an error for a missing name, or for parameters that do not fit."""
     for bug in (*all_mutants().values(), *STORY_BUGS.values()):
         with bug.plant():
             pass

@@ -173,14 +173,10 @@ def _fill(cluster: SimCluster, size: int) -> None:
     cluster.run(50)
 
 
-def witness_needs_a_snapshot(run: Run) -> None:
-    """One of two witnesses returns behind the leader's log while a data voter is still down."""
-    life = _started(run, Mixture(3, 2))
-    cluster = life.cluster
-    life.ledger.running = False
-    leader, witness = leader_of(cluster), cluster.nodes["n5"]
-    absent = next(node for node in cluster.data_nodes() if node is not leader)
-    for node in (absent, witness):
+def _return_behind_the_log(run: Run, leader: SimNode, witness: SimNode, *, down: SimNode) -> None:
+    """Stop two nodes, and start the witness again once the leader has dropped what it lacks."""
+    cluster = leader.cluster
+    for node in (down, witness):
         node.crash(power_cut=False)
     index = cluster.invariants.commit_index + 1
     for _ in range(3):
@@ -188,6 +184,16 @@ def witness_needs_a_snapshot(run: Run) -> None:
     cluster.run_until(lambda: leader.replica._core.log.base_index > index)
     witness.start()
     cluster.run(500)
+
+
+def witness_needs_a_snapshot(run: Run) -> None:
+    """One of two witnesses returns behind the leader's log while a data voter is still down."""
+    life = _started(run, Mixture(3, 2))
+    cluster = life.cluster
+    life.ledger.running = False
+    leader, witness = leader_of(cluster), cluster.nodes["n5"]
+    absent = next(node for node in cluster.data_nodes() if node is not leader)
+    _return_behind_the_log(run, leader, witness, down=absent)
     absent.start()
     life.finish()
 
@@ -199,14 +205,7 @@ def new_disk_beside_a_lagging_witness(run: Run) -> None:
     leader, lagging, removed = leader_of(cluster), cluster.nodes["n4"], cluster.nodes["n5"]
     wiped = next(node for node in cluster.data_nodes() if node is not leader)
     cluster.run_until(lambda: all_disks_are_admitted(cluster))
-    for node in (wiped, lagging):
-        node.crash(power_cut=False)
-    index = cluster.invariants.commit_index + 1
-    for _ in range(3):
-        _fill(cluster, run.mix.limits.snapshot_log_bytes)
-    cluster.run_until(lambda: leader.replica._core.log.base_index > index)
-    lagging.start()
-    cluster.run(500)
+    _return_behind_the_log(run, leader, lagging, down=wiped)
     removal = MembershipChange(kind=ChangeKind.REMOVE, node=NodeId(removed.name))
     leader.replica.cluster.change_membership(removal, SimCompletion(lambda *_: None))
     cluster.run_until(lambda: leader.replica._core.configuration.member(removal.node) is None)
