@@ -26,14 +26,14 @@ JOB = b"j" * 50_000
 
 
 @contextlib.contextmanager
-def limited(directory, count=3, kind="ADDRESS_BYTES", **options):
+def limited(directory, count=3, kind="ADDRESS_BYTES", limit_bytes=400 * MIB, **options):
     """Run a cluster whose first `count` nodes have the limit."""
     with RealCluster(
         directory, overrides=(*PATIENT, "writes.on_follower=proxy"), **options
     ) as cluster:
         for node in cluster.nodes[:count]:
             node.module = "tests.support.cluster.node_with_limits"
-            node.environment = {kind: str(400 * MIB)}
+            node.environment = {kind: str(limit_bytes)}
         cluster.start_upgraded()
         yield cluster
 
@@ -297,7 +297,8 @@ def test_an_index_that_does_not_fit_is_given_up_until_it_does(tmp_path):
     def wait_for(state):
         wait_until(lambda: f"state={state}" in node.info("search").get("search_index0", ""), state)
 
-    with limited(tmp_path, size=1) as cluster:
+    # The limit leaves about 160 MiB: enough for the libraries of search, but not for the index.
+    with limited(tmp_path, limit_bytes=480 * MIB, size=1) as cluster:
         node = cluster.wait_for_leader()
         for number in range(50):
             node.call("HSET", number, "v", b"abcd" * 32768)
@@ -306,6 +307,7 @@ def test_an_index_that_does_not_fit_is_given_up_until_it_does(tmp_path):
         fields = " ".join(f"v AS v{number} {vector}" for number in range(32)).split()
         assert node.call("FT.CREATE", "idx", "SCHEMA", *fields) == b"OK"
         wait_for("unavailable")
+        assert "numpy" in Path(f"/proc/{node.pid}/maps").read_text(), "the build never began"
         assert "too little memory (ulimit -v)" in str(node.call("FT.SEARCH", "idx", "*"))
         assert node.call("SET", "k", "v") == b"OK"
         assert node.call("DEL", *range(1, 50)) == 49
