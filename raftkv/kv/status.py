@@ -5,6 +5,7 @@ from __future__ import annotations
 from raftkv.kv.apply.gateway_sessions import GATEWAY_OWNER
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.local.node_local import KeyspaceStats
+from raftkv.types import DatabaseStatus
 
 
 class StoreStatus:
@@ -27,6 +28,15 @@ class StoreStatus:
     def dataset_bytes(self) -> int:
         """The size that `maxmemory` limits."""
         return self._keyspace.dataset.used
+
+    @property
+    def databases(self) -> tuple[DatabaseStatus, ...]:
+        """The memory of each database that has keys or a limit."""
+        return tuple(
+            DatabaseStatus(db=db, used_bytes=size)
+            for db, size in enumerate(self._keyspace.database_sizes())
+            if size
+        )
 
     @property
     def average_ttl_ms(self) -> int:

@@ -83,6 +83,7 @@ def build_status(
         history_bytes=store.history.byte_count,
         dataset_bytes=store.dataset.used,
         dataset_bytes_max=store.dataset.maxmemory,
+        databases=store.status.databases,
         capacity_bytes=store.dataset.capacity,
         node_capacity_bytes=memory.capacity_bytes,
         caches=caches.statuses(),

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
         CLOCK_ERROR_MS_MAX,
         NEAR_LIMIT_SHARE,
         CacheStatus,
+        DatabaseStatus,
         FileStats,
         IndexStatus,
         PeerStatus,
@@ -57,7 +58,7 @@ __all__ = [
     "ByProtocol",
     "Table", "NullArray", "PeerStatus", "CLOCK_ERROR_MS_MAX", "NEAR_LIMIT_SHARE", "size_text",
     "duration_text", "SnapshotStats", "Status", "CacheStatus", "LeaderTime", "FileStats",
-    "EncodedReply", "IndexStatus",
+    "EncodedReply", "IndexStatus", "DatabaseStatus",
 ]  # fmt: skip
 
 

@@ -124,6 +124,20 @@ class CacheStatus:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DatabaseStatus:
+    """The memory of one database.
+
+    Attributes:
+        used_bytes: Accounted size of its keys, including expired ones that await removal.
+        bytes_max: Its limit; 0 for none.
+    """
+
+    db: int
+    used_bytes: int
+    bytes_max: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class IndexStatus:
     """A search index on one node.
 
@@ -172,6 +186,7 @@ class Status:
         history_bytes: Their accounted size; see `raftkv.kv.state.history.history`.
         dataset_bytes: Accounted size of all keys; see `kv.state.memory.memory_accounting`.
         dataset_bytes_max: The effective `maxmemory`; 0 for no limit.
+        databases: Those with keys or a limit, in order; their sizes add up to `dataset_bytes`.
         capacity_bytes: The dataset size that the leader and a quorum have memory for; 0 while the
             dataset is far from it.
         node_capacity_bytes: The size that this node has memory for; 0 if it does not measure.
@@ -248,6 +263,7 @@ class Status:
     history_bytes: int = 0
     dataset_bytes: int = 0
     dataset_bytes_max: int = 0
+    databases: tuple[DatabaseStatus, ...] = ()
     leases: int = 0
     level: int = 0
     clock_error_ms: int = 0

@@ -31,9 +31,10 @@ UNFINISHED_RESTORE: Final = b"raftkv:restore:unfinished"
 STAGING_PREFIX: Final = b"raftkv:import:"
 STAGING_SUFFIX: Final = b":raftkv:import"
 
-_PREFIXES: Final = frozenset(
-    MARK + bytes((_FIRST_NUMBER + database,)) for database in range(1, DATABASES)
-)
+DATABASE_BY_PREFIX: Final = {
+    MARK + bytes((_FIRST_NUMBER + database,)): database for database in range(1, DATABASES)
+}
+_PREFIXES: Final = frozenset(DATABASE_BY_PREFIX)
 # All keys of databases 1 to 15 sort between these two names.
 PREFIXES_START: Final = min(_PREFIXES)
 PREFIXES_END: Final = MARK + bytes((_FIRST_NUMBER + DATABASES,))

@@ -1,4 +1,4 @@
-"""The number of keys in each database, and the key names of small databases.
+"""The number and the size of the keys in each database, and the key names of small databases.
 
 All databases share the keyspace's buckets. With this index, a command on a whole database reads
 few keys of the others. A database that outgrows `NAMED_MAX` drops its names, to save memory and
@@ -7,7 +7,7 @@ bucket by bucket.
 
 The index is derived from the stored keys, including expired ones, and is not replicated: no logged
 result may depend on which names it has. The keyspace creates it once there may be keys outside
-database 0, and reports every added or removed key.
+database 0, and reports every added, resized or removed key.
 """
 
 from __future__ import annotations
@@ -15,7 +15,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from raftkv.kv.catalog.databases import MARK, database_of, prefix_of
+from raftkv.kv.catalog.databases import (
+    DATABASE_BY_PREFIX,
+    DATABASES,
+    MARK,
+    PREFIX_BYTES,
+    database_of,
+    prefix_of,
+)
 from raftkv.kv.guard import uninterruptible
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.entries import Bucket
@@ -34,20 +41,23 @@ class DatabaseIndex:
 
     Attributes:
         counts: Number of keys in each non-empty database.
+        sizes: Accounted size of the keys, by database. Reserved names count in database 0.
     """
 
-    __slots__ = ("_named_max", "_names", "counts")
+    __slots__ = ("_named_max", "_names", "counts", "sizes")
 
     def __init__(self) -> None:
         self.counts: dict[int, int] = {}
+        self.sizes = [0] * DATABASES
         # Omits databases that are empty or have outgrown their `_named_max`.
         self._names: dict[int, _Names] = {}
         self._named_max: dict[int, int] = {}
 
     @classmethod
-    def of_database_0(cls, buckets: list[Bucket]) -> DatabaseIndex:
+    def of_database_0(cls, buckets: list[Bucket], size: int) -> DatabaseIndex:
         """Build the index of a store whose keys are all in database 0."""
         index = cls()
+        index.sizes[0] = size
         count = sum(map(len, buckets))
         if count:
             index.counts[0] = count
@@ -55,6 +65,10 @@ class DatabaseIndex:
             index._names[0] = {at: dict.fromkeys(keys) for at, keys in enumerate(buckets) if keys}
             index._named_max[0] = NAMED_MAX
         return index
+
+    def resize(self, key: bytes, grown: int) -> None:
+        """Count the bytes that a key has gained, also by being added or removed."""
+        self.sizes[DATABASE_BY_PREFIX.get(key[:PREFIX_BYTES], 0)] += grown
 
     def add(self, number: int, key: bytes) -> None:
         """Count a new key of bucket `number`."""
@@ -88,6 +102,7 @@ class DatabaseIndex:
         """Return a copy in which one database is empty."""
         index = DatabaseIndex()
         index.counts = {one: count for one, count in self.counts.items() if one != database}
+        index.sizes = [0 if one == database else size for one, size in enumerate(self.sizes)]
         index._named_max = self._named_max.copy()
         index._names = {
             one: {number: keys and keys.copy() for number, keys in names.items()}

@@ -11,7 +11,7 @@ from raftkv.config.schema import Limits
 from raftkv.kv.algorithms import persistent_list, persistent_map
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.databases import database_of
+from raftkv.kv.catalog.databases import DATABASES, database_of, prefix_in
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.lua.effects import ScriptClock, Scripting
@@ -78,7 +78,7 @@ def check_invariants(store: KvStore) -> None:
     keyspace: Keyspace = store._keyspace
     with_deadline: list[tuple[int, ...]] = []
     with_fields: list[tuple[int, ...]] = []
-    size = 0
+    sizes = [0] * DATABASES
     for number, bucket in enumerate(keyspace.buckets):
         for key, entry in bucket.items():
             assert bucket_of(key) == number
@@ -86,13 +86,14 @@ def check_invariants(store: KvStore) -> None:
             assert 1 <= create_revision <= modify_revision <= store.revision
             assert version >= 1
             assert version > 1 or create_revision == modify_revision
-            size += bytes_of(key, entry[0], deadline_ms)
+            sizes[database_of(prefix_in(key))] += bytes_of(key, entry[0], deadline_ms)
             if deadline_ms:
                 with_deadline.append((deadline_ms, key))
             if isinstance(entry[0], ExpiringHash):
                 _check_times(entry[0], deadline_ms)
                 with_fields.append((entry[0].due_ms, key))
-    assert keyspace.dataset.used == size
+    assert keyspace.dataset.used == sum(sizes)
+    assert keyspace.database_sizes() == sizes
     assert list(keyspace.deadlines) == sorted(with_deadline)
     assert list(keyspace.field_deadlines) == sorted(with_fields)
     assert keyspace.field_deadlines.count == len(with_fields)

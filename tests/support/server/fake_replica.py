@@ -357,6 +357,7 @@ class FakeReplica:
             revision=store.revision,
             dataset_bytes=store.dataset.used,
             dataset_bytes_max=store.dataset.maxmemory,
+            databases=store.status.databases,
             disk_full=False,
             password_warning=self.warnings.text("password"),
             admitted=True,

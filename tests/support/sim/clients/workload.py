@@ -19,6 +19,7 @@ from typing import Any
 
 from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.catalog.cluster_version import INTRODUCED_IN
+from raftkv.kv.catalog.databases import DATABASES, database_of, prefix_in
 from raftkv.kv.catalog.opcodes import (
     OUT_OF_MEMORY,
     SESSION_OPCODES,
@@ -436,7 +437,8 @@ class Workload:
         first = _contents(insiders[0].replica.store)
         for node in insiders:
             store = node.replica.store
-            if store.dataset.used != _counted_bytes(store):
+            sizes = _counted_bytes(store)
+            if (store.dataset.used, store._keyspace.database_sizes()) != (sum(sizes), sizes):
                 raise Violation(
                     f"{node.name} has lost count of its keys", invariant="dataset_bytes_are_exact"
                 )
@@ -487,13 +489,12 @@ def _contents(store: KvStore) -> dict[Any, Any]:
     }
 
 
-def _counted_bytes(store: KvStore) -> int:
-    """Recompute the dataset size from scratch."""
-    return sum(
-        bytes_of(key, entry[0], entry[1])
-        for bucket in store._keyspace.buckets
-        for key, entry in bucket.items()
-    )
+def _counted_bytes(store: KvStore) -> list[int]:
+    """Recompute the size of each database from scratch."""
+    sizes = [0] * DATABASES
+    for key, entry, _ in store.entries():
+        sizes[database_of(prefix_in(key))] += bytes_of(key, entry[0], entry[1])
+    return sizes
 
 
 def _is_refused(result: Any) -> bool:
