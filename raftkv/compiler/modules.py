@@ -71,6 +71,7 @@ COMPILED: Final = _names("""
     server.pipeline: request_pipeline router run_builder search_commands
     server.push: delivery
     server.resume: batching connection_state gateway_link push_state setup_link
+    system: fair_share
     storage: wal wal_format wal_reader wal_segments wal_state
     transport: frames link link_timers mesh read_ahead trunk
     types: build
