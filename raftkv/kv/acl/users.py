@@ -27,10 +27,25 @@ USERS_MAX: Final = 10_000
 RULES_BYTES_MAX: Final = 16 * 1024 * 1024
 # Accounted size of a user, in addition to its name and rules.
 _USER_BYTES: Final = 64
+# Limits of `User.earlier`: its length, and the size of its rules.
+EARLIER_MAX: Final = 16
+_EARLIER_BYTES_MAX: Final = 64 * 1024
 # Matches everything after a password sign, including inside parentheses.
 _SECRET: Final = re.compile(rb"((?:^|[(\s])[<>#!$]).*", re.DOTALL)
 # Accepted and ignored: RESTORE payloads are always validated here.
 _PAYLOAD_RULES: Final = (b"sanitize-payload", b"skip-sanitize-payload")
+
+
+class EarlierAccess(NamedTuple):
+    """The permissions that a user had until they changed.
+
+    Attributes:
+        revision: The store's revision at the change.
+        selectors: Those before the change, without channels; empty if it had no access at all.
+    """
+
+    revision: int
+    selectors: tuple[Selector, ...]
 
 
 class User(NamedTuple):
@@ -42,6 +57,7 @@ class User(NamedTuple):
         needs_no_password: Any password is accepted.
         passwords: Password records; any one of them is accepted.
         selectors: The root selector, followed by those given in parentheses.
+        earlier: Its latest changes of access, oldest first; see `past_access`.
     """
 
     number: int
@@ -49,6 +65,7 @@ class User(NamedTuple):
     needs_no_password: bool = False
     passwords: tuple[bytes, ...] = ()
     selectors: tuple[Selector, ...] = (Selector(),)
+    earlier: tuple[EarlierAccess, ...] = ()
 
     def with_rule(self, rule: bytes, *, checks_names: bool) -> User:
         """Return a copy of the user with one more ACL rule; any password must already be hashed.
@@ -64,7 +81,7 @@ class User(NamedTuple):
         if keyword in (b"nopass", b"resetpass"):
             return self._replace(needs_no_password=keyword == b"nopass", passwords=())
         if keyword == b"reset":
-            return User(self.number)
+            return User(self.number, earlier=self.earlier)
         if keyword == b"clearselectors":
             return self._replace(selectors=self.selectors[:1])
         if rule.startswith(b"(") and rule.endswith(b")"):
@@ -113,6 +130,29 @@ _OPEN: Final = User(
 )
 
 
+def _access_of(user: User) -> tuple[Selector, ...]:
+    """Return the part of a user that decides which keys it can read."""
+    selectors = user.selectors if user.is_on else ()
+    return tuple(one._replace(channels=(), has_all_channels=False) for one in selectors)
+
+
+def _with_earlier(user: User, before: User, revision: int) -> User:
+    """Record a change of access. What exceeds the limits counts as no access at all."""
+    old, new, earlier = _access_of(before), _access_of(user), before.earlier
+    # Permissions that end at the revision at which they began cover no change of a key.
+    if new == old or revision <= (earlier[-1].revision if earlier else 0):
+        return user
+    kept: list[EarlierAccess] = []
+    size = 0
+    for one in reversed((*earlier, EarlierAccess(revision, old))):
+        size += sum(len(selector.rules(with_databases=True)) for selector in one.selectors)
+        if not one.selectors or size > _EARLIER_BYTES_MAX or len(kept) == EARLIER_MAX - 1:
+            kept.append(EarlierAccess(one.revision, ()))
+            break
+        kept.append(one)
+    return user._replace(earlier=tuple(reversed(kept)))
+
+
 def _size_of(name: bytes, user: User) -> int:
     return _USER_BYTES + len(name) + len(user.rules())
 
@@ -132,8 +172,10 @@ class Users(NamedTuple):
     size: int = _size_of(DEFAULT, _OPEN)
     is_decided: bool = False
 
-    def with_rules(self, name: bytes, rules: Iterable[bytes]) -> Users:
+    def with_rules(self, name: bytes, rules: Iterable[bytes], revision: int = 0) -> Users:
         """Return the users with `rules` applied to user `name`, which is created if needed.
+
+        Access that the user gains begins at `revision`; with 0, it covers the whole history.
 
         Raises:
             CommandError: A rule is invalid, or there are too many users or rules.
@@ -145,6 +187,7 @@ class Users(NamedTuple):
                 user = user.with_rule(rule, checks_names=False)
             except RuleError as error:
                 raise wrong_rule(rule, error) from None
+        user = _with_earlier(user, before or User(0), revision)
         size = self.size + _size_of(name, user) - (0 if before is None else _size_of(name, before))
         if len(self.by_name) + (before is None) > USERS_MAX or size > RULES_BYTES_MAX:
             raise CommandError("ERR too many users, or too many rules")
@@ -212,7 +255,8 @@ def joined_selectors(rules: Iterable[bytes]) -> Iterator[bytes]:
 def pack_user(name: bytes, user: User) -> bytes:
     """Encode a user for a snapshot. A selector with all databases has the layout of version 3."""
     selectors = [one[:-1] if one.databases is None else one for one in user.selectors]
-    return msgspec.msgpack.encode((name, (*user[:-1], selectors)))
+    earlier = [user.earlier] if user.earlier else []
+    return msgspec.msgpack.encode((name, (*user[:-2], selectors, *earlier)))
 
 
 NO_USERS: Final = Users({}, size=0)

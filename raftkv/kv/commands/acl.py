@@ -23,6 +23,7 @@ from raftkv.kv.acl.requests import requests_in
 from raftkv.kv.acl.selectors import Selector
 from raftkv.kv.acl.users import User
 from raftkv.kv.catalog.arguments import Parser
+from raftkv.kv.catalog.cluster_version import VERSION_9
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.catalog.syntax import shape_of
@@ -53,7 +54,9 @@ class UnpreparedError(CommandError):
 
 def set_user(keyspace: Keyspace, command: Command) -> object:
     """Execute ACL SETUSER. Operands: name, rule, ..."""
-    users = keyspace.system.users = keyspace.system.users.with_rules(command[1], command[2:])
+    revision = keyspace.revision if keyspace.cluster_version >= VERSION_9 else 0
+    users = keyspace.system.users.with_rules(command[1], command[2:], revision)
+    keyspace.system.users = users
     if not (user := users.by_name[command[1]]).is_on:
         keyspace.local.disabled.add(user.number)
     return "OK"

@@ -30,6 +30,33 @@ _SHAPES: Final[dict[type[Collection], type[list[object]]]] = {
     Set: Members,
     SortedSet: PairList,
 }
+# As the last operand of KV GET SINCE: the names of deleted fields must not be shown.
+_SINCE_UNREADABLE: Final = 2
+
+
+def compacted_error(revision: int, oldest: int) -> CommandError:
+    return CommandError(f"ERR revision {revision} is compacted; the oldest available is {oldest}")
+
+
+def past_revision(command: Command) -> int | None:
+    """Return the earlier revision that a command reads, if any."""
+    revision: int | None = None
+    if command[0] == Opcode.KV_GET_AT:
+        revision = command[2]
+    elif command[0] == Opcode.KV_RANGE:
+        revision = command[4]
+    return revision
+
+
+def without_the_past(command: Command, revision: int, oldest: int) -> Command:
+    """Return the read that a user gets for whom its `revision` lies before the `oldest`.
+
+    Raises:
+        CommandError: The read needs that revision.
+    """
+    if command[0] == Opcode.KV_GET_AT and command[3:]:
+        return (*command[:3], _SINCE_UNREADABLE)
+    raise compacted_error(revision, oldest)
 
 
 def check_revision(keyspace: Keyspace, revision: int) -> None:
@@ -48,9 +75,7 @@ def check_revision(keyspace: Keyspace, revision: int) -> None:
     try:
         history.check(revision)
     except CompactedError as error:
-        raise CommandError(
-            f"ERR revision {revision} is compacted; the oldest available is {error.oldest}"
-        ) from None
+        raise compacted_error(revision, error.oldest) from None
 
 
 def get(keyspace: Keyspace, command: Command) -> object:
@@ -70,6 +95,9 @@ def get_at(keyspace: Keyspace, command: Command) -> Generator[None, None, object
     _, key, revision, *since = command
     yield
     if since:
+        entry = keyspace.held(key)
+        if since[0] == _SINCE_UNREADABLE and entry and entry[MODIFY_REVISION] != revision:
+            revision = 0
         return (yield from _get_since(keyspace, key, revision))
     return _describe((yield from entry_at(keyspace, key, revision)))
 

@@ -2,7 +2,7 @@
 
 It reads the same log as every other store, and executes only the commands that change those. None
 of them depends on a key, and none may be part of a transaction or script, so the result is the same
-as on a data node. Its state hash means nothing.
+as on a data node. Its state hash means nothing, and neither do the revisions in `User.earlier`.
 """
 
 from __future__ import annotations

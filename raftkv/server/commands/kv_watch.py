@@ -7,7 +7,9 @@ Any node with data serves them. `push.watch_messages` encodes the events, and
 from __future__ import annotations
 
 from raftkv.errors import CommandError
+from raftkv.kv.acl.past_access import oldest_readable
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, check_key
+from raftkv.kv.commands.mvcc_reads import compacted_error
 from raftkv.kv.state.history.history import CompactedError
 from raftkv.server.command_table import printable
 from raftkv.server.commands.context import CommandContext
@@ -41,15 +43,17 @@ def handle_watch(context: CommandContext, arguments: list[bytes]) -> object:
             position += 2
         else:
             raise CommandError(SYNTAX_ERROR)
+    if first_revision is not None:
+        store, user = context.node.leader_tracker.replica.store, context.client.settings.user
+        oldest = oldest_readable(store.users, user, arguments, first_revision - 1)
+        if oldest >= first_revision:
+            raise compacted_error(first_revision, oldest + 1)
     try:
         number, revision = context.client.mailbox.begin_watch(
             key, is_prefix=kind == b"PREFIX", previous=previous, first_revision=first_revision
         )
     except CompactedError as error:
-        raise CommandError(
-            f"ERR revision {first_revision} is compacted; the oldest available is "
-            f"{error.oldest + 1}"
-        ) from None
+        raise compacted_error(first_revision or 0, error.oldest + 1) from None
     return {b"watch": number, b"revision": revision}
 
 

@@ -33,8 +33,14 @@ def through_snapshot(store):
 
 
 def kept(store):
+    users = {name: user._replace(earlier=()) for name, user in store.users.by_name.items()}
     return (
-        *(store.users, store.settings, store.cluster_version, store.dataset.maxmemory),
+        *(
+            store.users._replace(by_name=users),
+            store.settings,
+            store.cluster_version,
+            store.dataset.maxmemory,
+        ),
         *(store.applied_index, store.log_time_ms),
     )
 
