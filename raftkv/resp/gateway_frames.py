@@ -120,6 +120,18 @@ class FrameReader:
         self._partial.clear()
         self.held_bytes = 0
 
+    def take_incomplete(self, kind: int, size_min: int) -> tuple[int, bytes]:
+        """Give up the incomplete frame if it is of this kind and size.
+
+        Returns the size of its body, or else 0, and the part of the body that has arrived.
+        """
+        size = self._needed - _HEADER_BYTES
+        if not self.held_bytes or size < size_min or self._partial[1] != kind:
+            return 0, b""
+        begun = bytes(self._partial[_HEADER_BYTES:])
+        self.clear()
+        return size, begun
+
     def read(self, data: bytes) -> list[Frame]:
         """Return the frames that `data` completes. The body of RELAY is all input after it.
 

@@ -98,7 +98,7 @@ class ResumedClient(asyncio.Protocol):
         self._host = host
         self._clock = host.clock
         self._state: ClientState = SERVING
-        self._socket = ClientSocket()
+        self._socket = ClientSocket(host.memory.shared_parts)
         self._pool = host.watch.pool
         self._conversation = Conversation(self._pool)
         self._memory = host.memory
@@ -150,7 +150,7 @@ class ResumedClient(asyncio.Protocol):
         return self._dismissal is not None and self._socket.is_open
 
     def held_bytes(self) -> int:
-        held = self._conversation.held_bytes() + self._socket.unsent_bytes
+        held = self._conversation.held_bytes() + self._socket.held_bytes()
         if (link := self._link) is not None:
             held += link.held_bytes()
         if (dismissal := self._dismissal) is not None:

@@ -9,9 +9,11 @@ import socket
 from typing import Final
 
 from raftkv.gateway.clock import Clock
+from raftkv.gateway.resume.long_pushes import LONG_BYTES_MIN
 from raftkv.gateway.resume.unsent_output import UnsentOutput
 from raftkv.transport.keepalive import keep_alive
 from raftkv.transport.output_stall import OutputStall, close_or_reset
+from raftkv.transport.shared_parts import SharedOutput, SharedParts
 
 # A client that has taken no output for this long does not hold up a restart.
 _SENDING_MS: Final = 30
@@ -30,7 +32,10 @@ class ClientSocket:
 
     transport: asyncio.Transport
 
-    def __init__(self) -> None:
+    def __init__(self, shared_parts: SharedParts) -> None:
+        self._shared_parts = shared_parts
+        self._shared: SharedOutput | None = None
+        self._position = 0  # counts the bytes of the writes that the kernel has not taken at once
         self.is_gone = self.has_ended = False
         self.is_reading = self.is_writable = True
         self.stall: OutputStall | None = None
@@ -102,6 +107,11 @@ class ClientSocket:
     def unsent_bytes(self) -> int:
         return 0 if self.is_gone else self.transport.get_write_buffer_size()
 
+    def held_bytes(self) -> int:
+        """Return the memory of the unsent output, with a part of what other clients get too."""
+        unsent, shared = self.unsent_bytes, self._shared
+        return unsent if shared is None else unsent - shared.saved_bytes(self._position - unsent)
+
     def write(self, data: bytes) -> None:
         """Send data, and keep what the kernel does not take, for the gateway's next process."""
         transport = self.transport
@@ -111,6 +121,11 @@ class ClientSocket:
             if not self._is_tls and (buffered := transport.get_write_buffer_size()):
                 unsent = self._unsent = self._unsent or UnsentOutput()
                 unsent.add(data, buffered)
+                if len(data) >= LONG_BYTES_MIN:
+                    shared = self._shared = self._shared or SharedOutput(self._shared_parts)
+                    shared.forget_sent(self._position + len(data) - buffered)
+                    shared.add((data,), self._position)
+                self._position += len(data)
 
     def is_sending(self, elapsed_ms: int) -> bool:
         """Whether output is left, and the client is taking it; call it at this interval."""
@@ -122,6 +137,8 @@ class ClientSocket:
     def forget_sent_output(self) -> None:
         if (unsent := self._unsent) is not None and self._left is None:
             unsent.trim(self.transport.get_write_buffer_size())
+        if (shared := self._shared) is not None:
+            shared.forget_sent(self._position - self.unsent_bytes)
 
     # ------------------------------------------------------------ closing
 
@@ -147,6 +164,8 @@ class ClientSocket:
         if left is not None and unsent is not None:
             left += unsent.last(self._dropped_bytes + self.unsent_bytes)
         self.is_gone, self._left, self._unsent = True, None, None
+        if (shared := self._shared) is not None:
+            shared.clear()
 
     def end_output(self) -> None:
         """Half-close after the output so far, which TLS cannot."""

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
+from raftkv.gateway.resume.long_pushes import LongPushes
 from raftkv.transport.read_ahead import leaves_room
+from raftkv.transport.shared_parts import SharedParts
 
 
 class MemoryHolder(Protocol):
@@ -26,6 +28,8 @@ class MemoryLimit:
         step_bytes: int,
         note_closing: Callable[[], None],
     ) -> None:
+        self.shared_parts = SharedParts()
+        self.long_pushes = LongPushes(self.shared_parts)
         self._clients = clients
         self._bytes_max = bytes_max
         self._step_bytes = step_bytes

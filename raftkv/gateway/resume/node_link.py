@@ -10,8 +10,9 @@ import contextlib
 from typing import Final, Protocol, cast
 
 from raftkv.errors import ProtocolError
+from raftkv.gateway.resume.long_pushes import LONG_BYTES_MIN, IncomingPush
 from raftkv.gateway.resume.memory_limit import MemoryLimit
-from raftkv.resp.gateway_frames import FrameReader
+from raftkv.resp.gateway_frames import PUSHES, Frame, FrameReader
 from raftkv.transport.keepalive import probe_eagerly
 from raftkv.transport.trunk import Stream
 
@@ -51,6 +52,7 @@ class NodeLink(asyncio.Protocol):
         self.is_writable = True
         self._owner: LinkClient | None = None
         self._memory: MemoryLimit | None = None
+        self._push: IncomingPush | None = None
         self._early = b""
         self._is_lost = self._reads_once = False
         self._changed = asyncio.Event()
@@ -82,7 +84,8 @@ class NodeLink(asyncio.Protocol):
     def held_bytes(self) -> int:
         stream: object = self.transport
         unread = stream.get_read_buffer_size() if isinstance(stream, Stream) else 0
-        return self.reader.held_bytes + unread + self.transport.get_write_buffer_size()
+        partial = self.reader.held_bytes if self._push is None else self._push.held_bytes()
+        return partial + unread + self.transport.get_write_buffer_size()
 
     def serve(self, owner: LinkClient, memory: MemoryLimit | None = None) -> None:
         self._owner, self._memory = owner, memory
@@ -121,6 +124,7 @@ class NodeLink(asyncio.Protocol):
     def abort(self) -> None:
         self._owner = None
         self.reader.clear()
+        self._drop_push()
         self.transport.abort()
 
     def leave_silent_trunk(self) -> None:
@@ -148,13 +152,41 @@ class NodeLink(asyncio.Protocol):
             owner.write(data)
         else:
             try:
-                for kind, count, body in self.reader.read(data):
+                frames = self.reader.read(data) if self._push is None else self._end_push(data)
+                if self.reader.held_bytes:
+                    self._begin_push()
+                for kind, count, body in frames:
                     if self._owner is not None:
                         owner.frame_received(kind, count, body)
             except ProtocolError:
                 self.transport.abort()
             if self._memory is not None:
                 self._memory.note_growth(len(data))
+
+    def _begin_push(self) -> None:
+        """Take over an incomplete frame if it has long messages, which other links may get too."""
+        if (memory := self._memory) is not None:
+            size, begun = self.reader.take_incomplete(PUSHES, LONG_BYTES_MIN)
+            if size:
+                push = self._push = IncomingPush(memory.long_pushes, size)
+                push.add(begun)
+
+    def _end_push(self, data: bytes) -> list[Frame]:
+        """Continue that frame, and return the frames that the input completes."""
+        push = self._push
+        assert push is not None
+        size = push.missing_bytes
+        push.add(data[:size])
+        if push.missing_bytes:
+            return []
+        later = self.reader.read(data[size:])
+        self._push = None
+        return [(PUSHES, 0, push.finish()), *later]
+
+    def _drop_push(self) -> None:
+        if self._push is not None:
+            self._push.drop()
+            self._push = None
 
     def input_kept(self, size: int) -> None:
         if self._memory is not None:
@@ -173,6 +205,7 @@ class NodeLink(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._is_lost = True
+        self._drop_push()
         self._changed.set()
         owner, self._owner = self._owner, None
         if owner is not None:

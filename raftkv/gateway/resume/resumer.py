@@ -296,6 +296,7 @@ class Resumer:
             # Idle clients that queued for a turn would make later requests miss their deadline.
             may_link = self.watch.leader is not None and not self.link_turns.locked()
             links = _IDLE_LINKS_PER_SWEEP if may_link else 0
+            self.memory.long_pushes.sweep()
             if not self.memory.has_room:
                 self.memory.measure()
             leader = self.watch.leader

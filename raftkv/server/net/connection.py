@@ -32,12 +32,14 @@ from raftkv.server.diagnostics.traces import Trace
 from raftkv.server.dispatch import SHUTTING_DOWN_REPLY
 from raftkv.server.net.intake import THROTTLED, Intake
 from raftkv.server.push.mailbox import Mailbox
+from raftkv.server.push.paced_output import PacedOutput
 from raftkv.server.resume.gateway_link import GatewayLink
 from raftkv.server.resume.setup_link import SetupLink
 from raftkv.server.service import Service
 from raftkv.transport.fd_limit import Port, is_reserved
 from raftkv.transport.keepalive import keep_alive
 from raftkv.transport.output_stall import DEADLOCKED_MS, STALLED_MS, OutputStall, close_or_reset
+from raftkv.transport.shared_parts import SharedOutput
 from raftkv.transport.unread_input import has_hung_up, has_unread_input
 from raftkv.types.protected_mode import is_from_other_machine
 
@@ -88,8 +90,10 @@ class ClientConnection(asyncio.Protocol):
         "_intake",
         "_link",
         "_output_max",
+        "_paced",
         "_parser",
         "_previous_tail",
+        "_shared",
         "_transport",
         "_unchecked_max",
         "carrier",
@@ -126,6 +130,8 @@ class ClientConnection(asyncio.Protocol):
         # of up to this size cannot exceed the limit and needs no check.
         self._unchecked_max = self._output_max - _HIGH_WATER_BYTES
         self._transport: asyncio.Transport | None = None
+        self._paced: PacedOutput | None = None  # while it is the transport
+        self._shared: SharedOutput | None = None
         self._previous_tail = b""  # end of the previous input, for a prefix split across reads
         self.writable = True
         self._intake = Intake(service, self.pipeline)
@@ -168,7 +174,9 @@ class ClientConnection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         """Drop requests that have not started, and discard results that arrive later."""
-        self._transport = None
+        self._transport = self._paced = self.mailbox.measure_unread = None
+        if self._shared is not None:
+            self._shared.clear()
         self._release()
         self.service.client_services.quotas.forget(self)
         if self._link is None or not self._link.keeps_subscriptions():
@@ -340,6 +348,11 @@ class ClientConnection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """Stop reading requests, because the client is not reading its replies."""
+        if self._paced is not None:
+            self._paced.is_full = True
+        self._stop_writing()
+
+    def _stop_writing(self) -> None:
         self.writable = False
         if self._transport is not None:
             self.service.clients.stalled[self] = OutputStall(self._transport)
@@ -348,8 +361,12 @@ class ClientConnection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         """Resume reading and sending, because the client has read its replies."""
+        if self._paced is not None:
+            self._paced.resume_writing()
+            return
         pipeline = self.pipeline
         self.writable = True
+        self._forget_sent_parts()
         self.service.clients.stalled.pop(self, None)
         self.update_reading()
         if not pipeline.replies.holds_messages:
@@ -470,6 +487,8 @@ class ClientConnection(asyncio.Protocol):
         if len(parts) == 1:
             data = parts[0]
             size = len(data)
+            if size > _JOINED_BYTES_MAX:
+                data = b""
         else:
             size = sum(map(len, parts))
             data = b"".join(parts) if size <= _JOINED_BYTES_MAX else b""
@@ -483,6 +502,8 @@ class ClientConnection(asyncio.Protocol):
             self._disconnect_slow()
         elif data:
             transport.write(data)
+        elif size and self.settings.is_subscribed:
+            self._write_messages(transport, parts, size)
         elif len(parts) <= _PARTS_MAX:
             transport.writelines(parts)
         else:
@@ -490,6 +511,40 @@ class ClientConnection(asyncio.Protocol):
             transport.writelines([b"".join(parts[at : at + _PARTS_MAX]) for at in starts])
         if self.trace is not None:
             self.trace.sent()
+
+    def _write_messages(
+        self, transport: asyncio.Transport, parts: Sequence[bytes], size: int
+    ) -> None:
+        """Write long output that other subscribers may get too, without copying it."""
+        shared = self._shared = self._shared or SharedOutput(self.service.push.shared_parts)
+        shared.add(parts, self.usage.bytes_sent - size)
+        if self.carrier is None and self._paced is None:
+            pacer, is_full = self.service.push.pacer, not self.writable
+            paced = PacedOutput(transport, pacer, self._pacing_ended, is_full=is_full)
+            self._paced, self.mailbox.measure_unread = paced, paced.unread_bytes
+            self._transport = transport = cast(asyncio.Transport, paced)
+            self._stop_writing()
+        transport.writelines(parts)
+        self._forget_sent_parts()
+
+    def _pacing_ended(self, paced: PacedOutput) -> None:
+        self._transport, self._paced, self.mailbox.measure_unread = paced.transport, None, None
+        self._forget_sent_parts()
+        if not paced.is_full:
+            self.resume_writing()
+
+    def _uncopied_position(self) -> int:
+        """Return how many bytes of output have been copied or sent, and so are shared no more."""
+        paced, transport, written = self._paced, self._transport, self.usage.bytes_sent
+        if paced is not None:
+            return written - paced.waiting_bytes
+        if transport is None or self.carrier is None:
+            return written
+        return written - transport.get_write_buffer_size()
+
+    def _forget_sent_parts(self) -> None:
+        if self._shared is not None:
+            self._shared.forget_sent(self._uncopied_position())
 
     def messages_taken(self) -> None:
         """Reset the mailbox's count of unread messages."""
@@ -551,6 +606,8 @@ class ClientConnection(asyncio.Protocol):
         held += len(settings.name) + len(settings.library_name) + len(settings.library_version)
         if pipeline.backlog.blocked is not None:
             held += pipeline.backlog.blocked.size
+        if self._shared is not None:
+            held -= self._shared.saved_bytes(self._uncopied_position())
         return held + transport.get_write_buffer_size()
 
     # ------------------------------------------------------------ behind a gateway
@@ -603,6 +660,8 @@ class ClientConnection(asyncio.Protocol):
             self._forget_input()
             close_or_reset(transport, self.service.flush_queue.call_later)
         else:
+            if self._link is not None and self.settings.is_subscribed:
+                self.service.push.absent.note_evicted(self.number)
             self.abort()
 
     def _disconnect_slow(self) -> None:

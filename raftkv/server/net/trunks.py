@@ -48,7 +48,6 @@ class StreamConnection(ClientConnection):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._end.ports.give_back(self._port)
-        self.mailbox.measure_unread = None  # It refers to this connection.
         super().connection_lost(error)
 
     def input_kept(self, size: int) -> None:

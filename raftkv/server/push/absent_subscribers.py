@@ -13,6 +13,7 @@ from typing import Final
 from raftkv.server.push.mailbox import Mailbox
 
 ABSENCE_MS_MAX: Final = 10_000
+_EVICTED_MAX: Final = 16_384
 
 
 class AbsentSubscribers:
@@ -20,6 +21,16 @@ class AbsentSubscribers:
 
     def __init__(self) -> None:
         self._kept: dict[int, tuple[int, Mailbox]] = {}  # in the order of their deadlines
+        self._evicted: dict[int, None] = {}
+
+    def note_evicted(self, client_id: int) -> None:
+        """Remember a subscriber whose gateway may get no CLOSE, and would then resume it."""
+        self._evicted[client_id] = None
+        if len(self._evicted) > _EVICTED_MAX:
+            del self._evicted[next(iter(self._evicted))]
+
+    def was_evicted(self, client_id: int) -> bool:
+        return client_id in self._evicted
 
     def keep(self, client_id: int, mailbox: Mailbox, now_ms: int) -> None:
         self.release(client_id)

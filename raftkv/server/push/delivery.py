@@ -20,10 +20,12 @@ from raftkv.server.push.count_delay import CountDelay
 from raftkv.server.push.event_delivery import EventDelivery
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.mailbox import PushSources
+from raftkv.server.push.paced_output import OutputPacer
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.server.push.redirect_targets import RedirectTargets
 from raftkv.server.push.sentinel_events import SentinelEvents
 from raftkv.server.push.tracked_client import TrackedConnection
+from raftkv.transport.shared_parts import SharedParts
 
 
 class PushDelivery:
@@ -62,6 +64,8 @@ class PushDelivery:
         self.events = EventDelivery(context, self.subscriptions)
         self._queue, self._table = self.events.queue, context.table
         self.absent = AbsentSubscribers()
+        self.shared_parts = SharedParts()
+        self.pacer = OutputPacer(context.flush_queue)
         self._expects_setting = context.config.notifications.durable_pubsub is not False
         self.follow_setting()
         addresses = context.leader_tracker.addresses

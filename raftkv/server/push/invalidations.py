@@ -24,6 +24,7 @@ class Invalidation:
     """
 
     __slots__ = ("keys",)
+    long_text = b""
 
     def __init__(self) -> None:
         self.keys: dict[bytes, None] | None = {}

@@ -254,16 +254,17 @@ class Mailbox:
         """Send a Pub/Sub, MONITOR or tracking message; disconnect a client that is too slow."""
         if self._pipeline.ending:
             return
-        data = message.encoded(self.protocol)
-        unread, room = self._message_bytes, self._senders.buffer_bytes_max - len(data)
+        data, text = message.encoded(self.protocol), message.long_text
+        size = len(data) + len(text)
+        unread, room = self._message_bytes, self._senders.buffer_bytes_max - size
         measure = self.measure_unread
         if unread > room and measure is not None and not self._pipeline.replies.holds_messages:
             unread = min(unread, measure())
         if unread and unread > room:
             self._end_too_slow()
             return
-        self._message_bytes = unread + len(data)
-        self._send([data])
+        self._message_bytes = unread + size
+        self._send([data, text, b"\r\n"] if text else [data])
 
     def push_parts(self, parts: list[bytes]) -> int:
         """Send an encoded watch message; return its size in bytes."""

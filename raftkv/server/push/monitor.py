@@ -64,6 +64,7 @@ class MonitorLine:
     """A pre-encoded message, the same in RESP2 and RESP3."""
 
     __slots__ = ("_data",)
+    long_text = b""
 
     def __init__(self, data: bytes) -> None:
         self._data = data

@@ -63,6 +63,7 @@ class Obstacle(enum.Enum):
     DENIED = "it may no longer subscribe to its channels or track its keys"
     MISSED = "the messages that it has missed are not kept, or durable-pubsub was off"
     OVERLOOKED = "PUBSUB has counted the subscribers without it"
+    EVICTED = "it was evicted, and its missed messages would fill the memory again"
     NO_ROOM = "its subscriptions, prefixes or missed messages exceed a limit"
 
 
@@ -223,6 +224,8 @@ class PushState:
                 self._restore_options(options)
         except CommandError:
             return Obstacle.NO_ROOM
+        if self._push.absent.was_evicted(connection.number):
+            return Obstacle.EVICTED
         was_counted = self._push.absent.release(connection.number)
         if any(names):
             self._push.events.catch_up()

@@ -110,6 +110,10 @@ class ClusterGateway(GatewayProcess):
         with self.restarting():
             pass
 
+    def memory_peak_bytes(self):
+        status = Path(f"/proc/{self.pid}/status").read_text()
+        return 1024 * int(status.partition("VmHWM:")[2].split()[0])
+
     def metric(self, name):
         return float(re.search(rf"\nraftkv_gateway_{name} (.*)", self.get("/metrics"))[1])
 
