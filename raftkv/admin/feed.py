@@ -22,6 +22,7 @@ from raftkv.admin.sample_exchange import SampleExchange
 from raftkv.observe.event_log import RecordedEvent
 from raftkv.resp.busy_probe import Busy
 from raftkv.types import NodeId
+from raftkv.types.own_databases import Databases, report_within
 
 # Version of the message format; a page that expects another version asks to be reloaded.
 FORMAT: Final = 1
@@ -33,6 +34,17 @@ SILENT_S: Final = 1.5
 MISSED_BEATS_MAX: Final = 40
 
 _ENCODER = msgspec.json.Encoder()
+_PARTS = msgspec.json.Decoder(dict[str, msgspec.Raw])
+
+
+def message_within(message: bytes, databases: Databases) -> bytes:
+    """Return a snapshot or a change as a user of these databases sees it."""
+    if databases is None:
+        return message
+    parts = _PARTS.decode(message)
+    reports = msgspec.json.decode(parts["nodes"])
+    nodes = {name: one and report_within(one, databases) for name, one in reports.items()}
+    return _ENCODER.encode({**parts, "nodes": nodes})
 
 
 def changes_between(

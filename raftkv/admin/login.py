@@ -23,6 +23,7 @@ from aiohttp import WSCloseCode, WSMsgType, web
 
 from raftkv.admin.origin_check import is_by_proxy
 from raftkv.errors import CommandError
+from raftkv.types.own_databases import Databases
 from raftkv.types.protected_mode import DENIED, is_from_other_machine
 
 # Limit: failed attempts per WebSocket connection.
@@ -69,6 +70,11 @@ class AdminAccess(Protocol):
     @property
     def may_see(self) -> bool:
         """Whether the user may still view the cluster."""
+        ...
+
+    @property
+    def databases(self) -> Databases:
+        """The databases that the user may see, as of the last `may_see`."""
         ...
 
 
@@ -121,6 +127,10 @@ class _Visitor:
     def may_see(self) -> bool:
         return not self.is_kept_out and self._access.may_see
 
+    @property
+    def databases(self) -> Databases:
+        return self._access.databases
+
     async def log_in(self, request: web.Request, name: str, password: str) -> None:
         """Take a user's access; raises as `AdminAuthenticator.log_in` does."""
         self._access = await self._authenticator.log_in(
@@ -141,8 +151,8 @@ class _Login(msgspec.Struct):
 _DECODER: Final = msgspec.json.Decoder(_Login)
 
 
-async def check_request(request: web.Request, authenticator: AdminAuthenticator) -> None:
-    """Check that the sender of an HTTP request may view the cluster.
+async def check_request(request: web.Request, authenticator: AdminAuthenticator) -> Databases:
+    """Check that the sender of an HTTP request may view the cluster; return its databases.
 
     Raises:
         web.HTTPUnauthorized: Credentials are missing or wrong.
@@ -151,7 +161,7 @@ async def check_request(request: web.Request, authenticator: AdminAuthenticator)
     """
     visitor = _Visitor(request, authenticator)
     if visitor.may_see:
-        return
+        return visitor.databases
     if visitor.is_kept_out:
         raise web.HTTPForbidden(reason=_REJECTIONS["DENIED"].reason)
     login = _basic_login(request.headers.get("Authorization", ""))
@@ -163,6 +173,7 @@ async def check_request(request: web.Request, authenticator: AdminAuthenticator)
         failure, reason = _rejection_for(error)
         headers = {"WWW-Authenticate": _CHALLENGE} if failure is web.HTTPUnauthorized else None
         raise failure(reason=reason, headers=headers) from None
+    return visitor.databases
 
 
 async def let_in(

@@ -12,6 +12,7 @@ Invariants:
 * A page has at most one message in flight. A slow page gets a fresh snapshot instead of the updates
   it missed, so its memory is bounded.
 * A page whose user loses permission is closed at the next update.
+* A user that is bound to databases gets only their part of each message.
 * Nothing that a page sends here changes any state.
 """
 
@@ -28,10 +29,11 @@ from typing import Final, NamedTuple, Protocol
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from raftkv.admin.feed import MISSED_BEATS_MAX
+from raftkv.admin.feed import MISSED_BEATS_MAX, message_within
 from raftkv.admin.login import AdminAccess, AdminAuthenticator, let_in
 from raftkv.admin.origin_check import CONTENT_POLICY, is_own_host, is_own_origin, is_served_at
 from raftkv.admin.peer_reports import ORIGINS_MAX
+from raftkv.types.own_databases import Databases
 
 # Update interval, and how long each update waits for the other nodes' reports.
 BEAT_S: Final = 0.25
@@ -301,6 +303,7 @@ class LivePages:
     async def _write(self, page: _Page) -> None:
         """Send each new cluster view once the browser has read the previous message."""
         feed = self._feed
+        shown: Databases = None
         # A browser that disconnects during a send is not an error.
         with contextlib.suppress(ConnectionError, TimeoutError):
             while not page.socket.closed:
@@ -312,13 +315,14 @@ class LivePages:
                     )
                     return
                 missed = feed.beat - page.beat - 1
-                if page.beat < 0 or missed > MISSED_BEATS_MAX:
+                databases = None if page.visit is None else page.visit.databases
+                if page.beat < 0 or missed > MISSED_BEATS_MAX or databases != shown:
                     message = feed.opening()
                 else:
                     message = feed.snapshot() if missed else feed.change
-                page.beat = feed.beat
+                page.beat, shown = feed.beat, databases
                 async with asyncio.timeout(SEND_S_MAX):
-                    await page.socket.send_str(message.decode())
+                    await page.socket.send_str(message_within(message, databases).decode())
         await self._close_socket(page.socket, WSCloseCode.TRY_AGAIN_LATER)
 
     def interject(self, message: bytes) -> None:

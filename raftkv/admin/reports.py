@@ -1,7 +1,8 @@
 """The status report that a node provides for its own live page and those of its peers.
 
 A report never contains a key, a value or a secret. Fields may be added with a default, but never
-change their meaning, because nodes of different versions exchange reports during an upgrade.
+change their meaning, because nodes of different versions exchange reports during an upgrade. A
+field about single databases also needs a rule in `types.own_databases`.
 """
 
 from __future__ import annotations
@@ -62,6 +63,14 @@ class CacheReport(msgspec.Struct, frozen=True):
     evicted_keys: int = 0
 
 
+class DatabaseReport(msgspec.Struct, frozen=True):
+    """The memory of one database, as in `DatabaseStatus`."""
+
+    db: int
+    used_bytes: int = 0
+    bytes_max: int = 0
+
+
 class IndexReport(msgspec.Struct, frozen=True):
     """One search index, as in `IndexStatus`, with its name as in /metrics."""
 
@@ -119,6 +128,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     dataset_bytes_max: int = 0
     dataset_full: bool = False
     evictable_bytes: int = 0
+    databases: list[DatabaseReport] = []
     caches: list[CacheReport] = []
     search_indexes: list[IndexReport] = []
     search_index_count: int = 0
@@ -202,6 +212,7 @@ def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeRepo
         dataset_bytes_max=status.dataset_bytes_max,
         dataset_full=status.dataset_full,
         evictable_bytes=status.evictable_bytes,
+        databases=[DatabaseReport(**asdict(one)) for one in status.databases],
         caches=[
             CacheReport(**dict[str, Any](asdict(rule), prefix=prefix_label(rule.prefix)))
             for rule in status.caches

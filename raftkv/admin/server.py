@@ -38,6 +38,7 @@ from raftkv.seams import Observer
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
 from raftkv.types import MemberRole, Status
+from raftkv.types.own_databases import status_within
 
 # Limit: concurrent connections.
 CONNECTIONS_MAX: Final = 128
@@ -312,9 +313,10 @@ class AdminServer:
 
     async def _handle_status(self, request: web.Request) -> web.Response:
         self._check_browser(request)
+        databases = None
         if self._authenticator is not None:
-            await check_request(request, self._authenticator)
-        document = status_document(self._status().without_user_names())
+            databases = await check_request(request, self._authenticator)
+        document = status_document(status_within(self._status(), databases).without_user_names())
         document["version"] = self._version
         document["draining"] = self._is_draining()
         document["details"] = dict(self._details())

@@ -24,6 +24,7 @@ from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.logins import UNKNOWN_PASSWORD, WRONG_PASSWORD, LoginAttempt
 from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.service import Service
+from raftkv.types.own_databases import Databases
 
 # The command that reveals the same information on the client port.
 _EQUIVALENT_COMMAND: Final = [b"RAFT", b"STATUS"]
@@ -66,6 +67,11 @@ class AdminLogin:
     @property
     def may_see(self) -> bool:
         return self.refusal is None
+
+    @property
+    def databases(self) -> Databases:
+        checker = self._settings.acl_checker
+        return None if checker is None else checker.databases
 
     def _has_valid_password(self) -> bool:
         """Whether the user is still enabled and the password still valid."""

@@ -56,6 +56,7 @@ class ProvisionalChecker(AclChecker):
     def __init__(self, own: AclChecker) -> None:
         super().__init__(User(0))
         self.own = own
+        self.databases = own.databases
 
     def refusal(self, args: Sequence[bytes]) -> AclRefusal | None:
         name = name_of(args)

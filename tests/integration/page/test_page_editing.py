@@ -601,3 +601,32 @@ def test_a_missing_key_can_be_created_from_the_search(
     page.get_by_role("button", name="Save").click()
     page.get_by_label("Value", exact=True).get_by_text("content").wait_for()
     assert leader.call("GET", "new:key") == b"content"
+
+
+def test_a_bound_user_sees_only_its_own_databases_and_time(tmp_path: Path, page: Page) -> None:
+    with RealCluster(tmp_path, overrides=PATIENT) as cluster:
+        cluster.start_upgraded()
+        leader = cluster.wait_for_leader()
+        leader.call("RAFT", "CACHE", "ADD", 0, "own:", 1_000_000)
+        leader.call("RAFT", "CACHE", "ADD", 5, "theirs:", 1_000_000)
+        with Wire(leader.client) as wire:
+            wire.pipeline(
+                [("SET", "key", "secret"), ("DEL", "key"), ("SELECT", 5), ("SET", "k", 1)]
+            )
+            wire.pipeline([("SELECT", 3), ("SET", "k", "x" * 5000)])
+        leader.call("ACL", "SETUSER", "shop", "on", ">pw", "db=0,3", "~*", "+@all", "-@admin")
+        leader.call("SET", "key", "mine")
+        leader.call("DEL", "key")
+        leader.call("ACL", "SETUSER", "default", ">first")
+
+        open_at(page, leader, "cluster")
+        log_in(page, "shop", "pw")
+        rows = page.get_by_role("table", name="Databases").get_by_role("row")
+        rows.filter(has_text="Database 3").get_by_text(re.compile(r"5\.\d kB")).wait_for()
+        page.get_by_text("prefix own:").wait_for()
+        assert not re.search("Database 5|theirs", page.get_by_role("main").inner_text())
+        check_every_view(page, ["Cluster"])
+        open_at(page, leader, "data/key")
+        page.get_by_text("History", exact=True).click()
+        page.get_by_role("listitem").filter(has_text="mine").wait_for()
+        assert "secret" not in page.get_by_role("main").inner_text()

@@ -6,8 +6,11 @@ import dataclasses
 from typing import Any
 
 from raftkv.types import (
+    CacheStatus,
     Configuration,
+    DatabaseStatus,
     Index,
+    IndexStatus,
     Member,
     MemberRole,
     NodeId,
@@ -71,3 +74,28 @@ def beside_witness(**changes: Any) -> Status:
 def status(**changes: Any) -> Status:
     """Return the leader's status with some fields changed."""
     return dataclasses.replace(LEADER, **changes)
+
+# The fields of a status in which database 3 belongs to one application, and 0 and 5 to another.
+TWO_APPLICATIONS = {
+    "caches": (
+        CacheStatus(db=3, prefix=b"own-prefix", bytes_max=100),
+        CacheStatus(db=5, prefix=b"their-prefix", bytes_max=100, hits=555001),
+    ),
+    "databases": (
+        DatabaseStatus(db=3, used_bytes=333),
+        DatabaseStatus(db=5, used_bytes=555002, bytes_max=555003),
+    ),
+    "search_indexes": (
+        IndexStatus(
+            name=b"their-index", is_built=False, progress=0.5, documents=555004, failures=0,
+            terms=0, used_bytes=0, backlog=0, searches=0, error="",
+        ),
+    ),
+    "search_warning": "cannot search the index their-broken",
+    "settings_warning": "the configured [[caches]] lack their-rule",
+}  # fmt: skip
+# What the first must not see of the second.
+NEIGHBOUR = [
+    *("their-prefix", "their-index", "their-broken", "their-rule"),
+    *("555001", "555002", "555003", "555004"),
+]

@@ -34,6 +34,13 @@ export interface IndexReport {
   searches: number;
 }
 
+export interface DatabaseReport {
+  db: number;
+  used_bytes: number;
+  /** 0 for no limit. */
+  bytes_max: number;
+}
+
 export interface CacheReport {
   db: number;
   /** Percent-encoded. */
@@ -83,6 +90,8 @@ export interface Node {
   dataset_bytes_max: number;
   dataset_full: boolean;
   evictable_bytes: number;
+  /** Those with keys or a limit that the user may see. */
+  databases: DatabaseReport[];
   caches: CacheReport[];
   /** The first of `search_index_count`, by name. */
   search_indexes: IndexReport[];

@@ -106,6 +106,21 @@ describe("alarms", () => {
     expect(level({ evictable_bytes: 900 })).toBe(assessHealth(cluster({})).level);
     expect(level({ evictable_bytes: 150, warnings: { maxmemory: "is near" } })).toBe("warning");
     expect(level({ dataset_full: true })).toBe("bad");
+    expect(level({ evictable_bytes: 900, caches: [] })).toBe("good");
+  });
+
+  it("name each database that is near its limit, once", () => {
+    const databases = [
+      { db: 1, used_bytes: 899, bytes_max: 1000 },
+      { db: 2, used_bytes: 900, bytes_max: 1000 },
+      { db: 3, used_bytes: 1000, bytes_max: 1000 },
+      { db: 4, used_bytes: 5000, bytes_max: 0 },
+    ];
+    const node = { databases, warnings: { database_limit: "database 2 has 900 bytes" } };
+    expect(titles({ n1: node, n2: node }).map((title) => title.split(":")[0])).toEqual([
+      "Database 2 is close to its limit",
+      "Database 3 has reached its limit",
+    ]);
   });
 
   it("show what nodes report, also of unknown kinds, and nothing twice", () => {

@@ -272,7 +272,8 @@ function dataAlarms(cluster: Cluster): Alarm[] {
   const limited = cluster.nodes.filter((node) => isAlive(node) && node.dataset_bytes_max > 0);
   // The leader counts the evictable bytes, so the other nodes' figures are late.
   const reporter = dataReporterOf(cluster);
-  const hasCaches = Boolean(reporter?.caches.length);
+  // A user that is bound to databases does not get the caches of the others.
+  const hasCaches = Boolean(reporter?.caches.length || reporter?.evictable_bytes);
   const most = hasCaches ? reporter : limited.sort((a, b) => b.dataset_bytes - a.dataset_bytes)[0];
   if (most !== undefined) {
     const kept = most.dataset_bytes - most.evictable_bytes;
@@ -296,6 +297,16 @@ function dataAlarms(cluster: Cluster): Alarm[] {
       });
     }
   }
+  for (const { db, used_bytes, bytes_max } of reporter?.databases ?? []) {
+    if (bytes_max === 0 || used_bytes < DATASET_SHARE * bytes_max) continue;
+    const state = used_bytes >= bytes_max ? "has reached" : "is close to";
+    alarms.push({
+      key: `database ${db}`,
+      level: "warning",
+      title: `Database ${db} ${state} its limit: ${bytes(used_bytes)} of ${bytes(bytes_max)}`,
+      remedy: `At the limit, its writes that add data are refused. Delete keys, or raise the limit with RAFT DBLIMIT ${db} SIZE.`,
+    });
+  }
   for (const differing of differingNodes(cluster)) {
     alarms.push({
       key: `differs ${differing}`,
@@ -310,7 +321,7 @@ function dataAlarms(cluster: Cluster): Alarm[] {
 }
 
 // Kinds of warnings that this page finds for itself.
-const OWN_KINDS = ["majority", "peer", "disk", "maxmemory"];
+const OWN_KINDS = ["majority", "peer", "disk", "maxmemory", "database_limit"];
 const WARNING_TITLES: Record<string, string> = {
   memory: "Memory is running out on",
   slow_disk: "The disk is slow on",

@@ -29,6 +29,7 @@ export function node(id: string, changes: Partial<Node> = {}): Node {
     dataset_bytes_max: 0,
     dataset_full: false,
     evictable_bytes: 0,
+    databases: [],
     caches: [],
     search_indexes: [],
     search_index_count: 0,

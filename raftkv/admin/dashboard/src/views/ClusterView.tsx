@@ -1,4 +1,4 @@
-// The Cluster view: a summary, and tables of the nodes, the caches and the search indexes.
+// The Cluster view: a summary, and tables of the nodes, the databases, the caches and the search indexes.
 
 import {
   type CacheReport,
@@ -27,6 +27,7 @@ export function ClusterView({ cluster }: { cluster: Cluster }) {
     <>
       <Facts cluster={cluster} />
       <Nodes cluster={cluster} />
+      <Databases cluster={cluster} />
       <Caches rules={cachesOf(cluster)} />
       <Indexes cluster={cluster} />
     </>
@@ -225,6 +226,43 @@ function Badge({ kind, text, more }: { kind: string; text: string; more: string 
       </span>
       {more && <small>{more}</small>}
     </>
+  );
+}
+
+const DATABASE_COLUMNS: [string, string][] = [
+  ["Database", ""],
+  ["Memory", "The size of its keys, as maxmemory counts it"],
+  ["Limit", "At its limit, a database refuses writes that add data"],
+  ["Limit used", ""],
+];
+
+function Databases({ cluster }: { cluster: Cluster }) {
+  const databases = dataReporterOf(cluster)?.databases ?? [];
+  // The summary already shows the size of a cluster that uses only database 0.
+  if (databases.every((one) => one.db === 0 && one.bytes_max === 0)) return null;
+  return (
+    <div className="scroll caches">
+      <table className="nodes">
+        <caption>Databases</caption>
+        <Head columns={DATABASE_COLUMNS} />
+        <tbody>
+          {databases.map(({ db, used_bytes, bytes_max }) => (
+            <tr key={db}>
+              <th scope="row">Database {db}</th>
+              <td data-name="Memory" className="number">
+                {bytes(used_bytes)}
+              </td>
+              <td data-name="Limit" className="number" data-unknown={bytes_max === 0}>
+                {bytes_max > 0 ? bytes(bytes_max) : "none"}
+              </td>
+              <td data-name="Limit used" className="number" data-unknown={bytes_max === 0}>
+                {bytes_max > 0 ? `${Math.floor((100 * used_bytes) / bytes_max)}%` : "–"}
+              </td>
+            </tr>
+          ))}
+        </tbody>
+      </table>
+    </div>
   );
 }
 

@@ -1,6 +1,6 @@
 // Reads a key's value and history, limited to what the page shows.
 
-import type { Channel } from "./channel";
+import { type Channel, Failure, type WatchListener } from "./channel";
 import { type Item, type Kind, READ_BYTES_MAX, TYPES } from "./dataTypes";
 import type { Reply } from "./resp";
 import { fieldsOf, itemsOf, numberOf, textOf } from "./text";
@@ -101,18 +101,20 @@ export async function readEnd(channel: Channel, key: Uint8Array): Promise<number
   const newest = numberOf(history.get("newest"));
   let end = 0;
   let reached = 0;
-  const stop = await channel.watch(
-    key,
-    (what, items) => {
-      const revision = numberOf(items[0]);
-      if (what === "compacted") reached = newest;
-      else reached = revision;
-      if (what !== "events") return;
-      const isThere = itemsOf(items[1]).some((event) => textOf(itemsOf(event)[0]) === "put");
-      end = isThere ? 0 : revision;
-    },
-    numberOf(history.get("oldest")) + 1,
-  );
+  const listener: WatchListener = (what, items) => {
+    const revision = numberOf(items[0]);
+    if (what === "compacted") reached = newest;
+    else reached = revision;
+    if (what !== "events") return;
+    const isThere = itemsOf(items[1]).some((event) => textOf(itemsOf(event)[0]) === "put");
+    end = isThere ? 0 : revision;
+  };
+  const stop = await channel.watch(key, listener, numberOf(history.get("oldest")) + 1).catch((error: unknown) => {
+    // The user may have got its access later.
+    const oldest = error instanceof Failure && /the oldest available is (\d+)/.exec(error.reply);
+    if (!oldest) throw error;
+    return channel.watch(key, listener, Number(oldest[1]));
+  });
   try {
     // The node replays the history in slices; KV PROGRESS asks how far it has got.
     while (reached < newest) {
