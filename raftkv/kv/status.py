@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-from raftkv.kv.apply.gateway_sessions import GATEWAY_OWNER
+from typing import Any
+
+from raftkv.kv.apply.gateway_sessions import SHARED_SESSIONS_MAX
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.local.node_local import KeyspaceStats
+from raftkv.kv.state.system.indexes import alias_budget, index_budget
+from raftkv.kv.state.system.sessions import GATEWAY_OWNER
+from raftkv.system.fair_share import Budget, budget_of
 from raftkv.types import DatabaseStatus
 
 
@@ -68,6 +73,24 @@ class StoreStatus:
     def last_session_id(self) -> int:
         """The highest session id issued, or 0."""
         return self._keyspace.system.sessions.last_id
+
+    @property
+    def gateway_session_room(self) -> int:
+        """How many more sessions gateways may get; not positive if they get none."""
+        keyspace = self._keyspace
+        return SHARED_SESSIONS_MAX - keyspace.system.sessions.gateways_count(keyspace.rules)
+
+    def budgets(self, leases_max: int) -> list[Budget[Any]]:
+        """Return the replicated budgets, whose holders are the numbers of users; do not modify."""
+        system = self._keyspace.system
+        return [
+            system.sessions.counts,
+            system.sessions.results,
+            budget_of("leases", leases_max, self._keyspace.leases.owned.items()),
+            system.scripts.budget(),
+            index_budget(system.indexes),
+            alias_budget(system.indexes),
+        ]
 
     def gateway_session_ids(self) -> set[int]:
         """Return the ids of the sessions that resuming gateways hold."""

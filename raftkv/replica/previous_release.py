@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.kv.catalog.cluster_version import DISK_FLOORS
+from raftkv.kv.catalog.cluster_version import DISK_FLOORS, FAIR_BUDGETS
 
 # The baseline of `durable-pubsub` in a file that lacks the setting. It is the default of 0.7.0,
 # whose nodes would warn about any other.
@@ -23,6 +23,11 @@ def clears_durable_pubsub(override: bytes | None) -> bool:
 def has_floors(cluster_version: int) -> bool:
     """Whether a peer that supports this version reads floors, and a cluster at it raises them."""
     return cluster_version >= DISK_FLOORS
+
+
+def has_owners(cluster_version: int) -> bool:
+    """Whether the log of a cluster at this version may name the owner of a new lease."""
+    return cluster_version >= FAIR_BUDGETS
 
 
 def forwards_without_term(frame_version: int) -> bool:

@@ -14,7 +14,7 @@ The store decides by this rule from cluster version 9, so it is part of the log 
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable
 from typing import Final
 
 # This part of a budget is kept from a single user.
@@ -31,6 +31,11 @@ def user_limit(limit: int) -> int:
 def is_fair(held: int, used: int, limit: int, user_max: int) -> bool:
     """Whether a user may hold `held` while all together hold `used`, which includes it."""
     return used <= limit and held * (limit - user_max) <= user_max * (limit - used)
+
+
+def may_hold(held: int, used: int, limit: int) -> bool:
+    """Like `is_fair`, for a budget of which one user can take nine tenths."""
+    return is_fair(held, used, limit, user_limit(limit))
 
 
 class Budget[U: Hashable]:
@@ -108,6 +113,14 @@ class Budget[U: Hashable]:
                 return [user]
         culprits, self._culprits = self._culprits, []
         return culprits
+
+
+def budget_of[U: Hashable](name: str, limit: int, amounts: Iterable[tuple[U, int]]) -> Budget[U]:
+    """Return a budget of which users hold these amounts; a user may occur several times."""
+    budget: Budget[U] = Budget(name, limit)
+    for user, amount in amounts:
+        budget.add(user, amount)
+    return budget
 
 
 class Holding:

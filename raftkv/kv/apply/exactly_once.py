@@ -50,7 +50,6 @@ from raftkv.kv.guard import GUARD, uninterruptible
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.system.sessions import (
     FENCED,
-    LARGE_RESULTS_BYTES_MAX,
     RESULT_BYTES_MAX,
     KeptPop,
     OnceSession,
@@ -125,7 +124,7 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     if kept is not None:
         answer = result_in(kept[0])
         return answer if session.owner is None else _rename_keys(inner, answer, to_stored=True)
-    if not sessions.has_room(session, number):
+    if not sessions.has_room(session, number, keyspace.rules):
         raise CommandError(WINDOW_FULL)
     revision = keyspace.revision
     is_attempt = type(command[1]) is bytes and len(command[1]) == _ATTEMPT_BYTES
@@ -134,7 +133,7 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     if is_attempt and is_empty_attempt(result):
         return result
     if size_bytes > RESULT_BYTES_MAX and not (
-        is_attempt and sessions.size_bytes + size_bytes <= LARGE_RESULTS_BYTES_MAX
+        is_attempt and sessions.has_room_for_large(session, size_bytes, keyspace.rules)
     ):
         keyspace.roll_back(revision)
         result, size_bytes, origin = (
@@ -218,7 +217,7 @@ def outcome(keyspace: Keyspace, command: Command) -> object:
     session = _renewed(keyspace, command[1])
     kept = _answer_of(session, number)
     if kept is None:
-        if not sessions.is_in_window(session, number):
+        if not sessions.has_room_for_fence(session, number, keyspace.rules):
             raise CommandError(WINDOW_FULL)
         sessions.keep(session, number, FENCED)
         return ["fenced"]
@@ -244,7 +243,7 @@ def return_pop(keyspace: Keyspace, command: Command) -> object:
     sessions = keyspace.system.sessions
     session = _renewed(keyspace, command[1])
     kept = _answer_of(session, number)
-    if kept is None and not sessions.is_in_window(session, number):
+    if kept is None and not sessions.has_room_for_fence(session, number, keyspace.rules):
         raise CommandError(WINDOW_FULL)
     result = FENCED if kept is None else kept[0]
     if not (result is FENCED or isinstance(result, KeptPop)):
@@ -317,10 +316,10 @@ def open_session(keyspace: Keyspace, command: Command) -> object:
     ttl_ms, owner = command[1], command[2] if len(command) > 2 else None
     if type(ttl_ms) is not int or ttl_ms < 1:
         raise TypeError("a logged session TTL is not a positive integer")
-    session = keyspace.system.sessions.open(ttl_ms, keyspace.lease_time_ms, owner)
-    if session is None:
+    sessions = keyspace.system.sessions
+    if not sessions.may_open(owner, keyspace.rules):
         raise CommandError(TOO_MANY_SESSIONS)
-    return session.id
+    return sessions.open(ttl_ms, keyspace.lease_time_ms, owner).id
 
 
 @uninterruptible

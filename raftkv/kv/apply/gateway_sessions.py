@@ -42,6 +42,7 @@ from raftkv.kv.state.hot_loops import execute_sets
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.system.sessions import (
     FENCED,
+    GATEWAY_OWNER,
     LARGE_RESULTS_BYTES_MAX,
     RESULT_BYTES_MAX,
     SESSION_BYTES_MAX,
@@ -56,9 +57,7 @@ from raftkv.kv.state.system.sessions import (
 # The session id, and whether the command is an attempt of a blocking command.
 _FIELD: Final = struct.Struct("<q?")
 _FIELD_BYTES: Final = _FIELD.size
-# All gateways share it, so that sessions outlive a change of a gateway's user.
-GATEWAY_OWNER: Final = 1 << 62
-# Gateways get no session beyond so many. The rest is left to KV SESSION, which cannot do without.
+# The leader opens no session for a gateway beyond so many.
 SHARED_SESSIONS_MAX: Final = SESSIONS_MAX * 4 // 5
 _ONCE: Final = int(Opcode.ONCE)
 _EXEC: Final = int(Opcode.EXEC)
@@ -67,7 +66,7 @@ _SET_FIELDS: Final = ONCE_HEAD + 3
 _OK_BYTES: Final = size_of(OK)
 # A result of up to this size takes no more room than the error that would replace it.
 _ALWAYS_KEPT_BYTES: Final = 64
-# The other half is left to KV ONCE, which refuses writes when there is no room.
+# Limit: the results of all gateways.
 _TOTAL_BYTES_MAX: Final = TOTAL_BYTES_MAX // 2
 _INSIDE: Final = frozenset(
     opcode
@@ -132,7 +131,7 @@ def execute_numbered(keyspace: Keyspace, command: Command) -> object:
 
 
 def _has_room(keyspace: Keyspace, session: OnceSession, size_bytes: int) -> bool:
-    total_bytes = keyspace.system.sessions.size_bytes
+    total_bytes = keyspace.system.sessions.gateways_bytes(keyspace.rules)
     if size_bytes <= RESULT_BYTES_MAX and session.size_bytes <= SESSION_BYTES_MAX:
         return total_bytes <= _TOTAL_BYTES_MAX
     return (

@@ -17,14 +17,16 @@ from raftkv.kv.commands.index_schema import parse_schema
 from raftkv.kv.commands.operation import NO_KEYS, Cost, Keys, Operation
 from raftkv.kv.state.entries import MODIFY_REVISION
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.owners import NO_OWNER
 from raftkv.kv.state.system.indexes import (
-    ALIASES_MAX,
-    INDEXES_MAX,
     Definition,
     Schema,
+    alias_budget,
+    index_budget,
     index_named,
     unpack_schema,
 )
+from raftkv.system.fair_share import Budget
 from raftkv.types import Members
 
 # Clients compare these texts, which have no error code in Redis either.
@@ -60,10 +62,19 @@ def create(keyspace: Keyspace, command: Command) -> object:
     _authorize(keyspace, command, b"FT.CREATE", schema, deletes=False)
     if index_named(indexes, name) is not None:
         raise CommandError(INDEX_EXISTS)
-    if len(indexes) >= INDEXES_MAX:
-        raise CommandError(f"ERR a cluster can have at most {INDEXES_MAX} indexes")
-    keyspace.system.indexes = {**indexes, name: Definition(schema)}
+    owner = NO_OWNER
+    if len(command) > 3 and keyspace.rules.shares_budgets:
+        owner = keyspace.system.users.by_name[command[3]].number
+    _check_room(keyspace, index_budget(indexes), owner, "indexes")
+    keyspace.system.indexes = {**indexes, name: Definition(schema, owner=owner)}
     return OK
+
+
+def _check_room(keyspace: Keyspace, budget: Budget[int], owner: int, what: str) -> None:
+    if budget.used >= budget.limit:
+        raise CommandError(f"ERR a cluster can have at most {budget.limit} {what}")
+    if keyspace.rules.shares_budgets and not budget.allows(owner, 1):
+        raise CommandError(f"ERR this user has its share of the cluster's {budget.limit} {what}")
 
 
 def parse_drop(arguments: list[bytes], _limits: Limits) -> Command:
@@ -120,8 +131,7 @@ def set_alias(keyspace: Keyspace, command: Command) -> object:
     if alias in indexes:
         raise CommandError("Alias conflicts with an existing index name")
     if (previous := index_named(indexes, alias)) is None:
-        if sum(len(one.aliases) for one in indexes.values()) >= ALIASES_MAX:
-            raise CommandError(f"ERR a cluster can have at most {ALIASES_MAX} aliases")
+        _check_room(keyspace, alias_budget(indexes), indexes[name].owner, "aliases")
     elif may_move:
         indexes[previous] = _without_alias(keyspace, command, request, previous)
     else:

@@ -27,6 +27,8 @@ from raftkv.kv.state.collection import charge
 from raftkv.kv.state.expiry.leases import LEASE_ID_MAX, Lease
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory.entry_memory import AbortError
+from raftkv.kv.state.owners import NO_OWNER, logged_owner
+from raftkv.system.fair_share import may_hold
 from raftkv.types import NullArray, Pairs
 
 NO_LEASE: Final = "NOLEASE no such lease"
@@ -67,19 +69,23 @@ def _allowed_id(keyspace: Keyspace, operand: Any) -> Any:
 def grant(keyspace: Keyspace, command: Command) -> object:
     """Create a lease. Operands: TTL in ms, lease id or nil, maximum number of leases.
 
+    From cluster version 9, the owner may follow.
+
     Returns:
         The lease id, which is random if none was given.
     """
-    _, ttl_ms, lease_id, leases_max = command
+    _, ttl_ms, lease_id, leases_max = command[:4]
+    owner = logged_owner(command[4]) if len(command) > 4 else NO_OWNER
     held = keyspace.leases.held
     if lease_id in held:
         raise CommandError(LEASE_EXISTS)
-    if len(held) >= leases_max:
+    owned = keyspace.leases.owned.get(owner, 0) + 1 if keyspace.rules.shares_budgets else 0
+    if not may_hold(owned, len(held) + 1, leases_max):
         raise CommandError(TOO_MANY_LEASES)
     _check_room(keyspace, _LEASE_BYTES)
     if lease_id is None:
         lease_id = _free_id(keyspace)
-    keyspace.leases.set(lease_id, Lease(ttl_ms, keyspace.lease_time_ms + ttl_ms))
+    keyspace.leases.set(lease_id, Lease(ttl_ms, keyspace.lease_time_ms + ttl_ms, owner))
     return lease_id
 
 
@@ -101,7 +107,7 @@ def keep_alive(keyspace: Keyspace, command: Command) -> object:
     lease = _require_lease(keyspace, lease_id)
     deadline_ms = keyspace.lease_time_ms + lease.ttl_ms
     if deadline_ms != lease.deadline_ms:
-        keyspace.leases.set(lease_id, Lease(lease.ttl_ms, deadline_ms))
+        keyspace.leases.set(lease_id, Lease(lease.ttl_ms, deadline_ms, lease.owner))
     return lease.ttl_ms
 
 

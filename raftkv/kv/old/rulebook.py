@@ -62,6 +62,7 @@ _CONSUMERS: Final = (Opcode.XGROUP_CREATECONSUMER, Opcode.XGROUP_DELCONSUMER)
 
 # Newest first.
 OLD_RULES: Final = (
+    OldRule("one_user_takes_a_whole_budget", 8, fields={"shares_budgets": False}),
     OldRule(
         "dryrun_lacks_later_commands",
         LAST_RELEASED,

@@ -20,6 +20,7 @@ from raftkv.kv.catalog.arguments import Parser, check_keys, integer_argument
 from raftkv.kv.catalog.opcodes import Command, Opcode, ScriptKind
 from raftkv.kv.commands.operation import NO_KEYS, Keys, Operation
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.owners import NO_OWNER, logged_owner
 from raftkv.kv.state.system.script_cache import digest_of
 
 NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
@@ -73,13 +74,20 @@ def run(keyspace: Keyspace, command: Command) -> object:
 
 
 def load(keyspace: Keyspace, command: Command) -> object:
-    """Add a script to the cache. Operands: script text, origin (1 for SCRIPT LOAD, 0 for EVAL)."""
-    _, text, is_loaded = command
+    """Add a script to the cache. Operands: script text, origin (1 for SCRIPT LOAD, 0 for EVAL).
+
+    From cluster version 9, the owner may follow.
+    """
+    _, text, is_loaded = command[:3]
+    owner = logged_owner(command[3]) if len(command) > 3 else NO_OWNER
     digest = digest_of(text)
     scripts = keyspace.system.scripts
     if digest in scripts.loaded or (not is_loaded and digest in scripts.passing):
         return digest
-    keyspace.system.scripts = scripts.with_text(digest, text, is_loaded=bool(is_loaded))
+    scripts = scripts.with_text(digest, text, owner, is_loaded=bool(is_loaded))
+    if keyspace.rules.shares_budgets:
+        scripts.check_share(owner, 0 if is_loaded else len(text))
+    keyspace.system.scripts = scripts
     return digest
 
 

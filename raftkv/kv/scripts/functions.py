@@ -25,6 +25,7 @@ from raftkv.kv.rdb.writer import write_string
 from raftkv.kv.scripts.shebang import split_shebang
 from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.owners import NO_OWNER
 from raftkv.kv.state.system.script_cache import Library, unpack_library
 from raftkv.types import Members, Pairs
 
@@ -82,7 +83,10 @@ def load(keyspace: Keyspace, command: Command) -> object:
     Operands: library (see `script_cache.pack_library`). Replaces a library of the same name.
     """
     library = unpack_library(command[1])
-    keyspace.system.scripts = keyspace.system.scripts.with_library(library)
+    scripts = keyspace.system.scripts.with_library(library)
+    if keyspace.rules.shares_budgets:
+        scripts.check_share(NO_OWNER)
+    keyspace.system.scripts = scripts
     return library.name
 
 

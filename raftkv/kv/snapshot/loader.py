@@ -8,7 +8,7 @@ by the storage layer's checksums, and by the replica through `image_hash`.
 from __future__ import annotations
 
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -50,6 +50,7 @@ from raftkv.kv.state.entries import Bucket
 from raftkv.kv.state.expiry.leases import Lease, fits_snapshot
 from raftkv.kv.state.history.history import History
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.owners import NO_OWNER
 from raftkv.kv.state.system.backup_times import BackupTimes
 from raftkv.kv.state.system.generations import checked_generations
 from raftkv.kv.state.system.indexes import Definition, Schema
@@ -72,14 +73,12 @@ _COLLECTIONS: Final = msgspec.msgpack.Decoder(
     dict[bytes, tuple[tuple[int, list[Any]], int, int, int, int]]
 )
 _PARTS: Final = msgspec.msgpack.Decoder(dict[bytes, list[Any]])
-_LEASES: Final = msgspec.msgpack.Decoder(list[tuple[int, int, int, list[bytes]]])
 _SESSIONS: Final = msgspec.msgpack.Decoder(
     tuple[int, list[tuple[int, int, int, int, int | None, list[Any]]]]
 )
 _OLD_SESSIONS: Final = msgspec.msgpack.Decoder(
     tuple[int, list[tuple[int, int, int, int, list[Any]]]]
 )
-_SCRIPTS: Final = msgspec.msgpack.Decoder(list[tuple[int, bytes]])
 _USERS: Final = msgspec.msgpack.Decoder(tuple[int, bool, list[bytes]])
 _BACKUP_TIMES: Final = msgspec.msgpack.Decoder(tuple[int, int])
 _SETTINGS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes, bytes | None, bytes | None]])
@@ -97,9 +96,26 @@ class _Index(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     schema: Schema
     dropped_at: int | None
     aliases: tuple[bytes, ...] = ()
+    owner: int = NO_OWNER
+
+
+class _LeaseRow(NamedTuple):
+    lease_id: int
+    ttl_ms: int
+    deadline_ms: int
+    keys: list[bytes]
+    owner: int = NO_OWNER
+
+
+class _ScriptRow(NamedTuple):
+    kind: int
+    text: bytes
+    owner: int = NO_OWNER
 
 
 _INDEX: Final = msgspec.msgpack.Decoder(_Index)
+_LEASES: Final = msgspec.msgpack.Decoder(list[_LeaseRow])
+_SCRIPTS: Final = msgspec.msgpack.Decoder(list[_ScriptRow])
 
 
 class LaterVersionError(ProtocolError):
@@ -255,7 +271,7 @@ class SnapshotLoader:
             self._keyspace.set_caches(decode_caches(body))
         elif kind == PIECE_INDEX and meta.level >= cluster_version.SEARCH_INDEXES:
             index, system = _INDEX.decode(body), self._keyspace.system
-            definition = Definition(index.schema, index.dropped_at, index.aliases)
+            definition = Definition(index.schema, index.dropped_at, index.aliases, index.owner)
             system.indexes = {**system.indexes, index.name: definition}
         elif kind == PIECE_GENERATIONS and meta.level >= cluster_version.RETURNED_POPS:
             self._keyspace.system.generations = checked_generations(_GENERATIONS.decode(body))
@@ -317,8 +333,8 @@ class SnapshotLoader:
 
     def _take_leases(self, body: memoryview) -> None:
         leases = self._keyspace.leases
-        for lease_id, ttl_ms, deadline_ms, keys in _LEASES.decode(body):
-            lease = Lease(ttl_ms, deadline_ms)
+        for lease_id, ttl_ms, deadline_ms, keys, owner in _LEASES.decode(body):
+            lease = Lease(ttl_ms, deadline_ms, owner)
             newest = leases.ids[-1] if leases.ids else 0
             if lease_id == newest and keys and leases.held[lease_id] == lease:
                 pass  # The lease continues from the previous piece.
@@ -395,20 +411,17 @@ class SnapshotLoader:
                     raise ProtocolError(f"invalid write number {number} in a snapshot session")
                 sessions.keep(session, number, *unpack_result(packed))
 
-    def _take_scripts(self, texts: list[tuple[int, bytes]]) -> None:
+    def _take_scripts(self, rows: list[_ScriptRow]) -> None:
         known = self._keyspace.system.scripts
-        loaded, passing, size = dict(known.loaded), dict(known.passing), known.size
         libraries = []
-        for kind, text in texts:
+        for kind, text, owner in rows:
             if kind == SCRIPT_LIBRARY:
                 libraries.append(unpack_library(text))
                 continue
             digest = digest_of(text)
-            if kind not in (0, 1) or digest in loaded or digest in passing:
+            if kind not in (0, 1) or known.find(digest) is not None:
                 raise ProtocolError("duplicate script or unknown script kind in snapshot")
-            (loaded if kind else passing)[digest] = text
-            size += len(text)
-        known = known._replace(loaded=loaded, passing=passing, size=size)
+            known = known.with_script(digest, text, owner, is_loaded=bool(kind))
         for library in libraries:
             if library.name in known.libraries:
                 raise ProtocolError("duplicate function library in snapshot")

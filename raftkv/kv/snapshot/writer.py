@@ -9,21 +9,25 @@ The pieces are, in order:
   modify revision, version]}]`.
 * History: an array of changes `[revision, kind, key, type code, entry before]`, newest first. The
   entry may hold edits in place of its value.
-* Leases: an array of `[id, ttl, deadline, [key, ...]]`.
+* Leases: an array of `[id, ttl, deadline, [key, ...], owner]`.
 * Sessions, if one was ever opened: `[last id, [[id, ttl, deadline, lowest number, owner, [number,
   result, ...]], ...]]`.
-* Scripts, if any: `[[1 for SCRIPT LOAD or 0 for EVAL, text], ...]`, oldest first, then libraries as
-  `[2, library]`.
+* Scripts, if any: `[[1 for SCRIPT LOAD or 0 for EVAL, text, owner], ...]`, oldest first, then
+  libraries as `[2, library]`.
 * Users, if they were ever changed: `[last number, whether the log changed the default user, [user,
   ...]]`.
 * Settings, if any: `[[name, value in the leader's file, value set at run time or nil, baseline or
   nil], ...]`.
 * Backup times, if one was reported: `[time of the backup, time of the archive]`.
 * Cache rules, if there have ever been any: see `snapshot.caches`.
-* One piece per search index, by name: `[name, schema, revision of its drop or nil]`.
+* One piece per search index, by name: `[name, schema, revision of its drop or nil, aliases,
+  owner]`.
 * Tombstones, if any: `[[database, shard or nil, floor, [hash, ...], [revision, ...]], ...]`.
 * One piece per chunk of an incomplete command: `[log time at which it is discarded, chunk]`.
 * End, once: `[number of keys, including expired ones]`.
+
+The owner of a lease, a script or an index is left out if there is none. So are the aliases of an
+index that has neither.
 
 Buckets, types, keys and leases are in ascending order, so equal stores give identical bytes. A
 large collection continues in further sections or changes, a large lease or session under the same
@@ -36,12 +40,13 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any, Final
 
 import msgspec
 
 from raftkv.kv.acl.users import Users, pack_user
+from raftkv.kv.algorithms import persistent_dict
 from raftkv.kv.algorithms.long_string import LongString
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.snapshot.caches import piece_of_caches
@@ -53,6 +58,7 @@ from raftkv.kv.state.history.edits import Edits, Moved
 from raftkv.kv.state.history.history import Change, Chunk
 from raftkv.kv.state.history.tombstones import Row
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.owners import owner_field
 from raftkv.kv.state.system.generations import FIRST_GENERATIONS
 from raftkv.kv.state.system.script_cache import ScriptCache, pack_library
 from raftkv.kv.state.system.sessions import OnceSession, SessionsView, pack_result
@@ -102,7 +108,7 @@ _STRINGS: Final = frozenset((bytes, LongString))
 _value_of: Final = itemgetter(VALUE)
 _ENCODER: Final = msgspec.msgpack.Encoder(enc_hook=LongString.__bytes__)
 
-LeaseRow = tuple[int, int, int, list[bytes]]
+LeaseRow = tuple[Any, ...]
 Section = tuple[int, int, dict[bytes, Any] | msgspec.Raw]
 # A section, its weight in keys, and its bytes.
 Measured = tuple[Section, int, int]
@@ -273,9 +279,9 @@ class StateSnapshot:
         if self._view.caches.had_rules:
             yield from self._piece(PIECE_CACHES, piece_of_caches(self._view.caches))
         for name, definition in sorted(self._view.indexes.items()):
-            # Without aliases, the piece has three elements.
-            fields = definition if definition.aliases else definition[:-1]
-            yield from self._piece(PIECE_INDEX, (name, *fields))
+            owner = owner_field(definition.owner)
+            fields = definition[: 3 if definition.aliases or owner else 2]
+            yield from self._piece(PIECE_INDEX, (name, *fields, *owner))
         if self._view.generations != FIRST_GENERATIONS:
             yield from self._piece(PIECE_GENERATIONS, self._view.generations)
         for shards in _grouped(map(_tombstone_part, self._tombstones)):
@@ -314,13 +320,15 @@ class StateSnapshot:
         leases = self._view.leases
         for lease_id in leases.ids:
             keys: list[bytes] = []
-            rows.append((lease_id, *leases.held[lease_id], keys))
+            ttl_ms, deadline_ms, owner = leases.held[lease_id]
+            head, tail = (lease_id, ttl_ms, deadline_ms), owner_field(owner)
+            rows.append((*head, keys, *tail))
             count += 1
             for key in sorted(self._leased.pop(lease_id, ())):
                 if count >= PIECE_KEYS_MAX or size + len(key) > PIECE_BYTES_MAX:
                     yield rows
                     keys = []
-                    rows, count, size = [(lease_id, *leases.held[lease_id], keys)], 1, 0
+                    rows, count, size = [(*head, keys, *tail)], 1, 0
                 keys.append(key)
                 count += 1
                 size += len(key)
@@ -403,11 +411,12 @@ def _session_bodies(view: SessionsView) -> Iterator[Any]:
         yield (view.last_id, parts)
 
 
-def _script_parts(scripts: ScriptCache) -> Iterator[tuple[tuple[int, bytes], int, int]]:
+def _script_parts(scripts: ScriptCache) -> Iterator[tuple[tuple[Any, ...], int, int]]:
     """Yield each script and library with its work estimate (in keys) and its size in bytes."""
-    for is_loaded, texts in ((1, scripts.loaded), (0, scripts.passing)):
-        for text in texts.values():
-            yield (is_loaded, text), 1, len(text)
+    loaded = sorted(persistent_dict.values(scripts.loaded or {}), key=attrgetter("position"))
+    for is_loaded, of_kind in ((1, loaded), (0, scripts.passing.values())):
+        for text, owner, _ in of_kind:
+            yield (is_loaded, text, *owner_field(owner)), 1, len(text)
     for library in scripts.libraries.values():
         packed = pack_library(library)
         yield (SCRIPT_LIBRARY, packed), 1, len(packed)

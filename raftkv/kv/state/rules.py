@@ -21,6 +21,7 @@ class Rules(msgspec.Struct, frozen=True):
         expires_once_per_transaction: A transaction removes expired keys for its scripts too.
         keeps_large_results: The sessions of gateways keep results of any size that fits.
         counts_errors_of_undone_writes: A session counts them, as a snapshot's reader does.
+        shares_budgets: One user cannot take all sessions, leases, cached scripts or indexes.
         lists_one_database: SCAN and KEYS examine only the keys of their database.
         flushes_small_parts_by_key: FLUSHDB leaves the buckets alone if most keys stay.
         quoted_bytes_max: Errors quote this much of a name.
@@ -36,6 +37,7 @@ class Rules(msgspec.Struct, frozen=True):
     expires_once_per_transaction: bool = True
     keeps_large_results: bool = True
     counts_errors_of_undone_writes: bool = True
+    shares_budgets: bool = True
     lists_one_database: bool = True
     flushes_small_parts_by_key: bool = True
     quoted_bytes_max: int = QUOTED_BYTES_MAX

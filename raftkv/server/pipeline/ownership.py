@@ -4,7 +4,8 @@ A session belongs to the user who opened it, and revoking a lease requires write
 keys attached to it at that moment. KEYS and SCAN in a transaction list only the keys that the user
 may read, and changing an index requires access to its prefixes. The store checks all this; the
 leader only names the user. For a user that is bound to databases, it also adds those to the
-commands that renew or extend a lease. The handlers' docstrings give the layouts.
+commands that renew or extend a lease. A new lease counts towards its user's share of all leases.
+The handlers' docstrings give the layouts.
 """
 
 from __future__ import annotations
@@ -16,9 +17,11 @@ from raftkv.kv.catalog.opcodes import INDEX_OPCODES, Command, Opcode
 from raftkv.kv.commands.exec_reads import LISTING_OPCODES
 from raftkv.kv.commands.leases import lease_in_databases
 from raftkv.kv.lua.dry_run import SCRIPTING_OPCODES, as_user, has_script
+from raftkv.replica import previous_release
 from raftkv.server.clients.settings import ConnectionSettings
 
 _ONCE: Final = int(Opcode.ONCE)
+_GRANT: Final = int(Opcode.LEASE_GRANT)
 _OUTCOME: Final = int(Opcode.OUTCOME)
 _OPEN: Final = int(Opcode.SESSION_OPEN)
 _INFO: Final = int(Opcode.SESSION_INFO)
@@ -34,7 +37,7 @@ _FOR_THE_OWNER: Final = frozenset(
 ) | {int(Opcode.SESSION_RETURN)}
 # Number of fields per condition, by transaction opcode.
 _CONDITION_FIELDS: Final = {int(Opcode.EXEC): 2, int(Opcode.TXN): 4}
-_RESTRICTED_OR_NESTED: Final = _WITH_USER_NAME | _WITH_DATABASES | frozenset(_CONDITION_FIELDS)
+_RESTRICTED_OR_NESTED: Final = _WITH_USER_NAME | _WITH_DATABASES | {_GRANT, *_CONDITION_FIELDS}
 
 
 def restrict_scripts(commands: list[Command], user: int) -> None:
@@ -44,7 +47,7 @@ def restrict_scripts(commands: list[Command], user: int) -> None:
             commands[position] = as_user(command, user)
 
 
-def on_behalf_of(settings: ConnectionSettings, command: Command) -> Command:
+def on_behalf_of(settings: ConnectionSettings, command: Command, version: int) -> Command:
     """Return a command as it is logged, with the client's user added where the store needs it."""
     opcode, user = command[0], settings.user_number
     if opcode == _OPEN:
@@ -60,10 +63,9 @@ def on_behalf_of(settings: ConnectionSettings, command: Command) -> Command:
         return (opcode, session_of_user(command[1], user))
     if opcode == _LIST:
         return (opcode, user)
-    databases = settings.acl_checker.databases
     if opcode == _ONCE:
-        return command[:ONCE_HEAD] + _restricted(command[ONCE_HEAD:], settings.user, databases)
-    return _restricted(command, settings.user, databases)
+        return command[:ONCE_HEAD] + _restricted(command[ONCE_HEAD:], settings, version)
+    return _restricted(command, settings, version)
 
 
 def _has_restricted(transaction: Command, position: int) -> bool:
@@ -79,10 +81,13 @@ def _has_restricted(transaction: Command, position: int) -> bool:
     return False
 
 
-def _restricted(command: Command, user: bytes, databases: frozenset[int] | None) -> Command:
-    """Add a user's name or databases to a command that takes them, also inside a transaction."""
+def _restricted(command: Command, settings: ConnectionSettings, version: int) -> Command:
+    """Add a user or its databases to a command that takes them, also inside a transaction."""
     if command[0] in _WITH_USER_NAME:
-        return (*command, user)
+        return (*command, settings.user)
+    if command[0] == _GRANT and previous_release.has_owners(version):
+        return (*command, settings.user_number)
+    databases = None if settings.acl_checker is None else settings.acl_checker.databases
     if databases is not None and command[0] in _WITH_DATABASES:
         return (command[0], lease_in_databases(command[1], databases), *command[2:])
     width = _CONDITION_FIELDS.get(command[0])
@@ -97,7 +102,7 @@ def _restricted(command: Command, user: bytes, databases: frozenset[int] | None)
         position += 1
         for _ in range(count):
             end = position + 1 + command[position]
-            inner = _restricted(command[position + 1 : end], user, databases)
+            inner = _restricted(command[position + 1 : end], settings, version)
             fields += (len(inner), *inner)
             position = end
     return tuple(fields)

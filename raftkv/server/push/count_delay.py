@@ -12,7 +12,6 @@ from collections.abc import Iterable
 from typing import Final
 from zlib import crc32
 
-from raftkv.kv.apply.gateway_sessions import SHARED_SESSIONS_MAX
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.types import NodeId
 
@@ -56,7 +55,7 @@ class CountDelay:
             return False
         if replica.term != self._term:
             self._term, self._unreported = replica.term, None
-            if tracker.leads and replica.store.status.session_count < SHARED_SESSIONS_MAX:
+            if tracker.leads and replica.store.status.gateway_session_room > 0:
                 self._unreported = replica.store.status.gateway_session_ids()
             if context.table.logs_messages:
                 now_ms = context.clock.now_ms()

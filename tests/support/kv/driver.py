@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from collections import Counter
 from collections.abc import Generator, Sequence
 from itertools import compress
 from typing import Any
@@ -22,6 +23,7 @@ from raftkv.kv.state.history.edits import Edits, type_name
 from raftkv.kv.state.history.history import KeyChangeKind, change_bytes
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory.memory_accounting import bytes_of
+from raftkv.kv.state.system.sessions import GATEWAY_OWNER
 from raftkv.kv.store import KvStore
 
 
@@ -98,6 +100,7 @@ def check_invariants(store: KvStore) -> None:
     assert list(keyspace.field_deadlines) == sorted(with_fields)
     assert keyspace.field_deadlines.count == len(with_fields)
     check_leases(keyspace)
+    _check_sessions(keyspace.system.sessions)
     _check_databases(keyspace)
     assert not keyspace.undo.records
     assert not keyspace.batch.expired
@@ -107,6 +110,17 @@ def check_invariants(store: KvStore) -> None:
         assert sorted(keys) == sorted(key for key in bucket if database in (None, database_of(key)))
         assert hashes == sorted(hashes)
     _check_history(keyspace)
+
+
+def _check_sessions(sessions) -> None:
+    """Check that each user's share agrees with its sessions."""
+    counts, sizes = Counter(), Counter()
+    for session in sessions.by_id.values():
+        if session.owner != GATEWAY_OWNER:
+            counts[session.owner] += 1
+            sizes[session.owner] += session.size_bytes
+    assert (sessions.counts.held, sessions.results.held) == (counts, +sizes)
+    assert sessions.size_bytes == sum(one.size_bytes for one in sessions.by_id.values())
 
 
 def _check_databases(keyspace: Keyspace) -> None:
@@ -178,6 +192,7 @@ def check_leases(keyspace: Keyspace) -> None:
     """Check that leases, deadlines and both sides of each binding agree."""
     leases = keyspace.leases
     assert list(leases.ids) == sorted(leases.held)
+    assert leases.owned == Counter(lease.owner for lease in leases.held.values())
     assert list(leases.due) == sorted((held.deadline_ms, one) for one, held in leases.held.items())
     bound = {binding for bucket in filter(None, leases.bindings) for binding in bucket.items()}
     assert bound == {(key, lease_id) for lease_id, keys in leases.keys.items() for key in keys}

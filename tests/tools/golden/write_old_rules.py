@@ -654,6 +654,14 @@ def errors_of_undone_writes_are_free(log):
     log.send("DEL big")
 
 
+@rule(8, 8, ())
+def one_user_takes_a_whole_budget(log):
+    log.append([op("LEASE_GRANT", 600_000, number, 20) for number in range(1, 22)])
+    log.append([op("SESSION_OPEN", 1000, 1)] * 9999)
+    log.append([op("SESSION_OPEN", 1000, GATEWAY_OWNER)] * 2)
+    log.probe("KV SESSION OPEN TTL 1000")
+
+
 # ------------------------------------------------------------ recording
 
 

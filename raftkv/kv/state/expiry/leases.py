@@ -24,6 +24,7 @@ from sortedcontainers import SortedList
 from raftkv.kv.algorithms.stored_keys import stored_key
 from raftkv.kv.guard import uninterruptible
 from raftkv.kv.state.entries import Bucket
+from raftkv.kv.state.owners import NO_OWNER
 
 # The largest integer that clients with only floating-point numbers represent exactly.
 LEASE_ID_MAX: Final = 2**53 - 1
@@ -45,10 +46,12 @@ class Lease(NamedTuple):
     Attributes:
         ttl_ms: Lifetime granted by each renewal.
         deadline_ms: Lease time at which it expires; 0 if it was revoked.
+        owner: Whose share of the leases it counts towards.
     """
 
     ttl_ms: int
     deadline_ms: int
+    owner: int = NO_OWNER
 
 
 def fits_snapshot(lease_id: int, lease: Lease) -> bool:
@@ -160,6 +163,7 @@ class Leases:
         held: Leases by id, including expired ones until their keys are removed.
         ids: Their ids in ascending order.
         due: Their (deadline, id) pairs in ascending order.
+        owned: The number of leases of each owner that has any.
         keys: Bound keys by lease id, for leases that have any.
         bindings: The inverse of `keys`.
         bound: Number of bound keys; 0 in most stores.
@@ -169,13 +173,15 @@ class Leases:
         views: Open views.
     """
 
-    __slots__ = ("bindings", "bound", "counted", "due", "held", "ids", "keys", "undo", "views")
+    __slots__ = ("bindings", "bound", "counted", "due", "held", "ids", "keys", "owned", "undo",
+                 "views")  # fmt: skip
 
     def __init__(self, bucket_count: int) -> None:
         # Not a SortedDict: copying 50,000 leases for a view would take 10 ms.
         self.held: dict[int, Lease] = {}
         self.ids: SortedList[int] = SortedList()
         self.due: SortedList[tuple[int, int]] = SortedList()
+        self.owned: dict[int, int] = {}
         self.keys: LeaseKeys = {}
         self.bindings: Bindings = [{} for _ in range(bucket_count)]
         self.bound = 0
@@ -255,7 +261,7 @@ class Leases:
         self._change(lease_id, lease)
 
     def revoke(self, lease_id: int) -> None:
-        self._change(lease_id, Lease(self.held[lease_id].ttl_ms, _REVOKED_MS))
+        self._change(lease_id, self.held[lease_id]._replace(deadline_ms=_REVOKED_MS))
 
     def drop(self, lease_id: int) -> None:
         """Remove a lease that has no keys."""
@@ -310,9 +316,13 @@ class Leases:
             self.due.remove((before.deadline_ms, lease_id))
         elif lease is not None:
             self.ids.add(lease_id)
+            self.owned[lease.owner] = self.owned.get(lease.owner, 0) + 1
         if lease is None:
-            if self.held.pop(lease_id, None) is not None:
+            if before is not None:
+                del self.held[lease_id]
                 self.ids.remove(lease_id)
+                if count := self.owned.pop(before.owner) - 1:
+                    self.owned[before.owner] = count
         else:
             self.held[lease_id] = lease
             self.due.add((lease.deadline_ms, lease_id))

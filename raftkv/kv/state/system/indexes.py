@@ -11,6 +11,8 @@ from typing import Annotated, Final, Literal, NamedTuple
 import msgspec
 
 from raftkv.kv.catalog.databases import MARK, STAGING_PREFIX, STAGING_SUFFIX
+from raftkv.kv.state.owners import NO_OWNER
+from raftkv.system.fair_share import Budget, budget_of
 
 # Limits; part of the log format.
 INDEXES_MAX: Final = 1024
@@ -83,16 +85,27 @@ class Definition(NamedTuple):
         dropped_at: The revision at which FT.DROPINDEX DD was applied. The leader deletes the
             documents that have not changed since, and then the index.
         aliases: Its other names, sorted. No name belongs to two indexes.
+        owner: Whose share of the indexes and aliases it and its aliases count towards.
     """
 
     schema: Schema
     dropped_at: int | None = None
     aliases: tuple[bytes, ...] = ()
+    owner: int = NO_OWNER
 
 
 type Definitions = Mapping[bytes, Definition]
 
 unpack_schema: Final = msgspec.msgpack.Decoder(Schema).decode
+
+
+def index_budget(definitions: Definitions) -> Budget[int]:
+    return budget_of("indexes", INDEXES_MAX, [(one.owner, 1) for one in definitions.values()])
+
+
+def alias_budget(definitions: Definitions) -> Budget[int]:
+    counts = [(one.owner, len(one.aliases)) for one in definitions.values()]
+    return budget_of("aliases of indexes", ALIASES_MAX, counts)
 
 
 def index_named(definitions: Definitions, name: bytes) -> bytes | None:

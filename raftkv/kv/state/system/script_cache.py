@@ -13,16 +13,20 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftkv.errors import CommandError
+from raftkv.kv.algorithms import persistent_dict
+from raftkv.kv.state.owners import NO_OWNER
+from raftkv.system.fair_share import Budget, budget_of, may_hold
 
-# These limits decide what is refused or evicted, and so are part of the log format. Scripts cached
-# by EVAL are evicted oldest first.
+# These limits decide what is refused or evicted, and so are part of the log format.
 EVAL_SCRIPTS_MAX: Final = 500
 TEXT_BYTES_MAX: Final = 64 * 1024 * 1024
+# Counted for each loaded script in its owner's share, beside its text.
+_SCRIPT_BYTES: Final = 256
 
 _FULL: Final = (
     "ERR too many scripts: SCRIPT FLUSH forgets all of them, FUNCTION FLUSH the libraries"
 )
-_NONE: Final[Mapping[bytes, Any]] = MappingProxyType({})
+_NONE: Final[Mapping[Any, Any]] = MappingProxyType({})
 
 
 def digest_of(text: bytes) -> bytes:
@@ -56,39 +60,81 @@ pack_library: Final = msgspec.msgpack.Encoder().encode
 unpack_library: Final = msgspec.msgpack.Decoder(Library).decode
 
 
+class Script(NamedTuple):
+    """A cached script.
+
+    Attributes:
+        text: Its source code.
+        owner: Whose share of the cache it counts towards: that of the first user who sent it.
+        position: For SCRIPT LOAD, how many loaded scripts are older.
+    """
+
+    text: bytes
+    owner: int = NO_OWNER
+    position: int = 0
+
+
 class ScriptCache(NamedTuple):
     """All cached scripts and libraries; immutable.
 
     Attributes:
-        loaded: Source code by digest, from SCRIPT LOAD.
-        passing: Source code by digest, from EVAL; may be evicted.
+        loaded: Scripts by digest, from SCRIPT LOAD.
+        passing: Scripts by digest, from EVAL, oldest first; may be evicted.
         size: Total bytes of source code.
         libraries: Libraries by name.
         functions: The library of each function, by the function's lowercase name.
+        loaded_bytes: The accounted size of the loaded scripts of each owner.
     """
 
-    loaded: Mapping[bytes, bytes] = _NONE
-    passing: Mapping[bytes, bytes] = _NONE
+    loaded: Mapping[bytes, Script] = _NONE
+    passing: Mapping[bytes, Script] = _NONE
     size: int = 0
     libraries: Mapping[bytes, Library] = _NONE
     functions: Mapping[bytes, Library] = _NONE
+    loaded_bytes: Mapping[int, int] = _NONE
 
     def find(self, digest: bytes) -> bytes | None:
         """Return the source code of a script, if it is cached."""
-        text = self.loaded.get(digest)
-        return self.passing.get(digest) if text is None else text
+        script = self.loaded.get(digest) or self.passing.get(digest)
+        return None if script is None else script.text
 
-    def with_text(self, digest: bytes, text: bytes, *, is_loaded: bool) -> ScriptCache:
+    def budget(self) -> Budget[int]:
+        """Return who holds the part of the cache that cannot be evicted."""
+        libraries = (NO_OWNER, sum([len(one.text) for one in self.libraries.values()]))
+        return budget_of("script cache", TEXT_BYTES_MAX, [libraries, *self.loaded_bytes.items()])
+
+    def check_share(self, owner: int, passing_bytes: int = 0) -> None:
+        """Raise `CommandError` if an owner, with a script from EVAL, exceeds its share."""
+        budget = self.budget()
+        budget.add(owner, passing_bytes)
+        if not may_hold(budget.held.get(owner, 0), budget.used, budget.limit):
+            raise CommandError(_FULL)
+
+    def with_text(self, digest: bytes, text: bytes, owner: int, *, is_loaded: bool) -> ScriptCache:
         """Return a copy with the script added, evicting EVAL scripts as needed.
 
         Raises:
             CommandError: There is no room for it.
         """
-        size = self.size - len(self.passing.get(digest, b"")) + len(text)
-        passing = {key: value for key, value in self.passing.items() if key != digest}
-        known = self._replace(passing=passing, size=size)._with_room(1)
-        texts = {**(known.loaded if is_loaded else known.passing), digest: text}
-        return known._replace(loaded=texts) if is_loaded else known._replace(passing=texts)
+        passing = dict(self.passing)
+        size = self.size - len(passing.pop(digest, Script(b"")).text)
+        known = self._replace(passing=passing, size=size)._with_room(1, len(text))
+        return known.with_script(digest, text, owner, is_loaded=is_loaded)
+
+    def with_script(
+        self, digest: bytes, text: bytes, owner: int, *, is_loaded: bool
+    ) -> ScriptCache:
+        """Return a copy with a new script added, whatever the limits."""
+        size = self.size + len(text)
+        if not is_loaded:
+            return self._replace(passing={**self.passing, digest: Script(text, owner)}, size=size)
+        script = Script(text, owner, len(self.loaded))
+        held = self.loaded_bytes.get(owner, 0) + len(text) + _SCRIPT_BYTES
+        return self._replace(
+            loaded=persistent_dict.updated(self.loaded or {}, {digest: script}),
+            loaded_bytes={**self.loaded_bytes, owner: held},
+            size=size,
+        )
 
     def without_texts(self) -> ScriptCache:
         """Return a copy without scripts, keeping the libraries."""
@@ -111,7 +157,7 @@ class ScriptCache(NamedTuple):
             size=known.size + len(library.text),
             libraries={**known.libraries, library.name: library},
             functions={**known.functions, **functions},
-        )._with_room(0)
+        )._with_room(0, 0)
 
     def without_library(self, name: bytes) -> ScriptCache:
         """Return a copy without the library, if it exists."""
@@ -123,15 +169,22 @@ class ScriptCache(NamedTuple):
         size = self.size - len(library.text)
         return self._replace(size=size, libraries=libraries, functions=kept)
 
-    def _with_room(self, coming: int) -> ScriptCache:
-        """Return a copy that has room for `coming` more scripts, evicting the oldest from EVAL.
+    def _with_room(self, count: int, coming_bytes: int) -> ScriptCache:
+        """Return a copy that has room for `count` more scripts of this total size.
+
+        It evicts the oldest scripts from EVAL of the owner who has the most.
 
         Raises:
             CommandError: The content that cannot be evicted already exceeds the limit.
         """
         passing, size = dict(self.passing), self.size
-        while passing and (size > TEXT_BYTES_MAX or len(passing) + coming > EVAL_SCRIPTS_MAX):
-            size -= len(passing.pop(next(iter(passing))))
-        if size > TEXT_BYTES_MAX:
+        bytes_max = TEXT_BYTES_MAX - coming_bytes
+        while passing and (size > bytes_max or len(passing) + count > EVAL_SCRIPTS_MAX):
+            by_size = size > bytes_max
+            amounts = [(one.owner, len(one.text) + 1 if by_size else 1) for one in passing.values()]
+            owner = budget_of("scripts from EVAL", EVAL_SCRIPTS_MAX, amounts).largest()
+            oldest = next(key for key, one in passing.items() if one.owner == owner)
+            size -= len(passing.pop(oldest).text)
+        if size > bytes_max:
             raise CommandError(_FULL)
         return self._replace(passing=passing, size=size)

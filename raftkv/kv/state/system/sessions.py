@@ -18,9 +18,12 @@ from typing import Any, Final
 
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.utf8 import utf8_text
+from raftkv.kv.state.rules import Rules
+from raftkv.system.fair_share import Budget, is_fair
 from raftkv.types import ByProtocol, Decimals, Members, NullArray, PairList, Pairs, Table
 
 # These limits decide what is refused, and so are part of the log format.
+# From cluster version 9, the limits on all sessions count those of users and gateways separately.
 SESSIONS_MAX: Final = 10_000
 TTL_MS_MIN: Final = 1_000
 TTL_MS_MAX: Final = 24 * 3600 * 1000
@@ -37,6 +40,11 @@ LARGE_RESULTS_BYTES_MAX: Final = 96 * 1024 * 1024
 # Accounted overhead of a result, and of each element of a list.
 RESULT_BASE_BYTES: Final = 64
 _ELEMENT_BYTES: Final = 16
+
+# All gateways share it, so that sessions outlive a change of a gateway's user.
+GATEWAY_OWNER: Final = 1 << 62
+# A user that has its share of the results may still learn the outcomes of its writes, up to here.
+_FENCED_BYTES_MAX: Final = TOTAL_BYTES_MAX - TOTAL_BYTES_MAX // 20
 
 # Limit: results dropped with expired sessions per batch; the last session may exceed it.
 DROPPED_ANSWERS_MAX: Final = 4096
@@ -171,6 +179,8 @@ class Sessions:
         by_id: Sessions in id order, including expired ones that have not been dropped yet.
         last_id: The highest session id issued, or 0.
         size_bytes: Accounted size of all results.
+        counts: How many sessions each user has. Those of gateways belong to no user.
+        results: The accounted size of each user's results.
         expired: Ids dropped by expiry in the current batch.
         views: Open views.
     """
@@ -180,8 +190,10 @@ class Sessions:
         "_retired",
         "_saved",
         "by_id",
+        "counts",
         "expired",
         "last_id",
+        "results",
         "size_bytes",
         "views",
     )
@@ -190,6 +202,8 @@ class Sessions:
         self.by_id: dict[int, OnceSession] = {}
         self.last_id = 0
         self.size_bytes = 0
+        self.counts: Budget[int | None] = Budget("sessions", SESSIONS_MAX)
+        self.results: Budget[int | None] = Budget("memory for results in sessions", TOTAL_BYTES_MAX)
         self.expired: list[int] = []
         self.views: list[SessionsView] = []
         # Heap with at least one (time, id) per session, where the time is not after its deadline.
@@ -221,6 +235,47 @@ class Sessions:
                 return at_ms
         return None
 
+    def gateways_count(self, rules: Rules) -> int:
+        """Return the number of sessions that count against the limit for gateways."""
+        return len(self.by_id) - (self.counts.used if rules.shares_budgets else 0)
+
+    def gateways_bytes(self, rules: Rules) -> int:
+        """Return the size of the results that count against the limits for gateways."""
+        return self.size_bytes - (self.results.used if rules.shares_budgets else 0)
+
+    def may_open(self, owner: int | None, rules: Rules) -> bool:
+        if owner == GATEWAY_OWNER or not rules.shares_budgets:
+            return self.gateways_count(rules) < SESSIONS_MAX
+        return self.counts.allows(owner, 1)
+
+    def is_in_window(self, session: OnceSession, number: int) -> bool:
+        return number - session.lowest < WINDOW_NUMBERS_MAX
+
+    def has_room(self, session: OnceSession, number: int, rules: Rules) -> bool:
+        """Whether a new write's number is in the session's window and its result can be stored."""
+        if not self.is_in_window(session, number) or session.size_bytes > SESSION_BYTES_MAX:
+            return False
+        if rules.shares_budgets:
+            return self.results.allows(session.owner, RESULT_BASE_BYTES)
+        return self.size_bytes <= TOTAL_BYTES_MAX
+
+    def has_room_for_large(self, session: OnceSession, size_bytes: int, rules: Rules) -> bool:
+        """Whether a user's session can store the result of a pop above `RESULT_BYTES_MAX`."""
+        if not rules.shares_budgets:
+            return self.size_bytes + size_bytes <= LARGE_RESULTS_BYTES_MAX
+        held = self.results.held.get(session.owner, 0) + size_bytes
+        return held <= LARGE_RESULTS_BYTES_MAX and self.results.allows(session.owner, size_bytes)
+
+    def has_room_for_fence(self, session: OnceSession, number: int, rules: Rules) -> bool:
+        """Whether an unused number is in the session's window, and can be stored as fenced."""
+        results = self.results
+        held = results.held.get(session.owner, 0)
+        return self.is_in_window(session, number) and (
+            session.owner == GATEWAY_OWNER
+            or not rules.shares_budgets
+            or is_fair(held, results.used, results.limit, _FENCED_BYTES_MAX)
+        )
+
     def view(self) -> SessionsView:
         """Freeze the current state; the caller must close the view."""
         view = SessionsView(self)
@@ -229,10 +284,8 @@ class Sessions:
 
     # ------------------------------------------------------------ changing
 
-    def open(self, ttl_ms: int, lease_time_ms: int, owner: int | None) -> OnceSession | None:
-        """Return a new session, or None when there are too many."""
-        if len(self.by_id) >= SESSIONS_MAX:
-            return None
+    def open(self, ttl_ms: int, lease_time_ms: int, owner: int | None) -> OnceSession:
+        """Return a new session; see `may_open`."""
         self.last_id += 1
         session = OnceSession(self.last_id, ttl_ms, lease_time_ms + ttl_ms, owner=owner)
         self.add(session)
@@ -243,8 +296,21 @@ class Sessions:
         if self._saved is not None:
             self._saved[session.id] = None
         self.by_id[session.id] = session
-        self.size_bytes += session.size_bytes
+        self._count(session, 1)
         heapq.heappush(self._due, (session.deadline_ms, session.id))
+
+    def _count(self, session: OnceSession, sign: int) -> None:
+        """Add a whole session to the totals, or subtract it."""
+        self.size_bytes += sign * session.size_bytes
+        if session.owner != GATEWAY_OWNER:
+            self.counts.add(session.owner, sign)
+            self.results.add(session.owner, sign * session.size_bytes)
+
+    def _resize(self, session: OnceSession, added_bytes: int) -> None:
+        session.size_bytes += added_bytes
+        self.size_bytes += added_bytes
+        if session.owner != GATEWAY_OWNER:
+            self.results.add(session.owner, added_bytes)
 
     def renew(self, session: OnceSession, lease_time_ms: int) -> None:
         """Restart the TTL of a live session."""
@@ -268,8 +334,7 @@ class Sessions:
         elif 0 < count <= lowest - first and max(answers) < lowest:
             answers.clear()
         if not answers:
-            self.size_bytes -= session.size_bytes
-            session.size_bytes = 0
+            self._resize(session, -session.size_bytes)
             return
         numbers = (
             range(first, lowest)
@@ -279,19 +344,7 @@ class Sessions:
         for number in numbers:
             kept = answers.pop(number, None)
             if kept is not None:
-                session.size_bytes -= kept[1]
-                self.size_bytes -= kept[1]
-
-    def is_in_window(self, session: OnceSession, number: int) -> bool:
-        return number - session.lowest < WINDOW_NUMBERS_MAX
-
-    def has_room(self, session: OnceSession, number: int) -> bool:
-        """Whether a new write's number is in the session's window and its result can be stored."""
-        return (
-            self.is_in_window(session, number)
-            and session.size_bytes <= SESSION_BYTES_MAX
-            and self.size_bytes <= TOTAL_BYTES_MAX
-        )
+                self._resize(session, -kept[1])
 
     def keep(self, session: OnceSession, number: int, result: object, size_bytes: int = 0) -> None:
         """Store a write's result. Call `renew` first, which lets open views save the session."""
@@ -299,19 +352,21 @@ class Sessions:
         session.answers[number] = (result, size_bytes)
         session.size_bytes += size_bytes
         self.size_bytes += size_bytes
+        # The same as `_resize`, without the call: each write of a gateway comes here.
+        if session.owner != GATEWAY_OWNER:
+            self.results.add(session.owner, size_bytes)
 
     def fence(self, session: OnceSession, number: int) -> None:
         """Fence a number, and drop its result if it has one. Call `renew` first."""
         _, size_bytes = session.answers.pop(number, (None, 0))
-        session.size_bytes -= size_bytes
-        self.size_bytes -= size_bytes
+        self._resize(session, -size_bytes)
         self.keep(session, number, FENCED)
 
     def drop(self, session: OnceSession) -> None:
         """Remove a session and its results."""
         self._note(session)
         del self.by_id[session.id]
-        self.size_bytes -= session.size_bytes
+        self._count(session, -1)
         if len(self._due) > 2 * len(self.by_id) + _DUE_SPARE:
             # Most items belong to sessions that were closed long before their deadlines.
             self._due = [(one.deadline_ms, one.id) for one in self.by_id.values()]
@@ -337,20 +392,23 @@ class Sessions:
 
     # ---- ------------------------------------------------------------ dry runs
 
-    def save(self) -> tuple[int, int]:
+    def save(self) -> int:
         """Start tracking changes; pass the return value to `restore`."""
         self._saved = {}
-        return self.last_id, self.size_bytes
+        return self.last_id
 
-    def restore(self, saved: tuple[int, int]) -> None:
+    def restore(self, last_id: int) -> None:
         """Revert all changes since `save`."""
         changed, self._saved = self._saved, None
-        self.last_id, self.size_bytes = saved
+        self.last_id = last_id
         is_dropped = False
         for session_id, session in (changed or {}).items():
+            if (current := self.by_id.get(session_id)) is not None:
+                self._count(current, -1)
             if session is None:
                 self.by_id.pop(session_id, None)
                 continue
+            self._count(session, 1)
             if session_id not in self.by_id:
                 is_dropped = True
                 heapq.heappush(self._due, (session.deadline_ms, session_id))

@@ -108,7 +108,7 @@ SESSIONS_DERIVED = {
     "_retired",  # memory to be freed
     "_saved",  # only in a dry run
     "expired",  # empty between batches
-    "size_bytes",  # from the sessions
+    *("counts", "results", "size_bytes"),  # from the sessions
     "views",  # of this process
 }
 
