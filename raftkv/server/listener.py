@@ -44,6 +44,7 @@ from raftkv.types.peer_frames import (
     PEER_FORWARD_REPLY,
     PEER_FORWARDS,
     PEER_LONG_COMMAND,
+    PEER_PASSWORDS,
     PEER_POP_ORIGIN,
     PEER_PUBLISH,
     PEER_RETURN,
@@ -285,6 +286,8 @@ class ClientListener:
             peers.long_commands.received(node, body)
         elif kind == PEER_RETURN:
             peers.returns.received(node, body)
+        elif kind == PEER_PASSWORDS:
+            peers.passwords.received(node, body)
 
     def peer_up(self, node: NodeId, client_tls: str = "", *, is_tls_only: bool = False) -> None:
         """Record a new peer link and the TLS client address that the peer advertised."""

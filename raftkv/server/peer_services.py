@@ -14,6 +14,7 @@ from raftkv.server.ports import PeerLinks
 from raftkv.server.push.delivery import PushDelivery
 from raftkv.server.push.pubsub_fanout import PubSubFanout
 from raftkv.server.push.remote_subscriptions import RemoteSubscriptions
+from raftkv.server.remote.password_sharing import PasswordSharing
 from raftkv.server.remote.remote_calls import RemoteCalls
 from raftkv.server.remote.remote_execution import RemoteExecution
 from raftkv.types import NodeId
@@ -31,6 +32,7 @@ class PeerServices:
         receiver: Executes the requests that other nodes forward.
         returns: Has pops undone through the leader.
         long_commands: What keeps other nodes busy.
+        passwords: Shares the outcomes of password checks.
     """
 
     def __init__(
@@ -57,6 +59,7 @@ class PeerServices:
             context.replica, network, context.config.limits, context.clock, context.observer
         )
         self.long_commands = LongCommands(context, self.forwarder)
+        self.passwords = PasswordSharing(context, network)
 
     def peer_up(self, node: NodeId) -> None:
         self._context.leader_tracker.peer_up(node)
@@ -65,6 +68,7 @@ class PeerServices:
         self.forwarder.peer_up(node)
         self.remote_subscriptions.peer_up(node)
         self.publications.link_changed(node)
+        self.passwords.link_changed(node)
 
     def peer_down(self, node: NodeId) -> None:
         self._context.leader_tracker.peer_down(node)
@@ -77,6 +81,7 @@ class PeerServices:
         self.remote_clients.peer_down(node)
         self.remote_calls.peer_down(node)
         self.long_commands.peer_down(node)
+        self.passwords.link_changed(node)
 
     def tick(self, now_ms: int) -> None:
         """Send changed subscriber counts, and give up on queries that peers have not answered."""
@@ -85,3 +90,4 @@ class PeerServices:
         self.remote_clients.tick(now_ms)
         self.remote_calls.tick(now_ms)
         self.long_commands.tick(now_ms)
+        self.passwords.tick()

@@ -21,6 +21,7 @@ PEER_SAMPLES = 25
 PEER_LONG_COMMAND = 26
 PEER_RETURN = 27
 PEER_POP_ORIGIN = 28
+PEER_PASSWORDS = 29
 # The kinds that the replica handles.
 REPLICA_FRAMES = frozenset(
     (

@@ -27,6 +27,7 @@ from typing import Final
 from raftkv.kv.acl.checker import CheckerCache, UnauthenticatedChecker
 from raftkv.kv.acl.users import DEFAULT, User, Users
 from raftkv.server.auth.initial_password import InitialPassword
+from raftkv.server.auth.known_passwords import KnownPasswords
 from raftkv.server.auth.provisional import ProvisionalChecker
 from raftkv.server.clients.settings import ConnectionSettings, UnconfirmedLogin
 from raftkv.server.ports import Replica
@@ -45,6 +46,7 @@ class Accounts:
 
     Attributes:
         on_change: Called when the users change, to update the permissions of all clients.
+        known: The passwords that this node or another has verified.
         has_provisional: A provisional login may be waiting for its second check.
         may_have_passwords: False on a node without a peer secret; see `peer_secret_rule`.
     """
@@ -58,6 +60,7 @@ class Accounts:
         self._protected_mode = protected_mode
         self.first_password = first_password
         self._checkers = CheckerCache()
+        self.known = KnownPasswords()
         self.has_provisional = False
         self.may_have_passwords = True
         self._logged = replica.logged_users()
