@@ -8,13 +8,14 @@ Invariants:
 * A stream's number is never used again. Frames for a stream that has closed are dropped.
 * Short output goes first. Long output is cut into chunks, most of which go to the stream that began
   first. With equal turns, all answers of a burst would be incomplete at once, and fill the reader.
+* That order holds within a lane, such as a user's streams. The lanes take equal turns.
 """
 
 from __future__ import annotations
 
 from bisect import insort
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import Any, Final
 
@@ -66,6 +67,18 @@ class Flow:
         self.is_peer_starved = self.has_end = self.is_peer_gone = False
 
 
+class _Lane:
+    """The streams of one lane that have long output and credit, by rank."""
+
+    def __init__(self) -> None:
+        self.flows: list[Flow] = []
+        self.position = 0  # of the rotation
+
+
+def _only_lane(_flow: Flow) -> object:
+    return None
+
+
 class Multiplexer:
     """The streams at one end of a trunk. Only the gateway opens streams.
 
@@ -74,7 +87,8 @@ class Multiplexer:
         is_retired: The trunk takes no new stream.
     """
 
-    def __init__(self, *, is_gateway: bool) -> None:
+    def __init__(self, *, is_gateway: bool, lane_of: Callable[[Flow], object] = _only_lane) -> None:
+        self._lane_of = lane_of
         self.flows: dict[int, Flow] = {}
         self.is_retired = False
         self._is_gateway = is_gateway
@@ -85,8 +99,8 @@ class Multiplexer:
         self._is_congested = False
         # The streams that have output and credit.
         self._short: deque[Flow] = deque()
-        self._long: list[Flow] = []  # by rank
-        self._last_rank = self._position = 0
+        self._long: dict[object, _Lane] = {}  # in the order of their turns
+        self._last_rank = 0
 
     def open(self) -> Flow:
         self._last_number += 1
@@ -289,7 +303,10 @@ class Multiplexer:
             if not flow.rank or flow.sent_bytes - flow.ranked_at_bytes > _RANK_BYTES:
                 self._last_rank += 1
                 flow.rank, flow.ranked_at_bytes = self._last_rank, flow.sent_bytes
-            insort(self._long, flow, key=_RANK)
+            name = self._lane_of(flow)
+            if name not in self._long:
+                self._long[name] = _Lane()
+            insort(self._long[name].flows, flow, key=_RANK)
         elif not flow.is_starved:
             flow.is_starved = True
             self._send(frames.STARVED, flow.number)
@@ -314,14 +331,25 @@ class Multiplexer:
             while self._short and self._room > 0:
                 self._take_turn(self._short.popleft(), advanced)
             if self._long:
-                # However much other output there is, one chunk goes to each stream in rotation.
-                self._position = (self._position + 1) % len(self._long)
-                self._take_turn(self._long.pop(self._position), advanced)
+                self._serve_lane(advanced)
             while self._long and self._room > 0:
-                self._take_turn(self._long.pop(0), advanced)
+                self._serve_lane(advanced)
             self._room = TURN_BYTES
         output, self._output = self._output, []
         return b"".join(output)
+
+    def _serve_lane(self, advanced: list[Flow]) -> None:
+        name = next(iter(self._long))
+        lane = self._long[name]
+        flows = lane.flows
+        # However much other output there is, one chunk goes to each stream in rotation.
+        lane.position = (lane.position + 1) % len(flows)
+        self._take_turn(flows.pop(lane.position), advanced)
+        while flows and self._room > 0:
+            self._take_turn(flows.pop(0), advanced)
+        del self._long[name]
+        if flows:
+            self._long[name] = lane
 
     def _take_turn(self, flow: Flow, advanced: list[Flow]) -> None:
         flow.awaits_turn = False

@@ -40,6 +40,11 @@ _HIGH_WATER_BYTES: Final = 64 * 1024
 class StreamProtocol(Protocol):
     """An asyncio protocol that also accounts for the input that waits in its stream."""
 
+    @property
+    def lane(self) -> object:
+        """Streams with equal lanes share one turn for their long output."""
+        ...
+
     def connection_made(self, transport: Any) -> None: ...
 
     def data_received(self, data: bytes) -> None: ...
@@ -257,6 +262,11 @@ class Stream:
             self._trunk.owner.call_later(CLOSING_S, partial(self._watch_closing, self.progress))
 
 
+def _lane_of(flow: Flow) -> object:
+    stream: Stream | None = flow.owner
+    return None if stream is None or stream.attached is None else stream.attached.lane
+
+
 class Trunk(asyncio.Protocol):
     """The asyncio protocol of a connection that carries streams. It takes over from another.
 
@@ -270,7 +280,7 @@ class Trunk(asyncio.Protocol):
     ) -> None:
         self.transport = transport
         self.owner = owner
-        self.multiplexer = Multiplexer(is_gateway=is_gateway)
+        self.multiplexer = Multiplexer(is_gateway=is_gateway, lane_of=_lane_of)
         self.sent_bytes = 0
         self.is_lost = False
         self._unaccepted: deque[Stream] = deque()

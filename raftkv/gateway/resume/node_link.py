@@ -42,6 +42,7 @@ class NodeLink(asyncio.Protocol):
     Attributes:
         is_relay: Its input is passed on as it is.
         is_writable: The node accepts more data.
+        lane: The user of its client; see `StreamProtocol`.
     """
 
     transport: asyncio.Transport
@@ -50,6 +51,7 @@ class NodeLink(asyncio.Protocol):
         self.reader = FrameReader()
         self.is_relay = False
         self.is_writable = True
+        self.lane = b""
         self._owner: LinkClient | None = None
         self._memory: MemoryLimit | None = None
         self._push: IncomingPush | None = None

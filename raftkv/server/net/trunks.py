@@ -50,6 +50,11 @@ class StreamConnection(ClientConnection):
         self._end.ports.give_back(self._port)
         super().connection_lost(error)
 
+    @property
+    def lane(self) -> object:
+        """A user's replies wait neither for another user, nor for messages to many subscribers."""
+        return self.settings.user, self.settings.is_subscribed
+
     def input_kept(self, size: int) -> None:
         self.service.clients.memory.note_input(self, size)
 

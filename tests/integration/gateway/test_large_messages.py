@@ -82,11 +82,12 @@ def publish(address, expected, processes):
         return [sum(psutil.Process(one.pid).cpu_times()[:2]) for one in processes]
 
     with Wire(address, timeout_s=60) as other, ThreadPoolExecutor(1) as pool:
+        other.call("SET", "page", TEXT[:500_000])
         received, marks = pool.submit(receive, expected), [used_s()]
         assert other.call("PUBLISH", "news", TEXT) == len(expected)
         marks.append(used_s())
         while not received.done():
-            other.call("INCR", "count")
+            assert len(other.call("GET", "page")) == 500_000
             marks.append(used_s())
         received.result()
     return max(sum(after) - sum(before) for before, after in itertools.pairwise(marks))

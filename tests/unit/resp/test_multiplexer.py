@@ -259,3 +259,13 @@ def test_a_later_reply_moves_beside_an_earlier_long_one():
     for _ in range(4):
         pair.gateway.receive(pair.node.take_output([]))
     assert len(pair.opened[1].inbox) == 100_000
+
+
+def test_the_long_output_of_another_lane_does_not_wait_for_a_burst():
+    pair = Pair(101)
+    pair.node._lane_of = lambda flow: flow is pair.accepted[-1]
+    for flow in pair.accepted:
+        pair.node.write(flow, NOISE[:FIRST_WINDOW_BYTES])
+    for _ in range(2):
+        pair.gateway.receive(pair.node.take_output([]))
+    assert len(pair.opened[-1].inbox) == FIRST_WINDOW_BYTES
