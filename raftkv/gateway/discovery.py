@@ -122,6 +122,7 @@ class Discovery:
     ) -> None:
         self.clock = clock
         self.leader: str | None = None
+        self._latest_leader = ""
         self.served = ServedCluster(pin or "")
         self.on_leader: Callable[[str], None] = lambda _address: None
         self.on_protected: Callable[[WatchedNode], None] = lambda _node: None
@@ -164,6 +165,21 @@ class Discovery:
         """Describe the nodes whose last probe failed or was rejected."""
         problems = (self._refusal, self._conflict, *(node.problem for node in self._nodes.values()))
         return "; ".join(filter(None, problems))
+
+    @property
+    def presumed_leader(self) -> str:
+        """The address of the node that should lead, even if it is silent; or "".
+
+        It is the leader that the nodes name in the latest term. If no node answers, it is the last
+        one that did lead, or else the only one that is configured.
+        """
+        statuses = [one.status for one in self._reports() if one.status]
+        if not statuses:
+            return self._latest_leader or (
+                "" if self._configured[1:] else "".join(self._configured)
+            )
+        latest = max(statuses, key=lambda one: (one.term, bool(one.leader_id)))
+        return latest.leader_address if latest.leader_address in self._nodes else ""
 
     def answers_since(self, since_s: float) -> list[ProbeAnswer]:
         """Return the answers to the probes that were sent after this time."""
@@ -328,7 +344,7 @@ class Discovery:
             if leader.address != self.leader:
                 _log.info("the leader is %s", leader.address)
                 self.on_leader(leader.address)
-            self._leaderless_since_s = None
+            self._leaderless_since_s, self._latest_leader = None, leader.address
         elif self._leaderless_since_s is None:
             self._leaderless_since_s = now_s
         self.leader = leader.address if leader else None

@@ -27,6 +27,7 @@ from raftkv.errors import NoLeaderError, ProtocolError
 from raftkv.gateway import previous_release
 from raftkv.gateway.clock import Clock
 from raftkv.gateway.routing import ProbeAnswer
+from raftkv.resp.busy_probe import BUSY_PROBE, decode_busy_reply
 from raftkv.system.resolver import SocketAddress
 from raftkv.types.protected_mode import ASK_PROTECTED
 
@@ -101,6 +102,19 @@ class Probe:
         except BaseException:
             self.close()
             raise
+
+    async def is_busy(self) -> bool:
+        """Ask whether the node is in the middle of a long command. The probe is then used up.
+
+        Raises:
+            OSError: The node did not answer.
+        """
+        self._tls = None  # A busy node makes no handshake.
+        await self._connect()
+        assert self._streams is not None
+        reader, writer = self._streams
+        writer.write(BUSY_PROBE)
+        return decode_busy_reply(await reader.read(_REPLY_BYTES_MAX)) is not None
 
     async def _connect(self) -> None:
         host, port = split_address(self.address)

@@ -84,6 +84,7 @@ class ResumedClient(asyncio.Protocol):
     Attributes:
         is_relayed: It closes with its node.
         stalled_since_s: Since when it is known to wait for a leader.
+        excused_s: For how much of that time the leader was busy with a long command.
         issuer: Name of the CA that signed its certificate; None without a certificate.
     """
 
@@ -109,6 +110,7 @@ class ResumedClient(asyncio.Protocol):
         )
         self._input_end = InputEnd()
         self.stalled_since_s: float | None = None
+        self.excused_s = 0.0
         self._link: NodeLink | None = None
         self._linking: asyncio.Task[None] | None = None
         self._pause: Timer | None = None  # until a search is sent again

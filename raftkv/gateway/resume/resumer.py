@@ -13,6 +13,7 @@ from typing import Final
 from raftkv.config.defaults import READ_AHEAD_BYTES_MAX
 from raftkv.errors import ProtocolError
 from raftkv.gateway.discovery import Discovery, WatchedNode
+from raftkv.gateway.resume.busy_leader import BusyLeader
 from raftkv.gateway.resume.client import STOPPING, ResumedClient
 from raftkv.gateway.resume.dismissal import dismiss_saved
 from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
@@ -81,6 +82,7 @@ class Resumer:
         )
         discovery.companions.append(linker.trunks.keep_at)
         self._discovery = discovery
+        self._busy = BusyLeader(discovery)
         self._listen_tls = listen_tls
         self.hold_s = hold_s
         self._clients_max = clients_max
@@ -193,6 +195,7 @@ class Resumer:
         for client in tuple(self.clients):
             client.abort()
         self.link_check.stop()
+        self._busy.stop()
         self.linker.trunks.close()
         for task in tasks:
             task.cancel()
@@ -288,9 +291,10 @@ class Resumer:
     async def _sweep(self) -> None:
         """Close the clients that have waited too long, and link the idle ones."""
         recheck = self._listen_tls and CertificateRecheck(self._listen_tls, lambda: self.clients)
+        now_s = self.clock.now_s()
         while True:
             await self.clock.sleep(_SWEEP_S)
-            now_s = self.clock.now_s()
+            swept_s, now_s = now_s, self.clock.now_s()
             if recheck:
                 recheck.second_passed(int(now_s))
             # Idle clients that queued for a turn would make later requests miss their deadline.
@@ -302,6 +306,8 @@ class Resumer:
             leader = self.watch.leader
             is_leader_silent = leader is None or _is_silent(leader.node, now_s)
             self._setup.look(now_s, is_leader_silent=is_leader_silent)
+            excused_s = now_s - swept_s if is_leader_silent and self._busy.is_busy else 0.0
+            waits_long = False
             for client in tuple(self.clients):
                 client.check_output(int(_SWEEP_S * 1000))
                 client.report_outage(now_s, is_leader_silent=is_leader_silent)
@@ -312,10 +318,18 @@ class Resumer:
                     if links > 0 and client.start_link():
                         links -= 1
                 elif client.stalled_since_s is None:
-                    client.stalled_since_s = now_s
-                elif now_s - client.stalled_since_s >= self.hold_s:
-                    why = self._cause_of_stall(client.route.failure)
-                    client.close("no_leader", f"CLUSTERDOWN no leader serves the gateway ({why})")
+                    client.stalled_since_s, client.excused_s = now_s, 0.0
+                else:
+                    waits_long = True
+                    client.excused_s += excused_s
+                    if now_s - client.stalled_since_s - client.excused_s >= self.hold_s:
+                        self._give_up(client)
+            if waits_long and is_leader_silent:
+                self._busy.ask()
+
+    def _give_up(self, client: ResumedClient) -> None:
+        why = self._cause_of_stall(client.route.failure)
+        client.close("no_leader", f"CLUSTERDOWN no leader serves the gateway ({why})")
 
     def _cause_of_stall(self, link_failure: str) -> str:
         leader, problems = self.watch.leader, self._discovery.problems()

@@ -34,7 +34,7 @@ class IdleClient:
 
 class OverdueClient(IdleClient):
     is_stalled = True
-    stalled_since_s = -math.inf
+    stalled_since_s, excused_s = -math.inf, 0
     route, error = SimpleNamespace(failure=""), ""
 
     def close(self, _reason, error):
