@@ -37,10 +37,11 @@ class StoreStatus:
     @property
     def databases(self) -> tuple[DatabaseStatus, ...]:
         """The memory of each database that has keys or a limit."""
+        limits = {db: one.bytes_max for db, one in self._keyspace.dataset.database_limits.items()}
         return tuple(
-            DatabaseStatus(db=db, used_bytes=size)
+            DatabaseStatus(db=db, used_bytes=size, bytes_max=limits.get(db, 0))
             for db, size in enumerate(self._keyspace.database_sizes())
-            if size
+            if size or db in limits
         )
 
     @property

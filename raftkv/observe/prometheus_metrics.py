@@ -198,10 +198,12 @@ _SEARCH_METRICS: Final[Mapping[str, tuple[str, str]]] = {
     "raftkv_search_ready": ("1 if the index is built; 0 while building or unavailable", "is_built"),
 }
 
-# Name -> (help text, labels). One sample per cache, index, peer, role, event or node.
+# Name -> (help text, labels). One sample per cache, database, index, peer, role, event or node.
 LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     **{name: (meaning, _CACHE_LABELS) for name, (meaning, _) in _CACHE_METRICS.items()},
     **{name: (meaning, ("index",)) for name, (meaning, _) in _SEARCH_METRICS.items()},
+    "raftkv_database_bytes": ("The database's part of raftkv_dataset_bytes", ("db",)),
+    "raftkv_database_bytes_max": ("The database's memory limit, if it has one", ("db",)),
     "raftkv_disk_missing_bytes": (
         "Disk space that must be freed before the log can start a new segment; "
         "0 when there is enough",
@@ -228,7 +230,7 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     "raftkv_warning": (
         "1 while the node's status has a warning of this kind: majority, disk, maxmemory, memory, "
         "peer, clock, backup, archive, settings, restore, pin, voters, lag, fitness, lua, damage, "
-        "slow_disk, search, script, old_copy, certificate or password",
+        "slow_disk, search, script, database_limit, old_copy, certificate or password",
         ("kind",),
     ),
 }
@@ -341,6 +343,7 @@ class _NodeCollector(Collector):
             warning.add_metric([subject], float(bool(text)))
         yield warning
         yield from _cache_families(status)
+        yield from _database_families(status)
         yield from _search_families(status)
         yield from _peer_families(status)
         yield self._event_family()
@@ -393,6 +396,16 @@ def _cache_families(status: Status) -> Iterator[Metric]:
             if rule.bytes_max:
                 family.add_metric([str(rule.db), prefix_label(rule.prefix)], getattr(rule, field))
         yield family
+
+
+def _database_families(status: Status) -> Iterator[Metric]:
+    used, limit = _labelled("raftkv_database_bytes"), _labelled("raftkv_database_bytes_max")
+    for one in status.databases:
+        used.add_metric([str(one.db)], one.used_bytes)
+        if one.bytes_max:
+            limit.add_metric([str(one.db)], one.bytes_max)
+    yield used
+    yield limit
 
 
 def _search_families(status: Status) -> Iterator[Metric]:

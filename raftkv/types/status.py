@@ -26,7 +26,7 @@ class PeerStatus:
 
 # A wall clock that differs from the cluster's time by more than this triggers a warning.
 CLOCK_ERROR_MS_MAX = 1000
-# Using this share of `maxmemory`, or of the process's memory limit, triggers a warning.
+# Using this share of `maxmemory`, or of a database's or the process's limit, triggers a warning.
 NEAR_LIMIT_SHARE = 0.9
 
 _TOO_EARLY = (
@@ -406,6 +406,19 @@ class Status:
         )
 
     @property
+    def database_limit_warning(self) -> str:
+        """A warning with advice for each database that is near its limit; otherwise empty."""
+        cached = {rule.db for rule in self.caches if rule.bytes_max}
+        return "; ".join(
+            f"database {one.db} has {size_text(one.used_bytes)} of its limit of "
+            f"{size_text(one.bytes_max)}, at which its writes that add data are refused: "
+            f"{'lower the size of its caches, ' if one.db in cached else ''}delete keys, or raise "
+            f"the limit (RAFT DBLIMIT {one.db} SIZE)"
+            for one in self.databases
+            if 0 < NEAR_LIMIT_SHARE * one.bytes_max <= one.used_bytes
+        )
+
+    @property
     def majority_warning(self) -> str:
         """A warning if this node follows no leader and reaches too few voters; otherwise empty."""
         if self.leader_id not in (None, self.node_id) or self.waits_to_be_added:
@@ -446,6 +459,7 @@ class Status:
             "slow_disk": self.slow_disk_warning,
             "damage": self.damage_warning,
             "maxmemory": self.maxmemory_warning,
+            "database_limit": self.database_limit_warning,
             "memory": self.memory_warning,
             "peer": self.peer_warning,
             "clock": self.clock_warning,

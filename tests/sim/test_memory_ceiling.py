@@ -1,10 +1,11 @@
-"""Whole runs under faults, in which the ceiling stays near the data and undoes many commands."""
+"""Whole runs under faults, in which a ceiling stays near the data and undoes many commands."""
 
 import random
 
 import pytest
 
 from raftkv.kv.apply import growth
+from raftkv.kv.catalog.cluster_version import DATABASE_LIMITS
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.memory.dataset_limit import DatasetLimit
 from tests.support.sim.run import run_seed
@@ -33,3 +34,30 @@ def test_a_command_that_the_ceiling_undoes_has_no_effect(monkeypatch, seed):
     monkeypatch.setattr(DatasetLimit, "gap_ms", 500)
     run_seed(seed, duration_ms=15_000)
     assert any(undone) or seed != FIRST_SEED
+
+
+LIMIT_SEED = 10_600_400
+MORE_LIMIT_SEEDS = [pytest.param(LIMIT_SEED + n, marks=pytest.mark.long) for n in range(1, 20)]
+
+
+@pytest.mark.parametrize("seed", [LIMIT_SEED, *MORE_LIMIT_SEEDS])
+def test_a_command_that_the_limit_of_a_database_undoes_has_no_effect(monkeypatch, seed):
+    dice, errors = random.Random(seed), []
+
+    def wanted(_limit, store, _configuration, _now_ms):
+        if store.cluster_version < DATABASE_LIMITS or not store.status.databases:
+            return None
+        database = dice.choice(store.status.databases)
+        limit = dice.choice([0, database.used_bytes + 1, database.used_bytes + 600])
+        return (int(Opcode.LIMIT_DATABASE), database.db, limit)
+
+    def counted(*arguments):
+        errors.append(refusal(*arguments))
+        return errors[-1]
+
+    refusal = growth.refusal
+    monkeypatch.setattr(growth, "refusal", counted)
+    monkeypatch.setattr(DatasetLimit, "_wanted", wanted)
+    monkeypatch.setattr(DatasetLimit, "gap_ms", 500)
+    run_seed(seed, duration_ms=15_000)
+    assert any(errors) or seed != LIMIT_SEED

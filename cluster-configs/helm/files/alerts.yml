@@ -120,6 +120,20 @@ groups:
             maxmemory for data that cannot be evicted.
           runbook: docs/howto/monitor.md#raftkvmaxmemorynear
 
+      - alert: RaftkvDatabaseNearLimit
+        expr: |
+          max by (raftkv_cluster, db) (
+            raftkv_database_bytes / raftkv_database_bytes_max >= 0.9
+            and ignoring (db, role) raftkv_role{role="leader"} == 1
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Database {{ $labels.db }} of cluster {{ $labels.raftkv_cluster }} uses
+            {{ $value | humanizePercentage }} of its memory limit.
+          runbook: docs/howto/monitor.md#raftkvdatabasenearlimit
+
       # The range keeps the alert steady while deletions and writes alternate at the limit.
       - alert: RaftkvMaxmemoryReached
         expr: |

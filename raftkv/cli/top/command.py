@@ -41,7 +41,7 @@ _POLLS_MAX: Final = 10
               help=f"Clients and keys to list.  [default: a screenful, or {_COUNT}]")  # fmt: skip
 @target_options
 def top(watch: bool | None, connections: bool, count: int | None, target: Target) -> None:
-    """Show the busiest clients and hottest keys of all nodes.
+    """Show the busiest clients, hottest keys and largest databases.
 
     Rates are per second, over the last three seconds. Nodes measure only while somebody looks, so
     the first figures take a second. The exit code is 1 if no node reports any.

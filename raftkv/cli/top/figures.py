@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from raftkv.errors import ProtocolError
+from raftkv.types import DatabaseStatus
 
 
 class _Traffic(msgspec.Struct, kw_only=True):
@@ -55,6 +56,7 @@ class TopReply(_Traffic):
     sources: list[_Source]
     keys: list[_Key]
     sampled: int
+    databases: list[DatabaseStatus] = []
 
 
 def fields_of(reply: Any) -> dict[str, Any]:
@@ -81,6 +83,7 @@ def sample_of(reply: object) -> TopReply:
     try:
         for name in ("clients", "sources", "keys"):
             fields[name] = [fields_of(row) for row in fields[name]]
+        fields["databases"] = [fields_of(row) for row in fields.get("databases", ())]
         return msgspec.convert(fields, TopReply)
     except (KeyError, TypeError, msgspec.ValidationError) as error:
         raise ProtocolError(f"unexpected reply to RAFT TOP: {error}") from None
@@ -171,9 +174,10 @@ class KeyRow:
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """The activity of a cluster; all lists but `nodes` have the busiest first.
+    """The activity of a cluster; clients, connections and keys have the busiest first.
 
     Attributes:
+        databases: The largest first, as the leader counts them, or else another node.
         sampled: The rates of keys are estimates.
     """
 
@@ -182,6 +186,7 @@ class Figures:
     connections: list[ConnectionRow]
     keys: list[KeyRow]
     sampled: bool
+    databases: list[DatabaseStatus]
 
 
 def figures_of(answers: Sequence[Answer]) -> Figures:
@@ -218,7 +223,13 @@ def figures_of(answers: Sequence[Answer]) -> Figures:
         sorted(connections, key=lambda row: -row.commands),
         sorted(keys.values(), key=lambda row: -row.reads - row.writes),
         any(answer.sample.sampled for answer in answers if answer.sample),
+        _databases([answer.sample for answer in answers if answer.sample]),
     )
+
+
+def _databases(samples: Sequence[TopReply]) -> list[DatabaseStatus]:
+    best = max(samples, key=lambda one: (one.role == b"leader", bool(one.databases)), default=None)
+    return sorted(best.databases, key=lambda row: -row.used_bytes) if best else []
 
 
 def _connection(node: str, client: _ClientTraffic, scale: float) -> ConnectionRow:

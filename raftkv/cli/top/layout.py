@@ -15,6 +15,7 @@ from rich.cells import cell_len, set_cell_size
 from raftkv.cli.replies import quote
 from raftkv.cli.top.figures import ClientRates, Figures, KeyRow
 from raftkv.encoding.text import printable
+from raftkv.types import DatabaseStatus
 
 _GAP: Final = "  "
 # A name is not shortened below this while a column can still be dropped.
@@ -54,6 +55,9 @@ _CONNECTIONS: Final = (
 )
 _GATEWAY: Final = _Column("gateway", 2, True)
 _KEYS: Final = (_Column("cmds/s"), _Column("reads/s", 2), _Column("writes/s", 1), _Column("db", 3))
+_DATABASES: Final = (_Column("db"), _Column("memory"), _Column("limit", 2), _Column("used", 1))
+# Lines that the tables of clients and keys need at least.
+_ACTIVITY_HEIGHT_MIN: Final = 10
 
 
 def lines_of(
@@ -64,7 +68,7 @@ def lines_of(
     width: int | None = None,
     height: int | None = None,
 ) -> list[StyledLine]:
-    """Return the three tables, with at most `count` clients and keys.
+    """Return the tables, with at most `count` clients and keys.
 
     Args:
         figures: What to show.
@@ -90,6 +94,10 @@ def lines_of(
     reporting = [row for row in figures.nodes if not row.error]
     if not reporting:
         return lines
+    room = (
+        len(figures.databases) if height is None else height - len(lines) - 2 - _ACTIVITY_HEIGHT_MIN
+    )
+    lines += _databases(figures.databases[: max(0, room)], width)
     if all(row.commands is None for row in reporting):
         return [*lines, StyledLine(), StyledLine("measuring...", "dim")]
     clients = _connections(figures) if by_connection else _clients(figures)
@@ -116,6 +124,19 @@ def lines_of(
         note = "no key stands out" if figures.sampled else "no key is in use"
         lines.append(StyledLine(note, "dim"))
     return lines
+
+
+def _databases(rows: Sequence[DatabaseStatus], width: int | None) -> list[StyledLine]:
+    if not rows:
+        return []
+    cells = [
+        (
+            str(row.db), _size(row.used_bytes), _size(row.bytes_max or None),
+            f"{100 * row.used_bytes // row.bytes_max} %" if row.bytes_max else "-",
+        )
+        for row in rows
+    ]  # fmt: skip
+    return [StyledLine(), *_table(_DATABASES, cells, width)]
 
 
 def _clients(figures: Figures) -> list[tuple[str, ...]]:

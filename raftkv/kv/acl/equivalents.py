@@ -16,6 +16,7 @@ from raftkv.kv.acl.users import User
 EQUIVALENTS: Final = {
     "raft|config": ("config|set",),
     "raft|cache": ("config|set",),
+    "raft|dblimit": ("config|set",),
     "raft|caches": ("config|get",),
     "raft|settings": ("config|get",),
     "raft|snapshot": ("save", "bgsave"),

@@ -20,7 +20,7 @@ from raftkv.config.schema import Limits
 from raftkv.encoding.byte_buffer import ByteAssembler
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.apply.event_recording import RECORDING
-from raftkv.kv.apply.growth import check_growth, check_room
+from raftkv.kv.apply.growth import check_growth, check_room, limited_sizes
 from raftkv.kv.catalog.opcodes import (
     INTERNAL_ERROR,
     Command,
@@ -234,10 +234,10 @@ def execute_whole(keyspace: Keyspace, command: Command) -> object:
         if type(opcode) is int and opcode in _KNOWN:
             raise TypeError("this command cannot be chunked")
         raise ProtocolError(f"opcode {opcode!r} is not known to this version")
-    used = keyspace.dataset.used
+    used, sizes = keyspace.dataset.used, limited_sizes(keyspace)
     check_room(keyspace, whole)
     result = handlers[opcode](keyspace, whole)
-    check_growth(keyspace, whole, used)
+    check_growth(keyspace, whole, used, sizes)
     return result
 
 

@@ -8,6 +8,10 @@ above the capacity, and goes by the bytes that a command, transaction or script 
 So it holds for every command, and never refuses one that only reads or removes.
 
 Consumers must add a little in order to free more, so they alone may exceed it by a fixed allowance.
+
+The limit of a database works like the ceiling, on the bytes that were added to that database. Its
+allowance also serves the commands that `maxmemory` lets pass, so that a key can still get its TTL.
+
 These rules are part of the log format. Design: docs/adr/0085-memory-capacity.md.
 """
 
@@ -19,6 +23,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.catalog.opcodes import (
+    DATABASE_FULL,
     GROWING_OPCODES,
     INDEX_OPCODES,
     OUT_OF_MEMORY,
@@ -32,6 +37,7 @@ from raftkv.kv.guard import GUARD
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory.entry_memory import WRITTEN_BYTES_FREE, AbortError
+from raftkv.kv.state.memory.memory_accounting import consumer_ceiling
 
 # A consumer of a stream keeps up if it has at most this many pending entries before it reads.
 _PENDING_ENTRIES_MAX: Final = 100
@@ -62,24 +68,43 @@ _NEVER_ABORTED: Final = frozenset(
     map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.SESSION_FENCE, Opcode.WHOLE, *INDEX_OPCODES))
 ) | frozenset(map(int, _RETURNS))
 _GROWING: Final = frozenset(map(int, GROWING_OPCODES))
+# These get a database's allowance only together with a consumer.
+_FILLING: Final = _GROWING | _DELIVERIES | {int(Opcode.MOVE), int(Opcode.SWAPDB)}
 
 
 def execute_within_limits(keyspace: Keyspace, handler: Handler, command: Command) -> object:
     """Return a command's result or its error; a command that exceeds a limit is undone."""
     dataset = keyspace.dataset
-    revision, used = keyspace.revision, dataset.used
+    revision, used, sizes = keyspace.revision, dataset.used, limited_sizes(keyspace)
     try:
         if used > dataset.bound:
             check_room(keyspace, command)
         result = GUARD.run(handler, keyspace, command)
-        if dataset.used > dataset.ceiling or keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
-            check_outcome(keyspace, command, result, used)
+        if (
+            sizes is not None
+            or dataset.used > dataset.ceiling
+            or keyspace.batch.usage.written > WRITTEN_BYTES_FREE
+        ):
+            check_outcome(keyspace, command, result, used, sizes)
     except AbortError as error:
         keyspace.roll_back(revision)
         return ErrorReply(error.message)
     except CommandError as error:
         return ErrorReply(error.message)
     return result
+
+
+def limited_sizes(keyspace: Keyspace) -> list[int] | None:
+    """Return the `sizes_before` of a command that starts now; None if no database has a limit."""
+    return keyspace.database_sizes() if keyspace.dataset.database_limits else None
+
+
+def is_above_a_ceiling(keyspace: Keyspace) -> bool:
+    """Whether the dataset is above its ceiling, or a database above its limit."""
+    dataset, sizes = keyspace.dataset, keyspace.database_sizes()
+    return dataset.used > dataset.ceiling or any(
+        sizes[database] > limit.bytes_max for database, limit in dataset.database_limits.items()
+    )
 
 
 def is_full(keyspace: Keyspace) -> bool:
@@ -102,13 +127,19 @@ def check_room(keyspace: Keyspace, command: Command) -> None:
         raise CommandError(OUT_OF_MEMORY)
 
 
-def check_outcome(keyspace: Keyspace, command: Command, result: object, used_before: int) -> None:
-    """Check a command that has just run against the ceiling, and against its entry's limit.
+def check_outcome(
+    keyspace: Keyspace,
+    command: Command,
+    result: object,
+    used_before: int,
+    sizes_before: list[int] | None,
+) -> None:
+    """Check a command that has just run with `check_growth`, and against its entry's limit.
 
     Raises:
         AbortError: The command must be undone.
     """
-    check_growth(keyspace, command, used_before)
+    check_growth(keyspace, command, used_before, sizes_before)
     charge_result(keyspace, command, result)
 
 
@@ -125,24 +156,59 @@ def charge_result(keyspace: Keyspace, command: Command, result: object) -> None:
         usage.charge_result(result)
 
 
+def refusal(
+    keyspace: Keyspace,
+    commands: Sequence[Command],
+    used_before: int,
+    sizes_before: list[int] | None,
+) -> str:
+    """Return the error with which commands that have just run must be undone together, or ''.
+
+    Args:
+        keyspace: Holds their changes.
+        commands: The commands.
+        used_before: The size of the dataset when they started.
+        sizes_before: The result of `limited_sizes` at that time.
+    """
+    if exceeds_ceiling(keyspace, commands, used_before):
+        return OUT_OF_MEMORY
+    if sizes_before is None:
+        return ""
+    sizes = keyspace.database_sizes()
+    for database, limit in keyspace.dataset.database_limits.items():
+        size = sizes[database]
+        if size <= limit.bytes_max or size <= sizes_before[database]:
+            continue
+        is_filling = any(command[0] in _FILLING for command in commands)
+        if size > consumer_ceiling(limit.ceiling) or (
+            is_filling and not _has_consumer(keyspace, commands)
+        ):
+            return f"{DATABASE_FULL} {database} would exceed its limit of {limit.bytes_max} bytes"
+    return ""
+
+
 def exceeds_ceiling(keyspace: Keyspace, commands: Sequence[Command], used_before: int) -> bool:
-    """Whether commands that have just run, starting at `used_before`, must be undone together."""
+    """Whether commands that have just run have added too much to the dataset."""
     dataset = keyspace.dataset
     if dataset.used <= dataset.ceiling or dataset.used <= used_before:
         return False
-    if dataset.used > dataset.consumer_ceiling():
+    if dataset.used > consumer_ceiling(dataset.ceiling):
         return True
     return not _has_consumer(keyspace, commands)
 
 
-def check_growth(keyspace: Keyspace, command: Command, used_before: int) -> None:
-    """Check a command that has just run, starting at `used_before`.
+def check_growth(
+    keyspace: Keyspace, command: Command, used_before: int, sizes_before: list[int] | None
+) -> None:
+    """Check a command that has just run against the ceiling and the limits of the databases.
 
     Raises:
         AbortError: The command must be undone.
     """
-    if command[0] not in _NEVER_REFUSED and exceeds_ceiling(keyspace, (command,), used_before):
-        raise AbortError(OUT_OF_MEMORY)
+    if command[0] not in _NEVER_REFUSED and (
+        error := refusal(keyspace, (command,), used_before, sizes_before)
+    ):
+        raise AbortError(error)
 
 
 def _has_consumer(keyspace: Keyspace, commands: Sequence[Command]) -> bool:

@@ -16,6 +16,7 @@ from raftkv.kv.commands import (
     bitmaps,
     caches,
     counters,
+    database_limits,
     exec_reads,
     expire,
     generic,
@@ -74,8 +75,8 @@ _DATA: Final = (
     indexes,
 )  # fmt: skip
 _OTHERS: Final = (
-    exec_reads, mvcc_reads, ranges, leases, settings, backup_times, caches, messages, reads, writes,
-    wall_offset,
+    exec_reads, mvcc_reads, ranges, leases, settings, backup_times, caches, database_limits,
+    messages, reads, writes, wall_offset,
 )  # fmt: skip
 
 # Request parsers by uppercase command name.

@@ -21,7 +21,7 @@ import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.apply.event_recording import RECORDING
-from raftkv.kv.apply.growth import charge_result, exceeds_ceiling, lacks_room
+from raftkv.kv.apply.growth import charge_result, lacks_room, limited_sizes, refusal
 from raftkv.kv.apply.registry import HANDLERS
 from raftkv.kv.catalog.opcodes import (
     CACHE_OPCODES,
@@ -81,7 +81,7 @@ _NEVER_INSIDE: Final = frozenset(
         *(Opcode.EXEC, Opcode.TXN, Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET),
         *(Opcode.SET_LEVEL, Opcode.CONFIGURE, Opcode.SCAN, *SLICED_OPCODES, *SESSION_OPCODES),
         *(Opcode.BACKUP_DONE, Opcode.EVICT, Opcode.LIMIT_MEMORY, *CACHE_OPCODES, *INDEX_OPCODES),
-        *(Opcode.SET_WALL_OFFSET, Opcode.POP_TRACED, Opcode.POP_RETURN),
+        *(Opcode.SET_WALL_OFFSET, Opcode.POP_TRACED, Opcode.POP_RETURN, Opcode.LIMIT_DATABASE),
     )
 )
 
@@ -288,12 +288,13 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
     # from them.
     _remove_expired(keyspace, commands)
     dataset = keyspace.dataset
-    used = dataset.used
+    used, sizes = dataset.used, limited_sizes(keyspace)
     bytes_max = _dataset_limit(keyspace, commands) if dataset.limit else UNLIMITED
     try:
         _run(keyspace, commands, results, bytes_max)
-        if dataset.used > dataset.ceiling:
-            _check_total_growth(keyspace, commands, used)
+        if (sizes is not None or dataset.used > dataset.ceiling) and not _had_dry_run(commands):
+            if why := refusal(keyspace, [*commands, *keyspace.batch.script_effects], used, sizes):
+                raise AbortError(why)
     except AbortError as error:
         keyspace.roll_back(revision)
         keyspace.system.scripts, keyspace.system.users, keyspace.batch.random_state = (
@@ -308,14 +309,6 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
 def _had_dry_run(commands: list[Command]) -> bool:
     """Whether a transaction holds the effects of scripts, so its limits were already enforced."""
     return any(command[0] == _SCRIPTED for command in commands)
-
-
-def _check_total_growth(keyspace: Keyspace, commands: list[Command], used_before: int) -> None:
-    """Raise `AbortError` if a client's transaction has added data above the ceiling."""
-    if not _had_dry_run(commands) and exceeds_ceiling(
-        keyspace, [*commands, *keyspace.batch.script_effects], used_before
-    ):
-        raise AbortError(OUT_OF_MEMORY)
 
 
 def _dataset_limit(keyspace: Keyspace, commands: list[Command]) -> int:

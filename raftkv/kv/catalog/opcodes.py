@@ -36,6 +36,8 @@ INTERNAL_ERROR: Final = ErrorReply("ERR internal error")
 # The reply to a command that took effect, but whose result could not be hashed or encoded.
 RESULT_LOST: Final = ErrorReply("UNKNOWN the command was executed, but its result is lost")
 OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
+# The start of the error at the limit of a database.
+DATABASE_FULL: Final = "OOM command not allowed: database"
 
 # Failures of the machine or of the log itself. The command is not at fault, so the node stops.
 MACHINE_ERRORS: Final = (MemoryError, OSError, RecursionError, ProtocolError)
@@ -103,7 +105,7 @@ ONCE_OPCODES: Final = (
     - USER_OPCODES
     - _LEADER_OPCODES
     - CACHE_OPCODES
-    - {Opcode.CONFIGURE}
+    - {Opcode.CONFIGURE, Opcode.LIMIT_DATABASE}
 )
 
 # Commands that change the definitions of indexes.

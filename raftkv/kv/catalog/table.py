@@ -123,6 +123,7 @@ class Opcode(enum.IntEnum):
     BACKUP_DONE = 110  # submitted by a node for RAFT BACKUP DONE
     LIMIT_MEMORY = 111  # proposed by the leader: the dataset size that the nodes have memory for
     SET_WALL_OFFSET = 112  # proposed by the leader: the wall clocks have been corrected
+    LIMIT_DATABASE = 113
     EXEC_TIME = 115  # this and the next two: only inside EXEC and TXN
     EXEC_KEYS = 116
     EXEC_SCAN = 117
@@ -1754,6 +1755,9 @@ RAFT|CACHE ADD|REMOVE db prefix [size]
 RAFT|CACHES
     Return the cache rules, with the size, hits and evictions of each
     v5 raft 0.4.0 O(N); admin noscript loading stale; own harmless ordered
+RAFT|DBLIMIT db [size]
+    Return or set the memory limit of a database; 0 means no limit
+    v9 raft 0.8.0 O(1); admin noscript loading stale; log LIMIT_DATABASE; own audited outside
 RAFT|RESETUSER [username record proof]
     Reset a user's password with proof of the peer secret; used by `raftkv acl reset`
     v3 raft 0.2.0 O(1); no_auth noscript loading stale

@@ -18,6 +18,7 @@ from raftkv.kv.apply.chunked_commands import keep
 from raftkv.kv.apply.registry import COLLECTIONS
 from raftkv.kv.apply.state_hash import STATE_HASH_BYTES
 from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.databases import DATABASES
 from raftkv.kv.snapshot.caches import decode_caches
 from raftkv.kv.snapshot.history import HistoryLoader
 from raftkv.kv.snapshot.writer import (
@@ -50,6 +51,7 @@ from raftkv.kv.state.entries import Bucket
 from raftkv.kv.state.expiry.leases import Lease, fits_snapshot
 from raftkv.kv.state.history.history import History
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.memory.memory_accounting import DatabaseLimit
 from raftkv.kv.state.owners import NO_OWNER
 from raftkv.kv.state.system.backup_times import BackupTimes
 from raftkv.kv.state.system.generations import checked_generations
@@ -218,6 +220,9 @@ class SnapshotLoader:
             raise ProtocolError("snapshot has no default user")
         keyspace.dataset.set_limit(meta.dataset_bytes_max)
         keyspace.dataset.set_capacity(meta.capacity, meta.ceiling)
+        keyspace.dataset.set_database_limits(
+            {db: DatabaseLimit(*sizes) for db, *sizes in meta.database_limits}
+        )
         keyspace.set_wall_offset(meta.wall_offset_ms, meta.wall_stepped_ms)
         return KvStore.restored(keyspace, meta)
 
@@ -311,6 +316,13 @@ class SnapshotLoader:
             meta.wall_offset_ms or meta.wall_stepped_ms
         ) and meta.level < cluster_version.WALL_OFFSET:
             raise ProtocolError("corrupt snapshot: its offset of wall time is unexpected")
+        if meta.database_limits and not (
+            meta.level >= cluster_version.DATABASE_LIMITS
+            and all(
+                0 <= db < DATABASES and 0 < low <= high for db, low, high in meta.database_limits
+            )
+        ):
+            raise ProtocolError("corrupt snapshot: a database's limit is invalid or unexpected")
         self.meta = meta
 
     def _take_keys(self, body: memoryview) -> None:

@@ -145,6 +145,7 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         ceiling: The replicated ceiling; from cluster version 7, and absent if 0.
         wall_offset_ms: Wall time minus log time; from cluster version 9, and absent if 0.
         wall_stepped_ms: Log time at which that offset last changed; absent if it never has.
+        database_limits: Each limit as (database, bytes, ceiling); from cluster version 9, if any.
     """
 
     format: int = FORMAT_VERSION
@@ -162,10 +163,11 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     ceiling: int = 0
     wall_offset_ms: int = 0
     wall_stepped_ms: int = 0
+    database_limits: tuple[tuple[int, int, int], ...] = ()
 
     def body(self) -> dict[str, Any]:
         """Return the header fields that are written, in order."""
-        optional = ("capacity", "ceiling", "wall_offset_ms", "wall_stepped_ms")
+        optional = ("capacity", "ceiling", "wall_offset_ms", "wall_stepped_ms", "database_limits")
         missing = {name for name in optional if not getattr(self, name)}
         return {name: getattr(self, name) for name in self.__struct_fields__ if name not in missing}
 
@@ -221,6 +223,9 @@ class StateSnapshot:
             ceiling=keyspace.dataset.stored_ceiling,
             wall_offset_ms=keyspace.wall_offset_ms,
             wall_stepped_ms=keyspace.wall_stepped_ms,
+            database_limits=tuple(
+                (db, *one) for db, one in keyspace.dataset.database_limits.items()
+            ),
             history=HistoryMeta(
                 compacted=history.compacted,
                 revisions_kept=history.revisions_kept,

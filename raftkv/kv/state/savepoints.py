@@ -25,6 +25,7 @@ class Savepoint:
         self._cluster_version = keyspace.cluster_version
         self._dataset_bytes_max = keyspace.dataset.maxmemory
         self._capacity = keyspace.dataset.capacity, keyspace.dataset.stored_ceiling
+        self._database_limits = keyspace.dataset.database_limits
         self._batch = batch.random_state, batch.usage, batch.expired
         self._local = local.at_checkpoint, local.ready
         self._system = system.chunks, system.scripts, system.settings, system.users
@@ -68,6 +69,7 @@ class Savepoint:
         keyspace.cluster_version = self._cluster_version
         keyspace.dataset.set_capacity(*self._capacity)
         keyspace.dataset.set_limit(self._dataset_bytes_max)
+        keyspace.dataset.database_limits = self._database_limits
         batch.random_state, batch.usage, batch.expired = self._batch
         local.at_checkpoint, local.ready = self._local
         system.chunks, system.scripts, system.settings, system.users = self._system

@@ -97,6 +97,8 @@ def _memory(context: CommandContext) -> Fields:
         # Python does not report its allocations, so fragmentation cannot be measured.
         "mem_fragmentation_ratio": "1.00",
         "mem_clients_normal": node.info.client_gauges().buffer_bytes,
+        **{f"used_memory_db{one.db}": one.used_bytes for one in status.databases},
+        **{f"maxmemory_db{one.db}": one.bytes_max for one in status.databases if one.bytes_max},
     }
 
 

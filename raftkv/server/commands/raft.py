@@ -51,6 +51,8 @@ CACHE REMOVE <db> <prefix>
     Remove a cache rule. Its keys stay.
 CACHES
     Return the cache rules, with the size, hits and evictions of each.
+DBLIMIT <db> [<size>]
+    Return or set the memory limit of a database. The size 0 removes it.
 SETTINGS [<pattern> ...]
     Return the settings that CONFIG SET can change, with the scope and source of each value.
 MEMBER ADD <id> <client address> <peer address> [LEARNER|OBSERVER|WITNESS]
@@ -173,6 +175,7 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
         "raft_slow_disk_warning": status.slow_disk_warning,
         "raft_search_builds": status.search_builds,
         "raft_search_warning": status.search_warning,
+        "raft_database_limit_warning": status.database_limit_warning,
         "raft_script_warning": status.script_warning,
     }
 

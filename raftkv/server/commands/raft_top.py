@@ -30,7 +30,7 @@ def handle_top(context: CommandContext, arguments: list[bytes]) -> object:
     if count is None or not 1 <= count <= ROWS_MAX:
         raise CommandError(f"ERR count must be 1 to {ROWS_MAX}, got '{printable(arguments[2])}'")
     node = context.node
-    report = node.activity.report()
+    report, status = node.activity.report(), node.replica.status()
     clients = (
         _client(client, traffic)
         for number, traffic in report.clients
@@ -41,11 +41,15 @@ def handle_top(context: CommandContext, arguments: list[bytes]) -> object:
         b"span_ms": report.span_ms,
         **_traffic(report.total),
         b"connections": node.info.client_gauges().connected,
-        b"role": _role(node.replica.status()).encode(),
+        b"role": _role(status).encode(),
         b"clients": list(islice(clients, count)),
         b"sources": [_source(*row) for row in report.sources[:count]],
         b"keys": [_key(*row, acl_checker) for row in report.keys[:count]],
         b"sampled": int(report.is_sampled),
+        b"databases": [
+            {b"db": one.db, b"used_bytes": one.used_bytes, b"bytes_max": one.bytes_max}
+            for one in status.databases
+        ],
     }
 
 

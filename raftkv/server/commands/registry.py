@@ -16,6 +16,7 @@ from raftkv.kv.catalog.arguments import Parser
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.commands.backup_times import parse_backup_done
 from raftkv.kv.commands.caches import parse_raft_cache
+from raftkv.kv.commands.database_limits import parse_raft_dblimit
 from raftkv.kv.commands.settings import parse_raft_config
 from raftkv.kv.guard import GUARD, guarded
 from raftkv.server.command_table import CommandTable, Handler
@@ -49,11 +50,16 @@ from raftkv.server.commands import (
 )
 from raftkv.server.commands.context import CommandContext
 
+_LOGGED_RAFT: dict[bytes, Parser] = {
+    b"CACHE": parse_raft_cache,
+    b"CONFIG": parse_raft_config,
+    b"DBLIMIT": parse_raft_dblimit,
+}
+
 
 def _parse_raft(arguments: list[bytes], limits: Limits) -> Command:
-    """Parse one of the two subcommands that go through the log."""
-    parse = parse_raft_cache if arguments[1].upper() == b"CACHE" else parse_raft_config
-    return parse(arguments, limits)
+    """Parse one of the subcommands that go through the log."""
+    return _LOGGED_RAFT[arguments[1].upper()](arguments, limits)
 
 
 PARSERS: dict[bytes, Parser] = {

@@ -81,6 +81,7 @@ class Site:
             cluster.wait_until_converged()
         self.shop.wait_until_upgraded()
         ask_leader(self.shop, [("RAFT", "CACHE", "ADD", 0, "page", MAXMEMORY)])
+        ask_leader(self.shop, [("RAFT", "DBLIMIT", 2, "1kb")])
         ago_ms = self.shop.wait_until_converged()["log_time_ms"] - 120_000
         for kind in ("BACKUP", "ARCHIVE"):
             ask_leader(self.shop, [("RAFT", "BACKUP", "DONE", kind, ago_ms)])
@@ -191,9 +192,9 @@ def check_health(site):
 def check_panels(site):
     for cluster, panel in itertools.product(site.clusters, dashboard_panels()):
         for query in (target["expr"] for target in panel.get("targets", ())):
-            # `jobs` has no TLS, maxmemory, caches or backups.
+            # `jobs` has no TLS, limits, caches or backups.
             if cluster == "shop" or not re.search(
-                "raftkv_tls_|dataset_bytes_max|cache|backup|archive", query
+                "raftkv_tls_|bytes_max|cache|backup|archive", query
             ):
                 site.wait(lambda: site.values(query, cluster), query, site.work)  # noqa: B023
     for cluster in site.clusters:
@@ -224,6 +225,8 @@ def check_faults_of_single_nodes(site):
     (site.certificates / f"node{odd.id[1]}.pem").write_text("not a certificate\n")
     mapped = int(Path(f"/proc/{odd.pid}/statm").read_text().split()[0]) * resource.getpagesize()
     resource.prlimit(odd.pid, resource.RLIMIT_AS, (int(mapped / 0.92), resource.RLIM_INFINITY))
+    ask_leader(shop, [("SET", "moved", "v" * 700)])
+    ask_leader(shop, [("MOVE", "moved", 2)])
     fill_to(shop, 0.91)
     with contextlib.ExitStack() as crowd:
         for _ in range(CLIENTS_MAX + 1):
@@ -244,6 +247,7 @@ def check_faults_of_single_nodes(site):
     site.fires("CredentialsRefused", "shop", odd)
     site.fires("MemoryNearLimit", "shop", odd)
     site.fires("MaxmemoryNear", "shop")
+    site.fires("DatabaseNearLimit", "shop", db="2")
     resource.prlimit(odd.pid, resource.RLIMIT_AS, (resource.RLIM_INFINITY,) * 2)
     for flags in site.flags.values():
         flags.clear()

@@ -117,6 +117,7 @@ WRITTEN = {
     "RAFT|READS": ["", "linearizable", "lease", "bounded 9000", "stale", "default"],
     "RAFT|ROUTING": ["", "proxy", "redirect"],
     "RAFT|CACHE": ["REMOVE 14 page:"],
+    "RAFT|DBLIMIT": ["14", "14 0"],
     "RAFT|CONFIG": ["SET notify-keyspace-events A", "RESET notify-keyspace-events"],
     "RAFT|BACKUP": ["READ 0 0", "LOG 0", "ENCRYPTED", "DONE ARCHIVE 1"],
     "RAFT|AFTER": ["1/1"],

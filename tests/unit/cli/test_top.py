@@ -8,6 +8,7 @@ from rich.cells import cell_len
 from raftkv.cli.top.figures import Answer, figures_of, sample_of
 from raftkv.cli.top.layout import lines_of
 from raftkv.errors import ProtocolError
+from raftkv.types import DatabaseStatus
 from tests.support.cluster.wire import encode
 from tests.support.server.harness import Node
 from tests.support.server.requests import settle
@@ -57,6 +58,24 @@ def test_the_same_address_behind_two_gateways_is_two_clients(by_connection):
 
     assert [row.split()[-1] for row in rows("a:1", "b:1") if "web" in row] == ["a:1", "b:1"]
     assert not any("gateway" in row for row in rows(""))
+
+
+def test_the_leaders_databases_are_listed_by_size_as_far_as_there_is_room():
+    leader, follower = answer("n1", 1000, "a"), answer("n2", 1000, "a")
+    follower.sample.databases = [DatabaseStatus(db=9, used_bytes=1)]
+    leader.sample.databases = [
+        DatabaseStatus(db=0, used_bytes=300),
+        DatabaseStatus(db=12, used_bytes=3 << 20, bytes_max=4 << 20),
+    ]
+    figures = figures_of([follower, leader])
+    table = [
+        "db   memory    limit  used",
+        "12  3.0 MiB  4.0 MiB  75 %",
+        " 0    300 B        -     -",
+    ]
+    assert texts(figures)[4:8] == [*table, ""]
+    assert texts(figures, height=16)[4:7] == [*table[:2], ""]
+    assert table[0] not in texts(figures, height=15)
 
 
 def test_keys_without_a_whole_name_are_not_added_up():

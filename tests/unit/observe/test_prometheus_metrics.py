@@ -16,7 +16,7 @@ from raftkv.observe.prometheus_metrics import (
 )
 from raftkv.transport.statistics import PEER_METRICS
 from raftkv.types import Role
-from raftkv.types.status import CacheStatus
+from raftkv.types.status import CacheStatus, DatabaseStatus
 from tests.support.observe.statuses import LEADER, beside_witness, status
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
@@ -113,7 +113,9 @@ def test_event_role_and_peer_metrics_have_labels() -> None:
     assert samples["raftkv_peer_lag_entries", n2] == 2
     shown = {name for name, _ in samples}
     assert {
-        name for name in LABELLED_METRICS if name.split("_")[1] not in ("cache", "search")
+        name
+        for name in LABELLED_METRICS
+        if name.split("_")[1] not in ("cache", "database", "search")
     } <= shown
 
 
@@ -131,6 +133,17 @@ def test_each_cache_has_its_own_short_labels() -> None:
     }  # fmt: skip
     labels = [dict(labels)["prefix"] for name, labels in samples if name == "raftkv_cache_keys"]
     assert list(map(len, labels)) == [6, 111, 111]
+
+
+def test_each_database_shows_its_size_and_any_limit() -> None:
+    databases = DatabaseStatus(db=0, used_bytes=5), DatabaseStatus(db=3, used_bytes=9, bytes_max=10)
+    samples = scrape(node_metrics(status(databases=databases)))
+    assert {key: value for key, value in samples.items() if "_database_" in key[0]} == {
+        ("raftkv_database_bytes", (("db", "0"),)): 5,
+        ("raftkv_database_bytes", (("db", "3"),)): 9,
+        ("raftkv_database_bytes_max", (("db", "3"),)): 10,
+    }
+    assert samples["raftkv_warning", (("kind", "database_limit"),)] == 1
 
 
 def test_a_follower_does_not_guess_what_its_peers_have() -> None:

@@ -26,6 +26,7 @@ from raftkv.cli.commands.restore.undo import new_backup_path, undo_command
 from raftkv.cli.target import Target, open_clients
 from raftkv.cli.transfers import counted, file_errors, shown_progress
 from raftkv.errors import IndefiniteError, RaftKvError
+from raftkv.kv.catalog.opcodes import DATABASE_FULL
 from raftkv.migrate.compare.values import quoted
 from raftkv.migrate.export_formats import temporary_keys
 from raftkv.migrate.in_place.differences import Differences, PastKeys
@@ -280,5 +281,6 @@ def _failing_with(consequence: str, *, is_writing: bool = False) -> Iterator[Non
         is_unknown = is_writing and isinstance(error, IndefiniteError | KeyboardInterrupt)
         lines = [str(error) or "interrupted", consequence]
         if ": OOM " in lines[0]:
-            lines.insert(1, "make room first, such as with CONFIG SET maxmemory")
+            remedy = "RAFT DBLIMIT" if DATABASE_FULL in lines[0] else "CONFIG SET maxmemory"
+            lines.insert(1, f"make room first, such as with {remedy}")
         raise (IndefiniteError if is_unknown else RaftKvError)("\n".join(lines)) from None

@@ -11,7 +11,7 @@ deadline. A collection costs the bytes of its elements plus `Collection.overhead
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftkv.kv.state.memory.entry_memory import OVERSHOOT_BYTES_MAX
 
@@ -40,8 +40,26 @@ def headroom_above(capacity: int) -> int:
     return capacity // 8
 
 
+def consumer_ceiling(ceiling: int) -> int:
+    """Return the size that a command which takes work may reach above a ceiling."""
+    return ceiling + _CONSUMER_BYTES + ceiling // 256
+
+
+class DatabaseLimit(NamedTuple):
+    """The memory limit of one database.
+
+    Attributes:
+        bytes_max: The size that a command which adds data may reach.
+        ceiling: Where the allowance of the other commands begins. It is above `bytes_max` if the
+            database was larger when the limit was set.
+    """
+
+    bytes_max: int
+    ceiling: int
+
+
 class DatasetSize:
-    """The accounted size of all keys, and its limit.
+    """The accounted size of all keys, and its limits.
 
     Attributes:
         used: The sum of `bytes_of`; the keyspace updates it with each write.
@@ -50,13 +68,24 @@ class DatasetSize:
         limit: The lower of the two, or 0 for none.
         bound: The same plus the headroom of caches, or `UNLIMITED` for none.
         ceiling: The size that no command may take the dataset past, or `UNLIMITED` for none.
+        database_limits: By database, in order; replaced on change.
     """
 
-    __slots__ = ("_headroom", "bound", "capacity", "ceiling", "limit", "maxmemory", "used")
+    __slots__ = (
+        "_headroom",
+        "bound",
+        "capacity",
+        "ceiling",
+        "database_limits",
+        "limit",
+        "maxmemory",
+        "used",
+    )
 
     def __init__(self) -> None:
         self.used = self.maxmemory = self.capacity = self.limit = self._headroom = 0
         self.bound = self.ceiling = UNLIMITED
+        self.database_limits: dict[int, DatabaseLimit] = {}
 
     def set_limit(self, maxmemory: int) -> None:
         """Set the size above which commands that may add data are refused; 0 for none."""
@@ -72,14 +101,13 @@ class DatasetSize:
         self.capacity, self.ceiling = capacity, ceiling or UNLIMITED
         self.set_limit(self.maxmemory)
 
+    def set_database_limits(self, limits: dict[int, DatabaseLimit]) -> None:
+        self.database_limits = dict(sorted(limits.items()))
+
     @property
     def stored_ceiling(self) -> int:
         """The ceiling, or 0 for none."""
         return 0 if self.ceiling == UNLIMITED else self.ceiling
-
-    def consumer_ceiling(self) -> int:
-        """Return the size that a command which takes work may reach."""
-        return self.ceiling + _CONSUMER_BYTES + self.ceiling // 256
 
     def has_room_beside(self, held: int, added: int) -> bool:
         """Whether scripts or leases, which are not part of the dataset, may grow from `held` bytes.

@@ -21,6 +21,7 @@ from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.catalog.cluster_version import INTRODUCED_IN
 from raftkv.kv.catalog.databases import DATABASES, database_of, prefix_in
 from raftkv.kv.catalog.opcodes import (
+    DATABASE_FULL,
     OUT_OF_MEMORY,
     SESSION_OPCODES,
     Command,
@@ -63,6 +64,7 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.ACL_SETUSER, Opcode.ACL_DELUSER, Opcode.ACL_GETUSER, Opcode.ACL_LIST),
     *(Opcode.ACL_USERS, Opcode.ACL_DRYRUN),
     *(Opcode.PART, Opcode.SCRIPT_PART, Opcode.WHOLE, Opcode.MARK),
+    Opcode.LIMIT_DATABASE,  # tests/sim/test_memory_ceiling.py adds it to whole runs.
     # The stories in `caches` cover these.
     *(Opcode.CACHE_ADD, Opcode.CACHE_REMOVE, Opcode.CACHE_SEED, Opcode.CACHE_FULL, Opcode.EVICT),
     # `search` covers these.
@@ -505,7 +507,9 @@ def _is_refused(result: Any) -> bool:
 
 
 def _is_out_of_memory(result: Any) -> bool:
-    return isinstance(result, ErrorReply) and OUT_OF_MEMORY in result.message
+    return isinstance(result, ErrorReply) and (
+        OUT_OF_MEMORY in result.message or DATABASE_FULL in result.message
+    )
 
 
 def _elements(collection: Collection) -> tuple[int, list[Any]]:

@@ -2,15 +2,14 @@
 
 import pytest
 
-from raftkv.kv.apply.gateway_sessions import GATEWAY_OWNER, session_field
 from raftkv.kv.catalog.opcodes import OK, OUT_OF_MEMORY, ErrorReply, Opcode
-from tests.support.kv.commands import command, counted, grant, multi, parsed
+from tests.support.kv.commands import command, grant, multi, parsed
 from tests.support.kv.driver import apply, apply_scripts, reload, scripting
+from tests.support.kv.forms import CALL, FORMS, ONCE, gateway_session
 from tests.support.kv.leader import MIB, leader_at
 
 FULL = ErrorReply(OUT_OF_MEMORY)
-ONCE, LIMIT = int(Opcode.ONCE), int(Opcode.LIMIT_MEMORY)
-CALL = "return redis.call(unpack(ARGV))"
+LIMIT = int(Opcode.LIMIT_MEMORY)
 DATA = (
     *("SET k v", "SET timed v EX 99", "HSET h a 1 b 2", "SADD set a b", "RPUSH q a b c"),
     *("ZADD z 1 a 2 b", "XADD s 1-1 f v", "XADD s 1-2 f v", "XGROUP CREATE s g 0"),
@@ -25,28 +24,6 @@ def at_ceiling(*commands, capacity=1, room=0):
     return leader
 
 
-def gateway_session(leader):
-    return session_field(*leader.take((int(Opcode.SESSION_OPEN), 99_000, GATEWAY_OWNER)))
-
-
-def own_session(leader):
-    return leader.take((int(Opcode.SESSION_OPEN), 99_000))[0]
-
-
-def script(line):
-    return command("EVAL", CALL, 0, *line.split())
-
-
-FORMS = {
-    "plain": lambda _, line: parsed(line),
-    "multi": lambda _, line: multi(parsed(line)),
-    "txn": lambda _, line: (int(Opcode.TXN), 0, *counted([parsed(line)]), 0),
-    "script": lambda _, line: script(line),
-    "script in multi": lambda _, line: multi(script(line)),
-    "once": lambda leader, line: (ONCE, own_session(leader), 1, 1, *parsed(line)),
-    "gateway": lambda leader, line: (ONCE, gateway_session(leader), 1, 1, *parsed(line)),
-    "gateway's script": lambda leader, line: (ONCE, gateway_session(leader), 1, 1, *script(line)),
-}
 GROWING = (
     *("EXPIRE k 99", "GETEX k EX 99", "HEXPIRE h 99 FIELDS 1 a", "RENAME k longer", "MOVE k 3"),
     "SMOVE set other a",
