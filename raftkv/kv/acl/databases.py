@@ -112,7 +112,7 @@ def _of_operands(args: Sequence[bytes]) -> Iterator[DatabaseUse]:
     return _named_at(args, range(1, len(args)))
 
 
-def _of_move(args: Sequence[bytes]) -> Iterator[DatabaseUse]:
+def _of_second(args: Sequence[bytes]) -> Iterator[DatabaseUse]:
     return _named_at(args, (2,))
 
 
@@ -161,7 +161,8 @@ _RULES: Final[dict[bytes, Callable[[Sequence[bytes]], Iterator[DatabaseUse]]]] =
     b"CLUSTER|COUNTKEYSINSLOT": _every,
     b"SELECT": _of_operands,
     b"SWAPDB": _of_operands,
-    b"MOVE": _of_move,
+    b"MOVE": _of_second,
+    b"RAFT|DBLIMIT": _of_second,
     b"COPY": _of_copy,
     b"SCAN": _of_scan,
     b"KV|RANGE": _of_range,

@@ -23,7 +23,6 @@ from raftkv.kv.acl.requests import requests_in
 from raftkv.kv.acl.selectors import Selector
 from raftkv.kv.acl.users import User
 from raftkv.kv.catalog.arguments import Parser
-from raftkv.kv.catalog.cluster_version import VERSION_9
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.catalog.syntax import shape_of
@@ -33,6 +32,7 @@ from raftkv.kv.commands.indexes import dry_run_refusal
 from raftkv.kv.commands.operation import NO_KEYS, Operation
 from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.user_changes import change_user
 from raftkv.types import Members, Pairs
 
 # The arity of each command, in Redis' notation.
@@ -54,10 +54,8 @@ class UnpreparedError(CommandError):
 
 def set_user(keyspace: Keyspace, command: Command) -> object:
     """Execute ACL SETUSER. Operands: name, rule, ..."""
-    revision = keyspace.revision if keyspace.cluster_version >= VERSION_9 else 0
-    users = keyspace.system.users.with_rules(command[1], command[2:], revision)
-    keyspace.system.users = users
-    if not (user := users.by_name[command[1]]).is_on:
+    user = change_user(keyspace, command[1], command[2:])
+    if not user.is_on:
         keyspace.local.disabled.add(user.number)
     return "OK"
 

@@ -37,7 +37,8 @@ from raftkv.server.remote.shared_settings import SharedSettings
 from raftkv.server.resume.lead_polls import LeadPolls
 from raftkv.server.resume.liveness import GatewayLiveness
 from raftkv.server.resume.session_requests import GatewaySessions
-from raftkv.types import Member
+from raftkv.types import Member, Status
+from raftkv.types.own_databases import status_within
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,6 +129,19 @@ class CommandContext:
         if self.is_witness:
             return "witness"
         return "master" if self.is_standalone or self.node.replica.is_leader else follower
+
+    def may_see_database(self, database: int) -> bool:
+        checker = self.client.settings.acl_checker
+        return checker is None or checker.databases is None or database in checker.databases
+
+    def shown_status(self) -> Status:
+        """Return the node's status, without the databases and users that the caller may not see."""
+        status, checker = self.node.replica.status(), self.client.settings.acl_checker
+        if checker is None:
+            return status
+        if checker.refusal((b"ACL", b"USERS")) is not None:
+            status = status.without_user_names()
+        return status_within(status, checker.databases)
 
     def shown_clients(self, lines: bytes) -> bytes:
         """Return lines of CLIENT LIST with the fields that the caller is to see."""

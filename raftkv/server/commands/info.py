@@ -74,7 +74,7 @@ def _clients(context: CommandContext) -> Fields:
 
 def _memory(context: CommandContext) -> Fields:
     node = context.node
-    resident, status = resident_bytes(), node.replica.status()
+    resident, status = resident_bytes(), context.shown_status()
     peak = node.info.note_dataset(status.dataset_bytes)
     return {
         # Applications compare these with `maxmemory`, which limits only the dataset.
@@ -104,7 +104,7 @@ def _memory(context: CommandContext) -> Fields:
 
 def _persistence(context: CommandContext) -> Fields:
     node = context.node
-    status = node.replica.status()
+    status = context.shown_status()
     saving = status.saving
     return {
         "loading": 0,
@@ -124,7 +124,7 @@ def _persistence(context: CommandContext) -> Fields:
 def _stats(context: CommandContext) -> Fields:
     node = context.node
     statistics = node.info.statistics
-    status = node.replica.status()
+    status = context.shown_status()
     hits, misses, expired, evicted = node.info.key_counts(status)
     return {
         "total_connections_received": statistics.connections_accepted,
@@ -162,7 +162,7 @@ def _stats(context: CommandContext) -> Fields:
 
 def _replication(context: CommandContext) -> Fields:
     replica = context.node.replica
-    status = replica.status()
+    status = context.shown_status()
     nodes = shard_nodes(context.node.leader_tracker)
     cluster_id = status.configuration.cluster_id
     fields: Fields = {"role": context.redis_role(follower="slave")}
@@ -238,9 +238,10 @@ def _keyspace(context: CommandContext) -> Fields:
     fields: Fields = {}
     counts = node.replica.reads.read_stale((int(Opcode.DBSIZE), None))
     for database, keys, expiring, average, hashes in counts if isinstance(counts, list) else ():
-        fields[f"db{database}"] = (
-            f"keys={keys},expires={expiring},avg_ttl={average},subexpiry={hashes}"
-        )
+        if context.may_see_database(database):
+            fields[f"db{database}"] = (
+                f"keys={keys},expires={expiring},avg_ttl={average},subexpiry={hashes}"
+            )
     return fields
 
 
@@ -250,12 +251,12 @@ def _caches(context: CommandContext) -> Fields:
         f"cache{position}": f"db={rule.db},prefix={prefix_label(rule.prefix, kept='')},"
         f"bytes_max={rule.bytes_max},used_bytes={rule.used_bytes},keys={rule.keys},"
         f"hits={rule.hits},misses={rule.misses},evicted_keys={rule.evicted_keys}"
-        for position, rule in enumerate(context.node.replica.status().caches)
+        for position, rule in enumerate(context.shown_status().caches)
     }
 
 
 def _search(context: CommandContext) -> Fields:
-    indexes = context.node.replica.status().search_indexes
+    indexes = context.shown_status().search_indexes
     if not indexes:
         return {}
     fields: Fields = {
@@ -327,7 +328,7 @@ def handle_role(context: CommandContext, arguments: list[bytes]) -> object:
     """ROLE"""
     node = context.node
     replica = node.replica
-    status = replica.status()
+    status = context.shown_status()
     if context.is_witness:
         # Redis' only role without data.
         return [b"sentinel", [MASTER_NAME]]

@@ -137,9 +137,7 @@ def _status_fields(status: Status, leader_address: str) -> dict[str, str | int]:
 
 def status_of(context: CommandContext) -> dict[str, str | int]:
     """Return the fields of INFO raft and RAFT STATUS, in order."""
-    status, acl_checker = context.node.replica.status(), context.client.settings.acl_checker
-    if acl_checker is not None and acl_checker.refusal((b"ACL", b"USERS")) is not None:
-        status = status.without_user_names()
+    status = context.shown_status()
     leader = status.leader
     # Clients take this address for the node to use, and a witness leads only to hand over.
     address = "" if leader is None or leader.is_witness else context.address_of(leader)

@@ -30,13 +30,14 @@ def handle_top(context: CommandContext, arguments: list[bytes]) -> object:
     if count is None or not 1 <= count <= ROWS_MAX:
         raise CommandError(f"ERR count must be 1 to {ROWS_MAX}, got '{printable(arguments[2])}'")
     node = context.node
-    report, status = node.activity.report(), node.replica.status()
+    report, status = node.activity.report(), context.shown_status()
     clients = (
         _client(client, traffic)
         for number, traffic in report.clients
         if (client := node.clients.find(number)) is not None
     )
     acl_checker = context.client.settings.acl_checker
+    keys = [row for row in report.keys if context.may_see_database(row[0].database)]
     return {
         b"span_ms": report.span_ms,
         **_traffic(report.total),
@@ -44,7 +45,7 @@ def handle_top(context: CommandContext, arguments: list[bytes]) -> object:
         b"role": _role(status).encode(),
         b"clients": list(islice(clients, count)),
         b"sources": [_source(*row) for row in report.sources[:count]],
-        b"keys": [_key(*row, acl_checker) for row in report.keys[:count]],
+        b"keys": [_key(*row, acl_checker) for row in keys[:count]],
         b"sampled": int(report.is_sampled),
         b"databases": [
             {b"db": one.db, b"used_bytes": one.used_bytes, b"bytes_max": one.bytes_max}

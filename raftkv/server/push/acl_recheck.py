@@ -11,11 +11,15 @@ from typing import Protocol
 
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AclRefusal
+from raftkv.kv.acl.past_access import oldest_readable
+from raftkv.kv.acl.users import Users
 from raftkv.server.blocking.blocked_clients import BlockedClients
 from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.push.tracked_client import TrackedClient
+from raftkv.server.push.watch_index import KeyWatch
 
 
 class Listening(Protocol):
@@ -50,6 +54,18 @@ def first_refusal(
     return None
 
 
+def has_unreadable_backlog(client: Listening, users: Users, hub: WatchHub) -> bool:
+    """Whether a watch has yet to deliver changes from a time in which its user had no access.
+
+    A node that catches up may apply the loss of access and its return in one turn.
+    """
+    for watch in client.mailbox.watches.values():
+        reached = hub.reached(watch)
+        if oldest_readable(users, client.settings.user, _request_of(watch), reached) > reached:
+            return True
+    return False
+
+
 def end_forbidden_wait(pipeline: RequestPipeline, blocked: BlockedClients) -> None:
     """Fail a pipeline's blocking command if its user may no longer send it."""
     run, acl_checker = pipeline.backlog.blocked, pipeline.settings.acl_checker
@@ -67,5 +83,8 @@ def _requests_of(mailbox: Mailbox) -> Iterator[list[bytes]]:
     ):
         if listened:
             yield [name, *listened]
-    for watch in mailbox.watches.values():
-        yield [b"KV", b"WATCH", b"PREFIX" if watch.is_prefix else b"KEY", watch.key]
+    yield from map(_request_of, mailbox.watches.values())
+
+
+def _request_of(watch: KeyWatch) -> list[bytes]:
+    return [b"KV", b"WATCH", b"PREFIX" if watch.is_prefix else b"KEY", watch.key]

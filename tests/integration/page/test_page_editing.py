@@ -611,9 +611,11 @@ def test_a_bound_user_sees_only_its_own_databases_and_time(tmp_path: Path, page:
         leader.call("RAFT", "CACHE", "ADD", 5, "theirs:", 1_000_000)
         with Wire(leader.client) as wire:
             wire.pipeline(
-                [("SET", "key", "secret"), ("DEL", "key"), ("SELECT", 5), ("SET", "k", 1)]
+                [("SET", "key", "secret"), ("DEL", "key"), ("SELECT", 5), ("SET", "k", "x" * 2000)]
             )
             wire.pipeline([("SELECT", 3), ("SET", "k", "x" * 5000)])
+        for database, size in ((3, 5500), (5, 1024)):
+            assert leader.call("RAFT", "DBLIMIT", database, size) == b"OK"
         leader.call("ACL", "SETUSER", "shop", "on", ">pw", "db=0,3", "~*", "+@all", "-@admin")
         leader.call("SET", "key", "mine")
         leader.call("DEL", "key")
@@ -622,9 +624,10 @@ def test_a_bound_user_sees_only_its_own_databases_and_time(tmp_path: Path, page:
         open_at(page, leader, "cluster")
         log_in(page, "shop", "pw")
         rows = page.get_by_role("table", name="Databases").get_by_role("row")
-        rows.filter(has_text="Database 3").get_by_text(re.compile(r"5\.\d kB")).wait_for()
+        rows.filter(has_text=re.compile(r"Database 3.*5\.\d kB.*5\.5 kB.*9\d%")).wait_for()
+        page.get_by_text("Database 3 is close to its limit").wait_for()
         page.get_by_text("prefix own:").wait_for()
-        assert not re.search("Database 5|theirs", page.get_by_role("main").inner_text())
+        assert not re.search("(?i)database 5|theirs", page.locator("body").inner_text())
         check_every_view(page, ["Cluster"])
         open_at(page, leader, "data/key")
         page.get_by_text("History", exact=True).click()

@@ -122,6 +122,21 @@ def test_a_watch_runs_and_resumes_while_access_grows(shared):
     assert resumed.ask(f"KV WATCH PREFIX '' FROM {start + 1}") == compacted(start + 1, grown + 1)
 
 
+def test_a_watch_ends_if_its_node_has_skipped_a_time_without_access(shared, monkeypatch):
+    shared.run(NEW)
+    client, service = (
+        shared.user("HELLO 3", "KV WATCH KEY k", node="n2"),
+        shared.cluster["n2"].service,
+    )
+    with monkeypatch.context() as lagging:
+        lagging.setattr(service.accounts, "follow", lambda: None)
+        lagging.setattr(service.push.watches, "turn", lambda: None)
+        shared.run("ACL SETUSER new db=4", "SET k secret", "DEL k", NEW)
+    shared.run("SET k own")
+    assert b"secret" not in client.client.transport.written
+    assert client.client.transport.closed
+
+
 def test_many_changes_keep_a_bounded_record_and_reveal_nothing(shared):
     shared.run("DEL k", NEW)
     revisions = [
