@@ -3,6 +3,7 @@
 import {
   type Busy,
   type Cluster,
+  type DatabaseReport,
   type Node,
   dataReporterOf,
   differingNodes,
@@ -267,6 +268,10 @@ function linkAlarms(cluster: Cluster): Alarm[] {
   return alarms;
 }
 
+export function isNearLimit({ used_bytes, bytes_max }: DatabaseReport): boolean {
+  return bytes_max > 0 && used_bytes >= DATASET_SHARE * bytes_max;
+}
+
 function dataAlarms(cluster: Cluster): Alarm[] {
   const alarms: Alarm[] = [];
   const limited = cluster.nodes.filter((node) => isAlive(node) && node.dataset_bytes_max > 0);
@@ -297,8 +302,7 @@ function dataAlarms(cluster: Cluster): Alarm[] {
       });
     }
   }
-  for (const { db, used_bytes, bytes_max } of reporter?.databases ?? []) {
-    if (bytes_max === 0 || used_bytes < DATASET_SHARE * bytes_max) continue;
+  for (const { db, used_bytes, bytes_max } of (reporter?.databases ?? []).filter(isNearLimit)) {
     const state = used_bytes >= bytes_max ? "has reached" : "is close to";
     alarms.push({
       key: `database ${db}`,

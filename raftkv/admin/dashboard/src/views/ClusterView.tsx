@@ -3,6 +3,7 @@
 import {
   type CacheReport,
   type Cluster,
+  type DatabaseReport,
   type IndexReport,
   type Node,
   cachesOf,
@@ -21,6 +22,7 @@ import {
   membersOf,
 } from "../cluster";
 import { bytes, clock, count, duration, list, plural } from "../format";
+import { isNearLimit } from "../health";
 
 export function ClusterView({ cluster }: { cluster: Cluster }) {
   return (
@@ -231,9 +233,9 @@ function Badge({ kind, text, more }: { kind: string; text: string; more: string 
 
 const DATABASE_COLUMNS: [string, string][] = [
   ["Database", ""],
+  ["State", ""],
   ["Memory", "The size of its keys, as maxmemory counts it"],
   ["Limit", "At its limit, a database refuses writes that add data"],
-  ["Limit used", ""],
 ];
 
 function Databases({ cluster }: { cluster: Cluster }) {
@@ -246,23 +248,31 @@ function Databases({ cluster }: { cluster: Cluster }) {
         <caption>Databases</caption>
         <Head columns={DATABASE_COLUMNS} />
         <tbody>
-          {databases.map(({ db, used_bytes, bytes_max }) => (
-            <tr key={db}>
-              <th scope="row">Database {db}</th>
-              <td data-name="Memory" className="number">
-                {bytes(used_bytes)}
-              </td>
-              <td data-name="Limit" className="number" data-unknown={bytes_max === 0}>
-                {bytes_max > 0 ? bytes(bytes_max) : "none"}
-              </td>
-              <td data-name="Limit used" className="number" data-unknown={bytes_max === 0}>
-                {bytes_max > 0 ? `${Math.floor((100 * used_bytes) / bytes_max)}%` : "–"}
-              </td>
-            </tr>
+          {databases.map((one) => (
+            <DatabaseRow key={one.db} database={one} />
           ))}
         </tbody>
       </table>
     </div>
+  );
+}
+
+function DatabaseRow({ database }: { database: DatabaseReport }) {
+  const { db, used_bytes, bytes_max } = database;
+  const state = bytes_max > 0 ? `${Math.floor((100 * used_bytes) / bytes_max)}% full` : "no limit";
+  return (
+    <tr>
+      <th scope="row">Database {db}</th>
+      <td data-name="State">
+        <Badge kind={isNearLimit(database) ? "busy" : "follower"} text={state} more="" />
+      </td>
+      <td data-name="Memory" className="number">
+        {bytes(used_bytes)}
+      </td>
+      <td data-name="Limit" className="number" data-unknown={bytes_max === 0}>
+        {bytes_max > 0 ? bytes(bytes_max) : "–"}
+      </td>
+    </tr>
   );
 }
 
