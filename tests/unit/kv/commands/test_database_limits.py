@@ -116,6 +116,19 @@ def test_a_run_of_sets_stops_at_the_limit_alone(db):
     check_invariants(store)
 
 
+def test_a_run_of_sets_in_several_databases_does_what_single_commands_do():
+    dice, together, singly = random.Random(0), store_at(9), store_at(9)
+    commands = [(LIMIT, 0, 1500), (LIMIT, 15, 1200)] + [
+        in_db(dice.choice(DBS), f"SET k{dice.randrange(5)} {'x' * dice.choice([1, 1, 200])}")
+        for _ in range(300)
+    ]
+    results = apply(together, commands)
+    assert results == [apply(singly, [one])[0] for one in commands]
+    assert len(set(map(str, results))) == 3
+    assert together.status.databases == singly.status.databases
+    check_invariants(together)
+
+
 def test_a_chunked_command_is_refused():
     leader, full = at_limit()
     part = (int(Opcode.PART), 1, 0, *in_db(0, "SET new v"))
