@@ -27,7 +27,8 @@ def status_within(status: Status, databases: Databases) -> Status:
     }
     if 0 not in databases:
         fields["search_indexes"] = ()
-    return replace(status, **fields, **{f"{kind}_warning": "" for kind in _hidden(databases)})
+    fields |= {f"{kind}_warning": "" for kind in _hidden(databases)}
+    return replace(status, **fields)
 
 
 def report_within(report: dict[str, Any], databases: frozenset[int]) -> dict[str, Any]:

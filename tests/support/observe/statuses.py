@@ -75,6 +75,7 @@ def status(**changes: Any) -> Status:
     """Return the leader's status with some fields changed."""
     return dataclasses.replace(LEADER, **changes)
 
+
 # The fields of a status in which database 3 belongs to one application, and 0 and 5 to another.
 TWO_APPLICATIONS = {
     "caches": (
