@@ -42,6 +42,7 @@ _EVENTS: Final = {
     "lag": ("node_behind", "node_caught_up"),
     "search": ("search_unavailable", "search_available"),
     "script": ("script_refused", "script_refusals_ended"),
+    "budget": ("budget_exhausted", "budget_available"),
 }
 # These wait, because a node that has just started or joined may not have applied the whole log.
 _REPLAY_CHECKS: Final = 3

@@ -69,6 +69,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "search_failed": logging.ERROR,
     "search_unavailable": logging.WARNING,
     "script_refused": logging.WARNING,
+    "budget_exhausted": logging.WARNING,
     "gateway_silent": logging.WARNING,
     "pop_not_returned": logging.WARNING,
     "trunk_failed": logging.WARNING,

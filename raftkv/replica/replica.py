@@ -58,6 +58,7 @@ from raftkv.seams import (
     Observer,
     Worker,
 )
+from raftkv.system.fair_share import Budget
 from raftkv.types import Configuration, Member, NodeId, SnapshotMeta, Status, Term
 
 # Reasons for which a proposal definitely failed because another node is now the leader.
@@ -540,6 +541,10 @@ class Replica:
     def is_new(self) -> bool:
         """Whether this node began with an empty directory, and has not caught up yet."""
         return self._core.is_new(self.store.applied_index)
+
+    @property
+    def search_budgets(self) -> list[Budget[bytes]]:
+        return self.search.budgets
 
     @property
     def owes_settings(self) -> bool:

@@ -109,6 +109,7 @@ class SearchRunner:
         )
         self.engine = SearchEngine(self._shared)
         self.memory = IndexMemory(context, self.engine, self._shared.replies)
+        self.budgets = [self._shared.replies, self._shared.aggregator.cursors.budget]
         self._is_loading = self._is_loaded = False
         self._load_error = ""
         self._stalled_ms = self._retry_ms = 0

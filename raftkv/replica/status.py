@@ -93,6 +93,7 @@ def build_status(
         search_indexes=search.statuses(),
         search_warning=search_warning(search.statuses()),
         script_warning=script_warning,
+        budget_warning=warnings.text("budget"),
         is_too_early=store.cluster_version < cluster_version.OLDEST_SERVED,
         is_warming=search.is_warming,
         disk_full=space.full,

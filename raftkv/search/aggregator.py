@@ -40,7 +40,7 @@ class Aggregator:
     ) -> Steps[object]:
         from raftkv.search.contents.aggregate import aggregated
 
-        with closing(Allowance(self._memory)) as memory:
+        with closing(Allowance(self._memory, request.reader.user_name)) as memory:
             pipeline = Pipeline(index.schema, options, memory, self._draw)
             rows = yield from aggregated(index, request.query or b"", options, pipeline, memory)
             reply.has_begun = True
@@ -55,7 +55,7 @@ class Aggregator:
     ) -> Steps[object]:
         from raftkv.search.contents.hybrid import combined
 
-        with closing(Allowance(self._memory)) as memory:
+        with closing(Allowance(self._memory, request.reader.user_name)) as memory:
             pipeline = Pipeline(index.schema, options, memory, self._draw)
             total, rows = yield from combined(
                 index, request.query or b"", options, pipeline, memory
@@ -70,7 +70,7 @@ class Aggregator:
         self, rows: Stream, request: Request, options: AggregateOptions, reply: SearchReply
     ) -> Steps[object]:
         # Even a short cursor counts, because there may be many.
-        memory = Allowance(self._memory, free_bytes=0)
+        memory = Allowance(self._memory, request.reader.user_name, free_bytes=0)
         cursor = Cursor(request, memory, options.page_rows, options.idle_ms)
         return self._page(cursor, cursor.page_rows, reply, rows)
 

@@ -15,6 +15,7 @@ from raftkv.search.aggregation.values import Row, row_size, text_of
 from raftkv.search.reply import Allowance, SearchReply
 from raftkv.search.requests import Owner, Request
 from raftkv.search.steps import Steps
+from raftkv.system.fair_share import Budget
 
 # Limit: the open cursors of a node.
 CURSORS_MAX: Final = 1024
@@ -81,15 +82,18 @@ class Cursors:
     def __init__(self, draw: Callable[[int], int], discard: Callable[[Steps[None]], None]) -> None:
         """`draw` returns a random number below its argument, and `discard` runs steps later."""
         self._draw, self._discard = draw, discard
+        self.budget: Budget[bytes] = Budget("search cursors", CURSORS_MAX)
         self._by_id: dict[int, Cursor] = {}
         self._sweep_ms = 0
 
     def keep(self, cursor: Cursor, now_ms: int) -> int:
         """Hold a cursor until its next read, and return its new id."""
-        if len(self._by_id) >= CURSORS_MAX:
+        if not self.budget.admits(cursor.owner.user_name, 1):
             raise CommandError(
-                f"ERR a node can hold at most {CURSORS_MAX} cursors; read or delete the others"
+                f"ERR this user has its share of a node's {self.budget.limit} cursors; "
+                "read or delete the others"
             )
+        self.budget.add(cursor.owner.user_name, 1)
         while not (cursor_id := self._draw(_ID_LIMIT)) or cursor_id in self._by_id:
             pass
         cursor.first_id, cursor.expires_ms = cursor.first_id or cursor_id, now_ms + cursor.idle_ms
@@ -110,7 +114,12 @@ class Cursors:
         """Remove a cursor for a read. That of another owner does not seem to exist."""
         if cursor_id not in self._by_id or self._by_id[cursor_id].owner != owner:
             raise CommandError(f"Cursor not found, id: {cursor_id}")
-        return self._by_id.pop(cursor_id)
+        return self._remove(cursor_id)
+
+    def _remove(self, cursor_id: int) -> Cursor:
+        cursor = self._by_id.pop(cursor_id)
+        self.budget.add(cursor.owner.user_name, -1)
+        return cursor
 
     def delete(self, cursor_id: int, owner: Owner) -> None:
         if not self.drop(lambda key, one: one.owner == owner and cursor_id in (key, one.first_id)):
@@ -125,7 +134,7 @@ class Cursors:
         """Free the cursors that a test of their id and themselves selects; return if any."""
         chosen = [key for key, cursor in self._by_id.items() if is_chosen(key, cursor)]
         for key in chosen:
-            self.free(self._by_id.pop(key))
+            self.free(self._remove(key))
         return bool(chosen)
 
     def free(self, cursor: Cursor) -> None:

@@ -30,9 +30,10 @@ from raftkv.search.aggregator import Aggregator
 from raftkv.search.info import info_reply
 from raftkv.search.query.aggregate_options import AggregateOptions, CursorOptions
 from raftkv.search.query.hybrid_options import HybridOptions
-from raftkv.search.reply import ReplyMemory, SearchReply
+from raftkv.search.reply import REPLY_BYTES_MAX, ReplyMemory, SearchReply
 from raftkv.search.requests import Request
 from raftkv.search.steps import Steps, chunks
+from raftkv.system.fair_share import Budget
 from raftkv.types import EncodedReply, IndexStatus
 
 if TYPE_CHECKING:
@@ -78,7 +79,7 @@ class Shared:
         self.wait_ms, self.run_ms = request_ms * 7 // 8, request_ms * 3 // 4
         self.run_ms_max = command_ms
         self.report = report
-        self.replies = ReplyMemory()
+        self.replies: ReplyMemory = Budget("memory for the results of searches", REPLY_BYTES_MAX)
         self.garbage: deque[Steps[None]] = deque()
         self.aggregator = Aggregator(
             self.replies,
@@ -173,8 +174,11 @@ class Indexer:
 
     def read_cursor(self, request: Request, options: CursorOptions) -> None:
         """Begin to answer FT.CURSOR, which needs nothing from the index."""
-        reply = SearchReply(request.reader.protocol, self._shared.replies)
+        reply = self._reply_to(request)
         self._replying.appendleft(_Job(request, reply, self._use_cursor(request, options, reply)))
+
+    def _reply_to(self, request: Request) -> SearchReply:
+        return SearchReply(request.reader.protocol, self._shared.replies, request.reader.user_name)
 
     def close(self) -> list[Request]:
         """Stop all work, and return the unfinished requests."""
@@ -265,7 +269,7 @@ class Indexer:
             if admitted and len(self._running) < room:
                 request = admitted.popleft()
                 request.since_ms, request.meter.has_begun = self._shared.now_ms, True
-                reply = SearchReply(request.reader.protocol, self._shared.replies)
+                reply = self._reply_to(request)
                 self._running.appendleft(_Job(request, reply, self._execute(index, request, reply)))
             if jobs := self._running or self._replying:
                 yield self._take_turn(jobs)

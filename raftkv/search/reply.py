@@ -7,6 +7,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.commands.index_schema import decimal
 from raftkv.search.steps import Steps
+from raftkv.system.fair_share import Budget
 from raftkv.types import EncodedReply
 
 # Limit: the long replies that a node is assembling at one time.
@@ -15,30 +16,25 @@ _PART_BYTES: Final = 64 * 1024
 # A reply of up to this size is never refused.
 _SHORT_BYTES: Final = 1024 * 1024
 
+# The memory of all unfinished replies, by user.
+type ReplyMemory = Budget[bytes]
 type Content = dict[bytes, bytes | None]
-
-
-class ReplyMemory:
-    """The memory of all unfinished replies."""
-
-    def __init__(self) -> None:
-        self.used = 0
-        self.limit = REPLY_BYTES_MAX
 
 
 class Allowance:
     """The part of that memory which one reply, pipeline or cursor holds, until it is closed."""
 
-    def __init__(self, memory: ReplyMemory, free_bytes: int = _SHORT_BYTES) -> None:
-        self._memory, self._free_bytes, self._size = memory, free_bytes, 0
+    def __init__(self, memory: ReplyMemory, user: bytes, free_bytes: int = _SHORT_BYTES) -> None:
+        self._memory, self._user, self._free_bytes, self._size = memory, user, free_bytes, 0
 
     def check(self, size: int) -> None:
         """Raise `CommandError` unless the part may grow by `size`."""
         memory = self._memory
-        if self._size + size > self._free_bytes and memory.used + size > memory.limit:
+        if self._size + size > self._free_bytes and not memory.admits(self._user, size):
             raise CommandError(
-                f"ERR the results of the running searches exceed {memory.limit} bytes; "
-                "ask for less with LIMIT or RETURN, or with a narrower LOAD or GROUPBY"
+                f"ERR the results of the running searches exceed this user's share of "
+                f"{memory.limit} bytes; ask for less with LIMIT or RETURN, or with a narrower LOAD "
+                "or GROUPBY"
             )
 
     def take(self, size: int) -> None:
@@ -48,7 +44,7 @@ class Allowance:
 
     def give(self, size: int) -> None:
         self._size -= size
-        self._memory.used -= size
+        self._memory.add(self._user, -size)
 
     def close(self) -> None:
         self.give(self._size)
@@ -62,11 +58,11 @@ class SearchReply:
         wraps_rows: Each row is inside another map, as for FT.AGGREGATE in RESP3.
     """
 
-    def __init__(self, protocol: int, memory: ReplyMemory) -> None:
+    def __init__(self, protocol: int, memory: ReplyMemory, user: bytes) -> None:
         self.parts = EncodedReply()
         self._is_resp3 = protocol == 3
         self.has_begun, self.wraps_rows = False, protocol == 3
-        self.memory = Allowance(memory)
+        self.memory = Allowance(memory, user)
         self._buffer = bytearray()
         self._total = self._width = 0
 

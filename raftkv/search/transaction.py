@@ -40,7 +40,7 @@ class Transaction:
         self.requests = [*searches.values()]
         self.first_requests = {one.name: one for one in reversed(self.requests)}
         self._whole, self._read = whole, read
-        self._memory = Allowance(memory)
+        self._memory = Allowance(memory, whole.reader.user_name)
         self._results: list[object] = []
         self._missing, self._has_ended = len(searches), False
         for position, request in searches.items():

@@ -27,6 +27,7 @@ from raftkv.replica.node_warnings import Warnings
 from raftkv.replica.ports import ReplicaListener
 from raftkv.replica.writes.logged_users import LoggedUsers
 from raftkv.seams import Completion, Network
+from raftkv.system.fair_share import Budget
 from raftkv.types import Configuration, Index, Member, MembershipChange, NodeId, Status, Term
 
 
@@ -345,6 +346,11 @@ class Replica(ReplicaControl, Protocol):
     @property
     def store(self) -> Store:
         """The applied state. Installing a snapshot replaces this object."""
+        ...
+
+    @property
+    def search_budgets(self) -> list[Budget[bytes]]:
+        """The budgets for cursors and for the results of searches."""
         ...
 
     @property

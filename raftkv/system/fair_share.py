@@ -135,11 +135,15 @@ class Holding:
 
     def admits(self, user: bytes, amount: int) -> bool:
         """Whether the connection may take so much more as this user."""
+        self.move_to(user)
+        return self._budget.admits(user, amount)
+
+    def move_to(self, user: bytes) -> None:
+        """Count all that the connection holds for this user, whatever its share."""
         if user != self._user:
             self._budget.add(self._user, -self.amount)
             self._budget.add(user, self.amount)
             self._user = user
-        return self._budget.admits(user, amount)
 
     def add(self, amount: int) -> None:
         """Take an amount that `admits` has allowed, or free a negative one."""

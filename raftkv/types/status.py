@@ -223,6 +223,7 @@ class Status:
         archive_warning: Set if `backup.archive_lag_seconds_max` is exceeded.
         settings_warning: Set if the cluster ignores a changed value or the cache rules of the file.
         restore_warning: Set while a restore in place is unfinished.
+        budget_warning: Set while one user holds most of something that all users share.
         script_warning: Set while this node keeps refusing a script for a limit.
         search_warning: Set if one of `search_indexes` is unavailable.
         is_too_early: Its store has yet to reach a cluster version at which clients are served.
@@ -309,6 +310,7 @@ class Status:
     search_indexes: tuple[IndexStatus, ...] = ()
     search_warning: str = ""
     script_warning: str = ""
+    budget_warning: str = ""
     is_too_early: bool = False
     is_warming: bool = False
 
@@ -445,10 +447,12 @@ class Status:
 
     def without_user_names(self) -> Status:
         """Return this status for a reader who may not list the users."""
-        if not self.script_warning:
+        if not (self.script_warning or self.budget_warning):
             return self
         advice = "the node's log names it, as does `raftkv health` with an administrator's login"
-        return replace(self, script_warning=f"a script is refused again and again: {advice}")
+        script = self.script_warning and f"a script is refused again and again: {advice}"
+        budget = self.budget_warning and f"one user holds most of a shared budget: {advice}"
+        return replace(self, script_warning=script, budget_warning=budget)
 
     @property
     def warnings_by_kind(self) -> dict[str, str]:
@@ -477,6 +481,7 @@ class Status:
             "lua": self.lua_warning,
             "search": self.search_warning,
             "script": self.script_warning,
+            "budget": self.budget_warning,
         }
 
     @property

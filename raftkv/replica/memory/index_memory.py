@@ -89,7 +89,7 @@ class IndexMemory:
             self._was_full = False
             return
         free = min(limit - used for _, limit, used in readings)
-        replies.limit = max(0, min(REPLY_BYTES_MAX, (free + replies.used) // 4))
+        replies.resize(max(0, min(REPLY_BYTES_MAX, (free + replies.used) // 4)))
         held, reserve = self._held(), reserve_of(estimate.limit_bytes)
         building = [one for one in held if not one.is_built]
         dataset = self._context.store.dataset

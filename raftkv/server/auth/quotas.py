@@ -22,12 +22,14 @@ from raftkv.config.limits import Limits, QuotaLimits, parse_user_overrides
 from raftkv.resp.parser import Request
 from raftkv.seams import Clock, Observer
 from raftkv.server.auth.accounts import UNAUTHENTICATED
+from raftkv.server.auth.places import Places
 from raftkv.server.auth.rate_limiter import RATES, LeakyBucket, Limited, Quota
 from raftkv.server.command_table import CommandTable, Kind, RefusedRequest
 from raftkv.server.statistics import ServerStatistics
 
 # Maximum throttling delay; beyond it, a client's requests are rejected.
 PATIENCE_MS: Final = 1000
+SHARE_REACHED: Final = "ERR max number of clients reached: this user has its share of them"
 _LOG_INTERVAL_MS: Final = 60_000
 _MS: Final = attrgetter("ms")
 # Average number of clients whose buffers are measured per tick.
@@ -75,6 +77,7 @@ class Quotas:
         self,
         limits: Limits,
         *,
+        places: Places,
         table: CommandTable,
         clock: Clock,
         statistics: ServerStatistics,
@@ -83,6 +86,7 @@ class Quotas:
         self.of_all = caps_of(limits)
         self.exceptions = limits.user_exceptions
         self._of_users = parse_user_overrides(self.exceptions)
+        self.places = places
         self._table = table
         self._clock = clock
         self._statistics = statistics
@@ -129,6 +133,9 @@ class Quotas:
             An error message if a connection limit is reached; otherwise an empty string.
         """
         self._exempt.discard(client)
+        if not self.places.take(client, always=always):
+            self._statistics.connections_limited += 1
+            return SHARE_REACHED
         if not self and not client.quotas:
             return ""
         quotas = tuple(self._quotas_of(client))
@@ -174,7 +181,8 @@ class Quotas:
             self._left[quota.owner, quota.name] = quota
 
     def forget(self, client: Limited) -> None:
-        """Remove a disconnected client from its quotas."""
+        """Remove a disconnected client from its quotas, and free its place."""
+        self.places.free(client)
         for quota in client.quotas:
             self._leave(client, quota)
         client.quotas = ()
@@ -284,6 +292,7 @@ class Quotas:
             now_ms: Clock time.
             holders: Clients (`Limited`) that may have large buffers.
         """
+        self.places.tick()
         for client, until_ms in [*self._delayed.items()] if self._delayed else ():
             if now_ms >= until_ms:
                 del self._delayed[client]

@@ -35,6 +35,7 @@ from raftkv.server.blocking.returns import Returns
 from raftkv.server.blocking.wait_queues import WaitList
 from raftkv.server.clients.runs import Run, RunOwner
 from raftkv.server.cluster.leader_tracker import LeaderTracker
+from raftkv.system.fair_share import Budget
 from raftkv.types import NullArray
 
 _TYPE: Final = int(Opcode.TYPE)
@@ -69,6 +70,7 @@ class BlockedRun(Run):
         # Reference only this request, so that the wait does not keep its neighbors in memory.
         super().__init__(asker, [request], 0, 1)
         self.size = sum(map(len, request))
+        self.user = asker.settings.user
         self.pop = pop
         self.keys = pop.keys
         self.type_name = pop.type_name
@@ -234,6 +236,10 @@ class BlockedClients:
 
     def __len__(self) -> int:
         return len(self._waits)
+
+    @property
+    def budgets(self) -> list[Budget[bytes]]:
+        return [self._waits.key_budget, self._waits.memory_budget]
 
     def type_at(self, key: bytes) -> object:
         """Return a key's type in the local store."""

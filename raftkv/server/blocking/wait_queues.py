@@ -12,6 +12,8 @@ from typing import Protocol
 
 from sortedcontainers import SortedList
 
+from raftkv.system.fair_share import Budget
+
 
 class KeyWaiter(Protocol):
     """One client's wait for any of several keys.
@@ -23,6 +25,7 @@ class KeyWaiter(Protocol):
         number: Position in arrival order; 0 while not in a list.
         tried: The key that an attempt in flight pops from.
         size: Memory held, in bytes.
+        user: Whose share of the budgets it counts towards.
     """
 
     keys: tuple[bytes, ...]
@@ -31,6 +34,7 @@ class KeyWaiter(Protocol):
     number: int
     tried: bytes | None
     size: int
+    user: bytes
 
     @property
     def is_absent(self) -> bool:
@@ -39,14 +43,19 @@ class KeyWaiter(Protocol):
 
 
 class WaitList[W: KeyWaiter]:
-    """All blocked clients of one node, queued per key."""
+    """All blocked clients of one node, queued per key.
+
+    Attributes:
+        key_budget: For the keys of all waiters.
+        memory_budget: For their requests.
+    """
 
     def __init__(self, keys_max: int, bytes_max: int) -> None:
-        """Set the limits on the total number of keys and the total size of all waiters."""
-        self._keys_max = keys_max
-        self._bytes_max = bytes_max
-        self._key_count = 0
-        self._held_bytes = 0
+        """Set the limits on the total number of keys and the size of one user's waiters."""
+        self.key_budget: Budget[bytes] = Budget("blocked keys", keys_max)
+        self.memory_budget: Budget[bytes] = Budget(
+            "memory for blocked commands", 2 * bytes_max, user_max=bytes_max
+        )
         self._number = 0
         self._waiters: dict[int, W] = {}
         self._by_key: dict[bytes, dict[int, W]] = {}
@@ -74,12 +83,12 @@ class WaitList[W: KeyWaiter]:
         if waiter.number:
             return True
         keys = dict.fromkeys(waiter.keys)
-        if self._key_count + len(keys) > self._keys_max:
+        if not self.key_budget.admits(waiter.user, len(keys)):
             return False
-        if self._held_bytes + waiter.size > self._bytes_max:
+        if not self.memory_budget.admits(waiter.user, waiter.size):
             return False
-        self._held_bytes += waiter.size
-        self._key_count += len(keys)
+        self.key_budget.add(waiter.user, len(keys))
+        self.memory_budget.add(waiter.user, waiter.size)
         self._number += 1
         number = waiter.number = self._number
         self._waiters[number] = waiter
@@ -96,9 +105,10 @@ class WaitList[W: KeyWaiter]:
         number, waiter.number = waiter.number, 0
         if self._waiters.pop(number, None) is None:
             return
-        self._held_bytes -= waiter.size
-        for key in dict.fromkeys(waiter.keys):
-            self._key_count -= 1
+        keys = dict.fromkeys(waiter.keys)
+        self.key_budget.add(waiter.user, -len(keys))
+        self.memory_budget.add(waiter.user, -waiter.size)
+        for key in keys:
             others = self._by_key[key]
             del others[number]
             if not others:

@@ -1,9 +1,9 @@
 """Client eviction: bounds the total memory of all clients (Redis' `maxmemory-clients`).
 
 Each client may buffer an incomplete request or unread replies up to its own limits, so many clients
-together could exhaust the process. Over the limit, the largest clients are disconnected until the
-rest fit. An active client will free its memory soon, so only a fraction of it counts in that
-ranking.
+together could exhaust the process. Over the limit, the user who holds the most loses its largest
+client, until the rest fit. An active client will free its memory soon, so only a fraction of it
+counts in the ranking of a user's clients.
 
 Only clients that buffer something are inspected. A client registers itself when a read leaves an
 incomplete request or when it stops reading replies; other clients cost nothing. They are measured
@@ -14,10 +14,13 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Protocol
 
-from raftkv.transport.read_ahead import leaves_room
+from raftkv.server.clients.settings import ConnectionSettings
+from raftkv.system.fair_share import Budget
+from raftkv.transport.read_ahead import BLOCK_BYTES
 
 # A client below this size is not inspected again until it registers anew.
 _SMALL_BYTES = 16 * 1024
@@ -30,10 +33,15 @@ _INPUT_BYTES_MIN = 4 * 1024 * 1024
 _BUSY_SHARE = 4
 # Clients get the process' memory limit divided by this; data, history and log need the rest.
 _PROCESS_SHARE = 4
+# One user's reading ahead leaves the limit divided by this free.
+_SPARE_SHARE = 4
+_UNLIMITED = 1 << 60
 
 
 class BufferedClient(Protocol):
     """A client with buffered requests or replies."""
+
+    settings: ConnectionSettings
 
     @property
     def is_busy(self) -> bool:
@@ -53,23 +61,37 @@ class ClientMemory:
     """Enforces the limit on the total memory of all clients.
 
     Attributes:
-        bytes_max: The limit; 0 for none.
-        held_bytes: Total at the last measurement.
+        budget: What each user held at the last measurement.
         holders: Clients that may hold more than `_SMALL_BYTES`.
     """
 
     def __init__(self, bytes_max: int, evicted: Callable[[int], None]) -> None:
         """Set the limit; `evicted` is called with the number of clients after each eviction."""
+        self.budget: Budget[bytes] = Budget("memory for the buffers of clients", 0)
         self.bytes_max = bytes_max
-        self.held_bytes = 0
         self.holders: set[BufferedClient] = set()
         self._evicted = evicted
         self._pause = self._input_bytes = 0
 
     @property
-    def has_room(self) -> bool:
-        """Whether clients may buffer more than they have to, without risk of an eviction."""
-        return leaves_room(self.held_bytes + self._input_bytes, self.bytes_max)
+    def bytes_max(self) -> int:
+        """The limit; 0 for none."""
+        return self._bytes_max
+
+    @bytes_max.setter
+    def bytes_max(self, size: int) -> None:
+        self._bytes_max = size
+        limit = self.budget.limit = size or _UNLIMITED
+        self.budget.user_max = limit - limit // _SPARE_SHARE
+
+    @property
+    def held_bytes(self) -> int:
+        """The total at the last measurement."""
+        return self.budget.used
+
+    def has_room(self, user: bytes) -> bool:
+        """Whether a user may buffer more than it has to, without risk of an eviction."""
+        return self.budget.allows(user, self._input_bytes + BLOCK_BYTES)
 
     def note_input(self, client: BufferedClient, size: int) -> None:
         """Register a client that has buffered up to `size` more bytes; it may be evicted here."""
@@ -86,27 +108,31 @@ class ClientMemory:
             self.measure()
 
     def measure(self) -> None:
-        """Update `held_bytes`, and evict the largest clients if it is too high."""
+        """Update `budget`, and evict clients while it is exceeded."""
         self._input_bytes = 0
         self._pause = len(self.holders) // _TICK_CLIENTS
+        self.budget.clear()
         if not self.holders:
-            self.held_bytes = 0
             return
         sizes = [(holder.held_bytes(), holder) for holder in self.holders]
-        self.held_bytes = sum(size for size, _ in sizes)
+        for size, holder in sizes:
+            self.budget.add(holder.settings.user, size)
         self.holders = {holder for size, holder in sizes if size > _SMALL_BYTES}
-        if self.bytes_max and self.held_bytes > self.bytes_max:
+        if self.budget.is_exceeded:
             self._evict(sizes)
 
     def _evict(self, sizes: list[tuple[int, BufferedClient]]) -> None:
-        sizes.sort(key=_weight, reverse=True)
+        by_user: defaultdict[bytes, list[tuple[int, BufferedClient]]] = defaultdict(list)
+        for one in sorted(sizes, key=_weight):
+            by_user[one[1].settings.user].append(one)
+        self.budget.blame_largest()
         count = 0
-        for size, holder in sizes:
-            if self.held_bytes <= self.bytes_max:
-                break
+        while self.budget.is_exceeded:
+            user = self.budget.largest()
+            size, holder = by_user[user].pop()
             self.holders.discard(holder)
             holder.evict()
-            self.held_bytes -= size
+            self.budget.add(user, -size)
             count += 1
         self._evicted(count)
 

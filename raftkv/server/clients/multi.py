@@ -20,7 +20,7 @@ logged: once the transaction is known to have executed, this node executes them 
 result at its position in the reply. With `durable-pubsub`, PUBLISH is a write like any other.
 
 Invariant: the queued commands and watched keys of a client always fit in one request, and those of
-all clients fit in one shared memory budget.
+a user's clients fit in its share of the memory budget.
 """
 
 from __future__ import annotations
@@ -38,9 +38,11 @@ from raftkv.resp.elements import join_array, split_array, split_values
 from raftkv.resp.encoder import OK_BYTES, encode, encode_error
 from raftkv.seams import NOT_LEADER, Failure
 from raftkv.server.clients.leader_refusals import refusal_among, refusal_for
-from raftkv.server.clients.memory_budget import MemoryBudget
+from raftkv.server.clients.memory_budget import check_room
 from raftkv.server.clients.runs import Run, RunOwner
+from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.command_table import CommandSpec, check_allowed_in_transaction
+from raftkv.system.fair_share import Holding
 from raftkv.types import NullArray
 
 ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
@@ -97,7 +99,8 @@ class MultiState:
     Attributes:
         queue: The arguments of each command since MULTI; None outside a transaction.
         watched: Each watched key's token.
-        queued_bytes: Memory used by `queue` and `watched`.
+        memory: What `queue` and `watched` hold of the memory budget.
+        is_restoring: A gateway sends the contents, and has not named their user yet.
         has_failed: A command was rejected while queuing, so EXEC will abort.
         is_plain: Every queued command is in `CommandTable.plain`.
         has_refused_watch: A WATCH is among the requests being refused for lack of a leader.
@@ -109,31 +112,37 @@ class MultiState:
         "_allowed_by",
         "_counted",
         "_limits",
-        "_memory_budget",
         "_reports",
         "_request_arguments",
         "_request_bytes",
+        "_settings",
         "has_failed",
         "has_lost_watch",
         "has_refused_watch",
         "has_search",
         "is_plain",
+        "is_restoring",
+        "memory",
         "queue",
-        "queued_bytes",
         "watched",
     )
 
-    def __init__(self, limits: Limits, memory_budget: MemoryBudget) -> None:
+    def __init__(self, limits: Limits, settings: ConnectionSettings, memory: Holding) -> None:
         self._limits = limits
-        self._memory_budget = memory_budget
+        self._settings = settings
+        self.memory = memory
+        self.is_restoring = False
         self.queue: list[list[bytes]] | None = None
         self._counted: list[bytes] = []
         self._allowed_by: AclChecker | None = None
         self.watched: dict[bytes, int] = {}
-        self.queued_bytes = 0
         self.has_failed = self.has_refused_watch = self.has_lost_watch = False
         self.is_plain, self.has_search = True, False
         self._request_arguments = self._request_bytes = self._reports = 0
+
+    @property
+    def queued_bytes(self) -> int:
+        return self.memory.amount
 
     def begin(self) -> None:
         """Start queuing commands until EXEC or DISCARD.
@@ -153,8 +162,7 @@ class MultiState:
         self.has_failed = self.has_refused_watch = self.has_lost_watch = False
         self.is_plain, self.has_search = True, False
         self._request_arguments = self._request_bytes = self._reports = 0
-        self._memory_budget.used_bytes -= self.queued_bytes
-        self.queued_bytes = 0
+        self.memory.add(-self.memory.amount)
 
     def take(self) -> Queued:
         """Return the transaction for EXEC, and reset the state."""
@@ -270,16 +278,15 @@ class MultiState:
             limit = limits.request_bytes_max
             raise CommandError(f"ERR transaction exceeds limits.request_bytes_max ({limit} bytes)")
         held = size - self._request_bytes + _ARGUMENT_OVERHEAD_BYTES * len(args)
-        if self.queued_bytes + held > limits.uncommitted_bytes_max:
+        if self.memory.amount + held > limits.uncommitted_bytes_max:
             # Unlike an overload, a retry would not help.
             limit = limits.uncommitted_bytes_max
             raise CommandError(
                 f"ERR transaction exceeds limits.uncommitted_bytes_max ({limit} bytes)"
             )
-        self._memory_budget.check(held)
+        check_room(self.memory, b"" if self.is_restoring else self._settings.user, held)
         self._request_arguments, self._request_bytes = count, size
-        self.queued_bytes += held
-        self._memory_budget.used_bytes += held
+        self.memory.add(held)
 
 
 class TransactionRequest(list[bytes]):

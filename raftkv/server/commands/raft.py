@@ -175,6 +175,7 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
         "raft_search_warning": status.search_warning,
         "raft_database_limit_warning": status.database_limit_warning,
         "raft_script_warning": status.script_warning,
+        "raft_budget_warning": status.budget_warning,
     }
 
 

@@ -36,6 +36,7 @@ from raftkv.server.push.paced_output import PacedOutput
 from raftkv.server.resume.gateway_link import GatewayLink
 from raftkv.server.resume.setup_link import SetupLink
 from raftkv.server.service import Service
+from raftkv.system.fair_share import Holding
 from raftkv.transport.fd_limit import Port, is_reserved
 from raftkv.transport.keepalive import keep_alive
 from raftkv.transport.output_stall import DEADLOCKED_MS, STALLED_MS, OutputStall, close_or_reset
@@ -116,7 +117,7 @@ class ClientConnection(asyncio.Protocol):
         config = service.config
         limits = config.limits
         self.settings = ConnectionSettings(config)
-        self.transaction = MultiState(limits, service.memory_budget)
+        self.transaction = MultiState(limits, self.settings, Holding(service.memory_budget))
         self.pipeline = service.open_pipeline(self, self.settings, self.transaction)
         self.mailbox = Mailbox(service.push.senders, self.pipeline)
         self._link: GatewayLink | None = None
@@ -337,9 +338,8 @@ class ClientConnection(asyncio.Protocol):
             pipeline.quit()
             pipeline.release()
         if pipeline.is_idle:
-            if self.quotas:
-                # Free its quota at once for the next connection.
-                self.service.client_services.quotas.forget(self)
+            # Free its place at once for the next connection.
+            self.service.client_services.quotas.forget(self)
             # Queued: closing a thousand connections at once would stall all other clients.
             self.service.clients.close_soon(self)
         else:

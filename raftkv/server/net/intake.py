@@ -84,7 +84,8 @@ class Intake:
         for quota in client.quotas:
             if not leaves_room(quota.held_bytes, quota.caps.buffer_bytes_max):
                 return f"limits.{quota.owner}_buffer_bytes_max"
-        return "" if self._service.clients.memory.has_room else "limits.maxmemory_clients"
+        has_room = self._service.clients.memory.has_room(client.settings.user)
+        return "" if has_room else "limits.maxmemory_clients"
 
     def update(self, client: ManagedConnection, transport: asyncio.Transport | None) -> None:
         """Act on the current state: ask for a turn, and pause or resume reading."""

@@ -16,10 +16,11 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.catalog.databases import client_name
-from raftkv.server.clients.memory_budget import MemoryBudget
+from raftkv.server.clients.memory_budget import check_room
 from raftkv.server.push.invalidations import Invalidation
 from raftkv.server.push.prefix_tree import PrefixTree
 from raftkv.server.push.tracked_client import TrackedClient
+from raftkv.system.fair_share import Budget, Holding
 
 # Limit: the prefixes of one client. Its gateway gets all of them again whenever one is added.
 PREFIXES_MAX: Final = 10_000
@@ -31,14 +32,16 @@ _PREFIX_BYTES: Final = 512
 class Broadcasts:
     """The prefixes of one node's clients."""
 
-    def __init__(self, memory_budget: MemoryBudget) -> None:
+    def __init__(self, memory_budget: Budget[bytes]) -> None:
         self._prefixes: PrefixTree[TrackedClient] = PrefixTree()
         self._memory_budget = memory_budget
+        self._held: dict[TrackedClient, Holding] = {}
         # The clients of a prefix and its changed keys, by the identity of those clients' dict.
         self._changed: dict[int, tuple[dict[TrackedClient, None], list[bytes]]] = {}
 
-    def check(self, known: Sequence[bytes], prefixes: Sequence[bytes]) -> None:
-        """Raise `CommandError` unless a client with the `known` prefixes may add the others."""
+    def check(self, client: TrackedClient | None, user: bytes, prefixes: Sequence[bytes]) -> None:
+        """Raise `CommandError` unless a client, or a new one of this user, may add prefixes."""
+        known = () if client is None else client.prefixes
         if (
             len(known) + len(prefixes) > PREFIXES_MAX
             or sum(map(len, known)) + sum(map(len, prefixes)) > PREFIXES_BYTES_MAX
@@ -48,17 +51,21 @@ class Broadcasts:
                 f"{PREFIXES_BYTES_MAX} bytes in all"
             )
         _check_overlaps(known, prefixes)
-        self._memory_budget.check(_held_bytes(prefixes))
+        held = None if client is None else self._held.get(client)
+        check_room(held or Holding(self._memory_budget), user, _held_bytes(prefixes))
 
     def add(self, client: TrackedClient, prefixes: Sequence[bytes]) -> None:
         """Add prefixes that have passed `check`."""
         client.prefixes += tuple(prefixes)
-        self._memory_budget.used_bytes += _held_bytes(prefixes)
+        held = self._held.setdefault(client, Holding(self._memory_budget))
+        held.move_to(client.connection.settings.user)
+        held.add(_held_bytes(prefixes))
         for prefix in prefixes:
             self._prefixes.add(prefix, client)
 
     def remove(self, client: TrackedClient) -> None:
-        self._memory_budget.used_bytes -= _held_bytes(client.prefixes)
+        held = self._held.pop(client)
+        held.add(-held.amount)
         for prefix in client.prefixes:
             self._prefixes.remove(prefix, client)
         client.prefixes = ()

@@ -9,15 +9,17 @@ little:
 * The keys that a script reads are registered while it runs (`script_reads`).
 * All keys are invalidated when changes may have been missed: once after a gap in the history, and
   repeatedly while this node has no leader or is staler than an election may take.
-* When the registered keys use too much memory, the oldest are invalidated.
+* When the registered keys use too much memory, the oldest of the user who has the most are
+  invalidated. A key counts for the user who read it first.
 
 Runs only on the event loop thread.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable
+from itertools import islice
 from typing import Final
 
 from raftkv.kv.catalog.databases import prefix_of
@@ -25,7 +27,6 @@ from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.lua.host import CallListener
 from raftkv.kv.state.history.history import Change
 from raftkv.seams import Completion
-from raftkv.server.clients.memory_budget import MemoryBudget
 from raftkv.server.clients.request_hooks import HookOrder
 from raftkv.server.command_table import CommandTable
 from raftkv.server.ports import Replica
@@ -34,6 +35,7 @@ from raftkv.server.push.invalidations import QueuedInvalidation
 from raftkv.server.push.redirect_targets import RedirectTargets
 from raftkv.server.push.script_reads import ScriptReads
 from raftkv.server.push.tracked_client import Modes, TrackedClient, TrackedConnection, keys_read
+from raftkv.system.fair_share import Budget
 
 # Limit: memory for registered keys, estimated with the next two constants.
 BYTES_MAX: Final = 64 * 1024 * 1024
@@ -47,12 +49,20 @@ _EVICTIONS_PER_TURN: Final = 256
 _SWEPT_PER_TICK: Final = 2048
 
 
+class _Readers(dict[TrackedClient, None]):
+    """The clients that have read a key, and the user whom their memory counts for."""
+
+    __slots__ = ("user",)
+
+    user: bytes
+
+
 class Tracking:
     """The tracking table of one node; truthy while any client has tracking on.
 
     Attributes:
         clients: Tracking state by connection.
-        bytes_max: Memory limit for registered keys.
+        memory: The budget for registered keys.
     """
 
     def __init__(
@@ -60,7 +70,7 @@ class Tracking:
         table: CommandTable,
         replica: Replica,
         targets: RedirectTargets,
-        memory_budget: MemoryBudget,
+        memory_budget: Budget[bytes],
         *,
         behind_ms: int,
         wake: Callable[[], None],
@@ -77,7 +87,7 @@ class Tracking:
             wake: Schedules a call of `turn`.
             used: Called when a client turns tracking on or off.
         """
-        self.bytes_max = BYTES_MAX
+        self.memory: Budget[bytes] = Budget("memory for tracked keys", BYTES_MAX)
         self._table = table
         self._replica = replica
         self._targets = targets
@@ -85,8 +95,9 @@ class Tracking:
         self._wake = wake
         self._used = used
         self.clients: dict[TrackedConnection, TrackedClient] = {}
-        self._readers: OrderedDict[bytes, dict[TrackedClient, None]] = OrderedDict()
-        self._bytes = 0
+        self._readers: dict[bytes, _Readers] = {}
+        # The keys that count for each user, oldest first.
+        self._keys_of: defaultdict[bytes, OrderedDict[bytes, None]] = defaultdict(OrderedDict)
         self._unswept: list[bytes] = []
         self._is_sweep_due = False
         self._broadcasts = Broadcasts(memory_budget)
@@ -124,11 +135,10 @@ class Tracking:
             CommandError: The prefixes overlap or exceed a limit. Nothing was changed.
         """
         client = self.clients.get(connection)
-        known = () if client is None else client.prefixes
-        if modes.broadcasts and not (known or prefixes):
+        if modes.broadcasts and not (prefixes or (client is not None and client.prefixes)):
             prefixes = [b""]
         if prefixes:
-            self._broadcasts.check(known, prefixes)
+            self._broadcasts.check(client, connection.settings.user, prefixes)
         if client is None:
             client = TrackedClient(connection, self._table, self._register, self._scripts)
             connection.settings.is_tracking = True
@@ -161,17 +171,18 @@ class Tracking:
     def _register(self, key: bytes, client: TrackedClient) -> None:
         readers = self._readers.get(key)
         if readers is None:
-            readers = self._readers[key] = {}
-            self._bytes += len(key) + _KEY_BYTES
-        if client not in readers:
+            readers = self._readers[key] = _Readers()
+            readers.user, readers[client] = client.connection.settings.user, None
+            self._keys_of[readers.user][key] = None
+            self.memory.add(readers.user, len(key) + _KEY_BYTES + _READER_BYTES)
+        elif client not in readers:
             readers[client] = None
-            self._bytes += _READER_BYTES
+            self.memory.add(readers.user, _READER_BYTES)
 
     def _sweep(self) -> None:
         """Drop some registrations of clients that have left, whose keys may never change."""
         if self._is_sweep_due and not self._unswept:
-            # The order does not matter, and the plain dictionary is much faster to copy.
-            self._is_sweep_due, self._unswept = False, list(dict.keys(self._readers))
+            self._is_sweep_due, self._unswept = False, list(self._readers)
         checked = 0
         while self._unswept and checked < _SWEPT_PER_TICK:
             key = self._unswept.pop()
@@ -184,10 +195,13 @@ class Tracking:
         readers = self._readers[key]
         for client in clients:
             del readers[client]
-        self._bytes -= _READER_BYTES * len(clients)
+        self.memory.add(readers.user, -_READER_BYTES * len(clients))
         if not readers:
-            del self._readers[key]
-            self._bytes -= len(key) + _KEY_BYTES
+            keys = self._keys_of[readers.user]
+            del self._readers[key], keys[key]
+            if not keys:
+                del self._keys_of[readers.user]
+            self.memory.add(readers.user, -len(key) - _KEY_BYTES)
 
     def listener_for(self, script: Command) -> CallListener | None:
         """Return a callback that registers the keys a script reads, if its caller tracks keys."""
@@ -204,17 +218,18 @@ class Tracking:
 
     def make_room(self) -> None:
         """Evict the oldest keys while over the memory limit; called after replies are written."""
-        if self._bytes <= self.bytes_max:
+        if not self.memory.is_exceeded:
             return
-        for _ in range(_EVICTIONS_PER_TURN):
-            key, readers = self._readers.popitem(last=False)
-            self._bytes -= len(key) + _KEY_BYTES + _READER_BYTES * len(readers)
+        keys = self._keys_of[self.memory.largest()]
+        for key in [*islice(keys, _EVICTIONS_PER_TURN)]:
+            readers = [*self._readers[key]]
+            self._unregister(key, readers)
             for client in readers:
                 if not client.has_ended:
                     self._invalidate(client, key)
                     if not client.is_settled:
                         self._unsure[client] = None
-            if self._bytes <= self.bytes_max or not self._readers:
+            if self.memory.used <= self.memory.limit:
                 break
         self._wake()
 

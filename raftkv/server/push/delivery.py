@@ -12,7 +12,6 @@ from raftkv.errors import format_traceback
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.commands.messages import message_command
 from raftkv.kv.state.system.settings import DURABLE_PUBSUB
-from raftkv.server.clients.memory_budget import MemoryBudget
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.push.absent_subscribers import AbsentSubscribers
 from raftkv.server.push.client_tracking import Tracking
@@ -25,6 +24,7 @@ from raftkv.server.push.pubsub import Subscriptions
 from raftkv.server.push.redirect_targets import RedirectTargets
 from raftkv.server.push.sentinel_events import SentinelEvents
 from raftkv.server.push.tracked_client import TrackedConnection
+from raftkv.system.fair_share import Budget
 from raftkv.transport.shared_parts import SharedParts
 
 
@@ -35,7 +35,7 @@ class PushDelivery:
         self,
         context: PipelineContext,
         clients: Mapping[int, TrackedConnection],
-        memory_budget: MemoryBudget,
+        memory_budget: Budget[bytes],
     ) -> None:
         replica = context.replica
         self._context = context

@@ -98,23 +98,26 @@ class EventDelivery:
         else:
             context.statistics.messages_received += messages
 
-    def can_replay(self, position: int) -> bool:
-        """Whether all events that were delivered after a position are known."""
-        return self.queue.recent is not None and self.queue.recent.reaches(position)
+    def can_replay(self, position: int, mailbox: Mailbox) -> bool:
+        """Whether all events after a position that concern a subscriber are kept."""
+        lacking = None if self.queue.recent is None else self.queue.recent.dropped_after(position)
+        if not lacking:
+            return lacking is not None
+        own = self._subscriptions.only(mailbox, [getattr(mailbox, kind) for kind in KINDS])
+        dropped = own.matcher.dropped
+        return not _channels_of(own, _grouped(lacking)) and own.matcher.dropped == dropped
 
     def replay(self, position: int, mailbox: Mailbox) -> None:
         """Deliver those events to one subscriber."""
         assert self.queue.recent is not None
-        if self._index is None or not self.can_replay(self._index.start):
+        position = max(position, self.queue.recent.complete_after)
+        if self._index is None or self._index.start < self.queue.recent.complete_after:
             self._index = ReplayIndex(position)
         self._index_ends_ms = self._context.clock.now_ms() + _INDEX_KEPT_MS
         self._index.extend(self.queue.recent, position)
         own = self._subscriptions.only(mailbox, [getattr(mailbox, kind) for kind in KINDS])
         dropped = own.matcher.dropped
-        channels = [*own.channels, *own.shard_channels]
-        if own.patterns:
-            channels += filter(own.has_pattern_for, self._index.by_channel)
-        events = self._index.after(position, channels)
+        events = self._index.after(position, _channels_of(own, self._index.by_channel))
         if own.matcher.dropped != dropped or not all(_publish(event, own) for event in events):
             mailbox.end_after_gap(gaps.UNMATCHED)
 
@@ -141,6 +144,12 @@ class EventDelivery:
         if queue.failure is not None:
             context.observer.event("listener_failed", traceback=format_traceback(queue.failure))
             queue.failure = None
+
+
+def _channels_of(own: Subscriptions, by_channel: dict[bytes, list[Event]]) -> list[bytes]:
+    """Return those of the channels that a subscription covers."""
+    channels = [one for one in (*own.channels, *own.shard_channels) if one in by_channel]
+    return [*channels, *filter(own.has_pattern_for, by_channel)] if own.patterns else channels
 
 
 def _publish(event: Event, subscriptions: Subscriptions) -> bool:

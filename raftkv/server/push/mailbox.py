@@ -23,12 +23,13 @@ from raftkv.config.schema import Limits
 from raftkv.kv.algorithms.glob_match import check_pattern
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import Observer
-from raftkv.server.clients.memory_budget import MemoryBudget
+from raftkv.server.clients.memory_budget import check_room
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.pubsub import PushMessage, Subscriptions
 from raftkv.server.push.watch_index import KeyWatch
 from raftkv.server.statistics import ServerStatistics
+from raftkv.system.fair_share import Budget, Holding
 
 # Memory overhead of a subscription or a watch, excluding its name or key.
 _SUBSCRIPTION_BYTES: Final = 256
@@ -54,7 +55,7 @@ class PushSources:
 
     subscriptions: Subscriptions
     watches: WatchHub
-    memory_budget: MemoryBudget
+    memory_budget: Budget[bytes]
     limits: Limits
     statistics: ServerStatistics
     observer: Observer
@@ -86,6 +87,7 @@ class Mailbox:
     """
 
     __slots__ = (
+        "_memory",
         "_message_bytes",
         "_pipeline",
         "_senders",
@@ -103,6 +105,7 @@ class Mailbox:
     def __init__(self, senders: PushSources, pipeline: RequestPipeline) -> None:
         self._senders = senders
         self._pipeline = pipeline
+        self._memory = Holding(senders.memory_budget)
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, None] = {}
         self.shard_channels: dict[bytes, None] = {}
@@ -121,7 +124,7 @@ class Mailbox:
 
     def _changed(self, size: int) -> None:
         """Account for an added or removed subscription; `size` is the change in bytes."""
-        self._senders.memory_budget.used_bytes += size
+        self._memory.add(size)
         self._pipeline.settings.is_subscribed = bool(
             self.channels or self.patterns or self.shard_channels or self.watches
         )
@@ -145,7 +148,7 @@ class Mailbox:
             for name in names:
                 check_pattern(name)
         size = sum(_subscription_bytes(kind, name) for name in names if name not in own)
-        self._senders.memory_budget.check(size)
+        check_room(self._memory, self._pipeline.settings.user, size)
         subscriptions = self._senders.subscriptions
         listeners = getattr(subscriptions, kind)
         for name in names:
@@ -191,7 +194,7 @@ class Mailbox:
             CompactedError: `first_revision` has been compacted.
         """
         size = len(key) + _WATCH_BYTES
-        self._senders.memory_budget.check(size)
+        check_room(self._memory, self._pipeline.settings.user, size)
         number = self._watch_number + 1
         watch = KeyWatch(self, number, key, is_prefix=is_prefix, previous=previous)
         position = self._senders.watches.add(watch, first_revision)

@@ -115,6 +115,7 @@ class ConnectionState:
         """
         transaction = self._transaction
         watched, queue = _TRANSACTION.decode(body)
+        transaction.is_restoring = True
         transaction.watch([*watched], [*watched.values()])
         if queue and transaction.queue is None:
             transaction.begin()
@@ -134,5 +135,6 @@ class ConnectionState:
             setattr(self._settings, name, getattr(saved, name))
         if saved.is_in_multi and self._transaction.queue is None:
             self._transaction.begin()
-        self._transaction.has_failed = saved.has_failed
+        self._transaction.has_failed, self._transaction.is_restoring = saved.has_failed, False
+        self._transaction.memory.move_to(saved.login.user if saved.login else self._settings.user)
         return saved

@@ -289,9 +289,9 @@ class PushState:
         position = index * POSITIONS_PER_ENTRY + number
         if position > events.position():
             return Obstacle.BEHIND
-        if not events.can_replay(position):
-            return Obstacle.MISSED
         mailbox = self._connection.mailbox
+        if not events.can_replay(position, mailbox):
+            return Obstacle.MISSED
         channels = [*mailbox.channels, *mailbox.shard_channels]
         if not was_counted and delay.has_overlooked(term, time_ms, channels):
             return Obstacle.OVERLOOKED

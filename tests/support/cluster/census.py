@@ -41,6 +41,7 @@ BOUNDED = {
     "Logins._ruled_out": "_RULED_OUT_MAX",
     "RaftLog._entries": "snapshots",
     "RaftLog._sequences": "snapshots",
+    "RecentMessages._dropped": "_DROPPED_BYTES_MAX",
     "RecentMessages._events": "RECENT_BYTES_MAX",
     "RedirectTargets._closed": "RETURN_MS_MAX",
     "RedirectTargets._lost": "_LOST_MAX",

@@ -186,6 +186,7 @@ class FakeReplica:
         self.stale_ms: int | None = 0
         self.executed: int = 0
         self.warnings = Warnings()
+        self.search_budgets = []
         self.limits = Limits()
         self.reads = self.writes = self.snapshots = self.cluster = self
 
@@ -359,6 +360,7 @@ class FakeReplica:
             dataset_bytes_max=store.dataset.maxmemory,
             databases=store.status.databases,
             disk_full=False,
+            budget_warning=self.warnings.text("budget"),
             password_warning=self.warnings.text("password"),
             admitted=True,
             saving=self.saving,

@@ -8,7 +8,6 @@ import statistics
 import pytest
 
 from raftkv.errors import CommandError
-from raftkv.search import cursors
 from raftkv.search.query.aggregate_options import parse_aggregate_options
 from tests.support.kv.commands import command, multi
 from tests.support.kv.driver import apply
@@ -180,10 +179,10 @@ def test_error_names_the_cause(shop, options, error):
 )
 def test_an_aggregation_that_outgrows_the_memory_fails_and_frees_it(steps):
     store = SearchedStore("SCHEMA g TAG")
-    store.shared.replies.limit = 1_000_000
+    store.shared.replies.resize(1_000_000)
     for key in range(40):
         store.write(f"HSET {key} g", f"{key}" * 30_000)
-    with pytest.raises(CommandError, match="exceed 1000000 bytes"):
+    with pytest.raises(CommandError, match="share of 1000000 bytes"):
         store.aggregate("*", f"LOAD 1 g {steps}")
     assert store.shared.replies.used == 0
     assert store.aggregate("*", "SORTBY 1 @g MAX 1 GROUPBY 0") == [1, []]
@@ -236,9 +235,9 @@ class TestCursors:
         with pytest.raises(CommandError, match="Cursor not found"):
             shop.cursor(f"READ {number}")
 
-    def test_their_number_is_limited(self, shop, monkeypatch):
-        monkeypatch.setattr(cursors, "CURSORS_MAX", 1)
+    def test_their_number_is_limited(self, shop):
+        shop.shared.aggregator.cursors.budget.resize(1)
         _, number = shop.aggregate("*", OPEN)
-        with pytest.raises(CommandError, match="at most 1 cursors"):
+        with pytest.raises(CommandError, match="a node's 1 cursors"):
             shop.aggregate("*", OPEN)
         assert shop.cursor(f"READ {number} COUNT 9")[1] == 0

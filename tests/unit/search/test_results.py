@@ -207,7 +207,7 @@ def test_estimates_of_distances_change_no_result(monkeypatch, metric, outlier):
 
 def test_oversized_reply_fails_and_frees_its_memory():
     store = SearchedStore("SCHEMA g TAG")
-    store.shared.replies.limit = 0
+    store.shared.replies.resize(0)
     for key in "ab":
         store.write(f"HSET {key} long", "x" * 600_000)
     with pytest.raises(CommandError, match="LIMIT or RETURN"):

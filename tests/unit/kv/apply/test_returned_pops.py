@@ -3,7 +3,6 @@
 import pytest
 
 from raftkv.errors import ProtocolError
-from raftkv.kv.apply import exactly_once
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.apply.exactly_once import (
     FENCED_REPLY,
@@ -18,6 +17,7 @@ from raftkv.kv.apply.small_commands import SMALL, UNKNOWN, cost_of
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OUT_OF_MEMORY, ErrorReply, Opcode
 from raftkv.kv.state.savepoints import Savepoint
+from raftkv.kv.state.system import sessions
 from raftkv.types import NullArray
 from tests.support.kv.commands import command, grant, multi, parsed
 from tests.support.kv.driver import (
@@ -271,7 +271,7 @@ def test_a_large_pop_is_returned(way):
 
 
 def test_a_pop_that_was_rolled_back_is_not_returned(monkeypatch):
-    monkeypatch.setattr(exactly_once, "LARGE_RESULTS_BYTES_MAX", 1_200_000)
+    monkeypatch.setattr(sessions, "LARGE_RESULTS_BYTES_MAX", 1_200_000)
     store, once = store_with(command("RPUSH", "q", *[bytes(600_000)] * 2)), SESSIONS["once"]
     assert once.pop(store, parsed("BLMPOP 0 1 q LEFT COUNT 2")) == RESULT_TOO_LARGE
     assert (apply(store, [once.undoing()]), len(elements(store))) == ([-1], 2)

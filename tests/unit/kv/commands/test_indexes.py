@@ -10,6 +10,7 @@ from raftkv.kv.commands.index_schema import arguments_of, parse_schema
 from raftkv.kv.commands.indexes import INDEX_EXISTS, UNKNOWN_INDEX
 from raftkv.kv.state.system.indexes import ALIASES_MAX, INDEXES_MAX
 from raftkv.kv.state.system.sessions import RESULT_BYTES_MAX
+from raftkv.system.fair_share import user_limit
 from tests.support.kv.driver import (
     check_invariants,
     load_snapshot,
@@ -61,12 +62,12 @@ def test_an_alias_stays_with_an_index_whose_documents_are_being_deleted(log):
         "still deleting" in one.message for one in log.send("FT.ALIASUPDATE a j", "FT.ALIASDEL a")
     )
     log.store.cancel_drops()
-    assert log.store.indexes[b"i"][1:] == (None, (b"a",))
+    assert log.store.indexes[b"i"][1:3] == (None, (b"a",))
 
 
 def test_the_number_of_aliases_is_limited(log):
     *_, refused = log.send(*(f"FT.ALIASADD {n} i" for n in range(ALIASES_MAX + 1)))
-    assert ("at most" in refused.message, log.send("FT.ALIASUPDATE 0 i")) == (True, ["OK"])
+    assert ("its share" in refused.message, log.send("FT.ALIASUPDATE 0 i")) == (True, ["OK"])
 
 
 def test_aliases_are_logged_and_saved_as_in_the_golden_files():
@@ -83,9 +84,10 @@ def test_aliases_are_logged_and_saved_as_in_the_golden_files():
 
 
 def test_the_number_of_indexes_is_limited(log):
-    *_, last, refused = log.send(*(f"FT.CREATE {n} SCHEMA t TAG" for n in range(INDEXES_MAX)))
+    count = user_limit(INDEXES_MAX)
+    *_, last, refused = log.send(*(f"FT.CREATE {n} SCHEMA t TAG" for n in range(count)))
     assert last == "OK"
-    assert "at most" in refused.message
+    assert "its share" in refused.message
 
 
 @pytest.mark.parametrize(

@@ -98,7 +98,7 @@ def test_library_that_times_out_is_not_loaded() -> None:
 def test_total_size_of_libraries_is_limited(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(script_cache, "TEXT_BYTES_MAX", len(COUNTER) + 100)
+    monkeypatch.setattr(script_cache, "TEXT_BYTES_MAX", (len(COUNTER) + 100) * 10 // 9)
     assert leader.take(command("FUNCTION", "LOAD", other("a"))) == [b"a"]
     [error] = leader.take(command("FUNCTION", "LOAD", other("b", "g")))
     assert error.message.startswith("ERR too many scripts")

@@ -13,6 +13,7 @@ class FakeWaiter:
         self.type_name = type_name
         self.deadline_ms = deadline_ms
         self.number = 0
+        self.user = b"default"
         self.is_absent = False
         self.tried: bytes | None = None
         self.size = sum(map(len, keys))

@@ -67,7 +67,7 @@ class TestQueueing:
             *(b"OK", QUEUED, reply, QUEUED, ABORTED, None)
         ]
         assert client.ask_all("MULTI", "SET a 1", "EXEC") == [b"OK", QUEUED, [b"OK"]]
-        assert node.service.memory_budget.used_bytes == 0
+        assert node.service.memory_budget.used == 0
 
     def test_other_errors_are_replies_among_the_others(self) -> None:
         client = Node().client()
@@ -128,7 +128,7 @@ class TestQueueing:
         assert client.ask_all("MULTI", "SET a 1", "QUIT", "EXEC") == [b"OK", QUEUED, b"OK"]
         assert client.transport.closed
         client.lose()
-        assert node.service.memory_budget.used_bytes == 0
+        assert node.service.memory_budget.used == 0
 
     def test_every_command_of_the_store_but_those_on_many_keys_may_be_queued(self) -> None:
         assert set(_ANSWERS) == {
@@ -211,13 +211,13 @@ class TestLimits:
         clients = [node.client() for _ in range(4)]
         for client in clients:
             client.ask_all("MULTI", "SET a " + "x" * 20_000)
-        assert node.service.memory_budget.used_bytes <= limits.uncommitted_bytes_max
+        assert node.service.memory_budget.used <= limits.uncommitted_bytes_max
         (refused,) = clients[0].ask_all("SET a " + "x" * 20_000)
         assert refused == "NOTAPPLIED overloaded"
         assert clients[0].ask_all("EXEC") == [ABORTED]
         for client in clients:
             client.lose()
-        assert node.service.memory_budget.used_bytes == 0
+        assert node.service.memory_budget.used == 0
 
     @pytest.mark.parametrize("name", ["n1", "n2"])
     def test_disconnect_during_watch_frees_its_memory(self, name: str) -> None:
@@ -227,7 +227,7 @@ class TestLimits:
         client.lose()
         cluster.turn(4)
         assert client.connection.transaction.watched == {}
-        assert cluster[name].service.memory_budget.used_bytes == 0
+        assert cluster[name].service.memory_budget.used == 0
 
 
 class TestWatch:
@@ -253,7 +253,7 @@ class TestWatch:
         client.ask_all("WATCH a")
         node.client().ask("SET a 1")
         assert client.ask_all(*ends, "MULTI", "GET a", "EXEC")[-1] == [b"1"]
-        assert node.service.memory_budget.used_bytes == 0
+        assert node.service.memory_budget.used == 0
 
     def test_watch_is_executed_in_pipeline_order(self, node, client):
         client.send(pipeline("SET a 1", "WATCH a", "MULTI", "INCR a", "EXEC"))
@@ -322,7 +322,7 @@ class TestFollower:
         client.send(pipeline("MULTI", "SET a 1", "EXEC"))
         node.wait(3000)
         assert client.replies() == [b"OK", QUEUED, "CLUSTERDOWN no leader elected"]
-        assert node.service.memory_budget.used_bytes == 0
+        assert node.service.memory_budget.used == 0
 
     def test_proxy_forwards_the_whole_once(self) -> None:
         cluster = FrontEnds(on_follower="proxy")

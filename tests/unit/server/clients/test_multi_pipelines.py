@@ -64,7 +64,7 @@ def test_queuing_commands_together_is_like_queuing_each(transactions, limits, ke
             node.replica.turn()
         replies = client.replies()
         assert len(replies) == len(lines)
-        assert node.service.memory_budget.used_bytes == 0
+        assert node.service.memory_budget.used == 0
         counts = [
             (one.total_calls, one.failed, one.rejected) for one in node.service.context.table.all()
         ]

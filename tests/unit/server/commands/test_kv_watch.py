@@ -149,7 +149,7 @@ class TestWatching:
         assert client.ask("RESET") == b"RESET"
         other.lose()
         assert node.service.push.watches.count == 0
-        assert node.service.memory_budget.used_bytes == 0
+        assert node.service.memory_budget.used == 0
 
     @pytest.mark.parametrize(
         ("line", "error"),
@@ -207,7 +207,7 @@ class TestWatching:
         event, fields = node.observer.events[0]
         assert (event, fields["error"]) == ("watches_failed", "KeyError('planted')")
         assert fields["traceback"].endswith("KeyError")
-        assert (node.service.push.watches.count, node.service.memory_budget.used_bytes) == (0, 0)
+        assert (node.service.push.watches.count, node.service.memory_budget.used) == (0, 0)
         again = node.client_after("HELLO 3")
         again.ask("KV WATCH KEY k")
         assert other.ask("SET k 2") == b"OK"

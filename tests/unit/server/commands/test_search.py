@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 
 from raftkv.config.schema import Limits
+from raftkv.replica.memory import index_memory
 from raftkv.replica.search_runner import SearchRunner
 from raftkv.server.commands import kv
 from tests.support.server.resumed import ResumedClient
@@ -315,9 +316,8 @@ def test_the_replies_of_a_transaction_count_towards_the_limit_and_so_do_its_sear
 ):
     shared = cluster.server("leader").replica.search._shared
     admin(f"FT.CREATE wide SCHEMA {' '.join(f'f{n} TAG' for n in range(1000))}")
-    monkeypatch.setattr(
-        type(shared.replies), "limit", property(lambda _: 0, lambda *_: None), raising=False
-    )
+    shared.replies.resize(0)
+    monkeypatch.setattr(index_memory, "REPLY_BYTES_MAX", 0)
     first, *_, last = admin("MULTI", *["FT.INFO wide"] * 12, "EXEC")[-1]
     assert (first[1], "exceed" in last, shared.replies.used) == (b"wide", True, 0)
     monkeypatch.setattr(kv, "SEARCHES_MAX", 2)

@@ -113,7 +113,7 @@ def test_leader_pipeline_acts_sequentially(program: tuple[list[str], list[tuple[
     )
     assert client.transport.reading
     client.lose()
-    assert node.service.memory_budget.used_bytes == 0
+    assert node.service.memory_budget.used == 0
 
 
 @given(program=PROGRAMS)

@@ -242,7 +242,7 @@ class TestWhenChangesMayBeMissing:
     def test_oldest_keys_are_invalidated_at_the_tracking_memory_limit(self) -> None:
         node = Node()
         client = tracked(node)
-        node.service.push.tracking.bytes_max = 5000
+        node.service.push.tracking.memory.resize(5000)
         forgotten = []
         for number in range(100):
             client.send(f"GET {number}")
@@ -335,7 +335,7 @@ def settle(cluster: FrontEnds) -> None:
             node.network.flush()
             node.wait(50)
     for node in cluster.nodes.values():
-        assert node.service.push.tracking._bytes == counted_bytes(node.service.push.tracking)
+        assert node.service.push.tracking.memory.used == counted_bytes(node.service.push.tracking)
 
 
 @pytest.mark.long_except("?", "1?")
@@ -347,7 +347,7 @@ def test_client_caches_hold_no_stale_values_after_random_operations(seed: int) -
     keepers = [Keeper(cluster[name]) for name in ("n1", "n2", "n3")]
     if seed % 3 == 0:
         for node in cluster.nodes.values():
-            node.service.push.tracking.bytes_max = 1500
+            node.service.push.tracking.memory.resize(1500)
     writer = cluster["n1"].client()
     keys = [b"%d" % number for number in range(6)]
     for step in range(300):

@@ -83,7 +83,7 @@ class TestManyConnections:
         assert second.ask(encode(*request)) == "NOTAPPLIED overloaded"
         assert second.ask("CLIENT GETREDIR") == -1
         first.ask(how) if how else first.lose()
-        assert node.service.memory_budget.used_bytes == 0
+        assert node.service.memory_budget.used == 0
         assert second.ask(encode(*request)) == b"OK"
 
     @pytest.mark.slow

@@ -103,7 +103,7 @@ class TestSubscriptions:
             client.lose()
         assert asking.ask("PUBSUB CHANNELS") == []
         assert asking.ask("PUBSUB NUMPAT") == 0
-        assert node.service.memory_budget.used_bytes == 0
+        assert node.service.memory_budget.used == 0
 
     @pytest.mark.parametrize(
         ("line", "error"),

@@ -318,11 +318,41 @@ class TestRestoring:
 
 class TestGaps:
     @pytest.mark.pure
-    def test_a_subscriber_beyond_the_ring_is_closed(self, cluster, monkeypatch):
+    @pytest.mark.parametrize(
+        ("subscription", "missed"),
+        [
+            ("SUBSCRIBE c", "PUBLISH c x"),
+            ("SSUBSCRIBE c", "SPUBLISH c x"),
+            ("PSUBSCRIBE c*", "PUBLISH cc x"),
+            ("SUBSCRIBE __keyevent@0__:set", "SET k v"),
+        ],
+    )
+    def test_a_subscriber_beyond_the_ring_is_closed(
+        self, cluster, monkeypatch, subscription, missed
+    ):
         monkeypatch.setattr(recent_messages, "RECENT_BYTES_MAX", 1000)
+        direct(cluster, "CONFIG SET notify-keyspace-events E$")
+        client = subscribed(cluster, subscription)
+        client.lose()
+        direct(cluster, missed, *["PUBLISH other x"] * 20)
+        assert_closed(client)
+
+    @pytest.mark.pure
+    @pytest.mark.parametrize("subscription", ["SUBSCRIBE c", "PSUBSCRIBE c*"])
+    def test_a_flood_on_other_channels_closes_nobody(self, cluster, monkeypatch, subscription):
+        monkeypatch.setattr(recent_messages, "RECENT_BYTES_MAX", 1000)
+        client = subscribed(cluster, subscription)
+        client.lose()
+        direct(cluster, *["PUBLISH other x"] * 20, "PUBLISH c 1")
+        assert texts(client.listen()) == ["1"]
+
+    @pytest.mark.pure
+    def test_a_subscriber_is_closed_if_its_channel_is_forgotten(self, cluster, monkeypatch):
+        monkeypatch.setattr(recent_messages, "RECENT_BYTES_MAX", 1000)
+        monkeypatch.setattr(recent_messages, "_DROPPED_BYTES_MAX", 1000)
         client = subscribed(cluster)
         client.lose()
-        direct(cluster, *["PUBLISH c x"] * 20)
+        direct(cluster, "PUBLISH c x", *[f"PUBLISH other:{number} x" for number in range(20)])
         assert_closed(client)
 
     @pytest.mark.parametrize("finally_", ["no", "yes"])
@@ -475,7 +505,7 @@ class TestAbsentSubscribers:
             cluster.sim.run(ABSENCE_MS_MAX)
         else:
             direct(cluster, f"RAFT TRANSFER {cluster.server('follower').node.name}")
-        assert (service.push.subscriptions.channels, service.memory_budget.used_bytes) == ({}, 0)
+        assert (service.push.subscriptions.channels, service.memory_budget.used) == ({}, 0)
 
     def test_a_link_that_closes_after_its_successor_was_restored_does_not_count(self, cluster):
         client = subscribed(cluster)

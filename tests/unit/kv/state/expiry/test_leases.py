@@ -504,7 +504,7 @@ def test_the_bytes_are_those_of_the_golden_file() -> None:
     assert released_bytes(golden_store()) == golden
     store = load_snapshot(golden)
     check_invariants(store)
-    assert list(store._keyspace.leases.held.items()) == [
+    assert [(id_, lease[:2]) for id_, lease in store._keyspace.leases.held.items()] == [
         (7, (60_000, 1_060_000)),
         (9, (1000, 0)),
         (2**53 - 1, (500, 1_000_500)),
