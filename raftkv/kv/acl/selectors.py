@@ -1,8 +1,8 @@
 """ACL selectors: sets of commands, keys, channels and databases that are allowed together.
 
 Each user has a root selector and may have more in parentheses. A request is allowed if one selector
-allows all of it. `with_rule` applies one rule of Redis 7, such as `+@read` or `~cache:*`, or one of
-Valkey 9.1 on databases, such as `db=3,5`.
+allows all of it. A `SelectorDraft` applies rules of Redis 7, such as `+@read` or `~cache:*`, and those
+of Valkey 9.1 on databases, such as `db=3,5`.
 
 Command rules are stored as given, in order. Each node expands them itself (`allowed`), so that
 nodes of different releases hold the same state.
@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 from raftkv.errors import CommandError
 from raftkv.kv.acl.command_sets import ABSENT, CONTAINERS, NAMES, covered_by
-from raftkv.kv.algorithms.glob_match import compile_pattern
+from raftkv.kv.algorithms.glob_match import check_pattern
 
 _UNKNOWN: Final = "Unknown command or category name in ACL"
 SYNTAX: Final = "Syntax error"
@@ -92,77 +92,6 @@ class Selector(NamedTuple):
     has_all_channels: bool = False
     databases: tuple[int, ...] | None = None
 
-    def with_rule(self, rule: bytes, *, checks_names: bool) -> Selector:
-        """Return the selector with one more rule applied.
-
-        Args:
-            rule: A rule on commands, keys, channels or databases.
-            checks_names: Reject commands and categories that neither raftkv nor Redis has. Off for
-                rules from the log, which were already validated, possibly by a newer release.
-
-        Raises:
-            RuleError: The rule is invalid, or has no effect.
-        """
-        lower = rule.lower()
-        rule = _ALIASES.get(lower, rule)
-        if rule == b"~*":
-            return self._replace(keys=(), has_all_keys=True)
-        if rule == b"&*":
-            return self._replace(channels=(), has_all_channels=True)
-        if lower == b"resetkeys":
-            return self._replace(keys=(), has_all_keys=False)
-        if lower == b"resetchannels":
-            return self._replace(channels=(), has_all_channels=False)
-        if is_database_rule(rule):
-            return self._replace(databases=_databases_in(lower))
-        sign = rule[:1]
-        if sign in (b"+", b"-"):
-            return self._with_command(rule.lower(), checks_names=checks_names)
-        if sign in (b"~", b"%"):
-            return self._with_keys(rule)
-        if sign == b"&":
-            return self._with_channels(rule[1:])
-        raise RuleError(SYNTAX)
-
-    def _with_command(self, rule: bytes, *, checks_names: bool) -> Selector:
-        if rule in (_ALL, _NONE):
-            return self._replace(commands=(rule,))
-        if checks_names:
-            _check_name(rule)
-        operand = rule[1:]
-        # This rule overrides earlier rules on the same commands, so drop those.
-        first, *others = self.commands
-        kept = [
-            one for one in others if one[1:] != operand and not one[1:].startswith(operand + b"|")
-        ]
-        return self._replace(commands=(first, *kept, rule))
-
-    def _with_keys(self, rule: bytes) -> Selector:
-        if self.has_all_keys:
-            raise RuleError(_AFTER_ALL_KEYS)
-        uses, pattern = _BOTH, rule[1:]
-        if rule.startswith(b"%"):
-            letters, _, pattern = rule[1:].partition(b"~")
-            if letters.upper() not in (b"R", b"W", b"RW", b"WR"):
-                raise RuleError(SYNTAX)
-            uses = sum(Use.READ if letter in b"Rr" else Use.WRITE for letter in letters)
-        _check_pattern(pattern)
-        for index, known in enumerate(self.keys):
-            if known.pattern == pattern:
-                wider = known._replace(uses=known.uses | uses)
-                return self._replace(keys=(*self.keys[:index], wider, *self.keys[index + 1 :]))
-        return self._replace(keys=(*self.keys, KeyPattern(pattern, int(uses))))
-
-    def _with_channels(self, pattern: bytes) -> Selector:
-        if self.has_all_channels:
-            raise RuleError(_AFTER_ALL_CHANNELS)
-        _check_pattern(pattern)
-        if pattern in self.channels:
-            return self
-        return self._replace(channels=(*self.channels, pattern))
-
-    # ------------------------------------------------------- reading the rules
-
     def allowed(
         self, expand: Callable[[str], frozenset[str]] = covered_by
     ) -> tuple[frozenset[str], Mapping[str, frozenset[bytes]]]:
@@ -176,7 +105,7 @@ class Selector(NamedTuple):
             restricted to those. All are in lower case.
         """
         names: set[str] = set()
-        first_args: dict[str, frozenset[bytes]] = {}
+        first_args: dict[str, set[bytes]] = {}
         for rule in self.commands:
             operand = rule[1:].decode("utf-8", "replace")
             container, _, first_arg = operand.partition("|")
@@ -185,14 +114,13 @@ class Selector(NamedTuple):
             elif rule == _NONE:
                 names = set()
             elif first_arg and container not in CONTAINERS:
-                known = first_args.get(container, frozenset())
-                first_args[container] = known | {rule[1:].partition(b"|")[2]}
+                first_args.setdefault(container, set()).add(rule[1:].partition(b"|")[2])
             else:
                 covered = expand(operand)
                 names = names | covered if rule.startswith(b"+") else names - covered
                 for name in covered & first_args.keys():
                     del first_args[name]
-        return frozenset(names), first_args
+        return frozenset(names), {name: frozenset(args) for name, args in first_args.items()}
 
     def shown_keys(self) -> bytes:
         """Return the key rules as text."""
@@ -220,6 +148,90 @@ class Selector(NamedTuple):
         keys = self.shown_keys()
         databases = [self.shown_databases() or b"resetdbs"] if with_databases else []
         return b" ".join((*([keys] if keys else []), channels, *databases, *self.commands))
+
+
+class SelectorDraft:
+    """A selector while rules are applied to it, each at a cost that does not depend on the rest."""
+
+    def __init__(self, selector: Selector) -> None:
+        self._first, *others = selector.commands
+        # The other command rules by their operand, and those operands by their command.
+        self._commands: dict[bytes, bytes] = {}
+        self._below: dict[bytes, set[bytes]] = {}
+        for rule in others:
+            self._add_command(rule)
+        self._keys, self._has_all_keys = dict(selector.keys), selector.has_all_keys
+        self._channels = dict.fromkeys(selector.channels)
+        self._has_all_channels = selector.has_all_channels
+        self._databases = selector.databases
+
+    def finished(self) -> Selector:
+        return Selector(
+            (self._first, *self._commands.values()),
+            tuple(map(KeyPattern._make, self._keys.items())),
+            self._has_all_keys,
+            tuple(self._channels),
+            self._has_all_channels,
+            self._databases,
+        )
+
+    def add(self, rule: bytes, *, checks_names: bool) -> None:
+        """Apply one more rule.
+
+        Args:
+            rule: A rule on commands, keys, channels or databases.
+            checks_names: Reject commands and categories that neither raftkv nor Redis has. Off for
+                rules from the log, which were already validated, possibly by a newer release.
+
+        Raises:
+            RuleError: The rule is invalid, or has no effect.
+        """
+        rule = _ALIASES.get(rule.lower(), rule)
+        lower, sign = rule.lower(), rule[:1]
+        if lower in (b"~*", b"resetkeys"):
+            self._keys, self._has_all_keys = {}, lower == b"~*"
+        elif lower in (b"&*", b"resetchannels"):
+            self._channels, self._has_all_channels = {}, lower == b"&*"
+        elif is_database_rule(rule):
+            self._databases = _databases_in(lower)
+        elif lower in (_ALL, _NONE):
+            self._first, self._commands, self._below = lower, {}, {}
+        elif sign in (b"+", b"-"):
+            if checks_names:
+                _check_name(lower)
+            self._add_command(lower)
+        elif sign in (b"~", b"%"):
+            self._add_keys(rule)
+        elif sign == b"&":
+            if self._has_all_channels:
+                raise RuleError(_AFTER_ALL_CHANNELS)
+            _check_pattern(rule[1:])
+            self._channels[rule[1:]] = None
+        else:
+            raise RuleError(SYNTAX)
+
+    def _add_command(self, rule: bytes) -> None:
+        operand = rule[1:]
+        # This rule overrides earlier rules on the same commands, so drop those.
+        for earlier in (operand, *self._below.pop(operand, ())):
+            self._commands.pop(earlier, None)
+        self._commands[operand] = rule
+        # A valid operand has one bar at most.
+        command, bar, _ = operand.partition(b"|")
+        if bar:
+            self._below.setdefault(command, set()).add(operand)
+
+    def _add_keys(self, rule: bytes) -> None:
+        if self._has_all_keys:
+            raise RuleError(_AFTER_ALL_KEYS)
+        uses, pattern = _BOTH, rule[1:]
+        if rule.startswith(b"%"):
+            letters, _, pattern = rule[1:].partition(b"~")
+            if letters.upper() not in (b"R", b"W", b"RW", b"WR"):
+                raise RuleError(SYNTAX)
+            uses = sum(Use.READ if letter in b"Rr" else Use.WRITE for letter in letters)
+        _check_pattern(pattern)
+        self._keys[pattern] = self._keys.get(pattern, 0) | int(uses)
 
 
 def is_database_rule(rule: bytes) -> bool:
@@ -270,6 +282,6 @@ def _check_pattern(pattern: bytes) -> None:
     if _BLANK.search(pattern):
         raise RuleError(SYNTAX)
     try:
-        compile_pattern(pattern)
+        check_pattern(pattern)
     except CommandError as error:
         raise RuleError(error.message.removeprefix("ERR ")) from None

@@ -15,6 +15,7 @@ from raftkv.kv.acl.selectors import RuleError
 from raftkv.kv.acl.users import (
     NO_SUCH_PASSWORD,
     User,
+    UserDraft,
     joined_selectors,
     wrong_rule,
 )
@@ -43,17 +44,18 @@ def prepared(user: User, rules: Iterable[bytes], salt: bytes) -> list[bytes]:
         CommandError: Redis' error for the first invalid rule.
     """
     found: list[bytes] = []
+    draft = UserDraft(user)
     for rule in joined_selectors(rules):
         try:
-            ready = _without_password(user, rule, salt) if has_password((rule,)) else rule
-            user = user.with_rule(ready, checks_names=True)
+            ready = _without_password(draft, rule, salt) if has_password((rule,)) else rule
+            draft.add(ready, checks_names=True)
         except RuleError as error:
             raise wrong_rule(rule, error) from None
         found.append(ready)
     return found
 
 
-def _without_password(user: User, rule: bytes, salt: bytes) -> bytes:
+def _without_password(user: UserDraft, rule: bytes, salt: bytes) -> bytes:
     """Return the rule with its password replaced by a password record.
 
     Raises:
@@ -68,12 +70,12 @@ def _without_password(user: User, rule: bytes, salt: bytes) -> bytes:
             raise RuleError(NO_SUCH_PASSWORD)
         return b"!$" + known
     if known is None:
-        salt = salt_of(user.passwords[0]) if user.passwords else salt
+        salt = salt_of(next(iter(user.passwords))) if user.passwords else salt
         known = derive(text if sign == b"#" else redis_hash(text), salt)
     return b"$" + known
 
 
-def find_password(user: User, hashed: bytes) -> bytes | None:
+def find_password(user: User | UserDraft, hashed: bytes) -> bytes | None:
     """Return the user's password record that matches the SHA-256 hash `hashed`, or None."""
     for salt in dict.fromkeys(map(salt_of, user.passwords)):
         record = derive(hashed, salt)

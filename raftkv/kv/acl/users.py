@@ -18,7 +18,7 @@ import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.acl.passwords import is_record
-from raftkv.kv.acl.selectors import SYNTAX, RuleError, Selector
+from raftkv.kv.acl.selectors import SYNTAX, RuleError, Selector, SelectorDraft
 
 DEFAULT: Final = b"default"
 NO_SUCH_PASSWORD: Final = "The password you are trying to remove from the user does not exist"
@@ -68,42 +68,10 @@ class User(NamedTuple):
     earlier: tuple[EarlierAccess, ...] = ()
 
     def with_rule(self, rule: bytes, *, checks_names: bool) -> User:
-        """Return a copy of the user with one more ACL rule; any password must already be hashed.
-
-        Raises:
-            RuleError: The rule is invalid, or has no effect.
-        """
-        keyword = rule.lower()
-        if keyword in (b"", *_PAYLOAD_RULES):
-            return self
-        if keyword in (b"on", b"off"):
-            return self._replace(is_on=keyword == b"on")
-        if keyword in (b"nopass", b"resetpass"):
-            return self._replace(needs_no_password=keyword == b"nopass", passwords=())
-        if keyword == b"reset":
-            return User(self.number, earlier=self.earlier)
-        if keyword == b"clearselectors":
-            return self._replace(selectors=self.selectors[:1])
-        if rule.startswith(b"(") and rule.endswith(b")"):
-            selector = Selector()
-            for inner in rule[1:-1].split():
-                selector = selector.with_rule(inner, checks_names=checks_names)
-            return self._replace(selectors=(*self.selectors, selector))
-        if rule.startswith((b"$", b"!$")):
-            return self._with_password(rule)
-        own, *others = self.selectors
-        return self._replace(selectors=(own.with_rule(rule, checks_names=checks_names), *others))
-
-    def _with_password(self, rule: bytes) -> User:
-        record = rule.lstrip(b"!")[1:]
-        if not is_record(record):
-            raise RuleError(SYNTAX)
-        others = tuple(one for one in self.passwords if one != record)
-        if rule.startswith(b"$"):
-            return self._replace(needs_no_password=False, passwords=(*others, record))
-        if len(others) == len(self.passwords):
-            raise RuleError(NO_SUCH_PASSWORD)
-        return self._replace(passwords=others)
+        """Return a copy of the user with one more rule; see `UserDraft.add`."""
+        draft = UserDraft(self)
+        draft.add(rule, checks_names=checks_names)
+        return draft.finished()
 
     @property
     def is_bound(self) -> bool:
@@ -120,6 +88,64 @@ class User(NamedTuple):
         is_bound = self.is_bound
         own, *others = (one.rules(with_databases=is_bound) for one in self.selectors)
         return b" ".join((*self.flags(), *passwords, own, *(b"(%b)" % one for one in others)))
+
+
+class UserDraft:
+    """A user while rules are applied to it, each at a cost that does not depend on the rest.
+
+    Attributes:
+        passwords: Its password records so far, in order.
+    """
+
+    def __init__(self, user: User) -> None:
+        self._begin(user)
+
+    def _begin(self, user: User) -> None:
+        self._user = user
+        self.passwords = dict.fromkeys(user.passwords)
+        own, *self._others = user.selectors
+        self._own = SelectorDraft(own)
+
+    def finished(self) -> User:
+        selectors = (self._own.finished(), *self._others)
+        return self._user._replace(passwords=tuple(self.passwords), selectors=selectors)
+
+    def add(self, rule: bytes, *, checks_names: bool) -> None:
+        """Apply one more ACL rule; any password must already be hashed.
+
+        Raises:
+            RuleError: The rule is invalid, or has no effect.
+        """
+        keyword, user = rule.lower(), self._user
+        if keyword in (b"on", b"off"):
+            self._user = user._replace(is_on=keyword == b"on")
+        elif keyword in (b"nopass", b"resetpass"):
+            self._user, self.passwords = user._replace(needs_no_password=keyword == b"nopass"), {}
+        elif keyword == b"reset":
+            self._begin(User(user.number, earlier=user.earlier))
+        elif keyword == b"clearselectors":
+            self._others = []
+        elif rule.startswith(b"(") and rule.endswith(b")"):
+            selector = SelectorDraft(Selector())
+            for inner in rule[1:-1].split():
+                selector.add(inner, checks_names=checks_names)
+            self._others.append(selector.finished())
+        elif rule.startswith((b"$", b"!$")):
+            self._change_password(rule)
+        elif keyword not in (b"", *_PAYLOAD_RULES):
+            self._own.add(rule, checks_names=checks_names)
+
+    def _change_password(self, rule: bytes) -> None:
+        record = rule.lstrip(b"!")[1:]
+        if not is_record(record):
+            raise RuleError(SYNTAX)
+        is_added = rule.startswith(b"$")
+        if not is_added and record not in self.passwords:
+            raise RuleError(NO_SUCH_PASSWORD)
+        self.passwords.pop(record, None)
+        if is_added:
+            self.passwords[record] = None
+            self._user = self._user._replace(needs_no_password=False)
 
 
 _OPEN: Final = User(
@@ -181,13 +207,13 @@ class Users(NamedTuple):
             CommandError: A rule is invalid, or there are too many users or rules.
         """
         before = self.by_name.get(name)
-        user = User(self.last_number + 1) if before is None else before
+        draft = UserDraft(User(self.last_number + 1) if before is None else before)
         for rule in rules:
             try:
-                user = user.with_rule(rule, checks_names=False)
+                draft.add(rule, checks_names=False)
             except RuleError as error:
                 raise wrong_rule(rule, error) from None
-        user = _with_earlier(user, before or User(0), revision)
+        user = _with_earlier(draft.finished(), before or User(0), revision)
         size = self.size + _size_of(name, user) - (0 if before is None else _size_of(name, before))
         if len(self.by_name) + (before is None) > USERS_MAX or size > RULES_BYTES_MAX:
             raise CommandError("ERR too many users, or too many rules")
