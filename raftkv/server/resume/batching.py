@@ -45,7 +45,7 @@ _UNREPEATABLE: Final = frozenset(
     """
     client|kill client|unblock client|pause client|unpause script|kill function|kill
     acl|setuser acl|deluser acl|save acl|load
-    raft|kill raft|on raft|top raft|snapshot raft|config raft|cache
+    raft|kill raft|on raft|top raft|snapshot raft|config raft|cache raft|dblimit
     """.split()  # noqa: SIM905
 )
 # Their messages are never logged.
