@@ -12,7 +12,7 @@ RELAY_REASONS: Final = {
     "command": "the client sent a command that cannot be resumed, such as `MONITOR`",
 }
 CLOSE_REASONS: Final = {
-    "clients_max": "the gateway has too many connections",
+    "clients_max": "the gateway has too many connections, or its user holds too many of them",
     "no_leader": "no leader was found in time",
     "refused": "the leader is full, rejects the gateway's login or CA, or is in protected mode",
     "by_node": "the node ended it, as after `QUIT`, `CLIENT KILL` or a revoked password",
@@ -24,7 +24,7 @@ CLOSE_REASONS: Final = {
     "resends": "a request was resent too often",
     "cluster_changed": "the nodes now belong to another cluster",
     "stuck": "it had more to send than the gateway could keep, and read no reply for 30 s",
-    "memory": "it held the most memory when the gateway reached its limit",
+    "memory": "the buffers were full, and it was the largest client of the user with the most",
 }
 
 

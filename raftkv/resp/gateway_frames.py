@@ -40,7 +40,7 @@ RESTORED: Final = 12  # the connection has the state that the gateway sent
 CLOSE: Final = 13  # close the client after these replies; `count` is 1 if its batch has ended
 PUSHES: Final = 14  # push messages outside an answer; it completes the frames before it
 
-# From the node, and back from the gateway on a later connection. It does not read their bodies.
+# From the node, and back from the gateway on a later connection. It reads only the login in them.
 SETTINGS: Final = 20  # replaces the earlier settings; a restore ends with it
 TRANSACTION: Final = 21  # watched keys and queued commands; follows the earlier ones if `count`
 BLOCKED: Final = 22  # the first request blocks; the body is its position in streams

@@ -40,18 +40,22 @@ from raftkv.gateway.resume.memory_limit import MemoryLimit
 from raftkv.gateway.resume.node_link import NodeLink
 from raftkv.gateway.resume.outage_setup import PendingSetup, pending_in, take_answer
 from raftkv.gateway.resume.read_pacer import BUFFER_BYTES, ReadPacer
+from raftkv.gateway.resume.saved_login import DEFAULT_USER
 from raftkv.gateway.resume.saved_state import SavedClient
 from raftkv.gateway.resume.session_pool import NO_SESSION
 from raftkv.gateway.statistics import CLOSE_REASONS, Counters
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp.encoder import encode_error
 from raftkv.resp.gateway_frames import encode_frame
+from raftkv.resp.setup_requests import is_setup
+from raftkv.system.fair_share import Budget
 
 # A search that waits for its index is sent again after this share of its wait, up to a limit.
 _PAUSE_SHARE: Final = 0.1
 _PAUSE_S_MAX: Final = 0.5
 _WITH_REPLIES: Final = frozenset((frames.ANSWER, frames.REPLIES, frames.CLOSE))
 STOPPING: Final = "it is stopping or restarting"
+FULL: Final = "ERR max number of clients reached"
 # How a TLS handshake begins, and no request.
 _TLS_HELLO: Final = b"\x16\x03"
 _NO_TLS: Final = (
@@ -63,6 +67,7 @@ _NO_TLS: Final = (
 class ClientHost(RouteHost, Protocol):
     """What the clients of a gateway share; see `resumer.Resumer`."""
 
+    connections: Budget[bytes]
     counters: Counters
     memory: MemoryLimit
     read_ahead_bytes_max: int
@@ -82,6 +87,7 @@ class ResumedClient(asyncio.Protocol):
     """The asyncio protocol of an accepted socket.
 
     Attributes:
+        user: The user whom its memory and its sessions count for.
         is_relayed: It closes with its node.
         stalled_since_s: Since when it is known to wait for a leader.
         excused_s: For how much of that time the leader was busy with a long command.
@@ -119,6 +125,8 @@ class ResumedClient(asyncio.Protocol):
         self._inherited_output: list[bytes] | None = None
         self._dismissal: Dismissal | None = None
         self._has_sent_nothing = saved is None
+        self.user = DEFAULT_USER
+        self._login = b""  # the user whom its connection counts for, if any
         if saved is not None:
             self._conversation.take_over(saved.conversation)
             self._inherited_output = saved.unsent
@@ -169,6 +177,7 @@ class ResumedClient(asyncio.Protocol):
         inherited, self._inherited_output = self._inherited_output, None
         for data in inherited or ():
             self._socket.write(data)
+        self._count_for(self._conversation.login)
         self._host.opened(self)
         if inherited is None or self._needs_link:
             self.start_link()
@@ -323,7 +332,7 @@ class ResumedClient(asyncio.Protocol):
         if batch is None:
             if conversation.follows_others and self._holds_back_pop():
                 return
-            session = self._pool.lend(now_s, self.advance)
+            session = self._pool.lend(now_s, self.advance, self.user)
             if session is None:
                 return
             if session is NO_SESSION:
@@ -383,7 +392,13 @@ class ResumedClient(asyncio.Protocol):
         else:
             for part in conversation.release_before(kind, body):
                 self._output.write(part)
-            self._output.write(conversation.receive(kind, count, body))
+            replies = conversation.receive(kind, count, body)
+            if conversation.login == self._login:
+                self._output.write(replies)
+            elif not self._log_in(
+                replies, count == 1 and batch is not None and is_setup(batch.first)
+            ):
+                return
             if kind == frames.ANSWER:
                 self._awaits_node = False
                 if count:
@@ -393,6 +408,27 @@ class ResumedClient(asyncio.Protocol):
                 self.advance()
             elif kind == frames.OPTIONS and count & frames.NOT_RESUMABLE and body:
                 self._host.note_not_resumable(self.route.origin, "CLIENT TRACKING with REDIRECT")
+
+    def _log_in(self, replies: bytes, is_only_login: bool) -> bool:
+        """Pass on replies that may have changed its user; close it if that user has no room."""
+        login = self._conversation.login
+        if not login or login == self._login or self._host.connections.admits(login, 1):
+            self._count_for(login)
+            self._output.write(replies)
+            return True
+        self._output.write(encode_error(FULL) if is_only_login else replies)
+        needs_error = not is_only_login or self._conversation.queue.has_request()
+        self.close("clients_max", FULL if needs_error else "")
+        return False
+
+    def _count_for(self, login: bytes) -> None:
+        if self._login:
+            self._host.connections.add(self._login, -1)
+        if login:
+            self._host.connections.add(login, 1)
+        self._login, self.user = login, login or DEFAULT_USER
+        if (link := self._link) is not None:
+            link.lane = self.user
 
     def _wait_for_index(self) -> None:
         """Pause before resending a search. The leader ends its wait at the gateway's deadline."""
@@ -435,7 +471,7 @@ class ResumedClient(asyncio.Protocol):
         if self._link is not None:
             self._drop_link()
         self.route.leader, self.stalled_since_s = leader, None
-        self._output.write(take_answer(self._conversation, answer))
+        self._log_in(take_answer(self._conversation, answer), is_only_login=True)
         self.advance()
         return self._conversation.saved_state()
 
@@ -456,7 +492,7 @@ class ResumedClient(asyncio.Protocol):
         if isinstance(link, Refusal):
             self.close(link.reason, link.error)
             return
-        self._link = link
+        self._link, link.lane = link, self.user
         if self._input_end.is_in_doubt:
             self._close_unless_waiting()
             if self._state is CLOSED:
@@ -652,4 +688,5 @@ class ResumedClient(asyncio.Protocol):
             self.route.leader.node.clients.discard(self)
         if self._socket.is_gone:
             self._dismissal = None
+            self._count_for(b"")
             self._host.closed(self)

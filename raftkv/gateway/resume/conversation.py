@@ -17,6 +17,7 @@ from raftkv.errors import ProtocolError
 from raftkv.gateway.resume.command_names import is_blocking_pop, is_returnable, may_block, may_close
 from raftkv.gateway.resume.reply_counter import ReplyCounter
 from raftkv.gateway.resume.request_queue import RequestQueue
+from raftkv.gateway.resume.saved_login import DEFAULT_USER, login_in
 from raftkv.gateway.resume.saved_state import SavedBatch, SavedConversation
 from raftkv.gateway.resume.session_pool import NO_SESSION, Session, SessionPool
 from raftkv.resp import gateway_frames as frames
@@ -40,6 +41,7 @@ class RequestBatch:
     """Requests that were sent together.
 
     Attributes:
+        first: Its first request.
         is_in_doubt: Its link was lost, so it may have been executed.
         is_passed_on: The client has got a part of its answer.
         passed: Counts the replies in that part, if the answer may still break off.
@@ -47,10 +49,13 @@ class RequestBatch:
             of its reply. The leader executes such a pop without the requests behind it.
     """
 
-    __slots__ = ("body", "count", "is_in_doubt", "is_passed_on", "may_return", "passed", "session")
+    __slots__ = (
+        "body", "count", "first", "is_in_doubt", "is_passed_on", "may_return", "passed", "session",
+    )  # fmt: skip
 
     def __init__(self, session: Session, count: int, body: bytes, first: Sequence[bytes]) -> None:
         self.may_return = is_returnable(first) and session is not NO_SESSION
+        self.first = first
         self.session = session
         self.count = count
         self.body = body
@@ -74,6 +79,7 @@ class Conversation:
         losses: Links lost since the last progress.
         follows_others: The first request arrived before the previous reply left.
         has_logged_in: A reply has shown that the client has logged in, or needs no login.
+        login: The user in the saved state; empty if the client has not logged in.
         flags: Those of the last OPTIONS frame.
         subscriptions: The bodies of the SUBSCRIPTION frames in force.
         sent_s: When the first unanswered request was first sent.
@@ -87,6 +93,7 @@ class Conversation:
         self.follows_others = False
         self.losses = 0
         self.has_logged_in = False
+        self.login = b""
         self._pool = pool
         self.flags = self._subscription_bytes = 0
         self.subscriptions: dict[bytes, None] = {}
@@ -206,7 +213,7 @@ class Conversation:
     def _save_changes(self) -> None:
         for kind, count, body in self._changes:
             if kind == frames.SETTINGS:
-                self._settings = encode_frame(kind, 0, body)
+                self._settings, self.login = encode_frame(kind, 0, body), login_in(body)
             elif kind == frames.POSITION:
                 self._position = encode_frame(kind, 0, body)
             elif kind == frames.OPTIONS:
@@ -357,7 +364,7 @@ class Conversation:
             self.queue.ahead.add(block)
         if (batch := saved.batch) is not None:
             session = Session(batch.session, batch.renewed_s, batch.first)
-            self._pool.take_over(session)
+            self._pool.take_over(session, user=self.login or DEFAULT_USER)
             body = self.queue.encode_first(batch.count)
             self.batch = RequestBatch(session, batch.count, body, saved.requests[0])
             self.batch.is_in_doubt = True

@@ -252,7 +252,8 @@ class LeaderWatch:
         if count := self.pool.wanted:
             asked_s = self._clock.now_s()
             results = _results(await _ask(probe, b"OPEN", count))
-            self.pool.add([one for one in results if isinstance(one, int)], asked_s)
+            ids = [one for one in results if isinstance(one, int)]
+            self.pool.add(ids, asked_s, is_short=len(ids) < min(count, BATCH_REQUESTS_MAX))
         self.pool.serve_waiting()
 
     async def _renew_sessions(self, probe: Probe) -> None:

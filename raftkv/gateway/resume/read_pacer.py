@@ -11,6 +11,7 @@ from raftkv.gateway.resume.client_socket import ClientSocket
 from raftkv.gateway.resume.conversation import Conversation
 from raftkv.gateway.resume.memory_limit import MemoryLimit
 from raftkv.gateway.resume.notices import Notices
+from raftkv.gateway.resume.saved_login import DEFAULT_USER
 from raftkv.transport.output_stall import DEADLOCKED_MS
 
 # Reading pauses beyond this much unparsed input; no batch starts beyond this much unread output.
@@ -61,5 +62,5 @@ class ReadPacer:
             return f"has reached --read-ahead ({self._ahead_bytes_max} bytes)"
         if not conversation.has_logged_in:
             return "has not logged in"
-        has_room = self._memory.has_room
+        has_room = self._memory.has_room_for(conversation.login or DEFAULT_USER)
         return "" if has_room else "the memory that clients share is full; see --read-ahead"

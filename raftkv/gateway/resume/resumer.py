@@ -10,11 +10,12 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
+from raftkv.client.protocol import decode_text
 from raftkv.config.defaults import READ_AHEAD_BYTES_MAX
 from raftkv.errors import ProtocolError
 from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.resume.busy_leader import BusyLeader
-from raftkv.gateway.resume.client import STOPPING, ResumedClient
+from raftkv.gateway.resume.client import FULL, STOPPING, ResumedClient
 from raftkv.gateway.resume.dismissal import dismiss_saved
 from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
 from raftkv.gateway.resume.link_check import LinkCheck
@@ -24,9 +25,10 @@ from raftkv.gateway.resume.outage_setup import OutageSetup
 from raftkv.gateway.resume.saved_state import SavedClient, SavedReturn, SavedSession, return_for
 from raftkv.gateway.resume.session_pool import Session
 from raftkv.gateway.statistics import CLOSE_REASONS, Counters
+from raftkv.system.fair_share import Budget, warning_text
 from raftkv.transport.tls_recheck import CertificateRecheck
 
-# Beyond this, the clients that hold the most are closed. It grows with the limit on reading ahead.
+# Beyond this, clients are closed. It grows with the limit on reading ahead.
 BUFFER_BYTES_MAX: Final = 512 * 1024 * 1024
 _SWEEP_S: Final = 0.25
 _IDLE_LINKS_PER_SWEEP: Final = 32
@@ -52,7 +54,11 @@ _log = logging.getLogger("raftkv.gateway")
 
 
 class Resumer:
-    """Implements `client.ClientHost`."""
+    """Implements `client.ClientHost`.
+
+    Attributes:
+        connections: The clients that have logged in. The others have only the limit on all.
+    """
 
     def __init__(
         self,
@@ -73,6 +79,7 @@ class Resumer:
         self.counters = counters
         self.read_ahead_bytes_max = read_ahead_bytes_max
         self.clients: set[ResumedClient] = set()
+        self.connections: Budget[bytes] = Budget("gateway's connections", clients_max)
         self.memory = MemoryLimit(
             self.clients,
             BUFFER_BYTES_MAX + 2 * max(read_ahead_bytes_max - READ_AHEAD_BYTES_MAX, 0),
@@ -229,7 +236,7 @@ class Resumer:
         if not self._tasks:
             client.abort(STOPPING)
         elif len(self.clients) >= self._clients_max:
-            client.close("clients_max", "ERR max number of clients reached")
+            client.close("clients_max", FULL)
         else:
             self.counters.accepted += 1
             self.clients.add(client)
@@ -254,6 +261,12 @@ class Resumer:
     def note_not_resumable(self, client: str, command: str) -> None:
         hint = "; subscribers need durable-pubsub" if command.endswith("SUBSCRIBE") else ""
         self._warn(command, f"after {command}, a failover will close the client at {client}{hint}")
+
+    def _name_culprits(self) -> None:
+        for budget in (self.connections, self.memory.budget, self.watch.pool.lent):
+            for user in budget.take_culprit():
+                text = warning_text(budget.name, decode_text(user))
+                self._warn(text, text)
 
     def _warn(self, subject: str, text: str) -> None:
         now_s = self.clock.now_s()
@@ -303,6 +316,7 @@ class Resumer:
             self.memory.long_pushes.sweep()
             if not self.memory.has_room:
                 self.memory.measure()
+            self._name_culprits()
             leader = self.watch.leader
             is_leader_silent = leader is None or _is_silent(leader.node, now_s)
             self._setup.look(now_s, is_leader_silent=is_leader_silent)

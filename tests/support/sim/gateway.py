@@ -137,9 +137,9 @@ class SimGateway:
             clients_max=100, read_ahead_bytes_max=1 << 20,
         )  # fmt: skip
         self.resumer.clients = SortedSet(lambda one: one.route.addresses)
+        self.resumer.memory._clients = self.resumer.clients
         self.resumer.watch.pool._all = SortedSet(lambda one: one.id)
         self.is_restarting = False
-        self._socket = socket.socket()  # It only takes the options of keepalive.
 
     def _dial(self, address, protocol):
         server = self._cluster.servers.get(address.partition(":")[0])
@@ -176,7 +176,7 @@ class SimGateway:
         self.resumer.watch.finish()
         for task in asyncio.all_tasks(clock.loop):
             task.cancel()
-        clock.run(self._socket.close)
+        clock.run(lambda: None)
         clock.loop.close()
 
     def restart(self, start_next):
@@ -240,7 +240,8 @@ class SimGateway:
     def connect(self):
         """Return a client's transport, whose `send` takes requests."""
         client, transport = ResumedClient(self.resumer), _ClientEnd()
-        transport.socket = self._socket
+        transport.socket = _RemoteSocket()
         transport.send = lambda data: self.clock.run(client.data_received, data)
+        transport.lose = lambda: self.clock.run(client.connection_lost, None)
         self.clock.run(client.connection_made, transport)
         return transport
