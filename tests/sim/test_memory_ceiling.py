@@ -55,6 +55,9 @@ def test_a_command_that_the_limit_of_a_database_undoes_has_no_effect(monkeypatch
         errors.append(refusal(*arguments))
         return errors[-1]
 
+    # The stories that precede the main run need all their writes to succeed.
+    for name in ("FIRST_MISHAP_SEED", "FIRST_SEARCH_SEED"):
+        monkeypatch.setattr(f"tests.support.sim.run.{name}", seed + 1)
     refusal = growth.refusal
     monkeypatch.setattr(growth, "refusal", counted)
     monkeypatch.setattr(DatasetLimit, "_wanted", wanted)
