@@ -1,8 +1,8 @@
 """ACL selectors: sets of commands, keys, channels and databases that are allowed together.
 
 Each user has a root selector and may have more in parentheses. A request is allowed if one selector
-allows all of it. A `SelectorDraft` applies rules of Redis 7, such as `+@read` or `~cache:*`, and those
-of Valkey 9.1 on databases, such as `db=3,5`.
+allows all of it. A `SelectorDraft` applies rules of Redis 7, such as `+@read` or `~cache:*`, and
+those of Valkey 9.1 on databases, such as `db=3,5`.
 
 Command rules are stored as given, in order. Each node expands them itself (`allowed`), so that
 nodes of different releases hold the same state.

@@ -495,9 +495,9 @@ def _cut(replies: list[bytes], piece_bytes: int) -> Iterator[list[bytes]]:
     yield piece
 
 
-def is_large(result: list[object]) -> bool:
+def is_large(result: list[object], bytes_max: int = _PIECE_BYTES_MAX) -> bool:
     """Whether a result must be encoded by `take` instead of at once."""
-    return is_bulky(result) or sizes_of(result)[0] > _PIECE_BYTES_MAX
+    return is_bulky(result) or sizes_of(result)[0] > min(bytes_max, _PIECE_BYTES_MAX)
 
 
 def sizes_of(result: object) -> tuple[int, int]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import re
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
 from typing import cast
@@ -14,6 +15,7 @@ from raftkv.resp.encoder import Verbatim
 from raftkv.seams import Completion
 from raftkv.server.client_control import ClientHandle
 from raftkv.server.clients.runs import DeferredResult, Run
+from raftkv.server.commands.bounds import check_reply_size
 from raftkv.server.commands.context import CommandContext, help_handler
 from raftkv.server.diagnostics.listings import SLICE_CLIENTS
 from raftkv.server.diagnostics.remote_clients import Row
@@ -25,6 +27,7 @@ _UNBLOCKED = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
 _UNBLOCK_ARITY = (
     "ERR unknown subcommand or wrong number of arguments for 'UNBLOCK'. Try CLIENT HELP."
 )
+_PLAIN = re.compile(rb"[!-~]*")
 _TYPES = (b"normal", b"master", b"replica", b"slave", b"pubsub")
 
 HELP = """CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
@@ -70,7 +73,7 @@ HELP
 
 
 def _is_plain(text: bytes) -> bool:
-    return all(0x21 <= byte <= 0x7E for byte in text)
+    return _PLAIN.fullmatch(text) is not None
 
 
 def check_client_name(name: bytes) -> None:
@@ -99,15 +102,6 @@ def _check_type(arg: bytes) -> bytes:
     if arg.lower() not in _TYPES:
         raise CommandError(f"ERR Unknown client type '{arg.decode('utf-8', 'surrogateescape')}'")
     return arg.lower()
-
-
-def _of_type(clients: list[ClientHandle], arg: bytes) -> list[ClientHandle]:
-    """Filter clients by type. Only `normal` and `pubsub` clients exist."""
-    kind = _check_type(arg)
-    if kind not in (b"normal", b"pubsub"):
-        return []
-    subscribed = kind == b"pubsub"
-    return [other for other in clients if other.settings.is_subscribed == subscribed]
 
 
 def handle_id(context: CommandContext, arguments: list[bytes]) -> object:
@@ -163,13 +157,19 @@ def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
 
     def listing(run: Run, rows: list[Row]) -> Iterator[None]:
         lines, parts = _lines(context, ids, kind, rows), []
-        while len(some := list(islice(lines, SLICE_CLIENTS))) == SLICE_CLIENTS:
-            if run.asker.quitting:
-                run.resolve([CommandError("ERR the connection is closing")])
-                return
-            parts.append(context.shown_clients(b"".join(some)))
-            yield
-        run.resolve([Verbatim(b"".join([*parts, context.shown_clients(b"".join(some))]))])
+        size = 0
+        try:
+            while len(some := list(islice(lines, SLICE_CLIENTS))) == SLICE_CLIENTS:
+                if run.asker.quitting:
+                    raise CommandError("ERR the connection is closing")
+                parts.append(context.shown_clients(b"".join(some)))
+                size += len(parts[-1])
+                check_reply_size(context, size)
+                yield
+            result: object = _joined(context, parts, some)
+        except CommandError as error:
+            result = CommandError(error.message)
+        run.resolve([result])
 
     def start(completion: Completion, rows: list[Row]) -> None:
         clients.start_listing(listing(cast(Run, completion), rows))
@@ -178,7 +178,14 @@ def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
         return DeferredResult(lambda completion: remote.ask(partial(start, completion)))
     if len(ids or clients.ids()) > SLICE_CLIENTS:
         return DeferredResult(lambda completion: start(completion, []))
-    return Verbatim(context.shown_clients(b"".join(_lines(context, ids, kind, []))))
+    return _joined(context, [], [*_lines(context, ids, kind, [])])
+
+
+def _joined(context: CommandContext, parts: list[bytes], lines: list[bytes]) -> Verbatim:
+    """Return the list of clients, from its finished parts and its last lines."""
+    parts = [*parts, context.shown_clients(b"".join(lines))]
+    check_reply_size(context, sum(map(len, parts)))
+    return Verbatim(b"".join(parts))
 
 
 def _lines(
@@ -229,38 +236,53 @@ def handle_kill(context: CommandContext, arguments: list[bytes]) -> object:
         raise CommandError("ERR No such client")
     if len(arguments) % 2:
         raise CommandError("ERR syntax error")
-    skips_caller = True
+    skips_caller, age = True, 0
+    # A client must have every value of an option, so it is compared once however many there are.
+    wanted: dict[bytes, set[object]] = {}
     for position in range(2, len(arguments), 2):
         option, value = arguments[position].lower(), arguments[position + 1]
-        text = value.decode("utf-8", "surrogateescape")
-        if option == b"id":
-            number = _parse_number(value, "ERR client-id should be greater than 0")
-            clients = [other for other in clients if other.id == number]
-        elif option == b"addr":
-            clients = [other for other in clients if other.address == text]
-        elif option == b"laddr":
-            clients = [
-                other
-                for other in clients
-                if (other.settings.gateway or other.local_address) == text
-            ]
-        elif option == b"type":
-            clients = _of_type(clients, value)
-        elif option == b"user":
-            if not context.node.clients.user_exists(value):
-                raise CommandError(f"ERR No such user '{text}'")
-            clients = [other for other in clients if other.settings.user == value]
-        elif option == b"maxage":
-            age = _parse_age(value)
-            clients = [other for other in clients if other.age_seconds >= age]
+        if option == b"maxage":
+            age = max(age, _parse_age(value))
         elif option == b"skipme" and value.lower() in (b"yes", b"no"):
             skips_caller = value.lower() == b"yes"
         else:
-            raise CommandError("ERR syntax error")
-    killed = [other for other in clients if other.id != context.client.id or not skips_caller]
+            wanted.setdefault(option, set()).add(_filter_value(context, option, value))
+    for option, values in wanted.items():
+        clients = [other for other in clients if values == {_FILTERS[option](other)}]
+    killed = [
+        other
+        for other in clients
+        if (not age or other.age_seconds >= age)
+        and (other.id != context.client.id or not skips_caller)
+    ]
     for other in killed:
         _kill(other, context.client)
     return len(killed)
+
+
+_FILTERS: dict[bytes, Callable[[ClientHandle], object]] = {
+    b"id": lambda other: other.id,
+    b"addr": lambda other: other.address,
+    b"laddr": lambda other: other.settings.gateway or other.local_address,
+    b"type": lambda other: b"pubsub" if other.settings.is_subscribed else b"normal",
+    b"user": lambda other: other.settings.user,
+}
+
+
+def _filter_value(context: CommandContext, option: bytes, value: bytes) -> object:
+    """Parse the value of an option in `_FILTERS`."""
+    text = value.decode("utf-8", "surrogateescape")
+    if option == b"id":
+        return _parse_number(value, "ERR client-id should be greater than 0")
+    if option == b"type":
+        return _check_type(value)
+    if option == b"user":
+        if not context.node.clients.user_exists(value):
+            raise CommandError(f"ERR No such user '{text}'")
+        return value
+    if option not in _FILTERS:
+        raise CommandError("ERR syntax error")
+    return text
 
 
 def _kill(other: ClientHandle, caller: ClientHandle) -> None:

@@ -7,8 +7,6 @@ anything missing. The KV parser gets the finished table, to look up commands ins
 
 from __future__ import annotations
 
-from functools import wraps
-
 from raftkv.config.schema import Limits
 from raftkv.kv.apply import registry
 from raftkv.kv.apply.fast_path import RUN_PARSERS
@@ -18,7 +16,6 @@ from raftkv.kv.commands.backup_times import parse_backup_done
 from raftkv.kv.commands.caches import parse_raft_cache
 from raftkv.kv.commands.database_limits import parse_raft_dblimit
 from raftkv.kv.commands.settings import parse_raft_config
-from raftkv.kv.guard import GUARD, guarded
 from raftkv.server.command_table import CommandTable, Handler
 from raftkv.server.commands import (
     acl,
@@ -48,7 +45,7 @@ from raftkv.server.commands import (
     sentinel,
     tracking,
 )
-from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.bounds import bounded
 
 _LOGGED_RAFT: dict[bytes, Parser] = {
     b"CACHE": parse_raft_cache,
@@ -96,29 +93,7 @@ HANDLERS: dict[str, Handler] = {
     **tracking.HANDLERS,
     **acl.HANDLERS,
 }
-
-
-def _under_guard(handler: Handler) -> Handler:
-    @wraps(handler)
-    def handle(context: CommandContext, arguments: list[bytes]) -> object:
-        if GUARD.is_active:
-            # A script has called it.
-            return GUARD.run(handler, context, arguments)
-        GUARD.baseline, GUARD.origin = None, (context.client, arguments)
-        try:
-            return guarded(handler, context, arguments)
-        finally:
-            GUARD.origin = None
-
-    return handle
-
-
-# These change nothing, so they may be abandoned, and their arguments multiply their work.
-_GUARDED = """
-    command|info command|docs config|get raft|settings latency|histogram
-    pubsub|channels pubsub|shardchannels
-"""
-HANDLERS |= {name: _under_guard(HANDLERS[name]) for name in _GUARDED.split()}
+HANDLERS = {name: bounded(name, handler) for name, handler in HANDLERS.items()}
 
 
 def standard_commands() -> CommandTable:

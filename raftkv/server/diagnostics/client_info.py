@@ -14,6 +14,8 @@ from raftkv.server.push.redirect_targets import has_only_cache_channel
 from raftkv.server.push.tracked_client import TrackedClient
 
 # No value contains a space, and the fields that Redis 7.4 lacks come last.
+# Limit: what a line shows of a name, so that no client can make the list too long for others.
+_NAME_BYTES_MAX: Final = 1024
 _EXTRA_FIELDS: Final = re.compile(rb" tot-net-in=.*")
 
 
@@ -111,14 +113,15 @@ def describe(
         b"tot-net-in=%d tot-net-out=%d tot-cmds=%d"
     ) % (
         connection.number, connection.client_address.encode(), local_address, buffers.descriptor,
-        settings.name, seconds - usage.opened_second, seconds - usage.active_second,
+        settings.name[:_NAME_BYTES_MAX],
+        seconds - usage.opened_second, seconds - usage.active_second,
         _flags(connection, tracked, is_monitor=is_monitor), settings.database,
         len(mailbox.channels), len(mailbox.patterns), len(mailbox.shard_channels),
         -1 if queue is None else len(queue), len(transaction.watched), buffers.request_bytes,
         transaction.queued_bytes, buffers.reply_bytes, buffers.unsent_bytes,
         connection.held_bytes() + transaction.queued_bytes, events, command, settings.user,
         -1 if tracked is None else tracked.modes.redirect, settings.protocol,
-        settings.library_name, settings.library_version,
+        settings.library_name[:_NAME_BYTES_MAX], settings.library_version[:_NAME_BYTES_MAX],
         usage.bytes_received, usage.bytes_sent, usage.request_count,
     )  # fmt: skip
     if settings.gateway:

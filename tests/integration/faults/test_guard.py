@@ -128,7 +128,7 @@ def test_a_script_that_reads_similar_strings_ends_near_its_time_limit(tmp_path):
 
 
 def test_commands_of_the_node_have_the_time_limit_too(leader):
-    patterns = [b"%d" % number + b"[a-z]" * 200 for number in range(10_000)]
+    patterns = [b"%d" % number + b"[a-z]" * 200 for number in range(5000)]
     with Wire(leader.client, timeout_s=WAIT_S) as wire:
         assert TIME in str(wire.call("CONFIG", "GET", *patterns))
         requests = [
@@ -137,6 +137,16 @@ def test_commands_of_the_node_have_the_time_limit_too(leader):
             ("EXEC",),
         ]
         assert TIME in str(wire.pipeline(requests)[-1][-1])
+
+
+@pytest.mark.long_except("100000")
+@pytest.mark.parametrize("count", [100_000, 1_000_000])
+def test_commands_of_the_node_have_the_memory_limit_too(leader, count):
+    keys = [b"key:%d" % number for number in range(count)]
+    with Wire(leader.client, timeout_s=WAIT_S) as wire:
+        assert MEMORY in str(wire.call("COMMAND", "GETKEYSANDFLAGS", "DEL", *keys))
+        found = wire.call("COMMAND", "GETKEYSANDFLAGS", "DEL", *keys[:20_000])
+        assert [key for key, _ in found] == keys[:20_000]
 
 
 def test_a_large_value_is_replicated_between_dry_runs(leader):
