@@ -64,7 +64,7 @@ class Limits:
             1_000_000,
             "connections",
             "Maximum number of client connections. Lowered if the process has too few file "
-            "descriptors.",
+            "descriptors. One user that logs in can take nine tenths.",
         ),
     ] = 10_000
     key_bytes_max: Annotated[
@@ -185,8 +185,8 @@ class Limits:
             1 << 50,
             "bytes",
             "Maximum memory for incomplete or waiting requests and unread replies of all clients. "
-            "Above it, the clients that use the most are disconnected; 0 for no limit. Capped at a "
-            "quarter of the memory available to the process.",
+            "Above it, the user that holds the most loses its largest clients; 0 for no limit. "
+            "Capped at a quarter of the memory available to the process.",
         ),
     ] = 1 * GIB
     blocked_keys_max: Annotated[
@@ -195,8 +195,8 @@ class Limits:
             1,
             16_777_216,
             "keys",
-            "Maximum total number of keys that clients block on at the leader. Above it, a "
-            "blocking pop that would have to wait is rejected.",
+            "Maximum total number of keys that clients block on at the leader. One user can take "
+            "nine tenths. Above that, a blocking pop that would have to wait is rejected.",
         ),
     ] = 100_000
     idle_seconds_max: Annotated[
@@ -475,7 +475,14 @@ class Limits:
         Number(4 * KIB, 64 * MIB, "bytes", "Chunk size for writing and sending snapshots."),
     ] = 256 * KIB
     leases_max: Annotated[
-        int, Number(1, 100_000, "leases", "Maximum number of leases. Each uses about 500 bytes.")
+        int,
+        Number(
+            1,
+            100_000,
+            "leases",
+            "Maximum number of leases, of which one user can take nine tenths. Each uses about "
+            "500 bytes.",
+        ),
     ] = 50_000
     lease_keys_max: Annotated[
         int,

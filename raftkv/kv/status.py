@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftkv.kv.apply.gateway_sessions import SHARED_SESSIONS_MAX
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.local.node_local import KeyspaceStats
 from raftkv.kv.state.system.indexes import alias_budget, index_budget
-from raftkv.kv.state.system.sessions import GATEWAY_OWNER
+from raftkv.kv.state.system.sessions import GATEWAY_OWNER, SESSIONS_MAX
 from raftkv.system.fair_share import Budget, budget_of
 from raftkv.types import DatabaseStatus
 
@@ -79,7 +78,7 @@ class StoreStatus:
     def gateway_session_room(self) -> int:
         """How many more sessions gateways may get; not positive if they get none."""
         keyspace = self._keyspace
-        return SHARED_SESSIONS_MAX - keyspace.system.sessions.gateways_count(keyspace.rules)
+        return SESSIONS_MAX - keyspace.system.sessions.gateways_count(keyspace.rules)
 
     def budgets(self, leases_max: int) -> list[Budget[Any]]:
         """Return the replicated budgets, whose holders are the numbers of users; do not modify."""

@@ -151,6 +151,6 @@ class Holding:
         self._budget.add(self._user, amount)
 
 
-def warning_text(name: str, user: str) -> str:
-    """Return the warning about the culprit of a budget."""
-    return f"the user {user} holds most of the {name}, and is refused more"
+def warning_text(name: str, culprit: str) -> str:
+    """Return the warning about the culprit of a budget, such as `the user shop`."""
+    return f"most of the {name} went to {culprit}, so look for a leak there"

@@ -30,8 +30,8 @@ def connect(cluster, gateway, user, count=1):
 
 
 def warned_of(caplog, budget):
-    texts = [text for text in caplog.messages if f"holds most of the gateway's {budget}" in text]
-    return [text.split()[2] for text in texts]
+    texts = [text for text in caplog.messages if f"most of the gateway's {budget}" in text]
+    return [text.partition("the user ")[2].partition(",")[0] for text in texts]
 
 
 def survives_failover(cluster, workers):

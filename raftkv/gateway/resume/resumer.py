@@ -265,7 +265,7 @@ class Resumer:
     def _name_culprits(self) -> None:
         for budget in (self.connections, self.memory.budget, self.watch.pool.lent):
             for user in budget.take_culprit():
-                text = warning_text(budget.name, decode_text(user))
+                text = warning_text(budget.name, f"the user {decode_text(user)}")
                 self._warn(text, text)
 
     def _warn(self, subject: str, text: str) -> None:

@@ -46,7 +46,6 @@ from raftkv.kv.state.system.sessions import (
     LARGE_RESULTS_BYTES_MAX,
     RESULT_BYTES_MAX,
     SESSION_BYTES_MAX,
-    SESSIONS_MAX,
     TOTAL_BYTES_MAX,
     WINDOW_NUMBERS_MAX,
     KeptPop,
@@ -57,8 +56,6 @@ from raftkv.kv.state.system.sessions import (
 # The session id, and whether the command is an attempt of a blocking command.
 _FIELD: Final = struct.Struct("<q?")
 _FIELD_BYTES: Final = _FIELD.size
-# The leader opens no session for a gateway beyond so many.
-SHARED_SESSIONS_MAX: Final = SESSIONS_MAX * 4 // 5
 _ONCE: Final = int(Opcode.ONCE)
 _EXEC: Final = int(Opcode.EXEC)
 _SET: Final = int(Opcode.SET)
@@ -68,6 +65,9 @@ _OK_BYTES: Final = size_of(OK)
 _ALWAYS_KEPT_BYTES: Final = 64
 # Limit: the results of all gateways.
 _TOTAL_BYTES_MAX: Final = TOTAL_BYTES_MAX // 2
+# Above that, a result may take a 16th of what is left of this reserve. The log does not name a
+# gateway's users, so smaller results are preferred instead.
+_RESERVE_BYTES: Final = 16 * RESULT_BYTES_MAX
 _INSIDE: Final = frozenset(
     opcode
     for opcode in transactions.WRAPPABLE
@@ -133,7 +133,10 @@ def execute_numbered(keyspace: Keyspace, command: Command) -> object:
 def _has_room(keyspace: Keyspace, session: OnceSession, size_bytes: int) -> bool:
     total_bytes = keyspace.system.sessions.gateways_bytes(keyspace.rules)
     if size_bytes <= RESULT_BYTES_MAX and session.size_bytes <= SESSION_BYTES_MAX:
-        return total_bytes <= _TOTAL_BYTES_MAX
+        left = _TOTAL_BYTES_MAX + _RESERVE_BYTES - total_bytes
+        return total_bytes <= _TOTAL_BYTES_MAX or (
+            keyspace.rules.shares_budgets and 16 * size_bytes <= left
+        )
     return (
         keyspace.rules.keeps_large_results and total_bytes + size_bytes <= LARGE_RESULTS_BYTES_MAX
     )

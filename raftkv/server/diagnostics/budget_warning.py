@@ -11,7 +11,7 @@ from typing import Any, Final
 from raftkv.kv.acl.users import Users
 from raftkv.kv.state.owners import NO_OWNER
 from raftkv.server.auth.places import NO_LOGIN
-from raftkv.system.fair_share import Budget
+from raftkv.system.fair_share import Budget, warning_text
 
 # A warning lasts this long after its cause, so that a periodic check sees a short refusal.
 QUIET_MS: Final = 60_000
@@ -30,10 +30,7 @@ class BudgetWarning:
             for holder in budget.take_culprit():
                 culprits[budget.name] = _described(holder, users), now_ms
         self._culprits = culprits
-        return "; ".join(
-            f"most of the {name} went to {who}, so look for a leak there"
-            for name, (who, _) in sorted(culprits.items())
-        )
+        return "; ".join(warning_text(name, who) for name, (who, _) in sorted(culprits.items()))
 
 
 def _described(holder: bytes | int | None, users: Users) -> str:

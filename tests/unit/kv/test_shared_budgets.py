@@ -4,12 +4,12 @@ import pytest
 
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.apply.exactly_once import TOO_MANY_SESSIONS, WINDOW_FULL, session_of_user
-from raftkv.kv.apply.gateway_sessions import SHARED_SESSIONS_MAX, session_field
+from raftkv.kv.apply.gateway_sessions import session_field
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OK, ErrorReply, Opcode
 from raftkv.kv.commands.index_schema import parse_schema
 from raftkv.kv.state.savepoints import Savepoint
 from raftkv.kv.state.system.script_cache import EVAL_SCRIPTS_MAX, digest_of
-from raftkv.kv.state.system.sessions import GATEWAY_OWNER, WINDOW_NUMBERS_MAX
+from raftkv.kv.state.system.sessions import GATEWAY_OWNER, SESSIONS_MAX, WINDOW_NUMBERS_MAX
 from tests.support.kv.driver import (
     apply,
     check_invariants,
@@ -87,12 +87,11 @@ def test_the_next_user_gets_most_of_what_the_first_has_to_leave(command, limit, 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("version", "room"), [(8, 0), (9, SHARED_SESSIONS_MAX)])
+@pytest.mark.parametrize(("version", "room"), [(8, 0), (9, SESSIONS_MAX)])
 def test_the_sessions_of_users_take_none_from_gateways(version, room):
     store = store_at(version)
-    apply(store, [open_session(HOG, 0)] * SHARED_SESSIONS_MAX)
+    apply(store, [open_session(HOG, 0)] * SESSIONS_MAX)
     assert store.status.gateway_session_room == room
-    apply(store, [open_session(HOG, 0)] * 2000)
     (result,) = apply(store, [open_session(GATEWAY_OWNER, 0)])
     assert (result == ErrorReply(TOO_MANY_SESSIONS)) == (not room)
 
@@ -115,6 +114,17 @@ def test_the_results_of_one_user_take_no_room_from_others(version):
         *_, repeated = apply(store, [fill, *[op("ONCE", field, 1, 1, *take)] * 2])
         assert (repeated == value) == (version == 9)
     check_invariants(store)
+
+
+@pytest.mark.parametrize(("version", "size", "is_kept"), [(8, 99, 0), (9, 99, 1), (9, MIB, 0)])
+def test_large_results_of_gateways_leave_room_for_small_ones(version, size, is_kept):
+    store, value = store_at(version), bytes(size)
+    busy, other = apply(store, [open_session(GATEWAY_OWNER, 0)] * 2)
+    sessions = store._keyspace.system.sessions
+    sessions.keep(sessions.by_id[busy], 1, OK, 129 * MIB)
+    take = op("ONCE", session_field(other), 1, 1, *op("GETDEL", b"k"))
+    _, first, repeated = apply(store, [op("SET", b"k", value), take, take])
+    assert (first == value, repeated == value) == (True, is_kept)
 
 
 def test_fences_cannot_fill_the_memory_for_results():
