@@ -501,7 +501,6 @@ class CheckerCache:
 
     def __init__(self) -> None:
         self.users = NO_USERS
-        self._names: dict[int, bytes] = {}
         self._checkers: dict[int, AclChecker] = {}
 
     def follow(self, users: Users) -> bool:
@@ -509,18 +508,17 @@ class CheckerCache:
         if users is self.users:
             return False
         self.users = users
-        self._names = {user.number: name for name, user in users.by_name.items()}
         self._checkers = {}
         return True
 
     def name_of(self, number: int) -> bytes | None:
         """Return a user's name, or None if the user was deleted."""
-        return self._names.get(number)
+        return self.users.names.get(number)
 
     def find(self, number: int) -> AclChecker | None:
         """Return a user's checker, or None if the user was deleted."""
         if number not in self._checkers:
-            name = self._names.get(number)
+            name = self.users.names.get(number)
             if name is None:
                 return None
             user = with_implied_denials(self.users.by_name[name])

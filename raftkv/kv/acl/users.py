@@ -191,12 +191,14 @@ class Users(NamedTuple):
         last_number: The number of the most recently created user.
         size: Accounted size of all users.
         is_decided: A log entry has configured the `default` user.
+        names: The name of each user by its number.
     """
 
     by_name: Mapping[bytes, User] = MappingProxyType({DEFAULT: _OPEN})
     last_number: int = 0
     size: int = _size_of(DEFAULT, _OPEN)
     is_decided: bool = False
+    names: Mapping[int, bytes] = MappingProxyType({_OPEN.number: DEFAULT})
 
     def with_rules(self, name: bytes, rules: Iterable[bytes], revision: int = 0) -> Users:
         """Return the users with `rules` applied to user `name`, which is created if needed.
@@ -219,7 +221,8 @@ class Users(NamedTuple):
             raise CommandError("ERR too many users, or too many rules")
         by_name = {**self.by_name, name: user}
         number = max(self.last_number, user.number)
-        return Users(by_name, number, size, self.is_decided or name == DEFAULT)
+        names = {**self.names, user.number: name}
+        return Users(by_name, number, size, self.is_decided or name == DEFAULT, names)
 
     def without(self, names: Iterable[bytes]) -> Users:
         """Return a copy with the users in `names` removed.
@@ -232,18 +235,25 @@ class Users(NamedTuple):
             raise CommandError("ERR The 'default' user cannot be removed")
         size = sum(_size_of(name, self.by_name[name]) for name in gone & self.by_name.keys())
         by_name = {name: user for name, user in self.by_name.items() if name not in gone}
-        return self._replace(by_name=by_name, size=self.size - size)
+        return self._with_table(by_name, self.size - size)
 
-    def with_user(self, name: bytes, user: User) -> Users:
-        """Return a copy that also contains a user loaded from a snapshot.
+    def with_loaded(self, users: Iterable[tuple[bytes, User]]) -> Users:
+        """Return a copy that also contains these users of a snapshot.
 
         Raises:
-            ProtocolError: The name is a duplicate, or the number exceeds `last_number`.
+            ProtocolError: A name is a duplicate, or a number exceeds `last_number`.
         """
-        if name in self.by_name or not 0 <= user.number <= self.last_number:
-            raise ProtocolError("duplicate user or invalid user number in snapshot")
-        by_name = {**self.by_name, name: user}
-        return self._replace(by_name=by_name, size=self.size + _size_of(name, user))
+        by_name, size = dict(self.by_name), self.size
+        for name, user in users:
+            if name in by_name or not 0 <= user.number <= self.last_number:
+                raise ProtocolError("duplicate user or invalid user number in snapshot")
+            by_name[name] = user
+            size += _size_of(name, user)
+        return self._with_table(by_name, size)
+
+    def _with_table(self, by_name: dict[bytes, User], size: int) -> Users:
+        names = {user.number: name for name, user in by_name.items()}
+        return self._replace(by_name=by_name, size=size, names=names)
 
 
 def wrong_rule(rule: bytes, error: RuleError) -> CommandError:
@@ -285,6 +295,6 @@ def pack_user(name: bytes, user: User) -> bytes:
     return msgspec.msgpack.encode((name, (*user[:-2], selectors, *earlier)))
 
 
-NO_USERS: Final = Users({}, size=0)
+NO_USERS: Final = Users({}, size=0, names={})
 
 unpack_user: Final = msgspec.msgpack.Decoder(tuple[bytes, User]).decode

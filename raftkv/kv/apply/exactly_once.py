@@ -268,7 +268,7 @@ def _own_session(keyspace: Keyspace, field: object) -> OnceSession | None:
     session = keyspace.system.sessions.find(session_id, keyspace.lease_time_ms)
     if session is None or session.owner is None or session.owner == user:
         return session
-    names = {one.number: name for name, one in keyspace.system.users.by_name.items()}
+    names = keyspace.system.users.names
     if session.owner in names:
         keyspace.local.note_denied(names.get(user, b""), AclRefusal(SESSION, b"%d" % session.id))
         raise CommandError(NOT_THE_OWNER)

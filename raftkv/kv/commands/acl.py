@@ -37,6 +37,8 @@ from raftkv.types import Members, Pairs
 
 # The arity of each command, in Redis' notation.
 ARITIES: Final = {row.name.encode(): shape_of(row).arity for row in ROWS if not row.is_container}
+# A read for those who need only its round. It costs nothing, and a witness answers it too.
+ANY_READ: Final = (int(Opcode.ACL_GETUSER), b"no such user")
 
 
 class PreparedRequest(list[bytes]):

@@ -100,8 +100,8 @@ def delete(keyspace: Keyspace, command: Command) -> object:
 
 def flush(keyspace: Keyspace, _command: Command) -> object:
     """Execute FUNCTION FLUSH. Operands: none."""
-    for name in keyspace.system.scripts.libraries:
-        keyspace.system.scripts = keyspace.system.scripts.without_library(name)
+    if keyspace.system.scripts.libraries:
+        keyspace.system.scripts = keyspace.system.scripts.without_libraries()
     return "OK"
 
 

@@ -445,9 +445,7 @@ class SnapshotLoader:
         users = self._keyspace.system.users
         users = NO_USERS if users == Users() else users
         users = users._replace(last_number=last_number, is_decided=is_decided)
-        for one in packed:
-            users = users.with_user(*unpack_user(one))
-        self._keyspace.system.users = users
+        self._keyspace.system.users = users.with_loaded([unpack_user(one) for one in packed])
 
     def _take_settings(self, body: memoryview, version: int) -> None:
         system = self._keyspace.system

@@ -18,6 +18,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AUTH
 from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.commands.acl import ANY_READ
 from raftkv.seams import NOT_LEADER, Failure
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.auth.provisional import UNCONFIRMED
@@ -27,7 +28,6 @@ from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 
-_ANY_READ: Final = (int(Opcode.ACL_USERS),)
 _ONCE: Final = int(Opcode.ONCE)
 _USER_CHANGES: Final = (int(Opcode.ACL_SETUSER), int(Opcode.ACL_DELUSER))
 
@@ -124,7 +124,7 @@ class AclCheck:
         run = Run(pipeline, [requests[position]], 0, 1)
         pipeline.begin_alone(run)
         self._context.replica.reads.read_by_index(
-            (_ANY_READ,), _Confirmation(pipeline, run, is_required)
+            (ANY_READ,), _Confirmation(pipeline, run, is_required)
         )
         pipeline.wait(requests, position + 1)
 

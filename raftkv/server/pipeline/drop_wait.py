@@ -14,7 +14,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.commands.acl import ANY_READ
 from raftkv.kv.state.system.indexes import index_named
 from raftkv.resp.encoder import OK_BYTES, encode_error
 from raftkv.seams import Clock, Failure
@@ -24,7 +24,6 @@ from raftkv.server.cluster.leader_tracker import LeaderTracker
 # Limit: the wait while the number of keys does not fall.
 WAIT_MS_MAX: Final = 120_000
 _UNFINISHED: Final = encode_error("UNKNOWN the index may not be dropped yet; see FT._LIST")
-_ANY_READ: Final = (int(Opcode.ACL_USERS),)
 
 
 class _Drop(Struct, eq=False):
@@ -80,7 +79,7 @@ class DropWait:
                 return OK_BYTES
         elif not drop.is_asking and node.can_read_by_index:
             drop.is_asking = True
-            node.replica.reads.read_by_index((_ANY_READ,), drop)
+            node.replica.reads.read_by_index((ANY_READ,), drop)
         if node.leads or node.leader is not None:
             drop.led_ms = now_ms
         if now_ms >= drop.since_ms + WAIT_MS_MAX:

@@ -187,7 +187,7 @@ class TestInTheStore:
 
     def test_duplicate_user_in_a_snapshot_is_rejected(self) -> None:
         with pytest.raises(ProtocolError):
-            Users().with_user(DEFAULT, User(0))
+            Users().with_loaded([(DEFAULT, User(0))])
 
 
 def test_parse_acl_rejects_an_unhashed_password() -> None:

@@ -14,6 +14,7 @@ import msgspec
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_dict
+from raftkv.kv.algorithms.ordered_map import OrderedMap
 from raftkv.kv.state.owners import NO_OWNER
 from raftkv.system.fair_share import Budget, budget_of, may_hold
 
@@ -56,6 +57,7 @@ class Library(NamedTuple):
     functions: tuple[Function, ...]
 
 
+_NO_LIBRARIES: Final[OrderedMap[Library]] = OrderedMap()
 pack_library: Final = msgspec.msgpack.Encoder().encode
 unpack_library: Final = msgspec.msgpack.Decoder(Library).decode
 
@@ -81,17 +83,19 @@ class ScriptCache(NamedTuple):
         loaded: Scripts by digest, from SCRIPT LOAD.
         passing: Scripts by digest, from EVAL, oldest first; may be evicted.
         size: Total bytes of source code.
-        libraries: Libraries by name.
+        libraries: Libraries by name, oldest first.
         functions: The library of each function, by the function's lowercase name.
         loaded_bytes: The accounted size of the loaded scripts of each owner.
+        library_bytes: The libraries' part of `size`.
     """
 
     loaded: Mapping[bytes, Script] = _NONE
     passing: Mapping[bytes, Script] = _NONE
     size: int = 0
-    libraries: Mapping[bytes, Library] = _NONE
+    libraries: OrderedMap[Library] = _NO_LIBRARIES
     functions: Mapping[bytes, Library] = _NONE
     loaded_bytes: Mapping[int, int] = _NONE
+    library_bytes: int = 0
 
     def find(self, digest: bytes) -> bytes | None:
         """Return the source code of a script, if it is cached."""
@@ -100,7 +104,7 @@ class ScriptCache(NamedTuple):
 
     def budget(self) -> Budget[int]:
         """Return who holds the part of the cache that cannot be evicted."""
-        libraries = (NO_OWNER, sum([len(one.text) for one in self.libraries.values()]))
+        libraries = (NO_OWNER, self.library_bytes)
         return budget_of("script cache", TEXT_BYTES_MAX, [libraries, *self.loaded_bytes.items()])
 
     def check_share(self, owner: int, passing_bytes: int = 0) -> None:
@@ -138,8 +142,14 @@ class ScriptCache(NamedTuple):
 
     def without_texts(self) -> ScriptCache:
         """Return a copy without scripts, keeping the libraries."""
-        size = sum(len(library.text) for library in self.libraries.values())
-        return ScriptCache(size=size, libraries=self.libraries, functions=self.functions)
+        return self._replace(
+            loaded=_NONE, passing=_NONE, loaded_bytes=_NONE, size=self.library_bytes
+        )
+
+    def without_libraries(self) -> ScriptCache:
+        """Return a copy without libraries, keeping the scripts."""
+        size = self.size - self.library_bytes
+        return self._replace(size=size, libraries=_NO_LIBRARIES, functions=_NONE, library_bytes=0)
 
     def with_library(self, library: Library) -> ScriptCache:
         """Return a copy with the library added, replacing one of the same name.
@@ -155,19 +165,25 @@ class ScriptCache(NamedTuple):
         functions = dict.fromkeys([one.name.lower() for one in library.functions], library)
         return known._replace(
             size=known.size + len(library.text),
-            libraries={**known.libraries, library.name: library},
-            functions={**known.functions, **functions},
+            libraries=known.libraries.with_last(library.name, library),
+            functions=persistent_dict.updated(known.functions or {}, functions),
+            library_bytes=known.library_bytes + len(library.text),
         )._with_room(0, 0)
 
     def without_library(self, name: bytes) -> ScriptCache:
         """Return a copy without the library, if it exists."""
-        libraries = dict(self.libraries)
-        library = libraries.pop(name, None)
+        library = self.libraries.get(name)
         if library is None:
             return self
-        kept = {key: one for key, one in self.functions.items() if one.name != name}
-        size = self.size - len(library.text)
-        return self._replace(size=size, libraries=libraries, functions=kept)
+        functions = self.functions
+        for key in {one.name.lower() for one in library.functions}:
+            functions = persistent_dict.without(functions, key)
+        return self._replace(
+            size=self.size - len(library.text),
+            libraries=self.libraries.without(name),
+            functions=functions,
+            library_bytes=self.library_bytes - len(library.text),
+        )
 
     def _with_room(self, count: int, coming_bytes: int) -> ScriptCache:
         """Return a copy that has room for `count` more scripts of this total size.

@@ -37,6 +37,16 @@ def test_counts_cover_all_nodes():
     assert client.ask("PUBSUB SHARDNUMSUB news") == [b"news", 0]
 
 
+def test_a_pattern_counts_once_while_any_node_has_it():
+    cluster = FrontEnds()
+    here, there = cluster["n1"].client(), cluster["n2"].client()
+    steps = [(here, "P", 1), (there, "P", 1), (here, "PUN", 1), (here, "P", 1), (there, "PUN", 1)]
+    for client, verb, count in [*steps, (there, "P", 1), (there, "PUN", 1), (here, "PUN", 0)]:
+        client.ask(f"{verb}SUBSCRIBE n*")
+        client.node.wait(1)
+        assert {one.client().ask("PUBSUB NUMPAT") for one in cluster.nodes.values()} == {count}
+
+
 def test_a_script_gets_the_count_of_all_nodes():
     cluster = FrontEnds()
     cluster.lead("n3")
