@@ -16,7 +16,7 @@ from tests.support.sweep.examples import FIXTURES, type_of
 TEMPLATE = b"template"
 RESET = [(b"DEL", b"k:new"), *((b"COPY", TEMPLATE, key, b"REPLACE") for key in (b"k:1", b"k:2"))]
 MANY = 20_000
-LONG = 2_000_000
+LONG = 100 * MANY
 REPEATS = 2000
 
 
@@ -24,10 +24,11 @@ class State(NamedTuple):
     """A large value of the type `kind`, which is a key of `FIXTURES`, or many keys."""
 
     kind: str
-    build: Callable[[], list[tuple]]
+    build: Callable[[int], list[tuple]]
 
-    def requests(self) -> list[Words]:
-        requests = [*FIXTURES.get(self.kind, FIXTURES["string"]), *self.build()]
+    def requests(self, many: int = MANY) -> list[Words]:
+        """Return the requests that build it; its size is in proportion to `many`."""
+        requests = [*FIXTURES.get(self.kind, FIXTURES["string"]), *self.build(many)]
         return [tuple(map(_encoded, request)) for request in requests]
 
 
@@ -36,46 +37,51 @@ def _encoded(word) -> bytes:
 
 
 def _many(name, element, *head):
-    return lambda: [
+    return lambda many: [
         (name, None, *head, *(word for n in range(first, first + 500) for word in element(n)))
-        for first in range(0, MANY, 500)
+        for first in range(0, many, 500)
     ]
 
 
 def _long(name, element):
-    return lambda: [(name, None, *element(b"m" * LONG + end)) for end in (b"1", b"2")]
+    return lambda many: [(name, None, *element(b"m" * 100 * many + end)) for end in (b"1", b"2")]
 
 
-def _entries():
-    return [("XADD", None, f"2-{n}", "f", "v") for n in range(2, MANY)]
+def _entries(many):
+    return [("XADD", None, f"2-{n}", "f", "v") for n in range(2, many)]
 
 
 def _pending(name):
     read = ("XREADGROUP", "GROUP", "m", name, "COUNT", 200, "STREAMS", None, ">")
-    return lambda: [*_entries(), *[read] * (MANY // 200)]
+    return lambda many: [*_entries(many), *[read] * (many // 200)]
 
 
 def _first_entry(fields):
-    return lambda: [("DEL", None), ("XADD", None, "1-1", *fields()), *FIXTURES["stream"][1:]]
+    return lambda many: [
+        ("DEL", None),
+        ("XADD", None, "1-1", *fields(many)),
+        *FIXTURES["stream"][1:],
+    ]
 
 
 def _crowd(subcommand, *words):
-    return lambda: [
-        ("XGROUP", subcommand, None, *(str(word).format(n) for word in words)) for n in range(6000)
+    return lambda many: [
+        ("XGROUP", subcommand, None, *(str(word).format(n) for word in words))
+        for n in range(many * 3 // 10)
     ]
 
 
 def _member(name, text):
-    return lambda: [("JSON.SET", None, name, text())]
+    return lambda many: [("JSON.SET", None, name, text(many))]
 
 
-def _joined(form):
-    return b",".join(form % number for number in range(MANY))
+def _joined(many, form):
+    return b",".join(form % number for number in range(many))
 
 
 STATES = {
-    "long string": State("string", lambda: [("SET", None, b"1" * 4 * LONG)]),
-    "string in pieces": State("string", lambda: [("SETRANGE", None, 4 * LONG, "1")]),
+    "long string": State("string", lambda many: [("SET", None, b"1" * 400 * many)]),
+    "string in pieces": State("string", lambda many: [("SETRANGE", None, 400 * many, "1")]),
     "many fields": State("hash", _many("HSET", lambda n: (n, n))),
     "expiring fields": State("hash", _many("HSETEX", lambda n: (n, n), "EX", 9999, "FIELDS", 500)),
     "long values": State("hash", _long("HSET", lambda text: ("m", text))),
@@ -91,18 +97,28 @@ STATES = {
     "long places": State("geo", _long("GEOADD", lambda text: (1, 1, text))),
     "dense sketch": State("hyperloglog", _many("PFADD", lambda n: (n,))),
     "many entries": State("stream", _entries),
-    "long entry": State("stream", _first_entry(lambda: ("f", b"v" * 2 * LONG))),
-    "wide entry": State("stream", _first_entry(lambda: ("f", "") * MANY)),
+    "long entry": State("stream", _first_entry(lambda many: ("f", b"v" * 200 * many))),
+    "wide entry": State("stream", _first_entry(lambda many: ("f", "") * many)),
     "many pending entries": State("stream", _pending("m")),
     "long consumer name": State("stream", _pending("c" * 1024)),
     "many consumers": State("stream", _crowd("CREATECONSUMER", "m", "c{}")),
     "many groups": State("stream", _crowd("CREATE", "g{}", 0)),
-    "long JSON string": State("json", _member("s", lambda: b'"%b"' % (b"\\n" * LONG))),
-    "long JSON array": State("json", _member("a", lambda: b"[%b]" % _joined(b'{"n":%d}'))),
-    "wide JSON object": State("json", _member("o", lambda: b"{%b}" % _joined(b'"%d":0'))),
-    "deep JSON": State("json", _member("a", lambda: b"[" * 120 + _joined(b"%d") + b"]" * 120)),
-    "many keys": State("keys", lambda: [("SET", f"k:x{n}", n, "EX", 9999) for n in range(MANY)]),
-    "long keys": State("keys", lambda: [("SET", f"k:{n:060000}", n) for n in range(100)]),
+    "long JSON string": State("json", _member("s", lambda many: b'"%b"' % (b"\\n" * 100 * many))),
+    "long JSON array": State(
+        "json", _member("a", lambda many: b"[%b]" % _joined(many, b'{"n":%d}'))
+    ),
+    "wide JSON object": State(
+        "json", _member("o", lambda many: b"{%b}" % _joined(many, b'"%d":0'))
+    ),
+    "deep JSON": State(
+        "json", _member("a", lambda many: b"[" * 120 + _joined(many, b"%d") + b"]" * 120)
+    ),
+    "many keys": State(
+        "keys", lambda many: [("SET", f"k:x{n}", n, "EX", 9999) for n in range(many)]
+    ),
+    "long keys": State(
+        "keys", lambda many: [("SET", f"k:{n:060000}", n) for n in range(many // 200)]
+    ),
 }
 # Requests whose expensive form the rules below do not find.
 _WRITTEN = {
