@@ -55,7 +55,7 @@ class RoleChecks:
             self.configurations_are_valid(node, stack[-2][1], stack[-1][1])
 
     def _applied(self, store: KvStore) -> None:
-        self._settings[store.applied_index] = (store.users, store.cluster_version)
+        self._settings[store.applied_index] = _known_to_a_witness(store)
 
     def _turned(self, _node: SimNode) -> None:
         if self._cluster.members is not self._members:
@@ -152,7 +152,7 @@ class RoleChecks:
         if known is None:
             return
         self._checks["a_witness_knows_users_and_version"] += 1
-        if (store.users, store.cluster_version) != known:
+        if _known_to_a_witness(store) != known:
             raise Violation(
                 f"{node.name} has other users, or another cluster version, than the data nodes "
                 f"after entry {store.applied_index}",
@@ -230,3 +230,10 @@ class RoleChecks:
             return is_short and not replica.store.status.key_count
 
         cluster.run_until(has_dropped, 3000, invariant="a_witness_drops_what_data_voters_hold")
+
+
+def _known_to_a_witness(store):
+    """Return the users and the version. A witness has no revisions to date earlier access by."""
+    users = store.users
+    by_name = {name: user._replace(earlier=()) for name, user in users.by_name.items()}
+    return users._replace(by_name=by_name), store.cluster_version

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -36,7 +37,8 @@ def shop(cluster):
 
 
 def neighbours_in(replies):
-    return [text for text in HIDDEN if text in str(replies)]
+    shown = re.sub(r"[0-9a-f]{16,}", "", str(replies))  # A random id may contain "db0".
+    return [text for text in HIDDEN if text in shown]
 
 
 def test_no_command_shows_a_neighbour(cluster):

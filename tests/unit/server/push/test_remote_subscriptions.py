@@ -95,7 +95,7 @@ def test_changes_for_a_stalled_peer_are_bounded_and_then_replaced():
 
 
 def test_the_counts_of_a_peer_are_bounded():
-    node = FrontEnds(limits=Limits(uncommitted_bytes_max=1000))["n1"]
+    node = FrontEnds(limits=Limits(uncommitted_bytes_max=500))["n1"]
     rows = [(0, b"%036d" % number, 1) for number in range(50)]
     node.listener.received("n2", PEER_SUBSCRIPTIONS, msgspec.msgpack.encode((False, rows)))
     assert len(node.client().ask("PUBSUB CHANNELS")) == 10
