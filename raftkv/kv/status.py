@@ -7,7 +7,7 @@ from typing import Any
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.local.node_local import KeyspaceStats
 from raftkv.kv.state.system.indexes import alias_budget, index_budget
-from raftkv.kv.state.system.sessions import GATEWAY_OWNER, SESSIONS_MAX
+from raftkv.kv.state.system.sessions import GATEWAY_OWNER
 from raftkv.system.fair_share import Budget, budget_of
 from raftkv.types import DatabaseStatus
 
@@ -77,8 +77,7 @@ class StoreStatus:
     @property
     def gateway_session_room(self) -> int:
         """How many more sessions gateways may get; not positive if they get none."""
-        keyspace = self._keyspace
-        return SESSIONS_MAX - keyspace.system.sessions.gateways_count(keyspace.rules)
+        return self._keyspace.system.sessions.gateways_room(self._keyspace.rules)
 
     def budgets(self, leases_max: int) -> list[Budget[Any]]:
         """Return the replicated budgets, whose holders are the numbers of users; do not modify."""

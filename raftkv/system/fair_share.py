@@ -92,6 +92,10 @@ class Budget[U: Hashable]:
     def is_exceeded(self) -> bool:
         return self.used > self.limit
 
+    def is_over_share(self, user: U) -> bool:
+        """Whether a user holds more than it could take now."""
+        return not is_fair(self.held.get(user, 0), self.used, self.limit, self.user_max)
+
     def largest(self) -> U:
         """Return the user who holds the most; somebody must hold something."""
         return max(self.held, key=self.held.__getitem__)

@@ -83,8 +83,16 @@ def test_a_user_leaves_sessions_to_the_others(cluster, caplog, monkeypatch, limi
             cluster.sim.run(20)
         cluster.sim.run(1000)
         assert gateway.resumer.watch.pool.lent.held == {b"hog": 54}
-        assert "hog" in warned_of(caplog, "sessions")
+        # If the cluster has no more, the cause may be the user of another gateway.
+        assert ("hog" in warned_of(caplog, "sessions")) == (limited_by == "gateway")
         assert survives_failover(cluster, connect(cluster, gateway, "shop", 5))
+
+
+def test_the_cluster_has_sessions_for_all_connections_and_the_spares_of_gateways(cluster):
+    leader = cluster.server("leader")
+    clients_max = leader.service.clients.clients_max
+    spares = clients_max // session_pool._LENT_PER_SPARE + 500 * session_pool._SPARE
+    assert leader.replica.store.status.gateway_session_room >= clients_max + spares
 
 
 def test_the_clients_of_the_user_with_the_most_memory_are_closed(cluster, caplog, monkeypatch):

@@ -263,8 +263,11 @@ class Resumer:
         self._warn(command, f"after {command}, a failover will close the client at {client}{hint}")
 
     def _name_culprits(self) -> None:
-        for budget in (self.connections, self.memory.budget, self.watch.pool.lent):
+        pool = self.watch.pool
+        for budget in (self.connections, self.memory.budget, pool.lent):
             for user in budget.take_culprit():
+                if budget is pool.lent and pool.is_short:
+                    continue  # The cause is a full disk, or the clients of other gateways.
                 text = warning_text(budget.name, f"the user {decode_text(user)}")
                 self._warn(text, text)
 

@@ -20,7 +20,7 @@ from raftkv.gateway.resume.saved_login import DEFAULT_USER
 from raftkv.resp.gateway_frames import SESSION_TTL_S
 from raftkv.system.fair_share import Budget
 
-# A blocked client holds a session, and the cluster has 10,000.
+# A blocked client holds a session, and the cluster has 20,000.
 SESSIONS_MAX: Final = 4000
 RENEWAL_S: Final = SESSION_TTL_S / 4
 _SPARE: Final = 8
@@ -84,6 +84,11 @@ class SessionPool:
 
     def __len__(self) -> int:
         return len(self._all)
+
+    @property
+    def is_short(self) -> bool:
+        """Whether the cluster has granted fewer sessions than the pool may have and asked for."""
+        return self.lent.limit < SESSIONS_MAX
 
     def ids(self) -> list[int]:
         """Return the ids of all sessions that have not been closed."""
@@ -185,7 +190,7 @@ class SessionPool:
     def wanted(self) -> int:
         """Number of sessions to open."""
         count = self._spare_count(len(self.waiting)) + len(self.waiting) - len(self._free)
-        if self.waiting or self.lent.limit < SESSIONS_MAX or not self._all:
+        if self.waiting or self.is_short or not self._all:
             count = max(count, _SPARE)
         elif count <= _SPARE:
             return 0

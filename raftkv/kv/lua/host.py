@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.catalog.opcodes import Command
 
 # The commands that `ScriptHost.execute` takes.
@@ -20,8 +21,12 @@ CallListener = Callable[[int, list[bytes]], None]
 class ScriptHost(Protocol):
     """The node that runs a script. No method may change the store."""
 
-    def execute(self, args: list[bytes]) -> object:
-        """Return the result of one of `NODE_COMMANDS`, or raise `CommandError`."""
+    def execute(self, args: list[bytes], checker: AclChecker | None) -> object:
+        """Return the result of one of `NODE_COMMANDS` as the script's user sees it.
+
+        Raises:
+            CommandError: The command failed.
+        """
         ...
 
     def receivers(self, channel: bytes, *, sharded: bool) -> int:

@@ -133,7 +133,7 @@ class Quotas:
             An error message if a connection limit is reached; otherwise an empty string.
         """
         self._exempt.discard(client)
-        if not self.places.take(client, always=always):
+        if not self.places.take(client, is_resumed=always):
             self._statistics.connections_limited += 1
             return SHARE_REACHED
         if not self and not client.quotas:

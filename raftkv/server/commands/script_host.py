@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple, cast
 
+from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.lua.host import CallListener
 from raftkv.seams import Observer
@@ -36,8 +37,9 @@ class NodeScriptHost:
         self._monitors = monitors
         self._tracking = tracking
 
-    def execute(self, args: list[bytes]) -> object:
+    def execute(self, args: list[bytes], checker: AclChecker | None) -> object:
         """Execute a node-local command, such as INFO, on behalf of a script."""
+        self._context.client.settings.acl_checker = checker
         return self._context.node.table.resolve(args).handle(self._context, args)
 
     def receivers(self, channel: bytes, *, sharded: bool) -> int:

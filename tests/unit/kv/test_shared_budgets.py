@@ -87,7 +87,7 @@ def test_the_next_user_gets_most_of_what_the_first_has_to_leave(command, limit, 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("version", "room"), [(8, 0), (9, SESSIONS_MAX)])
+@pytest.mark.parametrize(("version", "room"), [(8, 0), (9, 2 * SESSIONS_MAX)])
 def test_the_sessions_of_users_take_none_from_gateways(version, room):
     store = store_at(version)
     apply(store, [open_session(HOG, 0)] * SESSIONS_MAX)

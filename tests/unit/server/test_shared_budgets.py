@@ -91,16 +91,47 @@ def test_a_user_with_its_share_of_the_connections_is_refused_at_its_login(limit)
     assert client_of(node, "hog").ask("PING") == b"PONG"
 
 
-def test_connections_that_never_log_in_leave_room():
+def test_a_resumed_client_displaces_the_newest_connection_of_the_largest_user():
+    cluster = ServedCluster()
+    for name in ("hog", "shop"):
+        cluster.set_user(name, "~* +@all -@admin")
+    resumed = [ResumedClient(cluster) for _ in range(12)]
+    for number, client in enumerate(resumed):
+        client.ask(f"AUTH {'hog' if number % 2 else 'shop'} any")
+        client.lose(node_notices=False)
+    cluster.kill_leader()
+    clients = cluster.server("leader").service.clients
+    clients.clients_max = len(clients) + 40
+    new = [cluster.client("leader") for _ in range(36)]
+    assert all(cluster.ask(client, "AUTH hog any") == [b"OK"] for client in new)
+    for client in resumed:
+        assert client.ask("PING") == [b"PONG"]
+        for closed in [one for one in new if one.transport.closed and one.connection._transport]:
+            closed.lose()
+    is_closed = [client.transport.closed for client in new]
+    assert is_closed == sorted(is_closed)
+    assert cluster.ask(cluster.client("leader"), "AUTH shop any") == [b"OK"]
+
+
+def test_the_only_user_of_an_open_cluster_keeps_all_connections():
+    node = Node(limits=Limits(clients_max=40))
+    clients = [node.client() for _ in range(40)]
+    node.wait(4000)
+    node.wait(50)
+    assert not any(client.transport.closed for client in clients)
+
+
+@pytest.mark.parametrize("rule", ["resetpass", "nopass"])
+def test_connections_that_never_log_in_leave_room(rule):
     node = shared_node(clients_max=40)
-    node.client_after("ACL SETUSER default resetpass").lose()
+    node.client_after(f"ACL SETUSER default {rule}").lose()
     idle = [node.client() for _ in range(40)]
     node.wait(1000)
     assert not any(client.transport.closed for client in idle)
     node.wait(3000)
     node.wait(50)
-    assert [client.transport.closed for client in idle] == [True] * 5 + [False] * 35
-    for client in idle[:5]:
+    assert [client.transport.closed for client in idle] == [False] * 36 + [True] * 4
+    for client in idle[36:]:
         client.lose()
     assert client_of(node, "shop").ask("PING") == b"PONG"
     assert "went to clients without a login" in warning_of(node)

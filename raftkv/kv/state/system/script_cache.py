@@ -16,7 +16,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_dict
 from raftkv.kv.algorithms.ordered_map import OrderedMap
 from raftkv.kv.state.owners import NO_OWNER
-from raftkv.system.fair_share import Budget, budget_of, may_hold
+from raftkv.system.fair_share import Budget, budget_of
 
 # These limits decide what is refused or evicted, and so are part of the log format.
 EVAL_SCRIPTS_MAX: Final = 500
@@ -111,7 +111,7 @@ class ScriptCache(NamedTuple):
         """Raise `CommandError` if an owner, with a script from EVAL, exceeds its share."""
         budget = self.budget()
         budget.add(owner, passing_bytes)
-        if not may_hold(budget.held.get(owner, 0), budget.used, budget.limit):
+        if budget.is_over_share(owner):
             raise CommandError(_FULL)
 
     def with_text(self, digest: bytes, text: bytes, owner: int, *, is_loaded: bool) -> ScriptCache:

@@ -25,6 +25,9 @@ from raftkv.types import ByProtocol, Decimals, Members, NullArray, PairList, Pai
 # These limits decide what is refused, and so are part of the log format.
 # From cluster version 9, the limits on all sessions count those of users and gateways separately.
 SESSIONS_MAX: Final = 10_000
+# More than all connections of a leader and the spares of their gateways need. So the shares of the
+# connections also protect the sessions, whose users the log does not name.
+GATEWAY_SESSIONS_MAX: Final = 20_000
 TTL_MS_MIN: Final = 1_000
 TTL_MS_MAX: Final = 24 * 3600 * 1000
 TTL_MS_DEFAULT: Final = 60_000
@@ -235,9 +238,10 @@ class Sessions:
                 return at_ms
         return None
 
-    def gateways_count(self, rules: Rules) -> int:
-        """Return the number of sessions that count against the limit for gateways."""
-        return len(self.by_id) - (self.counts.used if rules.shares_budgets else 0)
+    def gateways_room(self, rules: Rules) -> int:
+        """Return how many more sessions gateways may have."""
+        limit = GATEWAY_SESSIONS_MAX + self.counts.used if rules.shares_budgets else SESSIONS_MAX
+        return limit - len(self.by_id)
 
     def gateways_bytes(self, rules: Rules) -> int:
         """Return the size of the results that count against the limits for gateways."""
@@ -245,7 +249,7 @@ class Sessions:
 
     def may_open(self, owner: int | None, rules: Rules) -> bool:
         if owner == GATEWAY_OWNER or not rules.shares_budgets:
-            return self.gateways_count(rules) < SESSIONS_MAX
+            return self.gateways_room(rules) > 0
         return self.counts.allows(owner, 1)
 
     def is_in_window(self, session: OnceSession, number: int) -> bool:

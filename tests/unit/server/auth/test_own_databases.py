@@ -53,6 +53,13 @@ def test_info_shows_its_own_databases_and_an_unbound_user_all(cluster, line):
     assert neighbours_in(LineClient(cluster).ask(line)) == HIDDEN
 
 
+def test_a_script_sees_no_more_than_its_user(cluster):
+    script = "EVAL 'return redis.call(unpack(ARGV))' 0 INFO everything"
+    own = shop(cluster).ask(script)
+    assert ("own-prefix" in str(own), neighbours_in(own)) == (True, [])
+    assert neighbours_in(LineClient(cluster).ask(script)) == HIDDEN
+
+
 def test_a_provisional_login_sees_no_more(cluster):
     client, accounts = shop(cluster), cluster["n1"].service.accounts
     settings = client.client.connection.settings
