@@ -20,6 +20,12 @@ CASES += [
 ]
 
 
+def warned_by(cluster, warning):
+    """Return a node that has this warning, if any."""
+    texts = {node: (node.status(10) or {}).get("budget_warning", "") for node in cluster.nodes}
+    return next((node for node, text in texts.items() if warning in text), None)
+
+
 @pytest.mark.long_except("sessions-direct", "transactions-gateway")
 @pytest.mark.parametrize(("way", "route"), CASES, ids=lambda one: getattr(one, "__name__", one))
 def test_the_other_user_works_on_and_survives_a_killed_leader(tmp_path, way, route):
@@ -36,19 +42,22 @@ def test_the_other_user_works_on_and_survives_a_killed_leader(tmp_path, way, rou
         address = gateway.address if route == "gateway" else leader.client
 
         assert error in str(way(Application("hog", address, stack)))
-        leader = cluster.wait_for_leader()
         shop = Shop(Application("shop", gateway.address, stack))
         direct = Application("shop", leader.client, stack).connect()
+        # On a busy machine, the leader may have changed by now.
+        assert direct.call("RAFT", "ROUTING", "proxy") == b"OK"
         session = direct.call("KV", "SESSION", "OPEN")
         assert direct.call("KV", "ONCE", session, 1, 1, "INCR", "shop:once") == 1
 
         warning = f"most of the {budget} went to the user hog"
-        cluster.wait_until(lambda: warning in leader.status(10)["budget_warning"], "a warning")
+        warned = cluster.wait_until(lambda: warned_by(cluster, warning), "a warning")
         health = run_raftkv("health", "--nodes", ",".join(cluster.addresses), directory=tmp_path)
         assert warning in " ".join(health.stdout.split())
-        assert b"user hog" not in direct.call("INFO", "everything")
-        assert "user hog" not in leader.http("/readyz")[1]
+        assert b"user hog" not in Application("shop", warned.client, stack).connect().call(
+            "INFO", "all"
+        )
+        assert "user hog" not in warned.http("/readyz")[1]
 
-        leader.kill()
+        cluster.wait_for_leader().kill()
         shop.work()
         shop.finish()

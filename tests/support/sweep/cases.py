@@ -69,8 +69,13 @@ def cases_of(row: Row, *, varied: bool = True) -> list[Case]:
     for example in examples(row):
         for case in islice(_variations(row, example), None if varied else 1):
             cases.setdefault(case[1:3], case)
-    # This one would move the leadership.
-    return [case for case in cases.values() if case.words != (b"RAFT", b"TRANSFER")]
+    return [case for case in cases.values() if not _ends_the_sweep(case)]
+
+
+def _ends_the_sweep(case: Case) -> bool:
+    """Whether a case would move the leadership, or switch the connection to another protocol."""
+    is_trunk = [word.upper() for word in case.words] == [b"RAFT", b"GATEWAY", b"TRUNK"]
+    return is_trunk or case.words == (b"RAFT", b"TRANSFER")
 
 
 def _variations(row: Row, example: list[Word]) -> Iterator[Case]:

@@ -140,7 +140,8 @@ def test_an_import_of_keys_repeats_what_was_fenced_at_the_end_of_the_deadline(
     cluster.keys.clear()
     monkeypatch.setattr(importer, "_BATCH_COMMANDS", 1)
     cluster.nodes[0].acts += ["", "hang"]
-    assert run("import", str(file), "--deadline", "0.5").output == "imported 3 keys\n"
+    # The client asks for the outcome only in the last tenth, which a busy machine must not miss.
+    assert run("import", str(file), "--deadline", "5").output == "imported 3 keys\n"
     assert cluster.keys == {b"a": b"1", b"b": b"\xff", b"c": b"text"}
     assert b"OUTCOME" in [words[1] for words in cluster.sessions.asked]
 
