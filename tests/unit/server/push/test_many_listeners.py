@@ -7,7 +7,6 @@ from collections.abc import Callable
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.server.push.pubsub import Subscriptions
 from tests.support.cluster.wire import encode
 from tests.support.costs import assert_cheaper
 from tests.support.server.harness import Client, Node, pipeline
@@ -150,7 +149,8 @@ def test_other_clients_come_between_slow_local_commands(
 ) -> None:
     node = Node()
     client = node.client()
-    monkeypatch.setattr(Subscriptions, "names", lambda *_: node.clock.advance(10) or [b"p"])
+    remote = node.service.push.subscriptions.elsewhere
+    monkeypatch.setattr(remote, "pattern_count", lambda *_: node.clock.advance(10) or 1)
     began_ms = node.clock.now_ms()
     client.send(pipeline(before, *["PUBSUB NUMPAT"] * 20))
     assert node.clock.now_ms() - began_ms <= 20
