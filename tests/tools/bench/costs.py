@@ -3,10 +3,16 @@
     python -m tests.tools.bench.costs --out DIR [--compiled DIR] [--against TREE ...]
         [--parts PART ...] [--variants NAME ...] [--only WORD,...]
 
-Each workload runs in turn on three nodes of each source tree, through its resuming gateway and
-directly; on each variant; on one Redis with `appendfsync always`; and on three etcd members if etcd
-has the operation. The `main` workloads also run through five gateways, with a fifth of the clients
-each. Variants use the compiled tree, if there is one. Servers that are not in turn are idle.
+The parts `cloud`, `bench` and `features` compare the compiled build, or else this checkout, with
+the other trees and with a Redis that syncs every write. raftkv's clients use its resuming gateway.
+The first two also have a Valkey whose writers wait for one of two replicas. `cloud` adds a round
+trip between machines, and time to each sync. These parts need a C compiler, and take their servers
+from `REDIS_8_OF_TESTS` and `VALKEY_OF_TESTS`. A turn lasts `--scale` seconds, after a warm-up.
+
+In `workloads`, each workload runs in turn on three nodes of each source tree, through its resuming
+gateway and directly; on each variant; on one Redis with `appendfsync always`; and on three etcd
+members if etcd has the operation. The `main` workloads also run through five gateways, with a fifth
+of the clients each. Variants use the compiled tree, if there is one. Other servers are idle.
 
 Ratios are taken within a round, and the tables have the medians of all rounds. Processor time is
 that of the servers alone; the leader's share limits a cluster whose nodes have a machine each.
@@ -27,6 +33,7 @@ each tree.
 from __future__ import annotations
 
 import argparse
+import re
 import statistics
 import sys
 import tempfile
@@ -34,7 +41,7 @@ import time
 import tracemalloc
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass
+from functools import cached_property, partial
 from itertools import pairwise, product
 from pathlib import Path
 from typing import Any
@@ -44,7 +51,7 @@ from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from tests.support.cluster.wire import Wire, encode
 from tests.support.kv.driver import apply, store_at
-from tests.tools.bench.harness import durations, report
+from tests.tools.bench.harness import comparison, durations, report
 from tests.tools.bench.harness.contenders import (
     Contender,
     Deployed,
@@ -68,58 +75,31 @@ from tests.tools.bench.harness.cost_workloads import (
     Work,
     checked,
 )
-from tests.tools.bench.harness.loads import KEYS, TIMEOUT_S
+from tests.tools.bench.harness.latencies import Latencies, Programs
+from tests.tools.bench.harness.loads import KEYS
+from tests.tools.bench.harness.measuring import (
+    FOLLOWERS_APPLY_S,
+    Cost,
+    Costs,
+    charged,
+    median,
+    processor_used,
+    ratio,
+    wait_for_snapshot,
+)
 from tests.tools.bench.harness.report import Spread, number, table
+from tests.tools.bench.harness.rivals import Cluster, ReplicatedValkey, Rival, SyncingRedis
+from tests.tools.bench.harness.timed_loads import COMMON, FEATURES, Load
 from tests.tools.bench.harness.trees import COMPILED, PURE, add_tree_options, chosen_trees
 from tests.tools.bench.harness.usage import processor_s, resident_bytes
 from tests.tools.bench.harness.variants import LEASE, LEASE_SETTINGS, SETTINGS, all_variants
 
 RESTART_KEYS = (100_000, 1_000_000)
 KILLS = 20
-FOLLOWERS_APPLY_S = 0.1
 ETCD_TURN_S = 1.5
 IDLE_S = 10.0
 READS = 800
 READ_TURNS = 200
-
-
-@dataclass(frozen=True)
-class Cost(Timing):
-    """One turn of one server.
-
-    Attributes:
-        processor_us: Processor time of all its processes, per operation.
-        leader_us: The share of its first process; for raftkv that is the leader.
-        follower_us: That of each follower.
-        gateway_us: That of all gateways together.
-    """
-
-    processor_us: float
-    leader_us: float
-    follower_us: float = 0.0
-    gateway_us: float = 0.0
-
-
-Costs = dict[str, dict[str, list[Cost]]]  # by workload and server, one per round
-
-
-def _processor_used(pids: Sequence[int], before: Sequence[float]) -> list[float]:
-    return [processor_s(pid) - was for pid, was in zip(pids, before, strict=True)]
-
-
-def _charged(server: Contender, run: Callable[[], tuple[Timing, int]]) -> Cost:
-    pids = server.pids()
-    before = [processor_s(pid) for pid in pids]
-    timing, count = run()
-    time.sleep(FOLLOWERS_APPLY_S)
-    used_us = [seconds * 1e6 / count for seconds in _processor_used(pids, before)]
-    return Cost(
-        **asdict(timing),
-        processor_us=sum(used_us),
-        leader_us=used_us[0],
-        follower_us=statistics.fmean(used_us[1 : 1 + server.followers] or [0.0]),
-        gateway_us=sum(used_us[len(used_us) - len(server.gateways) :]),
-    )
 
 
 def _load_etcd(server: Etcd, work: Work) -> tuple[Timing, int]:
@@ -131,23 +111,13 @@ def _load_etcd(server: Etcd, work: Work) -> tuple[Timing, int]:
 def measure(server: Contender, work: Work, scale: float) -> Cost:
     """Run one workload once on one server."""
     if isinstance(server, Etcd):
-        return _charged(server, lambda: _load_etcd(server, work))
+        return charged(server, lambda: _load_etcd(server, work))
     count = max(1, int(work.count * scale) // work.clients) * work.clients
     with work.prepared(server.address_for(work), count) as run:
         server.settle()
-        cost = _charged(server, lambda: (run(), count))
+        cost = charged(server, lambda: (run(), count))
     wait_for_snapshot(server)  # or it would slow down the next server's turn
     return cost
-
-
-def wait_for_snapshot(server: Contender) -> None:
-    """Wait until the server is not writing a snapshot."""
-    deadline = time.monotonic() + TIMEOUT_S
-    with Wire(server.address) as wire:
-        while b"_in_progress:1" in wire.call("INFO", "persistence"):
-            if time.monotonic() > deadline:
-                raise RuntimeError(f"{server.name} does not finish its snapshot")
-            time.sleep(0.1)
 
 
 def measure_rounds(
@@ -183,7 +153,7 @@ def read_costs(address: str, pids: Sequence[int], turns: int) -> dict[str, list[
             samples[f"{way}: latency"].append((time.perf_counter() - started) * 1e6)
             # A process that is still running has not been charged its latest slice.
             time.sleep(0.002)
-            leader_s, *others_s = _processor_used(pids, before)
+            leader_s, *others_s = processor_used(pids, before)
             samples[f"{way}: leader"].append(leader_s * 1e6)
             samples[f"{way}: all processes"].append((leader_s + sum(others_s)) * 1e6)
     return samples
@@ -195,7 +165,7 @@ def idle_shares(servers: Sequence[Contender], seconds: float) -> dict[str, list[
     before = {name: [processor_s(pid) for pid in own] for name, own in pids.items()}
     time.sleep(seconds)
     return {
-        name: [used / seconds for used in _processor_used(own, before[name])]
+        name: [used / seconds for used in processor_used(own, before[name])]
         for name, own in pids.items()
     }
 
@@ -238,22 +208,10 @@ def heap_bytes_each(shape: Shape, count: int) -> float:
 # ------------------------------------------------------------------- the tables
 
 
-def ratio(turns: dict[str, list[Cost]], upper: str, lower: str, metric: str) -> Spread | None:
-    """Return one server's metric divided by another's, round by round; None if one lacks it."""
-    if not all(name in turns and getattr(turns[name][0], metric) for name in (upper, lower)):
-        return None
-    pairs = zip(turns[upper], turns[lower], strict=True)
-    return Spread.of([getattr(left, metric) / getattr(right, metric) for left, right in pairs])
-
-
 def core_mean(costs: Costs, upper: str, lower: str, metric: str) -> float | None:
     """Return the geometric mean of the core workloads' median ratios; None unless all ran."""
     spreads = [ratio(costs.get(work, {}), upper, lower, metric) for work in CORE]
     return statistics.geometric_mean(one.median for one in spreads) if all(spreads) else None
-
-
-def _median(turns: Sequence[Cost], metric: str, digits: int = 0) -> str:
-    return number(statistics.median(getattr(cost, metric) for cost in turns) or None, digits)
 
 
 def _ratio_table(costs: Costs, upper: str, lower: str) -> str:
@@ -275,10 +233,10 @@ def _ratio_table(costs: Costs, upper: str, lower: str) -> str:
 
 def _figure_table(costs: Costs) -> str:
     rows = [
-        [work, name, _median(turns, "rate"), _median(turns, "p50_ms", 2),
-         _median(turns, "p99_ms", 2), _median(turns, "processor_us", 1),
-         "-" if name in (Redis.name, Etcd.name) else _median(turns, "leader_us", 1),
-         _median(turns, "follower_us", 1), _median(turns, "gateway_us", 1)]
+        [work, name, median(turns, "rate"), median(turns, "p50_ms", 2),
+         median(turns, "p99_ms", 2), median(turns, "processor_us", 1),
+         "-" if name in (Redis.name, Etcd.name) else median(turns, "leader_us", 1),
+         median(turns, "follower_us", 1), median(turns, "gateway_us", 1)]
         for work, by_server in costs.items() for name, turns in by_server.items()
     ]  # fmt: skip
     columns = ["workload", "server", "per second", "p50, ms", "p99, ms", "processor, µs"]
@@ -313,6 +271,9 @@ PARTS = (
     "failover",
     "restart",
     "cli",
+    "cloud",
+    "bench",
+    "features",
 )
 # The measurements of a part by row and server, and their tables.
 Result = tuple[dict[str, dict[str, Any]], str]
@@ -331,7 +292,7 @@ def _durations(samples: Sequence[tuple[str, str, float]]) -> Result:
 
 
 def _selected(items: Sequence[Any], only: str) -> list[Any]:
-    words = only.split(",")
+    words = re.split(r",(?! |000)", only)  # Names have commas too.
     return [
         item
         for item in items
@@ -339,7 +300,7 @@ def _selected(items: Sequence[Any], only: str) -> list[Any]:
     ]
 
 
-def _runnable(works: Sequence[Work], only: str) -> list[Work]:
+def _runnable[One: (Work, Load)](works: Sequence[One], only: str) -> list[One]:
     found = []
     for work in _selected(works, only):
         if reason := work.missing():
@@ -362,6 +323,43 @@ class Benchmark:
 
     def _scaled(self, count: int) -> int:
         return max(1, int(count * self._options.scale))
+
+    @cached_property
+    def _programs(self) -> Programs:
+        return Programs(self._directory)
+
+    def cloud(self) -> Result:
+        latencies = Latencies(self._programs, self._options.round_trip_ms, self._options.sync_ms)
+        return self._beside("cloud", COMMON, latencies, ReplicatedValkey, SyncingRedis)
+
+    def bench(self) -> Result:
+        latencies = Latencies(self._programs)
+        return self._beside("bench", COMMON, latencies, ReplicatedValkey, SyncingRedis)
+
+    def features(self) -> Result:
+        return self._beside("features", FEATURES, Latencies(self._programs), SyncingRedis)
+
+    def _beside(
+        self, title: str, loads: Sequence[Load], latencies: Latencies, *rivals: type[SyncingRedis]
+    ) -> Result:
+        options = self._options
+        if not (loads := _runnable(loads, options.only)):
+            return {}, ""
+        cluster = partial(
+            Cluster,
+            latencies,
+            is_remote=options.direct,
+            has_frozen_follower=options.frozen_follower,
+        )
+        trees = sorted(self._sources.items(), key=lambda tree: tree[0] != COMPILED)
+        wanted: list[Rival] = [cluster().of_tree(*tree) for tree in trees]
+        if not options.without_rivals:
+            wanted += [rival(latencies) for rival in rivals]
+        with running(wanted, self._directory) as servers:
+            costs = comparison.compare(
+                servers, loads, options.rounds, options.scale, self._directory
+            )
+        return costs, comparison.tables(title, costs, servers)
 
     def workloads(self) -> Result:
         options = self._options
@@ -506,11 +504,16 @@ def _parse_options() -> argparse.Namespace:
     add("--only", default="", help="main, core, jobs, or parts of the names of rows, with commas")
     add("--gateways", nargs="*", type=int, choices=(1, 5), default=(1, 5),
         help="numbers of resuming gateways; give none for a tree before 0.4.0")  # fmt: skip
+    add("--round-trip-ms", type=float, default=1.0, help="between the machines of `cloud`")
+    add("--sync-ms", type=float, default=1.5, help="what `cloud` adds to each sync")
+    add("--without-rivals", action="store_true", help="in the last three parts: only raftkv")
+    add("--direct", action="store_true", help="in the last three parts: no gateway")
+    add("--frozen-follower", action="store_true", help="in the last three parts: stop a follower")
     add("--rounds", type=int, default=5)
     add("--scale", type=float, default=1.0, help="multiplies the requests, keys and kills")
     add("--quick", action="store_true", help="a smoke test, without etcd")
     options = parser.parse_args()
-    if not _selected([*WORKS, *DEPLOYED, *SHAPES], options.only):
+    if not _selected([*WORKS, *DEPLOYED, *SHAPES, *COMMON, *FEATURES], options.only):
         parser.error(f"no workload or shape has {options.only!r} in its name")
     options.parts = options.parts or (PARTS[:3] if options.only else PARTS)
     if options.quick:

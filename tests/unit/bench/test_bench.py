@@ -6,9 +6,12 @@ Figures are not judged here: the machine is busy with the other tests.
 from __future__ import annotations
 
 import json
+import random
 import re
+import socket
 import subprocess
 import sys
+import time
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,14 +20,18 @@ import pytest
 
 from raftkv.seams import Network
 from tests.support.chaos import network
-from tests.support.programs import require_tool
+from tests.support.cluster.wire import call, split_address
+from tests.support.programs import require_redis_8, require_tool, require_valkey
 from tests.support.repo import ROOT
 from tests.tools.bench import costs, failovers, large_cases, large_commands, turns
 from tests.tools.bench.costs import heap_bytes_each
 from tests.tools.bench.harness import cost_workloads, loads
-from tests.tools.bench.harness.contenders import through_gateways
+from tests.tools.bench.harness.contenders import running, through_gateways
 from tests.tools.bench.harness.cost_workloads import CORE, DEPLOYED, MAIN, SHAPES, WORKS
+from tests.tools.bench.harness.latencies import Latencies, Programs
 from tests.tools.bench.harness.report import Spread
+from tests.tools.bench.harness.rivals import SyncingRedis
+from tests.tools.bench.harness.timed_loads import COMMON, FEATURES, Clients, Load
 from tests.tools.bench.harness.trees import COMPILED, PURE, require_build
 from tests.tools.bench.harness.variants import all_variants
 from tests.tools.bench.tail import Goal
@@ -109,6 +116,56 @@ def test_the_costs_benchmark_measures_every_workload(tmp_path: Path) -> None:
         assert all(turn["rate"] > 0 < turn["processor_us"] for (turn,) in by_server.values())
     assert set(facts["memory"]) == {"empty node", *(shape.name for shape in SHAPES)}
     assert all(facts["heap"][shape.name][PURE] > 20 for shape in SHAPES)
+
+
+@pytest.fixture(scope="module")
+def programs(tmp_path_factory: pytest.TempPathFactory) -> Programs:
+    require_tool("cc")
+    return Programs(tmp_path_factory.mktemp("native"))
+
+
+@pytest.mark.slow
+def test_the_relay_delays_a_large_stream_and_its_end(programs: Programs) -> None:
+    data = random.randbytes(20_000_000)  # More than the sockets' buffers hold.
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        with Latencies(programs, round_trip_ms=100).relay([address]) as relay:
+            with socket.create_connection(split_address(relay.addresses[address]), 20) as client:
+                started = time.monotonic()
+                client.sendall(data)
+            server, _ = listener.accept()
+            with server, server.makefile("rb") as received:
+                assert received.read(1) == data[:1]
+                assert time.monotonic() - started >= 0.05
+                assert received.read() == data[1:]
+
+
+@pytest.mark.slow
+def test_a_timed_load_counts_whole_exchanges(programs: Programs, tmp_path: Path) -> None:
+    require_redis_8()
+    nested = ("EVAL", "return {{}, {1, false, string.rep('-\\r\\n', 200000)}}", 0)
+    load = Load("", Clients(1, [nested, ("INCR", "exchanges")]))
+    with running([SyncingRedis(Latencies(programs, 2, sync_ms=10))], tmp_path) as (redis,):
+        timing, count = load.run(redis, (), 0.1, tmp_path)
+        assert call(redis.address, "GET", "exchanges") == b"%d" % count
+        assert timing.p50_ms >= 12
+        assert 0 < timing.rate <= 1000 / 12
+        with pytest.raises(RuntimeError, match="WRONGTYPE"):
+            Load("", Clients(1, [("LPOP", "exchanges")])).run(redis, (), 0.1, tmp_path)
+
+
+@pytest.mark.long
+def test_the_costs_benchmark_compares_with_valkey_and_redis(tmp_path: Path) -> None:
+    require_tool("cc")
+    require_redis_8()
+    require_valkey()
+    facts = run_bench("costs", tmp_path, "--quick", "--parts", "cloud", "features")
+    assert set(facts["cloud"]) == {load.name for load in COMMON if not load.missing()}
+    assert all(list(row) == [PURE, "Valkey", "Redis"] for row in facts["cloud"].values())
+    # A write needs the round trips to the leader and to a follower, and a sync.
+    waits_ms = {name: turn["p50_ms"] for name, (turn,) in facts["cloud"]["SET, 1 client"].items()}
+    assert min(waits_ms[PURE], waits_ms["Valkey"]) >= 3.5
+    assert all(facts["features"][load.name][PURE][0]["rate"] > 0 for load in FEATURES)
 
 
 @pytest.mark.long

@@ -16,7 +16,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
@@ -46,10 +46,12 @@ class Contender(abc.ABC):
         cleanup: Ends its processes when closed.
         followers: How many of the processes after the first are followers.
         gateways: The addresses of its gateways, which are the last processes.
+        relay_pids: The process that delays its connections, if there is one.
     """
 
     name = ""
     followers = 0
+    relay_pids: Sequence[int] = ()
 
     def __init__(self) -> None:
         self.cleanup = contextlib.ExitStack()
@@ -94,19 +96,34 @@ class Contender(abc.ABC):
         options = f"--in-order --clients 16 --pipeline 32 --requests {keys}"
         run_program(bench_command("set", self.address, keys, options))
 
-    def _spawn_gateway(self, nodes: RaftKv, directory: Path, *options: str) -> None:
+    def _spawn_gateway(
+        self, nodes: RaftKv, directory: Path, *options: str, addresses: Sequence[str] = ()
+    ) -> None:
         port = free_port()
         self.gateways.append(address := f"127.0.0.1:{port}")
-        words = ["--nodes", ",".join(nodes.cluster.addresses), "--listen", address, *options]
+        words = [
+            "--nodes",
+            ",".join(addresses or nodes.cluster.addresses),
+            "--listen",
+            address,
+            *options,
+        ]
         command = [sys.executable, "-P", "-m", "raftkv", "gateway", *words]
         self._spawn(command, directory / f"gateway{port}.log", port, nodes.source)
 
-    def _spawn(self, command: Sequence[str], log: Path, port: int, source: Path = ROOT) -> None:
+    def _spawn(
+        self,
+        command: Sequence[str],
+        log: Path,
+        port: int,
+        source: Path = ROOT,
+        environment: Mapping[str, str] | None = None,
+    ) -> None:
         """Start a process, and wait until it accepts connections."""
         with log.open("ab") as output:
             process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=output, stderr=output,
-                env=node_environment() | {"PYTHONPATH": str(source)},
+                env=node_environment() | {"PYTHONPATH": str(source), **(environment or {})},
             )  # fmt: skip
         self.cleanup.enter_context(process)
         self.cleanup.callback(process.kill)
@@ -320,7 +337,7 @@ def build_etcd_load(directory: Path) -> Path:
 
 
 @contextlib.contextmanager
-def running(contenders: Sequence[Contender], directory: Path) -> Iterator[list[Contender]]:
+def running[One: Contender](contenders: Sequence[One], directory: Path) -> Iterator[list[One]]:
     """Start and yield the available contenders; then stop them and delete their data."""
     started = []
     with contextlib.ExitStack() as stack:

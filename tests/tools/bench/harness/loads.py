@@ -14,7 +14,9 @@ TIMEOUT_S = 300
 KEY_PREFIX = "key:"
 
 
-def run_program(command: list[str], timeout_s: float = TIMEOUT_S) -> str:
+def run_program(
+    command: list[str], timeout_s: float = TIMEOUT_S, environment: dict[str, str] | None = None
+) -> str:
     """Run a load generator and return its output.
 
     Raises:
@@ -22,7 +24,7 @@ def run_program(command: list[str], timeout_s: float = TIMEOUT_S) -> str:
     """
     done = subprocess.run(
         command, capture_output=True, text=True, timeout=timeout_s, check=False, cwd=ROOT,
-        stdin=subprocess.DEVNULL,
+        stdin=subprocess.DEVNULL, env=environment,
     )  # fmt: skip
     if done.returncode != 0 or not done.stdout.strip():
         raise RuntimeError(f"{command[0]} failed: {done.stdout[-500:]}{done.stderr[-1500:]}")
