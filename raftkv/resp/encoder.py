@@ -7,12 +7,14 @@ error, including its code). Types that RESP2 lacks degrade as in Redis; for exam
 flat array.
 
 A large bulk string is appended as its own part, between its header and its line end, so it is not
-copied. Consecutive small replies are joined into one part.
+copied. All that lies between such strings is collected in a list called `small`, and then joined
+into one part.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from operator import length_hint
 from typing import Any, Final
 
@@ -41,7 +43,12 @@ _CHUNK_ELEMENTS: Final = 256
 _PAIR: Final = b"*2\r\n"
 _LINE_END: Final = b"\r\n"
 _BULK_HEADERS: Final = [b"$%d\r\n" % size for size in range(LARGE_BYTES)]
-_are_scalars = frozenset((bytes, int, float, str, type(None))).issuperset
+_ARRAY_HEADERS: Final = [b"*%d\r\n" % size for size in range(_CHUNK_ELEMENTS)]
+# Below this, a whole number has the same digits as a double and as an integer.
+_WHOLE_BOUND: Final = 1e17
+# A shorter list is searched for nested lists faster by a loop than by `_are_scalars`.
+_FEW_ELEMENTS: Final = 16
+_are_scalars: Final = frozenset((bytes, int, float, str, type(None))).issuperset
 
 OK_BYTES: Final = b"+OK\r\n"
 NULL_2: Final = b"$-1\r\n"
@@ -93,17 +100,21 @@ def copied_bytes(value: object) -> int:
 
 def is_bulky(value: object) -> bool:
     """Whether a reply has too many elements to be encoded without a pause."""
-    room = BULKY_ELEMENTS
-    lists = [value] if isinstance(value, list) else []
+    return isinstance(value, list) and _element_count(value) > BULKY_ELEMENTS
+
+
+def _element_count(value: list[Any]) -> int:
+    """Count a list's elements, including nested ones, until they exceed `BULKY_ELEMENTS`."""
+    count, lists = 0, [value]
     for items in lists:
-        room -= len(items)
-        if room < 0:
-            return True
-        if not _are_scalars(map(type, items)):
+        count += len(items)
+        if count > BULKY_ELEMENTS:
+            break
+        if len(items) < _FEW_ELEMENTS or not _are_scalars(map(type, items)):
             for one in items:
                 if isinstance(one, list):
                     lists.append(one)
-    return False
+    return count
 
 
 def encode_error(message: str) -> bytes:
@@ -212,14 +223,9 @@ def encode_into(value: object, protocol: int, parts: list[bytes]) -> None:
     Raises:
         TypeError: The value's type has no encoding.
     """
-    if type(value) is list or type(value) is tuple:
-        _encode_elements(b"*%d\r\n" % len(value), value, protocol, parts)
-    elif (small := encode_small(value, protocol)) is not None:
-        parts.append(small)
-    elif type(value) is bytes:
-        _encode_bulk_into(value, parts)
-    else:
-        _encode_rare_into(value, protocol, parts)
+    small: list[bytes] = []
+    _encode_elements([value], protocol, small, parts)
+    _join_into(small, parts)
 
 
 def encode_slices(
@@ -235,28 +241,28 @@ def encode_slices(
     while elements:
         piece = elements[: -SLICE_ELEMENTS - 1 : -1]
         del elements[-SLICE_ELEMENTS:]
-        parts: list[bytes] = []
-        for element in piece if convert is None else map(convert, piece):
-            encode_into(element, protocol, parts)
-        yield parts
+        yield _encoded(piece if convert is None else [*map(convert, piece)], protocol)
 
 
 def encode_bulky(value: list[object], protocol: int) -> Iterator[list[bytes]]:
     """Like `encode_slices`, for any kind of list, which may be nested and is left unchanged."""
     parts: list[bytes] = []
-    steps = _walk(value, protocol, parts)
+    steps, count = _walk(value, protocol, parts), 0
     value = []  # Leaves the list to `_walk`.
-    for _ in steps:
-        if len(parts) >= BULKY_ELEMENTS:
+    for encoded in steps:
+        count += encoded
+        if count >= BULKY_ELEMENTS:
             yield parts.copy()
             parts.clear()
+            count = 0
     yield parts
 
 
-def _walk(value: list[Any], protocol: int, parts: list[bytes]) -> Iterator[None]:
-    """Encode a list into `parts`, yielding after each bounded amount of work."""
+def _walk(value: list[Any], protocol: int, parts: list[bytes]) -> Iterator[int]:
+    """Encode a list into `parts`; after each bounded amount of work, yield its element count."""
     if isinstance(value, EncodedReply):
         parts += value
+        yield len(value)
         return
     if isinstance(value, ByProtocol):
         header, is_paired, value = b"", False, [value[protocol - 2]]
@@ -268,98 +274,118 @@ def _walk(value: list[Any], protocol: int, parts: list[bytes]) -> Iterator[None]
     while value:
         chunk = value[: -_CHUNK_ELEMENTS - 1 : -1]
         del value[-_CHUNK_ELEMENTS:]
-        if not is_bulky(chunk):
-            _encode_content(chunk, protocol, parts, is_paired=is_paired)
-            yield
+        if (count := _element_count(chunk)) <= BULKY_ELEMENTS:
+            parts += _encoded(chunk, protocol, is_paired=is_paired)
+            yield count
             continue
         for position in range(len(chunk)):
             if is_paired and not position % 2:
                 parts.append(_PAIR)
-            if is_bulky(chunk[0]):
+            count = _element_count(chunk[0]) if isinstance(chunk[0], list) else 1
+            if count > BULKY_ELEMENTS:
                 yield from _walk(chunk.pop(0), protocol, parts)
             else:
                 encode_into(chunk.pop(0), protocol, parts)
-                yield
+                yield count or 1
 
 
 def encode(value: object, protocol: int) -> bytes:
     """Encode one value in the given RESP version."""
     if (small := encode_small(value, protocol)) is not None:
         return small
+    return b"".join(_encoded([value], protocol))
+
+
+def _encoded(elements: list[Any], protocol: int, *, is_paired: bool = False) -> list[bytes]:
+    """Return the parts of consecutive values."""
+    small: list[bytes] = []
     parts: list[bytes] = []
-    encode_into(value, protocol, parts)
-    return b"".join(parts)
+    _encode_elements(elements, protocol, small, parts, is_paired=is_paired)
+    _join_into(small, parts)
+    return parts
 
 
 def _encode_elements(
-    header: bytes, elements: Sequence[object], protocol: int, parts: list[bytes]
+    elements: list[Any],
+    protocol: int,
+    small: list[bytes],
+    parts: list[bytes],
+    *,
+    is_paired: bool = False,
 ) -> None:
-    parts.append(header)
+    """Encode consecutive values; with `is_paired`, each two of them form an array."""
+    begins_pair = False
     for element in elements:
-        # The most frequent types are encoded inline, which avoids a call per element.
-        if type(element) is bytes and (size := len(element)) < LARGE_BYTES:
-            parts.append(_BULK_HEADERS[size] + element + _LINE_END)
-        elif type(element) is int:
-            parts.append(b":%d\r\n" % element)
-        elif element is None:
-            parts.append(NULL_2 if protocol == 2 else NULL_3)
+        if is_paired and (begins_pair := not begins_pair):
+            small.append(_PAIR)
+        if type(element) is bytes:
+            if (size := len(element)) < LARGE_BYTES:
+                small.append(_BULK_HEADERS[size])
+                small.append(element)
+            else:
+                small.append(b"$%d\r\n" % size)
+                _join_into(small, parts)
+                parts.append(element)
+            small.append(_LINE_END)
+        elif type(element) is list:
+            size = len(element)
+            small.append(_ARRAY_HEADERS[size] if size < _CHUNK_ELEMENTS else b"*%d\r\n" % size)
+            _encode_elements(element, protocol, small, parts)
+        elif type(element) is float:
+            text = _format_float(element)
+            small.append(b"," if protocol == 3 else _BULK_HEADERS[len(text)])
+            small.append(text)
+            small.append(_LINE_END)
+        elif (scalar := encode_small(element, protocol)) is not None:
+            small.append(scalar)
+        elif isinstance(element, list):
+            _encode_list(element, protocol, small, parts)
         else:
-            encode_into(element, protocol, parts)
+            _encode_rare(element, protocol, small, parts)
 
 
-def _encode_bulk_into(value: bytes, parts: list[bytes]) -> None:
-    size = len(value)
-    if size < LARGE_BYTES:
-        parts.append(b"$%d\r\n%b\r\n" % (size, value))
-    else:
-        parts += (b"$%d\r\n" % size, value, b"\r\n")
-
-
-def _encode_rare_into(value: object, protocol: int, parts: list[bytes]) -> None:
+def _encode_rare(value: object, protocol: int, small: list[bytes], parts: list[bytes]) -> None:
     resp3 = protocol == 3
-    if isinstance(value, (list, tuple)):
-        _encode_list_into(value, resp3, parts)
+    if isinstance(value, tuple):
+        _encode_elements([[*value]], protocol, small, parts)
     elif isinstance(value, dict):
-        parts.append(b"%%%d\r\n" % len(value) if resp3 else b"*%d\r\n" % (2 * len(value)))
-        for key, element in value.items():
-            encode_into(key, protocol, parts)
-            encode_into(element, protocol, parts)
+        _encode_list(Pairs(chain.from_iterable(value.items())), protocol, small, parts)
     elif isinstance(value, bool):
-        parts.append((b"#t\r\n" if value else b"#f\r\n") if resp3 else b":%d\r\n" % value)
+        small.append((b"#t\r\n" if value else b"#f\r\n") if resp3 else b":%d\r\n" % value)
     elif isinstance(value, float):
-        text = _format_float(value)
-        parts.append(b",%b\r\n" % text if resp3 else encode_bulk(text))
+        _encode_elements([float.__float__(value)], protocol, small, parts)
     elif isinstance(value, Verbatim):
         if resp3:
-            parts += (b"=%d\r\ntxt:" % (len(value) + 4), bytes(value), b"\r\n")
+            small += (b"=%d\r\ntxt:" % (len(value) + 4), bytes(value), _LINE_END)
         else:
-            _encode_bulk_into(bytes(value), parts)
+            _encode_elements([bytes(value)], protocol, small, parts)
     elif isinstance(value, _NullArray):
-        parts.append(NULL_3 if resp3 else b"*-1\r\n")
+        small.append(NULL_3 if resp3 else b"*-1\r\n")
     elif isinstance(value, (set, frozenset)):
-        parts.append(b"%b%d\r\n" % (b"~" if resp3 else b"*", len(value)))
-        for element in value:
-            encode_into(element, protocol, parts)
+        _encode_list(Members(value), protocol, small, parts)
     elif isinstance(message := getattr(value, "message", None), str):
-        parts.append(encode_error(message))
+        small.append(encode_error(message))
     else:
         raise TypeError(f"cannot encode a value of type {type(value).__name__} as RESP")
 
 
-def _encode_list_into(value: Sequence[object], resp3: bool, parts: list[bytes]) -> None:
+def _encode_list(value: list[Any], protocol: int, small: list[bytes], parts: list[bytes]) -> None:
     """Encode a list subclass that has its own RESP3 representation."""
+    resp3 = protocol == 3
     if isinstance(value, NullArray):
-        parts.append(NULL_3 if resp3 else b"*-1\r\n")
+        small.append(NULL_3 if resp3 else b"*-1\r\n")
     elif isinstance(value, EncodedReply):
+        _join_into(small, parts)
         parts += value
     elif isinstance(value, ByProtocol):
-        encode_into(value[1 if resp3 else 0], 3 if resp3 else 2, parts)
+        _encode_elements([value[1 if resp3 else 0]], protocol, small, parts)
     elif resp3 and isinstance(value, Decimals):
-        parts.append(b"*%d\r\n" % len(value) + b"".join(b",%b\r\n" % number for number in value))
+        small.append(b"*%d\r\n" % len(value))
+        small += [b",%b\r\n" % number for number in value]
     else:
         header, is_paired = _layout(value, resp3)
-        parts.append(header)
-        _encode_content(value, 3 if resp3 else 2, parts, is_paired=is_paired)
+        small.append(header)
+        _encode_elements(value, protocol, small, parts, is_paired=is_paired)
 
 
 def _layout(value: Sequence[object], resp3: bool) -> tuple[bytes, bool]:
@@ -377,20 +403,8 @@ def _layout(value: Sequence[object], resp3: bool) -> tuple[bytes, bool]:
     return b"%b%d\r\n" % (mark, size), False
 
 
-def _encode_content(
-    elements: Sequence[object], protocol: int, parts: list[bytes], *, is_paired: bool
-) -> None:
-    if is_paired:
-        for position in range(0, len(elements), 2):
-            _encode_elements(_PAIR, elements[position : position + 2], protocol, parts)
-    else:
-        _encode_elements(b"", elements, protocol, parts)
-
-
 def _format_float(value: float) -> bytes:
     """Format a double with 17 significant digits, as Redis 7 does."""
-    if value != value:
-        return b"nan"
-    if value in (float("inf"), float("-inf")):
-        return b"inf" if value > 0 else b"-inf"
+    if value and -_WHOLE_BOUND < value < _WHOLE_BOUND and float(whole := int(value)) == value:
+        return str(whole).encode()
     return b"%.17g" % value

@@ -245,7 +245,7 @@ class ReplyQueue:
                 queue.clear()
                 self.unanswered = 0
                 return ready
-        room, self.has_paused = _PIECE_BYTES_MAX, False
+        room, has_lists, self.has_paused = _PIECE_BYTES_MAX, False, False
         while queue and room > 0:
             head = queue[0]
             if type(head) is bytes:
@@ -269,6 +269,7 @@ class ReplyQueue:
                     if room != before:
                         # Errors always reduce `room`; small strings and numbers do not.
                         head.count_errors(results[:done])
+                        has_lists = has_lists or any(isinstance(one, list) for one in results[:done])
                     if done < len(results):
                         head.results = results[done:]
                         head.first += done
@@ -293,7 +294,7 @@ class ReplyQueue:
                 self.unanswered -= head.end - head.first
             queue.popleft()
         if room <= 0:
-            self.has_paused = len(ready) > BULKY_ELEMENTS
+            self.has_paused = has_lists or len(ready) > BULKY_ELEMENTS
             self.goes_on = not self.has_paused
         return ready
 
