@@ -41,6 +41,10 @@ _END: Final = b"*0\r\n"
 _TLS_RECORD: Final = b"\x16\x03"
 TLS_PROBLEM: Final = "this port does not accept TLS"
 _INTEGER: Final = re.compile(rb"-?(?:0|[1-9][0-9]{0,18})\Z")
+# A request with such an argument near its start is parsed faster by the state machine, which copies
+# it once and does not search it.
+_LONG_ARGUMENT: Final = re.compile(rb"\r\n\$[0-9]{6}")
+_HEAD_BYTES: Final = 512
 _join = b"".join
 
 
@@ -165,6 +169,7 @@ class RequestParser:
         if (
             self.carried
             or data[0] != _ASTERISK
+            or (len(data) > _HEAD_BYTES and _LONG_ARGUMENT.search(data, 0, _HEAD_BYTES))
             or self._needs_slow_path(data)
             or len(data) > self._bytes_max
         ):
