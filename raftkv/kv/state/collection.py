@@ -101,9 +101,9 @@ class Collection(ABC):
         ...
 
     @staticmethod
-    def bytes_in(element: Part) -> int:
-        """Return the total length of an element's byte strings."""
-        return sum(len(item) for item in element if type(item) is bytes)
+    def bytes_in(items: Part) -> int:
+        """Return the total length of the byte strings of some elements."""
+        return sum([len(item) for item in items if type(item) is bytes])
 
     def own_deadline(self, deadline_ms: int) -> int:
         """Return the expiry time set on the key itself, ignoring those of its elements."""
@@ -140,14 +140,22 @@ def parts_of(value: Collection) -> Iterator[tuple[Part, int]]:
     part: Part = []
     part_bytes = 0
     for items in value.elements():
-        for position in range(0, len(items), width):
-            element = items[position : position + width]
-            element_bytes = value.bytes_in(element)
-            if part and (len(part) >= PART_ELEMENTS or part_bytes + element_bytes > PART_BYTES):
+        position, step = 0, len(items)
+        while position < len(items):
+            # As many elements as the part has room for; one by one once they have too many bytes.
+            room = PART_ELEMENTS - len(part) + width - 1
+            taken = items[position : position + max(min(step, room - room % width), width)]
+            taken_bytes = value.bytes_in(taken)
+            is_too_long = part_bytes + taken_bytes > PART_BYTES
+            if is_too_long and len(taken) > width:
+                step = width
+                continue
+            if part and (is_too_long or len(part) >= PART_ELEMENTS):
                 yield part, part_bytes
                 part, part_bytes = [], 0
-            part += element
-            part_bytes += element_bytes
+            part += taken
+            part_bytes += taken_bytes
+            position += len(taken)
     yield part, part_bytes
 
 

@@ -343,9 +343,8 @@ class Stream(Collection):
                 yield [(_PENDING, *one) for one in leaf]
 
     @staticmethod
-    def bytes_in(element: Part) -> int:
-        (item,) = element
-        return sum(map(len, item[2])) if type(item[0]) is int else 0
+    def bytes_in(items: Part) -> int:
+        return sum([len(one) for item in items if type(item[0]) is int for one in item[2]])
 
     def extended(self, part: Part) -> Stream:
         """Add items loaded from a snapshot in place, to avoid copying a large number of groups."""
