@@ -117,21 +117,22 @@ def are_light(
     """
     if cost_of(in_flight) == UNKNOWN:
         return False
-    growth = weight = 0
+    growth = weight = longest = 0
     for commands in (in_flight, queued):
         weight = 0
         for outer in commands:
             growth += len(outer)
+            longest = max(longest, len(outer))
             if outer[0] in SMALL_OPCODES:
                 continue
             for command in _linear_in(outer):
                 opcode = command[0]
-                own = _weight_of(opcode, held(command[KEY_POSITIONS[opcode]]))
+                count = command[LIMIT_POSITIONS[opcode]] if opcode in LIMIT_POSITIONS else 0
+                own = _weight_of(opcode, held(command[KEY_POSITIONS[opcode]]), count)
                 if opcode == _SETBIT:
                     growth += command[2] // (8 * _BYTES_PER_ELEMENT)
-                weight += own + growth
-                if opcode in LIMIT_POSITIONS:
-                    weight += command[LIMIT_POSITIONS[opcode]]
+                # One command has added each of the `count` entries that a stream delivers.
+                weight += own + count + (min(growth, count * longest) if count else growth)
                 if opcode in _MOVES:
                     growth += own
     return weight <= WEIGHT_MAX
@@ -151,9 +152,10 @@ def _linear_in(command: Command) -> Iterator[Command]:
             yield inner
 
 
-def _weight_of(opcode: int, entry: Entry | None) -> int:
+def _weight_of(opcode: int, entry: Entry | None, count: int) -> int:
     value = b"" if entry is None else entry[VALUE]
     if isinstance(value, bytes):
         return len(value) // _BYTES_PER_ELEMENT
     elements = 0 if opcode in _LINEAR_IN_BYTES else value.size
-    return int(elements + value.content_bytes // _BYTES_PER_ELEMENT)
+    size = value.bytes_of_any(count) if count else value.content_bytes
+    return int(elements + size // _BYTES_PER_ELEMENT)

@@ -105,6 +105,10 @@ class Collection(ABC):
         """Return the total length of the byte strings of some elements."""
         return sum([len(item) for item in items if type(item) is bytes])
 
+    def bytes_of_any(self, count: int) -> int:
+        """Return an upper bound on the content of `count` elements. It may differ between nodes."""
+        return self.content_bytes
+
     def own_deadline(self, deadline_ms: int) -> int:
         """Return the expiry time set on the key itself, ignoring those of its elements."""
         return deadline_ms

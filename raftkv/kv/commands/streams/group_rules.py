@@ -107,13 +107,13 @@ class GroupRules:
     ) -> Group:
         """Move the group past `entries`, before which others may have been trimmed unread."""
         last, read, gap = group.last, group.read, last_gap(stream)
-        for entry in entries:
-            id_ = entry[:2]
+        for position, entry in enumerate(entries):
             if read is not None and not may_have_missed and last > gap:
-                read += 1
-            elif stream.added:
-                read = entries_until(stream, id_)
-            last, may_have_missed = id_, False
+                # Ids ascend, so no gap follows.
+                return group.moved(entries[-1][:2], read + len(entries) - position)
+            last, may_have_missed = entry[:2], False
+            if stream.added:
+                read = entries_until(stream, last)
         return group.moved(last, read)
 
     def lag(self, stream: Stream, group: Group) -> int | None:

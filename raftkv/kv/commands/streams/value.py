@@ -59,14 +59,14 @@ def _kind_of(item: Any) -> str:
     return _ENTRY if type(kind) is int else kind
 
 
-def _pack_all(items: Iterable[Sequence[Any]]) -> tuple[list[Packed], int]:
-    """Pack entries from a snapshot or an edit; also return the accounted size of their fields."""
-    packed, total = [], 0
+def _pack_all(items: Iterable[Sequence[Any]]) -> tuple[list[Packed], list[int]]:
+    """Pack entries from a snapshot or an edit; also return the accounted sizes of their fields."""
+    packed, sizes = [], []
     for ms, number, fields in items:
         size = bytes_of(fields)
         packed.append(pack((ms, number, tuple(fields)), size))
-        total += size
-    return packed, total
+        sizes.append(size)
+    return packed, sizes
 
 
 def _deliveries_of(items: list[Any]) -> list[Delivery]:
@@ -88,9 +88,11 @@ class Stream(Collection):
         groups: Consumer groups by name; never mutated once the stream is visible.
         length: Number of entries.
         size: Number of items in a snapshot: the header, the entries and those of the groups.
+        widest: No entry's fields have a larger accounted size. It is not stored, and no result
+            depends on it.
     """
 
-    __slots__ = ("_loaded_group", "added", "groups", "last", "length", "removed", "size")
+    __slots__ = ("_loaded_group", "added", "groups", "last", "length", "removed", "size", "widest")
 
     type_name = "stream"
     type_code = 6
@@ -109,6 +111,7 @@ class Stream(Collection):
         added: int,
         removed: Id,
         groups: Mapping[bytes, Group],
+        widest: int,
     ) -> None:
         self.root = root
         self.content_bytes = content_bytes
@@ -118,6 +121,7 @@ class Stream(Collection):
         self.added = added
         self.removed = removed
         self.groups = groups
+        self.widest = widest
 
     @classmethod
     def empty(cls) -> Stream:
@@ -128,11 +132,15 @@ class Stream(Collection):
         """Return a stream without entries."""
         content = sum(len(name) + group.weight for name, group in groups.items())
         size = 1 + sum(group.size for group in groups.values())
-        return cls([], content, 0, size, last, added, removed, persistent_dict.updated({}, groups))
+        by_name = persistent_dict.updated({}, groups)
+        return cls([], content, 0, size, last, added, removed, by_name, 0)
 
     @property
     def encoding(self) -> bytes:
         return b"stream"
+
+    def bytes_of_any(self, count: int) -> int:
+        return min(self.content_bytes, count * self.widest)
 
     def roots(self) -> tuple[object, ...]:
         roots = [self.root]
@@ -191,7 +199,7 @@ class Stream(Collection):
         root = persistent_list.replaced(self.root, length, length, [entry])
         longer = Stream(
             root, self.content_bytes + size, length + 1, self.size + 1,
-            id_, self.added + 1, self.removed, self.groups,
+            id_, self.added + 1, self.removed, self.groups, max(self.widest, size),
         )  # fmt: skip
         return longer, (_ADDED, self.last)
 
@@ -216,15 +224,16 @@ class Stream(Collection):
             size += bytes_of(fields)
         shorter = Stream(
             root, self.content_bytes - size, self.length - count, self.size - count,
-            self.last, self.added, removed, self.groups,
+            self.last, self.added, removed, self.groups, self.widest,
         )  # fmt: skip
         return shorter, (_REMOVED, self.removed, kept) if kept else None
 
     def with_head(self, last: Id, added: int, removed: Id) -> Edited:
         """Set the attributes of these names."""
         changed = Stream(
-            self.root, self.content_bytes, self.length, self.size, last, added, removed, self.groups
-        )
+            self.root, self.content_bytes, self.length, self.size,
+            last, added, removed, self.groups, self.widest,
+        )  # fmt: skip
         return changed, (_HEAD_SET, self.last, self.added, self.removed)
 
     # --------------------------------------------------------- changing groups
@@ -252,7 +261,7 @@ class Stream(Collection):
         """Replace all groups by others with the same names, sizes and weights."""
         return Stream(
             self.root, self.content_bytes, self.length, self.size, self.last, self.added,
-            self.removed, persistent_dict.updated({}, groups),
+            self.removed, persistent_dict.updated({}, groups), self.widest,
         )  # fmt: skip
 
     def without_group(self, name: bytes) -> Edited:
@@ -287,8 +296,9 @@ class Stream(Collection):
             content += len(name) + group.weight
             size += group.size
         return Stream(
-            self.root, content, self.length, size, self.last, self.added, self.removed, groups
-        )
+            self.root, content, self.length, size,
+            self.last, self.added, self.removed, groups, self.widest,
+        )  # fmt: skip
 
     # --------------------------------------------------------- edits
 
@@ -302,11 +312,11 @@ class Stream(Collection):
             return shorter.with_head(tuple(last), self.added - 1, self.removed)[0]
         if kind == _REMOVED:
             removed, entries = operands
-            packed, size = _pack_all(entries)
+            packed, sizes = _pack_all(entries)
             return Stream(
-                persistent_list.updated(self.root, (), packed), self.content_bytes + size,
+                persistent_list.updated(self.root, (), packed), self.content_bytes + sum(sizes),
                 self.length + len(packed), self.size + len(packed),
-                self.last, self.added, tuple(removed), self.groups,
+                self.last, self.added, tuple(removed), self.groups, max([self.widest, *sizes]),
             )  # fmt: skip
         if kind == _HEAD_SET:
             last, added, removed = operands
@@ -377,9 +387,10 @@ class Stream(Collection):
                 raise ValueError("unknown or misplaced item in a stream")
         return self
 
-    def _add_entries(self, entries: list[Packed], size: int) -> None:
+    def _add_entries(self, entries: list[Packed], sizes: list[int]) -> None:
         self.root = persistent_list.replaced(self.root, self.length, self.length, entries)
-        self.content_bytes += size
+        self.content_bytes += sum(sizes)
+        self.widest = max([self.widest, *sizes])
         self.length += len(entries)
         self.size += len(entries)
 

@@ -148,3 +148,16 @@ def test_a_transaction_keeps_few_copies_of_an_overfull_leaf():
     store = store_with([("SADD", "s", *members[500:])])
     transaction = multi(*(command("SADD", "s", one) for one in members[:500]))
     assert calls_and_bytes(store, transaction)[1] < 50_000_000
+
+
+def test_a_read_of_a_group_weighs_the_entries_that_it_can_deliver():
+    adds = [("XADD", "s", "*", "f", bytes(4000))] * 300
+    store = store_with([("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM"), *adds])
+    reads, in_flight = (
+        parsed("XREADGROUP GROUP g c COUNT 5 STREAMS s >") * 100,
+        parsed("XADD s * f v"),
+    )
+    assert are_light(reads, in_flight * 1000, store.held)
+    assert not are_light(reads, parsed("XADD s *" + " f v" * 1000), store.held)
+    apply(store, [command("XADD", "s", "*", "f", bytes(200_000))])
+    assert not are_light(reads, [], store.held)
