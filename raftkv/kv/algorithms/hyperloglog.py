@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 from itertools import groupby
 from math import inf, sqrt
 from typing import Final
@@ -37,6 +38,9 @@ _RUNS_BYTES_MAX: Final = 1024
 _RUN_VALUE_MAX: Final = 32
 _RUN_MAX: Final = 4
 _ZEROS_MAX: Final = 64
+
+# Estimates that are remembered, each with its string.
+_RECENT_ESTIMATES: Final = 128
 
 # Consecutive non-zero registers.
 _SET: Final = re.compile(rb"[^\0]+")
@@ -242,7 +246,12 @@ def estimate(registers: bytes | bytearray) -> int:
     Source: O. Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", 2017.
     """
     highest = _HASH_BITS + 1
-    counts = [registers.count(value) for value in range(highest + 1)]
+    counts, rest = [], bytes(registers)
+    for value in range(highest + 1):
+        # Few values are frequent, so the rest soon becomes short.
+        others = rest.translate(None, bytes([value])) if value in rest else rest
+        counts.append(len(rest) - len(others))
+        rest = others
     total = REGISTERS * _tau((REGISTERS - counts[highest]) / REGISTERS)
     for count in reversed(counts[1:highest]):
         total = (total + count) * 0.5
@@ -250,6 +259,23 @@ def estimate(registers: bytes | bytearray) -> int:
     if not total:
         return _ESTIMATE_MAX
     return min(int(_ALPHA * REGISTERS * REGISTERS / total + 0.5), _ESTIMATE_MAX)
+
+
+def cardinality(hlls: list[bytes]) -> int:
+    """Estimate the number of distinct elements in all these HyperLogLogs together.
+
+    Raises:
+        CommandError: A string is not a valid HyperLogLog.
+    """
+    if len(hlls) == 1 and len(hlls[0]) <= _DENSE_BYTES:
+        return _recent_cardinality(hlls[0])
+    return estimate(merged(hlls))
+
+
+@lru_cache(maxsize=_RECENT_ESTIMATES)
+def _recent_cardinality(hll: bytes) -> int:
+    """Redis keeps the estimate in the string, which would make counting a write here."""
+    return estimate(registers_of(hll))
 
 
 def _tau(share: float) -> float:

@@ -7,7 +7,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.kv.algorithms.hyperloglog import REGISTERS, encode_registers, estimate, merged, updated
+from raftkv.kv.algorithms.hyperloglog import (
+    REGISTERS,
+    cardinality,
+    encode_registers,
+    merged,
+    updated,
+)
 from raftkv.kv.algorithms.long_string import inverse_edit
 from raftkv.kv.catalog.arguments import Parser, parse_key_and_elements, parse_keys
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
@@ -37,7 +43,7 @@ def pfadd(keyspace: Keyspace, command: Command) -> object:
 def pfcount(keyspace: Keyspace, command: Command) -> object:
     """Execute PFCOUNT. Operands: key, ..."""
     found = [string_of(keyspace.find(key)) for key in command[1:]]
-    return estimate(merged([hll for hll in found if hll is not None]))
+    return cardinality([hll for hll in found if hll is not None])
 
 
 def pfmerge(keyspace: Keyspace, command: Command) -> object:
