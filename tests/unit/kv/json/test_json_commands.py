@@ -11,7 +11,7 @@ from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.guard import GUARD
-from raftkv.kv.json.marks_cache import RECENT_MARKS
+from raftkv.kv.json.marks_cache import RECENT_MARKS, MarksCache
 from raftkv.kv.json.scanner import marks_of
 from raftkv.kv.json.splices import Splices
 from raftkv.kv.store import KvStore
@@ -234,6 +234,18 @@ def test_a_merge_reaches_nested_matches_first(document, steps, patch):
         parent[key] = merged(parent[key], patch)
     if found:
         _check_write(compact(document), ("MERGE k", path_text(steps), compact(patch)), tree)
+
+
+def test_the_oldest_marks_make_room_also_after_a_change_was_stopped(monkeypatch):
+    monkeypatch.setattr("raftkv.kv.json.marks_cache._BYTES_MAX", 100 * 2001)
+    cache, texts = MarksCache(), [compact([0] * 1000) for _ in range(150)]
+    for text in texts:
+        with monkeypatch.context() as patch:
+            patch.setattr(cache, "_drop", None)
+            with pytest.raises(TypeError):
+                cache.of(text)
+        cache.of(text)
+    assert [cache.find(text) is not None for text in texts] == [False] * 50 + [True] * 100
 
 
 def test_dry_runs_and_writes_evict_no_marks_of_current_documents(monkeypatch):
