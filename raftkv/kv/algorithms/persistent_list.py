@@ -392,22 +392,55 @@ def _updated(node: Node, gone: list[Any], added: list[Any]) -> list[Node]:
     """
     if type(node) is not Branch:
         return _cut(_updated_leaf(node, gone, added))
-    children = node.children
-    parts: list[Node] = []
-    passed = gone_first = added_first = 0
-    while heads := gone[gone_first : gone_first + 1] + added[added_first : added_first + 1]:
-        following = bisect_right(node.separators, min(heads), passed) + 1
+    children, separators = node.children, node.separators
+    changes: dict[int, list[Node]] = {}
+    number = gone_first = added_first = 0
+    while gone_first < len(gone) or added_first < len(added):
+        heads = gone[gone_first : gone_first + 1] + added[added_first : added_first + 1]
+        number = bisect_right(separators, min(heads), number)
         gone_end, added_end = len(gone), len(added)
-        if following < len(children):
-            bound = node.separators[following - 1]
-            gone_end = bisect_left(gone, bound, gone_first)
-            added_end = bisect_left(added, bound, added_first)
-        changed = _updated(
-            children[following - 1], gone[gone_first:gone_end], added[added_first:added_end]
+        if number < len(separators):
+            gone_end = _end_below(gone, gone_first, separators[number])
+            added_end = _end_below(added, added_first, separators[number])
+        changes[number] = _updated(
+            children[number], gone[gone_first:gone_end], added[added_first:added_end]
         )
-        parts = _rebalanced(_rebalanced(parts, [], children[passed : following - 1]), changed, [])
-        passed, gone_first, added_first = following, gone_end, added_end
+        gone_first, added_first = gone_end, added_end
+    if all(len(changed) == 1 and not _is_small(changed[0]) for changed in changes.values()):
+        return [_with_children(node, changes)]
+    parts: list[Node] = []
+    passed = 0
+    for number, changed in changes.items():
+        parts = _rebalanced(_rebalanced(parts, [], children[passed:number]), changed, [])
+        passed = number + 1
     return _branches(_rebalanced(parts, [], children[passed:]))
+
+
+def _end_below(elements: list[Any], first: int, bound: Any) -> int:
+    """Like `bisect_left`, but quick if the result is near `first`, as for scattered changes."""
+    for position in range(first, min(first + 2, len(elements))):
+        if not elements[position] < bound:
+            return position
+    return bisect_left(elements, bound, min(first + 2, len(elements)))
+
+
+def _with_children(node: Branch, changes: dict[int, list[Node]]) -> Branch:
+    """Replace some children by one node each, in ascending order, without visiting the others."""
+    branch = _allocate(Branch)
+    branch.children = children = node.children.copy()
+    branch.separators = node.separators.copy()
+    branch.shift = node.shift
+    starts: list[int] = []
+    grown = 0
+    for number, (child,) in changes.items():
+        starts += [start + grown for start in node.starts[len(starts) : number]]
+        grown += size_of(child) - size_of(children[number])
+        children[number] = child
+        if number:
+            branch.separators[number - 1] = _first_of(child)
+    branch.starts = starts + [start + grown for start in node.starts[len(starts) :]]
+    branch.size = node.size + grown
+    return branch
 
 
 def _updated_leaf(leaf: Leaf, gone: list[Any], added: list[Any]) -> Leaf:
