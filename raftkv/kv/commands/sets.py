@@ -6,7 +6,6 @@ Members are ordered in the same way as the fields of a hash.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import chain
 from typing import Any, Final
 
 from raftkv.config.schema import Limits
@@ -355,11 +354,14 @@ def _intersection(sets: list[Set], limit: int = 0) -> list[bytes]:
     # Only the first, which sees every member: there may be thousands of sets.
     others[:1] = [other.for_lookups(smallest.size) for other in others[:1]]
     found: list[bytes] = []
-    for member in chain.from_iterable(smallest.elements()):
-        if all(other.has(member) for other in others):
-            found.append(member)
-            if len(found) == limit:
+    for members in smallest.elements():
+        for other in others:
+            members = [member for member in members if other.has(member)]
+            if not members:
                 break
+        found += members
+        if 0 < limit <= len(found):
+            return found[:limit]
     return found
 
 
