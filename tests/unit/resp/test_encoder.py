@@ -72,6 +72,20 @@ def test_value_encodes_as_expected_in_resp2_and_resp3(value: object, resp2: byte
         assert b"".join(parts) == expected + b":7\r\n"
 
 
+@given(st.floats() | st.integers(-(10**18), 10**18).map(float))
+def test_a_double_has_the_digits_that_printf_gives_it(number: float) -> None:
+    assert encode([number], 3) == b"*1\r\n,%.17g\r\n" % number
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_only_a_large_string_ends_a_part_of_a_list(protocol: int) -> None:
+    rows, large = [[b"id", PairList([b"member", 1.5])]] * 100, bytes(LARGE_BYTES)
+    parts: list[bytes] = []
+    encode_results([[rows, [large], rows]], protocol, parts)
+    assert len(parts) == 3
+    assert parts[1] is large
+
+
 def test_an_error_stays_on_one_line() -> None:
     assert encode_error("ERR a\r\nb\nc") == b"-ERR a  b c\r\n"
     assert encode_error("ERR \udcff") == b"-ERR \xff\r\n"

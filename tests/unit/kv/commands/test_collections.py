@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import subprocess
 import sys
+from itertools import chain, pairwise
 from typing import Any
 
 import pytest
@@ -90,6 +91,20 @@ def test_snapshot_parts_are_bounded_and_deterministic(kind: str) -> None:
     apply(large, [ADD[kind](b"large", [b"x" * 30_000 + name for name in names(40)])])
     assert max(size for _, size in parts_of(value_of(large, b"large"))) <= PART_BYTES + 70_000
     assert snapshot_slices(reload(large)) == snapshot_slices(large)
+
+
+@every_type
+def test_a_snapshot_part_ends_exactly_where_the_next_element_would_not_fit(kind: str) -> None:
+    store = filled(kind, 1500)
+    apply(store, [ADD[kind](b"k", [bytes(size) for size in (*range(1, 900), 2 * PART_BYTES)])])
+    value = value_of(store)
+    parts, width = list(parts_of(value)), value.width
+    assert [one for part, _ in parts for one in part] == [*chain.from_iterable(value.elements())]
+    for part, size in parts:
+        assert size == value.bytes_in(part)
+        assert len(part) == width or (len(part) - width < PART_ELEMENTS and size <= PART_BYTES)
+    for (part, size), (following, _) in pairwise(parts):
+        assert len(part) >= PART_ELEMENTS or size + value.bytes_in(following[:width]) > PART_BYTES
 
 
 @every_type
