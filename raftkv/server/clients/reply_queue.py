@@ -269,7 +269,9 @@ class ReplyQueue:
                     if room != before:
                         # Errors always reduce `room`; small strings and numbers do not.
                         head.count_errors(results[:done])
-                        has_lists = has_lists or any(isinstance(one, list) for one in results[:done])
+                        has_lists = has_lists or any(
+                            isinstance(one, list) for one in results[:done]
+                        )
                     if done < len(results):
                         head.results = results[done:]
                         head.first += done
