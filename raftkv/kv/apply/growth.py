@@ -1,7 +1,7 @@
 """The one rule for memory: whether a command may run, and whether it must be undone afterwards.
 
 Apply, dry runs, sessions, chunked commands, transactions and scripts all ask this module, so they
-agree. Only the store's loop and `hot_loops` compare sizes themselves, to learn whether to ask.
+agree. Only `hot_loops` compares sizes itself, to learn whether to ask.
 
 `maxmemory` and the capacity refuse commands by their opcode, before they run. The ceiling lies
 above the capacity, and goes by the bytes that a command, transaction or script has added in total.
@@ -57,7 +57,7 @@ _WRAPPERS: Final = frozenset(
 )
 # These add only what a pop has removed, and an element would be lost if they were refused.
 _RETURNS: Final = frozenset((Opcode.POP_RETURN, Opcode.SESSION_RETURN))
-_NEVER_REFUSED: Final = _WRAPPERS | _RETURNS
+_NEVER_REFUSED: Final = frozenset(map(int, _WRAPPERS | _RETURNS))
 # Their results are not counted against the memory limit: they count those of their inner commands
 # themselves, or return nothing that could be a copy.
 _CHARGED_INSIDE: Final = frozenset(
@@ -75,17 +75,18 @@ _FILLING: Final = _GROWING | _DELIVERIES | {int(Opcode.MOVE), int(Opcode.SWAPDB)
 def execute_within_limits(keyspace: Keyspace, handler: Handler, command: Command) -> object:
     """Return a command's result or its error; a command that exceeds a limit is undone."""
     dataset = keyspace.dataset
-    revision, used, sizes = keyspace.revision, dataset.used, limited_sizes(keyspace)
+    revision, used = keyspace.revision, dataset.used
+    is_limited = dataset.database_limits and command[0] not in _NEVER_REFUSED
+    sizes = keyspace.database_sizes() if is_limited else None
     try:
         if used > dataset.bound:
             check_room(keyspace, command)
-        result = GUARD.run(handler, keyspace, command)
-        if (
-            sizes is not None
-            or dataset.used > dataset.ceiling
-            or keyspace.batch.usage.written > WRITTEN_BYTES_FREE
-        ):
-            check_outcome(keyspace, command, result, used, sizes)
+        is_tried = GUARD.is_active
+        result = GUARD.run(handler, keyspace, command) if is_tried else handler(keyspace, command)
+        if dataset.used > dataset.ceiling or (sizes is not None and is_above_a_ceiling(keyspace)):
+            check_growth(keyspace, command, used, sizes)
+        if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
+            charge_result(keyspace, command, result)
     except AbortError as error:
         keyspace.roll_back(revision)
         return ErrorReply(error.message)
@@ -102,9 +103,10 @@ def limited_sizes(keyspace: Keyspace) -> list[int] | None:
 def is_above_a_ceiling(keyspace: Keyspace) -> bool:
     """Whether the dataset is above its ceiling, or a database above its limit."""
     dataset, sizes = keyspace.dataset, keyspace.database_sizes()
-    return dataset.used > dataset.ceiling or any(
-        sizes[database] > limit.bytes_max for database, limit in dataset.database_limits.items()
-    )
+    for database, limit in dataset.database_limits.items():
+        if sizes[database] > limit.bytes_max:
+            return True
+    return dataset.used > dataset.ceiling
 
 
 def is_full(keyspace: Keyspace) -> bool:
@@ -125,22 +127,6 @@ def check_room(keyspace: Keyspace, command: Command) -> None:
     """Raise `CommandError` if a command must be refused before it starts."""
     if lacks_room(keyspace, (command,)):
         raise CommandError(OUT_OF_MEMORY)
-
-
-def check_outcome(
-    keyspace: Keyspace,
-    command: Command,
-    result: object,
-    used_before: int,
-    sizes_before: list[int] | None,
-) -> None:
-    """Check a command that has just run with `check_growth`, and against its entry's limit.
-
-    Raises:
-        AbortError: The command must be undone.
-    """
-    check_growth(keyspace, command, used_before, sizes_before)
-    charge_result(keyspace, command, result)
 
 
 def charge_result(keyspace: Keyspace, command: Command, result: object) -> None:
