@@ -27,7 +27,7 @@ from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR
 from raftkv.kv.guard import GUARD
-from raftkv.kv.lua.stand_ins import CROWD, StandIn, StandIns, only_passes_on
+from raftkv.kv.lua.stand_ins import CROWD, StandIn, StandIns
 from raftkv.kv.scripts.eval import MEMORY_BYTES_MIN, UNDONE
 from raftkv.system.safe_point import safe_point
 
@@ -76,7 +76,6 @@ class Interpreter:
     Attributes:
         memory_bytes: What it may hold, including cached scripts and uncollected garbage.
         has_grown: It has held more than `MEMORY_BYTES_MIN`, or a stand-in.
-        source: That of the running script; empty for a function.
     """
 
     def __init__(self, check_time: Callable[[], None]) -> None:
@@ -91,7 +90,7 @@ class Interpreter:
         )
         self._check_time = check_time
         self._unchecked_bytes = 0
-        self.source, self.stand_ins = b"", StandIns()
+        self.stand_ins = StandIns()
         # lupa may allocate when Lua collects a Python object, so these keep every stand-in.
         self._anchors: list[Any] = []
         self._stop_reason: str | None = None
@@ -176,17 +175,20 @@ class Interpreter:
         Raises:
             ScriptStoppedError: The script has exceeded its time or memory.
         """
+        stand_ins = self.stand_ins
+        if isinstance(values, list) and len(values) > CROWD and stand_ins.are_possible():
+            return self._table_with_stand_ins(values)
         size = self._unchecked_bytes + _ELEMENT_BYTES * len(values)
+        for value in values if isinstance(values, list) else (*values, *values.values()):
+            if type(value) is bytes:
+                length = len(value)
+                size += length
+                if length > stand_ins.longest_bytes:
+                    stand_ins.longest_bytes = length
         if size <= UNCHECKED_BYTES:
-            for value in values if isinstance(values, list) else (*values, *values.values()):
-                if type(value) is bytes:
-                    size += len(value)
-            if size <= UNCHECKED_BYTES:
-                self._unchecked_bytes = size
-                return self._lua.table_from(values)
+            self._unchecked_bytes = size
+            return self._lua.table_from(values)
         if isinstance(values, list):
-            if len(values) > CROWD and only_passes_on(self.source):
-                return self._table_with_stand_ins(values)
             return self._lua.table_from(self._checked(values))
         table = self._lua.table()
         flat = self._checked(chain.from_iterable(values.items()))
@@ -270,6 +272,8 @@ class Interpreter:
                     result = function(*args)
                     used: int = lua.get_memory_used()
                     if type(result) is bytes:
+                        if len(result) > self.stand_ins.longest_bytes:
+                            self.stand_ins.longest_bytes = len(result)
                         if used + len(result) > limit:
                             self._check_fits(result)
                             used = lua.get_memory_used()

@@ -3,16 +3,18 @@
 Lua 5.1 hashes the length of a string and 32 of its bytes, and compares a new string with all others
 of the same hash. The jobs of a queue often differ only in an id, so a backlog takes quadratic time.
 
-A script that cannot look at the contents of a string gets a `StandIn` for most strings of a crowd.
-Lua sees it as userdata with a length, and every other operation on it raises an error.
+So a script gets a `StandIn` for most strings of a crowd. Lua sees it as userdata with a length.
+Most other operations on it raise an error, and the script then runs again with real strings. Its
+text must show only that it catches no error, and uses nothing that accepts userdata silently.
 """
 
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
+
+from raftkv.kv.scripts.eval import UndoneError
 
 # So many strings with one hash enter Lua from one list.
 CROWD: Final = 2000
@@ -22,39 +24,62 @@ _SOURCE_BYTES_MAX: Final = 16 * 1024
 _TOKEN: Final = re.compile(
     rb"""(?P<comment> --\[(=*)\[.*?\]\2\] | --[^\r\n]* )
     | (?P<text> \[(=*)\[.*?\]\4\] | "(?:\\.|[^"\\])*" | '(?:\\.|[^'\\])*' )
-    | \w+ | [<>=~]= | \.\. | \S""",
+    | \w+ | [<>=~]= | \.\.\.? | \S""",
     re.DOTALL | re.VERBOSE,
 )
-# Whatever could tell a stand-in from its string, in tokens that single spaces separate.
+# The next patterns match tokens that single spaces separate.
+_HARMLESS: Final = re.compile(
+    rb"""[ ](?:redis|server) [ ]\.[ ]p?call (?=[ ])
+    # An equality whose one operand cannot be a long string.
+    | [ ][=~]= (?=[ ](?:\d\w*|nil|true|false|''|\#[ ]\w+) [ ](?![-+*/%^.:({\[']))
+    | (?<![-+*/%^.\#]) [ ](?:\d\w*|nil|true|false|\#[ ]\w+) [ ][=~]= (?=[ ])
+    # Appending to a list.
+    | (?<![,.]) [ ]\w+ [ ]\[[ ]\#[ ]\w+[ ]\+[ ]1[ ]\][ ]= (?=[ ])""",
+    re.VERBOSE,
+)
+# Whatever could tell a stand-in from its string without ending the script.
 _LOOKS: Final = re.compile(
     rb"""[ ](?:
-        \.\. | :
-        # The globals, apart from those that only count, iterate or call commands.
-        | _G | assert | bit | cjson | cmsgpack | collectgarbage | coroutine | error | gcinfo
-        | getmetatable | load | loadstring | os | (?<!\.[ ])pcall | rawequal | rawget | rawset
-        | setmetatable | string | struct | tonumber | tostring | type | xpcall
-        | (?:redis|server) (?![ ]\.[ ]p?call[ ]) | table (?![ ]\.[ ]insert[ ])
+        _G | bit | cjson | cmsgpack | collectgarbage | coroutine | gcinfo | getmetatable | load
+        | loadstring | os | pcall | rawequal | rawget | rawset | redis | server | setmetatable
+        | struct | tostring | type | xpcall
         # A key of a table, and a field of a reply.
         | (?:\]|\.[ ]\w+) (?:[ ],[ ]\w+)* [ ]= | err | ok | big_number | verbatim_string
-        | [<>] | [<>=~]=
     )[ ]""",
     re.VERBOSE,
 )
-# With such an operand, a comparison cannot depend on the contents of a string.
-_HARMLESS_COMPARISON: Final = re.compile(
-    rb" (?:\d\w*|nil|false|# \w+) (?:[<>=~]=|[<>])(?= )"
-    rb"| (?:[<>=~]=|[<>])(?= (?:\d\w*|nil|false|#) )"
-)
+# Whatever could yield a long string that the host has not passed.
+_BUILDS: Final = re.compile(rb" (?:\.\.|:|string|concat|'long') |\w{%d}" % _HASHED_BYTES)
+# `tonumber` might accept such a string, but returns nil for a stand-in.
+_NUMBER: Final = re.compile(rb"\s*+[+-]?(?:inf|nan|[\da-fpx.+-]++\s*+(?:\0|\Z))", re.IGNORECASE)
+
+# What a script does with its strings.
+LOOKS: Final = 0
+PASSES_ON: Final = 1
+EQUATES: Final = 2
 
 
-def only_passes_on(source: bytes) -> bool:
-    """Whether a script, which has compiled, certainly ignores the contents of its strings."""
+class RepeatError(UndoneError):
+    """A stand-in may have changed what a script did, so it must run again without any."""
+
+
+def use_of(source: bytes) -> int:
+    """Return `LOOKS`, `PASSES_ON` or `EQUATES` for a script that has compiled."""
     if not 0 < len(source) <= _SOURCE_BYTES_MAX:
-        return False
-    tokens = [
-        b"''" if one["text"] else one[0] for one in _TOKEN.finditer(source) if not one["comment"]
-    ]
-    return not _LOOKS.search(_HARMLESS_COMPARISON.sub(b"", b" %b " % b" ".join(tokens)))
+        return LOOKS
+    tokens = [_simplified(one) for one in _TOKEN.finditer(source) if not one["comment"]]
+    rest = _HARMLESS.sub(b" _", b" %b " % b" ".join(tokens))
+    if _LOOKS.search(rest):
+        return LOOKS
+    if b" == " not in rest and b" ~= " not in rest:
+        return PASSES_ON
+    return LOOKS if _BUILDS.search(rest) else EQUATES
+
+
+def _simplified(token: re.Match[bytes]) -> bytes:
+    if not token["text"]:
+        return token[0]
+    return b"''" if len(token[0]) < _HASHED_BYTES else b"'long'"
 
 
 class StandIn:
@@ -71,29 +96,63 @@ class StandIn:
 
 
 class StandIns:
-    """The stand-ins of one interpreter.
+    """The stand-ins of one interpreter, which is closed after the first script that gets any.
+
+    Lua compares userdata by identity. So for a script that tests equality, no text may be both a
+    stand-in and a string.
 
     Attributes:
         by_text: All that it has been given.
         held_bytes: The total length of their strings.
+        longest_bytes: The length of the longest reply that has entered Lua without `replace`.
     """
 
     def __init__(self) -> None:
         self.by_text: dict[bytes, StandIn] = {}
-        self.held_bytes = 0
+        self.held_bytes = self.longest_bytes = 0
+        self._source = b""
+        self._args: tuple[bytes, ...] = ()
+        self._use: int | None = None
+        # Hashes of the strings that `replace` has let through.
+        self._entered: set[int] = set()
+
+    def begin(self, source: bytes, args: tuple[bytes, ...]) -> None:
+        """Note the script that runs next, and its arguments; an empty `source` gets no stand-in."""
+        self._source, self._args, self._use, self.longest_bytes = source, args, None, 0
+        if self._entered:
+            self._entered = set()
+
+    def are_possible(self) -> bool:
+        """Whether the running script may get stand-ins."""
+        if self._use is None:
+            self._use = use_of(self._source)
+            if self._use == EQUATES:
+                self._entered.update(map(hash, self._args))
+        return self._use != LOOKS
+
+    def may_have_misled(self) -> bool:
+        """Whether the script may have compared a stand-in with its own string."""
+        if self._use != EQUATES or not self.by_text:
+            return False
+        return self.longest_bytes >= min(map(len, self.by_text))
 
     def replace(self, values: Iterable[Any], added: list[StandIn]) -> Iterator[Any]:
         """Yield the values, with stand-ins for the strings beyond a crowd; collect the new ones."""
-        counts: Counter[tuple[int, bytes]] = Counter()
+        counts: dict[tuple[int, bytes], int] = {}
         for value in values:
-            if type(value) is bytes and len(value) >= _HASHED_BYTES:
+            if type(value) is not bytes or len(value) < _HASHED_BYTES:
+                yield value
+            elif self.by_text and value in self.by_text:
+                yield self.by_text[value]
+            else:
                 step = len(value) // _HASHED_BYTES + 1
                 hashed = len(value), value[: step - 2 : -step]
-                counts[hashed] += 1
-                if counts[hashed] > CROWD:
-                    if value not in self.by_text:
-                        added.append(self.by_text.setdefault(value, StandIn(value)))
-                        self.held_bytes += len(value)
-                    yield self.by_text[value]
+                count = counts[hashed] = counts.get(hashed, 0) + 1
+                if count > CROWD and hash(value) not in self._entered and not _NUMBER.match(value):
+                    added.append(self.by_text.setdefault(value, StandIn(value)))
+                    self.held_bytes += len(value)
+                    yield added[-1]
                     continue
-            yield value
+                if self._use == EQUATES:
+                    self._entered.add(hash(value))
+                yield value
