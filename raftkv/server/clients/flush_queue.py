@@ -3,6 +3,8 @@
 A pipeline adds itself to the queue when results arrive. Each queued pipeline is flushed once, at
 the end of the replica's turn or in the next event loop iteration. This module does no I/O.
 
+Invariant: no queued pipeline waits for longer than that, whoever has completed its request.
+
 Runs only on the event loop thread.
 """
 
@@ -20,11 +22,13 @@ class Flushable(Protocol):
     """A pipeline with unwritten replies.
 
     Attributes:
+        dirty: It has been queued, and not flushed since.
         client: Receives the replies.
         settings: The client's connection settings.
         replies: The reply queue.
     """
 
+    dirty: bool
     client: ReplySink
     settings: ConnectionSettings
     replies: ReplyQueue
@@ -52,8 +56,27 @@ class FlushQueue:
         self.call_later: Callable[[float, Callable[[], None]], object] = _leave_to_the_tick
         self.end_turn = end_turn
         self.after_flush: Callable[[], None] | None = None
-        self._is_scheduled = self._is_flushing = False
+        self._is_scheduled = self._is_flushing = self._is_watching = False
+        self._watched_from = 0
         self._writers: list[Callable[[], None]] = []
+
+    def add(self, pipeline: Flushable) -> None:
+        """Queue a pipeline that is not `dirty` yet."""
+        pipeline.dirty = True
+        self.dirty.append(pipeline)
+        if not (self._is_watching or self._is_scheduled):
+            self._watched_from = len(self.dirty) - 1
+            self._is_watching = self.call_soon(self._flush_leftovers) is not None
+
+    def _flush_leftovers(self) -> None:
+        """Flush what neither a turn nor the arrival of its requests has flushed."""
+        self._is_watching = False
+        if self._is_scheduled:
+            return
+        for pipeline in self.dirty[self._watched_from :]:
+            if pipeline.dirty:
+                self.end_turn()
+                return
 
     def flush_soon(self) -> None:
         """Schedule a flush for the next loop iteration; repeated calls schedule only one."""
@@ -74,6 +97,7 @@ class FlushQueue:
     def write_all(self) -> None:
         """Flush each queued pipeline once."""
         dirty, self.dirty = self.dirty, []
+        self._watched_from = 0
         self._is_flushing = True
         try:
             for pipeline in dirty:

@@ -192,4 +192,3 @@ class LongCommands:
     def _answer(self, waiting: list[Completion], outcome: object) -> None:
         for completion in waiting:
             completion.resolve([outcome])
-            self._context.flush_queue.flush_soon()
