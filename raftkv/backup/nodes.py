@@ -32,7 +32,7 @@ REPLY_S: Final = 10.0
 # The same for a request for the log, which any other node can serve at once. It doubles, up to
 # REPLY_S, while no node is that fast.
 LOG_REPLY_S_MIN: Final = 0.5
-# Limit: how many times that happens. A snapshot takes about 15 s per million keys.
+# Limit: how many times that happens. A busy node's snapshot takes 15 s per million keys.
 WAITS_MAX: Final = 360
 _IMPATIENT_WAITS_MAX: Final = 6
 # Time between two calls of `meanwhile` during a wait.

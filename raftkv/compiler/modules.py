@@ -50,7 +50,7 @@ COMPILED: Final = _names("""
     replica.log: admission disk_space durability durable_log inbox outbox
     replica.memory: dataset_limit
     replica.reads: follower_reads linearizable read_path read_turns
-    replica.runtime: stalls
+    replica.runtime: demand stalls
     replica.snapshots: checkpoints corruption_check lifecycle schedule snapshotter
     replica.writes: chunked_proposals delivery headroom history_compaction in_flight
     replica.writes: leader_proposals proposals script_barrier settings version_upgrade witness_store

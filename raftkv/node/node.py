@@ -355,6 +355,8 @@ class Node:
         )
         if not config.security.peer_secret_file:
             self.listener.forbid_passwords()
+        statistics = self.listener.service.statistics
+        self.replica.context.demand.client_input = lambda: statistics.bytes_received
         self.listener.service.log_level.on_change = observer.set_level
         self.listener.service.leader_tracker.addresses.learn(
             config.node.id, client_tls, is_plain=bool(config.listen.client)

@@ -20,6 +20,7 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.clock.time_keeper import TimeKeeper
 from raftkv.replica.ports import Stopped, stopped_by
 from raftkv.replica.replay import EntryFailedError, report_failed_entry
+from raftkv.replica.runtime.demand import Demand
 from raftkv.replica.runtime.stalls import Stalls
 from raftkv.seams import Clock, Disk, Network, Observer, Worker
 from raftkv.storage.damage import FILE_DAMAGE, contradiction_advice
@@ -104,6 +105,7 @@ class ReplicaContext:
         self.time_keeper.note_old(core.log.last_index)
         self.store.measure_idle_times_with(self.time_keeper.present_ms)
         timing = config.timing
+        self.demand = Demand(timing.heartbeat_ms)
         self.stalls = Stalls(
             core,
             clock,

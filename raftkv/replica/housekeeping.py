@@ -98,6 +98,7 @@ class Housekeeping:
 
     def turn(self, ready: Ready, now_ms: int) -> bool:
         """Advance any background work; return whether it may have ended a request or a view."""
+        self._note_demand(ready, now_ms)
         if ready.wanted:
             self._log.reader.start(ready.wanted)
         if self._context.wal.needs_segment():
@@ -126,6 +127,16 @@ class Housekeeping:
             self._upkeep(ready, now_ms)
             return True
         return is_incremental
+
+    def _note_demand(self, ready: Ready, now_ms: int) -> None:
+        """Record whether clients wait. If none does, let expiry go on in the next turn."""
+        context, leads = self._context, self._core.is_leader
+        if ready.read_ticket or self._writes.batches.pending or self._incremental.pending:
+            context.demand.note(now_ms)
+        elif not leads:
+            context.demand.note_following(ready, now_ms)
+        elif ready.committed and self._writes.clock.hurry(now_ms, context.store, context.demand):
+            context.wake()
 
     def _present_stage(self) -> tuple[bool, int]:
         """Return what decides the leader's first entries; clients wait for those."""

@@ -22,10 +22,12 @@ from typing import Final
 from raftkv.engine.core import RaftCore
 from raftkv.kv.store import KvStore
 from raftkv.replica.clock.wall_clocks import majority_error_ms
+from raftkv.replica.runtime.demand import Demand
 from raftkv.seams import Clock
 from raftkv.types import LeaderTime, Term
 
-# Limit: minimum time between two empty batches, unless a read waits for one.
+# Limit: minimum time between two empty batches, unless a read waits for one, or no client waits
+# while expired keys do.
 TICK_INTERVAL_MS: Final = 20
 # Maximum age of log time on an idle cluster while any key has a TTL.
 FRESH_MS: Final = 1000
@@ -234,6 +236,14 @@ class BatchClock:
             return False
         self._is_awaited = True
         return True
+
+    def hurry(self, now_ms: int, store: KvStore, demand: Demand) -> bool:
+        """Make an empty batch due if an idle node's last one left expired keys; return whether."""
+        is_applied = store.applied_index == self._core.log.last_index
+        if is_applied and store.status.is_expiring and demand.is_idle(now_ms):
+            self._is_awaited = True
+            return True
+        return False
 
     def stamp(self, store: KvStore) -> tuple[int, int]:
         """Return the timestamps (log time and lease time) for a batch proposed now."""

@@ -13,18 +13,20 @@ checkpoint.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.snapshot.writer import StateSnapshot
 from raftkv.kv.store import KvStore
+from raftkv.replica.runtime.demand import Demand
 from raftkv.replica.snapshots.corruption_check import STATES_MAX, CorruptionCheck
 from raftkv.replica.snapshots.snapshotter import Snapshotter
 from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration, Index
 
-# Pause between two increments of hashing. The check may take long, but must not slow down clients.
+# Pause between two increments of hashing, unless the node is idle. The check may take long, but
+# must not slow down clients.
 SLICE_PAUSE_MS: Final = 5
 
 
@@ -36,6 +38,8 @@ class Checkpoints(LeaderProposal):
         corruption_check: CorruptionCheck,
         snapshotter: Snapshotter,
         *,
+        demand: Demand,
+        wake: Callable[[], None],
         interval_ms: int,
         now_ms: int,
     ) -> None:
@@ -44,12 +48,16 @@ class Checkpoints(LeaderProposal):
         Args:
             corruption_check: Receives the hashes, and tracks which peers request a checkpoint.
             snapshotter: Requests a checkpoint before each snapshot, and takes the snapshot there.
+            demand: Says whether hashing must pause for clients.
+            wake: Schedules a turn.
             interval_ms: Time between unrequested checkpoints; 0 disables them.
             now_ms: Monotonic time.
         """
         super().__init__()
         self._corruption_check = corruption_check
         self._snapshotter = snapshotter
+        self._demand = demand
+        self._wake = wake
         self._interval_ms = interval_ms
         self._reached_ms = now_ms
         self._state_snapshot: StateSnapshot | None = None
@@ -109,6 +117,9 @@ class Checkpoints(LeaderProposal):
             now_ms: Monotonic time.
             leads: This node can propose a checkpoint itself.
         """
+        if self._state_snapshot is not None and self._demand.is_idle(now_ms):
+            self._slice_ms = now_ms
+            self._wake()
         if self._state_snapshot is not None and (
             now_ms >= self._slice_ms or self._state_snapshot.retains_too_much
         ):

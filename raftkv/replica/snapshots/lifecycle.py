@@ -118,6 +118,7 @@ class SnapshotLifecycle:
             compactor=self.compactor,
             corruption_check=corruption_check,
             space=log.space,
+            demand=context.demand,
             deliver=self._on_taken,
             synced_sequence=lambda: context.wal.synced_sequence,
             repair=context.repair_or_fail,
@@ -127,6 +128,8 @@ class SnapshotLifecycle:
         self.checkpoints = Checkpoints(
             corruption_check,
             self.snapshotter,
+            demand=context.demand,
+            wake=context.wake,
             interval_ms=config.timing.checkpoint_interval_ms,
             now_ms=clock.now_ms(),
         )

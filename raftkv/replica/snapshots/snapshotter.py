@@ -3,7 +3,8 @@
 A snapshot is taken on request, or once an interval of log has been applied since the last one
 (`replica.snapshots.schedule`). The main thread encodes the store piece by piece. The background
 worker compresses and writes one piece at a time, then reads the file back in pieces, with a pause
-after each (ADR 32). Once a restart would take long, it keeps pace with the writes (ADR 89).
+after each while clients need the node (ADR 32). Once a restart would take long, it keeps pace with
+the writes (ADR 89).
 
 The file gets its final name only once a checkpoint at or after its index shows that a quorum has
 the same data in memory (`replica.snapshots.checkpoints`). A bit flip in this node's memory must not
@@ -29,6 +30,7 @@ from raftkv.kv.snapshot.writer import StateSnapshot
 from raftkv.kv.store import KvStore
 from raftkv.replica.log.disk_reserve import store_bytes
 from raftkv.replica.log.disk_space import DiskSpaceGuard
+from raftkv.replica.runtime.demand import Demand
 from raftkv.replica.snapshots.compactor import Compactor
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
 from raftkv.replica.snapshots.schedule import SnapshotSchedule
@@ -47,9 +49,9 @@ from raftkv.storage.damage import FILE_DAMAGE
 from raftkv.storage.snapshots import SnapshotStore, SnapshotWriter
 from raftkv.types import Configuration, Index, SnapshotMeta, SnapshotStats, Term
 
-# Minimum time between the starts of two pieces. A piece takes about 2 ms across two threads, so a
-# snapshot leaves three quarters of the time to clients, and takes about 1.5 s per 100,000 small
-# keys.
+# Minimum time between the starts of two pieces, unless the node is idle. A piece takes about 2 ms
+# across two threads, so a snapshot leaves three quarters of the time to clients, and takes about
+# 1.5 s per 100,000 small keys.
 PIECE_INTERVAL_MS: Final = 8
 # Pieces taken at once, without a pause, while writes make the snapshot retain too much memory or
 # the next snapshot is overdue.
@@ -179,6 +181,7 @@ class Snapshotter:
         compactor: Compactor,
         corruption_check: CorruptionCheck,
         space: DiskSpaceGuard,
+        demand: Demand,
         deliver: Callable[[SnapshotTaken], None],
         wake: Callable[[], None],
         synced_sequence: Callable[[], int],
@@ -194,6 +197,7 @@ class Snapshotter:
         self._compactor = compactor
         self._corruption_check = corruption_check
         self._space = space
+        self._demand = demand
         self._deliver = deliver
         self._wake = wake
         self._fail = fail
@@ -337,7 +341,7 @@ class Snapshotter:
             self._answer(self._schedule.snapshot_index)
         elif attempt.next_ms is None:
             self._confirm(attempt, now_ms)
-        elif now_ms >= attempt.next_ms or self._is_pressed(attempt):
+        elif now_ms >= attempt.next_ms or self._is_pressed(attempt) or self._demand.is_idle(now_ms):
             if attempt.steps is not None:
                 count = self._paced_count(attempt, _APPLY_MS_PER_CHUNK)
                 job = partial(_take_steps, attempt.steps, count)

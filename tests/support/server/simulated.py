@@ -16,6 +16,7 @@ from raftkv.config.schema import Limits, WritesConfig
 from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.server.listener import TICK_S, ClientListener
 from raftkv.server.net.connection import ClientConnection
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.types import NodeId
 from raftkv.types.peer_frames import REPLICA_FRAMES
 from tests.support.fakes import FakeObserver
@@ -51,6 +52,12 @@ def _before(owner: object, method: str, call: Callable[..., object]) -> None:
     setattr(owner, method, both)
 
 
+def _is_unflushed(pipeline: RequestPipeline) -> bool:
+    queue = pipeline.replies.queue
+    is_finished = bool(queue) and getattr(queue[0], "finished", False)
+    return pipeline.dirty or (is_finished and pipeline.client.writable)
+
+
 class Server:
     """The front end of one simulated node.
 
@@ -69,8 +76,10 @@ class Server:
         links = _Links(node.cluster.network, node)
         self.listener = ClientListener(node.replica, links, config, node.clock, self.observer)
         self.service = self.listener.service
-        self.service.flush_queue.call_soon = lambda call: self._later(0.00001, call)
+        self._soon_count = 0
+        self.service.flush_queue.call_soon = self._soon
         self.service.flush_queue.call_later = self._later
+        node.replica.context.demand.client_input = lambda: self.service.statistics.bytes_received
         node.receive = self._receive
         node.cluster.network.servers[node.name] = self
         self._sockets: list[SimSocket] = []
@@ -120,6 +129,22 @@ class Server:
     def _count_round(self, *_: object) -> None:
         self.read_rounds += 1
 
+    def _soon(self, call: Callable[[], None]) -> bool:
+        def run() -> None:
+            self._soon_count -= 1
+            call()
+
+        self._soon_count += 1
+        return self._later(0.00001, run)
+
+    def _check_flushed(self) -> None:
+        """Fail if a reply is ready, and only the timer or an unrelated turn would send it."""
+        if self._soon_count:
+            return
+        pipelines = [one.pipeline for one in self.service.clients.all()]
+        if self.service.peers.receiver.replies.unsent or any(map(_is_unflushed, pipelines)):
+            raise Violation(f"a reply waits on {self.node.name}", invariant="replies_leave_at_once")
+
     def _later(self, seconds: float, call: Callable[[], None]) -> bool:
         node = self.node
 
@@ -134,6 +159,7 @@ class Server:
 
     def _tick(self) -> None:
         self.ticked_ms = self.node.world.now_ms
+        self._check_flushed()
         self.service.tick()
         self._later(TICK_S, self._tick)
 

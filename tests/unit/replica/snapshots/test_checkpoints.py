@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import count
 from typing import cast
 
 import pytest
@@ -11,6 +12,7 @@ from raftkv.config.schema import TimingConfig
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.snapshot.writer import PIECE_BYTES_MAX
 from raftkv.kv.store import KvStore
+from raftkv.replica.runtime.demand import Demand
 from raftkv.replica.snapshots.checkpoints import SLICE_PAUSE_MS, Checkpoints
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
 from raftkv.replica.snapshots.snapshotter import CHECKPOINT_WAIT_MS, Snapshotter
@@ -188,9 +190,13 @@ def turns_of_a_walk(*, took_pieces: list[bool]) -> int:
     value = bytes(PIECE_BYTES_MAX - 100)
     apply(store, [(int(Opcode.SET), b"large%d" % number, value) for number in range(10)])
     snapshotter, corruption_check = FakeSnapshotter(), FakeAgreement()
+    demand = Demand(heartbeat_ms=50)
+    demand.client_input = count(1).__next__
     checkpoints = Checkpoints(
         cast(CorruptionCheck, corruption_check),
         cast(Snapshotter, snapshotter),
+        demand=demand,
+        wake=lambda: None,
         interval_ms=0,
         now_ms=0,
     )

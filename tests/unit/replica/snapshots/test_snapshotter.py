@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import count
 from typing import Any
 
 import pytest
@@ -28,6 +29,11 @@ def led(limits: Limits | None = None) -> tuple[SimCluster, SimNode]:
     cluster = healthy(11, limits=limits)
     leader = leader_of(cluster)
     return cluster, leader
+
+
+def keep_busy(node: SimNode) -> None:
+    """Let a client of this node send all the time."""
+    node.replica.context.demand.client_input = count().__next__
 
 
 def request(node: SimNode, into: list[Any]) -> None:
@@ -131,6 +137,8 @@ def test_a_full_disk_ends_the_attempt_and_not_the_node() -> None:
 def test_an_attempt_that_is_given_up_does_not_take_the_file_of_the_next_one() -> None:
     """The worker that removes the old file may be slow, and all attempts use the same name."""
     cluster, leader = led()
+    for node in cluster.nodes.values():
+        keep_busy(node)
     append(cluster, leader, 5)
     first: list[Any] = []
     second: list[Any] = []
@@ -174,9 +182,9 @@ def test_a_tail_is_kept_for_followers_that_lag_a_little(keep: int) -> None:
     assert status.first_index == (1 if keep else status.snapshot_index + 1)
 
 
-def fill_pieces(cluster: SimCluster, node: SimNode, count: int) -> None:
+def fill_pieces(cluster: SimCluster, node: SimNode, pieces: int) -> None:
     """Write values that each fill one piece of the snapshot."""
-    for number in range(count):
+    for number in range(pieces):
         command = (int(Opcode.SET), b"large%d" % number, bytes(PIECE_BYTES_MAX - 100))
         call(cluster, node.replica.writes.propose, [command])
 
@@ -197,6 +205,7 @@ def snapshot_ms(cluster: SimCluster, node: SimNode, *, log_bytes: int = 0) -> tu
     Returns:
         The time taken to write it, and the time from its confirmation to its end.
     """
+    keep_busy(node)
     attempt, answers = begun(cluster, node)
     node.replica.snapshots.schedule.note_applied(log_bytes)
     began_ms = cluster.world.now_ms
