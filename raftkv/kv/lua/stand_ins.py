@@ -124,11 +124,12 @@ class StandIns:
 
     def are_possible(self) -> bool:
         """Whether the running script may get stand-ins."""
-        if self._use is None:
-            self._use = use_of(self._source)
-            if self._use == EQUATES:
+        use = self._use
+        if use is None:
+            use = self._use = use_of(self._source)
+            if use == EQUATES:
                 self._entered.update(map(hash, self._args))
-        return self._use != LOOKS
+        return use != LOOKS
 
     def may_have_misled(self) -> bool:
         """Whether the script may have compared a stand-in with its own string."""
