@@ -36,6 +36,7 @@ GATEWAY_METRICS: Final[Mapping[str, str]] = {
     "relayed_total": "Connections that became relays, by `reason`",
     "returned_total": "Popped elements that were put back, because they had reached no client",
     "unprotected_total": "Batches sent without a session, which a failover would not resume",
+    "confirmed_total": "Batches of reads that the gateway has confirmed, which saves a round trip",
     "closed_total": "Connections that the gateway closed or refused, by `reason`",
     "tls_chain_ends_seconds": "Earliest expiry of `--listen-cert` and its CAs, as Unix time",
     "tls_files_refused": "1 while a changed file of the TLS listener is invalid and not in use",
@@ -68,6 +69,7 @@ def _read_metrics(gateway: Gateway, tls: ListenerTls | None) -> dict[str, int | 
         "relayed_total": now.relayed_total,
         "returned_total": now.returned_total,
         "unprotected_total": now.unprotected_total,
+        "confirmed_total": now.confirmed_total,
         "closed_total": now.closed_total,
     }
     if tls is not None:

@@ -18,7 +18,8 @@ COMPILED: Final = _names("""
     engine: core election engine failure_detector follower leader_transfer local_node log
     engine: log_on_disk membership messages proposals read_index ready replication rounds staleness
     gateway.resume: client client_output client_socket conversation input_end memory_limit node_link
-    gateway.resume: notices read_pacer request_queue session_pool trunks
+    gateway.resume: command_names notices read_confirmer read_pacer read_quorum request_queue
+    gateway.resume: session_pool trunks
     kv: guard status store
     kv.acl: checker requests
     kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map
@@ -49,13 +50,13 @@ COMPILED: Final = _names("""
     replica.cluster: catch_up changes membership
     replica.log: admission disk_space durability durable_log inbox outbox
     replica.memory: dataset_limit
-    replica.reads: follower_reads linearizable read_path read_turns
+    replica.reads: follower_reads linearizable read_path read_turns term_reports
     replica.runtime: demand stalls
     replica.snapshots: checkpoints corruption_check lifecycle schedule snapshotter
     replica.writes: chunked_proposals delivery headroom history_compaction in_flight
     replica.writes: leader_proposals proposals script_barrier settings version_upgrade witness_store
     replica.writes: wall_offset write_path write_turns
-    resp: encoder gateway_frames multiplexer parser scanner trunk_frames
+    resp: encoder gateway_frames multiplexer parser scanner term_messages trunk_frames
     server: command_table dispatch peer_services service statistics
     server.auth: accounts initial_password provisional
     server.blocking: blocked_clients requests wait_queues
@@ -71,6 +72,7 @@ COMPILED: Final = _names("""
     server.pipeline: request_pipeline router run_builder search_commands
     server.push: delivery
     server.resume: batching connection_state gateway_link push_state setup_link
+    server.resume: term_answers unconfirmed_reads
     system: fair_share
     storage: wal wal_format wal_reader wal_segments wal_state
     transport: frames link link_timers mesh read_ahead trunk

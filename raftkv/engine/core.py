@@ -151,6 +151,10 @@ class RaftCore:
         return self._engine.local.node_id
 
     @property
+    def disk_id(self) -> str:
+        return self._engine.local.disk_id
+
+    @property
     def leader_id(self) -> NodeId | None:
         """Leader of the current term, if this node knows it."""
         return self._engine.raft.leader_id
@@ -186,6 +190,10 @@ class RaftCore:
     @property
     def committed_configuration(self) -> Configuration:
         return self._engine.members.configurations.at(self._engine.raft.commit_index)
+
+    @property
+    def has_uncommitted_configuration(self) -> bool:
+        return self._engine.members.configurations.last_index > self._engine.raft.commit_index
 
     @property
     def contacts(self) -> tuple[Member, ...]:

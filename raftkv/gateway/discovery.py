@@ -71,10 +71,16 @@ class WatchedNode:
         self.wake = asyncio.Event()
 
     @property
+    def is_other_voter(self) -> bool:
+        """Whether it last answered as a voter that is not the leader."""
+        status = None if self.report is None or self.problem else self.report.status
+        return status is not None and status.role in ("follower", "candidate")
+
+    @property
     def may_lead_next(self) -> bool:
         """Whether it last answered as a voter with data that is not the leader."""
-        status = None if self.report is None or self.problem else self.report.status
-        return bool(status and status.role in ("follower", "candidate") and not status.is_witness)
+        status = self.report.status if self.report and self.is_other_voter else None
+        return status is not None and not status.is_witness
 
     @property
     def announces_election(self) -> bool:

@@ -17,8 +17,11 @@ def names_no_keepalive(info: list[object]) -> bool:
     return len(info) < 7
 
 
-def cannot_return_pops(info: list[object]) -> bool:
-    """Whether a reply to RAFT GATEWAY INFO names no cluster version, or that of 0.7.0."""
+def may_have_old_nodes(info: list[object]) -> bool:
+    """Whether a reply to RAFT GATEWAY INFO names no cluster version, or that of 0.7.0.
+
+    Such a cluster cannot return pops, and its nodes may not know the frames that confirm reads.
+    """
     return info[7:8] in ([], [8])
 
 

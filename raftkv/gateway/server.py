@@ -215,6 +215,7 @@ class Gateway:
             subscribers_closed_total=counters.subscribers_closed,
             returned_total=0 if resumer is None else resumer.watch.pool.returned_count,
             unprotected_total=counters.unprotected,
+            confirmed_total=resumer.linker.trunks.confirmer.confirmed_count if resumer else 0,
             relayed_total=dict(counters.relayed),
             closed_total=dict(counters.closed),
         )

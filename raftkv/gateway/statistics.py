@@ -58,6 +58,7 @@ class Statistics:
         subscribers_closed_total: Subscribers that were closed instead.
         returned_total: Elements that were put back because they had reached no client.
         unprotected_total: Batches sent without a session.
+        confirmed_total: Batches whose reads the gateway has confirmed in place of the leader.
         relayed_total: Connections that became relays, by reason.
         closed_total: Connections that the gateway closed or refused, by reason.
     """
@@ -74,5 +75,6 @@ class Statistics:
     subscribers_closed_total: int
     returned_total: int
     unprotected_total: int
+    confirmed_total: int
     relayed_total: Mapping[str, int]
     closed_total: Mapping[str, int]

@@ -32,6 +32,7 @@ BATCH: Final = 1  # `count` requests under new numbers
 RESENT: Final = 2  # a batch whose answer was lost
 END_OF_INPUT: Final = 3  # the client sends no more, and may be gone
 AWAY: Final = 4  # this link will close, and another restore its subscriber
+READS: Final = 5  # like BATCH, but the gateway can confirm its reads. From cluster version 9 on.
 
 # From the node.
 REPLIES: Final = 10  # a part of the answer
@@ -39,6 +40,9 @@ ANSWER: Final = 11  # its end; the first `count` requests have their replies
 RESTORED: Final = 12  # the connection has the state that the gateway sent
 CLOSE: Final = 13  # close the client after these replies; `count` is 1 if its batch has ended
 PUSHES: Final = 14  # push messages outside an answer; it completes the frames before it
+# What follows is valid only once confirmed. The body is a `TermReport`, or empty for the same as
+# before on this link.
+UNCONFIRMED: Final = 15
 
 # From the node, and back from the gateway on a later connection. It reads only the login in them.
 SETTINGS: Final = 20  # replaces the earlier settings; a restore ends with it
@@ -61,8 +65,8 @@ RELAY: Final = 30
 
 # Kind, count and body.
 Frame = tuple[int, int, bytes]
-# The count, the fields of `BATCH_HEAD`, and the encoded requests.
-Batch = tuple[int, int, int, int, bytes]
+# The kind, the count, the fields of `BATCH_HEAD`, and the encoded requests.
+Batch = tuple[int, int, int, int, int, bytes]
 
 _SHORT_BYTES: Final = 1024
 _SHORT_ANSWER_HEADERS: Final = [HEADER.pack(MARK, ANSWER, 1, size) for size in range(_SHORT_BYTES)]
@@ -81,25 +85,25 @@ def encode_frame(kind: int, count: int = 0, body: bytes = b"") -> bytes:
 def encode_batch(
     kind: int, count: int, session_id: int, first: int, waited_ms: int, requests: bytes
 ) -> bytes:
-    """Like `encode_frame`, for BATCH and RESENT."""
+    """Like `encode_frame`, for BATCH, READS and RESENT."""
     size = BATCH_HEAD_BYTES + len(requests)
     return _BOTH_HEADS.pack(MARK, kind, count, size, session_id, first, waited_ms) + requests
 
 
-def decode_batch(count: int, body: bytes) -> Batch:
-    """Split the body of BATCH or RESENT; raise `struct.error` if it is too short."""
+def decode_batch(kind: int, count: int, body: bytes) -> Batch:
+    """Split the body of such a frame; raise `struct.error` if it is too short."""
     session_id, first, waited_ms = BATCH_HEAD.unpack_from(body)
-    return count, session_id, first, waited_ms, body[BATCH_HEAD_BYTES:]
+    return kind, count, session_id, first, waited_ms, body[BATCH_HEAD_BYTES:]
 
 
 def only_batch(data: bytes) -> Batch:
-    """Decode input that is exactly one BATCH frame, as most is; otherwise the count is 0."""
+    """Decode input that is exactly one new batch, as most is; otherwise the kind is 0."""
     if len(data) > _BOTH_HEADS_BYTES:
         heads: tuple[bytes, int, int, int, int, int, int] = _BOTH_HEADS.unpack_from(data)
         mark, kind, count, size, session_id, first, waited_ms = heads
-        if kind == BATCH and size == len(data) - _HEADER_BYTES and mark == MARK:
-            return count, session_id, first, waited_ms, data[_BOTH_HEADS_BYTES:]
-    return 0, 0, 0, 0, b""
+        if kind in (BATCH, READS) and size == len(data) - _HEADER_BYTES and mark == MARK:
+            return kind, count, session_id, first, waited_ms, data[_BOTH_HEADS_BYTES:]
+    return 0, 0, 0, 0, 0, b""
 
 
 class FrameReader:

@@ -85,12 +85,14 @@ class Multiplexer:
     Attributes:
         flows: The streams that neither end has closed, by number.
         is_retired: The trunk takes no new stream.
+        messages: The bodies of the MESSAGE frames that the caller has not taken yet.
     """
 
     def __init__(self, *, is_gateway: bool, lane_of: Callable[[Flow], object] = _only_lane) -> None:
         self._lane_of = lane_of
         self.flows: dict[int, Flow] = {}
         self.is_retired = False
+        self.messages: list[bytes] = []
         self._is_gateway = is_gateway
         self._last_number = 0
         self._incomplete = b""
@@ -110,6 +112,11 @@ class Multiplexer:
 
     def ping(self) -> None:
         self._send(frames.PING)
+
+    def send_message(self, body: bytes) -> None:
+        """Send a short message ahead of the data that waits."""
+        self._send(frames.MESSAGE, 0, len(body))
+        self._output.append(body)
 
     def retire(self) -> None:
         if not (self.is_retired or self._is_gateway):
@@ -141,7 +148,7 @@ class Multiplexer:
             kind, number, value = header
             end = body = start + HEADER_BYTES
             flow = self.flows.get(number)
-            if kind == frames.DATA:
+            if kind == frames.DATA or (kind == frames.MESSAGE and not number):
                 if not 0 < value <= CHUNK_BYTES:
                     raise ProtocolError(f"a frame of stream {number} declares {value} bytes")
                 end += value
@@ -160,6 +167,8 @@ class Multiplexer:
                 changed.append(flow)
             elif flow is not None:
                 self._control_stream(flow, kind, value, changed)
+            elif kind == frames.MESSAGE and not number:
+                self.messages.append(data[body:end])
             else:
                 self._control_trunk(kind, number, changed)
             start = end

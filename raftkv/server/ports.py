@@ -29,6 +29,7 @@ from raftkv.replica.writes.logged_users import LoggedUsers
 from raftkv.seams import Completion, Network
 from raftkv.system.fair_share import Budget
 from raftkv.types import Configuration, Index, Member, MembershipChange, NodeId, Status, Term
+from raftkv.types.term_report import TermReport
 
 
 class WriteTimes(Protocol):
@@ -172,7 +173,15 @@ class Reads(Protocol):
     def read_covered(
         self, commands: Sequence[Command], completion: Completion, *, sliced: bool = False
     ) -> None:
-        """Evaluate reads on the leader, which has confirmed a round since they arrived."""
+        """Evaluate reads on the leader, if a round since their arrival or a gateway covers them."""
+        ...
+
+    def term_report(self) -> TermReport:
+        """Return what this node tells a gateway that asks for its term."""
+        ...
+
+    def unconfirmed_report(self) -> TermReport | None:
+        """Return what a gateway must confirm for the reads so far; None if they need a round."""
         ...
 
     def read_in_turn(

@@ -83,6 +83,10 @@ class TrunkOwner(Protocol):
 
     def trunk_was_read(self) -> None: ...
 
+    def message_received(self, body: bytes) -> None:
+        """Take the body of a MESSAGE frame; raise `ProtocolError` if it is malformed."""
+        ...
+
     def trunk_failed(self, problem: str) -> None:
         """Report why the trunk is being closed."""
         ...
@@ -311,6 +315,12 @@ class Trunk(asyncio.Protocol):
         self.multiplexer.ping()
         self.flush_soon()
 
+    def send_message(self, body: bytes) -> None:
+        """Send a short message without waiting for the output of streams."""
+        self.multiplexer.send_message(body)
+        if not self._will_flush:
+            self._flush()
+
     def retire(self) -> None:
         """Take no new stream, and close after the last one."""
         self.multiplexer.retire()
@@ -344,13 +354,18 @@ class Trunk(asyncio.Protocol):
         if self.is_lost:
             return
         self.owner.trunk_was_read()
+        multiplexer = self.multiplexer
+        # The output that this input causes leaves in one write.
+        will_flush, self._will_flush = self._will_flush, True
         try:
-            changed = self.multiplexer.receive(data)
+            changed = multiplexer.receive(data)
+            if multiplexer.messages:
+                messages, multiplexer.messages = multiplexer.messages, []
+                for body in messages:
+                    self.owner.message_received(body)
         except ProtocolError as error:
             self._fail(str(error))
             return
-        # The output that this input causes leaves in one write.
-        will_flush, self._will_flush = self._will_flush, True
         for flow in changed:
             stream: Stream | None = flow.owner
             if stream is None:

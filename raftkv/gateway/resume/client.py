@@ -107,6 +107,7 @@ class ResumedClient(asyncio.Protocol):
         self._state: ClientState = SERVING
         self._socket = ClientSocket(host.memory.shared_parts)
         self._pool = host.watch.pool
+        self._confirmer = host.linker.trunks.confirmer
         self._conversation = Conversation(self._pool)
         self._memory = host.memory
         self.route = ClientRoute(host, saved.cluster_id if saved else None)
@@ -343,7 +344,10 @@ class ResumedClient(asyncio.Protocol):
                 self._host.note_unprotected()
             batch = conversation.begin(session)
         self._awaits_node = True
-        link.send(conversation.frames_of(batch, now_s))
+        if self._confirmer.is_quick and conversation.may_be_confirmed(batch):
+            link.send_reads(conversation.frames_of(batch, now_s, frames.READS), self._confirmer)
+        else:
+            link.send(conversation.frames_of(batch, now_s))
 
     def _holds_back_pop(self) -> bool:
         """Let a pop wait for the output before it. Behind that, it could not be returned."""

@@ -12,6 +12,35 @@ BLOCKING: Final = frozenset((
 ))  # fmt: skip
 # Those whose elements the cluster can put back. A move loses nothing.
 RETURNABLE: Final = frozenset((b"BLMPOP", b"BLPOP", b"BRPOP", b"BZMPOP", b"BZPOPMAX", b"BZPOPMIN"))
+# The commands that the leader serves as reads, and the containers that have mostly such commands.
+READING: Final = frozenset(
+    b"""
+    BITCOUNT BITFIELD_RO BITPOS DBSIZE DUMP EVALSHA_RO EVAL_RO EXEC EXISTS EXPIRETIME FCALL_RO
+    FT.AGGREGATE FT.CURSOR FT.HYBRID FT.INFO FT.SEARCH FT._LIST GEODIST GEOHASH GEOPOS
+    GEORADIUSBYMEMBER_RO GEORADIUS_RO GEOSEARCH GET GETBIT GETRANGE HEXISTS HEXPIRETIME HGET HGETALL
+    HKEYS HLEN HMGET HPEXPIRETIME HPTTL HRANDFIELD HSCAN HSTRLEN HTTL HVALS JSON.ARRINDEX
+    JSON.ARRLEN JSON.DEBUG JSON.GET JSON.MGET JSON.OBJKEYS JSON.OBJLEN JSON.STRLEN JSON.TYPE KEYS KV
+    LCS LINDEX LLEN LPOS LRANGE MEMORY MGET OBJECT PEXPIRETIME PFCOUNT PTTL RANDOMKEY SCAN SCARD
+    SDIFF SINTER SINTERCARD SISMEMBER SMEMBERS SMISMEMBER SORT_RO SRANDMEMBER SSCAN STRLEN SUBSTR
+    SUNION TOUCH TTL TYPE WATCH XINFO XLEN XPENDING XRANGE XREAD XREVRANGE ZCARD ZCOUNT ZDIFF ZINTER
+    ZINTERCARD ZLEXCOUNT ZMSCORE ZRANDMEMBER ZRANGE ZRANGEBYLEX ZRANGEBYSCORE ZRANK ZREVRANGE
+    ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION
+    """.split()
+)
+# Those that often share a batch with reads.
+_BESIDE_READS: Final = frozenset((b"MULTI", b"PING", b"SELECT", b"TIME", b"UNWATCH"))
+
+
+def seem_to_read(requests: list[list[bytes]], count: int) -> bool:
+    """Guess whether the first requests read and do not write. Only the leader can know."""
+    has_read = False
+    for position in range(count):
+        name = requests[position][0]
+        if name in READING or (name := name.upper()) in READING:
+            has_read = True
+        elif name not in _BESIDE_READS:
+            return False
+    return has_read
 
 
 def may_block(request: Sequence[bytes]) -> bool:

@@ -14,7 +14,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.errors import ProtocolError
-from raftkv.gateway.resume.command_names import is_blocking_pop, is_returnable, may_block, may_close
+from raftkv.gateway.resume.command_names import (
+    is_blocking_pop,
+    is_returnable,
+    may_block,
+    may_close,
+    seem_to_read,
+)
 from raftkv.gateway.resume.reply_counter import ReplyCounter
 from raftkv.gateway.resume.request_queue import RequestQueue
 from raftkv.gateway.resume.saved_login import DEFAULT_USER, login_in
@@ -125,12 +131,17 @@ class Conversation:
         batch = self.batch = RequestBatch(session, count, body, self.queue.requests[0])
         return batch
 
-    def frames_of(self, batch: RequestBatch, now_s: float) -> bytes:
+    def may_be_confirmed(self, batch: RequestBatch) -> bool:
+        """Whether a batch seems only to read, and its answer could be withheld and fetched anew."""
+        is_new = not batch.is_in_doubt
+        return is_new and seem_to_read(self.queue.requests, batch.count) and self.is_protected
+
+    def frames_of(self, batch: RequestBatch, now_s: float, new_kind: int = frames.BATCH) -> bytes:
         if self.sent_s is None:
             self.sent_s, waited_ms = now_s, 0
         else:
             waited_ms = max(int((now_s - self.sent_s) * 1000), 1)
-        kind, session = frames.RESENT if batch.is_in_doubt else frames.BATCH, batch.session
+        kind, session = frames.RESENT if batch.is_in_doubt else new_kind, batch.session
         frame = encode_batch(kind, batch.count, session.id, session.first, waited_ms, batch.body)
         return self._blocked + frame if self._blocked else frame
 

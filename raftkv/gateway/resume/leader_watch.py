@@ -21,6 +21,7 @@ from raftkv.gateway import previous_release
 from raftkv.gateway.clock import Clock
 from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.probe import Probe
+from raftkv.gateway.resume.read_confirmer import ReadConfirmer
 from raftkv.gateway.resume.restore_report import RestoreReport
 from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.gateway.routing import ProbeAnswer
@@ -132,7 +133,9 @@ class LeaderWatch:
         keepalive_seconds: The latest leader's `tcp-keepalive`.
     """
 
-    def __init__(self, discovery: Discovery, on_leader: Callable[[Leader], None]) -> None:
+    def __init__(
+        self, discovery: Discovery, confirmer: ReadConfirmer, on_leader: Callable[[Leader], None]
+    ) -> None:
         """Prepare to watch; `on_leader` is called when another leader is confirmed."""
         self.leader: Leader | None = None
         self.problem = ""
@@ -144,6 +147,7 @@ class LeaderWatch:
         self._discovery = discovery
         self._clock = discovery.clock
         self._poll = LeadPoll(discovery)
+        self._confirmer = confirmer
         self._on_leader = on_leader
         self._previous: Leader | None = None
         self._confirmed_s = 0.0
@@ -199,9 +203,8 @@ class LeaderWatch:
                 leader = _leader_in(reply, node, report, self._id)
                 is_unnamed = leader.refusal or previous_release.names_no_keepalive(reply)
                 self.keepalive_seconds = KEEPALIVE_SECONDS if is_unnamed else int(reply[6])
-                self.pool.can_return = not (
-                    leader.refusal or previous_release.cannot_return_pops(reply)
-                )
+                is_old = leader.refusal or previous_release.may_have_old_nodes(reply)
+                self.pool.can_return = self._confirmer.is_understood = not is_old
                 self._confirm(leader, asked_s)
                 if self._is_closing:
                     self.pool.clear()

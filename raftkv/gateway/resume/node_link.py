@@ -1,6 +1,9 @@
 """One client's link to the leader: the handshake, and then frames or relayed bytes.
 
 Its transport is a stream of a trunk, or a socket if the leader accepts no trunk.
+
+Invariant: whatever follows an UNCONFIRMED frame, including the end of the link, reaches the client
+only once the reads are confirmed. Otherwise the client learns only that the link is lost.
 """
 
 from __future__ import annotations
@@ -12,11 +15,16 @@ from typing import Final, Protocol, cast
 from raftkv.errors import ProtocolError
 from raftkv.gateway.resume.long_pushes import LONG_BYTES_MIN, IncomingPush
 from raftkv.gateway.resume.memory_limit import MemoryLimit
-from raftkv.resp.gateway_frames import PUSHES, Frame, FrameReader
+from raftkv.gateway.resume.read_confirmer import ReadConfirmer
+from raftkv.resp.gateway_frames import PUSHES, UNCONFIRMED, Frame, FrameReader
+from raftkv.resp.term_messages import decode_report
 from raftkv.transport.keepalive import probe_eagerly
 from raftkv.transport.trunk import Stream
+from raftkv.types.term_report import TermReport
 
 _HANDSHAKE_BYTES_MAX: Final = 64 * 1024
+# The link is not read while it holds more than this of an unconfirmed answer.
+_UNCONFIRMED_BYTES: Final = 64 * 1024
 
 
 class LinkClient(Protocol):
@@ -58,6 +66,13 @@ class NodeLink(asyncio.Protocol):
         self._early = b""
         self._is_lost = self._reads_once = False
         self._changed = asyncio.Event()
+        self._is_wanted = True  # the client has room for more input
+        # Set by `send_reads`, until the leader has made use of them.
+        self._confirmer: ReadConfirmer | None = None
+        self._question = 0
+        self._served: TermReport | None = None  # from the latest UNCONFIRMED frame
+        self._unconfirmed: list[Frame] | None = None
+        self._unconfirmed_bytes = 0
 
     async def exchange(self, requests: list[bytes]) -> list[bytes]:
         """Return the one-line replies to these requests; fewer if the node closes."""
@@ -87,7 +102,7 @@ class NodeLink(asyncio.Protocol):
         stream: object = self.transport
         unread = stream.get_read_buffer_size() if isinstance(stream, Stream) else 0
         partial = self.reader.held_bytes if self._push is None else self._push.held_bytes()
-        return partial + unread + self.transport.get_write_buffer_size()
+        return partial + unread + self._unconfirmed_bytes + self.transport.get_write_buffer_size()
 
     def serve(self, owner: LinkClient, memory: MemoryLimit | None = None) -> None:
         self._owner, self._memory = owner, memory
@@ -103,15 +118,24 @@ class NodeLink(asyncio.Protocol):
         if not (is_pointless or self.transport.is_closing()):
             self.transport.write(data)
 
+    def send_reads(self, data: bytes, confirmer: ReadConfirmer) -> None:
+        """Send a READS frame, and the question that will confirm its answer."""
+        self.send(data)
+        self._confirmer, self._question = confirmer, confirmer.ask_soon()
+
     def read_once(self) -> None:
         """Take one read from the node, and pause again."""
         self.set_reading(is_wanted=True)
         self._reads_once = True
 
     def set_reading(self, *, is_wanted: bool) -> None:
-        self._reads_once = False
+        self._reads_once, self._is_wanted = False, is_wanted
+        self._update_reading()
+
+    def _update_reading(self) -> None:
+        has_room = self._is_wanted and self._unconfirmed_bytes <= _UNCONFIRMED_BYTES
         if not self.transport.is_closing():
-            (self.transport.resume_reading if is_wanted else self.transport.pause_reading)()
+            (self.transport.resume_reading if has_room else self.transport.pause_reading)()
 
     def end_output(self) -> None:
         """Pass on a relayed client's EOF. A socket with TLS cannot stay half-closed."""
@@ -127,6 +151,7 @@ class NodeLink(asyncio.Protocol):
         self._owner = None
         self.reader.clear()
         self._drop_push()
+        self._drop_unconfirmed()
         self.transport.abort()
 
     def leave_silent_trunk(self) -> None:
@@ -157,13 +182,59 @@ class NodeLink(asyncio.Protocol):
                 frames = self.reader.read(data) if self._push is None else self._end_push(data)
                 if self.reader.held_bytes:
                     self._begin_push()
-                for kind, count, body in frames:
-                    if self._owner is not None:
-                        owner.frame_received(kind, count, body)
+                self._pass_on(frames)
             except ProtocolError:
                 self.transport.abort()
             if self._memory is not None:
                 self._memory.note_growth(len(data))
+
+    def _pass_on(self, frames: list[Frame]) -> None:
+        for frame in frames:
+            kind, count, body = frame
+            if self._owner is None:
+                return
+            if self._unconfirmed is not None:
+                self._unconfirmed.append(frame)
+                self._unconfirmed_bytes += len(body)
+                if self._unconfirmed_bytes > _UNCONFIRMED_BYTES:
+                    self._update_reading()
+            elif kind == UNCONFIRMED:
+                self._hold_until_confirmed(body)
+            else:
+                self._owner.frame_received(kind, count, body)
+
+    def _hold_until_confirmed(self, report: bytes) -> None:
+        served = self._served = decode_report(report) if report else self._served
+        question, self._question = self._question, 0
+        if served is None or self._confirmer is None or not question:
+            raise ProtocolError("the node has left a read unconfirmed without being asked")
+        if self._confirmer.must_wait(self, question, served):
+            self._unconfirmed = []
+
+    def release(self) -> None:
+        """Pass on the frames that were held; implements `HeldAnswer`."""
+        frames, was_full = self._unconfirmed or [], self._unconfirmed_bytes > _UNCONFIRMED_BYTES
+        self._unconfirmed, self._unconfirmed_bytes = None, 0
+        if was_full:
+            self._update_reading()
+        try:
+            self._pass_on(frames)
+        except ProtocolError:
+            self.transport.abort()
+        if self._is_lost:
+            self.connection_lost(None)
+
+    def lose(self) -> None:
+        """Drop the frames that were held, with the link; implements `HeldAnswer`."""
+        owner = self._owner
+        self.abort()
+        if owner is not None:
+            owner.link_lost()
+
+    def _drop_unconfirmed(self) -> None:
+        if self._confirmer is not None:
+            self._confirmer.forget(self)
+        self._unconfirmed, self._unconfirmed_bytes = None, 0
 
     def _begin_push(self) -> None:
         """Take over an incomplete frame if it has long messages, which other links may get too."""
@@ -209,6 +280,7 @@ class NodeLink(asyncio.Protocol):
         self._is_lost = True
         self._drop_push()
         self._changed.set()
-        owner, self._owner = self._owner, None
-        if owner is not None:
-            owner.link_lost()
+        if self._unconfirmed is None:
+            owner, self._owner = self._owner, None
+            if owner is not None:
+                owner.link_lost()

@@ -72,7 +72,7 @@ class Resumer:
         read_ahead_bytes_max: int,
     ) -> None:
         self.clock = clock = discovery.clock
-        self.watch = LeaderWatch(discovery, self._leader_changed)
+        self.watch = LeaderWatch(discovery, linker.trunks.confirmer, self._leader_changed)
         self.linker = linker
         self.link_turns = asyncio.Semaphore(_LINKS_OPENING_MAX)
         self.link_check = LinkCheck(linker, clock)

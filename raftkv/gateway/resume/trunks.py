@@ -1,7 +1,8 @@
 """The gateway's trunks: one logged-in connection to each node, in which links are streams.
 
-Followers get theirs in advance, so that a failover waits for no handshake. A trunk that is retired
-opens no more links, but carries those that it has until the last one closes.
+All voters get theirs in advance, so that they can confirm reads and a failover waits for no
+handshake. A trunk that is retired opens no more links, but carries those that it has until the last
+one closes.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from typing import Final, cast
 from raftkv.gateway.clock import Clock
 from raftkv.gateway.discovery import WatchedNode
 from raftkv.gateway.resume.node_link import NodeLink
+from raftkv.gateway.resume.read_confirmer import ReadConfirmer
+from raftkv.gateway.resume.read_quorum import Respondent
 from raftkv.transport.trunk import Stream, Trunk
 
 # The node passes over the blocked clients of a gateway that misses two pings.
@@ -38,15 +41,18 @@ Connect = Callable[[str, Endpoint], Awaitable[NodeLink | None]]
 class _TrunkEvents:
     """Implements `TrunkOwner`.
 
-    It must not refer to its trunk. A cycle would keep the buffers of a lost trunk until the next
-    full garbage collection, which may be hours away.
+    It must not refer to a lost trunk. A cycle would keep its buffers until the next full garbage
+    collection, which may be hours away.
 
     Attributes:
         pinged_s: When the first ping was sent that no input has followed.
+        respondent: The node as it answers on this trunk; None once the trunk is lost.
     """
 
-    def __init__(self, address: str, clock: Clock) -> None:
+    def __init__(self, address: str, confirmer: ReadConfirmer, clock: Clock) -> None:
         self.pinged_s: float | None = None
+        self.respondent: Respondent | None = None
+        self._confirmer = confirmer
         self._clock = clock
         self._address = address
         self._loop = asyncio.get_running_loop()
@@ -66,6 +72,10 @@ class _TrunkEvents:
     def trunk_was_read(self) -> None:
         self.pinged_s = None
 
+    def message_received(self, body: bytes) -> None:
+        if self.respondent is not None:
+            self._confirmer.answer_received(self.respondent, body)
+
     def trunk_failed(self, problem: str) -> None:
         _log.error("closing the trunk to %s: %s", self._address, problem)
 
@@ -73,7 +83,10 @@ class _TrunkEvents:
         _log.error("a link to %s failed", self._address, exc_info=error)
 
     def trunk_lost(self) -> None:
-        """Do nothing: each link reports its own loss, and the next one opens another trunk."""
+        """Ask it no more. Each link reports its own loss, and the next one opens another trunk."""
+        if self.respondent is not None:
+            self._confirmer.remove(self.respondent)
+            self.respondent = None
 
 
 class _NodeTrunk:
@@ -84,14 +97,18 @@ class _NodeTrunk:
     """
 
     def __init__(
-        self, link: NodeLink, address: str, endpoint: Endpoint, credentials: object, clock: Clock
-    ) -> None:
+        self, link: NodeLink, address: str, endpoint: Endpoint, credentials: object,
+        confirmer: ReadConfirmer, clock: Clock,
+    ) -> None:  # fmt: skip
         self.endpoint = endpoint
         self.credentials = credentials
         self._address = address
-        self._events = _TrunkEvents(address, clock)
+        self._events = _TrunkEvents(address, confirmer, clock)
+        self._confirmer = confirmer
         self._is_reported = False
         self.trunk = Trunk(link.transport, self._events, is_gateway=True)
+        self._events.respondent = Respondent(self.trunk.send_message)
+        confirmer.add(self._events.respondent)
         if early := link.take_early_input():
             self.trunk.data_received(early)
 
@@ -100,6 +117,8 @@ class _NodeTrunk:
         trunk, report = self.trunk, node.report
         pinged_s = self._events.pinged_s = self._events.pinged_s or now_s
         trunk.ping()
+        if self._events.respondent is not None:
+            self._confirmer.measure(self._events.respondent)
         if report is None and not trunk.streams:
             # After a partition, a new connection works sooner than TCP retransmits on this one.
             trunk.abort()
@@ -118,8 +137,10 @@ class _NodeTrunks:
     """The trunks to one node, of which at most one is not retired."""
 
     def __init__(
-        self, address: str, connect: Connect, credentials: Callable[[], object], clock: Clock
-    ) -> None:
+        self, address: str, connect: Connect, credentials: Callable[[], object],
+        confirmer: ReadConfirmer, clock: Clock,
+    ) -> None:  # fmt: skip
+        self._confirmer = confirmer
         self.all: list[_NodeTrunk] = []
         self.refused_s = -_FOLLOWER_REFUSAL_S
         self._address = address
@@ -160,7 +181,9 @@ class _NodeTrunks:
             self.refused_s = self._clock.now_s()
         elif not link.is_lost:
             self.retire()
-            self.all.append(_NodeTrunk(link, self._address, endpoint, credentials, self._clock))
+            self.all.append(
+                _NodeTrunk(link, self._address, endpoint, credentials, self._confirmer, self._clock)
+            )
         return None
 
     def retire(self) -> None:
@@ -180,9 +203,13 @@ class Trunks:
 
     Args:
         credentials: Returns a value that changes with the gateway's login and certificates.
+
+    Attributes:
+        confirmer: Confirms reads over these trunks.
     """
 
     def __init__(self, connect: Connect, credentials: Callable[[], object], clock: Clock) -> None:
+        self.confirmer = ReadConfirmer(clock)
         self._connect = connect
         self._credentials = credentials
         self._clock = clock
@@ -217,17 +244,20 @@ class Trunks:
         if (trunks := self._nodes.get(address)) is not None:
             trunks.refused_s = -_FOLLOWER_REFUSAL_S
             trunks.cancel_attempt(older_than_s=_STALE_ATTEMPT_S)
+        self.confirmer.measure_all()
 
     async def keep_at(self, node: WatchedNode) -> None:
         """Look after the trunks to a node, until cancelled."""
-        trunks = _NodeTrunks(node.address, self._connect, self._credentials, self._clock)
+        trunks = _NodeTrunks(
+            node.address, self._connect, self._credentials, self.confirmer, self._clock
+        )
         self._nodes[node.address] = trunks
         try:
             while True:
                 await self._clock.sleep(_PING_S)
                 trunks.look(node)
                 report = node.report
-                if report is None or trunks.usable(report.endpoint) or not node.may_lead_next:
+                if report is None or trunks.usable(report.endpoint) or not node.is_other_voter:
                     continue
                 if not trunks.has_refused(_FOLLOWER_REFUSAL_S):
                     trunks.attempt(report.endpoint)

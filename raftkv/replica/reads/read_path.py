@@ -23,8 +23,10 @@ from raftkv.replica.reads.expiry import CANNOT_EXPIRE, LISTING_OPCODES, ExpiryCh
 from raftkv.replica.reads.follower_reads import BEHIND, FollowerReads
 from raftkv.replica.reads.linearizable import Read, ReadQueue, Round
 from raftkv.replica.reads.read_turns import ReadTurns
+from raftkv.replica.reads.term_reports import TermReports
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN, Completion, Failure
 from raftkv.types import Index, LeaderTime, Term
+from raftkv.types.term_report import TermReport
 
 _BEHIND_REPLY: Final = ErrorReply(f"NOTAPPLIED {BEHIND.reason}")
 _UNKNOWN_REPLY: Final = ErrorReply("NOTAPPLIED stale unknown")
@@ -77,6 +79,7 @@ class ReadPath:
         self.group_commit = GroupCommit(group_commit_clients_min)
         self.follower = FollowerReads(timeout_ms)
         self._search = search
+        self._reports = TermReports(context)
         self._turns = ReadTurns(incremental, search.read, context.wake)
         self._awaited: Collection[bytes] = ()
 
@@ -116,11 +119,17 @@ class ReadPath:
     def read_covered(
         self, commands: Sequence[Command], completion: Completion, *, sliced: bool = False
     ) -> None:
-        """Serve linearizable reads at once, because a round since their arrival was confirmed."""
+        """Serve reads at once: a round since their arrival, or a gateway, confirms them."""
         if self._core.is_leader:
             self._serve_as_leader(Read(commands, completion, sliced), self._context.clock.now_ms())
         else:
             completion.fail(NOT_LEADER)
+
+    def term_report(self) -> TermReport:
+        return self._reports.current()
+
+    def unconfirmed_report(self) -> TermReport | None:
+        return self._reports.for_unconfirmed_reads()
 
     def _serve_as_leader(self, read: Read, now_ms: int) -> None:
         store = self._context.store

@@ -22,6 +22,7 @@ from raftkv.errors import format_traceback
 from raftkv.server.client_control import ManagedConnection
 from raftkv.server.diagnostics.client_info import Buffers
 from raftkv.server.net.connection import ClientConnection, ClientService
+from raftkv.server.resume.term_answers import TermAnswers
 from raftkv.transport.tls_chain import peer_expiry_s
 from raftkv.transport.trunk import Stream, Trunk
 
@@ -148,6 +149,8 @@ class TrunkEnd:
         self._verified_by = transport.get_extra_info("sslcontext")
         self._expiry_s = peer_expiry_s(transport)
         self._trunk: Trunk | None = Trunk(transport, self, is_gateway=False)
+        reads = self.service.replica.reads
+        self._answers: TermAnswers | None = TermAnswers(reads, self._trunk.send_message)
         connection.use_transport(cast(asyncio.Transport, _TrunkTransport(self._trunk)))
 
     def check_credentials(self) -> bool:
@@ -190,6 +193,10 @@ class TrunkEnd:
         usage.active_second = self.service.clients.seconds
         usage.trunk_reads += 1
 
+    def message_received(self, body: bytes) -> None:
+        if self._answers is not None:
+            self._answers.question_received(body)
+
     def trunk_failed(self, problem: str) -> None:
         self.service.statistics.protocol_errors += 1
         self._log("trunk_failed", reason=problem)
@@ -200,7 +207,7 @@ class TrunkEnd:
         observer.event("connection_failed", client=client, error=repr(error), traceback=traceback)
 
     def trunk_lost(self) -> None:
-        self._trunk = None  # It refers to this object.
+        self._trunk = self._answers = None  # They refer to this object.
         self._trunks.ends.discard(self)
         self.connection.connection_lost(None)
 

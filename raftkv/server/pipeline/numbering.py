@@ -41,6 +41,10 @@ class BatchSource(Protocol):
         """Close without an answer, so that the gateway resumes the client on the leader."""
         ...
 
+    def leaves_round_to_gateway(self) -> bool:
+        """Whether the batch's reads need no round. If so, its answer is marked as unconfirmed."""
+        ...
+
     @property
     def may_end_early(self) -> bool:
         """Whether `end_before` may be called."""

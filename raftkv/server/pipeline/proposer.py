@@ -92,6 +92,10 @@ class Proposer:
         """Propose a change of settings as the only request of another pipeline's batch."""
         self._mode, self._receipt_for = _RECEIPT, numbering
 
+    def leaves_round_to_gateway(self) -> bool:
+        """Whether a read that starts now needs no round, because a gateway will confirm it."""
+        return self.numbering is not None and self.numbering.source.leaves_round_to_gateway()
+
     # ------------------------------------------------------------ proposing
 
     def propose(self, run: Run, commands: Sequence[Command], completion: Completion) -> None:

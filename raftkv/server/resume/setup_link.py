@@ -24,17 +24,15 @@ class SetupLink(GatewayLink):
 
     _may_fail = False
 
-    def _begin(
-        self, numbering: Numbering, batch: frames.Batch, *, is_resent: bool
-    ) -> list[Request]:
-        _, session_id, _, _, encoded = batch
+    def _begin(self, numbering: Numbering, batch: frames.Batch) -> list[Request]:
+        kind, _, session_id, _, _, encoded = batch
         requests = self.plain_parser.parse(encoded or b"\n")
-        has_session = is_resent or session_id != 0
+        has_session = kind != frames.BATCH or session_id != 0
         is_one = len(requests) == 1 and not self.plain_parser.carried
         if has_session or not is_one or not is_setup(requests[0]):
             raise ProtocolError("this link takes only setup requests, one at a time")
         self._may_fail = [word.upper() for word in requests[0][:2]] == [b"CLIENT", b"SETINFO"]
-        return super()._begin(numbering, batch, is_resent=False)
+        return super()._begin(numbering, batch)
 
     def _restore(self, numbering: Numbering, kind: int, body: bytes) -> None:
         if kind not in (frames.OPTIONS, frames.SETTINGS):

@@ -35,6 +35,7 @@ from raftkv.types import (
     Status,
     Term,
 )
+from raftkv.types.term_report import TermReport
 from tests.support.fakes import FakeClock
 from tests.support.kv.driver import apply_scripts, scripting
 
@@ -234,6 +235,12 @@ class FakeReplica:
     def read_covered(self, commands: Sequence[Command], completion, *, sliced=False) -> None:
         if not self._refuses(completion):
             self._serve(commands, completion, sliced=sliced)
+
+    def term_report(self) -> TermReport:
+        return TermReport("", 0, "", "")
+
+    def unconfirmed_report(self) -> TermReport | None:
+        return None
 
     def _serve(self, commands: Sequence[Command], completion, *, sliced) -> None:
         if sliced:
