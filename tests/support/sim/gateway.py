@@ -122,6 +122,9 @@ class SimGateway:
         cluster: A `ServedCluster`, or `Servers`.
         deadline_s: Its `--deadline`.
         delay_ms: Returns the time that the next bytes take to or from a node.
+
+    Attributes:
+        cut_until_ms: By the name of a node, until when nothing passes between it and the gateway.
     """
 
     def __init__(self, cluster, deadline_s=30, delay_ms=lambda: _DELAY_MS):
@@ -140,12 +143,21 @@ class SimGateway:
         self.resumer.memory._clients = self.resumer.clients
         self.resumer.watch.pool._all = SortedSet(lambda one: one.id)
         self.is_restarting = False
+        self.cut_until_ms = {}
+
+    @property
+    def confirmer(self):
+        return self.resumer.linker.trunks.confirmer
+
+    def _delay_to(self, name):
+        cut_ms = self.cut_until_ms.get(name, 0) - self._cluster.sim.world.now_ms
+        return self._delay_ms() + max(cut_ms, 0)
 
     def _dial(self, address, protocol):
-        server = self._cluster.servers.get(address.partition(":")[0])
+        server = self._cluster.servers.get(name := address.partition(":")[0])
         if server is None:
             raise ConnectionRefusedError("Connection refused")
-        link = server.accept(self.clock, self._delay_ms)
+        link = server.accept(self.clock, lambda: self._delay_to(name))
         self.links = [*(one for one in self.links if not one.closed), link]
         link.attach(protocol)
         return link

@@ -28,6 +28,7 @@ from tests.support.sim.disasters.life import Run
 from tests.support.sim.planted.caches import CACHE_BUGS
 from tests.support.sim.planted.consensus import HINTS
 from tests.support.sim.planted.disasters import BUGS
+from tests.support.sim.planted.gateway_reads import GATEWAY_READ_BUGS
 from tests.support.sim.planted.old_copies import OLD_COPY_BUGS
 from tests.support.sim.planted.registry import all_mutants, patched
 from tests.support.sim.planted.repair import REPAIR_BUGS
@@ -36,7 +37,7 @@ from tests.support.sim.run import DURATION_MS, run_seed
 
 CAUGHT_BY = Path(__file__).with_suffix(".json")
 SEEDS = 1000
-STORY_BUGS = BUGS | CACHE_BUGS | REPAIR_BUGS | OLD_COPY_BUGS
+STORY_BUGS = BUGS | CACHE_BUGS | REPAIR_BUGS | OLD_COPY_BUGS | GATEWAY_READ_BUGS
 # A node that stops with one of these was broken by the planted code, not caught by an invariant.
 _ARTEFACT = re.compile(
     r"^(Assertion|Attribute|Index|Key|Name|Protocol|Recursion|Type|Value|ZeroDivision)Error"

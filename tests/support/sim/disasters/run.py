@@ -1,8 +1,8 @@
-"""Simulates roles, restores, recoveries, caches, messages and damaged files.
+"""Simulates roles, restores, recoveries, caches, messages, damaged files and gateways' reads.
 
     python -m tests.support.sim.disasters.run --seeds 500 --jobs 2
 
-The seed selects one of `stories.STORIES`; `--caches`, `--messages` and `--damage` tell their own.
+The seed selects one of `stories.STORIES`; options such as `--caches` tell their own.
 Exits with 1 if an invariant was violated, or if the seeds did too little to prove anything.
 """
 
@@ -24,6 +24,7 @@ from tests.support.sim.disasters.damage import DAMAGE_GOALS, with_damage
 from tests.support.sim.disasters.life import Run
 from tests.support.sim.disasters.messages import MESSAGE_GOALS, with_messages
 from tests.support.sim.disasters.stories import STORIES
+from tests.support.sim.gateway_reads import READ_GOALS, confirmed_reads
 from tests.support.sim.processes import spread
 
 # Each must be counted at least once per `SEEDS_PER_GOAL` seeds.
@@ -39,6 +40,7 @@ FAMILIES = {
     "caches": (with_caches, CACHE_GOALS),
     "messages": (with_messages, MESSAGE_GOALS),
     "damage": (with_damage, DAMAGE_GOALS),
+    "reads": (confirmed_reads, READ_GOALS),
 }
 
 

@@ -138,7 +138,7 @@ class Connection:
         self.leave()
 
 
-class _Client(ABC):
+class SteadyClient(ABC):
     """Makes one request after another, and connects anew whenever its connection has ended.
 
     Attributes:
@@ -197,7 +197,7 @@ class _Client(ABC):
         self._connection.leave()
 
 
-class Producer(_Client):
+class Producer(SteadyClient):
     """Feeds the queues in bursts, so that they are sometimes empty and sometimes long."""
 
     def _pause_ms(self) -> float:
@@ -208,7 +208,7 @@ class Producer(_Client):
         return 1000
 
 
-class Worker(_Client):
+class Worker(SteadyClient):
     """Pops from any queue, and leaves if the reply takes longer than its patience."""
 
     def _pause_ms(self) -> float:
@@ -239,7 +239,7 @@ class Worker(_Client):
         self._connection.leave(how)
 
 
-class NumberedWorker(_Client):
+class NumberedWorker(SteadyClient):
     """Pops in a session of its own. After a timeout, it resends the number or has it returned.
 
     No loss is excused. It knows what it has read, so only that counts as delivered.

@@ -57,10 +57,12 @@ class Scene(Site):
         super().__init__(cluster, dice)
         self.gateways: list[SimGateway] = []
         self.numbered: list[NumberedWorker] = []
+        self.all_gateways: list[SimGateway] = []  # including those that have ended
 
     def new_gateway(self, deadline_s: float) -> SimGateway:
         gateway = SimGateway(self.servers, deadline_s, self.delay_ms)
         gateway.start()
+        self.all_gateways.append(gateway)
         return gateway
 
     def await_gateways(self) -> None:
@@ -308,11 +310,12 @@ def departing_workers(run: Run) -> SimCluster:
         Worker(scene, scene.any_node, QUEUES[:1])
         scene.numbered.append(NumberedWorker(scene, scene.any_node, QUEUES[1:]))
         cluster.run(1000)
-        _suffer(run, scene, changes_members=dice.random() < 0.3)
+        suffer_with_gateways(run, scene, changes_members=dice.random() < 0.3)
     return cluster
 
 
-def _suffer(run: Run, scene: Scene, *, changes_members: bool) -> None:
+def suffer_with_gateways(run: Run, scene: Scene, *, changes_members: bool) -> None:
+    """Run under the faults of nodes, clocks and gateways, then end them."""
     cluster, scene.record.has_faults = scene.cluster, True
     others = [_Mishaps(scene), ClockNemesis(cluster)]
     if not changes_members and len(cluster.data_nodes()) == 3:
