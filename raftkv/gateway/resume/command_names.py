@@ -55,9 +55,10 @@ def is_returnable(request: Sequence[bytes]) -> bool:
     return request[0].upper() in RETURNABLE
 
 
-def may_close(request: Sequence[bytes]) -> bool:
-    """Whether a node may close the connection after this request, which it executes alone."""
-    return request[0].upper() in (b"QUIT", b"SELECT", b"POST", b"HOST:")
+def may_close(request: Sequence[bytes], replies: bytes) -> bool:
+    """Whether a node may close the connection after this request, which it has executed alone."""
+    name = request[0].upper()
+    return name in (b"QUIT", b"POST", b"HOST:") or (name == b"SELECT" and replies.startswith(b"-"))
 
 
 def logged_name(request: Sequence[bytes]) -> str:

@@ -286,7 +286,7 @@ class Conversation:
             # Otherwise each QUIT would cost a session.
             self._complete(batch, 0, replies)
             first = self.queue.requests[0]
-            if replies and may_close(first):
+            if replies and may_close(first, replies):
                 self._is_settled = True
                 return replies
             if not replies and may_block(first):

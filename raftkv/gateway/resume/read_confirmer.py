@@ -58,6 +58,7 @@ class ReadConfirmer:
         self._respondents: list[Respondent] = []
         self._chosen: list[Respondent] = []
         self._sent = 0  # the number of the latest question
+        self._sent_to_all = 0  # that of the latest one after followers were late
         self._will_ask = False
         self._waits: dict[HeldAnswer, _Wait] = {}
         self._timer: Timer | None = None
@@ -97,6 +98,13 @@ class ReadConfirmer:
         if self._chosen:
             self._patience_s = _PATIENCE_S + 2 * self._chosen[-1].response_s
 
+    def _pass_over(self, respondents: Sequence[Respondent], question: int) -> None:
+        """Choose none that still owes this answer, until it has been measured again."""
+        for respondent in respondents:
+            if respondent.answered < question <= respondent.asked:
+                respondent.response_s = math.inf
+        self._choose()
+
     # ------------------------------------------------------------ questions and answers
 
     def ask_soon(self) -> int:
@@ -124,6 +132,8 @@ class ReadConfirmer:
             return
         if respondent.take_answer(number, report, self._clock.now_s()):
             self._choose()
+        if report.voters and number == self._sent_to_all:
+            self._pass_over(self._respondents, number)
         self._known_for = None
         for held, wait in [*self._waits.items()]:
             # Releasing one answer may close another client.
@@ -163,11 +173,9 @@ class ReadConfirmer:
                 self.forget(held)
                 held.lose()
         if late:
-            for respondent in self._chosen:
-                if respondent.answered < late <= respondent.asked:
-                    respondent.response_s = math.inf
-            self._choose()
+            self._pass_over(self._chosen, late)
             self._ask(self._respondents)
+            self._sent_to_all = self._sent
         self._timer = None
         if self._waits:
             self._timer = self._clock.call_later(self._patience_s, self._check_waits)

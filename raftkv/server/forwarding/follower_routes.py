@@ -207,6 +207,7 @@ class FollowerRoutes:
             spec.kind in _NEVER_APPENDED
             or (only_messages and not spec.is_message)
             or spec.may_block(requests[end])
+            or not group.serves_database(requests[end], settings.database)
             or pipeline.overtakes_messages(requests[end])
             or is_audited(spec, requests[end])
             or reads_locally(spec, pipeline, self._leader_tracker)

@@ -14,6 +14,7 @@ from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.resp.parser import Request
+from raftkv.server.clients.select_db import database_chosen_by
 from raftkv.server.command_table import CommandSpec, CommandTable, Kind
 from raftkv.server.pipeline.pubsub_waits import SUBSCRIBING, UNSUBSCRIBING
 from raftkv.server.push.invalidations import CHANNEL as INVALIDATIONS
@@ -114,11 +115,14 @@ def cut_batch(
     is_denied: Callable[[Request], bool],
     can_follow: Callable[[int], bool],
     *,
+    may_select: bool = False,
+    is_in_multi: bool = False,
     has_search: bool = False,
     is_tracking: bool = False,
 ) -> tuple[int, int, bool]:
     """Find the first requests that can be replayed together.
 
+    With `may_select`, a SELECT joins the others if it is outside a transaction and will succeed.
     `has_search` says that the client's open transaction reads an index, so its EXEC runs alone.
     With `is_tracking`, so does each search: tracking would see the requests behind it twice.
     `can_follow` says whether a client that redirects its invalidations to a CLIENT ID can be
@@ -151,6 +155,12 @@ def cut_batch(
                 handling = _handling_of_listener(table, spec, request, can_follow)
         changes_state = changes_state or spec is None or spec.kind in (Kind.LOCAL, Kind.WATCH)
         name = "" if spec is None else spec.name
+        if name in ("multi", "exec", "discard"):
+            is_in_multi = name == "multi"
+        elif name == "select" and may_select and may_write and not is_in_multi:
+            # Keys are translated in advance, so it must not follow a search, which may be resent.
+            is_valid = database_chosen_by(request) is not None and not is_denied(request)
+            handling = Handling.JOINS if is_valid else handling
         if name == "multi":
             last_multi = position
         elif handling is Handling.WRITES and may_write:

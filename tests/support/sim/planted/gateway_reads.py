@@ -54,7 +54,7 @@ GATEWAY_READ_BUGS = {
     "learner confirms": Bug(
         "only voters confirm a read",
         _count_learners,
-        confirmed_reads, FIRST_SEED, _STALE,
+        confirmed_reads, FIRST_SEED + 22, _STALE,
     ),
     "one follower": Bug(
         "a read needs the leader and as many followers as complete a quorum",

@@ -52,6 +52,23 @@ def test_a_batch_ends_before_what_cannot_be_replayed_with_it(lines, taken):
     assert cut_batch(standard_commands(), requests, lambda _: False, lambda _: True)[0] == taken
 
 
+@pytest.mark.parametrize(
+    ("lines", "taken"),
+    [
+        ("SELECT 1, DEL k, select 0, MULTI, DEL k, EXEC, SELECT 2, GET k", 8),
+        ("DEL k, SELECT 16, DEL k", 1),
+        ("SELECT x, DEL k", 1),
+        ("DEL k, SELECT 7, DEL k", 1),
+        ("MULTI, DEL k, SELECT 1, EXEC", 2),
+        ("SELECT 1, FT.SEARCH i *, SELECT 2", 2),
+    ],
+)
+def test_only_a_select_that_will_succeed_joins_a_batch(lines, taken):
+    requests = [line.split() for line in lines.encode().split(b",")]
+    is_denied = [b"SELECT", b"7"].__eq__
+    assert cut_batch(standard_commands(), requests, is_denied, bool, may_select=True)[0] == taken
+
+
 def test_every_setting_of_a_connection_is_accounted_for():
     restored = "user user_number password is_logged_in database name"
     restored += " is_subscribed is_tracking wants_notices is_redirect_target"

@@ -594,6 +594,45 @@ class TestLimits:
         assert (client.replies()[0][:18], client.ended) == ("ERR Protocol error", frames.CLOSE)
 
 
+class TestChangingDatabases:
+    REQUESTS = [one for n in range(200) for one in (f"SELECT {n % 2}", f"INCRBY n {1 + n % 2}")]
+    REPLIES = [one for n in range(200) for one in (OK, (n // 2 + 1) * (1 + n % 2))]
+
+    @pytest.mark.parametrize("via", ["gateway", "leader", "follower"])
+    def test_writes_to_two_databases_share_their_entries(self, cluster, client, via):
+        store = cluster.sim.leader().replica.store
+        client.ask("PING")
+        before = store.applied_index
+        if via == "gateway":
+            assert client.ask(*self.REQUESTS) == self.REPLIES
+        else:
+            assert cluster.ask(cluster.client(via), *self.REQUESTS) == self.REPLIES
+        assert store.applied_index - before <= 3
+
+    @pytest.mark.parametrize("delay_ms", [0, 1, 2, 3, 5, 100])
+    def test_they_are_executed_once_through_a_failover(self, cluster, client, direct, delay_ms):
+        client.ask("SELECT 5")
+        client.start("INCR n", *self.REQUESTS, "SELECT 3", "GET n")
+        cluster.sim.run(delay_ms)
+        client.lose(node_notices=False)
+        cluster.kill_leader()
+        assert client.ask("INCR n") == [1, *self.REPLIES, OK, None, 1]
+        reads = [one for n in (0, 1, 3, 5) for one in (f"SELECT {n}", "GET n")]
+        assert direct(*reads)[1::2] == [b"100", b"200", b"1", b"1"]
+
+    def test_a_follower_returns_the_keys_of_each_database_by_their_names(self, cluster):
+        steps = ("SELECT {}", "RPUSH q a b", "LMPOP 1 q LEFT", "KEYS *")
+        requests = [one.format(n) for n in (0, 1, 0, 2) for one in steps]
+        replies = cluster.ask(cluster.client("follower"), *requests)
+        assert ({one[0] for one in replies[2::4]}, replies[3::4]) == ({b"q"}, [[b"q"]] * 4)
+
+    def test_a_refused_select_ends_the_pipeline(self, cluster, client, direct):
+        cluster.set_user("app", "~* +@all -select +select|1")
+        replies = client.ask("AUTH app any", "SELECT 1", "INCR n", "SELECT 2", "INCR n")
+        assert (replies[:3], replies[3][:6], len(replies)) == ([OK, OK, 1], "NOPERM", 4)
+        assert direct("SELECT 1", "GET n", "SELECT 2", "GET n") == [OK, b"1", OK, None]
+
+
 def test_a_value_that_looks_like_a_batch_and_arrives_alone_is_not_executed(client):
     value = encode_batch(frames.BATCH, 1, 0, 1, 0, b"INCR n\r\n")
     client.ask("PING")
