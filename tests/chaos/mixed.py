@@ -5,9 +5,9 @@
     python tests/chaos/mixed.py --duration 60 --plant stale-read        (must fail)
 
 The faults ("nemeses") are partitions, bad links, kills, pauses, power cuts, clock jumps, floods,
-long commands, and slow, failing, full, corrupt or wiped disks; sometimes two at once. Nodes take
-snapshots continuously. --plant makes the clients record a few wrong results, to show that the
-checker detects them.
+long commands, and slow, failing, full, corrupt or wiped disks; sometimes two at once. With
+`--via resume`, the gateway is restarted too. Nodes take snapshots continuously. --plant makes the
+clients record a few wrong results, to show that the checker detects them.
 
 A run also fails if it exercised too little. In 1800 seconds, every fault must be injected 20 times
 with operations in flight, and 200,000 operations must be acknowledged; shorter runs need
@@ -87,6 +87,8 @@ def run(script: Script) -> str:
         arguments.report = Path(tempfile.gettempdir()) / f"raftkv-chaos-{arguments.seed}"
     script.say(f"report: {arguments.report}")
     names = [name for name in (arguments.only or NEMESES) if name not in arguments.without]
+    if arguments.via != "resume":
+        names = [name for name in names if name != "gateway-restart"]
     trial = Trial(script, names)
     summary = trial.run()
     problems = shortcomings(trial.figures, names, arguments)

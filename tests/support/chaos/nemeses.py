@@ -376,6 +376,18 @@ def long_command(field: Field) -> Iterator[None]:
 
 
 @nemesis
+def gateway_restart(field: Field) -> Iterator[None]:
+    """Restart the clients' gateway, half of the time just after its leader was isolated."""
+    links = field.cluster.links
+    with _cut(field, links.of(field.leader.id) if field.dice.random() < 0.5 else set()):
+        field.facts["reads confirmed by the gateway"] += field.cluster.gateway_counts().get(
+            "confirmed", 0
+        )
+        field.cluster.restart_gateway()
+        yield
+
+
+@nemesis
 def connection_flood(field: Field) -> Iterator[None]:
     """Open hundreds of connections to a node that idle, or send half a request or junk."""
     node = field.leader_or_random()

@@ -19,6 +19,7 @@ import http.client
 import json
 import math
 import re
+import signal
 import subprocess
 import sys
 import threading
@@ -258,6 +259,11 @@ class ProductionCluster(RealCluster):
         found = re.findall(r'\nraftkv_gateway_(\w+)_total(?:{reason="(\w+)"})? ([1-9]\S*)', text)
         return {f"{name} {reason}".strip(): int(float(count)) for name, reason, count in found}
 
+    def restart_gateway(self) -> None:
+        """Have the gateway that was started last restart in place, and wait until it listens."""
+        self._gateway_process.send_signal(signal.SIGUSR2)
+        assert self._gateway_process.stdout.readline(), "the gateway has ended"
+
     def _start_gateway(self, *, resume: bool) -> Endpoint:
         source = self._environment_of("gateway").get("PYTHONPATH", ROOT)
         options: list[object] = mode_options(source, resume=resume)
@@ -277,6 +283,7 @@ class ProductionCluster(RealCluster):
         )  # fmt: skip
         self._stack.enter_context(process)
         self._stack.callback(process.kill)
+        self._gateway_process = process
         line = process.stdout.readline()
         assert line, (self.directory / "gateway.log").read_text()
         return Endpoint(json.loads(line)["url"].partition("://")[2], self.app)
