@@ -101,21 +101,23 @@ def depose_unnoticed(scene: Scene, counter: Counter, gateway: SimGateway) -> Non
     dice.shuffle(voters)
     loyal = {*voters[: len(voters) - old.replica.configuration.quorum]}
     loyal |= {one.id for one in others if not one.voter}
-    idle = [Connection(scene, gateway) for _ in range(8)]
+    idle = [Connection(scene, gateway) for _ in range(12)]
     cluster.run(100)
     thaw_ms = scene.world.now_ms + _DEPOSED_MS
     for name in voters:
         if name not in loyal and dice.random() < 0.6:
             gateway.cut_until_ms[name] = thaw_ms + dice.uniform(100, 3000)
-    old.paused_until_ms = thaw_ms
+    # Members that are not frozen with it soon stop following it.
+    for name in sorted({old.name, *loyal}) if dice.random() < 0.7 else [old.name]:
+        cluster.nodes[name].paused_until_ms = thaw_ms
     cluster.network.stall(around(cluster, {old.name, *loyal}))
     for connection in idle:
         send = partial(_read_if_open, counter, connection, dice.choice(_READS))
-        scene.world.after(dice.uniform(_DEPOSED_MS - 1000, _DEPOSED_MS + 20), send)
+        scene.world.after(dice.uniform(_DEPOSED_MS - 1000, _DEPOSED_MS + 100), send)
     cluster.run(_DEPOSED_MS - 1)
     if _is_followed(gateway, old) and cluster.leader() is not old:
         cluster.note("deposed_leader_was_asked")
-    cluster.run(dice.uniform(50, 1000))
+    cluster.run(dice.uniform(150, 800))
     cluster.network.heal()
     converge(cluster)
 
