@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.kv.catalog.cluster_version import DISK_FLOORS, FAIR_BUDGETS, VERSION_9
+from raftkv.kv.catalog.cluster_version import DISK_FLOORS, FAIR_BUDGETS, SELECT_IN_BATCHES
 
 # The baseline of `durable-pubsub` in a file that lacks the setting. It is the default of 0.7.0,
 # whose nodes would warn about any other.
@@ -32,7 +32,7 @@ def has_owners(cluster_version: int) -> bool:
 
 def replays_select_in_batches(cluster_version: int) -> bool:
     """Whether every next leader could replay a gateway's batch that goes on after a SELECT."""
-    return cluster_version >= VERSION_9
+    return cluster_version >= SELECT_IN_BATCHES
 
 
 def forwards_without_term(frame_version: int) -> bool:

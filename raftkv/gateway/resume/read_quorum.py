@@ -13,7 +13,7 @@ from typing import Final
 from raftkv.types.term_report import TermReport
 
 # Asking followers spares the leader its round, so they may be this much slower than that round.
-_SLOWER_MAX: Final = 1.25
+_TOLERANCE: Final = 1.25
 # The share of a new measurement in a response time that rises. One that falls is replaced.
 _WEIGHT: Final = 0.5
 
@@ -97,7 +97,7 @@ def choose_followers(respondents: Sequence[Respondent]) -> list[Respondent]:
     leader = max(leaders, key=lambda one: one.report.term)
     quickest: dict[str, Respondent] = {}
     for one in sorted(respondents, key=lambda one: one.response_s):
-        is_quick = one.response_s < math.inf and one.response_s <= _SLOWER_MAX * leader.response_s
+        is_quick = one.response_s < math.inf and one.response_s <= _TOLERANCE * leader.response_s
         if is_quick and _is_follower_of(one, leader.report):
             quickest.setdefault(one.report.node_id, one)
     needed = _followers_needed(leader.report)

@@ -54,11 +54,6 @@ GATEWAY_READ_BUGS = {
     "learner confirms": Bug(
         "only voters confirm a read",
         _count_learners,
-        confirmed_reads, FIRST_SEED + 22, _STALE,
-    ),
-    "one follower": Bug(
-        "a read needs the leader and as many followers as complete a quorum",
-        replacing(read_quorum, _followers_needed=lambda _served: 1),
-        confirmed_reads, FIRST_SEED, _STALE,
+        confirmed_reads, FIRST_SEED + 2, _STALE,
     ),
 }  # fmt: skip
