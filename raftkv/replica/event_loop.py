@@ -2,8 +2,8 @@
 
 `TurnScheduler` calls `Replica.turn` after each pass of the event loop in which input arrived, when
 a deadline passes, and immediately if there is nothing to wait for. `ThreadWorker` runs blocking
-jobs in order on its own thread, and calls back on the loop's thread. There are no locks, because
-everything except the jobs runs on one thread.
+jobs in order on its own thread, and calls back on the loop's thread. No lock guards any state,
+because everything except the jobs runs on one thread.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ IDLE_S: Final = 1.0
 # Longest wait for a running job when the node stops.
 _JOIN_S: Final = 0.5
 # Syncs run on the event loop while their recent average is below this ...
-SYNC_FAST_S: Final = 0.002
+SYNC_FAST_S: Final = 0.0008
 _SYNC_SAMPLES: Final = 16
 # ... and none of the recent ones took longer than this, the most that clients should wait.
 SYNC_SLOW_S: Final = 0.004
@@ -38,6 +38,8 @@ _SYNC_PENALTY: Final = 32
 # A sync this long could cost an election on the loop, so all stay on the thread for `_WARY_S`.
 SYNC_STALL_S: Final = 0.25
 _WARY_S: Final = 60.0
+# Longest pause of the loop to let a sync start on the thread.
+_HANDOVER_S: Final = 0.001
 
 
 class SystemClock:
@@ -186,6 +188,9 @@ class SyncWorker(ThreadWorker):
     A time measured on the thread is unreliable, because it includes waiting for the GIL, which the
     loop may hold for milliseconds. So the fastest sync on the thread decides whether to try the
     loop again.
+
+    For the same reason, the loop pauses until the thread has taken the job. Otherwise a busy loop
+    would delay the sync's start until it gives up the GIL.
     """
 
     def __init__(
@@ -196,6 +201,7 @@ class SyncWorker(ThreadWorker):
         others_busy: Callable[[], bool],
         fast_s: float = SYNC_FAST_S,
         slow_s: float = SYNC_SLOW_S,
+        handover_s: float = _HANDOVER_S,
         took: Callable[[float], None] = lambda _: None,
     ) -> None:
         """Start the thread.
@@ -206,6 +212,7 @@ class SyncWorker(ThreadWorker):
             others_busy: Returns whether other work is using the disk.
             fast_s: Highest average sync time for which syncs stay on the loop.
             slow_s: A single sync longer than this moves the following ones to the thread.
+            handover_s: Longest wait for the thread to take a sync.
             took: Called on the loop with the duration of each sync, in seconds.
         """
         super().__init__(loop, name)
@@ -213,6 +220,7 @@ class SyncWorker(ThreadWorker):
         self._took = took
         self._fast_s = fast_s
         self._slow_s = slow_s
+        self._handover_s = handover_s
         self._in_flight = False
         self._average_s = 0.0
         self._slow_left = 0
@@ -223,7 +231,10 @@ class SyncWorker(ThreadWorker):
         """Run `job` immediately or on the thread, then `done` on the loop."""
         if self._in_flight or self._slow_left > 0 or self._others_busy():
             self._in_flight = True
-            super().submit(partial(_timed, job), partial(self._finished, done))
+            untaken = threading.Lock()
+            untaken.acquire()
+            super().submit(partial(_take, untaken.release, job), partial(self._finished, done))
+            untaken.acquire(timeout=self._handover_s)
             return
         outcome, seconds = _timed(job)
         self._took(seconds)
@@ -259,6 +270,11 @@ class SyncWorker(ThreadWorker):
         self._slow_left = _SYNC_PENALTY
         self._average_s = 0.0
         self._fastest_s = math.inf
+
+
+def _take[T](on_start: Callable[[], None], job: Callable[[], T]) -> tuple[T | BaseException, float]:
+    on_start()
+    return _timed(job)
 
 
 def _timed[T](job: Callable[[], T]) -> tuple[T | BaseException, float]:

@@ -328,6 +328,39 @@ async def test_while_the_fastest_sync_of_the_thread_is_slow_none_is_tried_on_the
 
 
 @pytest.mark.asyncio
+async def test_the_syncs_of_a_network_disk_leave_the_loop() -> None:
+    loop = asyncio.get_running_loop()
+    worker = SyncWorker(loop, "test-sync", others_busy=lambda: False, slow_s=1.0)
+    syncs = Syncs(worker)
+    for _ in range(50):
+        await syncs.run(lambda: threading.Event().wait(0.0015))
+    assert True not in syncs.on_the_loop[12:]
+    worker.stop()
+
+
+@pytest.mark.asyncio
+async def test_the_loop_waits_for_the_thread_to_take_a_sync_but_not_for_its_end() -> None:
+    loop, may_end, ended = asyncio.get_running_loop(), threading.Event(), asyncio.Queue[object]()
+    worker = SyncWorker(loop, "test-sync", others_busy=lambda: True, handover_s=60.0)
+    worker.submit(lambda: may_end.wait(60), ended.put_nowait)
+    assert worker._jobs.empty()
+    may_end.set()
+    assert await ended.get() is True
+    worker.stop()
+
+
+@pytest.mark.asyncio
+async def test_a_hanging_sync_does_not_hold_the_loop_at_the_next_one() -> None:
+    loop, may_end, ended = asyncio.get_running_loop(), threading.Event(), asyncio.Queue[object]()
+    worker = SyncWorker(loop, "test-sync", others_busy=lambda: True)
+    for _ in range(2):
+        worker.submit(lambda: may_end.wait(60), ended.put_nowait)
+    may_end.set()
+    assert [await ended.get(), await ended.get()] == [True, True]
+    worker.stop()
+
+
+@pytest.mark.asyncio
 async def test_syncs_go_to_the_thread_while_other_work_is_on_the_disk() -> None:
     busy = [True, False]
     worker = sync_worker(others_busy=lambda: busy[0])
