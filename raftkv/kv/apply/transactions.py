@@ -247,7 +247,8 @@ def _commands_at(command: Command, position: int) -> tuple[list[Command], int]:
     position += 1
     for _ in range(count):
         start = position + 1
-        position = start + command[position]
+        length: int = command[position]
+        position = start + length
         if not start < position <= end:
             raise TypeError("a command inside a transaction is cut off")
         commands.append(command[start:position])

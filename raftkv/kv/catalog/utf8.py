@@ -15,7 +15,6 @@ from raftkv.kv.catalog.databases import remove_prefixes
 from raftkv.kv.catalog.opcodes import ErrorReply
 
 QUOTED_BYTES_MAX: Final = 1024
-_TYPES_WITHOUT_TEXT: Final = frozenset((bytes, int, float, bool, type(None)))
 
 
 def quoted(name: bytes, bytes_max: int = QUOTED_BYTES_MAX) -> str:
@@ -38,6 +37,20 @@ def utf8_result(result: Any) -> Any:
         return utf8_text(result)
     if type(result) is ErrorReply:
         return ErrorReply(utf8_text(result.message))
-    if isinstance(result, list) and not _TYPES_WITHOUT_TEXT.issuperset(map(type, result)):
+    if isinstance(result, list) and not _is_ascii(result):
         return type(result)(map(utf8_result, result))
     return result
+
+
+def _is_ascii(results: list[Any]) -> bool:
+    """Whether a list has no error, and no text but ASCII."""
+    for one in results:
+        kind = type(one)
+        if kind is bytes or kind is int:
+            continue
+        if kind is str:
+            if not one.isascii():
+                return False
+        elif kind is ErrorReply or (isinstance(one, list) and not _is_ascii(one)):
+            return False
+    return True

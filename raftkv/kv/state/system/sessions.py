@@ -64,7 +64,9 @@ _ERROR_CODE: Final = 5
 _FENCED_CODE: Final = 6
 _POP_CODE: Final = 10
 _ORIGIN_TYPES: Final = [int, int, bytes, int, int, int]
-_PLAIN: Final = frozenset((int, float, bool, type(None)))
+_PLAIN: Final = frozenset((float, bool, type(None)))
+_INTEGER_MIN: Final = -(1 << 63)
+_INTEGER_MAX: Final = (1 << 64) - 1
 
 
 class Fenced:
@@ -445,17 +447,23 @@ def size_of(result: Any) -> int:
         TypeError: The value is not a valid result.
     """
     kind = type(result)
-    if kind is int and not -(1 << 63) <= result < 1 << 64:
-        # No snapshot could hold it.
-        raise TypeError("result does not fit into 64 bits")
-    if kind in _PLAIN:
+    if kind is int:
+        if not _INTEGER_MIN <= result <= _INTEGER_MAX:
+            # No snapshot could hold it.
+            raise TypeError("result does not fit into 64 bits")
         return 0
     if kind is bytes or kind is str:
         return len(result)
+    if kind in _LIST_CODES:
+        elements: list[Any] = result
+        size = _ELEMENT_BYTES * len(elements)
+        for one in elements:
+            size += len(one) if type(one) is bytes else size_of(one)
+        return size
+    if kind in _PLAIN:
+        return 0
     if kind is ErrorReply:
         return len(result.message)
-    if kind in _LIST_CODES:
-        return sum(map(size_of, result)) + _ELEMENT_BYTES * len(result)
     raise TypeError(f"cannot store a result of type {kind.__name__}")
 
 
@@ -468,7 +476,10 @@ def pack_result(result: Any) -> Any:
     if type(result) is ErrorReply:
         return [_ERROR_CODE, utf8_text(result.message)]
     if isinstance(result, list):
-        return [_LIST_CODES[type(result)], *map(pack_result, result)]
+        packed: list[Any] = [_LIST_CODES[type(result)]]
+        for one in result:
+            packed.append(one if type(one) is bytes else pack_result(one))
+        return packed
     return utf8_text(result) if type(result) is str else result
 
 
@@ -499,4 +510,9 @@ def _unpacked(packed: Any) -> Any:
         raise ValueError("stored result has an unknown kind")
     if kind is ByProtocol and len(packed) != 3:
         raise ValueError("stored result does not have one form for each protocol")
-    return kind(map(_unpacked, packed[1:]))
+    elements = packed[1:]
+    for one in elements:
+        if type(one) is list:
+            # Unlike a direct call, `map` limits the depth in the compiled build.
+            return kind(map(_unpacked, elements))
+    return kind(elements)
