@@ -35,6 +35,7 @@ DATABASE_BY_PREFIX: Final = {
     MARK + bytes((_FIRST_NUMBER + database,)): database for database in range(1, DATABASES)
 }
 _PREFIXES: Final = frozenset(DATABASE_BY_PREFIX)
+_PREFIX_BY_DATABASE: Final = [b"", *DATABASE_BY_PREFIX]
 # All keys of databases 1 to 15 sort between these two names.
 PREFIXES_START: Final = min(_PREFIXES)
 PREFIXES_END: Final = MARK + bytes((_FIRST_NUMBER + DATABASES,))
@@ -43,7 +44,9 @@ _ANYWHERE: Final = re.compile(re.escape(MARK) + b"[\x80-\x8f]", re.DOTALL)
 
 def prefix_of(database: int) -> bytes:
     """Return the key prefix of a database; empty for database 0."""
-    return MARK + bytes((_FIRST_NUMBER + database,)) if database else b""
+    if 0 <= database < DATABASES:
+        return _PREFIX_BY_DATABASE[database]
+    return MARK + bytes((_FIRST_NUMBER + database,))
 
 
 def database_of(name: bytes) -> int:

@@ -59,7 +59,9 @@ def qualify(args: Args, database: int) -> Args:
         CommandError: The request uses a reserved name in database 0.
     """
     if database and args[0] in ONE_KEY and len(args) > 1:
-        return [args[0], prefix_of(database) + args[1], *args[2:]]
+        qualified = args[:]
+        qualified[1] = prefix_of(database) + args[1]
+        return qualified
     name = name_of(args)
     if name == b"KV|ONCE":
         return args[:ONCE_ARGS] + _wrapped(name, args[ONCE_ARGS:], database)

@@ -45,6 +45,17 @@ def client_result(args: Sequence[bytes], result: Any, database: int) -> Any:
     return result
 
 
+def returns_keys(name: bytes) -> bool:
+    """Whether `client_result` may change a result of the command with this `name_of`."""
+    return (
+        name in _POPS
+        or name in _STREAM_READS
+        or name in _RULES
+        or name == b"RANDOMKEY"
+        or name.startswith(b"KV|")
+    )
+
+
 def may_hold_keys(results: Iterable[object]) -> bool:
     """Whether any of `results` may contain a key with a database prefix; a quick pre-check."""
     for one in results:

@@ -175,6 +175,9 @@ class Interpreter:
         Raises:
             ScriptStoppedError: The script has exceeded its time or memory.
         """
+        if not values:
+            # lupa takes long to find out whether a list is a mapping.
+            return self._lua.table_from()
         stand_ins = self.stand_ins
         if isinstance(values, list) and len(values) > CROWD and stand_ins.are_possible():
             return self._table_with_stand_ins(values)

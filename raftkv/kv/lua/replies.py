@@ -208,7 +208,11 @@ class ReplyConverter:
 
     def _read_values(self, values: tuple[Any, ...], string_bytes: int, depth: int) -> list[Any]:
         self._charge(string_bytes + _ELEMENT_BYTES * len(values))
-        return [one if type(one) is bytes else self._read(one, depth) for one in values]
+        # lupa yields an int only for a number that fits into 64 bits.
+        return [
+            one if type(one) is bytes or type(one) is int else self._read(one, depth)
+            for one in values
+        ]
 
 
 def _integer(number: Any) -> int:

@@ -8,6 +8,7 @@ import sys
 import pytest
 
 from raftkv.config.schema import Limits
+from raftkv.kv.lua import runtime
 from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.scripts.shebang import REDIS_VERSION
 from tests.support.kv.commands import command, set_to
@@ -81,6 +82,37 @@ def test_a_call_with_very_many_arguments_is_bounded_and_leaves_nothing_behind():
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("count", "in_tables"), [(400, []), (600, [602, 602])])
+def test_many_arguments_reach_the_host_in_a_table(monkeypatch, count, in_tables):
+    """As arguments of a function, lupa would take quadratic time for them."""
+    counts, spread, leader = [], runtime._spread, Leader()
+    monkeypatch.setattr(
+        runtime, "_spread", lambda *given: counts.append(given[2]) or spread(*given)
+    )
+    script = """local t = {} for i = 1, ARGV[1] do t[i] = i end
+        redis.call('RPUSH', 'k', unpack(t))
+        t[7] = nil
+        local failed = redis.pcall('RPUSH', 'k', unpack(t, 1, ARGV[1]))
+        return {redis.call('LRANGE', 'k', 0, -1), failed}"""
+    pushed, error = leader.run(script, count)
+    assert pushed == [b"%d" % number for number in range(1, count + 1)]
+    assert ("must be strings or integers" in error.message, counts) == (True, in_tables)
+
+
+@pytest.mark.parametrize(
+    ("line", "reply"),
+    [
+        ("KEYS *", [b"k"]),
+        ("SCAN 0 COUNT 10000", [b"0", [b"k"]]),
+        ("RANDOMKEY", b"k"),
+        ("ZMPOP 1 k MIN", [b"k", [[b"a", b"1"]]]),
+    ],
+)
+def test_a_script_in_another_database_sees_no_prefix(line, reply):
+    script = "redis.call('SELECT', 3) redis.call('ZADD', 'k', 1, 'a') " + CALL
+    assert Leader().run(script, *line.split()) == reply
+
+
 def test_a_returned_string_counts_towards_the_memory_of_a_script():
     store, scripts = store_at(), scripting(Limits(command_memory_bytes_max=70 << 20))
     store.run_scripts_with(scripts)
