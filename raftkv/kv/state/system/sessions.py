@@ -65,8 +65,8 @@ _FENCED_CODE: Final = 6
 _POP_CODE: Final = 10
 _ORIGIN_TYPES: Final = [int, int, bytes, int, int, int]
 _PLAIN: Final = frozenset((float, bool, type(None)))
-_INTEGER_MIN: Final = -(1 << 63)
-_INTEGER_MAX: Final = (1 << 64) - 1
+_INTEGERS_START: Final = -(1 << 63)
+_INTEGERS_END: Final = 1 << 64
 
 
 class Fenced:
@@ -448,7 +448,7 @@ def size_of(result: Any) -> int:
     """
     kind = type(result)
     if kind is int:
-        if not _INTEGER_MIN <= result <= _INTEGER_MAX:
+        if not _INTEGERS_START <= result < _INTEGERS_END:
             # No snapshot could hold it.
             raise TypeError("result does not fit into 64 bits")
         return 0
