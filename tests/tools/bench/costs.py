@@ -374,9 +374,11 @@ class Benchmark:
         wanted: list[Contender] = []
         for tree in self._trees():
             wanted += [tree, *(ResumingGateways(tree, count) for count in options.gateways)]
-        wanted += [*variants, Redis()]
-        if any(work.etcd for work in works) and not options.quick:
-            wanted.append(Etcd())
+        wanted += variants
+        if not options.without_rivals:
+            wanted.append(Redis())
+            if any(work.etcd for work in works) and not options.quick:
+                wanted.append(Etcd())
         with running(wanted, self._directory) as servers:
             for server in servers:
                 server.fill(min(KEYS, self._scaled(KEYS)))
@@ -506,7 +508,11 @@ def _parse_options() -> argparse.Namespace:
         help="numbers of resuming gateways; give none for a tree before 0.4.0")  # fmt: skip
     add("--round-trip-ms", type=float, default=1.0, help="between the machines of `cloud`")
     add("--sync-ms", type=float, default=1.5, help="what `cloud` adds to each sync")
-    add("--without-rivals", action="store_true", help="in the last three parts: only raftkv")
+    add(
+        "--without-rivals",
+        action="store_true",
+        help="in `workloads` and the last three: only raftkv",
+    )
     add("--direct", action="store_true", help="in the last three parts: no gateway")
     add("--frozen-follower", action="store_true", help="in the last three parts: stop a follower")
     add("--rounds", type=int, default=5)
@@ -526,8 +532,8 @@ def main() -> None:
     options.out.mkdir(parents=True, exist_ok=True)
     facts = {"machine": report.machine(options.out), "against": options.against}
     page = (
-        f"# What work costs\n\n{report.machine_line(facts['machine'])} Fifty clients unless "
-        f"stated; medians of {options.rounds} rounds, with their range.\n"
+        f"# What work costs\n\n{report.machine_line(facts['machine'])} Medians of "
+        f"{options.rounds} rounds, with their range.\n"
     )
     with tempfile.TemporaryDirectory(dir=options.out.resolve()) as name:
         durations.keep_bytecode(Path(name))
